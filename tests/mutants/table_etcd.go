@@ -31,13 +31,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-old-range-lacks-deleted-keys",
 			breaks:  "a range at an old revision has the keys that were deleted since",
-			changes: in("internal/etcd/store/range.go", "anyGone := e.count(s, goneKeys) > 0", "anyGone := false"),
+			changes: in("internal/etcd/store/range.go", "anyGone := e.count(s, deletedKeys) > 0", "anyGone := false"),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
 			name:    "etcd-new-key-forgets-its-deletion",
 			breaks:  "a key that is created again still has its old revisions",
-			changes: in("internal/etcd/store/change.go", "\t\t\tc.before = placeOf(at)\n", "\t\t\t_ = at\n"),
+			changes: in("internal/etcd/store/change.go", "\t\t\tc.before = positionOf(at)\n", "\t\t\t_ = at\n"),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
@@ -55,7 +55,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-sweep-at-once",
 			breaks:  "a watcher that is a moment behind a compaction gets its events",
-			changes: in("internal/etcd/store/compact.go", "e.compacted, e.now+sweepAfterMs", "e.compacted, e.now"),
+			changes: in("internal/etcd/store/compact.go", "e.now + sweepAfterMs", "e.now"),
 			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
 		},
 		{
@@ -73,7 +73,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-put-and-delete-in-one-revision",
 			breaks:  "no key changes twice in a revision",
-			changes: in("internal/etcd/store/txn.go", "before.hits(&w) || w.hits(&before)", "before.hits(&w)"),
+			changes: in("internal/etcd/store/txn.go", "before.conflictsWith(&w) || w.conflictsWith(&before)", "before.conflictsWith(&w)"),
 			killers: by(store, "TestErrors"),
 		},
 		{
@@ -97,7 +97,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-busy-one-goes-first",
 			breaks:  "a busy virtual etcd starves no other",
-			changes: in("internal/etcd/virtual/turns.go", "\tq.order = append(q.order, s)", "\tq.order = slices.Insert(q.order, 0, s)"),
+			changes: in("internal/etcd/virtual/turns.go", "\t\t\tq.order = append(q.order, s)", "\t\t\tq.order = slices.Insert(q.order, 0, s)"),
 			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
 		},
 		{
@@ -115,14 +115,14 @@ func etcdMutants() []*mutant {
 		{
 			name:   "etcd-progress-overtakes-events",
 			breaks: "progress follows all events up to its revision",
-			changes: in("internal/etcd/door/deliver.go", "level = level && x.next == now.revision+1",
-				"level = level && x.next > 0"),
+			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.next == now.revision+1",
+				"allCurrent = allCurrent && x.next > 0"),
 			killers: by("./node", "TestEtcdWatches"),
 		},
 		{
 			name:    "etcd-watch-resumes-late",
 			breaks:  "a watcher that resumes gets the revision that it asks for",
-			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, begun", "next: q.StartRevision + min(q.StartRevision, 1), begun"),
+			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, createdAt", "next: q.StartRevision + min(q.StartRevision, 1), createdAt"),
 			killers: by("./tests/virtual", "TestEtcdWatchesAndLeases"),
 		},
 		{
@@ -172,7 +172,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-full-disks-refuse-keep-alives",
 			breaks:  "leases are kept while disks are full",
-			changes: in("internal/etcd/store/op.go", `define("keepalive", quick|tidies,`, `define("keepalive", quick,`),
+			changes: in("internal/etcd/store/op.go", `define("keepalive", quick|runsWhenFull,`, `define("keepalive", quick,`),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},
 		{
@@ -202,7 +202,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-restore-does-not-compact",
 			breaks:  "a watcher that resumes after a restore learns that it must read again",
-			changes: in("internal/etcd/store/apart.go", "\te.compacted = e.revision\n", ""),
+			changes: in("internal/etcd/store/standalone.go", "\te.compacted = e.revision\n", ""),
 			killers: by(store, "TestARestoreRaisesAndCompacts"),
 		},
 		{

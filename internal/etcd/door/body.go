@@ -13,12 +13,12 @@ import (
 type admittedBody struct {
 	request *http.Request
 	call    *admitrpc.Call
-	// timed is nil for a stream, whose body may take any time.
+	// timed sets the read deadline. It is nil for a stream, which has no deadline.
 	timed *http.ResponseController
 
-	// unasked is how much of the current message may still be read without asking.
-	unasked int
-	// admitted is the length for which the current message has asked, or zero.
+	// allowance is how many more bytes of the current message may be read before memory must be requested.
+	allowance int
+	// admitted is the number of bytes admitted for the current message, or zero.
 	admitted int
 	refusal  error
 }
@@ -26,7 +26,7 @@ type admittedBody struct {
 // beginMessage releases the previous message. endMessage must follow.
 func (b *admittedBody) beginMessage() {
 	b.call.Release()
-	b.unasked = admit.OwnerOf(b.call).Allowance()
+	b.allowance = admit.OwnerOf(b.call).Allowance()
 }
 
 func (b *admittedBody) endMessage() {
@@ -36,9 +36,9 @@ func (b *admittedBody) endMessage() {
 
 // Read implements io.Reader.
 func (b *admittedBody) Read(p []byte) (int, error) {
-	if b.unasked > 0 {
-		n, err := b.request.Body.Read(p[:min(len(p), b.unasked)])
-		b.unasked -= n
+	if b.allowance > 0 {
+		n, err := b.request.Body.Read(p[:min(len(p), b.allowance)])
+		b.allowance -= n
 		return n, err
 	}
 	if b.admitted == 0 && b.refusal == nil {
@@ -56,18 +56,21 @@ func (b *admittedBody) ask() error {
 		length = int(min(announced, bodyBytesMax))
 	}
 	_, err := b.call.Admit(length)
-	b.startTimeout() // The wait is not the client's fault.
+	// Restart the timeout, so that the wait for memory does not count against the client.
+	b.startTimeout()
 	if err == nil {
 		b.admitted = length
 		admit.OwnerOf(b.call).AddPending(length)
 	} else if b.timed != nil {
-		_, _ = io.CopyN(io.Discard, b.request.Body, bodyBytesMax) // Many clients read no response before they have sent all.
+		// Drain the body, because many clients read no response until they have sent the whole request.
+		_, _ = io.CopyN(io.Discard, b.request.Body, bodyBytesMax)
 	}
 	return err
 }
 
 func (b *admittedBody) startTimeout() {
 	if b.timed != nil {
-		_ = b.timed.SetReadDeadline(time.Now().Add(bodyTimeout)) // It fails only if the connection has.
+		// This fails only if the connection is broken.
+		_ = b.timed.SetReadDeadline(time.Now().Add(bodyTimeout))
 	}
 }

@@ -22,19 +22,24 @@ import (
 // authorityHeader has the host and port that the client has called.
 const authorityHeader = ":authority"
 
-// asEtcd is the command that a user needs for this port, besides the key of the virtual etcd.
-var asEtcd = catalog.Named("flotilla|etcd")
+// etcdCommand is the command that a user must be allowed to run to use this port. The user also needs access to the key
+// of the virtual etcd.
+var etcdCommand = catalog.Named("flotilla|etcd")
 
 // caller is the sender of a call.
 type caller struct {
-	etcd      string   // "" until chooseEtcd, if the caller has named none
-	endpoints []string // that it has called
+	// etcd is the name of the virtual etcd. If the caller has named none, it is empty until chooseEtcd has run.
+	etcd string
+	// endpoints are the addresses that the client has dialed.
+	endpoints []string
 	addr      net.Addr
 
-	user      string
-	password  access.Password
-	certified bool // its certificate has the user's name
-	anonymous bool // it has shown neither certificate nor token
+	user     string
+	password access.Password
+	// certified is true if user comes from a verified client certificate.
+	certified bool
+	// anonymous is true if the caller has presented neither a certificate nor a token.
+	anonymous bool
 }
 
 func header(ctx context.Context, name string) string {
@@ -44,17 +49,20 @@ func header(ctx context.Context, name string) string {
 	return ""
 }
 
-// callerOf reads who sends a call, and to which virtual etcd. It checks no password.
+// callerOf extracts the caller's identity and virtual etcd from a call. It does not check the password.
 func callerOf(ctx context.Context) (c caller, err error) {
 	c.endpoints = endpointsOf(header(ctx, authorityHeader))
 	if c.etcd, err = etcdAt(c.endpoints[0]); err != nil {
 		return c, status.Error(codes.InvalidArgument, err.Error())
 	}
-	c.user, c.anonymous = access.Default, true
+	c.user = access.Default
+	c.anonymous = true
 	if from, known := peer.FromContext(ctx); known {
 		c.addr = from.Addr
 		if info, _ := from.AuthInfo.(credentials.TLSInfo); len(info.State.VerifiedChains) > 0 {
-			c.user, c.certified, c.anonymous = info.State.VerifiedChains[0][0].Subject.CommonName, true, false
+			c.user = info.State.VerifiedChains[0][0].Subject.CommonName
+			c.certified = true
+			c.anonymous = false
 		}
 	}
 	token := header(ctx, rpctypes.TokenFieldNameGRPC)
@@ -67,7 +75,8 @@ func callerOf(ctx context.Context) (c caller, err error) {
 	return c, err
 }
 
-// tokenOf is the token of a login. It holds the password itself, so each node can check it, and it ends when the password does.
+// tokenOf returns the token for a login. The token contains the password itself, so any node can check it, and it
+// becomes invalid when the password changes.
 func tokenOf(user, password string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(user + " " + password))
 }
@@ -83,19 +92,25 @@ func (c *caller) readToken(token string) error {
 }
 
 func (c *caller) login(user, password string) {
-	c.user, c.password, c.certified, c.anonymous = user, access.Hash([]byte(password)), false, false
+	c.user = user
+	c.password = access.Hash([]byte(password))
+	c.certified = false
+	c.anonymous = false
 }
 
-// userOf returns the user that a caller has proved to be, nil if there is none.
+// userOf authenticates a caller. It returns nil if that fails.
 func (s *Server) userOf(t *access.Table, c *caller) *access.User {
-	u, proved := t.User(c.user), false
+	u := t.User(c.user)
+	proved := false
 	switch {
 	case u == nil || !u.On:
 	case c.certified:
-		proved = u.Revision != 0 // the name default gives nothing that an operator has not given it
+		// A certificate with the name "default" is accepted only if an operator has configured that user.
+		proved = u.Revision != 0
 	case s.options.Passwords.StandFor(u), !u.NoPass:
 		proved = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
-	default: // with TLS, a user without a password is one for a certificate
+	default:
+		// With TLS, a user without a password can log in only with a certificate.
 		proved = s.options.TLS == nil && t.Accepts(u, c.password)
 	}
 	if !proved {
@@ -113,10 +128,11 @@ func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, may b
 		return c, false
 	}
 	u := s.userOf(t, &c)
-	return c, u != nil && (u.Unrestricted() || u.PermitKey(asEtcd, use, []byte(store.Key(c.etcd))) == nil)
+	return c, u != nil && (u.Unrestricted() || u.PermitKey(etcdCommand, use, []byte(store.Key(c.etcd))) == nil)
 }
 
-// etcdOf returns the virtual etcd of a call, which is its user for the admission. Callers without rights share one user.
+// etcdOf returns the virtual etcd of a call. Admission control treats each etcd as one user. Callers without rights all
+// get the empty name.
 func (s *Server) etcdOf(ctx context.Context) string {
 	if c, may := s.identify(ctx, catalog.Read); may {
 		return c.etcd
@@ -129,22 +145,23 @@ func (s *Server) isOpen(t *access.Table) bool {
 	return s.userOf(t, &caller{user: access.Default, anonymous: true}) != nil
 }
 
-// ignoresLogin reports whether a failed login is answered as by an etcd without authentication. Clients then go on
-// anonymously. That must not happen if users select the etcd: a mistyped login would lead to the wrong one.
+// ignoresLogin reports whether a login should get etcd's error "authentication is not enabled". Clients then continue
+// anonymously. That must not happen if the user selects the etcd, because a mistyped name would lead to the wrong etcd.
 func (s *Server) ignoresLogin(t *access.Table, c *caller) bool {
 	if !s.isOpen(t) || t.User(c.user) != nil {
 		return false
 	}
 	return c.etcd != "" || !slices.ContainsFunc(t.Users(), func(u *access.User) bool {
-		name, selects := store.NameOf(u.OnlyKey(asEtcd, store.KeyPrefix))
+		name, selects := store.NameOf(u.OnlyKey(etcdCommand, store.KeyPrefix))
 		return selects && name != store.Default
 	})
 }
 
-// errStarting refuses calls until the node knows the users. Before that, everybody would be the user default with all rights.
+// errStarting refuses calls until the node knows the users. Otherwise every caller would act as the default user, with
+// all rights.
 var errStarting = status.Error(codes.Unavailable, "this node has no shard map yet")
 
-// permit says why a caller may not use its virtual etcd, and records that.
+// permit returns an error if a caller may not use its virtual etcd, and logs the refusal.
 func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 	if t.Provisional {
 		return errStarting
@@ -163,14 +180,14 @@ func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 	if u.Unrestricted() {
 		return nil
 	}
-	if r := u.PermitKey(asEtcd, use, []byte(store.Key(c.etcd))); r != nil {
+	if r := u.PermitKey(etcdCommand, use, []byte(store.Key(c.etcd))); r != nil {
 		s.refused(c, r)
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return nil
 }
 
-// nameBytesLogged bounds what the record keeps of a name that a client has made up.
+// nameBytesLogged limits the length of a client-supplied user name in the log of refusals.
 const nameBytesLogged = 256
 
 func (s *Server) refused(c *caller, r *access.Refusal) {
@@ -182,7 +199,7 @@ func (s *Server) refused(c *caller, r *access.Refusal) {
 	s.options.Users.Log.Add(r, access.AtEtcd, client)
 }
 
-// useOf is the right that an operation needs. Writes tell what was there, so they need both.
+// useOf returns the rights that an operation needs. Writes also need read access, because they can return old values.
 func useOf(reads bool) catalog.Use {
 	if reads {
 		return catalog.Read

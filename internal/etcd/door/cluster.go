@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// The release of etcd whose features the port has. Kubernetes decides by it what it may ask for.
+// The etcd version that the port reports. Kubernetes uses it to decide which features it may use.
 const (
 	serverVersion  = "3.6.0"
 	clusterVersion = "3.6.0"
@@ -47,23 +47,29 @@ func (s *Server) admitAndDescribeAs(ctx context.Context, p purpose) (d described
 	return d, err
 }
 
-// clusterService leaves all changes of members unimplemented.
+// clusterService implements only MemberList. Membership changes are not supported.
 type clusterService struct {
 	pb.UnimplementedClusterServer
 	s *Server
 }
 
-// MemberList names one member with the addresses of several nodes. Some clients replace their endpoints by these.
+// MemberList returns a single member with the addresses of several nodes. Some clients replace their endpoints with
+// these addresses.
 //
-// Patroni asks before it logs in, and so has no virtual etcd yet. A caller who has to log in is only told what it has
-// called.
+// Patroni calls it before logging in, when its virtual etcd is not known yet. A caller that still has to log in gets
+// only the addresses that it has dialed.
 func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
-	c, _ := callerOf(ctx) // err is about that too
-	header, m, addrs := store.Header(0, 0), &pb.Member{Name: cmp.Or(c.etcd, store.Default)}, c.endpoints
+	// If this fails, err already holds the same error.
+	c, _ := callerOf(ctx)
+	header := store.Header(0, 0)
+	m := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
+	addrs := c.endpoints
 	switch {
 	case err == nil:
-		header, m.ID, m.Name = d.header(), d.ID, d.Name
+		header = d.header()
+		m.ID = d.ID
+		m.Name = d.Name
 		fallthrough
 	case errors.Is(err, store.ErrUnnamed):
 		up := v.s.options.Nodes()
@@ -98,7 +104,7 @@ func (v *maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*
 	}, nil
 }
 
-// Alarm reports none: a virtual etcd that was full takes writes again as soon as it has room.
+// Alarm never reports an alarm, because a full virtual etcd accepts writes again as soon as it has space.
 func (v *maintenanceService) Alarm(ctx context.Context, q *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
 	switch {
@@ -118,7 +124,8 @@ func (v *maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentReq
 	return &pb.DefragmentResponse{Header: d.header()}, nil
 }
 
-// HashKV sums the keys as they were at a revision. etcd sums its history too, so only virtual etcds can be compared.
+// HashKV returns a checksum of the keys at a revision. etcd also includes its history, so the result can be compared
+// only with that of another virtual etcd.
 func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
 	if err != nil {
@@ -165,22 +172,23 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, &blobs{s: v.s, call: a, stream: stream})
+	return snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, &snapshotSender{s: v.s, call: a, stream: stream})
 }
 
-// blobs sends a snapshot, as long as the caller may read it.
-type blobs struct {
+// snapshotSender streams a snapshot to a client. It checks the caller's rights again before each piece.
+type snapshotSender struct {
 	s      *Server
 	call   *admitted
 	stream pb.Maintenance_SnapshotServer
-	left   int64 // bytes
+	// left is the number of bytes still to be sent.
+	left int64
 }
 
 // Expect takes the size of the snapshot; see snapshot.Save.
-func (b *blobs) Expect(bytes int64) { b.left = bytes }
+func (b *snapshotSender) Expect(bytes int64) { b.left = bytes }
 
 // Write implements io.Writer.
-func (b *blobs) Write(data []byte) (int, error) {
+func (b *snapshotSender) Write(data []byte) (int, error) {
 	for blob := range slices.Chunk(data, blobBytes) {
 		if err := b.s.mayRead(b.call); err != nil {
 			return 0, err
@@ -188,20 +196,22 @@ func (b *blobs) Write(data []byte) (int, error) {
 		b.left -= int64(len(blob))
 		r := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.left, 0)),
 			Version: clusterVersion}
-		if err := sendInTime(func() error { return b.stream.Send(r) }); err != nil { // other snapshots may be waiting
+		// A stalled client must not keep other snapshots waiting.
+		if err := sendInTime(func() error { return b.stream.Send(r) }); err != nil {
 			return 0, err
 		}
 	}
 	return len(data), nil
 }
 
-// sendTimeout is how long a client may leave a piece of a snapshot waiting.
+// sendTimeout limits how long sending one piece of a snapshot may block.
 const sendTimeout = 30 * time.Second
 
-// sendInTime sends a message. If that takes too long, it returns an error, with which the call must end.
+// sendInTime calls send, and gives up after sendTimeout. If it returns an error, the caller must end the call.
 func sendInTime(send func() error) error {
 	sent := make(chan error, 1)
-	go func() { sent <- send() }() // it ends with the call
+	// A blocked send returns when the call ends.
+	go func() { sent <- send() }()
 	select {
 	case err := <-sent:
 		return err
@@ -210,7 +220,7 @@ func sendInTime(send func() error) error {
 	}
 }
 
-// authService only logs in. Users are those of the cluster, and etcd's calls do not change them.
+// authService implements only logins. The users are the cluster's, and cannot be changed through etcd's API.
 type authService struct {
 	pb.UnimplementedAuthServer
 	s *Server
@@ -220,7 +230,8 @@ func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateReques
 	if v.s.options.Users.Table().Provisional {
 		return nil, errStarting
 	}
-	c, _ := callerOf(ctx) // an old token does not matter
+	// Ignore the error, so that an invalid old token does not prevent a new login.
+	c, _ := callerOf(ctx)
 	c.login(q.Name, q.Password)
 	if v.s.ignoresLogin(v.s.options.Users.Table(), &c) {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled

@@ -13,39 +13,46 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// Many clients resolve a host name, and then send the address. Tenants must not meet in one etcd that way. So a call
-// without a name is for the only etcd of its user, and otherwise for store.Default. That one comes into being by itself
-// only while there is no other, and only for a client that writes or watches. To those that read it looks empty, so a
-// probe leaves the cluster without keys, as a restore needs it.
+// Many clients resolve the host name and send only an IP address, which names no etcd. Different tenants must not end
+// up in the same etcd because of that. So if the user has access to exactly one etcd, such a call goes to that etcd.
+// Otherwise it goes to store.Default.
+//
+// The default etcd is created on demand, but only if no other etcd exists, and only for a write or a watch. Until then,
+// readers see an empty etcd. So a health probe creates no key, which would prevent a restore.
 
-// need is what a call needs of a default etcd that does not exist.
+// need says how a call is handled if the default etcd does not exist.
 type need uint8
 
 const (
-	needsKeys   need = iota // it reads, and must not take an empty etcd for that of its tenant
-	needsEtcd               // it writes or watches
-	needsAnswer             // it is a health check
+	// needsKeys is for reads. They see an empty etcd, but fail if other etcds exist, because the caller may mean one of
+	// those.
+	needsKeys need = iota
+	// needsEtcd is for writes and watches. They create the default etcd, unless other etcds exist.
+	needsEtcd
+	// needsResponse is for health checks. They always see an empty etcd.
+	needsResponse
 )
 
-// chooseEtcd gives a caller that has named no virtual etcd one. The user's rules decide, and not which etcds exist, so
-// that a client keeps its etcd when others come and go.
+// chooseEtcd selects the virtual etcd for a caller that has named none. The choice depends only on the user's rules, so
+// it does not change when etcds are created or deleted.
 func (c *caller) chooseEtcd(t *access.Table) {
 	if c.etcd != "" {
 		return
 	}
 	c.etcd = store.Default
-	if name, is := store.NameOf(t.UserOrNobody(c.user).OnlyKey(asEtcd, store.KeyPrefix)); is {
+	if name, is := store.NameOf(t.UserOrNobody(c.user).OnlyKey(etcdCommand, store.KeyPrefix)); is {
 		c.etcd = name
 	}
 }
 
-// describe returns what a virtual etcd is now. It makes the default one, or lets the call go to an empty one.
+// describe returns the state of the call's virtual etcd. If the default etcd is missing, describe creates it or
+// substitutes an empty one, depending on a.need.
 func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error) {
 	info, err := a.Describe(ctx)
 	if !store.IsMissing(err) || a.Name != store.Default {
 		return info, err
 	}
-	if a.need != needsAnswer {
+	if a.need != needsResponse {
 		switch named, err := s.hasNamedEtcds(ctx, a.need == needsEtcd); {
 		case err != nil:
 			return nil, err
@@ -57,7 +64,8 @@ func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error)
 		a.Cluster = virtual.Empty{}
 		return a.Describe(ctx)
 	}
-	if s.permit(s.options.Users.Table(), &a.caller, useOf(false)) != nil { // it may only watch
+	if s.permit(s.options.Users.Table(), &a.caller, useOf(false)) != nil {
+		// A read-only user may watch, but not create the etcd.
 		return nil, err
 	}
 	info, err = virtual.Call(ctx, a.Etcd, store.Create, new(store.Creation))
@@ -67,31 +75,35 @@ func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error)
 	return info, err
 }
 
-// census is what a node has last found out about the other etcds. That takes a request to each shard.
-type census struct {
-	turn  chan struct{} // has an element while a call uses what follows
-	named bool
-	taken time.Time
+// namedEtcdCache caches whether any etcd other than the default exists. Finding out takes a request to each shard.
+type namedEtcdCache struct {
+	// lock guards the fields below. It is a channel, so that waiting for it can be canceled.
+	lock      chan struct{}
+	named     bool
+	checkedAt time.Time
 }
 
-// censusLasts is how long a node goes by a census.
-const censusLasts = time.Second
+// namedEtcdCacheTTL is how long the cached result is used.
+const namedEtcdCacheTTL = time.Second
 
-// hasNamedEtcds reports whether there is another virtual etcd than the default one. With sure, a no is up to date.
+// hasNamedEtcds reports whether any virtual etcd other than the default exists. If sure is true, a negative result
+// comes from a scan that started after this call.
 func (s *Server) hasNamedEtcds(ctx context.Context, sure bool) (bool, error) {
-	c, asked := &s.census, time.Now()
+	c := &s.namedEtcds
+	asked := time.Now()
 	select {
-	case c.turn <- struct{}{}:
-		defer func() { <-c.turn }()
+	case c.lock <- struct{}{}:
+		defer func() { <-c.lock }()
 	case <-ctx.Done():
 		return false, status.FromContextError(ctx.Err()).Err()
 	}
-	if c.taken.After(asked) || time.Since(c.taken) < censusLasts && (c.named || !sure) {
+	if c.checkedAt.After(asked) || time.Since(c.checkedAt) < namedEtcdCacheTTL && (c.named || !sure) {
 		return c.named, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, virtual.TimeoutMax)
 	defer cancel()
-	began, named := time.Now(), false
+	began := time.Now()
+	named := false
 	for item, err := range s.options.Client.Scan(ctx, client.Prefix(store.KeyPrefix), client.KeysOnly()) {
 		if err != nil {
 			return false, virtual.StatusOf(err)
@@ -100,14 +112,17 @@ func (s *Server) hasNamedEtcds(ctx context.Context, sure bool) (bool, error) {
 		if !is || name == store.Default {
 			continue
 		}
-		_, err := virtual.Etcd{Cluster: s.options.Client, Name: name}.Describe(ctx) // a scan tells no types
-		if named = err == nil; named {
+		// Check that the key really holds an etcd, because a scan does not return types.
+		_, err := virtual.Etcd{Cluster: s.options.Client, Name: name}.Describe(ctx)
+		named = err == nil
+		if named {
 			break
 		}
 		if !store.IsMissing(err) && !store.IsOtherType(err) {
 			return false, err
 		}
 	}
-	c.named, c.taken = named, began
+	c.named = named
+	c.checkedAt = began
 	return named, nil
 }

@@ -53,7 +53,7 @@ func (c mixedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 func TestOnlyEtcdsCountAsNamedEtcds(t *testing.T) {
 	for want, names := range map[bool][]string{false: {"cache", "gone"}, true: {"cache", "real"}} {
 		s := &Server{options: Options{Client: mixedCluster{names: names}}}
-		s.census.turn = make(chan struct{}, 1)
+		s.namedEtcds.lock = make(chan struct{}, 1)
 		if got, err := s.hasNamedEtcds(t.Context(), true); got != want || err != nil {
 			t.Errorf("with the keys %s: got %v (%v), want %v", names, got, err, want)
 		}

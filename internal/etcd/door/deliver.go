@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// round sends each watcher what the feed or the last lookup has for it, and asks for what is still lacking.
+// round sends each watcher its events from the feed or from the last lookup. It starts a new lookup if watchers are
+// still behind.
 func (w *watchStream) round() error {
 	now := w.feed.now()
 	switch {
@@ -23,14 +24,16 @@ func (w *watchStream) round() error {
 	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
 	case now.err != nil:
-		if why := w.s.options.Refusal(); why != "" { // Later events happen at another cluster.
+		if why := w.s.options.Refusal(); why != "" {
+			// End the stream, because later events will happen at another cluster.
 			return status.Error(codes.Unavailable, why)
 		}
 	}
 	if err := w.catchUp(); err != nil {
 		return err
 	}
-	level, behind := true, (*watcher)(nil)
+	allCurrent := true
+	var behind *watcher
 	for _, x := range w.watchers {
 		if !x.isBehind(&now) {
 			if err := w.advance(x, &now); err != nil {
@@ -39,28 +42,28 @@ func (w *watchStream) round() error {
 		} else if behind == nil || x.next < behind.next {
 			behind = x
 		}
-		level = level && x.next == now.revision+1
+		allCurrent = allCurrent && x.next == now.revision+1
 	}
 	if behind != nil && w.lookup == nil {
 		w.lookUp(behind, &now)
 	}
-	if !level || w.progressAt == 0 || w.progressAt > now.revision {
+	if !allCurrent || w.progressAt == 0 || w.progressAt > now.revision {
 		return nil
 	}
 	w.progressAt = 0
 	return w.send(now.revision, &pb.WatchResponse{WatchId: allWatchers})
 }
 
-// isLive reports whether the watcher was there when the changes were made that it lacks.
-func (x *watcher) isLive() bool { return x.next > x.begun }
+// isLive reports whether the watcher's next revision is newer than the watcher itself.
+func (x *watcher) isLive() bool { return x.next > x.createdAt }
 
-// isBehind reports whether the watcher needs the history. It does for changes from before its time, so that a
-// compaction counts.
+// isBehind reports whether the watcher must read from the history instead of the feed. Revisions from before the
+// watcher was created always come from the history, so that it notices if they are compacted.
 func (x *watcher) isBehind(now *feedState) bool {
 	return x.next <= now.revision && (!x.isLive() || len(now.pieces) == 0 || x.next < now.pieces[0].from)
 }
 
-// advance sends a watcher what the feed has.
+// advance sends a watcher its new events from the feed.
 func (w *watchStream) advance(x *watcher, now *feedState) error {
 	if x.next > now.revision {
 		return nil
@@ -70,19 +73,20 @@ func (w *watchStream) advance(x *watcher, now *feedState) error {
 		first--
 	}
 	for i := first; i < len(now.pieces); i++ {
-		if err := w.tell(x, now.pieces[i].events, now.pieces[i].through); err != nil {
+		if err := w.sendEvents(x, now.pieces[i].events, now.pieces[i].through); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// lookUp asks for the history for the watcher that is furthest behind, and for those that can share the answer.
+// lookUp requests history for first, which is the watcher furthest behind, and for all that can share the result.
 func (w *watchStream) lookUp(first *watcher, now *feedState) {
 	l := &lookup{from: first.next, live: first.isLive(), wake: w.wake}
 	for _, x := range w.watchers {
 		if x.isBehind(now) && x.isLive() == l.live {
-			l.watchers, l.keys = append(l.watchers, x), append(l.keys, store.BoundsOf(x.Key, x.RangeEnd))
+			l.watchers = append(l.watchers, x)
+			l.keys = append(l.keys, store.BoundsOf(x.Key, x.RangeEnd))
 			l.previous = l.previous || x.PrevKv
 		}
 	}
@@ -90,14 +94,14 @@ func (w *watchStream) lookUp(first *watcher, now *feedState) {
 	w.feed.lookups.add(l)
 }
 
-// catchUp sends what the last lookup has found, if it is answered.
+// catchUp delivers the result of the pending lookup, if it has arrived.
 func (w *watchStream) catchUp() error {
 	l := w.lookup
-	if l == nil || l.answer.Load() == nil {
+	if l == nil || l.result.Load() == nil {
 		return nil
 	}
 	w.lookup = nil
-	e := l.answer.Load()
+	e := l.result.Load()
 	if err := w.checkRead(e.Events, e.err); err != nil {
 		return err
 	}
@@ -105,14 +109,15 @@ func (w *watchStream) catchUp() error {
 		if w.watchers[x.WatchId] != x || !e.covers(x.next, l.live) {
 			continue
 		}
-		if err := w.tellExcerpt(x, e); err != nil {
+		if err := w.sendExcerpt(x, e); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkRead says why a read of the history does not count. It may have waited long.
+// checkRead returns an error if the result of a history read must not be used. The read may have waited for a long
+// time, so the etcd's ID and the caller's rights are checked again.
 func (w *watchStream) checkRead(a *store.Events, err error) error {
 	switch {
 	case store.IsMissing(err), err == nil && a.ID != w.feed.id:
@@ -123,25 +128,26 @@ func (w *watchStream) checkRead(a *store.Events, err error) error {
 	return w.s.mayRead(w.call)
 }
 
-// tellExcerpt sends a watcher its part of an excerpt. If that ends within a large revision, the watcher reads this one
-// alone. But first it tries once more with the others, if it seems to be large only for them.
-func (w *watchStream) tellExcerpt(x *watcher, e *excerpt) error {
+// sendExcerpt sends a watcher its events from an excerpt. If the excerpt ends inside a large revision, the watcher
+// reads that revision separately. However, if none of that revision's events so far are for this watcher, it first
+// tries one more shared lookup.
+func (w *watchStream) sendExcerpt(x *watcher, e *excerpt) error {
 	if e.Compacted != 0 {
 		return w.cancel(x.WatchId, e.Compacted, "")
 	}
-	if err := w.tell(x, e.List, e.Next-1); err != nil || e.Skip == 0 {
+	if err := w.sendEvents(x, e.List, e.Next-1); err != nil || e.Skip == 0 {
 		return err
 	}
 	if x.stoppedAt != x.next && !slices.ContainsFunc(e.List, x.wants) {
 		x.stoppedAt = x.next
 		return nil
 	}
-	return w.tellLarge(x)
+	return w.sendLargeRevision(x)
 }
 
-// tellLarge sends a watcher one revision of any size, piece by piece. Clients join only fragments that follow each
-// other, so the stream sends nothing else meanwhile. A watcher that accepts no fragments needs room for all of it.
-func (w *watchStream) tellLarge(x *watcher) (err error) {
+// sendLargeRevision sends a watcher one revision of any size. Clients only reassemble consecutive fragments, so the
+// stream sends nothing else meanwhile. If the watcher does not accept fragments, the whole revision must fit in memory.
+func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 	defer w.memory.release()
 	var whole *response
 	var compacted int64
@@ -154,7 +160,8 @@ func (w *watchStream) tellLarge(x *watcher) (err error) {
 		})
 	}
 	switch {
-	case errors.Is(err, errTooLarge): // after a compaction clients read their keys again, and go on
+	case errors.Is(err, errTooLarge):
+		// Report a compaction, which makes clients read their keys again and continue.
 		return w.cancel(x.WatchId, x.next+1, "a revision is too large for one response: watch with fragments")
 	case err != nil:
 		return err
@@ -164,11 +171,13 @@ func (w *watchStream) tellLarge(x *watcher) (err error) {
 	return whole.end()
 }
 
-// readLarge reads a watcher's next revision, unless that is compacted. It tells keep the size of what it has not sent.
+// readLarge reads a watcher's next revision, unless it is compacted. After each piece it calls keep with the size of
+// the unsent events.
 func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *response, compacted int64, _ error) {
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: x.next, Previous: x.PrevKv,
 		Live: x.isLive()}
-	r, e := &response{w: w, x: x, through: x.next}, w.call.Retrying().Within(w.memory)
+	r := &response{w: w, x: x, through: x.next}
+	e := w.call.Retrying().Within(w.memory)
 	for more := true; more; {
 		a, err := virtual.Call(w.ctx, e, store.ReadEvents, &q)
 		if err := w.checkRead(a, err); err != nil {
@@ -183,13 +192,15 @@ func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *resp
 		if err := keep(r.bytes); err != nil {
 			return nil, 0, err
 		}
-		q.Skip, more = a.Skip, a.Skip != 0
+		q.Skip = a.Skip
+		more = a.Skip != 0
 	}
 	return r, 0, nil
 }
 
-// tell sends a watcher those events up to a revision that are for it. They are all that there are.
-func (w *watchStream) tell(x *watcher, events []*mvccpb.Event, through int64) error {
+// sendEvents sends a watcher its matching events up to the given revision, and advances it past that revision. So
+// events must include all of them.
+func (w *watchStream) sendEvents(x *watcher, events []*mvccpb.Event, through int64) error {
 	r := response{w: w, x: x, through: through}
 	if err := r.add(events); err != nil {
 		return err
@@ -197,17 +208,18 @@ func (w *watchStream) tell(x *watcher, events []*mvccpb.Event, through int64) er
 	return r.end()
 }
 
-// fragmentBytes is the size of the parts of a response, for watchers that accept parts.
+// fragmentBytes is the size at which a response is split, for watchers that accept fragments.
 const fragmentBytes = 1 << 20
 
-// response collects the events of a watcher up to a revision. That revision is in its header, and not the current one,
-// because some clients resume from there.
+// response collects a watcher's events up to the revision through. The header carries that revision instead of the
+// current one, because some clients resume from the header's revision.
 type response struct {
 	w       *watchStream
 	x       *watcher
 	through int64
-	list    []*mvccpb.Event // that is not sent yet
-	bytes   int             // of list
+	// list holds the unsent events, and bytes is their size.
+	list  []*mvccpb.Event
+	bytes int
 }
 
 func (r *response) add(events []*mvccpb.Event) error {
@@ -226,7 +238,8 @@ func (r *response) add(events []*mvccpb.Event) error {
 			}
 			r.list, r.bytes = nil, 0
 		}
-		r.list, r.bytes = append(r.list, e), r.bytes+size
+		r.list = append(r.list, e)
+		r.bytes += size
 	}
 	return nil
 }
@@ -240,10 +253,11 @@ func (r *response) end() error {
 
 // last moves the watcher past the response, and returns what is left to send, or nil.
 func (r *response) last() *pb.WatchResponse {
-	if r.x.next = r.through + 1; len(r.list) == 0 {
+	r.x.next = r.through + 1
+	if len(r.list) == 0 {
 		return nil
 	}
-	r.x.told = true
+	r.x.sentEvents = true
 	return &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.list}
 }
 
@@ -256,16 +270,17 @@ func (x *watcher) wants(e *mvccpb.Event) bool {
 		!slices.Contains(x.Filters, unwanted)
 }
 
-// tellIdle tells progress to the watchers that have asked for that, and have had no events for a while.
-func (w *watchStream) tellIdle() error {
+// sendIdleProgress sends a progress notification to each watcher that wants them and has had no events since the last
+// tick.
+func (w *watchStream) sendIdleProgress() error {
 	now := w.feed.now()
 	for id, x := range w.watchers {
-		if x.ProgressNotify && !x.told && x.next == now.revision+1 && now.err == nil {
+		if x.ProgressNotify && !x.sentEvents && x.next == now.revision+1 && now.err == nil {
 			if err := w.send(now.revision, &pb.WatchResponse{WatchId: id}); err != nil {
 				return err
 			}
 		}
-		x.told = false
+		x.sentEvents = false
 	}
 	return nil
 }

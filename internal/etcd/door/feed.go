@@ -19,16 +19,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A node with watchers has one watch of the names of all virtual etcds. It only says which one has changed, or in which
-// shard it may have missed that. The feed of that etcd then reads the new revisions, and keeps them for a moment.
-// Watchers that are further behind get the history; see history.go. So nothing waits for a slow client, and nothing is
-// buffered for it.
+// A node with watchers runs a single cluster watch on the keys of all virtual etcds. This watch only reports which etcd
+// has changed, or in which shard it may have missed changes. The etcd's feed then reads the new revisions and keeps
+// them briefly. Watchers that are further behind read the history; see history.go. So a slow client delays no other
+// client and needs no buffer.
 
-// What a feed keeps besides its last piece, and how long it waits after a failure.
+// feedRetention and feedBytesMax limit the older pieces that a feed keeps when it adds a new one. feedPause is the
+// delay after a failed read.
 const (
-	feedKeeps    = 2 * time.Second
-	feedBytesMax = 4 << 20
-	feedPause    = 200 * time.Millisecond
+	feedRetention = 2 * time.Second
+	feedBytesMax  = 4 << 20
+	feedPause     = 200 * time.Millisecond
 )
 
 // feed reads the events of a virtual etcd while it has streams of watchers at this node.
@@ -40,20 +41,23 @@ type feed struct {
 	stop    context.CancelFunc
 	lookups lookups
 
-	mu       sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu       sync.Mutex
 	state    feedState
 	streams  map[signal]struct{}
 	watchers int64
 }
 
-// feedState is what a feed knows. Its slices never change.
+// feedState is a snapshot of a feed. Its slices are immutable.
 type feedState struct {
 	revision int64
-	pieces   []piece // without gaps up to revision
-	err      error   // of the last read
+	// pieces holds the latest events, without gaps, up to revision.
+	pieces []piece
+	// err is the error of the last read.
+	err error
 }
 
-// piece has all events of some revisions.
+// piece holds all events of a range of revisions.
 type piece struct {
 	from, through int64
 	events        []*mvccpb.Event
@@ -61,7 +65,7 @@ type piece struct {
 	read          time.Time
 }
 
-// signal wakes a goroutine. Signals that it has not taken yet count as one.
+// signal wakes a goroutine. Pending signals are coalesced.
 type signal chan struct{}
 
 func newSignal() signal { return make(signal, 1) }
@@ -75,14 +79,16 @@ func (s signal) raise() {
 
 // feeds are the feeds of a node.
 type feeds struct {
-	names *follow.Follower // each feed is a user
+	// names watches the keys of all virtual etcds. Each running feed holds a reference to it.
+	names *follow.Follower
 
-	mu      sync.Mutex // guards what follows; it is taken before that of a feed
+	// mu guards the fields below. It must be acquired before feed.mu.
+	mu      sync.Mutex
 	byName  map[string]*feed
 	byShard map[int][]*feed
 }
 
-// join returns the feed of a virtual etcd, which wakes a stream from now on. leave must follow.
+// join subscribes wake to the feed of a virtual etcd, and starts the feed if necessary. The caller must call leave.
 func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, error) {
 	all := &s.feeds
 	all.mu.Lock()
@@ -91,7 +97,8 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		return nil, errStopping
 	}
 	f := all.byName[e.Name]
-	if f != nil && f.id != info.ID { // one of both was deleted
+	if f != nil && f.id != info.ID {
+		// The etcd was recreated, so either the feed or info is stale.
 		f.changed.raise()
 		return nil, status.Error(codes.Unavailable, "the virtual etcd has just been made anew")
 	}
@@ -102,10 +109,13 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)
 		if all.byName == nil {
-			all.byName, all.byShard = make(map[string]*feed), make(map[int][]*feed)
+			all.byName = make(map[string]*feed)
+			all.byShard = make(map[int][]*feed)
 		}
-		all.byName[e.Name], all.byShard[f.shard] = f, append(all.byShard[f.shard], f)
-		f.changed.raise() // it may have changed since info was read
+		all.byName[e.Name] = f
+		all.byShard[f.shard] = append(all.byShard[f.shard], f)
+		// The etcd may have changed since info was read.
+		f.changed.raise()
 		all.names.Join()
 		s.running.Go(func() {
 			defer all.names.Leave()
@@ -126,7 +136,8 @@ func (all *feeds) leave(f *feed, wake signal) {
 	defer all.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if delete(f.streams, wake); len(f.streams) == 0 {
+	delete(f.streams, wake)
+	if len(f.streams) == 0 {
 		all.removeLocked(f)
 	}
 }
@@ -145,8 +156,8 @@ func (all *feeds) removeLocked(f *feed) {
 	}
 }
 
-// newNames returns what wakes the feeds whose virtual etcds change. Its watch begins with an event for each shard, so
-// a feed misses nothing that happens before.
+// newNames returns the follower that wakes a feed when its virtual etcd changes. The watch starts with an event for
+// each shard, which wakes all feeds. So changes made before the watch starts are not missed.
 func (s *Server) newNames() *follow.Follower {
 	watch := func(ctx context.Context, _ func()) error {
 		w, err := s.options.Client.WatchNamesWithPrefix(ctx, store.KeyPrefix)
@@ -177,7 +188,7 @@ func (all *feeds) wake(e client.Event) {
 
 // run reads what is new whenever the feed is woken, until ctx ends or the virtual etcd is gone.
 func (f *feed) run(ctx context.Context) {
-	idle := time.NewTimer(feedKeeps)
+	idle := time.NewTimer(feedRetention)
 	defer idle.Stop()
 	for {
 		select {
@@ -194,11 +205,11 @@ func (f *feed) run(ctx context.Context) {
 		case err != nil && tick.Sleep(ctx, feedPause) == nil:
 			f.changed.raise()
 		}
-		idle.Reset(feedKeeps)
+		idle.Reset(feedRetention)
 	}
 }
 
-// read reads the next piece, and wakes the streams if there is something to tell.
+// read reads the next piece, and wakes the streams if the feed's state has changed.
 func (f *feed) read(ctx context.Context) error {
 	before := f.now()
 	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: before.revision + 1, Previous: true, Live: true})
@@ -209,12 +220,17 @@ func (f *feed) read(ctx context.Context) error {
 		return nil
 	}
 	f.update(func(s *feedState) {
-		switch s.err = err; {
+		s.err = err
+		switch {
 		case err != nil || a.Revision <= s.revision:
-		case a.Compacted != 0: // each watcher finds that out by itself
-			s.revision, s.pieces = a.Revision, nil
-		case a.Skip != 0: // a large revision, of which watchers read only their keys
-			s.revision, s.pieces = a.Next, nil
+		case a.Compacted != 0:
+			// Skip ahead. Each watcher discovers the compaction when it reads the history.
+			s.revision = a.Revision
+			s.pieces = nil
+		case a.Skip != 0:
+			// Skip a large revision. Watchers read it from the history, restricted to their own keys.
+			s.revision = a.Next
+			s.pieces = nil
 		default:
 			s.add(a)
 		}
@@ -240,7 +256,7 @@ func (f *feed) now() feedState {
 	return f.state
 }
 
-// piecesMax bounds the time that add takes.
+// piecesMax limits the number of older pieces that a feed keeps, which bounds the cost of add.
 const piecesMax = 64
 
 // add appends a piece, and drops those that no stream should need any more.
@@ -249,17 +265,21 @@ func (s *feedState) add(a *store.Events) {
 	for _, e := range a.List {
 		p.bytes += virtual.SizeOf(e)
 	}
-	keep, bytes := len(s.pieces), p.bytes
+	keep := len(s.pieces)
+	bytes := p.bytes
 	for ; keep > 0 && len(s.pieces)-keep < piecesMax; keep-- {
 		older := &s.pieces[keep-1]
-		if bytes += older.bytes; bytes > feedBytesMax || p.read.Sub(older.read) > feedKeeps {
+		bytes += older.bytes
+		if bytes > feedBytesMax || p.read.Sub(older.read) > feedRetention {
 			break
 		}
 	}
-	s.revision, s.pieces = p.through, slices.Concat(s.pieces[keep:], []piece{p})
+	s.revision = p.through
+	s.pieces = slices.Concat(s.pieces[keep:], []piece{p})
 }
 
-// addWatchers counts watchers that come or go. It returns false, and counts nothing, if there would be more than limit.
+// addWatchers adds n, which may be negative, to the number of watchers. If that would exceed limit, it changes nothing
+// and returns false.
 func (f *feed) addWatchers(n, limit int64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -28,17 +28,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 )
 
-// gateway serves gRPC services as JSON, at the paths that their descriptions name. etcd's own gateway would call them over another
-// connection, which has neither the client's host name nor its certificate.
+// gateway serves gRPC services as JSON, at the paths given in their protobuf annotations. We do not use etcd's own
+// gateway, because it forwards calls over a second connection, which loses the client's host name and certificate.
 type gateway struct {
 	*http.ServeMux
 	s *Server
 }
 
-// Limits of a request. Its bytes are in base64.
+// Limits of a request. A JSON body is larger than the gRPC message, because keys and values are in base64.
 const (
 	bodyBytesMax = 2 * messageBytesMax
-	bodyTimeout  = 30 * time.Second // unless it is a stream
+	// bodyTimeout limits the time to read the body of a unary call.
+	bodyTimeout = 30 * time.Second
 )
 
 var (
@@ -60,7 +61,8 @@ func newGateway(s *Server) *gateway {
 	return g
 }
 
-// probe answers a question about the node. It tells nothing of a virtual etcd, so it needs no rights.
+// probe returns the handler for a liveness or readiness check. It reveals nothing about any etcd, so it needs no
+// rights.
 func probe(passes func() bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if !passes() {
@@ -68,11 +70,12 @@ func probe(passes func() bool) http.HandlerFunc {
 			return
 		}
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		_, _ = io.WriteString(w, "ok\n") // the client may be gone
+		_, _ = io.WriteString(w, "ok\n") // The client may have disconnected.
 	}
 }
 
-// ServeHTTP implements http.Handler. Browsers are refused: any page could send a request in the name of their certificate.
+// ServeHTTP implements http.Handler. It refuses browsers, because any web page could otherwise send requests with the
+// browser's client certificate.
 func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Origin") != "" {
 		writeError(w, status.Error(codes.PermissionDenied, "the etcd port does not serve web pages"))
@@ -99,7 +102,8 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
 		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
 			x.single = !m.ClientStreams
-			x.w.Header().Set("Connection", "close") // a stream may end with a part of its body unread, and the next request would fail
+			// A stream may end with part of its body unread, which would break the next request on the connection.
+			x.w.Header().Set("Connection", "close")
 			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
 				return err
 			}
@@ -126,7 +130,7 @@ func pathsOf(service, method string) (paths []string) {
 	return paths
 }
 
-// route serves a method at its paths, and at those that etcd 3.3 had.
+// route registers a method under /v3, and under the prefix /v3beta that etcd 3.3 used.
 func (g *gateway) route(service, method string, handle func(*exchange) error) {
 	for _, path := range pathsOf(service, method) {
 		serve := func(w http.ResponseWriter, r *http.Request) { serveCall(w, r, handle) }
@@ -147,12 +151,13 @@ func serveCall(w http.ResponseWriter, r *http.Request, handle func(*exchange) er
 	x.body.R = &x.source
 	x.requests = json.NewDecoder(&x.body)
 	err = handle(x)
-	cancel() // A goroutine that receives may be waiting for memory.
+	// Wake the receiving goroutine, which may be waiting for memory.
+	cancel()
 	call.End()
 	x.end(err)
 }
 
-// contextOf gives a request the headers that it would have with gRPC.
+// contextOf returns a context with the metadata that the request would have as a gRPC call.
 func contextOf(r *http.Request) context.Context {
 	md := metadata.Pairs(authorityHeader, r.Host, "authorization", r.Header.Get("Authorization"), "user-agent", r.UserAgent())
 	for name, values := range r.Header {
@@ -166,22 +171,28 @@ func contextOf(r *http.Request) context.Context {
 // asJSON is a key in the context of each call that has come through the gateway.
 type asJSON struct{}
 
-// exchange is a request with its response. As a grpc.ServerStream it has only the methods that the services use.
+// exchange is an HTTP request and its response. It implements only those methods of grpc.ServerStream that the services
+// use.
 type exchange struct {
 	grpc.ServerStream
-	call   *admitrpc.Call
-	w      http.ResponseWriter
-	begun  bool // a response has been written
-	single bool // the client sends one request, for which an empty body may stand
+	call *admitrpc.Call
+	w    http.ResponseWriter
+	// begun is true once part of the response has been written.
+	begun bool
+	// single is true if the client sends exactly one message. An empty body then means an empty message.
+	single bool
 
-	sending sync.Mutex // guards ended
+	// sending guards ended.
+	sending sync.Mutex
 	ended   bool
 
-	reading  sync.Mutex // guards what follows
+	// reading guards the fields below.
+	reading  sync.Mutex
 	source   admittedBody
 	body     io.LimitedReader
 	requests *json.Decoder
-	drained  bool // the body has been read to its end, or must not be read any more
+	// drained is true if the body has been read to its end, or must no longer be read.
+	drained bool
 }
 
 // Context implements grpc.ServerStream.
@@ -209,7 +220,8 @@ func (x *exchange) RecvMsg(m any) error {
 	case err != nil && x.body.N == 0:
 		return status.Errorf(codes.ResourceExhausted, "the request has more than %d bytes", bodyBytesMax)
 	case errors.Is(err, io.EOF):
-		if x.drained = true; x.single {
+		x.drained = true
+		if x.single {
 			return nil
 		}
 		return io.EOF
@@ -219,9 +231,10 @@ func (x *exchange) RecvMsg(m any) error {
 	return nil
 }
 
-// admitParts asks again for a message whose parts take more memory than its text.
+// admitParts requests more memory if the decoded submessages will take more than the JSON text.
 func (x *exchange) admitParts(text []byte) (err error) {
-	switch parts := bytes.Count(text, []byte("{")); { // keys and values are in base64
+	// Each brace starts a submessage. Keys and values are in base64, so they contain none.
+	switch parts := bytes.Count(text, []byte("{")); {
 	case parts*partBytes > partsBytesMax:
 		err = status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", parts)
 	case parts*partBytes > max(len(text), admit.Small):
@@ -230,7 +243,7 @@ func (x *exchange) admitParts(text []byte) (err error) {
 	return err
 }
 
-// receiveOnly reads the request of a call that is no stream. An empty body stands for an empty message.
+// receiveOnly reads the request of a unary call. An empty body means an empty message.
 func (x *exchange) receiveOnly(m any) error {
 	x.single = true
 	return x.RecvMsg(m)
@@ -254,7 +267,7 @@ func (x *exchange) write(before string, m any, after string) error {
 	if err != nil {
 		return err
 	}
-	// The client may take any time to read. Meanwhile the text shows in the heap, and needs no promise.
+	// Release the promise now, because the client may read slowly. The encoded text already counts as part of the heap.
 	x.call.ReleaseReply()
 	if x.single {
 		x.call.Release()
@@ -268,16 +281,18 @@ func (x *exchange) write(before string, m any, after string) error {
 	return err
 }
 
-// end tells why a call has failed, and stops goroutines that still read or send.
+// end stops any goroutines that are still reading or sending. It then sends err to the client, if it is not nil.
 func (x *exchange) end(err error) {
 	if !x.reading.TryLock() {
-		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now()) // it fails only if the connection has
+		// Interrupt the blocked read. This fails only if the connection is broken.
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now())
 		x.reading.Lock()
 	}
 	x.drained = true
 	x.reading.Unlock()
 	if !x.sending.TryLock() {
-		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now()) // likewise
+		// Interrupt the blocked write.
+		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now())
 		x.sending.Lock()
 	}
 	x.ended = true
@@ -287,7 +302,8 @@ func (x *exchange) end(err error) {
 	case !x.begun:
 		writeError(x.w, err)
 	default:
-		_ = json.NewEncoder(x.w).Encode(map[string]any{"error": map[string]any{"code": s.Code(), "grpc_code": s.Code(), "message": s.Message()}}) // the client may be gone
+		// The error is ignored, because the client may have disconnected.
+		_ = json.NewEncoder(x.w).Encode(map[string]any{"error": map[string]any{"code": s.Code(), "grpc_code": s.Code(), "message": s.Message()}})
 	}
 }
 
@@ -295,7 +311,7 @@ func writeError(w http.ResponseWriter, err error) {
 	writeJSON(w, runtime.HTTPStatusFromCode(status.Code(err)), errorFields(err))
 }
 
-// errorFields has the fields of both etcd 3.5 and 3.6.
+// errorFields returns the JSON form of an error, with the fields of both etcd 3.5 and 3.6.
 func errorFields(err error) map[string]any {
 	s := status.Convert(err)
 	return map[string]any{"code": s.Code(), "error": s.Message(), "message": s.Message()}
@@ -304,5 +320,5 @@ func errorFields(err error) map[string]any {
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(v) // the client may be gone
+	_ = json.NewEncoder(w).Encode(v) // The client may have disconnected.
 }

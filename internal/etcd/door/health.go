@@ -32,7 +32,7 @@ func (s *Server) checkHealth(ctx context.Context) error {
 	}
 	c, may := s.identify(ctx, catalog.Read)
 	if may {
-		_, err := s.admitAndDescribeAs(ctx, purpose{turns: s.turns, use: catalog.Read, need: needsAnswer})
+		_, err := s.admitAndDescribeAs(ctx, purpose{turns: s.turns, use: catalog.Read, need: needsResponse})
 		return err
 	}
 	_, err := virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: s.healthTurns}.Describe(ctx)

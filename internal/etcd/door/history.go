@@ -10,46 +10,53 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
-// Watchers that are behind their feed read the history together. A stream asks for all its watchers with one lookup.
-// The feed reads one piece from the earliest revision that anybody waits for, with the keys of all lookups, and answers
-// those that begin in it. So watchers that resume at different revisions soon move as one, and the history is read a
-// few times instead of once for each. A stream that is busy sending has no lookup, so nobody waits for a slow client.
+// Watchers that are behind their feed share reads of the history. Each stream submits one lookup for its lagging
+// watchers. The feed reads one piece, which starts at the earliest requested revision and covers the keys of all
+// lookups. This completes every lookup that starts within the piece. So watchers that resume at different revisions
+// soon advance together, and the history is read a few times instead of once per watcher. A stream that is busy sending
+// submits no lookup, so a slow client delays no other.
 
 // lookup asks for the next piece of the history.
 type lookup struct {
-	watchers       []*watcher // only their stream uses them
-	keys           []store.Bounds
-	from           int64 // the first revision that one of them lacks
-	live, previous bool  // see store.EventsQuery
+	// watchers may be accessed only by the stream that owns them.
+	watchers []*watcher
+	keys     []store.Bounds
+	// from is the earliest revision that any of the watchers needs.
+	from int64
+	// live and previous have the same meaning as in store.EventsQuery.
+	live, previous bool
 
 	wake   signal
-	answer atomic.Pointer[excerpt]
+	result atomic.Pointer[excerpt]
 }
 
-// excerpt is a piece of the history. It has at least the keys of the lookups that it answers, and never changes.
+// excerpt is an immutable piece of the history. It covers at least the keys of the lookups that it completes.
 type excerpt struct {
-	*store.Events // nil if the read has failed
-	from          int64
-	err           error
+	// Events is nil if the read has failed.
+	*store.Events
+	from int64
+	err  error
 }
 
-// covers reports whether the excerpt says what becomes of a watcher that lacks a revision.
+// covers reports whether the excerpt applies to a watcher with the given next revision.
 func (e *excerpt) covers(next int64, live bool) bool {
 	switch {
 	case e.err != nil || next == e.from:
 		return true
-	case e.Compacted != 0: // a live watcher gets what is not swept yet
+	case e.Compacted != 0:
+		// A live watcher may still get compacted changes that have not been swept.
 		return !live && next < e.Compacted
 	}
 	return next < e.Next || next == e.Next && e.Skip != 0
 }
 
-// lookups are those that wait for a feed.
+// lookups holds the pending lookups of a feed.
 type lookups struct {
 	asked signal
 
-	mu      sync.Mutex // guards waiting
-	waiting []*lookup  // in the order of arrival
+	mu sync.Mutex
+	// waiting is in order of arrival, and is guarded by mu.
+	waiting []*lookup
 }
 
 func (all *lookups) add(l *lookup) {
@@ -65,17 +72,20 @@ func (all *lookups) remove(which func(*lookup) bool) {
 	all.waiting = slices.DeleteFunc(all.waiting, which)
 }
 
-// oldestEvery is how often a read begins at the lookup that has waited longest, so that earlier revisions starve none.
+// One in oldestEvery reads starts at the lookup that has waited longest, so that lookups of earlier revisions cannot
+// starve it.
 const oldestEvery = 4
 
-// gather returns the lookups that a read is for, and where it begins. They stay until they are answered.
+// gather selects the lookups for the read with the given sequence number. The read starts at first. The lookups stay in
+// the queue until they have a result.
 func (all *lookups) gather(read int) (first *lookup, together []*lookup) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if len(all.waiting) == 0 {
 		return nil, nil
 	}
-	if first = all.waiting[0]; read%oldestEvery != 0 {
+	first = all.waiting[0]
+	if read%oldestEvery != 0 {
 		first = slices.MinFunc(all.waiting, func(a, b *lookup) int { return cmp.Compare(a.from, b.from) })
 	}
 	for _, l := range all.waiting {
@@ -86,8 +96,8 @@ func (all *lookups) gather(read int) (first *lookup, together []*lookup) {
 	return first, together
 }
 
-// readHistory answers lookups until ctx ends. A read that is under way answers no later ones: they must notice a
-// compaction that came before them.
+// readHistory serves lookups until ctx ends. A read never serves lookups that arrive after it has started, because they
+// must observe any compaction that preceded them.
 func (f *feed) readHistory(ctx context.Context) {
 	for read := 1; ctx.Err() == nil; read++ {
 		first, together := f.lookups.gather(read)
@@ -101,19 +111,22 @@ func (f *feed) readHistory(ctx context.Context) {
 		q := store.EventsQuery{From: first.from, Through: f.now().revision, Live: first.live}
 		var keys []store.Bounds
 		for _, l := range together {
-			keys, q.Previous = append(keys, l.keys...), q.Previous || l.previous
+			keys = append(keys, l.keys...)
+			q.Previous = q.Previous || l.previous
 		}
 		q.Cover(keys)
 		e := &excerpt{from: q.From}
-		if e.Events, e.err = f.etcd.Retrying().Events(ctx, q); ctx.Err() != nil {
-			return // the streams learn why from the feed
+		e.Events, e.err = f.etcd.Retrying().Events(ctx, q)
+		if ctx.Err() != nil {
+			// The streams get the reason from the feed.
+			return
 		}
 		for _, l := range together {
 			if e.covers(l.from, l.live) {
-				l.answer.Store(e)
+				l.result.Store(e)
 				l.wake.raise()
 			}
 		}
-		f.lookups.remove(func(l *lookup) bool { return l.answer.Load() != nil })
+		f.lookups.remove(func(l *lookup) bool { return l.result.Load() != nil })
 	}
 }

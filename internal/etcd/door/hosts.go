@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
-// endpointsOf returns the addresses in an authority, at least one. Most clients send HOST:PORT. These are the others:
+// endpointsOf returns the addresses in an authority header, at least one. Most clients send HOST:PORT. Other forms are:
 //
 //	http://HOST:PORT                   etcdctl 3.4
 //	#initially=[HOST:PORT;HOST:PORT]   the Go client 3.5.0
@@ -51,19 +51,21 @@ func etcdAt(endpoint string) (name string, err error) {
 // urlsMax limits the addresses in a list of members. Clients keep a connection to each.
 const urlsMax = 5
 
-// addressesFor returns where a client can reach its virtual etcd, beginning with what it has called. nodes are the
-// addresses of the etcd ports that are up. They are added only if the client has called one of them or of the former
-// ones, with or without the name of its etcd before it. Otherwise it comes through a load balancer or a name for all
-// nodes, and may not reach single ones.
+// addressesFor returns the addresses to advertise to a client, starting with those that it has dialed. nodes lists the
+// etcd ports that are up. They are added only if the client has dialed a current or former node directly, with or
+// without its etcd's name as a prefix. Any other client uses a load balancer or a shared DNS name, and may be unable to
+// reach individual nodes.
 func addressesFor(called []string, etcd string, nodes, former []string) []string {
 	first := strings.ToLower(called[0])
-	named, _ := etcdAt(first) // the call was admitted
+	// The name was validated when the call was admitted.
+	named, _ := etcdAt(first)
 	known := slices.Concat(nodes, former)
 	for i, node := range known {
 		if port, is := strings.CutPrefix(node, "127.0.0.1:"); is && strings.Contains("."+first, ".localhost:") {
 			node = "localhost:" + port
 		}
-		if known[i] = strings.ToLower(node); named != "" {
+		known[i] = strings.ToLower(node)
+		if named != "" {
 			known[i] = named + "." + known[i]
 		}
 	}
@@ -71,7 +73,8 @@ func addressesFor(called []string, etcd string, nodes, former []string) []string
 		return called
 	}
 	nodes = known[:len(nodes)]
-	rank := func(node string) uint32 { return crc32.ChecksumIEEE([]byte(node + etcd)) } // etcds get different nodes
+	// Order the nodes differently for each etcd, to spread the load.
+	rank := func(node string) uint32 { return crc32.ChecksumIEEE([]byte(node + etcd)) }
 	slices.SortFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 	all := slices.Clone(called)
 	for _, node := range nodes {
@@ -83,11 +86,13 @@ func addressesFor(called []string, etcd string, nodes, former []string) []string
 	return all
 }
 
-// leadsTo reports whether a client can call an address, and then names the same virtual etcd, or none again.
+// leadsTo reports whether endpoint is a usable address that selects the etcd named. If named is empty, the address must
+// select no etcd.
 func leadsTo(endpoint, named string) bool {
 	if name, err := etcdAt(endpoint); err != nil || name != named {
 		return false
 	}
 	_, err := netip.ParseAddrPort(strings.TrimPrefix(endpoint, named+"."))
-	return named == "" || err != nil // no name can stand before an IP address
+	// An IP address cannot be prefixed with a name.
+	return named == "" || err != nil
 }

@@ -27,11 +27,11 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 		response, err = a.Within(memory).Range(ctx, q, memory.keep)
 		return err
 	})
-	return response, v.s.check(a, err)
+	return response, v.s.forgetIfMissing(a, err)
 }
 
-// RangeStream sends a range page by page. As in etcd, only the last message has the header, the count and whether there are more.
-// That message must also have the last keys: Kubernetes stops reading when it has as many as its limit.
+// RangeStream sends a range page by page. As in etcd, only the last message has Header, Count and More. That message
+// must also carry the last keys, because Kubernetes stops reading once it has reached its limit.
 func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServer) error {
 	a, err := v.s.admit(stream.Context(), catalog.Read)
 	if err != nil {
@@ -41,7 +41,7 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	defer memory.release()
 	var header *pb.ResponseHeader
 	var count, sent int64
-	return v.s.check(a, a.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+	return v.s.forgetIfMissing(a, a.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
 		if err := v.s.mayRead(a); err != nil {
 			return err
 		}
@@ -49,8 +49,11 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 			header, count = page.Header, page.Count
 		}
 		part := &pb.RangeResponse{Kvs: page.Kvs}
-		if sent += int64(len(page.Kvs)); !page.More || sent == q.Limit {
-			part.Header, part.Count, part.More = header, count, page.More
+		sent += int64(len(page.Kvs))
+		if !page.More || sent == q.Limit {
+			part.Header = header
+			part.Count = count
+			part.More = page.More
 		}
 		memory.handOver()
 		return stream.Send(&pb.RangeStreamResponse{RangeResponse: part})

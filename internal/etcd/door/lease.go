@@ -38,16 +38,19 @@ func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest
 	return call(ctx, v.s, store.Leases, q)
 }
 
-// LeaseKeepAlive renews together all leases that the client has named during the writes before. So a stream keeps
-// thousands of leases, however long a write takes, and each costs less the further the stream is behind.
+// LeaseKeepAlive batches all renewals that arrive while the previous batch is being written. So one stream can keep
+// thousands of leases alive even if writes are slow: the further it falls behind, the less each renewal costs.
 func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
-	if c, may := v.s.identify(stream.Context(), useOf(false)); may { // otherwise the first request fails
+	// A caller without rights gets its error from the first request instead.
+	if c, may := v.s.identify(stream.Context(), useOf(false)); may {
 		if err := v.s.checkLeader(stream.Context(), c.etcd); err != nil {
 			return err
 		}
 	}
-	waiting, ended := &keepAlives{added: newSignal(), taken: newSignal()}, make(chan error, 1)
-	go func() { ended <- waiting.receive(stream) }() // it ends with the call
+	waiting := &keepAlives{added: newSignal(), taken: newSignal()}
+	ended := make(chan error, 1)
+	// The goroutine exits when the call ends.
+	go func() { ended <- waiting.receive(stream) }()
 	for {
 		select {
 		case <-waiting.added:
@@ -62,15 +65,16 @@ func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) erro
 	}
 }
 
-// keepAlives are the requests of a stream that wait for a write.
+// keepAlives queues the renewal requests of a stream for the next batch.
 type keepAlives struct {
 	added, taken signal
 
-	mu  sync.Mutex // guards ids
+	// mu guards ids.
+	mu  sync.Mutex
 	ids []int64
 }
 
-// keepAlivesMax limits them. At the limit the stream is not read.
+// keepAlivesMax limits the queued requests. While the queue is full, the stream is not read.
 const keepAlivesMax = 1 << 16
 
 // receive adds requests until the client sends no more.
@@ -112,11 +116,12 @@ func (k *keepAlives) take() (ids []int64) {
 	return ids
 }
 
-// renewAll answers requests. It renews each lease once, because etcd's Go client repeats an unanswered request twice a
-// second. It renews them in the order of their IDs, so that each write changes few pages.
+// renewAll renews the requested leases, and responds to each request. It removes duplicates first, because etcd's Go
+// client repeats a pending request twice a second. It sorts the IDs, so that each write changes few pages.
 func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
 	admit.OwnerOf(stream.Context()).CountRequests(len(requests))
-	ctx := admit.WithOwner(stream.Context(), nil) // The leader must not queue renewals behind the client's other work.
+	// Remove the owner, so that the leader does not queue renewals behind the client's other work.
+	ctx := admit.WithOwner(stream.Context(), nil)
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
 		a, err := v.s.admitAs(ctx, purpose{turns: v.s.leaseTurns, use: useOf(false), continues: true})
 		if err != nil {
@@ -124,7 +129,7 @@ func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests [
 		}
 		renewed, err := a.KeepAlive(ctx, ids)
 		if err != nil {
-			return v.s.check(a, err)
+			return v.s.forgetIfMissing(a, err)
 		}
 		header := store.Header(renewed.ID, renewed.Revision)
 		for _, id := range requests {

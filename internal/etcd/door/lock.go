@@ -21,20 +21,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// A lock or election NAME is a queue of the keys NAME/LEASE, in the order of their creation. The first one holds it,
-// and each other one waits for the deletion of the one before it. Clients that build locks by themselves use the same
-// keys, so both kinds exclude each other. The services call the port as such a client does, with the caller's rights
-// and limits.
+// A lock or election NAME is a queue of the keys NAME/LEASE, ordered by creation. The owner of the first key holds the
+// lock, and every other owner waits for the deletion of the key before its own. Client-side lock libraries use the same
+// keys, so they interoperate with these services. The services call the port like such a client, with the caller's
+// rights and limits.
+//
+// A lockpb.Claim is a request to join a queue. A lockpb.Mandate, etcd's LeaderKey, identifies a key in a queue.
 
-// Errors of locks and elections. Clients know them by their words.
+// Errors of locks and elections. Clients match on their text.
 var (
-	errExpired     = status.Error(codes.Unknown, "mutex: session is expired")
-	errNotLeader   = status.Error(codes.Unknown, "election: not leader")
-	errNoneElected = status.Error(codes.Unknown, "election: no leader")
-	errNoMandate   = status.Error(codes.Unknown, `"leader" field must be provided`)
+	errExpired       = status.Error(codes.Unknown, "mutex: session is expired")
+	errNotLeader     = status.Error(codes.Unknown, "election: not leader")
+	errNoneElected   = status.Error(codes.Unknown, "election: no leader")
+	errNoLeaderField = status.Error(codes.Unknown, `"leader" field must be provided`)
 )
 
-// claimTTL is the time to live in seconds of the lease that a claim gets if it names none.
+// claimTTL is the time to live, in seconds, of the lease that is granted for a claim without one.
 const claimTTL = 60
 
 type lockService struct {
@@ -51,7 +53,7 @@ func registerLocks(to grpc.ServiceRegistrar, s *Server) {
 	to.RegisterService(&election, &lockService{s: s})
 }
 
-// lockPaths are where the gateway serves the services.
+// lockPaths maps each service to its path prefix in the JSON gateway.
 var lockPaths = map[string]string{"v3lockpb.Lock": "lock/", "v3electionpb.Election": "election/"}
 
 func (v *lockService) Lock(ctx context.Context, q *lockpb.Claim) (*lockpb.Locked, error) {
@@ -80,7 +82,7 @@ func (v *lockService) Campaign(ctx context.Context, q *lockpb.Claim) (*lockpb.El
 
 func (v *lockService) Proclaim(ctx context.Context, q *lockpb.Proclamation) (*lockpb.Done, error) {
 	if q.Leader == nil {
-		return nil, errNoMandate
+		return nil, errNoLeaderField
 	}
 	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, putOp(q.Leader, q.Value)))
 	switch {
@@ -94,7 +96,7 @@ func (v *lockService) Proclaim(ctx context.Context, q *lockpb.Proclamation) (*lo
 
 func (v *lockService) Resign(ctx context.Context, q *lockpb.Resignation) (*lockpb.Done, error) {
 	if q.Leader == nil {
-		return nil, errNoMandate
+		return nil, errNoLeaderField
 	}
 	remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: q.Leader.Key}}
 	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, &pb.RequestOp{Request: remove}))
@@ -115,9 +117,10 @@ func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holde
 	return holderOf(a.Header, a.Kvs[0]), nil
 }
 
-// Observe tells the leader, each value that it proclaims, and then its successor.
+// Observe streams the current leader, each value that it proclaims, and then its successors.
 func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServer) error {
-	ctx, first := stream.Context(), queueOf(q.Name, pb.RangeRequest_ASCEND)
+	ctx := stream.Context()
+	first := queueOf(q.Name, pb.RangeRequest_ASCEND)
 	for {
 		a, err := call(ctx, v.s, store.Range, first)
 		if err != nil {
@@ -126,7 +129,9 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 		watch := &pb.WatchCreateRequest{Key: first.Key, RangeEnd: first.RangeEnd, StartRevision: a.Header.Revision + 1}
 		var leader *mvccpb.KeyValue
 		if len(a.Kvs) > 0 {
-			leader, watch.Key, watch.RangeEnd = a.Kvs[0], a.Kvs[0].Key, nil
+			leader = a.Kvs[0]
+			watch.Key = a.Kvs[0].Key
+			watch.RangeEnd = nil
 			if err := stream.Send(holderOf(a.Header, leader)); err != nil {
 				return err
 			}
@@ -152,7 +157,7 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 	}
 }
 
-// acquire joins a queue, and returns when the claim is the first in it. lost is the error if its key is deleted before.
+// acquire joins a queue, and waits until the claim is first. It returns lost if the claim's key is deleted meanwhile.
 func (v *lockService) acquire(
 	ctx context.Context, q *lockpb.Claim, lost error,
 ) (*lockpb.Mandate, *pb.ResponseHeader, error) {
@@ -161,15 +166,18 @@ func (v *lockService) acquire(
 		return m, header, err
 	}
 	header, err = v.await(ctx, m, lost)
-	if err != nil { // the key would block the queue for as long as its lease is kept alive
+	if err != nil {
+		// Remove the key. Otherwise it would block the queue for as long as its lease is kept alive.
 		ctx, cancel := v.s.detach(ctx)
 		defer cancel()
-		_, _ = v.Resign(ctx, &lockpb.Resignation{Leader: m}) // if that fails, the key ends with its lease
+		// If this fails, the key is deleted when its lease expires.
+		_, _ = v.Resign(ctx, &lockpb.Resignation{Leader: m})
 	}
 	return m, header, err
 }
 
-// join puts the key of a claim. If it is there, it keeps its place. The header is nil unless the key is the first one.
+// join puts the key of a claim. An existing key keeps its position in the queue. The returned header is nil unless the
+// key is first.
 func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandate, *pb.ResponseHeader, error) {
 	m := &lockpb.Mandate{Name: q.Name, Lease: q.Lease}
 	if m.Lease == 0 {
@@ -180,9 +188,11 @@ func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandat
 		m.Lease = l.ID
 	}
 	m.Key = fmt.Appendf(nil, "%s/%x", q.Name, m.Lease)
-	own, first := rangeOp(&pb.RangeRequest{Key: m.Key}), rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
+	own := rangeOp(&pb.RangeRequest{Key: m.Key})
+	first := rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
 	same := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
-	ctx, cancel := v.s.detach(ctx) // a caller that leaves must not leave a key behind
+	// Wait for the result even if the client cancels, so that acquire can remove the key again.
+	ctx, cancel := v.s.detach(ctx)
 	defer cancel()
 	a, err := callAsStep(ctx, v.s, store.Txn, &pb.TxnRequest{
 		Compare: []*pb.Compare{same},
@@ -199,16 +209,18 @@ func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandat
 	if len(found) != 2 {
 		return nil, nil, status.Error(codes.Internal, "the leader has not answered with the queue")
 	}
-	if m.Rev = found[0].CreateRevision; found[1].CreateRevision != m.Rev {
+	m.Rev = found[0].CreateRevision
+	if found[1].CreateRevision != m.Rev {
 		return m, nil, nil
 	}
 	return m, a.Header, nil
 }
 
-// await returns when no key before that of a mandate is left.
+// await waits until the key of m is the first in its queue.
 func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, lost error) (*pb.ResponseHeader, error) {
 	before := queueOf(m.Name, pb.RangeRequest_DESCEND)
-	before.MaxCreateRevision, before.KeysOnly = m.Rev-1, true
+	before.MaxCreateRevision = m.Rev - 1
+	before.KeysOnly = true
 	for {
 		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(before)))
 		switch {
@@ -229,13 +241,13 @@ func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, lost error) 
 	}
 }
 
-// queueOf asks for the first or last key of a queue.
+// queueOf returns a request for the first or last key of a queue.
 func queueOf(name []byte, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
 	return &pb.RangeRequest{Key: slices.Concat(name, []byte{'/'}), RangeEnd: slices.Concat(name, []byte{'/' + 1}),
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: order, Limit: 1}
 }
 
-// whileHeld runs an operation if the key of a mandate is still the same.
+// whileHeld returns a transaction that runs op only if the key of m has not been deleted or recreated.
 func whileHeld(m *lockpb.Mandate, op *pb.RequestOp) *pb.TxnRequest {
 	created := &pb.Compare{Key: m.Key, Target: pb.Compare_CREATE,
 		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: m.Rev}}
@@ -266,9 +278,10 @@ func holderOf(h *pb.ResponseHeader, kv *mvccpb.KeyValue) *lockpb.Holder {
 // detached is a key in the contexts that detach returns.
 type detached struct{}
 
-// detach returns the context of a call that goes on without its client, until the server closes.
+// detach returns a context that outlives the client's call, and ends when the server closes.
 func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
-	ownerless := admit.WithOwner(context.WithoutCancel(call), nil) // A leader drops the work of an owner that has gone.
+	// Remove the owner, because the leader drops the work of an owner that has disconnected.
+	ownerless := admit.WithOwner(context.WithoutCancel(call), nil)
 	ctx, cancel := context.WithCancel(context.WithValue(ownerless, detached{}, true))
 	stop := context.AfterFunc(s.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
@@ -284,8 +297,10 @@ func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit fun
 		return err
 	}
 	defer release()
-	admitrpc.Keep(ctx)()            // The wait may take hours.
-	ctx = admit.WithOwner(ctx, nil) // The watcher needs no reservation of its own, and sends nothing to the client.
+	// Release the request's promise, because the wait may take hours.
+	admitrpc.Keep(ctx)()
+	// The watcher needs no reservation of its own, and sends nothing to the client.
+	ctx = admit.WithOwner(ctx, nil)
 	err = (&watchService{s: s}).Watch(&innerStream{ctx: ctx, request: q, visit: visit})
 	if errors.Is(err, io.EOF) {
 		return nil
@@ -293,11 +308,12 @@ func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit fun
 	return err
 }
 
-// innerStream is the stream of follow. It has only the methods that a watch uses.
+// innerStream is the in-process watch stream that follow uses. It implements only the methods that Watch calls.
 type innerStream struct {
 	grpc.ServerStream
-	ctx     context.Context
-	request *pb.WatchCreateRequest // nil once it is received
+	ctx context.Context
+	// request is nil once Recv has returned it.
+	request *pb.WatchCreateRequest
 	visit   func(*mvccpb.Event) error
 }
 
@@ -307,7 +323,8 @@ func (s *innerStream) Context() context.Context { return s.ctx }
 // Recv implements pb.Watch_WatchServer.
 func (s *innerStream) Recv() (*pb.WatchRequest, error) {
 	q := s.request
-	if s.request = nil; q == nil {
+	s.request = nil
+	if q == nil {
 		return nil, io.EOF
 	}
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}, nil

@@ -186,7 +186,7 @@ const jamCalls = 30
 // jam takes all turns of the busy group with puts, but for those that other calls have.
 func (c *stuckCluster) jam() {
 	var crowd []context.Context
-	for i := range turnsOfProcessor * runtime.GOMAXPROCS(0) {
+	for i := range turnsPerCPU * runtime.GOMAXPROCS(0) {
 		crowd = append(crowd, c.caller(busyGroup, fmt.Sprint("crowd", i)))
 		c.meet(crowd[i])
 	}
@@ -405,7 +405,7 @@ func TestOldSettingsDoIfNewOnesCannotBeRead(t *testing.T) {
 		known := c.caller(busyGroup, "a")
 		c.meet(known)
 		c.change(func() { c.refuse = map[string]error{"describe": client.ErrNoQuorum} })
-		time.Sleep(settingsLast + time.Second)
+		time.Sleep(settingsTTL + time.Second)
 		if err := c.get(known); err != nil {
 			c.Errorf("with old settings: %v", err)
 		}

@@ -13,22 +13,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
-// The size of a reply is not known in advance. So a call tells the leader how much it has room for. If the answer is
-// larger, the call gets a promise and runs again. A reply that is joined from several answers grows its promise. If
-// that fails, it drops what it has, waits for a larger promise, and starts over.
+// The size of a reply is not known in advance, so a call sends the leader a size limit. If the leader's response is
+// larger, the call gets an admit.Promise for the memory and runs again. A reply that is joined from several responses
+// grows its promise as they arrive. If the promise cannot grow, the call discards the responses, waits for a larger
+// promise, and starts over.
 
 const (
 	// jsonCopies replaces admit.ReplyCopies for JSON, which is larger, and is copied while it grows.
 	jsonCopies = 8
-	// tinyBytes is the largest answer that never waits, even if the client has not read its other replies.
+	// tinyBytes is the size up to which a response never waits for memory, even if the client has unread replies.
 	tinyBytes = 1 << 10
 
-	// A few reads at a time may bring trialBytes before they ask, so that a node with free memory reads a page only
-	// once. Together they bring at most the memory divided by trialShare.
+	// A trial read may return up to trialBytes before it has a promise, so that a node with free memory reads each page
+	// only once. All trial reads together may use 1/trialShare of the node's memory.
 	trialBytes = 4 << 20
 	trialShare = 32
 
-	// A reply may have the memory divided by replyShare, or replyBytesMax if that is more.
+	// A reply is limited to 1/replyShare of the node's memory, or to replyBytesMax if that is more.
 	replyShare    = 8
 	replyBytesMax = 256 << 20
 )
@@ -36,11 +37,12 @@ const (
 var (
 	errTooLarge = status.Error(codes.ResourceExhausted,
 		"the response is too large: ask with a limit, use RangeStream, or raise --memory")
-	// errStartOver tells replyMemory.join to drop the answers so far.
+	// errStartOver tells replyMemory.join to discard the responses so far.
 	errStartOver = errors.New("the reply has outgrown its memory")
 )
 
-// replyMemory is the memory for the next reply of a call. It implements virtual.Room. Its sizes are lengths of replies.
+// replyMemory accounts for the memory of a call's next reply. It implements virtual.Room. All sizes are reply lengths,
+// and are multiplied by copies to get the memory.
 type replyMemory struct {
 	server *Server
 	ctx    context.Context
@@ -51,27 +53,27 @@ type replyMemory struct {
 
 	promise *admit.Promise
 	granted int
-	// joining is true while the reply is put together from several answers, and kept is their size so far.
+	// joining is true while the reply is assembled from several responses, and kept is their size so far.
 	joining bool
 	kept    int
-	// latest is the size of the latest answer.
+	// latest is the size of the latest response.
 	latest  int
 	onTrial bool
-	// expected is the size of the range that is joined, or nil.
+	// expected is the cached size of the range that is being read, or nil.
 	expected *rangeSize
 }
 
 // newReplyMemory returns the memory for the replies of a call. The caller must release it.
 func (s *Server) newReplyMemory(ctx context.Context) *replyMemory {
-	m := &replyMemory{server: s, ctx: ctx, owner: admit.OwnerOf(ctx), copies: admit.ReplyCopies, take: takeInstead}
+	m := &replyMemory{server: s, ctx: ctx, owner: admit.OwnerOf(ctx), copies: admit.ReplyCopies, take: replaceRequestPromise}
 	if ctx.Value(asJSON{}) != nil {
 		m.copies = jsonCopies
 	}
 	return m
 }
 
-// takeInstead gives up the promise of a call's request, and waits for another one.
-func takeInstead(ctx context.Context, bytes int) (*admit.Promise, error) {
+// replaceRequestPromise releases the promise of a call's request, and waits for a new one.
+func replaceRequestPromise(ctx context.Context, bytes int) (*admit.Promise, error) {
 	admitrpc.Keep(ctx)()
 	return admitrpc.Take(ctx, bytes)
 }
@@ -84,7 +86,8 @@ func replyLimit(gate *admit.Gate) int {
 // Offer implements virtual.Room.
 func (m *replyMemory) Offer() int {
 	if m.latest > 0 {
-		m.fits(m.kept + withSlack(m.latest)) // The next answer is probably like the last one.
+		// Assume that the next response is about as large as the last.
+		m.fits(m.kept + withSlack(m.latest))
 	}
 	room := max(m.granted-m.kept, m.owner.Allowance())
 	if room >= trialBytes {
@@ -117,10 +120,10 @@ func (m *replyMemory) Await(length int) error {
 	return m.wait(withSlack(length))
 }
 
-// withSlack leaves room for an answer that has grown when it is read again.
+// withSlack adds a margin, because a response may have grown by the time it is read again.
 func withSlack(length int) int { return length + length/8 }
 
-// fits makes room for a reply if that takes no wait.
+// fits tries to get memory for a reply without waiting, and reports whether it succeeded.
 func (m *replyMemory) fits(length int) bool {
 	if length <= m.granted || length <= m.owner.Allowance()-admitrpc.Unsent(m.ctx) {
 		return true
@@ -148,7 +151,7 @@ func (m *replyMemory) wait(length int) (err error) {
 	return err
 }
 
-// ensure makes room for a reply whose length is known.
+// ensure gets memory for a reply of known length, waiting if necessary.
 func (m *replyMemory) ensure(length int) error {
 	if m.fits(length) {
 		return nil
@@ -156,7 +159,7 @@ func (m *replyMemory) ensure(length int) error {
 	return m.wait(length)
 }
 
-// join runs build until it has had room for all its answers. build calls keep after each one.
+// join calls build, and retries with more memory until all responses fit. build must call keep after each response.
 func (m *replyMemory) join(build func() error) error {
 	if expected := m.bounded(m.expected.get()); expected > tinyBytes {
 		if err := m.ensure(expected); err != nil {
@@ -170,7 +173,9 @@ func (m *replyMemory) join(build func() error) error {
 			m.expected.set(withSlack(m.kept))
 		}
 		need := m.kept + m.latest
-		m.joining, m.kept, m.latest = false, 0, 0
+		m.joining = false
+		m.kept = 0
+		m.latest = 0
 		if !errors.Is(err, errStartOver) {
 			return err
 		}
@@ -180,7 +185,7 @@ func (m *replyMemory) join(build func() error) error {
 	}
 }
 
-// keep notes the size of the answers that are joined so far.
+// keep records the total size of the responses joined so far, and gets memory for them.
 func (m *replyMemory) keep(length int) error {
 	m.kept = length
 	switch {
@@ -194,8 +199,8 @@ func (m *replyMemory) keep(length int) error {
 
 func (m *replyMemory) limit() int { return m.server.replyLimit / m.copies * admit.ReplyCopies }
 
-// guess returns the length to wait for if a joined reply has at least need bytes. It grows quickly, so that a reply
-// starts over only a few times, but not beyond half of the memory unless it must.
+// guess estimates the length of a joined reply that has at least need bytes. The estimate is generous, so that a reply
+// starts over only a few times. It exceeds half of the node's memory only if need requires that.
 func (m *replyMemory) guess(need int) int {
 	if need < store.PageBytes/2 {
 		return withSlack(need)
@@ -203,12 +208,13 @@ func (m *replyMemory) guess(need int) int {
 	return max(withSlack(need), min(4*need, m.limit(), m.server.options.Gate.Share(2)/m.copies))
 }
 
-// bounded limits a length that is known only from other calls, so that it cannot make this one too large.
+// bounded caps an estimate from other calls, so that a wrong estimate cannot make this call fail as too large.
 func (m *replyMemory) bounded(length int) int {
 	return min(length, m.server.options.Gate.Share(4)/m.copies)
 }
 
-// handOver lets the promise end when the call has encoded its next reply. It must not last while the client reads.
+// handOver passes the promise to the call, which releases it once the next reply is encoded. A promise must not be held
+// while the client reads.
 func (m *replyMemory) handOver() {
 	if m.promise != nil {
 		admitrpc.HoldForReply(m.ctx, m.promise)

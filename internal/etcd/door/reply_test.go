@@ -116,7 +116,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 		runs := c.withLargeValues(1)
 		answer := c.others
 		c.others = func(op string, request []byte) (reply.Reply, bool) {
-			time.Sleep(scoutTime / 10)
+			time.Sleep(sizeWaitMax / 10)
 			return answer(op, request)
 		}
 		c.heap.Store(fullHeap)
@@ -124,7 +124,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 			c.start(func() error { return c.get(admit.WithOwner(c.caller(idleGroup, "a"), c.gate.ByTag(1))) })
 			time.Sleep(time.Millisecond)
 		}
-		time.Sleep(scoutTime / 2)
+		time.Sleep(sizeWaitMax / 2)
 		c.expectGate("at a full node", 5, 0)
 		if runs.Load() != 1 {
 			c.Errorf("%d pages were read", runs.Load())

@@ -16,36 +16,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Some clients send their first endpoint as the authority on all connections, also after that node has failed. They
-// need the other addresses most then, so the port must still know that one as a node's.
+// Some clients send their first endpoint as the authority on all connections, even after that node has failed. That is
+// when they most need the other addresses, so the port must still recognize the address of a failed node.
 
-// roster has the addresses of the etcd ports that this node has seen. A file keeps them, one in each line.
+// roster holds the addresses of all etcd ports that this node has seen. They are saved in a file, one per line.
 type roster struct {
-	mu   sync.Mutex // guards seen
+	// mu guards seen.
+	mu   sync.Mutex
 	seen map[string]time.Time
 }
 
-// Limits of a roster.
+// The roster is updated at the interval rosterEvery, and holds at most rosterMax addresses.
 const (
 	rosterEvery = 5 * time.Second
-	rosterMax   = 4096 // addresses
+	rosterMax   = 4096
 )
 
 func (s *Server) followNodes() {
 	unsaved := false
 	for tick.Sleep(s.ctx, rosterEvery) == nil {
-		if unsaved = s.roster.note(s.options.Nodes()) || unsaved; !unsaved {
+		unsaved = s.roster.note(s.options.Nodes()) || unsaved
+		if !unsaved {
 			continue
 		}
 		lines := strings.Join(s.roster.former(nil, nil), "\n") + "\n"
 		err := disk.WriteFile(vfs.Default, s.options.RosterFile, []byte(lines))
-		if unsaved = err != nil; unsaved {
+		unsaved = err != nil
+		if unsaved {
 			s.options.Logger.Debug("cannot save the addresses of the etcd ports", "error", err)
 		}
 	}
 }
 
-// load notes the addresses of a file. Without it, only clients that call a former node get no other addresses.
+// load adds the addresses from a file. It ignores errors, whose only effect is that clients that dial a former node
+// learn no other addresses.
 func (r *roster) load(path string) {
 	saved, _ := os.ReadFile(path)
 	r.note(strings.Fields(string(saved)))
@@ -59,7 +63,8 @@ func (r *roster) note(up []string) (added bool) {
 	now := time.Now()
 	for _, addr := range up {
 		_, known := r.seen[addr]
-		r.seen[addr], added = now, added || !known
+		r.seen[addr] = now
+		added = added || !known
 	}
 	if len(r.seen) <= rosterMax {
 		return added
@@ -71,8 +76,8 @@ func (r *roster) note(up []string) (added bool) {
 	return added
 }
 
-// former returns addresses at which nodes have been. A node may have failed before this one joined, and the map has
-// no etcd ports. So it also counts as having been at its own host, with the port of the first node that is up.
+// former returns the addresses that nodes have had. A node may have failed before this one joined, and the shard map
+// lists no etcd ports. So former also guesses an address for each node that is down: its host, with the port of up[0].
 func (r *roster) former(up []string, m *shardmap.Map) []string {
 	r.mu.Lock()
 	all := slices.Collect(maps.Keys(r.seen))
@@ -80,7 +85,8 @@ func (r *roster) former(up []string, m *shardmap.Map) []string {
 	if m == nil || len(up) == 0 {
 		return all
 	}
-	_, port, _ := net.SplitHostPort(up[0]) // without a port, no client has called the result
+	// On an error the port is empty, and the resulting addresses match no client's endpoint.
+	_, port, _ := net.SplitHostPort(up[0])
 	for _, n := range m.Nodes {
 		host, _, err := net.SplitHostPort(n.Addr)
 		if err == nil && n.State == shardmap.NodeDown {

@@ -43,47 +43,54 @@ type Client interface {
 
 // Options of a Server. All but Gate, TLS, Passwords and HasQuorum are required.
 type Options struct {
-	Listener  net.Listener
-	TLS       *tls.Config // it should verify certificates that clients show; nil: plain text
+	Listener net.Listener
+	// TLS is nil for plain text. It should verify any certificate that a client presents.
+	TLS       *tls.Config
 	Client    Client
 	Gate      *admit.Gate
 	Users     *access.Users
 	Passwords access.Given
-	TempDir   string // for snapshots while they are sent
+	// TempDir holds snapshots while they are sent.
+	TempDir string
 	// RosterFile keeps the addresses that Nodes has returned.
 	RosterFile string
 	// Nodes returns the addresses of the etcd ports of all nodes that are up, this one first. It must not block.
 	Nodes func() []string
 	// Ready reports whether the node serves, and is not about to stop.
 	Ready func() bool
-	// Refusal returns why clients belong at another cluster, or "" if they may stay. It must not block.
+	// Refusal returns the reason why clients must move to another cluster, or "" if they may stay. It must not block.
 	Refusal func() string
 	// HasQuorum returns false if most replicas of a group seem to be down or out of reach. It must not block.
 	HasQuorum func(raft.GroupID) bool
-	// Observe is told each call that has ended, with the full name of its method. For a stream, took is negative.
+	// Observe is called at the end of each call, with the full method name. For a stream, took is negative.
 	Observe func(method string, took time.Duration, err error)
 	Logger  *slog.Logger
 }
 
 // Server serves the etcd port.
 type Server struct {
-	options  Options
-	ctx      context.Context // ends with Close
-	stop     context.CancelFunc
-	stopping chan struct{} // is closed when Close begins
+	options Options
+	// ctx is canceled by Close.
+	ctx  context.Context
+	stop context.CancelFunc
+	// stopping is closed when Close begins.
+	stopping chan struct{}
 	running  sync.WaitGroup
 	grpc     *admitrpc.Server
 	http     *http.Server
 
-	tenants    tenants
-	turns      *virtual.Turns
-	leaseTurns *virtual.Turns // for keep-alives: a lease must not end because other calls wait
+	tenants tenants
+	turns   *virtual.Turns
+	// leaseTurns is used only for keep-alives, so that a lease does not expire because other calls are queued.
+	leaseTurns *virtual.Turns
 	feeds      feeds
-	census     census
+	namedEtcds namedEtcdCache
 	roster     roster
 	watchers   atomic.Int64
-	calls      atomic.Int64  // in progress, without streams
-	snapshots  chan struct{} // has an element for each snapshot that is being sent
+	// calls counts the unary calls in progress.
+	calls atomic.Int64
+	// snapshots is a semaphore for the snapshots that are being sent.
+	snapshots chan struct{}
 
 	// healthTurns limits the health checks of callers without rights.
 	healthTurns *virtual.Turns
@@ -91,7 +98,7 @@ type Server struct {
 
 	// replyLimit is the length of the largest reply.
 	replyLimit int
-	// trials counts the reads that may bring trialBytes.
+	// trials counts the trial reads in progress. See trialBytes.
 	trials atomic.Int64
 	spares spares
 	sizes  rangeSizes
@@ -99,21 +106,30 @@ type Server struct {
 
 // Limits of the port.
 const (
-	messageBytesMax  = store.RequestBytesMax + 512<<10
-	streamsMax       = 16 << 10 // of a connection
-	windowBytes      = 64 << 10 // what a client can send on a stream that waits
+	messageBytesMax = store.RequestBytesMax + 512<<10
+	// streamsMax limits the concurrent streams of a connection.
+	streamsMax = 16 << 10
+	// windowBytes is how much a client can send on a stream that is not being read.
+	windowBytes      = 64 << 10
 	snapshotsMax     = 2
 	handshakeTimeout = 5 * time.Second
-	idleTimeout      = 2 * time.Minute // of a connection for JSON
-	bufferBytes      = 4 << 10         // for reading a connection. Thousands of them are nearly idle
-	workers          = 256             // goroutines whose stacks serve one call after another
-	turnsOfProcessor = 8               // in each group; see virtual.Turns
+	// idleTimeout applies to JSON connections.
+	idleTimeout = 2 * time.Minute
+	// bufferBytes is a connection's read buffer. It is small, because there can be thousands of nearly idle
+	// connections.
+	bufferBytes = 4 << 10
+	// workers is the number of goroutines that gRPC reuses for calls, to avoid growing a new stack for each.
+	workers = 256
+	// turnsPerCPU sets the number of turns of each group. See virtual.Turns.
+	turnsPerCPU = 8
 )
 
-// Limits of the parts of a request, such as compares. An empty one takes two bytes on the wire, and partBytes in memory.
+// Limits on the submessages of a request, such as compares. An empty one takes two bytes on the wire, but partBytes in
+// memory.
 const (
-	partBytes     = 128
-	partsBytesMax = 8 << 20 // far more than the largest transaction that is allowed
+	partBytes = 128
+	// partsBytesMax is far more than the largest valid transaction needs.
+	partsBytesMax = 8 << 20
 )
 
 // Serve starts a server. Close ends it, and closes the listener.
@@ -122,11 +138,12 @@ func Serve(o Options) *Server {
 		replyLimit: replyLimit(o.Gate), roster: roster{seen: make(map[string]time.Time)}}
 	s.sizes.seed = maphash.MakeSeed()
 	s.roster.load(o.RosterFile)
-	s.census.turn = make(chan struct{}, 1)
+	s.namedEtcds.lock = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.feeds.names = s.newNames()
-	turns := turnsOfProcessor * runtime.GOMAXPROCS(0)
-	s.turns, s.leaseTurns = virtual.NewTurns(turns, s.groupOf), virtual.NewTurns(turns, s.groupOf)
+	turns := turnsPerCPU * runtime.GOMAXPROCS(0)
+	s.turns = virtual.NewTurns(turns, s.groupOf)
+	s.leaseTurns = virtual.NewTurns(turns, s.groupOf)
 	s.healthTurns = virtual.NewTurns(1, s.groupOf)
 	s.grpc = s.newGRPCServer()
 	json := newGateway(s)
@@ -145,8 +162,10 @@ func Serve(o Options) *Server {
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: withPeer,
 		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
-	forGRPC, forHTTP := admitrpc.NewBranch(s.ctx, o.Listener.Addr()), admitrpc.NewBranch(s.ctx, o.Listener.Addr())
-	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) }) // a branch only fails when it is closed
+	forGRPC := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
+	forHTTP := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
+	// Serve fails only when its listener is closed.
+	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) })
 	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
 	s.running.Go(func() { s.split(forGRPC, forHTTP) })
 	s.running.Go(s.followNodes)
@@ -181,7 +200,7 @@ func acceptGzip() grpc.ServerOption {
 	return grpc.RPCDecompressor(grpc.NewGZIPDecompressor())
 }
 
-// errStopping ends streams when the node stops. Clients go on at another one.
+// errStopping ends streams when the node stops. Clients then reconnect to another node.
 var errStopping = status.Error(codes.Unavailable, "the node is stopping")
 
 // Close sends clients to other nodes, and answers the calls in progress until ctx ends. Then it ends all connections.
@@ -189,7 +208,8 @@ var errStopping = status.Error(codes.Unavailable, "the node is stopping")
 func (s *Server) Close(ctx context.Context) error {
 	err := s.options.Listener.Close()
 	s.drain(ctx)
-	s.feeds.mu.Lock() // no feed starts after this
+	// Cancel under the lock, so that no feed can start afterwards.
+	s.feeds.mu.Lock()
 	s.stop()
 	s.feeds.mu.Unlock()
 	s.grpc.Stop()
@@ -200,12 +220,13 @@ func (s *Server) Close(ctx context.Context) error {
 
 // Limits of drain.
 const (
-	drainMax   = 3 * time.Second
-	drainQuiet = 250 * time.Millisecond // for calls and responses that are on their way
+	drainMax = 3 * time.Second
+	// drainQuiet is the polling interval. It gives requests and responses in flight time to arrive.
+	drainQuiet = 250 * time.Millisecond
 )
 
-// drain waits until the clients have left. One that does not read its streams never leaves, so drain also ends when
-// there are no calls any more.
+// drain waits until the clients have disconnected. A client that does not read its streams never does, so drain also
+// returns after two consecutive polls without a unary call.
 func (s *Server) drain(ctx context.Context) {
 	close(s.stopping)
 	ctx, cancel := context.WithTimeout(ctx, drainMax)
@@ -213,7 +234,8 @@ func (s *Server) drain(ctx context.Context) {
 	s.running.Go(func() {
 		var servers sync.WaitGroup
 		servers.Go(s.grpc.GracefulStop)
-		servers.Go(func() { _ = s.http.Shutdown(ctx) }) // Close ends what is left
+		// If Shutdown times out, Close ends the remaining connections.
+		servers.Go(func() { _ = s.http.Shutdown(ctx) })
 		servers.Wait()
 		cancel()
 	})
@@ -226,7 +248,8 @@ func (s *Server) drain(ctx context.Context) {
 
 // Stats are the gauges of a server.
 type Stats struct {
-	Etcds    int // that were used here lately
+	// Etcds is the number of virtual etcds recently used at this node.
+	Etcds    int
 	Watchers int
 }
 
@@ -242,7 +265,8 @@ func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerI
 	return a, err
 }
 
-// observeStream reserves the memory of a stream, and observes it. It tells no time: a stream lasts as long as its client likes.
+// observeStream reserves memory for a stream, runs it, and reports its result. It reports no duration, because the
+// client decides how long a stream lasts.
 func (s *Server) observeStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	reserve := reserveStream
 	if info.FullMethod == pb.Lease_LeaseKeepAlive_FullMethodName {

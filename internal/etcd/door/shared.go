@@ -50,7 +50,7 @@ func hasSharedValue(e *mvccpb.Event) bool {
 	return max(len(e.Kv.GetValue()), len(e.PrevKv.GetValue())) >= sharedBytesMin
 }
 
-// encodeShared encodes a response with events. Its large values become pieces of the result, and must never change.
+// encodeShared encodes a response with events. The result references large values, so they must never be modified.
 func encodeShared(r *pb.WatchResponse) (wire.Encoded, error) {
 	var e sharingEncoder
 	e.message(&pb.WatchResponse{Header: r.Header, WatchId: r.WatchId, Fragment: r.Fragment})

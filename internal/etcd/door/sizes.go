@@ -10,16 +10,16 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Hundreds of clients often list the same range at once. If each of them read a page only to learn its size, the
-// leader would be too busy to serve any. So one finds it out, and the others wait for memory before they read.
+// Hundreds of clients often list the same range at once. If each of them read a page only to learn its size, the leader
+// would be too busy to serve any. So one call learns the size, and the others reserve that much before they read.
 
 const (
 	rangeSizesMax = 1024
-	// scoutTime is how long a call waits for another one to learn the size of their range.
-	scoutTime = time.Second
+	// sizeWaitMax is how long a call waits for another call to learn the size of the same range.
+	sizeWaitMax = time.Second
 )
 
-// rangeSizes has the sizes of ranges that were read lately. A range replaces any other one in its slot.
+// rangeSizes is a direct-mapped cache of the sizes of recently read ranges.
 type rangeSizes struct {
 	seed  maphash.Seed
 	slots [rangeSizesMax]atomic.Pointer[rangeSize]
@@ -34,7 +34,8 @@ type rangeSize struct {
 	first sync.Once
 }
 
-// find returns the size of a range, or nil if the request returns at most one key. The caller must set it.
+// find returns the cache entry for a range, or nil if the request returns at most one key. The caller must set the
+// entry's size after reading.
 func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
 	if q.CountOnly || len(q.RangeEnd) == 0 || q.Limit == 1 {
 		return nil
@@ -53,7 +54,7 @@ func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest
 	} else if size.get() == 0 {
 		select {
 		case <-size.known:
-		case <-time.After(scoutTime):
+		case <-time.After(sizeWaitMax):
 		case <-ctx.Done():
 		}
 	}

@@ -18,13 +18,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Protocols are those that the TLS configuration should offer. HTTP/2 is only for gRPC, whose clients know nothing else.
+// Protocols lists the ALPN protocols that the TLS configuration should offer. HTTP/1.1 comes first, so that only gRPC
+// clients, which support nothing else, get HTTP/2.
 var Protocols = []string{"http/1.1", "h2"}
 
-// http2Begins is how each connection with HTTP/2 begins, and no other.
-const http2Begins = "PRI"
+// http2Prefix is the start of the HTTP/2 connection preface.
+const http2Prefix = "PRI"
 
-// acceptPause is the wait after the listener has failed, for example for lack of files.
+// acceptPause is the delay after Accept has failed, for example for lack of file descriptors.
 const acceptPause = 100 * time.Millisecond
 
 // split gives each connection to the server for its protocol.
@@ -42,7 +43,7 @@ func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
 			case err != nil:
 				s.options.Logger.Debug("a client of the etcd port did not begin", "from", raw.RemoteAddr(), "error", err)
 				raw.Close()
-			case string(c.begun) == http2Begins:
+			case string(c.peeked) == http2Prefix:
 				forGRPC.Give(c)
 			default:
 				s.giveToHTTP(c, forHTTP)
@@ -51,7 +52,7 @@ func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
 	}
 }
 
-// refusalTime is how long a client has to read why its connection is refused.
+// refusalTime is how long a refused client has to read the error response.
 const refusalTime = 500 * time.Millisecond
 
 // giveToHTTP passes a connection on if the node has memory for it. Otherwise it answers the first request with the reason.
@@ -62,39 +63,43 @@ func (s *Server) giveToHTTP(c *conn, forHTTP *admitrpc.Branch) {
 		return
 	}
 	defer c.Close()
-	text, _ := json.Marshal(errorFields(err)) // Strings and numbers cannot fail.
+	// Marshaling strings and numbers cannot fail.
+	text, _ := json.Marshal(errorFields(err))
 	refusal := &http.Response{
 		StatusCode: http.StatusServiceUnavailable, ProtoMajor: 1, ProtoMinor: 1, Close: true,
 		Header:        http.Header{"Content-Type": {"application/json"}},
 		ContentLength: int64(len(text)), Body: io.NopCloser(bytes.NewReader(text)),
 	}
 	if c.SetDeadline(time.Now().Add(refusalTime)) == nil && refusal.Write(c) == nil {
-		_, _ = io.Copy(io.Discard, c) // Closing with unread bytes would reset the connection, and lose the response.
+		// Closing with unread bytes would reset the connection, and lose the response.
+		_, _ = io.Copy(io.Discard, c)
 	}
 }
 
 // conn is a connection whose first bytes have been read.
 type conn struct {
 	net.Conn
-	begun []byte
-	tls   credentials.TLSInfo // zero without TLS
+	peeked []byte
+	// tls is the zero value for a plain-text connection.
+	tls credentials.TLSInfo
 }
 
-// open does the handshake of TLS, and reads the first bytes.
+// open performs the TLS handshake, and reads the first bytes.
 func (s *Server) open(raw net.Conn) (*conn, error) {
 	defer context.AfterFunc(s.ctx, func() { raw.Close() })()
 	if err := raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw, begun: make([]byte, len(http2Begins))}
+	c := &conn{Conn: raw, peeked: make([]byte, len(http2Prefix))}
 	if s.options.TLS != nil {
 		secure := tls.Server(raw, s.options.TLS)
 		if err := secure.Handshake(); err != nil {
 			return nil, err
 		}
-		c.Conn, c.tls.State = secure, secure.ConnectionState()
+		c.Conn = secure
+		c.tls.State = secure.ConnectionState()
 	}
-	if _, err := io.ReadFull(c.Conn, c.begun); err != nil {
+	if _, err := io.ReadFull(c.Conn, c.peeked); err != nil {
 		return nil, err
 	}
 	return c, raw.SetDeadline(time.Time{})
@@ -102,15 +107,16 @@ func (s *Server) open(raw net.Conn) (*conn, error) {
 
 // Read implements net.Conn.
 func (c *conn) Read(b []byte) (int, error) {
-	if len(c.begun) == 0 {
+	if len(c.peeked) == 0 {
 		return c.Conn.Read(b)
 	}
-	n := copy(b, c.begun)
-	c.begun = c.begun[n:]
+	n := copy(b, c.peeked)
+	c.peeked = c.peeked[n:]
 	return n, nil
 }
 
-// handshaken are the credentials of a gRPC server whose connections come from open. It uses no other method.
+// handshaken provides gRPC credentials for connections on which open has already done the handshake. The server calls
+// only the two methods below.
 type handshaken struct {
 	credentials.TransportCredentials
 }
@@ -123,7 +129,7 @@ func (handshaken) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, e
 // Info implements credentials.TransportCredentials.
 func (handshaken) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
-// withPeer tells calls over HTTP/1 who their client is, as gRPC does.
+// withPeer adds the peer to the context of an HTTP/1 connection, as gRPC does.
 func withPeer(ctx context.Context, c net.Conn) context.Context {
 	return peer.NewContext(ctx, c.(*admitrpc.Conn).Peer())
 }

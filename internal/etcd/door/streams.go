@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// streamBytes is the heap and the stacks of an idle stream.
+	// streamBytes is the heap and stack memory of an idle stream.
 	streamBytes = 20 << 10
-	// Vital streams without a reservation may take the memory divided by spareShare, and a connection may have
-	// sparesMax of them.
+	// Vital streams without a reservation (see reserveVitalStream) may use 1/spareShare of the node's memory in total.
+	// Each connection may have sparesMax of them.
 	spareShare = 32
 	sparesMax  = 64
 )
@@ -26,8 +26,8 @@ func reserveStream(ctx context.Context) (release func(), err error) {
 	return func() { owner.Release(streamBytes) }, nil
 }
 
-// reserveVitalStream is reserveStream for renewing leases and waiting for locks. Those must still work when watches
-// have taken all that can be reserved.
+// reserveVitalStream is like reserveStream, but falls back on a spare budget. It is for streams that renew leases or
+// wait for locks, which must still work when watches have reserved all memory.
 func (s *Server) reserveVitalStream(ctx context.Context) (release func(), err error) {
 	owner := admit.OwnerOf(ctx)
 	release, err = reserveStream(ctx)

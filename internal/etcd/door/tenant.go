@@ -18,14 +18,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// tenant is a virtual etcd as this node knows it, to limit its calls.
+// tenant holds this node's rate limiter for a virtual etcd.
 type tenant struct {
 	calls *rate.Limiter
-	asked atomic.Int64 // when its settings were read, in unix ms
+	// readAt is when the etcd's settings were last read, in Unix milliseconds.
+	readAt atomic.Int64
 }
 
-// settingsLast is how long a node goes by the settings that it has read.
-const settingsLast = 30 * time.Second
+// settingsTTL is how long a node caches the settings of an etcd.
+const settingsTTL = 30 * time.Second
 
 // tenants are the virtual etcds that exist and were used lately.
 type tenants struct{ byName sync.Map }
@@ -38,23 +39,23 @@ func (all *tenants) count() (n int) {
 }
 
 func (all *tenants) forgetIdle(ctx context.Context) {
-	for tick.Sleep(ctx, settingsLast) == nil {
+	for tick.Sleep(ctx, settingsTTL) == nil {
 		for name, t := range all.byName.Range {
-			if time.Now().UnixMilli()-t.(*tenant).asked.Load() > 2*settingsLast.Milliseconds() {
+			if time.Now().UnixMilli()-t.(*tenant).readAt.Load() > 2*settingsTTL.Milliseconds() {
 				all.byName.Delete(name)
 			}
 		}
 	}
 }
 
-// note keeps the settings that were just read.
+// note creates or updates a tenant from settings that were just read.
 func (all *tenants) note(name string, info *store.Info) *tenant {
 	burst := int(min(info.MaxRate, 1<<30))
 	known, _ := all.byName.LoadOrStore(name, &tenant{calls: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
 	t := known.(*tenant)
 	t.calls.SetLimit(rate.Limit(info.MaxRate))
 	t.calls.SetBurst(burst)
-	t.asked.Store(time.Now().UnixMilli())
+	t.readAt.Store(time.Now().UnixMilli())
 	return t
 }
 
@@ -67,14 +68,14 @@ type purpose struct {
 	continues bool
 }
 
-// admitted is a call that may go on.
+// admitted is a call that has passed the checks of admit.
 type admitted struct {
 	caller
 	virtual.Etcd
 	need need
 }
 
-// admit finds the virtual etcd of a call, and checks the caller's rights and the limit of calls.
+// admit finds the virtual etcd of a call, and checks the caller's rights and the rate limit.
 func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
 	p := purpose{turns: s.turns, use: use}
 	if use&catalog.Write != 0 {
@@ -118,7 +119,7 @@ func (s *Server) groupOf(etcd string) raft.GroupID {
 	return owner.Group
 }
 
-// count counts a call against the limit of its virtual etcd.
+// count charges a call to the rate limit of its virtual etcd.
 func (s *Server) count(ctx context.Context, a *admitted) error {
 	known, _ := s.tenants.byName.Load(a.Name)
 	t, _ := known.(*tenant)
@@ -130,7 +131,8 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 			return nil
 		case err == nil:
 			t = s.tenants.note(a.Name, info)
-		case t == nil || store.IsMissing(err) || ctx.Err() != nil: // otherwise the old settings will do
+		case t == nil || store.IsMissing(err) || ctx.Err() != nil:
+			// In all other cases, the call continues with the cached settings.
 			return err
 		}
 	}
@@ -140,13 +142,13 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 	return nil
 }
 
-// isDue reports whether the settings should be read again. Only one caller is told so.
+// isDue reports whether the settings should be read again. It returns true to only one of several concurrent callers.
 func (t *tenant) isDue(now time.Time) bool {
-	asked := t.asked.Load()
-	return now.UnixMilli()-asked > settingsLast.Milliseconds() && t.asked.CompareAndSwap(asked, now.UnixMilli())
+	asked := t.readAt.Load()
+	return now.UnixMilli()-asked > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(asked, now.UnixMilli())
 }
 
-// call runs an operation for a client, which is sent the response next.
+// call admits and runs an operation. The memory of the response stays reserved until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	a, err := s.admit(ctx, useOf(op.Reads()))
 	if err != nil {
@@ -155,17 +157,17 @@ func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A
 	memory := s.newReplyMemory(ctx)
 	defer memory.handOver()
 	response, err := virtual.Call(ctx, a.Within(memory), op, q)
-	return response, s.check(a, err)
+	return response, s.forgetIfMissing(a, err)
 }
 
-// callAsStep runs an operation for a call that may wait afterwards, and so must hold no promise.
+// callAsStep is like call, but releases the memory at once. It is for callers that may block afterwards.
 func callAsStep[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	defer admitrpc.HoldForReply(ctx, nil)
 	return call(ctx, s, op, q)
 }
 
-// check forgets a virtual etcd that is gone. It returns err.
-func (s *Server) check(a *admitted, err error) error {
+// forgetIfMissing removes the tenant if err says that its etcd does not exist. It returns err.
+func (s *Server) forgetIfMissing(a *admitted, err error) error {
 	if err != nil && store.IsMissing(err) {
 		s.tenants.byName.Delete(a.Name)
 	}

@@ -20,10 +20,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// One goroutine sends everything of a stream. It works in rounds: it takes the feed's revision, brings each watcher nearer to that, and
-// then tells progress if all have reached it. So progress never overtakes an event, and no watcher waits for it.
+// A single goroutine sends all responses of a stream. It works in rounds: it reads the feed's revision, advances each
+// watcher towards it, and responds to a pending progress request if all watchers have reached it. So a progress
+// notification never overtakes an event, and never delays a watcher.
 
-// allWatchers is the ID in a response that is about no single watcher.
+// allWatchers is the watch ID of a response that does not belong to a particular watcher.
 const allWatchers = -1
 
 type watchService struct {
@@ -40,25 +41,34 @@ type watchStream struct {
 	memory *replyMemory
 	feed   *feed
 	wake   signal
-	info   *store.Info   // as last read
-	limit  *rate.Limiter // a stream that asks too often has to wait
+	// info is the most recently read state of the etcd.
+	info *store.Info
+	// limit throttles the stream's requests.
+	limit *rate.Limiter
 
-	watchers    map[int64]*watcher
-	nextID      int64
-	lookup      *lookup // for the watchers that are behind; nil: none is under way
-	progressAt  int64   // the client has asked for progress when this was the revision; 0: it has not
-	wantsLeader bool    // the stream ends if the group has none
-	beat        *time.Ticker
+	watchers map[int64]*watcher
+	nextID   int64
+	// lookup is the pending history lookup for lagging watchers, or nil.
+	lookup *lookup
+	// progressAt is the revision at the time of the pending progress request, or 0 if there is none.
+	progressAt int64
+	// wantsLeader is true if the stream must end when the group has no leader.
+	wantsLeader    bool
+	progressTicker *time.Ticker
 }
 
 // watcher is a watch of a range of keys.
 type watcher struct {
 	*pb.WatchCreateRequest
-	next  int64 // the first revision that it has not been sent
-	begun int64 // the revision when it was created
-	told  bool  // it has been sent events since the last beat
+	// next is the first revision that has not been sent.
+	next int64
+	// createdAt is the etcd's revision when the watcher was created.
+	createdAt int64
+	// sentEvents is true if events were sent since the last progress tick.
+	sentEvents bool
 
-	stoppedAt int64 // the last revision that was too large to be read with other watchers
+	// stoppedAt is the last revision that was too large for a shared lookup.
+	stoppedAt int64
 }
 
 func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
@@ -68,7 +78,8 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 	w.memory = v.s.newReplyMemory(ctx)
 	w.memory.take = takeForWatch
 	err := w.serve()
-	switch { // after these errors clients would give up their watches
+	// Replace the errors after which clients would give up their watches instead of retrying.
+	switch {
 	case errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader:
 		return status.Error(codes.Unavailable, "the virtual etcd has no leader")
 	case errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests):
@@ -93,10 +104,12 @@ func (w *watchStream) serve() error {
 			w.release(x)
 		}
 	}()
-	w.beat = time.NewTicker(d.ProgressInterval)
-	defer w.beat.Stop()
-	requests, failed := make(chan *pb.WatchRequest), make(chan error, 1)
-	go w.receive(requests, failed) // it ends with the call
+	w.progressTicker = time.NewTicker(d.ProgressInterval)
+	defer w.progressTicker.Stop()
+	requests := make(chan *pb.WatchRequest)
+	failed := make(chan error, 1)
+	// The goroutine exits when the call ends.
+	go w.receive(requests, failed)
 	for err == nil {
 		users := w.s.options.Users.Table()
 		if err = w.s.permit(users, &w.call.caller, catalog.Read); err == nil {
@@ -108,8 +121,8 @@ func (w *watchStream) serve() error {
 		select {
 		case q := <-requests:
 			err = w.handle(q)
-		case <-w.beat.C:
-			err = w.tellIdle()
+		case <-w.progressTicker.C:
+			err = w.sendIdleProgress()
 		case <-w.wake:
 		case <-users.Replaced():
 		case err = <-failed:
@@ -122,7 +135,7 @@ func (w *watchStream) serve() error {
 	return err
 }
 
-// receive passes on the client's requests. A client that sends no more still gets events.
+// receive forwards the client's requests. A client that has closed its sending side still gets events.
 func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- error) {
 	for {
 		q, err := w.stream.Recv()
@@ -133,7 +146,8 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 			return
 		}
 		w.memory.owner.CountRequests(1)
-		admitrpc.Keep(w.ctx)() // The stream may be waiting for memory, and must hold no promise then.
+		// Release the request's promise. The stream may be waiting for memory, and must not hold one meanwhile.
+		admitrpc.Keep(w.ctx)()
 		select {
 		case requests <- q:
 		case <-w.ctx.Done():
@@ -142,19 +156,19 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 	}
 }
 
-// watcherBytes is the size of keys and filters for which a watcher counts once more, so that the limit of watches bounds their memory.
+// A watcher counts as one more watch for every watcherBytes of keys and filters, so that MaxWatches also bounds memory.
 const watcherBytes = 4 << 10
 
 // emptyWatcherBytes is the memory of a watcher without its keys and filters.
 const emptyWatcherBytes = 320
 
-// weigh returns how often a watcher counts against the limit of its virtual etcd, and its memory.
+// weigh returns how many watches a watcher counts as, and how much memory it needs.
 func weigh(q *pb.WatchCreateRequest) (count int64, bytes int) {
 	bytes = len(q.Key) + len(q.RangeEnd) + 4*len(q.Filters) + len(q.ProtoReflect().GetUnknown())
 	return 1 + int64(bytes/watcherBytes), emptyWatcherBytes + bytes
 }
 
-// reserve counts a new watcher, or returns why there is no room for it.
+// reserve accounts for a new watcher. If a limit is reached, it returns the reason for the refusal.
 func (w *watchStream) reserve(q *pb.WatchCreateRequest) (why string) {
 	count, bytes := weigh(q)
 	if err := w.memory.owner.Reserve(bytes); err != nil {
@@ -228,7 +242,7 @@ func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int6
 	return q.StartRevision > 0 && w.info.IsLostHistory(q.StartRevision-1, revision)
 }
 
-// describe reads the state of the virtual etcd, whose revision the feed will reach.
+// describe refreshes w.info, and wakes the feed if it is behind.
 func (w *watchStream) describe() error {
 	info, err := w.call.Retrying().Describe(w.ctx)
 	switch {
@@ -242,13 +256,14 @@ func (w *watchStream) describe() error {
 }
 
 func (w *watchStream) note(info *store.Info) {
-	w.info, w.limit = info, w.s.tenants.note(w.call.Name, info).calls
+	w.info = info
+	w.limit = w.s.tenants.note(w.call.Name, info).calls
 	if info.Revision > w.feed.now().revision {
 		w.feed.changed.raise()
 	}
 }
 
-// create answers the request for a watcher. revision is the latest one that is known.
+// create handles a request to create a watcher. revision is the latest known revision.
 func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 	if len(q.Key) == 0 {
 		q.Key = []byte{0}
@@ -274,19 +289,20 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		q.WatchId = w.nextID
 		w.nextID++
 	}
-	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, begun: revision}
+	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, createdAt: revision}
 	if x.next == 0 {
 		x.next = revision + 1
 	}
 	w.watchers[q.WatchId] = x
 	err := w.send(revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
-	if err == nil && w.resumesLostHistory(q, revision) { // after a compaction clients read their keys again
+	if err == nil && w.resumesLostHistory(q, revision) {
+		// Report a compaction, which makes clients read their keys again.
 		return w.cancel(q.WatchId, revision, "the virtual etcd was imported or restored at an earlier revision")
 	}
 	return err
 }
 
-// cancel ends a watcher. compacted is the first revision that could be watched, if that is the reason.
+// cancel ends a watcher. If the reason is a compaction, compacted is the oldest revision that can be watched.
 func (w *watchStream) cancel(id, compacted int64, why string) error {
 	if w.watchers[id] == nil {
 		return nil
@@ -294,7 +310,8 @@ func (w *watchStream) cancel(id, compacted int64, why string) error {
 	w.release(w.watchers[id])
 	delete(w.watchers, id)
 	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: why}
-	if compacted != 0 { // as in etcd, the header has no revision from which a client could resume
+	if compacted != 0 {
+		// As in etcd, the header has no revision, so that a client cannot resume from it.
 		return w.send(0, r)
 	}
 	return w.send(w.feed.now().revision, r)

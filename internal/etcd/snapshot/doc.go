@@ -1,6 +1,8 @@
-// Package snapshot converts between a virtual etcd and the file of etcdctl snapshot save, which is a bbolt database followed by its SHA-256.
+// Package snapshot imports and exports virtual etcds in the format of "etcdctl snapshot save": a bbolt database
+// followed by its SHA-256.
 //
-// Both directions carry the latest version of each key, the leases and the current revision. They carry no history, users or members.
+// Both directions preserve the latest version of each key, the leases and the current revision, but no history, users
+// or members. Sizes in this table are in bytes:
 //
 //	bucket  key                                        value
 //	key     revision 8, '_', number 8, 't' if deleted  mvccpb.KeyValue

@@ -10,10 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// Load creates a virtual etcd with the leases of the file and the latest version of each key. Earlier revisions count as compacted.
-// Clients cannot use the etcd until it is complete. If Load fails, it removes the etcd again.
+// Load creates a virtual etcd with the leases of the file and the latest version of each key. Earlier revisions count
+// as compacted. Clients cannot use the etcd until it is complete. If Load fails, it removes the etcd again.
 func (f *File) Load(ctx context.Context, e virtual.Etcd, settings store.Settings) (*store.Info, error) {
-	// Without the answer to this call, nobody would remove the etcd.
+	// Ignore cancellation here. Without the response we would not know that there is an etcd to clean up.
 	info, err := virtual.Call(context.WithoutCancel(ctx), e, store.Create, &store.Creation{Settings: settings, Loading: true})
 	if err != nil {
 		return nil, err
@@ -34,9 +34,11 @@ func (f *File) Load(ctx context.Context, e virtual.Etcd, settings store.Settings
 func abandon(ctx context.Context, e virtual.Etcd, id uint64, cause error) (*store.Info, error) {
 	info, err := e.Describe(ctx)
 	switch {
-	case store.IsMissing(err), err == nil && info.ID != id: // somebody else has removed it
+	case store.IsMissing(err), err == nil && info.ID != id:
+		// Somebody else has removed the etcd.
 		return nil, cause
-	case err == nil && !info.Loading: // only the answer to the last part was lost
+	case err == nil && !info.Loading:
+		// The import is complete. Only the response to its last part was lost.
 		return info, nil
 	case err == nil:
 		err = e.Drop(ctx, store.Deletion{ID: id})
@@ -47,7 +49,8 @@ func abandon(ctx context.Context, e virtual.Etcd, id uint64, cause error) (*stor
 	return nil, cause
 }
 
-// A part has up to partBytes, unless it is one larger key. Each key or lease counts entryBytes more, which limits their number.
+// A part holds up to partBytes, or a single larger key. Each key or lease is charged an extra entryBytes, which limits
+// the number of entries in a part.
 const (
 	partBytes  = 1 << 20
 	entryBytes = 256
@@ -57,9 +60,11 @@ const (
 func (f *File) parts(ctx context.Context, send func(*store.Part) error) error {
 	part, size := &store.Part{Leases: make(map[int64]int64)}, 0
 	makeRoom := func(bytes int) (err error) {
-		if bytes += entryBytes; size > 0 && size+bytes > partBytes {
+		bytes += entryBytes
+		if size > 0 && size+bytes > partBytes {
 			err = send(part)
-			part, size = &store.Part{Leases: make(map[int64]int64)}, 0
+			part = &store.Part{Leases: make(map[int64]int64)}
+			size = 0
 		}
 		size += bytes
 		return err

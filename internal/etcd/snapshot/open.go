@@ -20,25 +20,32 @@ import (
 
 // File is a snapshot that has been checked. It keeps the names of the keys in memory, but not their values.
 type File struct {
-	Revision    int64 // the current one
-	HasChecksum bool  // false for the database of a member, in which damage to a value goes unnoticed
-	HasAuth     bool  // it has users, which Load ignores
-	// LaterWrites counts the writes in a member's log that are later than its database. Some may have changed nothing.
+	// Revision is the current revision of the snapshot.
+	Revision int64
+	// HasChecksum is false for a member's database file. Damaged values cannot be detected in such a file.
+	HasChecksum bool
+	// HasAuth is true if the snapshot contains users. Load ignores them.
+	HasAuth bool
+	// LaterWrites counts the writes in a member's log that its database does not contain yet. Some may be no-ops.
 	LaterWrites int
 
-	file    *os.File
-	lock    *bbolt.DB // keeps an etcd from opening the file
+	file *os.File
+	// lock holds bbolt's file lock, so that no etcd can open the file.
+	lock    *bbolt.DB
 	pages   pages
 	buckets map[string][]byte
-	latest  map[string]int64 // for each key that exists, the position of its last change in the key bucket
-	leases  map[int64]int64  // time to live by ID
+	// latest maps each live key to the position of its last change in the key bucket.
+	latest map[string]int64
+	// leases maps lease IDs to their time to live.
+	leases map[int64]int64
 	// applied is the index of the last Raft entry that the database contains.
 	applied uint64
 }
 
 // Open reads and checks the file of etcdctl snapshot save, or the file member/snap/db of an etcd that is stopped.
 func Open(ctx context.Context, path string) (*File, error) {
-	info, err := os.Stat(path) // opening a named pipe would block
+	// Check the file's type first, because opening a named pipe would block.
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +66,7 @@ func Open(ctx context.Context, path string) (*File, error) {
 // Close releases the file.
 func (f *File) Close() {
 	if f.lock != nil {
-		_ = f.lock.Close() // nothing was written
+		_ = f.lock.Close()
 	}
 	_ = f.file.Close()
 }
@@ -67,7 +74,8 @@ func (f *File) Close() {
 const (
 	wanted      = "want a file from etcdctl snapshot save"
 	lockTimeout = 200 * time.Millisecond
-	sectorBytes = 512 // a database has a multiple of it, so the rest is the checksum
+	// A database's size is a multiple of sectorBytes, so any remainder is the checksum.
+	sectorBytes = 512
 )
 
 // open checks the file as a whole, and finds its buckets.
@@ -79,9 +87,11 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 		return errors.New("the file is empty: " + wanted)
 	}
 	if f.file, err = os.Open(path); err != nil {
-		return errors.Unwrap(err) // without the path
+		// Strip the path from the error, because the caller adds it.
+		return errors.Unwrap(err)
 	}
-	f.lock, err = bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout}) // it reads only the first two pages
+	// bbolt.Open reads only the first two pages, so damage elsewhere cannot crash it.
+	f.lock, err = bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
 		return errors.New("a running etcd has locked the file: stop it, or use etcdctl snapshot save")
@@ -92,7 +102,12 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 	}
 	var root uint64
 	var used int64
-	if err := f.lock.View(func(tx *bbolt.Tx) error { root, used = uint64(tx.Cursor().Bucket().Root()), tx.Size(); return nil }); err != nil {
+	err = f.lock.View(func(tx *bbolt.Tx) error {
+		root = uint64(tx.Cursor().Bucket().Root())
+		used = tx.Size()
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	if err := f.checkSize(info.Size(), used); err != nil {
@@ -100,10 +115,14 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 	}
 	size := uint64(f.lock.Info().PageSize)
 	f.pages = pages{f.file, size, uint64(used) / size}
-	return f.pages.newWalk(func(name, bucket []byte) error { f.buckets[string(name)] = bucket; return nil }).page(root, 0)
+	addBucket := func(name, bucket []byte) error {
+		f.buckets[string(name)] = bucket
+		return nil
+	}
+	return f.pages.newWalk(addBucket).page(root, 0)
 }
 
-// checkSize checks that the file is complete, and its checksum if it has one.
+// checkSize checks that the file is complete, and verifies its checksum if it has one.
 func (f *File) checkSize(size, used int64) error {
 	rest := size % sectorBytes
 	switch {
@@ -182,7 +201,7 @@ func (f *File) eachChange(ctx context.Context, visit func(position int64, kv *mv
 	})
 }
 
-// revisionMax leaves room for all revisions to come.
+// revisionMax is the highest revision accepted. It leaves enough headroom that later writes cannot overflow.
 const revisionMax = 1 << 62
 
 // revisionOf reads what revisionKey wrote.
@@ -196,8 +215,8 @@ func revisionOf(key []byte) (revision int64, deleted, ok bool) {
 	return int64(n), deleted, n <= revisionMax
 }
 
-// readMeta raises the revision to that of the last compaction, which may have removed the last changes if they were deletions.
-// It also reads the applied index.
+// readMeta raises the revision to that of the last compaction, which may have removed the last changes if they were
+// deletions. It also reads the applied index.
 func (f *File) readMeta(key, value []byte) error {
 	if string(key) == "consistent_index" && len(value) == 8 {
 		f.applied = binary.BigEndian.Uint64(value)

@@ -6,24 +6,27 @@ import (
 	"io"
 )
 
-// pages reads the trees of a bbolt file. bbolt itself trusts its pages: a damaged one makes it panic, fault or loop until memory is
-// exhausted. Numbers are in the byte order of the machine.
+// pages reads the B+trees of a bbolt file. We do not use bbolt for this, because a damaged page can make it panic,
+// fault, or loop until memory is exhausted. Numbers are in native byte order, and sizes below are in bytes.
 //
-//	page            ID 8, kind 2, count of elements 2, further pages 4, elements
+//	page            ID 8, kind 2, number of elements 2, overflow pages 4, elements
 //	branch element  offset 4, size of the key 4, child page 8
 //	leaf element    flags 4, offset 4, size of the key 4, size of the value 4; the offset counts from the element
 //	bucket          root page 8, sequence 8; if the root is 0, a leaf page follows
 type pages struct {
-	file        io.ReaderAt
-	size, count uint64 // bytes of a page; pages in use
+	file io.ReaderAt
+	// size is the page size in bytes, and count is the number of pages in use.
+	size, count uint64
 }
 
 const (
-	headerBytes  = 16 // of a page, and of a bucket
+	// headerBytes is the size of both a page header and a bucket header.
+	headerBytes  = 16
 	elementBytes = 16
 	branchPage   = 1
 	leafPage     = 2
-	depthMax     = 64 // of a tree
+	// depthMax limits the depth of a tree.
+	depthMax = 64
 )
 
 var native = binary.NativeEndian
@@ -35,7 +38,7 @@ func damaged(format string, args ...any) error {
 // visitor is called for the entries of a bucket in order. It may keep its arguments.
 type visitor func(key, value []byte) error
 
-// bucket visits the bucket that a value of the root tree describes. nil is an empty one.
+// bucket visits the entries of a bucket, given its value in the root tree. A nil value is an empty bucket.
 func (p pages) bucket(value []byte, visit visitor) error {
 	switch {
 	case value == nil:
@@ -53,7 +56,8 @@ type walk struct {
 	pages
 	visit visitor
 	seen  map[uint64]bool
-	last  []byte // the key that was visited last
+	// last is the most recently visited key.
+	last []byte
 }
 
 func (p pages) newWalk(visit visitor) *walk {

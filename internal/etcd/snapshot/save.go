@@ -19,10 +19,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// The buckets that have data. etcd expects the others too.
+// Names of etcd's buckets; see the package comment. Save also creates emptyBuckets, because etcd expects them to exist.
 var (
-	keyBucket    = []byte("key")   // each change under its revision
-	leaseBucket  = []byte("lease") // each lease under its ID
+	keyBucket    = []byte("key")
+	leaseBucket  = []byte("lease")
 	metaBucket   = []byte("meta")
 	userBucket   = []byte("authUsers")
 	emptyBuckets = []string{"alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"}
@@ -34,13 +34,13 @@ var (
 	compactionScheduled = []byte("scheduledCompactRev")
 )
 
-// revisionKey is the key of a change. That of a deletion has a t behind it.
+// revisionKey returns the key of a change in the key bucket. For a deletion, etcd appends a 't'.
 func revisionKey(revision, number int64) []byte {
 	return binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint64(nil, uint64(revision)), '_'), uint64(number))
 }
 
-// Save writes the keys and leases of a virtual etcd as of one revision. Earlier ones count as compacted. It builds the file in a
-// temporary one in dir. If the writer has a method Expect, that is told the size first.
+// Save writes the keys and leases of a virtual etcd as of one revision. Earlier revisions count as compacted. It builds
+// the snapshot in a temporary file in dir. If the writer has an Expect method, Save first calls it with the size.
 func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err error) {
 	file, err := os.CreateTemp(dir, "etcd-snapshot-")
 	if err != nil {
@@ -86,7 +86,8 @@ func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 				if err != nil {
 					return err
 				}
-				number, leases[kv.Lease] = number+1, true
+				number++
+				leases[kv.Lease] = true
 			}
 			return nil
 		})
@@ -107,7 +108,8 @@ func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 	})
 }
 
-// saveLeases saves the leases that exist now, and those that the keys have. One that has ended meanwhile ends soon after a restore.
+// saveLeases saves all current leases, and the leases in ids, which the saved keys refer to. A lease that has expired
+// meanwhile gets a time to live of one second.
 func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64]bool) error {
 	all, err := virtual.Call(ctx, e, store.Leases, new(pb.LeaseLeasesRequest))
 	if err != nil {
@@ -118,7 +120,8 @@ func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64
 	}
 	delete(ids, 0)
 	return update(db, leaseBucket, func(b *bbolt.Bucket) error {
-		for _, id := range slices.Sorted(maps.Keys(ids)) { // in another order, bbolt takes quadratic time
+		// Insert in sorted order. Otherwise bbolt takes quadratic time.
+		for _, id := range slices.Sorted(maps.Keys(ids)) {
 			l, err := virtual.Call(ctx, e, store.TimeToLive, &pb.LeaseTimeToLiveRequest{ID: id})
 			if err != nil {
 				return err
@@ -133,7 +136,7 @@ func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64
 	})
 }
 
-// The fields of a stored lease. Its message is not in etcd's API module.
+// Protobuf field numbers of a stored lease. etcd's API module does not define this message.
 const (
 	leaseID  = 1
 	leaseTTL = 2

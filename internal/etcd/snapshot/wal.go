@@ -33,8 +33,8 @@ const (
 	logFilesRead = 2
 )
 
-// laterWrites counts the writes after the index applied in the log that belongs to the database at path. It counts
-// only what it can read, so the result is 0 for a database that was copied without its log.
+// laterWrites counts the writes after the applied index, in the log of the database at path. It ignores what it cannot
+// read, so the result is 0 for a database that was copied without its log.
 func laterWrites(ctx context.Context, path string, applied uint64) (n int) {
 	path, err := filepath.Abs(path)
 	if err != nil || filepath.Base(filepath.Dir(path)) != "snap" {
@@ -48,7 +48,7 @@ func laterWrites(ctx context.Context, path string, applied uint64) (n int) {
 	for _, f := range files[max(len(files)-logFilesRead, 0):] {
 		if log, err := os.Open(filepath.Join(dir, f.Name())); err == nil {
 			n += countWrites(ctx, bufio.NewReader(log), applied)
-			_ = log.Close() // nothing was written
+			_ = log.Close()
 		}
 	}
 	return n
@@ -79,7 +79,8 @@ func isWriteAfter(record message, applied uint64) bool {
 		return false
 	}
 	request := entry.inner(entryData)
-	if request.inner(requestV2) != nil { // up to 3.5, each start logs v2 requests, whose fields mean other things
+	if request.inner(requestV2) != nil {
+		// Up to version 3.5, etcd logs v2 requests at each start. Their field numbers have other meanings.
 		return false
 	}
 	return request.inner(requestPut) != nil || request.inner(requestDelete) != nil || request.inner(requestTxn) != nil

@@ -7,22 +7,23 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// The letters before the keys of the index.
+// Prefixes of index keys. See the package comment.
 const (
-	liveKeys   = 'k'
-	goneKeys   = 'g'
-	leases     = 'l'
-	leaseEnds  = 'd'
-	leasedKeys = 'a'
-	shortcuts  = 's'
+	liveKeys    = 'k'
+	deletedKeys = 'g'
+	leases      = 'l'
+	leaseEnds   = 'd'
+	leasedKeys  = 'a'
+	shortcuts   = 's'
 )
 
-// indexed is a key of the index.
-func indexed(letter byte, key []byte) []byte {
+// indexKey returns key with a one-letter prefix.
+func indexKey(letter byte, key []byte) []byte {
 	return append(append(make([]byte, 0, 1+len(key)), letter), key...)
 }
 
-// keyRange is a range of keys as requests give it: one key if end is empty, all from key on if end is a zero byte.
+// keyRange is a range of keys in etcd's notation. An empty end selects only key. An end of one zero byte selects key
+// and all keys after it.
 type keyRange struct{ key, end []byte }
 
 func (s keyRange) has(key []byte) bool {
@@ -32,55 +33,59 @@ func (s keyRange) has(key []byte) bool {
 	return string(key) >= string(s.key) && (s.isOpenEnded() || string(key) < string(s.end))
 }
 
-// isOpenEnded reports whether the range has all keys from its first one on.
+// isOpenEnded reports whether the range has no upper bound.
 func (s keyRange) isOpenEnded() bool { return string(s.end) == "\x00" }
 
-// InRange reports whether a range, as requests give it, has a key.
+// InRange reports whether key is in the range from..end, which is in etcd's notation.
 func InRange(from, end, key []byte) bool { return keyRange{from, end}.has(key) }
 
-// in returns the range in a part of the index.
+// in returns the bounds of the range among the index keys with the given prefix.
 func (s keyRange) in(letter byte) (from, to []byte) {
-	switch from = indexed(letter, s.key); string(s.end) {
+	from = indexKey(letter, s.key)
+	switch string(s.end) {
 	case "":
-		return from, append(indexed(letter, s.key), 0)
+		return from, append(indexKey(letter, s.key), 0)
 	case "\x00":
 		return from, []byte{letter + 1}
 	}
-	return from, indexed(letter, s.end)
+	return from, indexKey(letter, s.end)
 }
 
-// historyPosition is where a change is in the history. The zero value is nowhere.
+// historyPosition identifies a change in the history. The zero value means no change.
 type historyPosition struct {
 	revision int64
 	number   uint32
 }
 
-const placeBytes = 12
+const positionBytes = 12
 
-// historyEnd is after all places.
+// historyEnd sorts after the keys of all positions.
 var historyEnd = historyPosition{revision: math.MaxInt64}.key()
 
 func (p historyPosition) key() []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, placeBytes), uint64(p.revision)), p.number)
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, positionBytes), uint64(p.revision)), p.number)
 }
 
-func placeOf(key []byte) historyPosition {
-	if len(key) != placeBytes {
+func positionOf(key []byte) historyPosition {
+	if len(key) != positionBytes {
 		return historyPosition{}
 	}
 	return historyPosition{int64(binary.BigEndian.Uint64(key)), binary.BigEndian.Uint32(key[8:])}
 }
 
-// change is a put or deletion of a key, and so the key as it is afterwards.
+// change is a put or a deletion. It holds the resulting state of the key.
 type change struct {
-	at      historyPosition
-	before  historyPosition // of the key's change before; the index does not have it
+	at historyPosition
+	// before is the position of the key's previous change. It is stored only in the history, not in the index.
+	before  historyPosition
 	created int64
-	version int64 // 0: the key is deleted
+	// version is 0 for a deletion.
+	version int64
 	lease   int64
 	key     []byte
 	value   []byte
-	large   bool // the value is only in the history
+	// large is true if value is missing and must be read from the history.
+	large bool
 }
 
 // smallBytesMax is the size up to which a value is also kept in the index, so that a list reads few pages.
@@ -88,7 +93,8 @@ const smallBytesMax = 512
 
 func (c *change) exists() bool { return c.version != 0 }
 
-// appendNumbers begins both forms of a change. Each has the place that its key does not tell.
+// appendNumbers encodes the fields that index and history entries have in common. p is the change's own position in an
+// index entry, and that of the previous change in a history entry. room is extra capacity for the caller.
 func (c *change) appendNumbers(p historyPosition, last int64, room int) []byte {
 	b := make([]byte, 0, 24+room)
 	for _, n := range [...]int64{p.revision, int64(p.number), c.created, c.version, c.lease, last} {
@@ -98,12 +104,15 @@ func (c *change) appendNumbers(p historyPosition, last int64, room int) []byte {
 }
 
 func (c *change) readNumbers(r *reader, p *historyPosition) (last int64) {
-	p.revision, p.number = r.int(), uint32(r.int())
-	c.created, c.version, c.lease = r.int(), r.int(), r.int()
+	p.revision = r.int()
+	p.number = uint32(r.int())
+	c.created = r.int()
+	c.version = r.int()
+	c.lease = r.int()
 	return r.int()
 }
 
-// forIndex is the numbers, the last of which is the size of the value, and then the value if it is small.
+// forIndex encodes the change for the index: the common fields, the size of the value, and the value if it is small.
 func (c *change) forIndex() []byte {
 	small := c.value
 	if len(small) > smallBytesMax {
@@ -115,11 +124,12 @@ func (c *change) forIndex() []byte {
 func fromIndex(key, b []byte) change {
 	c, r := change{key: key}, reader(b)
 	size := c.readNumbers(&r, &c.at)
-	c.value, c.large = r, size > int64(len(r))
+	c.value = r
+	c.large = size > int64(len(r))
 	return c
 }
 
-// forHistory is the numbers, the last of which is the size of the key, and then key and value.
+// forHistory encodes the change for the history: the common fields, the size of the key, the key and the value.
 func (c *change) forHistory() []byte {
 	return append(append(c.appendNumbers(c.before, int64(len(c.key)), len(c.key)+len(c.value)), c.key...), c.value...)
 }
@@ -131,13 +141,13 @@ func fromHistory(at historyPosition, b []byte) change {
 	return c
 }
 
-// live returns a key as it is now.
+// live returns the current state of a key.
 func (e *etcd) live(key []byte) change {
-	b, _ := e.index.Get(indexed(liveKeys, key))
+	b, _ := e.index.Get(indexKey(liveKeys, key))
 	return fromIndex(key, b)
 }
 
-// changeAt returns a change. If the history does not have it, the result is that of a key that does not exist.
+// changeAt returns the change at p. If the history has no such change, the result describes a missing key.
 func (e *etcd) changeAt(p historyPosition) change {
 	if p.revision == 0 {
 		return change{}
@@ -154,39 +164,39 @@ func (e *etcd) valueOf(c *change) []byte {
 	return c.value
 }
 
-// keyValue is a change as clients get it.
+// keyValue converts a change to etcd's message, and counts it towards the size of the response.
 func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
 	kv := &mvccpb.KeyValue{Key: c.key, CreateRevision: c.created, ModRevision: c.at.revision, Version: c.version, Lease: c.lease}
 	if withValue {
 		kv.Value = e.valueOf(c)
 	}
-	e.tell(len(kv.Key) + len(kv.Value))
+	e.spendOnResponse(len(kv.Key) + len(kv.Value))
 	return kv
 }
 
-// next returns the place of the operation's next change.
+// next allocates the position of the operation's next change.
 func (e *etcd) next() historyPosition {
 	e.changes++
 	return historyPosition{e.revision + 1, e.changes - 1}
 }
 
-// write changes a key that was as old says.
+// write stores the change c. old is the current state of the key.
 func (e *etcd) write(old, c *change) {
 	c.before = old.at
 	if !old.exists() {
-		gone := indexed(goneKeys, c.key)
+		gone := indexKey(deletedKeys, c.key)
 		if at, there := e.index.Get(gone); there {
-			c.before = placeOf(at)
+			c.before = positionOf(at)
 			e.index.Delete(gone)
 		}
 	}
 	e.history.Put(c.at.key(), c.forHistory())
 	e.addShortcut(c)
 	if c.exists() {
-		e.index.Put(indexed(liveKeys, c.key), c.forIndex())
+		e.index.Put(indexKey(liveKeys, c.key), c.forIndex())
 	} else {
-		e.index.Delete(indexed(liveKeys, c.key))
-		e.index.Put(indexed(goneKeys, c.key), c.at.key())
+		e.index.Delete(indexKey(liveKeys, c.key))
+		e.index.Put(indexKey(deletedKeys, c.key), c.at.key())
 	}
 	if old.lease != c.lease && old.lease != 0 {
 		e.index.Delete(leasedKey(old.lease, c.key))

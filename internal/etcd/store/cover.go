@@ -6,10 +6,10 @@ import (
 	"sort"
 )
 
-// Bounds are the keys from one on and before another. If To is empty, they have no end.
+// Bounds is the half-open key range [From, To). An empty To means no upper bound.
 type Bounds struct{ From, To []byte }
 
-// BoundsOf converts a range as requests give it.
+// BoundsOf converts a range from etcd's notation.
 func BoundsOf(key, end []byte) Bounds {
 	switch string(end) {
 	case "":
@@ -25,8 +25,8 @@ func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key
 // onlyBytesMax limits EventsQuery.Only.
 const onlyBytesMax = 1 << 20
 
-// Cover makes the query ask for the keys of several ranges, of which there must be at least one. If they are very many,
-// it also asks for the keys between them. Cover overwrites the slice.
+// Cover sets the query to the union of the given ranges, of which there must be at least one. If the list exceeds
+// onlyBytesMax, the query also includes the keys between the ranges. Cover overwrites the slice.
 func (q *EventsQuery) Cover(all []Bounds) {
 	slices.SortFunc(all, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
 	joined := all[:1]
@@ -42,7 +42,10 @@ func (q *EventsQuery) Cover(all []Bounds) {
 	for _, b := range joined {
 		size += 32 + len(b.From) + len(b.To)
 	}
-	if q.Key, q.End, q.Only = joined[0].From, joined[len(joined)-1].To, nil; len(q.End) == 0 {
+	q.Key = joined[0].From
+	q.End = joined[len(joined)-1].To
+	q.Only = nil
+	if len(q.End) == 0 {
 		q.End = []byte{0}
 	}
 	if len(joined) > 1 && size <= onlyBytesMax {
@@ -50,8 +53,8 @@ func (q *EventsQuery) Cover(all []Bounds) {
 	}
 }
 
-// among reports whether a key is within one of some bounds, which are in order and do not overlap.
-func among(all []Bounds, key []byte) bool {
+// inBounds reports whether key is in one of the ranges, which must be sorted and disjoint.
+func inBounds(all []Bounds, key []byte) bool {
 	i := sort.Search(len(all), func(i int) bool { return all[i].endsAfter(key) })
 	return i < len(all) && string(all[i].From) <= string(key)
 }

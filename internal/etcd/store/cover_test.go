@@ -21,7 +21,7 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 		var q EventsQuery
 		q.Cover(all)
 		for _, key := range keys {
-			got := InRange(q.Key, q.End, key) && (len(q.Only) == 0 || among(q.Only, key))
+			got := InRange(q.Key, q.End, key) && (len(q.Only) == 0 || inBounds(q.Only, key))
 			if got != slices.ContainsFunc(spans, func(s keyRange) bool { return s.has(key) }) {
 				t.Fatalf("the cover of %q has %q: %v", spans, key, got)
 			}

@@ -19,37 +19,49 @@ type etcd struct {
 	tables         *keyspace.Tables
 	index, history keyspace.Table
 
-	now        int64 // unix ms
-	leadsSince int64 // see commands.Env
+	// now is the current time, in Unix milliseconds.
+	now int64
+	// leadsSince is commands.Env.LeadsSince.
+	leadsSince int64
 	random     *rand.Rand
-	changes    uint32 // that the operation has made; they have the next revision
-	room       int    // bytes of keys and values that its response may still take
+	// changes counts the changes that the operation has made. They all belong to the next revision.
+	changes uint32
+	// responseBytesLeft is how many more bytes of keys and values the response may contain.
+	responseBytesLeft int
 
 	// level is the cluster's feature level.
 	level uint32
 }
 
-// head is what a virtual etcd stores beside its maps.
+// head is the metadata of a virtual etcd.
 type head struct {
-	revision  int64
-	compacted int64           // earlier revisions cannot be read
-	swept     historyPosition // the changes from here on are all there; those of later revisions with the ones before them
-	sweepTo   int64           // the revision at which the sweep ends that is under way
-	sweepAt   int64           // when it goes on, in unix ms; 0: there is none
-	leaseEnds int64           // when the first lease ends; 0: there is none
-	loading   int64           // 1 until an import is complete
+	revision int64
+	// compacted is the oldest revision that can be read.
+	compacted int64
+	// swept is how far sweeps have advanced. All changes from this position on still exist. For changes of later
+	// revisions, so does the previous change of their key.
+	swept historyPosition
+	// sweepTo is the revision at which the current sweep ends.
+	sweepTo int64
+	// sweepAt is when the current sweep continues, in Unix milliseconds, or 0 if no sweep is in progress.
+	sweepAt int64
+	// leaseEnds is when the next lease expires, or 0 if there are no leases.
+	leaseEnds int64
+	// loading is 1 while an import is in progress.
+	loading int64
 	Settings
 	// importedAt is when the import of the etcd was completed, in unix ms. It is stored last, and only if it is not 0.
 	importedAt int64
 }
 
-// numbers are the fields in the order in which they are stored. Later releases may add some at the end.
+// numbers returns the fields in their stored order. number stands in for swept.number, which is not an int64. Later
+// releases may append fields.
 func (h *head) numbers(number *int64) [13]*int64 {
 	return [...]*int64{&h.revision, &h.compacted, &h.swept.revision, number, &h.sweepTo, &h.sweepAt, &h.leaseEnds, &h.loading,
 		&h.MaxBytes, &h.MaxRequestBytes, &h.MaxWatches, &h.MaxRate, (*int64)(&h.ProgressInterval)}
 }
 
-// open reads the key. If that does not exist, the etcd is empty.
+// open loads the head and the maps. If the key does not exist, the etcd is empty.
 func (e *etcd) open() {
 	e.tables = e.key.Tables()
 	e.index, e.history = e.tables.Maps()
@@ -62,9 +74,10 @@ func (e *etcd) open() {
 	e.importedAt = r.int()
 }
 
-// save ends an operation that has changed something.
+// save completes the pending revision, stores the head, and schedules the next sweep.
 func (e *etcd) save() {
-	e.revision, e.changes = e.current(), 0
+	e.revision = e.current()
+	e.changes = 0
 	number := int64(e.swept.number)
 	b := make([]byte, 0, 64)
 	for _, n := range e.numbers(&number) {
@@ -77,13 +90,14 @@ func (e *etcd) save() {
 	if due == 0 || e.sweepAt != 0 && e.sweepAt < due {
 		due = e.sweepAt
 	}
-	if e.loading != 0 { // a sweep would do nothing, and so be asked for again and again
+	if e.loading != 0 {
+		// During an import a sweep does nothing, so it would be requested over and over.
 		due = 0
 	}
 	e.tables.SetHead(b, due)
 }
 
-// current is the revision with what the operation has changed so far.
+// current returns the revision, including the changes that the operation has made so far.
 func (e *etcd) current() int64 {
 	if e.changes > 0 {
 		return e.revision + 1
@@ -98,12 +112,16 @@ func Header(id uint64, revision int64) *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: id, MemberId: id, Revision: revision, RaftTerm: 1}
 }
 
-// Settings are the limits of a virtual etcd. In a request, 0 leaves one as it is.
+// Settings are the limits of a virtual etcd. In a request, a field that is 0 keeps its current value.
 type Settings struct {
-	MaxBytes         int64         `json:"max_bytes"`         // of keys, values and history
-	MaxRequestBytes  int64         `json:"max_request_bytes"` // of a write
-	MaxWatches       int64         `json:"max_watches"`       // at each node
-	MaxRate          int64         `json:"max_rate"`          // calls a second at each node
+	// MaxBytes limits the total size of keys, values and history.
+	MaxBytes int64 `json:"max_bytes"`
+	// MaxRequestBytes limits the size of a write request.
+	MaxRequestBytes int64 `json:"max_request_bytes"`
+	// MaxWatches limits the number of watches at each node.
+	MaxWatches int64 `json:"max_watches"`
+	// MaxRate limits the calls per second at each node.
+	MaxRate          int64         `json:"max_rate"`
 	ProgressInterval time.Duration `json:"progress_interval_ns"`
 }
 
@@ -116,7 +134,7 @@ const (
 	ProgressIntervalMin = 100 * time.Millisecond
 )
 
-// reader reads varints. Beyond the end they are 0.
+// reader decodes varints. It returns 0 once the input is exhausted.
 type reader []byte
 
 func (r *reader) int() int64 {

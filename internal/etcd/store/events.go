@@ -11,24 +11,34 @@ import (
 // EventsQuery asks for the changes of a range of keys.
 type EventsQuery struct {
 	Key, End []byte
-	// Only leaves out the keys of the range that are in none of these, unless it is empty. See Cover. 0.3.0 ignores it.
-	Only     []Bounds `json:",omitempty"`
-	From     int64    // the first revision
-	Skip     uint32   // changes of it that the caller has
-	Through  int64    // the last revision
-	Previous bool     // events have the key as it was before
-	// Live says that the watcher was there when the changes were made. It gets them after a compaction too, until they are swept.
+	// Only, if not empty, restricts the query to these subranges. See Cover. Release 0.3.0 ignores it.
+	Only []Bounds `json:",omitempty"`
+	// From is the first revision to read.
+	From int64
+	// Skip is the number of changes of revision From that the caller already has.
+	Skip uint32
+	// Through is the last revision to read.
+	Through int64
+	// Previous asks for the previous state of the key in each event.
+	Previous bool
+	// Live is true if the watcher already existed when the changes were made. Such a watcher also gets compacted
+	// changes, until a sweep removes them.
 	Live bool
 }
 
 // Events is a piece of the history.
 type Events struct {
-	ID        uint64 // of the virtual etcd
-	Revision  int64  // its current one
-	Compacted int64  // if it is not 0, the changes are gone
-	Next      int64  // the first revision that List does not have whole
-	Skip      uint32 // how many changes of that one it covers
-	List      []*mvccpb.Event
+	// ID identifies the virtual etcd.
+	ID uint64
+	// Revision is the etcd's current revision.
+	Revision int64
+	// Compacted is the compacted revision if the requested changes are no longer available, and otherwise 0.
+	Compacted int64
+	// Next is the first revision that List does not cover completely.
+	Next int64
+	// Skip is the number of changes of revision Next that List covers.
+	Skip uint32
+	List []*mvccpb.Event
 }
 
 // EventBytes is how much of the history one query reads.
@@ -42,16 +52,19 @@ func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 		a.Compacted = e.compacted
 		return a, nil
 	}
-	s, size := keyRange{q.Key, q.End}, 0
+	s := keyRange{q.Key, q.End}
+	size := 0
 	e.history.Each(from.key(), historyPosition{revision: a.Next}.key(), func(at, b []byte) bool {
-		c := fromHistory(placeOf(at), b)
+		c := fromHistory(positionOf(at), b)
 		if size > EventBytes {
 			a.Next, a.Skip = c.at.revision, c.at.number
 			return false
 		}
-		if size += 32 + len(b); s.has(c.key) && (len(q.Only) == 0 || among(q.Only, c.key)) {
+		size += 32 + len(b)
+		if s.has(c.key) && (len(q.Only) == 0 || inBounds(q.Only, c.key)) {
 			event := e.eventOf(&c, q.Previous && (q.Live || c.at.revision > e.compacted))
-			a.List, size = append(a.List, event), size+len(event.PrevKv.GetValue())
+			a.List = append(a.List, event)
+			size += len(event.PrevKv.GetValue())
 		}
 		return true
 	})
@@ -82,7 +95,11 @@ func (a *Events) MarshalBinary() (b []byte, err error) {
 // UnmarshalBinary implements encoding.BinaryUnmarshaler.
 func (a *Events) UnmarshalBinary(b []byte) error {
 	r := reader(b)
-	a.ID, a.Revision, a.Compacted, a.Next, a.Skip = uint64(r.int()), r.int(), r.int(), r.int(), uint32(r.int())
+	a.ID = uint64(r.int())
+	a.Revision = r.int()
+	a.Compacted = r.int()
+	a.Next = r.int()
+	a.Skip = uint32(r.int())
 	var list pb.WatchResponse
 	err := proto.Unmarshal(r, &list)
 	a.List = list.Events

@@ -12,27 +12,29 @@ import (
 const (
 	ttlMin = 2
 	ttlMax = 9_000_000_000
-	// graceMax limits the time that a lease gets anew after an election, during which its holder could not renew it.
+	// graceMax limits the grace period that a lease gets after an election, during which its holder could not renew it.
 	graceMax = 60
 )
 
 // leasesAtOnce limits the leases that one sweep ends. Another sweep follows at once.
 const leasesAtOnce = 64
 
-// leasedKeysAtOnce limits the keys that a lease loses in one sweep.
+// leasedKeysAtOnce limits how many keys of a lease one sweep deletes.
 var leasedKeysAtOnce = 10_000
 
-// ending stands for the deadline of a lease that has already lost some of its keys. Such a lease cannot be renewed.
+// ending is a special deadline that marks a partly revoked lease. Such a lease cannot be renewed.
 const ending = 1
 
 type lease struct {
-	id   int64
-	ttl  int64 // seconds; 0: the lease does not exist
-	ends int64 // unix ms
+	id int64
+	// ttl is the time to live in seconds, or 0 if the lease does not exist.
+	ttl int64
+	// ends is the deadline, in Unix milliseconds.
+	ends int64
 }
 
-// numbered is a key of the index that consists of numbers.
-func numbered(letter byte, numbers ...int64) []byte {
+// numericKey returns an index key that consists of a prefix and big-endian numbers.
+func numericKey(letter byte, numbers ...int64) []byte {
 	b := append(make([]byte, 0, 17), letter)
 	for _, n := range numbers {
 		b = binary.BigEndian.AppendUint64(b, uint64(n))
@@ -40,7 +42,7 @@ func numbered(letter byte, numbers ...int64) []byte {
 	return b
 }
 
-// numberAt reads what numbered wrote.
+// numberAt returns the i-th number of a key made by numericKey.
 func numberAt(key []byte, i int) int64 {
 	if len(key) < 9+8*i {
 		return 0
@@ -48,10 +50,10 @@ func numberAt(key []byte, i int) int64 {
 	return int64(binary.BigEndian.Uint64(key[1+8*i:]))
 }
 
-func leasedKey(id int64, key []byte) []byte { return append(numbered(leasedKeys, id), key...) }
+func leasedKey(id int64, key []byte) []byte { return append(numericKey(leasedKeys, id), key...) }
 
 func (e *etcd) lease(id int64) lease {
-	b, _ := e.index.Get(numbered(leases, id))
+	b, _ := e.index.Get(numericKey(leases, id))
 	r := reader(b)
 	return lease{id: id, ttl: r.int(), ends: r.int()}
 }
@@ -65,26 +67,26 @@ func (e *etcd) firstLease() (first lease) {
 	return first
 }
 
-// setEnd stores a lease with another end. 0 removes it.
+// setEnd stores a lease with a new deadline. A deadline of 0 removes the lease.
 func (e *etcd) setEnd(l lease, ends int64) {
 	e.moveEnd(l, ends)
 	e.leaseEnds = e.firstLease().ends
 }
 
-// moveEnd is setEnd without the head.
+// moveEnd is like setEnd, but does not update e.leaseEnds.
 func (e *etcd) moveEnd(l lease, ends int64) {
-	e.index.Delete(numbered(leaseEnds, l.ends, l.id))
+	e.index.Delete(numericKey(leaseEnds, l.ends, l.id))
 	if ends == 0 {
-		e.index.Delete(numbered(leases, l.id))
+		e.index.Delete(numericKey(leases, l.id))
 	} else {
-		e.index.Put(numbered(leases, l.id), binary.AppendVarint(binary.AppendVarint(nil, l.ttl), ends))
-		e.index.Put(numbered(leaseEnds, ends, l.id), nil)
+		e.index.Put(numericKey(leases, l.id), binary.AppendVarint(binary.AppendVarint(nil, l.ttl), ends))
+		e.index.Put(numericKey(leaseEnds, ends, l.id), nil)
 	}
 }
 
 func (e *etcd) renew(l lease) { e.setEnd(l, e.now+1000*l.ttl) }
 
-// keysOf returns the first keys of a lease.
+// keysOf returns the keys that are attached to a lease, up to the given number.
 func (e *etcd) keysOf(id int64, most int) (keys [][]byte) {
 	from := leasedKey(id, nil)
 	e.index.Each(from, []byte{leasedKeys + 1}, func(key, _ []byte) bool {
@@ -97,11 +99,14 @@ func (e *etcd) keysOf(id int64, most int) (keys [][]byte) {
 	return keys
 }
 
-// revoke removes a lease with its keys, and returns how many these were. If it has more than most, it only loses so many, and ends at once.
+// revoke removes a lease and its keys, and returns the number of deleted keys. If there are more keys than the given
+// limit, it deletes only that many and marks the lease as ending, so that the next sweep continues.
 func (e *etcd) revoke(l lease, most int) (removed int) {
-	keys, ends := e.keysOf(l.id, most+1), int64(0)
+	keys := e.keysOf(l.id, most+1)
+	ends := int64(0)
 	if len(keys) > most {
-		keys, ends = keys[:most], ending
+		keys = keys[:most]
+		ends = ending
 	}
 	for _, key := range keys {
 		old := e.live(key)
@@ -111,7 +116,7 @@ func (e *etcd) revoke(l lease, most int) (removed int) {
 	return len(keys)
 }
 
-// endLeases revokes the leases whose time is over, each in a revision of its own. A huge one takes several.
+// endLeases revokes expired leases, each in a separate revision. A lease with very many keys takes several revisions.
 func (e *etcd) endLeases() {
 	for n, keys := 0, 0; n < leasesAtOnce && keys < leasedKeysAtOnce && e.leaseEnds != 0 && e.leaseEnds <= e.now; n++ {
 		l := e.firstLease()
@@ -135,7 +140,7 @@ func (e *etcd) runGrant(q *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error)
 	case e.lease(l.id).ttl != 0:
 		return nil, rpctypes.ErrGRPCLeaseExist
 	}
-	if err := e.hasRoom(0); err != nil {
+	if err := e.checkQuota(0); err != nil {
 		return nil, err
 	}
 	e.renew(l)
@@ -157,11 +162,13 @@ type Renewals struct{ IDs []int64 }
 // RenewalsMax limits the leases in Renewals.
 const RenewalsMax = 4096
 
-// Renewed answers Renewals.
+// Renewed is the response to Renewals.
 type Renewed struct {
-	ID       uint64 // of the virtual etcd
+	// ID identifies the virtual etcd.
+	ID       uint64
 	Revision int64
-	TTLs     []int64 // in the order of the request; 0: the lease has ended
+	// TTLs has each lease's time to live, in the order of the request. It is 0 for a lease that has ended.
+	TTLs []int64
 }
 
 func (e *etcd) runKeepAlives(q *Renewals) (*Renewed, error) {

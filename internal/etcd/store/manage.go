@@ -15,13 +15,15 @@ type Nothing struct{}
 
 // Info describes a virtual etcd.
 type Info struct {
-	ID        uint64 `json:"id,string"` // another one of the same name has another ID
+	// ID distinguishes this etcd from earlier and later ones with the same name.
+	ID        uint64 `json:"id,string"`
 	Revision  int64  `json:"revision"`
 	Compacted int64  `json:"compacted"`
 	Keys      int64  `json:"keys"`
 	Leases    int64  `json:"leases"`
 	Bytes     int64  `json:"bytes"`
-	Loading   bool   `json:"loading"` // an import has begun and is not complete
+	// Loading is true while an import is in progress.
+	Loading bool `json:"loading"`
 	// Rewound is true for a day after an import. Clients of the original etcd may know later revisions.
 	Rewound bool `json:"rewound,omitempty"`
 	Settings
@@ -30,15 +32,18 @@ type Info struct {
 // Creation asks for a new virtual etcd.
 type Creation struct {
 	Settings
-	Loading bool // only Load and the operations that manage it work, until a Part is the last one
+	// Loading starts an import. Until Load has stored the last Part, only management operations are allowed.
+	Loading bool
 }
 
-// Part is a part of what is imported. Leases come before their keys.
+// Part is one batch of an import. Leases must be sent before their keys.
 type Part struct {
-	ID     uint64          // from Create
-	Leases map[int64]int64 // time to live by ID
+	// ID is the ID that Create returned.
+	ID uint64
+	// Leases maps lease IDs to their time to live.
+	Leases map[int64]int64
 	Keys   []*mvccpb.KeyValue
-	// Revision is set in the last part. It is the current one then, and earlier ones count as compacted.
+	// Revision is set only in the last part. It becomes the current revision, and earlier ones count as compacted.
 	Revision int64
 }
 
@@ -56,14 +61,15 @@ const rewoundMs = 24 * 60 * 60 * 1000
 // clients know, unless an earlier restore had a later clock or a larger bump. Its clients are then far ahead.
 const futureRevisionsMax = 1_000_000
 
-// IsLostHistory reports whether a watcher that has seen the revision seen probably got it before an import or a
-// restore. current is the etcd's revision. A restore is recognized by the high revision that it has compacted.
+// IsLostHistory reports whether seen, the last revision that a watcher has received, probably dates from before an
+// import or a restore. current is the etcd's revision. A restored etcd is recognized by its high compacted revision.
 func (i *Info) IsLostHistory(seen, current int64) bool {
 	return seen > current && (i.Rewound || i.Compacted >= RestoreRaises && seen-current > futureRevisionsMax)
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {
-	e.revision, e.Settings = 1, Defaults
+	e.revision = 1
+	e.Settings = Defaults
 	if q.Loading {
 		e.loading = 1
 	}
@@ -143,12 +149,15 @@ func (e *etcd) checkPart(q *Part) error {
 		}
 		size += len(kv.Key) + len(kv.Value)
 	}
-	return e.hasRoom(size)
+	return e.checkQuota(size)
 }
 
-// finishLoad opens an imported etcd. Its leases get their whole time, because their holders could not renew them so far.
+// finishLoad opens an imported etcd to clients. It renews all leases, because their holders could not do so until now.
 func (e *etcd) finishLoad(revision int64) {
-	e.revision, e.compacted, e.swept, e.loading = revision, revision, historyPosition{revision: revision}, 0
+	e.revision = revision
+	e.compacted = revision
+	e.swept = historyPosition{revision: revision}
+	e.loading = 0
 	e.importedAt = e.now
 	all, _ := e.runLeases(nil)
 	for _, l := range all.Leases {

@@ -11,23 +11,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// KeyPrefix is how the keys of all virtual etcds begin.
+// KeyPrefix is the prefix of the keys that store virtual etcds.
 const KeyPrefix = keyname.Etcds
 
-// Default is the virtual etcd of clients that name none, unless their user has only one.
+// Default is the virtual etcd that a client gets if it names none, unless its user has access to only one etcd.
 const Default = "default"
 
-// Key is the key that has a virtual etcd. Its name is the tag, and so chooses the shard.
+// Key returns the key that stores a virtual etcd. The name is the key's hash tag, so it selects the shard.
 func Key(name string) string { return KeyPrefix + name + "}" }
 
-// NameOf reads what Key returned.
+// NameOf is the inverse of Key.
 func NameOf(key string) (name string, ok bool) {
 	name, begins := strings.CutPrefix(key, KeyPrefix)
 	name, ends := strings.CutSuffix(name, "}")
 	return name, begins && ends && CheckName(name) == nil
 }
 
-// CheckName says why no virtual etcd can have a name. It must be able to stand first in a host name.
+// CheckName validates the name of a virtual etcd, which must be usable as the first label of a host name.
 func CheckName(name string) error {
 	foreign := func(c rune) bool { return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' }
 	switch {
@@ -46,7 +46,7 @@ func ErrMissing(name string) error {
 	return status.Errorf(codes.NotFound, missing+"%s: make it with flotilla etcd create %[1]s", name)
 }
 
-// ErrUnnamed says that a client has named no virtual etcd, and that Default is not made because there are others.
+// ErrUnnamed is returned if a client names no virtual etcd, and Default is not created because other etcds exist.
 var ErrUnnamed = status.Error(codes.NotFound, missing+Default+": begin the host name with the name of one, "+
 	"or log in as a user who may use only one")
 

@@ -20,20 +20,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// The operations. Their names pass between nodes of different releases.
+// The operations. Their names must not change, because nodes of different releases exchange them. TxnOp chooses between
+// Txn and ReadTxn. KeepAlives was added in release 0.4.0, and DropIf in 0.5.0.
 var (
 	Range      = define("range", reads, (*etcd).runRange)
 	Put        = define("put", quick, (*etcd).runPut)
-	Delete     = define("delete", tidies, (*etcd).runDelete)
+	Delete     = define("delete", runsWhenFull, (*etcd).runDelete)
 	Txn        = define("txn", quick, (*etcd).runTxn)
-	ReadTxn    = define("readtxn", reads, (*etcd).runTxn) // see TxnOp
-	Compact    = define("compact", quick|tidies, (*etcd).runCompact)
+	ReadTxn    = define("readtxn", reads, (*etcd).runTxn)
+	Compact    = define("compact", quick|runsWhenFull, (*etcd).runCompact)
 	ReadEvents = define("events", reads, (*etcd).runEvents)
 
 	Grant      = define("grant", quick, (*etcd).runGrant)
-	Revoke     = define("revoke", tidies, (*etcd).runRevoke)
-	KeepAlive  = define("keepalive", quick|tidies, (*etcd).runKeepAlive)
-	KeepAlives = define("keepalives", tidies|anySize, (*etcd).runKeepAlives) // since 0.4.0
+	Revoke     = define("revoke", runsWhenFull, (*etcd).runRevoke)
+	KeepAlive  = define("keepalive", quick|runsWhenFull, (*etcd).runKeepAlive)
+	KeepAlives = define("keepalives", runsWhenFull|anySize, (*etcd).runKeepAlives)
 	TimeToLive = define("timetolive", reads, (*etcd).runTimeToLive)
 	Leases     = define("leases", reads, (*etcd).runLeases)
 
@@ -42,14 +43,14 @@ var (
 	Configure = define("configure", manages, (*etcd).runConfigure)
 	Load      = define("load", manages, (*etcd).runLoad)
 	Drop      = define("drop", manages, (*etcd).runDrop)
-	DropIf    = define("dropif", manages, (*etcd).runDropIf) // since 0.5.0
+	DropIf    = define("dropif", manages, (*etcd).runDropIf)
 )
 
 // Op is an operation with a request Q and a response A. It travels as the command
 //
 //	etcd KEY OPERATION REQUEST
 //
-// which neither the Redis port nor scripts know, and which only users without restrictions may send.
+// The command is not available at the Redis port or in scripts, and only unrestricted users may send it.
 type Op[Q, A any] struct {
 	name  string
 	flags flags
@@ -60,12 +61,18 @@ const command = "etcd"
 type flags uint8
 
 const (
-	reads   flags = 1 << iota // it changes nothing
-	quick                     // it usually takes microseconds
-	manages                   // it also works during an import, and its request may have any size
-	creates                   // the etcd must not exist
-	tidies                    // it adds no data, or leads to less, so it also runs if disks are nearly full
-	anySize                   // its request is not a client's, and may exceed MaxRequestBytes
+	// reads marks a read-only operation.
+	reads flags = 1 << iota
+	// quick marks an operation that usually takes microseconds.
+	quick
+	// manages marks a management operation. It also runs during an import, and its request may have any size.
+	manages
+	// creates marks an operation that requires the etcd not to exist.
+	creates
+	// runsWhenFull marks an operation that adds no data or frees space, and so may run when disks are nearly full.
+	runsWhenFull
+	// anySize marks an operation whose request is built by a node, and may exceed MaxRequestBytes.
+	anySize
 )
 
 type operation struct {
@@ -104,7 +111,8 @@ func (o Op[Q, A]) Response(r reply.Reply) (*A, error) {
 	if r.IsError() {
 		number, message, _ := strings.Cut(r.Text, " ")
 		code, err := strconv.ParseUint(number, 10, 8)
-		if err != nil { // the leader does not know the command
+		if err != nil {
+			// An error without a code means that the leader does not know the command.
 			return nil, errLevel
 		}
 		return nil, status.Error(codes.Code(code), message)
@@ -116,7 +124,7 @@ func (o Op[Q, A]) Response(r reply.Reply) (*A, error) {
 	return a, nil
 }
 
-// marshal encodes etcd's messages as they are, and the rare others as JSON.
+// marshal encodes v as protobuf or in its own binary format if it has one, and otherwise as JSON.
 func marshal(v any) ([]byte, error) {
 	switch v := v.(type) {
 	case proto.Message:
@@ -137,25 +145,26 @@ func unmarshal(b []byte, v any) error {
 	return json.Unmarshal(b, v)
 }
 
-// IsCommand reports whether arguments are those of an operation.
+// IsCommand reports whether args is a command made by Op.Args.
 func IsCommand(args [][]byte) bool { return len(args) == 4 && string(args[0]) == command }
 
-// IsQuick reports whether they are those of one that usually takes microseconds.
+// IsQuick reports whether args is an operation that usually takes microseconds.
 func IsQuick(args [][]byte) bool {
 	return IsCommand(args) && operations[string(args[2])].flags&quick != 0
 }
 
-// Tidies reports whether they are those of one that must also run if disks are nearly full: it keeps leases, or makes
-// room.
+// Tidies reports whether args is an operation that must run even if disks are nearly full, because it renews leases or
+// frees space.
 func Tidies(args [][]byte) bool {
 	if !IsCommand(args) {
 		return false
 	}
-	if string(args[2]) == Txn.name { // Kubernetes deletes, and locks are released, with transactions
+	if string(args[2]) == Txn.name {
+		// Transactions are used to release locks, and by Kubernetes to delete keys.
 		q := new(pb.TxnRequest)
 		return proto.Unmarshal(args[3], q) == nil && !txnPuts(q)
 	}
-	return operations[string(args[2])].flags&tidies != 0
+	return operations[string(args[2])].flags&runsWhenFull != 0
 }
 
 var errLevel = status.Error(codes.FailedPrecondition, "virtual etcds need feature level 3: upgrade all nodes, and then run flotilla upgrade finish")
@@ -182,8 +191,9 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 		return nil, status.Error(codes.Unimplemented, "the leader does not know this operation")
 	}
 	e := newEtcd(env, env.Space.Key(key))
-	if e.name = name; op.flags&reads != 0 {
-		e.room = limits.RequestResultBytesMax
+	e.name = name
+	if op.flags&reads != 0 {
+		e.responseBytesLeft = limits.RequestResultBytesMax
 	}
 	switch exists := e.key.Exists(); {
 	case !e.key.Is(keyspace.KindEtcd):
@@ -212,10 +222,10 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
 	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random,
-		room: limits.ProgramResultBytesMax, level: env.Level}
+		responseBytesLeft: limits.ProgramResultBytesMax, level: env.Level}
 }
 
-// Sweep ends leases and removes compacted history. It returns false if the key is no virtual etcd.
+// Sweep revokes expired leases and removes compacted history. It returns false if the key is not a virtual etcd.
 func Sweep(env *commands.Env, key []byte) bool {
 	e := newEtcd(env, env.Space.Key(key))
 	if e.key.Kind() != keyspace.KindEtcd {

@@ -9,32 +9,34 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// PageBytes is the size of keys and values after which a list in the order of keys ends early, unless it is part of a transaction. Its
-// response says that there are more.
+// PageBytes limits the keys and values in one response to a range request. A response that is cut short has More set.
+// The limit applies only to ranges in ascending key order, outside transactions.
 var PageBytes = 2 << 20
 
 // Limits that keep a read of an old revision within the work that one operation may do.
 const (
-	// pageMemoryMax ends a page early that has read much of the history for few keys.
+	// pageMemoryMax limits the memory used to read one page. A few keys can require much history to be loaded.
 	pageMemoryMax = 32 << 20
-	// countBytesMax is the size of later changes above which a count prefers to read the keys.
+	// countBytesMax is the estimated size of later changes above which countAt scans the keys instead of the history.
 	countBytesMax = 8 << 20
 )
 
-// keyWork is what a key costs besides its bytes, when it is visited or put into a response.
+// keyWork is the fixed cost of visiting a key or adding it to a response.
 const keyWork = 64
 
-// spend counts work, and reports whether the operation may go on. Pages count only when they are read first, but a transaction can ask
-// for the same ones thousands of times. If the limit is reached, the leader refuses the whole operation.
+// spend charges work to the operation, and reports whether it may continue. Stored pages are charged only when they are
+// first loaded, but a transaction can visit the same pages thousands of times. If the limit is reached, the leader
+// refuses the whole operation.
 func (e *etcd) spend(bytes int) bool {
 	e.space.Work(keyWork + bytes)
 	return !e.space.TooMuch() && !e.space.Short()
 }
 
-// tell is spend for what goes into the response. It stops an operation whose response would be refused, before that is
-// encoded.
-func (e *etcd) tell(bytes int) bool {
-	if e.room -= bytes; e.room < 0 {
+// spendOnResponse is like spend, and also counts the bytes towards the response. It stops an operation with an
+// oversized response before that response is encoded.
+func (e *etcd) spendOnResponse(bytes int) bool {
+	e.responseBytesLeft -= bytes
+	if e.responseBytesLeft < 0 {
 		e.space.Work(1 << 30)
 	}
 	return e.spend(bytes)
@@ -45,34 +47,40 @@ func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 	e.eachWith(e.asOf, s, revision, visit)
 }
 
-// eachWith is each with the function that finds the old state of a key.
+// eachWith is like each, but uses asOf to find the old state of a key.
 func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision int64, visit func(*change) bool) {
 	var c change
 	from, to := s.in(liveKeys)
 	if revision >= e.current() {
-		e.index.Each(from, to, func(key, b []byte) bool { c = fromIndex(key[1:], b); return e.spend(len(key)) && visit(&c) })
+		e.index.Each(from, to, func(key, b []byte) bool {
+			c = fromIndex(key[1:], b)
+			return e.spend(len(key)) && visit(&c)
+		})
 		return
 	}
 	more := true
 	visitOld := func(last change) {
-		if c, more = asOf(last, revision), e.spend(0); more && c.exists() {
+		c = asOf(last, revision)
+		more = e.spend(0)
+		if more && c.exists() {
 			more = visit(&c)
 		}
 	}
-	goneFrom, goneTo := s.in(goneKeys)
-	visitGone := func(before []byte) { // no key is in both parts of the index
+	goneFrom, goneTo := s.in(deletedKeys)
+	// Merge the deleted keys with the live ones, in key order. No key is in both sets.
+	visitGone := func(before []byte) {
 		e.index.Each(goneFrom, before, func(key, at []byte) bool {
-			if p := placeOf(at); p.revision > revision {
+			if p := positionOf(at); p.revision > revision {
 				visitOld(change{at: p, key: key[1:]})
 			}
 			return more && e.spend(0)
 		})
 		goneFrom = before
 	}
-	anyGone := e.count(s, goneKeys) > 0
+	anyGone := e.count(s, deletedKeys) > 0
 	e.index.Each(from, to, func(key, b []byte) bool {
 		if anyGone {
-			visitGone(indexed(goneKeys, key[1:]))
+			visitGone(indexKey(deletedKeys, key[1:]))
 		}
 		if more {
 			visitOld(fromIndex(key[1:], b))
@@ -84,7 +92,7 @@ func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision in
 	}
 }
 
-// asOf goes back from a change of a key to the last one up to a revision.
+// asOf returns the state of a key at a revision. It searches backwards from the change c.
 func (e *etcd) asOf(c change, revision int64) change {
 	if c.at.revision > revision {
 		c = e.changeAt(e.earliestAfter(c.key, revision, c.at))
@@ -95,7 +103,7 @@ func (e *etcd) asOf(c change, revision int64) change {
 	return c
 }
 
-// existenceAsOf is asOf for a caller that only asks whether the key existed. That rarely needs the history.
+// existenceAsOf is like asOf, but the result only tells whether the key existed. It rarely needs to read the history.
 func (e *etcd) existenceAsOf(c change, revision int64) change {
 	if c.exists() && c.created <= revision {
 		return c
@@ -103,15 +111,17 @@ func (e *etcd) existenceAsOf(c change, revision int64) change {
 	return e.asOf(c, revision)
 }
 
-// count is the number of keys in a range of a part of the index.
+// count returns the number of keys in the range s, among the index keys with the given prefix.
 func (e *etcd) count(s keyRange, letter byte) int {
 	from, to := s.in(letter)
 	return max(e.index.Rank(to)-e.index.Rank(from), 0)
 }
 
-// countAt is the number of keys that a range had at a revision. It reads the keys or the changes since, whichever is less work.
+// countAt returns the number of keys that a range had at a revision. It scans either the keys or the later changes,
+// whichever is cheaper.
 func (e *etcd) countAt(s keyRange, revision int64) (n int) {
-	now, since := e.count(s, liveKeys), historyPosition{revision: revision + 1}.key()
+	now := e.count(s, liveKeys)
+	since := historyPosition{revision: revision + 1}.key()
 	if revision >= e.current() {
 		return now
 	}
@@ -121,8 +131,9 @@ func (e *etcd) countAt(s keyRange, revision int64) (n int) {
 		return n
 	}
 	e.history.Each(since, historyEnd, func(at, b []byte) bool {
-		if c := fromHistory(placeOf(at), b); s.has(c.key) && c.version <= 1 {
-			now += 1 - 2*int(c.version) // it was deleted or created
+		if c := fromHistory(positionOf(at), b); s.has(c.key) && c.version <= 1 {
+			// Undo the change: add one for a deletion (version 0), and subtract one for a creation (version 1).
+			now += 1 - 2*int(c.version)
 		}
 		return e.spend(0)
 	})
@@ -139,7 +150,7 @@ func checkRange(q *pb.RangeRequest) error {
 	return nil
 }
 
-// checkRevision says why a revision cannot be read. 0 and below mean the current one.
+// checkRevision returns an error if a revision cannot be read. 0 or less means the current revision.
 func (e *etcd) checkRevision(revision int64) error {
 	switch {
 	case revision > e.revision:
@@ -157,9 +168,10 @@ func (e *etcd) runRange(q *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return e.list(q, true), nil
 }
 
-// list answers a request that has been checked.
+// list executes a validated range request. If inPages is true, it may return only the first page.
 func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
-	s, revision := keyRange{q.Key, q.RangeEnd}, q.Revision
+	s := keyRange{q.Key, q.RangeEnd}
+	revision := q.Revision
 	if revision <= 0 {
 		revision = e.current()
 	}
@@ -170,7 +182,8 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 	}
 	sorted := q.SortTarget != pb.RangeRequest_KEY || q.SortOrder == pb.RangeRequest_DESCEND
 	var found []change
-	size, memoryMax := 0, e.space.Memory()+pageMemoryMax
+	size := 0
+	memoryMax := e.space.Memory() + pageMemoryMax
 	e.each(s, revision, func(c *change) bool {
 		a.Count++
 		switch {
@@ -182,7 +195,8 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 			a.More = true
 		default:
 			kv := e.keyValue(c, !q.KeysOnly)
-			a.Kvs, size = append(a.Kvs, kv), size+32+len(kv.Key)+len(kv.Value)
+			a.Kvs = append(a.Kvs, kv)
+			size += 32 + len(kv.Key) + len(kv.Value)
 		}
 		return !a.More
 	})
@@ -195,14 +209,15 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 	return a
 }
 
-// within reports whether a number is between two others, of which 0 is no limit.
+// within reports whether low <= n <= high. A bound of 0 means no limit.
 func within(n, low, high int64) bool { return n >= low && (high == 0 || n <= high) }
 
-// sortInto gives a response the first keys in another order than that of their names.
+// sortInto sorts found in the requested order, applies the limit, and adds the keys to the response.
 func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest) {
 	if q.SortTarget == pb.RangeRequest_VALUE {
 		for i := 0; i < len(found) && e.spend(0); i++ {
-			found[i].value, found[i].large = e.valueOf(&found[i]), false
+			found[i].value = e.valueOf(&found[i])
+			found[i].large = false
 		}
 	}
 	slices.SortStableFunc(found, func(x, y change) int {
@@ -221,7 +236,8 @@ func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest)
 		}
 		return bytes.Compare(x.key, y.key)
 	})
-	if a.More = q.Limit > 0 && int64(len(found)) > q.Limit; a.More {
+	a.More = q.Limit > 0 && int64(len(found)) > q.Limit
+	if a.More {
 		found = found[:q.Limit]
 	}
 	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {

@@ -53,7 +53,7 @@ func (e *etcd) earliestAfter(key []byte, revision int64, latest historyPosition)
 	from, found := shortcutKey(key, historyPosition{revision: revision + 1}), latest
 	e.index.Each(from, shortcutKey(key, latest), func(shortcut, _ []byte) bool {
 		if len(shortcut) == len(from) {
-			found = placeOf(shortcut[len(from)-placeBytes:])
+			found = positionOf(shortcut[len(from)-positionBytes:])
 		}
 		return false
 	})

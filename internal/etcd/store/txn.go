@@ -11,13 +11,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// A transaction runs in three steps, so that nothing has changed if it fails: checkTxn looks at the request, choose finds the branches
-// and whether their operations can run, and carryOut runs them. As in etcd, inner compares see the keys as they were before all of it.
+// A transaction runs in three steps, so that a failure changes nothing. checkTxn validates the request. chooseBranches
+// evaluates the compares, and checks that the selected operations can run. runBranches runs them. As in etcd, nested
+// compares see the keys as they were before the outermost transaction.
 
-// txnOpsMax is etcd's limit of compares, and of the operations of a branch.
+// txnOpsMax is etcd's limit on the number of compares, and on the number of operations in a branch.
 const txnOpsMax = 128
 
-// TxnOp is the operation for a transaction. One that only reads need not pass the log.
+// TxnOp returns the operation for a transaction. A read-only transaction does not go through the log.
 func TxnOp(q *pb.TxnRequest) Op[pb.TxnRequest, pb.TxnResponse] {
 	if txnReads(q) {
 		return ReadTxn
@@ -25,7 +26,7 @@ func TxnOp(q *pb.TxnRequest) Op[pb.TxnRequest, pb.TxnResponse] {
 	return Txn
 }
 
-// txnReads reports whether a transaction changes nothing, whatever the keys are.
+// txnReads reports whether all branches of a transaction are read-only.
 func txnReads(q *pb.TxnRequest) bool {
 	writes := func(op *pb.RequestOp) bool {
 		inner := op.GetRequestTxn()
@@ -52,16 +53,16 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if w.twice && e.level < protocol.Level5 {
 		return nil, rpctypes.ErrGRPCDuplicateKey
 	}
-	a, err := e.choose(q)
+	a, err := e.chooseBranches(q)
 	if err != nil {
 		return nil, err
 	}
-	e.carryOut(q, a)
+	e.runBranches(q, a)
 	return a, nil
 }
 
-// written are the keys that operations may write.
-type written struct {
+// writeSet holds the keys that some operations may write.
+type writeSet struct {
 	puts sortedKeys
 	// updates are the puts that keep the value or the lease, so their key must exist.
 	updates sortedKeys
@@ -70,7 +71,7 @@ type written struct {
 	twice bool
 }
 
-// sortedKeys are sorted, because nested transactions can have a hundred thousand.
+// sortedKeys is a set of keys for binary search. Nested transactions can have a hundred thousand keys.
 type sortedKeys [][]byte
 
 func (keys sortedKeys) anyIn(s keyRange) bool {
@@ -85,13 +86,13 @@ func (keys *sortedKeys) add(more sortedKeys) {
 	}
 }
 
-// hits reports whether these operations write a key that others put. As in etcd, an open-ended deletion does not count.
-func (w *written) hits(others *written) bool {
+// conflictsWith reports whether w writes a key that others puts. As in etcd, an open-ended deletion does not count.
+func (w *writeSet) conflictsWith(others *writeSet) bool {
 	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.puts.anyIn(keyRange{key: key}) }) ||
 		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
 }
 
-func (w *written) add(more *written) {
+func (w *writeSet) add(more *writeSet) {
 	w.puts.add(more.puts)
 	w.updates.add(more.updates)
 	w.deletes = append(w.deletes, more.deletes...)
@@ -99,7 +100,7 @@ func (w *written) add(more *written) {
 }
 
 // checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
-func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
+func checkTxn(q *pb.TxnRequest, opsMax int) (all writeSet, err error) {
 	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
 	if ops > opsMax {
 		return all, rpctypes.ErrGRPCTooManyOps
@@ -108,13 +109,13 @@ func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
 		return all, rpctypes.ErrGRPCEmptyKey
 	}
 	for _, branch := range [...][]*pb.RequestOp{q.Success, q.Failure} {
-		var before written
+		var before writeSet
 		for _, op := range branch {
 			w, err := checkOp(op, opsMax-ops)
 			if err != nil {
 				return all, err
 			}
-			if before.hits(&w) || w.hits(&before) || slices.ContainsFunc(before.deletes, w.updates.anyIn) {
+			if before.conflictsWith(&w) || w.conflictsWith(&before) || slices.ContainsFunc(before.deletes, w.updates.anyIn) {
 				return all, rpctypes.ErrGRPCDuplicateKey
 			}
 			if slices.ContainsFunc(before.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, before.puts.anyIn) {
@@ -127,24 +128,25 @@ func checkTxn(q *pb.TxnRequest, opsMax int) (all written, err error) {
 	return all, nil
 }
 
-func checkOp(op *pb.RequestOp, opsMax int) (written, error) {
+func checkOp(op *pb.RequestOp, opsMax int) (writeSet, error) {
 	switch op := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
-		return written{}, checkRange(op.RequestRange)
+		return writeSet{}, checkRange(op.RequestRange)
 	case *pb.RequestOp_RequestPut:
 		q := op.RequestPut
-		w := written{puts: sortedKeys{q.Key}}
+		w := writeSet{puts: sortedKeys{q.Key}}
 		if q.IgnoreValue || q.IgnoreLease {
 			w.updates = sortedKeys{q.Key}
 		}
 		return w, checkPut(q)
 	case *pb.RequestOp_RequestDeleteRange:
 		q := op.RequestDeleteRange
-		return written{deletes: []keyRange{{q.Key, q.RangeEnd}}}, checkDelete(q)
+		return writeSet{deletes: []keyRange{{q.Key, q.RangeEnd}}}, checkDelete(q)
 	case *pb.RequestOp_RequestTxn:
 		return checkTxn(op.RequestTxn, opsMax)
 	}
-	return written{}, rpctypes.ErrGRPCKeyNotFound // etcd's answer to an operation that is empty
+	// etcd returns this error for an empty operation.
+	return writeSet{}, rpctypes.ErrGRPCKeyNotFound
 }
 
 func branchOf(q *pb.TxnRequest, a *pb.TxnResponse) []*pb.RequestOp {
@@ -154,8 +156,8 @@ func branchOf(q *pb.TxnRequest, a *pb.TxnResponse) []*pb.RequestOp {
 	return q.Failure
 }
 
-// choose returns a response that only says which branches run.
-func (e *etcd) choose(q *pb.TxnRequest) (a *pb.TxnResponse, err error) {
+// chooseBranches evaluates the compares, and returns an incomplete response that records which branches run.
+func (e *etcd) chooseBranches(q *pb.TxnRequest) (a *pb.TxnResponse, err error) {
 	a = &pb.TxnResponse{Succeeded: !slices.ContainsFunc(q.Compare, func(c *pb.Compare) bool { return !e.holds(c) })}
 	for _, op := range branchOf(q, a) {
 		r := new(pb.ResponseOp)
@@ -166,7 +168,7 @@ func (e *etcd) choose(q *pb.TxnRequest) (a *pb.TxnResponse, err error) {
 			err = e.canPut(op.RequestPut)
 		case *pb.RequestOp_RequestTxn:
 			inner := new(pb.ResponseOp_ResponseTxn)
-			inner.ResponseTxn, err = e.choose(op.RequestTxn)
+			inner.ResponseTxn, err = e.chooseBranches(op.RequestTxn)
 			r.Response = inner
 		}
 		if err != nil {
@@ -177,8 +179,8 @@ func (e *etcd) choose(q *pb.TxnRequest) (a *pb.TxnResponse, err error) {
 	return a, nil
 }
 
-// carryOut runs the branches that choose has found, and completes its response.
-func (e *etcd) carryOut(q *pb.TxnRequest, a *pb.TxnResponse) {
+// runBranches runs the branches that chooseBranches has selected, and completes the response.
+func (e *etcd) runBranches(q *pb.TxnRequest, a *pb.TxnResponse) {
 	for i, op := range branchOf(q, a) {
 		switch r := a.Responses[i]; op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
@@ -188,17 +190,19 @@ func (e *etcd) carryOut(q *pb.TxnRequest, a *pb.TxnResponse) {
 		case *pb.RequestOp_RequestDeleteRange:
 			r.Response = &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: e.delete(op.RequestDeleteRange)}
 		case *pb.RequestOp_RequestTxn:
-			e.carryOut(op.RequestTxn, r.GetResponseTxn())
+			e.runBranches(op.RequestTxn, r.GetResponseTxn())
 		}
 	}
 	a.Header = e.header()
 }
 
-// holds reports whether a compare holds for all keys of its range. If there are none, it looks at one with zeros and without a value.
+// holds reports whether a compare holds for all keys in its range. If the range is empty, a compare of values fails,
+// and any other compare is made against zero.
 func (e *etcd) holds(q *pb.Compare) bool {
 	any, all := false, true
 	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
-		any, all = true, e.holdsFor(q, c)
+		any = true
+		all = e.holdsFor(q, c)
 		return all
 	})
 	if !any {

@@ -19,7 +19,7 @@ func checkPut(q *pb.PutRequest) error {
 	return nil
 }
 
-// canPut says why a put cannot be made now.
+// canPut returns an error if the current state does not allow the put.
 func (e *etcd) canPut(q *pb.PutRequest) error {
 	if q.Lease != 0 && e.lease(q.Lease).ttl == 0 {
 		return rpctypes.ErrGRPCLeaseNotFound
@@ -29,10 +29,10 @@ func (e *etcd) canPut(q *pb.PutRequest) error {
 			return rpctypes.ErrGRPCKeyNotFound
 		}
 	}
-	return e.hasRoom(len(q.Key) + len(q.Value))
+	return e.checkQuota(len(q.Key) + len(q.Value))
 }
 
-func (e *etcd) hasRoom(bytes int) error {
+func (e *etcd) checkQuota(bytes int) error {
 	if int64(e.tables.Bytes()+bytes) > e.MaxBytes {
 		return rpctypes.ErrGRPCNoSpace
 	}
@@ -47,7 +47,8 @@ func (e *etcd) runPut(q *pb.PutRequest) (*pb.PutResponse, error) {
 }
 
 func (e *etcd) put(q *pb.PutRequest) *pb.PutResponse {
-	a, old := new(pb.PutResponse), e.live(q.Key)
+	a := new(pb.PutResponse)
+	old := e.live(q.Key)
 	c := change{at: e.next(), created: old.created, version: old.version + 1, lease: q.Lease, key: q.Key, value: q.Value}
 	if !old.exists() {
 		c.created = c.at.revision
@@ -82,7 +83,10 @@ func (e *etcd) runDelete(q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, err
 
 func (e *etcd) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	var found []change
-	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool { found = append(found, *c); return true })
+	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
+		found = append(found, *c)
+		return true
+	})
 	a := &pb.DeleteRangeResponse{Deleted: int64(len(found))}
 	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {
 		if q.PrevKv {

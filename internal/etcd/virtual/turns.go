@@ -13,29 +13,34 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Turns limits how many virtual etcds have calls in progress at a node. Without a limit, thousands of goroutines become runnable at
-// once, pings wait behind them, and the other nodes elect new leaders.
+// Turns limits how many virtual etcds have calls in progress at a node. Without a limit, thousands of goroutines become
+// runnable at once, pings wait behind them, and the other nodes elect new leaders.
 //
-// Each group has a few turns, so a group without a leader delays no other. Etcds with waiting calls get them round-robin, and none has
-// more than half, so a busy or stalled etcd cannot starve the others. The calls of an etcd share its turn, because the leader
-// runs them as one batch. Further ones may join while nobody waits.
+// A call needs a turn to run. Each group has a few turns of its own, so a group without a leader delays no other group.
+// Turns go round-robin to the etcds with waiting calls. No etcd holds more than half of them, so a busy or stalled etcd
+// cannot starve the others. Several calls of one etcd share a turn, because the leader runs them as one batch. New
+// calls may join a running turn if no call is waiting.
 //
-// The admission of the port bounds the memory of the calls that wait here.
+// The etcd port's admission control bounds the memory of the calls that wait here.
 type Turns struct {
-	each    int
-	groupOf func(etcd string) raft.GroupID
+	perGroup int
+	groupOf  func(etcd string) raft.GroupID
 
-	mu     sync.Mutex // guards the queues, with all that they point to
+	// mu guards queues and everything reachable from it.
+	mu     sync.Mutex
 	queues map[raft.GroupID]*queue
 }
 
 // Limits of Turns.
 const (
-	turnCallsMax = 64              // calls that share a turn
-	waitMax      = 5 * time.Second // for a turn
+	// turnCallsMax limits the calls that share a turn.
+	turnCallsMax = 64
+	// waitMax limits how long a call waits for a turn.
+	waitMax = 5 * time.Second
 )
 
-// Errors of a call that was refused. Their code is Unavailable, because etcd's clients then retry a watch instead of ending it.
+// Errors of a call that was refused. Their code is Unavailable, because etcd's clients then retry a watch instead of
+// ending it.
 var (
 	ErrOverloaded = status.Error(codes.Unavailable, "the node or the group of this virtual etcd has too many calls; the call had no effect")
 	ErrNoAnswers  = status.Error(codes.Unavailable, "the group of this virtual etcd does not answer; the call had no effect")
@@ -43,41 +48,49 @@ var (
 
 // NewTurns returns Turns with the given number of turns for each group.
 func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
-	return &Turns{each: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
+	return &Turns{perGroup: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
 
 // queue has the turns of a group.
 type queue struct {
-	taken       int
-	answers     uint64   // counts the calls that the group has answered
-	order       []*share // those with waiters; the first gets the next turn
+	taken int
+	// responses counts the calls that the group has responded to.
+	responses uint64
+	// order lists the shares that have waiters, in the order in which they get turns.
+	order       []*share
 	byName      map[string]*share
 	largeWrites admit.Window
 }
 
-// share is what one etcd has in a queue: turns, waiters or both.
+// share is the state of one etcd in a queue. It exists while the etcd has turns or waiters.
 type share struct {
-	queue   *queue
-	name    string
-	taken   int
-	latest  *turn // may have ended
+	queue *queue
+	name  string
+	taken int
+	// latest is the etcd's most recent turn, which may have ended.
+	latest  *turn
 	waiters []*waiter
 }
 
 type waiter struct {
-	answers  uint64        // the queue's count when the call arrived
-	turn     *turn         // nil until it is admitted
-	admitted chan struct{} // is closed then
+	// responses is the value of queue.responses when the call arrived.
+	responses uint64
+	// turn is nil until the call is admitted.
+	turn *turn
+	// admitted is closed when a queued call is admitted.
+	admitted chan struct{}
 }
 
-// turn lasts until its calls have ended.
+// turn allows a batch of calls to run. It lasts until all of them have ended.
 type turn struct {
 	share *share
-	calls int // in progress
-	room  int // how many further calls may join it
+	// calls counts the calls in progress.
+	calls int
+	// joinsLeft is how many more calls may join the turn.
+	joinsLeft int
 }
 
-// take waits for a turn, which the call must end once. If all is nil, there is no limit.
+// take waits for a turn. The caller must pass it to end exactly once. A nil *Turns imposes no limit.
 func (all *Turns) take(ctx context.Context, etcd string) (*turn, error) {
 	if all == nil {
 		return nil, nil
@@ -126,40 +139,47 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	q := all.queueOf(group)
-	if s = q.byName[etcd]; s == nil {
+	s = q.byName[etcd]
+	if s == nil {
 		s = &share{queue: q, name: etcd}
 	}
-	if t := s.latest; t != nil && t.calls > 0 && t.room > 0 && len(q.order) == 0 {
+	if t := s.latest; t != nil && t.calls > 0 && t.joinsLeft > 0 && len(q.order) == 0 {
 		// Waiting would only make the leader's batches smaller.
-		w.turn, t.calls, t.room = t, t.calls+1, t.room-1
+		w.turn = t
+		t.calls++
+		t.joinsLeft--
 		return s, false
 	}
 	if len(s.waiters) == 0 {
-		q.byName[etcd], q.order = s, append(q.order, s)
+		q.byName[etcd] = s
+		q.order = append(q.order, s)
 	}
-	w.answers, s.waiters = q.answers, append(s.waiters, w)
+	w.responses = q.responses
+	s.waiters = append(s.waiters, w)
 	all.admit(q)
 	return s, w.turn == nil
 }
 
-// leave takes a call out of the queue, and says why it got no turn. If it was admitted meanwhile, leave returns its turn.
+// leave removes a call from the queue, and returns an error that explains why it got no turn. If the call was admitted
+// meanwhile, leave returns its turn instead.
 func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if w.turn != nil {
 		return w.turn, nil
 	}
-	if s.waiters = without(s.waiters, w); len(s.waiters) == 0 {
+	s.waiters = without(s.waiters, w)
+	if len(s.waiters) == 0 {
 		s.queue.order = without(s.queue.order, s)
 	}
 	s.forgetIfEmpty()
-	if s.queue.answers == w.answers {
+	if s.queue.responses == w.responses {
 		return nil, ErrNoAnswers
 	}
 	return nil, ErrOverloaded
 }
 
-// end ends a call, and after the last one its turn. t may be nil.
+// end records that a call has ended, and releases the turn if this was its last call. t may be nil.
 func (all *Turns) end(t *turn, answered bool) {
 	if t == nil {
 		return
@@ -168,31 +188,36 @@ func (all *Turns) end(t *turn, answered bool) {
 	defer all.mu.Unlock()
 	s, q := t.share, t.share.queue
 	if answered {
-		q.answers++
+		q.responses++
 	}
-	if t.calls--; t.calls == 0 {
-		s.taken, q.taken = s.taken-1, q.taken-1
+	t.calls--
+	if t.calls == 0 {
+		s.taken--
+		q.taken--
 		s.forgetIfEmpty()
 		all.admit(q)
 	}
 }
 
-// admit gives the free turns to those that wait.
+// admit assigns the free turns to waiting calls.
 func (all *Turns) admit(q *queue) {
-	for q.taken < all.each {
-		i := slices.IndexFunc(q.order, func(s *share) bool { return 2*s.taken < all.each })
+	for q.taken < all.perGroup {
+		i := slices.IndexFunc(q.order, func(s *share) bool { return 2*s.taken < all.perGroup })
 		if i < 0 {
 			return
 		}
 		s := q.order[i]
 		t := &turn{share: s, calls: min(len(s.waiters), turnCallsMax)}
-		s.latest, t.room = t, turnCallsMax-t.calls
+		s.latest = t
+		t.joinsLeft = turnCallsMax - t.calls
 		for _, w := range s.waiters[:t.calls] {
 			w.turn = t
 			close(w.admitted)
 		}
-		s.taken, q.taken = s.taken+1, q.taken+1
-		s.waiters, q.order = slices.Delete(s.waiters, 0, t.calls), slices.Delete(q.order, i, i+1)
+		s.taken++
+		q.taken++
+		s.waiters = slices.Delete(s.waiters, 0, t.calls)
+		q.order = slices.Delete(q.order, i, i+1)
 		if len(s.waiters) > 0 {
 			q.order = append(q.order, s)
 		}

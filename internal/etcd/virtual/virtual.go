@@ -1,4 +1,4 @@
-// Package virtual calls a virtual etcd through a client of the cluster. The etcd port and the commands of operators use it.
+// Package virtual calls a virtual etcd through a cluster client. It is used by the etcd port and the command line.
 package virtual
 
 import (
@@ -23,7 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Cluster carries out requests. *client.Client is one.
+// Cluster executes requests. *client.Client implements it.
 type Cluster interface {
 	Submit(*flotillav1.Request, func(*flotillav1.Response, error))
 }
@@ -41,36 +41,39 @@ func (Empty) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error
 type Etcd struct {
 	Cluster Cluster
 	Name    string
-	Turns   *Turns // nil: calls do not wait for each other
+	// Turns limits concurrent calls. If it is nil, there is no limit.
+	Turns *Turns
 
-	retries *int // that are left; see Retrying
+	// retries points to the number of retries that are left. See Retrying.
+	retries *int
 	room    Room
 }
 
-// Room is the memory for the answers to the calls of one goroutine.
+// Room accounts for the memory of the responses that one goroutine receives.
 type Room interface {
-	// Offer returns the length of the largest answer that the next read may bring. Accept must follow.
+	// Offer returns the size limit for the response to the next read. The caller must then call Accept.
 	Offer() int
-	// Accept reports whether there is room for an answer, without waiting. The length is zero if the read has failed.
+	// Accept reports whether there is memory for a response, without waiting. length is zero if the read has failed.
 	Accept(length int) bool
-	// Await waits for room for an answer that was not accepted. An error ends the call.
+	// Await waits for memory for a response that Accept has refused. An error ends the call.
 	Await(length int) error
 }
 
-// Within returns an Etcd whose calls are repeated until room accepts their answers.
+// Within returns an Etcd whose calls are retried until room accepts their responses.
 func (e Etcd) Within(room Room) Etcd {
 	e.room = room
 	return e
 }
 
-// Limits of Retrying. Work that waits may hold memory, or one of the few places for snapshots.
+// Retries are limited, because the caller may hold memory or one of the few snapshot slots while it waits.
 const (
 	retriesMax = 6
 	retryPause = 200 * time.Millisecond
 )
 
-// Retrying returns an Etcd whose calls try again after ErrOverloaded, retriesMax times in all. It is for one goroutine whose work has
-// begun, and would cost more if the client began anew. If e retries already, both share the count.
+// Retrying returns an Etcd that retries calls after ErrOverloaded, up to retriesMax times in total. It is meant for a
+// single goroutine in the middle of work that would be expensive to restart. If e already retries, the result shares
+// its count.
 func (e Etcd) Retrying() Etcd {
 	if e.retries == nil {
 		left := retriesMax
@@ -79,8 +82,8 @@ func (e Etcd) Retrying() Etcd {
 	return e
 }
 
-// TimeoutMax limits a call that has its turn, as etcd does. The caller's deadline must not end it earlier, because that
-// would free the turn.
+// TimeoutMax is the timeout of a call once it has a turn, and matches etcd's. The request does not use the caller's
+// deadline, because a shorter one would release the turn while the cluster is still working.
 const TimeoutMax = 7 * time.Second
 
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
@@ -106,7 +109,7 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	if run := (&flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)}); run.Reads {
 		answer, err = e.fetch(ctx, run)
 	} else {
-		answer, err = e.write(ctx, run, guessAnswer(q))
+		answer, err = e.write(ctx, run, guessResponseBytes(q))
 	}
 	if err != nil {
 		return nil, err
@@ -118,7 +121,7 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 	return op.Response(r)
 }
 
-// fetch returns the answer to a read. It has no turn while it waits for room.
+// fetch runs a read and returns its response. It does not hold a turn while it waits for memory.
 func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 	for ctx.Err() == nil {
 		turn, err := e.Turns.take(ctx, e.Name)
@@ -143,8 +146,8 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 	return nil, status.FromContextError(ctx.Err()).Err()
 }
 
-// submit sends a command, and ends its turn. If the answer exceeds a limit other than zero, the leader may tell only its
-// length, as need. ended is called together with the end of the turn.
+// submit sends a command. When the cluster is done with it, submit ends the turn and calls ended. If limit is not zero
+// and the response exceeds it, the leader may return only the response's size, in need.
 func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int, ended func()) (answer []byte, need int, err error) {
 	request := &flotillav1.Request{
 		Ops:        []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
@@ -155,7 +158,8 @@ func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit
 	var response *flotillav1.Response
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
-		e.Turns.end(turn, err == nil) // not earlier: the cluster has the work, even if the caller has left
+		// Hold the turn until now, because the cluster keeps working even if the caller has given up.
+		e.Turns.end(turn, err == nil)
 		ended()
 		response = r
 		done <- err
@@ -176,7 +180,7 @@ func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit
 	return response.Results[0].GetValue(), 0, nil
 }
 
-// StatusOf words an error of the client as etcd does, where its clients act on the words.
+// StatusOf converts a client error to a gRPC status. It uses etcd's own errors if etcd clients depend on their text.
 func StatusOf(err error) error {
 	switch {
 	case errors.Is(err, client.ErrUnknownOutcome), errors.Is(err, client.ErrSessionExpired):
@@ -199,7 +203,7 @@ func StatusOf(err error) error {
 	return status.Error(codes.Unavailable, err.Error())
 }
 
-// Describe returns what the etcd is now.
+// Describe returns the current state and settings of the etcd.
 func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 	return Call(ctx, e, store.Describe, new(store.Nothing))
 }
@@ -216,11 +220,13 @@ func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 
 // KeepAlive renews up to store.RenewalsMax leases, at least one.
 func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
-	if len(ids) == 1 { // the leader runs such calls of many etcds together
+	if len(ids) == 1 {
+		// The leader can batch single renewals of many etcds.
 		return e.keepEachAlive(ctx, ids)
 	}
 	switch a, err := Call(ctx, e, store.KeepAlives, &store.Renewals{IDs: ids}); {
-	case status.Code(err) == codes.Unimplemented: // the leader has 0.3.0
+	case status.Code(err) == codes.Unimplemented:
+		// The leader runs release 0.3.0.
 		return e.keepEachAlive(ctx, ids)
 	case err == nil && len(a.TTLs) != len(ids):
 		return nil, status.Error(codes.Internal, "the leader has not answered for each lease")
@@ -229,7 +235,7 @@ func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error
 	}
 }
 
-// keepEachAlive makes a call for each lease, as many at a time as share a turn.
+// keepEachAlive renews each lease with a separate call, up to turnCallsMax at a time.
 func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
 	all := &store.Renewed{TTLs: make([]int64, len(ids))}
 	calls, ctx := errgroup.WithContext(ctx)
@@ -237,8 +243,10 @@ func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, e
 	for i, id := range ids {
 		calls.Go(func() error {
 			a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: id})
-			if all.TTLs[i] = a.GetTTL(); i == 0 {
-				all.ID, all.Revision = a.GetHeader().GetClusterId(), a.GetHeader().GetRevision()
+			all.TTLs[i] = a.GetTTL()
+			if i == 0 {
+				all.ID = a.GetHeader().GetClusterId()
+				all.Revision = a.GetHeader().GetRevision()
 			}
 			return err
 		})
@@ -246,7 +254,8 @@ func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, e
 	return all, calls.Wait()
 }
 
-// Pages reads a range piece by piece, all at the revision of the first. Only that one has the right header and count.
+// Pages reads a range page by page, at the revision of the first page. Only the first page has the correct header and
+// count.
 func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.RangeResponse) error) error {
 	for id := uint64(0); ; {
 		a, err := Call(ctx, e, store.Range, q)
@@ -260,15 +269,17 @@ func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.Rang
 		if err := visit(a); err != nil || !a.More || n == 0 || n == q.Limit {
 			return err
 		}
-		id, q, e = a.Header.GetClusterId(), rest(q, a), e.Retrying()
+		id = a.Header.GetClusterId()
+		q = nextPageRequest(q, a)
+		e = e.Retrying()
 	}
 }
 
-// ErrReplaced says that a virtual etcd was deleted and made anew during a call.
+// ErrReplaced is returned if a virtual etcd was deleted and recreated during a call.
 var ErrReplaced = status.Error(codes.FailedPrecondition, "the virtual etcd was deleted")
 
-// rest asks for what follows a page.
-func rest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
+// nextPageRequest returns the request for the keys after a page.
+func nextPageRequest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
 	next := &pb.RangeRequest{
 		Key: slices.Concat(page.Kvs[len(page.Kvs)-1].Key, []byte{0}), RangeEnd: q.RangeEnd, Revision: q.Revision, KeysOnly: q.KeysOnly,
 		MinModRevision: q.MinModRevision, MaxModRevision: q.MaxModRevision, MinCreateRevision: q.MinCreateRevision, MaxCreateRevision: q.MaxCreateRevision,
@@ -282,10 +293,12 @@ func rest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeRequest {
 	return next
 }
 
-// rangeTries limits how often a range of the current revision begins, if compactions overtake it between its pages.
+// rangeTries limits the attempts to read a range at the current revision. An attempt fails if its revision is compacted
+// between two pages.
 const rangeTries = 4
 
-// Range reads a range of any size. fits is told about how large it has become, and may end it with an error.
+// Range reads a range of any size. After each page it calls fits with the approximate size so far, and stops if fits
+// returns an error.
 func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest, fits func(bytes int) error) (*pb.RangeResponse, error) {
 	for range rangeTries {
 		if all, err := e.joinPages(ctx, q, fits); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
@@ -303,7 +316,8 @@ func (e Etcd) joinPages(
 		if all == nil {
 			all = a
 		} else {
-			all.Kvs, all.More = append(all.Kvs, a.Kvs...), a.More
+			all.Kvs = append(all.Kvs, a.Kvs...)
+			all.More = a.More
 		}
 		for _, kv := range a.Kvs {
 			bytes += keyValueBytes + len(kv.GetKey()) + len(kv.GetValue())
@@ -316,23 +330,25 @@ func (e Etcd) joinPages(
 	return all, nil
 }
 
-// All is the range of all keys at a revision, 0 for the current one.
+// All returns a request for all keys at a revision. 0 means the current revision.
 func All(revision int64) *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision}
 }
 
-// keyValueBytes is what a key takes in memory besides its name and value.
+// keyValueBytes is the memory overhead of a key-value pair.
 const keyValueBytes = 96
 
-// SizeOf is about the size of an event.
+// SizeOf returns the approximate size of an event.
 func SizeOf(e *mvccpb.Event) int {
 	return keyValueBytes + 2*len(e.Kv.GetKey()) + len(e.Kv.GetValue()) + len(e.PrevKv.GetValue())
 }
 
-// wholeBytesMax is the size after which Events does not complete a revision. One deletion can have gigabytes of events.
+// wholeBytesMax is the size at which Events stops in the middle of a revision. One deletion can produce gigabytes of
+// events.
 const wholeBytesMax = 4 << 20
 
-// Events reads the next piece of the history. It ends with a whole revision, unless that is large: then Skip is not 0.
+// Events reads the next piece of the history. The piece ends at a revision boundary unless it exceeds wholeBytesMax, in
+// which case Skip is not 0.
 func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, error) {
 	var list []*mvccpb.Event
 	bytes := 0
@@ -352,6 +368,8 @@ func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, e
 			a.List = list
 			return a, nil
 		}
-		q.From, q.Skip, q.Through = a.Next, a.Skip, a.Next
+		q.From = a.Next
+		q.Skip = a.Skip
+		q.Through = a.Next
 	}
 }

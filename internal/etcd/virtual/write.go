@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// largeWriteBytes is the size above which a write, together with its answer, waits for the window of its group. All
-	// writes of an etcd share one queue at the leader, and renewals of leases must get through that quickly.
+	// largeWriteBytes is the combined size of request and response above which a write waits for its group's admission
+	// window. All writes of an etcd share one queue at the leader, and large ones must not delay lease renewals there.
 	largeWriteBytes = 16 << 10
-	// rangeGuessBytes is what a range in the answer counts for, until the leader has told its size.
+	// rangeGuessBytes is the assumed size of a response that contains a range, until the leader reports the real size.
 	rangeGuessBytes = 512 << 10
-	// windowWaitMax limits that wait.
+	// windowWaitMax limits the wait for the window.
 	windowWaitMax = 30 * time.Second
 )
 
-// write returns the answer to a command that may have an effect. If there is no room for the answer, the leader refuses
-// the command, and it is sent again when there is.
+// write runs a command that may change data, and returns its response. If the response exceeds the reserved memory, the
+// leader refuses the command. write then waits for more memory and retries.
 func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guess int) (answer []byte, err error) {
 	for need := 0; ctx.Err() == nil; {
 		answer, need, err = e.submitWrite(ctx, run, need, run.SizeVT()+max(need, guess))
@@ -39,7 +39,8 @@ func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guess int) (answer
 	return nil, status.FromContextError(ctx.Err()).Err()
 }
 
-// submitWrite is submit for a write whose answer is known to have about the expected length. It takes bytes of the window.
+// submitWrite gets a turn and submits a write. expected is the approximate size of the response, if known. A large
+// write first reserves the given number of bytes in the window.
 func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, bytes int) (answer []byte, need int, err error) {
 	leave := func() {}
 	if bytes > largeWriteBytes && e.Turns != nil {
@@ -67,8 +68,8 @@ func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err err
 	return admit.OwnerOf(ctx).Enter(ctx, e.Turns.window(e.Name), bytes)
 }
 
-// guessAnswer returns rangeGuessBytes if a request may return the values of many keys, and otherwise zero.
-func guessAnswer(request any) (bytes int) {
+// guessResponseBytes returns rangeGuessBytes if a request may return the values of many keys, and otherwise zero.
+func guessResponseBytes(request any) (bytes int) {
 	switch q := request.(type) {
 	case *pb.RangeRequest:
 		if len(q.GetRangeEnd()) > 0 && !q.CountOnly && !q.KeysOnly && q.Limit != 1 {
@@ -81,7 +82,7 @@ func guessAnswer(request any) (bytes int) {
 	case *pb.TxnRequest:
 		for _, branch := range [][]*pb.RequestOp{q.GetSuccess(), q.GetFailure()} {
 			for _, op := range branch {
-				bytes = max(bytes, guessAnswer(op.GetRequestRange()), guessAnswer(op.GetRequestDeleteRange()), guessAnswer(op.GetRequestTxn()))
+				bytes = max(bytes, guessResponseBytes(op.GetRequestRange()), guessResponseBytes(op.GetRequestDeleteRange()), guessResponseBytes(op.GetRequestTxn()))
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// Two things happen to a virtual etcd apart from any group.
+// This file runs operations outside a Raft group: on an empty etcd, and on an etcd that is being restored.
 
 // oneKey is a source that has only the key of a virtual etcd, without its pages.
 type oneKey struct {
@@ -25,7 +25,7 @@ func (k oneKey) Load(name []byte) (keyspace.Stored, bool, error) {
 	return k.stored, true, nil
 }
 
-// env is where an operation runs on the key. It has the same result each time.
+// env returns a deterministic environment for operations on the key.
 func (k oneKey) env() *commands.Env {
 	env := &commands.Env{Space: keyspace.New(k, 0), Random: rand.New(rand.NewPCG(1, 1)), Level: protocol.Level3}
 	env.Space.DrawIDs(env.Random.Uint64)
@@ -44,15 +44,15 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 // RestoreRaises is how far a restore raises the revision by default. Clients may know later revisions than a backup has.
 const RestoreRaises = 10_000_000_000
 
-// RestoreBase returns the revision from which a restore at that time counts. It grows by 100,000 a second, which is
-// more than an etcd sustains. So a restore gets past the revisions that were used after all earlier restores, without
-// knowing of them. It has at most 14 digits until 2056, which Lua programs still print exactly.
+// RestoreBase returns the base revision for a restore at the given time. The base grows by 100,000 a second, which is
+// faster than an etcd can write. So a restore starts above the revisions used since any earlier restore, without having
+// to know them. The base has at most 14 digits until 2056, so Lua programs print it exactly.
 func RestoreBase(unixMs int64) int64 {
 	const startOf2025, revisionsPerMs = 1_735_689_600_000, 100
 	return max(0, unixMs-startOf2025) * revisionsPerMs
 }
 
-// RaiseMax limits how far an operator can raise a revision at once. It stays far from an overflow.
+// RaiseMax limits how far an operator can raise a revision at once, to keep revisions from overflowing.
 const RaiseMax = 1_000_000_000_000_000
 
 // Restored returns the type and value with which a key of a backup is restored. The revision of a virtual etcd is
@@ -65,7 +65,8 @@ func Restored(kind byte, value []byte, start, raise int64) (byte, []byte) {
 	source := oneKey{Key(Default), keyspace.Stored{Version: 1, Kind: keyspace.Kind(kind), Body: value}}
 	env := source.env()
 	e := newEtcd(env, env.Space.Key([]byte(source.name)))
-	if e.open(); e.loading != 0 {
+	e.open()
+	if e.loading != 0 {
 		return kind, value
 	}
 	if e.revision < start {
