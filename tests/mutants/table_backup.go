@@ -108,7 +108,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "sweep-forgets-lists",
 			breaks:  "the pieces of long streams are not removed while a record needs them",
-			changes: in(files+"sweep.go", "named(ctx, listed, r.loadPiece)", "named(ctx, nil, r.loadPiece)"),
+			changes: in(files+"sweep.go", "referencedPieces(ctx, listed, r.loadPiece)", "referencedPieces(ctx, nil, r.loadPiece)"),
 			killers: by(repository, "TestPiecesAreNamedInListsIfTheyAreMany"),
 		},
 		{

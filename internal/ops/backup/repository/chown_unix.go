@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// giveToOwner gives a file that root has created to the user who began the repository. Only its owner can read a file.
-// So after "sudo flotilla take-over", the old primary's archive could otherwise not read that it has been replaced.
+// giveToOwner transfers a file created by root to the user who created the repository. Files are readable only by their
+// owner. Without this, the old primary's archive could not see that "sudo flotilla take-over" has replaced it.
 func (d dir) giveToOwner(f *os.File) {
 	if os.Geteuid() != 0 {
 		return

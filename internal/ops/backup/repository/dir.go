@@ -32,9 +32,11 @@ const incomplete = "incomplete"
 // dir keeps files in a directory. The directory stays open, so that nothing is written to the
 // mount point if a share is unmounted meanwhile.
 type dir struct {
-	root  *os.Root
-	named *sync.Map              // the folders whose names this process has synced
-	fsync func(f *os.File) error // (*os.File).Sync; tests let it fail
+	root *os.Root
+	// synced is the set of folders whose directory entries this process has synced.
+	synced *sync.Map
+	// fsync is (*os.File).Sync, except in tests.
+	fsync func(f *os.File) error
 }
 
 func openDir(name string, create bool) (files, string, error) {
@@ -54,7 +56,8 @@ func openDir(name string, create bool) (files, string, error) {
 }
 
 func makeDir(name string) error {
-	if err := disk.MakeDir(vfs.Default, filepath.Dir(name)); err != nil { // others may use the parents
+	// The parents get the default permissions, because other users may need them.
+	if err := disk.MakeDir(vfs.Default, filepath.Dir(name)); err != nil {
 		return err
 	}
 	return disk.MakeDir(disk.Private(vfs.Default), name)
@@ -73,14 +76,16 @@ func (d dir) put(ctx context.Context, name string, data []byte, replace bool) er
 	if err == nil {
 		err = d.rename(temp, name, replace)
 	}
-	_ = d.root.Remove(temp) // after a rename there is none
+	// The temporary file remains after a link or a failure.
+	_ = d.root.Remove(temp)
 	if err != nil && !errors.Is(err, ErrExists) {
 		return cause(err)
 	}
 	if err := d.sync(folder); err != nil {
 		return cause(err)
 	}
-	return err // the caller may rely on the file that exists, so it was synced too
+	// err may be ErrExists. The folder is synced in that case too, because the caller may rely on the existing file.
+	return err
 }
 
 func (d dir) write(name string, data []byte) error {
@@ -108,14 +113,15 @@ func (d dir) rename(temp, name string, replace bool) error {
 	if _, err := d.root.Lstat(name); err == nil {
 		return ErrExists
 	}
-	return d.root.Rename(temp, name) // some network shares have no links
+	// Some network shares do not support hard links.
+	return d.root.Rename(temp, name)
 }
 
-// makeFolder durably creates a folder and its parents. If there is one, the process that has created it
-// may not have synced its name.
+// makeFolder durably creates a folder and its parents. It also syncs the entry of an existing folder, because the
+// process that created it may not have done so.
 func (d dir) makeFolder(folder string) error {
 	_, missing := d.root.Stat(folder)
-	if _, synced := d.named.Load(folder); missing == nil && synced || folder == "." {
+	if _, synced := d.synced.Load(folder); missing == nil && synced || folder == "." {
 		return nil
 	}
 	parent := path.Dir(folder)
@@ -130,7 +136,7 @@ func (d dir) makeFolder(folder string) error {
 	if err := d.sync(parent); err != nil {
 		return cause(err)
 	}
-	d.named.Store(folder, true)
+	d.synced.Store(folder, true)
 	return nil
 }
 
@@ -149,7 +155,8 @@ func (d dir) sync(folder string) error {
 	}
 	err = d.fsync(f)
 	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
-		err = nil // some network shares cannot sync folders
+		// Some network shares cannot sync folders.
+		err = nil
 	}
 	return errors.Join(err, f.Close())
 }
@@ -182,9 +189,11 @@ func (d dir) list(ctx context.Context, folder, after string) iter.Seq2[file, err
 	return func(yield func(file, error) bool) {
 		err := fs.WalkDir(d.root.FS(), path.Clean(folder), func(name string, entry fs.DirEntry, err error) error {
 			switch {
-			case errors.Is(err, fs.ErrNotExist): // nothing was stored yet, or it was removed meanwhile
+			case errors.Is(err, fs.ErrNotExist):
+				// Nothing was stored yet, or the entry was removed meanwhile.
 				return nil
-			case err != nil && name == "lost+found": // belongs to the file system
+			case err != nil && name == "lost+found":
+				// This folder belongs to the file system.
 				return fs.SkipDir
 			case err != nil || ctx.Err() != nil:
 				return errors.Join(err, ctx.Err())
@@ -232,6 +241,6 @@ func cause(err error) error {
 
 func randomHex(bytes int) string {
 	random := make([]byte, bytes)
-	_, _ = rand.Read(random) // never fails
+	_, _ = rand.Read(random) // It never fails.
 	return hex.EncodeToString(random)
 }

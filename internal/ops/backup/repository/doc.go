@@ -1,47 +1,46 @@
 // Package repository keeps backups in a directory or in an S3 bucket. It stores streams of bytes and
 // named records in JSON. It does not know what they mean.
 //
-// A stream is split into pieces of 1 to 8 MiB. The content decides where: if bytes are inserted or
-// removed, only the pieces around them change. A piece is a file that is named by its content and
-// never changes, so a backup stores only what no earlier one has. A record names the pieces of its
-// streams and makes them a backup: without it, they are garbage that Sweep removes.
+// A stream is split into pieces of 1 to 8 MiB by content-defined chunking: if bytes are inserted or removed, only the
+// pieces around them change. A piece is an immutable file named after the hash of its content, so a backup stores only
+// new pieces. A record lists the pieces of a backup's streams. Pieces that no record refers to are garbage, which Sweep
+// removes.
 //
 // # Files
 //
 //	flotilla-backup.json          version of the format, salt of the keys
 //	records/NAME                  a record
 //	pieces/ab/cdef...             a piece of a stream; the path ends in the 64 hex digits of its name
-//	pieces/ab/cdef...-SUFFIX      a piece that was stored without the lock, 16 hex digits more
-//	lists/ab/cdef...              the paths of a long stream's pieces, one a line; stored as pieces are
-//	locks/backup/ID               a running backup; empty: it has ended, and could not delete the file
-//	owners/00000001               to whom the repository belongs. The last one counts
+//	pieces/ab/cdef...-SUFFIX      a piece that was stored without the lock; SUFFIX has 16 hex digits
+//	lists/ab/cdef...              the paths of a long stream's pieces, one per line; stored like a piece
+//	locks/backup/ID               the lock of a running backup; empty if it was released but could not be deleted
+//	owners/00000001               an owner of the repository; the highest number is the current owner
 //	incomplete/ID                 a file that is being written (only in directories)
 //
-// Records, locks, owners and flotilla-backup.json have two lines: the JSON, and the SHA-256 of the file's
-// path, a newline and the JSON, in hex. A stream stands in a record as
+// Records, locks, owners and flotilla-backup.json have two lines. The first is JSON. The second is a hex SHA-256 over
+// the file's path, a newline and the JSON. A record refers to a stream in one of these forms:
 //
 //	{"bytes": 12345678, "pieces": ["pieces/ab/cdef...", ...]}
 //	{"bytes": 987654321098, "lists": ["lists/01/2345...", ...]}
 //
-// A piece is compressed with zstd, and its name is the SHA-256 of its content. This writes a short
-// stream of a repository that is not encrypted to the standard output:
+// A piece is compressed with zstd, and its name is the SHA-256 of its content. In an unencrypted repository, this
+// command prints a stream of the first form:
 //
 //	head -n 1 records/NAME | jq -r '.SOMEWHERE.pieces[]' | xargs -n 1 zstd -dc
 //
 // # Encryption
 //
-// The keys are derived with HKDF-SHA256 from the user's key without the line ends behind it, the salt
-// in flotilla-backup.json as it stands there, and these infos:
+// Keys are derived with HKDF-SHA256. The inputs are the user's key without trailing line breaks, the salt exactly as
+// written in flotilla-backup.json, and these info strings:
 //
 //	"flotilla backup data"     AES-256-GCM
-//	"flotilla backup names"    HMAC-SHA256 of the content, which is the name of a piece instead of the SHA-256
-//	"flotilla backup split"    where streams are split, so that the sizes of the pieces do not tell what they have
-//	"flotilla backup check"    stands in flotilla-backup.json in hex, so that a wrong key is noticed
+//	"flotilla backup names"    HMAC-SHA256, which replaces SHA-256 in the names of pieces
+//	"flotilla backup split"    selects the split points, so that the sizes of pieces do not reveal their content
+//	"flotilla backup check"    stored in flotilla-backup.json in hex, to detect a wrong key
 //
-// A file has a nonce of 12 bytes, the encrypted content (of a piece: after compression), and a tag
-// of 16 bytes. The path of the file is the additional data, so files cannot be exchanged. Who can write
-// to the repository can delete backups or bring back old ones. Sizes, times and the names of records
-// are not secret.
+// A file consists of a 12-byte nonce, the encrypted content, and a 16-byte tag. Pieces are compressed before they are
+// encrypted. The file's path is the additional authenticated data, so files cannot be swapped. Anyone with write access
+// to the repository can still delete backups or bring back old ones. Sizes, times and record names are not secret.
 //
 // # Buckets
 //
@@ -50,26 +49,25 @@
 //	endpoint       default: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, then AWS itself
 //	region         default: AWS_REGION, AWS_DEFAULT_REGION, then the server is asked
 //	style          virtual for https://BUCKET.HOST, path for https://HOST/BUCKET; default: what is usual for the server
-//	credentials    instance also asks the cloud, after AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and ~/.aws/credentials
+//	credentials    default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, then ~/.aws/credentials;
+//	               "instance" adds the cloud instance's credentials as the last choice
 //
 // # Several processes
 //
-// One backup runs at a time: it holds the lock, a file that it writes anew every 20 seconds. If the
-// process is killed, the lock ends after 3 minutes. All times are those of the file server, so clocks
-// need not agree. The file names the process, too: a process on the same machine sees at once whether
-// that still runs.
+// Only one backup runs at a time. It holds the lock, a file that it rewrites every 20 seconds. If the process is
+// killed, the lock expires after 3 minutes. All times come from the file server, so clocks need not agree. The file
+// also identifies the holder's process, so another process on the same machine sees at once whether the holder is
+// alive.
 //
-// Only the holder of the lock may use pieces that are already there, and only it may remove any.
-// Others can still write streams, as an archive does that runs all the time. Their pieces have names
-// that no other process uses, and Sweep leaves them alone for an hour, in which their record is saved. Such
-// a process holds a lock for its own purpose (LockAs), which ends after a minute. It then notices if it
-// slept or was cut off for too long. It gives up what it is storing before the lock ends, so two
-// holders never write at the same time.
+// Only the holder of the lock may reuse or remove existing pieces. Other processes, such as a continuous archive, can
+// still write streams. Their pieces get unique names, and Sweep spares them for an hour, which leaves time to save
+// their record. Such a process holds a separate lock (LockAs), which expires after a minute. If the process was
+// suspended or cut off, it abandons its writes before that lock expires, so two holders never write at the same time.
 //
 // # What it refuses
 //
-// A directory or prefix that has other files, a repository of a newer version, a wrong or missing
-// key, and a second record of the same name. It changes nothing then. Each read checks what it gets,
-// and an error names the file that is missing or damaged. The next backup stores a damaged piece again
-// if the content still exists. In a bucket, the piece must be deleted first.
+// The package refuses a directory or prefix that contains other files, a repository of a newer version, a wrong or
+// missing key, and a second record with the same name. In these cases it changes nothing. Every read is verified, and
+// an error names the missing or damaged file. The next backup replaces a damaged piece if its content still exists. In
+// a bucket, the piece must be deleted first.
 package repository

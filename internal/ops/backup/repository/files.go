@@ -14,29 +14,28 @@ import (
 )
 
 var (
-	// ErrNoRepository: there are no backups at the destination.
+	// ErrNoRepository means that there are no backups at the destination.
 	ErrNoRepository = errors.New("there are no backups")
-	// ErrMissing: there is no such file or record.
+	// ErrMissing means that a file or record does not exist.
 	ErrMissing = errors.New("missing")
-	// ErrDamaged: a file is not what was stored.
+	// ErrDamaged means that a file's content differs from what was stored.
 	ErrDamaged = errors.New("damaged")
-	// ErrExists: there is already a record of this name.
+	// ErrExists means that a record with the same name already exists.
 	ErrExists = errors.New("exists already")
 )
 
 // files is a directory or a bucket. Paths are relative to the destination and have slashes. All
 // methods are safe for concurrent use. The caller adds the path to errors.
 type files interface {
-	// put durably stores a whole file or nothing. Without replace it returns ErrExists if there is
-	// one. It does not keep data.
+	// put stores a file atomically and durably. If replace is false and the file exists, it returns ErrExists. It does
+	// not retain data.
 	put(ctx context.Context, path string, data []byte, replace bool) error
 	// get returns the content of a file, ErrMissing, or ErrDamaged if it has more than limit bytes.
 	get(ctx context.Context, path string, limit int64) ([]byte, error)
-	// list yields all files below a folder, or all that there are if folder is empty. It may leave out those
-	// whose paths are not later than after.
+	// list yields all files below a folder, or in the whole repository if folder is empty. It may skip files with path
+	// <= after.
 	list(ctx context.Context, folder, after string) iter.Seq2[file, error]
-	// confirm makes the files in a folder durable that another process has stored. It may have failed
-	// to, or was killed before it could.
+	// confirm makes the files in a folder durable. The process that stored them may have failed before it synced them.
 	confirm(folder string) error
 	// remove deletes a file if there is one.
 	remove(ctx context.Context, path string) error
@@ -44,9 +43,10 @@ type files interface {
 }
 
 type file struct {
-	path     string
-	bytes    int64
-	modified time.Time // by the server's clock
+	path  string
+	bytes int64
+	// modified comes from the server's clock.
+	modified time.Time
 }
 
 // openFiles opens a destination. It returns its name for messages too. If create is true, it creates
@@ -89,9 +89,9 @@ func Place(dest string) (string, error) {
 	return fullPath(name), err
 }
 
-// IsFull reports whether an error says that there is no room for more. Then only deleting helps.
+// IsFull reports whether an error means that the destination is out of space or over its quota.
 func IsFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains([]string{"QuotaExceeded", "XMinioStorageFull"}, answerOf(err).Code)
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains([]string{"QuotaExceeded", "XMinioStorageFull"}, responseOf(err).Code)
 }
 
 // IsUnreachable reports whether an error means that a repository is gone or does not answer, and not that the caller
@@ -102,5 +102,5 @@ func IsUnreachable(err error) bool {
 		return true
 	}
 	causes := []error{ErrNoRepository, ErrAway, ErrMissing, ErrDamaged, context.DeadlineExceeded}
-	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || answerOf(err).Code == "NoSuchBucket"
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || responseOf(err).Code == "NoSuchBucket"
 }

@@ -11,12 +11,15 @@ import (
 type pieceState uint8
 
 const (
-	thereBefore pieceState = iota // stored before the lock was taken
-	beingStored                   // by a stream
-	inUse                         // stored, and a stream since then has it
+	// A preexisting piece was stored before the lock was taken, and has not been used since.
+	preexisting pieceState = iota
+	// beingStored means that a stream is writing the piece.
+	beingStored
+	// inUse means that the piece is stored, and belongs to a stream written under the current lock.
+	inUse
 )
 
-// The folders of pieces, and the names that are ours. Sweep removes nothing else.
+// The folders of pieces, and the patterns of the file names that this package creates. Sweep removes no other files.
 const (
 	pieces = "pieces"
 	lists  = "lists"
@@ -37,8 +40,7 @@ func nameOf(path string) string {
 	return digits[:2] + digits[3:65]
 }
 
-// loadIndex reads which pieces there are. Empty files are what some file systems leave after a power
-// cut.
+// loadIndex lists the existing pieces. It ignores empty files, which some file systems leave after a power failure.
 func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, error) {
 	known := make(map[string]pieceState)
 	for _, folder := range []string{pieces, lists} {
@@ -47,15 +49,15 @@ func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, erro
 				return nil, r.failed(folder, err)
 			}
 			if f.bytes > 0 && isPiece(f.path) {
-				known[f.path] = thereBefore
+				known[f.path] = preexisting
 			}
 		}
 	}
 	return known, nil
 }
 
-// claim returns the path for a piece that a stream has, and whether it is there already. Without the
-// lock, and with own, the path ends in the stream's suffix, and no other process ever uses it.
+// claim returns the path for a piece of a stream, and whether that file already exists. If reuse is disabled or own is
+// true, the path ends in the stream's suffix, so no other process ever uses it.
 func (r *Repository) claim(folder, name, suffix string, own bool) (path string, there bool) {
 	path = folder + "/" + name[:2] + "/" + name[2:]
 	r.mu.Lock()
@@ -68,12 +70,13 @@ func (r *Repository) claim(folder, name, suffix string, own bool) (path string, 
 	if there {
 		r.known[path] = inUse
 	} else {
-		r.known[path] = beingStored // maybe by two streams: both store it, since one may fail
+		// If two streams claim the same piece, both store it, because either may fail.
+		r.known[path] = beingStored
 	}
 	return path, there
 }
 
-// confirm makes sure that a piece which was there before the lock was taken survives a power failure.
+// confirm makes a preexisting piece durable.
 func (r *Repository) confirm(file string) error {
 	folder := path.Dir(file)
 	r.mu.Lock()
@@ -91,8 +94,8 @@ func (r *Repository) confirm(file string) error {
 	return nil
 }
 
-// isStored notes that a claimed piece was stored.
-func (r *Repository) isStored(path string) {
+// markStored notes that a claimed piece was stored.
+func (r *Repository) markStored(path string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if _, claimed := r.known[path]; claimed {
@@ -100,23 +103,26 @@ func (r *Repository) isStored(path string) {
 	}
 }
 
-// isKept reports whether a stream has the piece since the lock was taken. Its record may not be saved.
+// isKept reports whether a stream has claimed the piece under the current lock. That stream's record may not have been
+// saved yet.
 func (r *Repository) isKept(path string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.known[path] > thereBefore
+	return r.known[path] > preexisting
 }
 
-// stopReuse makes streams store everything anew, so that pieces can be removed.
+// stopReuse stops streams from reusing existing pieces, so that pieces can be removed safely.
 func (r *Repository) stopReuse() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.reuse = false
 }
 
-// setIndex begins the use of pieces that are there, or ends it if known is nil.
+// setIndex enables the reuse of the known pieces, or disables it if known is nil.
 func (r *Repository) setIndex(known map[string]pieceState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.known, r.reuse, r.confirmed = known, known != nil, make(map[string]bool)
+	r.known = known
+	r.reuse = known != nil
+	r.confirmed = make(map[string]bool)
 }

@@ -14,13 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
-// ErrKey: the key does not fit.
+// ErrKey means that the key does not match the repository.
 var ErrKey = errors.New("wrong key")
 
-// keyBytesMin refuses passwords: an attacker could try them all, since no work is added to a guess.
+// keyBytesMin rules out short passwords. Keys are not stretched, so a password could be found by brute force.
 const keyBytesMin = 32
 
-// sealBytes is how much longer a file becomes by encryption.
+// sealBytes is the overhead of encryption: a nonce and a tag.
 const sealBytes = 12 + 16
 
 // keys are derived from the user's key. The zero value does not encrypt.
@@ -31,8 +31,8 @@ type keys struct {
 	check string
 }
 
-// newKeys derives the keys of a new repository from the content of a key file. It uses the text that the user sees,
-// because the file may be lost, and the text be typed or saved again.
+// newKeys derives the keys of a new repository from a key file. It uses only the visible text, so that the key still
+// works if the user has to retype it or saves it with another editor.
 func newKeys(file []byte, salt string) (keys, error) {
 	secret := textfile.NewSecret(file)
 	if err := checkKeyBytes(len(file)); err != nil {
@@ -46,8 +46,8 @@ func newKeys(file []byte, salt string) (keys, error) {
 	return deriveKeys(secret.Typed, salt)
 }
 
-// findKeys derives the keys of an existing repository, whose format has salt and check. It also tries other forms of the
-// key file, because release 0.2.0 used the bytes of the file as they were.
+// findKeys derives the keys of an existing repository, given the salt and check value from its format file. It tries
+// several forms of the key file, because release 0.2.0 used the file's raw bytes.
 func findKeys(file []byte, salt, check string) (keys, error) {
 	for _, form := range textfile.NewSecret(file).Forms() {
 		if k, err := deriveKeys(form, salt); err != nil || k.check == check {
@@ -115,7 +115,7 @@ func (k keys) open(path string, data []byte) ([]byte, error) {
 	return data, nil
 }
 
-// gear returns the table by which streams are split.
+// gear returns the table of the rolling hash that splits streams.
 func (k keys) gear() *[256]uint64 {
 	var table [256]uint64
 	for i := range table {

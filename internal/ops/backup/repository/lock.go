@@ -15,24 +15,31 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// ErrInUse: another process has the lock.
+// ErrInUse means that another process holds the lock.
 var ErrInUse = errors.New("in use")
 
 const (
-	locks   = "locks"
-	backups = "backup" // the purpose of the lock that allows to use and to remove existing pieces
+	locks = "locks"
+	// backups is the purpose of the main lock, whose holder may reuse and remove existing pieces.
+	backups = "backup"
 )
 
-// A lock is a file that its holder writes anew while it lives. Whether the holder lives is judged by
-// the times of the files alone, which are those of one clock, that of the server. Only a process on
-// the same machine is asked for directly.
+// A lock is a file that its holder rewrites periodically. Expiry is judged only by modification times, which all come
+// from the server's clock. If the holder is on the same machine, its process is also checked directly.
 const (
-	lockLife     = 3 * time.Minute  // a lock that is older than the newest by this has no holder
-	lockLifeElse = time.Minute      // likewise for purposes other than backups
-	lockParts    = 9                // a lock is refreshed so often in its life
-	lockTries    = 3                // two that begin at once refuse each other, and try again
-	lockPause    = time.Second      // before that, on average
-	unlockTime   = 10 * time.Second // to remove the lock
+	// lockLife is how long after its last refresh the backup lock expires.
+	lockLife = 3 * time.Minute
+	// lockLifeOther is the lifetime of all other locks.
+	lockLifeOther = time.Minute
+	// refreshesPerLife is how many times a lock is refreshed within its lifetime.
+	refreshesPerLife = 9
+	// lockTries limits the attempts to get a lock. Two processes that start at once see each other's file, and both
+	// retry.
+	lockTries = 3
+	// lockPause is the average delay between attempts.
+	lockPause = time.Second
+	// unlockTime is the timeout for removing a lock.
+	unlockTime = 10 * time.Second
 )
 
 // lock is a lock that this process holds.
@@ -41,31 +48,38 @@ type lock struct {
 	path    string
 	data    []byte
 	life    time.Duration
-	since   atomic.Int64          // Unix time before the last refresh that succeeded. The monotonic clock stops while a machine sleeps
-	failed  atomic.Pointer[error] // of the last refresh, if that did not succeed
-	held    context.Context       // ends when another process may have the lock
-	lose    context.CancelFunc
-	stop    context.CancelFunc
-	ended   chan struct{} // closed when it is no longer refreshed
+	// since is the Unix time at which the last successful refresh started. It uses the wall clock, because the
+	// monotonic clock stops while a machine is suspended.
+	since atomic.Int64
+	// failed is the error of the last refresh, or nil.
+	failed atomic.Pointer[error]
+	// held is canceled once another process may have taken the lock.
+	held context.Context
+	lose context.CancelFunc
+	stop context.CancelFunc
+	// ended is closed when refreshing has stopped.
+	ended chan struct{}
 }
 
-func (l *lock) refreshEvery() time.Duration { return l.life / lockParts }
+func (l *lock) refreshEvery() time.Duration { return l.life / refreshesPerLife }
 
-// trust is how long the holder relies on the lock if it cannot refresh it. The rest of its life is for
-// what it has asked the server to do until then.
-func (l *lock) trust() time.Duration { return l.life - 2*l.refreshEvery() }
+// safePeriod returns how long the holder may rely on the lock without a refresh. The rest of the lifetime lets its
+// requests in flight finish.
+func (l *lock) safePeriod() time.Duration { return l.life - 2*l.refreshEvery() }
 
 func (l *lock) isLost() bool {
-	return l.held.Err() != nil || time.Now().Unix()-l.since.Load() > int64(l.trust()/time.Second)
+	return l.held.Err() != nil || time.Now().Unix()-l.since.Load() > int64(l.safePeriod()/time.Second)
 }
 
 // holder is the content of a lock.
 type holder struct {
-	Host    string    `json:"host"`
-	PID     int       `json:"pid"`
-	Since   time.Time `json:"since"`
-	Life    int       `json:"life,omitempty"`    // in seconds; 0: lockLife
-	Process string    `json:"process,omitempty"` // see processName
+	Host  string    `json:"host"`
+	PID   int       `json:"pid"`
+	Since time.Time `json:"since"`
+	// Life is the lock's lifetime in seconds. 0 means lockLife.
+	Life int `json:"life,omitempty"`
+	// Process is the result of processName.
+	Process string `json:"process,omitempty"`
 }
 
 func (h holder) life() time.Duration {
@@ -75,9 +89,9 @@ func (h holder) life() time.Duration {
 	return min(time.Duration(h.Life)*time.Second, lockLife)
 }
 
-// Lock makes this process the only one that makes backups. It returns ErrInUse if another one does,
-// with its host and process. If that was killed, its lock ends after 3 minutes, or at once if it ran on
-// this machine. Records must be saved before unlock is called.
+// Lock acquires the backup lock. If another process holds it, Lock returns ErrInUse with that process's host and ID.
+// The lock of a killed process expires after 3 minutes, or at once if the process ran on this machine. Records must be
+// saved before unlock is called.
 func (r *Repository) Lock(ctx context.Context) (unlock func(), err error) {
 	unlock, err = r.LockAs(ctx, backups, nil)
 	if err != nil {
@@ -92,22 +106,24 @@ func (r *Repository) Lock(ctx context.Context) (unlock func(), err error) {
 	return unlock, nil
 }
 
-// LockAs is a lock for another purpose, for example that only one archive runs. It does not exclude
-// backups. If another process seems to have the lock, it calls waits, which may be nil. Then it waits until the
-// lock is refreshed, and returns ErrInUse, or until it ends, which takes a minute at most.
+// LockAs acquires the lock for a purpose, such as running an archive. Locks for different purposes are independent. If
+// another process seems to hold the lock, LockAs calls waits, unless that is nil. It then waits for the lock to expire,
+// which takes at most a minute. If the holder refreshes the lock meanwhile, LockAs returns ErrInUse.
 func (r *Repository) LockAs(ctx context.Context, purpose string, waits func(error)) (unlock func(), err error) {
 	if !namePattern.MatchString(purpose) {
 		return nil, fmt.Errorf("purpose of a lock %.140q: want letters and digits", purpose)
 	}
 	l, err := r.tryLock(ctx, purpose)
-	var found file // of the holder
+	// found is the holder's lock file as first seen.
+	var found file
 	for try := 1; ; {
 		var other *inUseError
 		if !errors.As(err, &other) {
 			break
 		}
 		same := other.lock.path == found.path
-		if same && other.lock.modified.After(found.modified) { // it lives
+		if same && other.lock.modified.After(found.modified) {
+			// The holder has refreshed the lock, so it is alive.
 			return nil, err
 		}
 		if !same || purpose == backups {
@@ -137,7 +153,7 @@ func (r *Repository) LockAs(ctx context.Context, purpose string, waits func(erro
 
 func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error) {
 	host, _ := os.Hostname()
-	l := &lock{purpose: purpose, path: path.Join(locks, purpose, randomHex(16)), life: lockLifeElse, ended: make(chan struct{})}
+	l := &lock{purpose: purpose, path: path.Join(locks, purpose, randomHex(16)), life: lockLifeOther, ended: make(chan struct{})}
 	if purpose == backups {
 		l.life = lockLife
 	}
@@ -148,9 +164,10 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 	}
 	l.data = r.keys.seal(l.path, text)
 	l.held, l.lose = context.WithCancel(context.WithoutCancel(ctx))
-	if err := r.touch(ctx, l, l.trust()); err != nil {
+	if err := r.touch(ctx, l, l.safePeriod()); err != nil {
 		l.lose()
-		r.drop(ctx, l) // it may be there nevertheless
+		// The file may have been written despite the error.
+		r.drop(ctx, l)
 		return nil, r.failed(l.path, err)
 	}
 	if err := r.findOther(ctx, l); err != nil {
@@ -164,7 +181,7 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 	return l, nil
 }
 
-// touch writes the lock's file, which shows that its holder lives.
+// touch rewrites the lock file, to show that its holder is alive.
 func (r *Repository) touch(ctx context.Context, l *lock, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -189,17 +206,19 @@ func (r *Repository) refresh(ctx context.Context, l *lock) {
 		case <-ctx.Done():
 			return
 		}
-		left := l.trust() - time.Duration(time.Now().Unix()-l.since.Load())*time.Second
-		if l.isLost() || left <= 0 { // maybe another process has it now
+		left := l.safePeriod() - time.Duration(time.Now().Unix()-l.since.Load())*time.Second
+		if l.isLost() || left <= 0 {
+			// Another process may have taken the lock.
 			l.lose()
 			return
 		}
-		_ = r.touch(ctx, l, left) // isLost tells
+		// If refreshes keep failing, isLost becomes true.
+		_ = r.touch(ctx, l, left)
 	}
 }
 
-// putLocked stores a file, and gives up when a lock is lost. So nothing is stored after another process has
-// got it.
+// putLocked stores a file, but aborts if any held lock is lost. So nothing is stored after another process has taken
+// the lock.
 func (r *Repository) putLocked(ctx context.Context, name string, data []byte, replace bool) error {
 	locked, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -238,7 +257,8 @@ func (r *Repository) findOther(ctx context.Context, l *lock) error {
 	}
 	mayRemove := true
 	for _, other := range others {
-		if age := now.Sub(other.modified); age < lockLife && other.bytes > 0 { // an empty one was left by drop
+		// An empty file is a lock that drop has released.
+		if age := now.Sub(other.modified); age < lockLife && other.bytes > 0 {
 			h, about := r.holderOf(ctx, other.path)
 			if left := h.life() - max(age, 0); left > 0 && !isGone(h.Process) {
 				return &inUseError{fmt.Sprintf("%s: %v: another %s is running%s. If it was killed, its lock ends in %s", r.dest, ErrInUse, l.purpose,
@@ -269,7 +289,7 @@ func (r *Repository) lockFiles(ctx context.Context, l *lock) (now time.Time, oth
 	return now, others, nil
 }
 
-// holderOf says who holds a lock, as far as its file tells.
+// holderOf reads a lock file, and describes its holder. It returns zero values if the file cannot be read.
 func (r *Repository) holderOf(ctx context.Context, file string) (h holder, about string) {
 	text, err := r.text(ctx, file)
 	if err != nil || json.Unmarshal(firstLine(text), &h) != nil {
@@ -290,7 +310,8 @@ func (r *Repository) unlock(ctx context.Context, l *lock) {
 	delete(r.locks, l.purpose)
 }
 
-// drop removes a lock, even if ctx has ended. Who may only write empties it. If that fails too, it ends by itself.
+// drop removes a lock file, even if ctx has ended. If the file cannot be deleted, drop empties it. If that fails too,
+// the lock eventually expires.
 func (r *Repository) drop(ctx context.Context, l *lock) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTime)
 	defer cancel()
@@ -323,5 +344,5 @@ func (r *Repository) lostError(l *lock) error {
 	if err := l.failed.Load(); err != nil {
 		why = fmt.Sprintf(" (%v)", *err)
 	}
-	return awayError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.trust().Round(time.Second), why, ErrInUse)}
+	return awayError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.safePeriod().Round(time.Second), why, ErrInUse)}
 }

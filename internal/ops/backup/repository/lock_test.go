@@ -64,8 +64,8 @@ func TestALockIsRefreshed(t *testing.T) {
 		r := openMemory(t, m, nil)
 		lockFor(t, r)
 		for range 100 {
-			m.pass(lockLife / lockParts)
-			time.Sleep(lockLife / lockParts)
+			m.pass(lockLife / refreshesPerLife)
+			time.Sleep(lockLife / refreshesPerLife)
 			synctest.Wait()
 		}
 		if _, err := openMemory(t, m, nil).Lock(t.Context()); !errors.Is(err, ErrInUse) {
@@ -180,7 +180,7 @@ func TestANewArchiveTakesOver(t *testing.T) {
 		began = time.Now()
 		old.locks["archive"].stop() // it is killed
 		unlock, err := next.LockAs(t.Context(), "archive", note)
-		if took := time.Since(began); err != nil || took > lockLifeElse+2*lockPause || took < old.locks["archive"].trust() {
+		if took := time.Since(began); err != nil || took > lockLifeOther+2*lockPause || took < old.locks["archive"].safePeriod() {
 			t.Fatalf("%v, after %v, want the lock when it has ended", err, took)
 		}
 		if old.Holds("archive") || !next.Holds("archive") {
@@ -204,7 +204,7 @@ func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 		m.mu.Unlock()
 		began := time.Now()
 		err := r.Save(t.Context(), "one", "late")
-		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= lockLifeElse {
+		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= lockLifeOther {
 			t.Errorf("%v, after %v, want the request to be given up before somebody else can have the lock", err, took)
 		}
 	})

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// owners is the folder of the files that say to whom the repository belongs. Their names are numbers, and the last one counts. A file is never
-// replaced, so of two who claim the repository at the same time only one succeeds.
+// owners is the folder of the files that record which cluster owns the repository. The files are numbered, and the
+// highest number is current. A file is never replaced, so only one of two concurrent claims succeeds.
 const owners = "owners"
 
 var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 
-// Ownership is the content of such a file.
+// Ownership is the content of a file in the owners folder.
 type Ownership struct {
 	// ID is the cluster that owns the repository, or "" if none has claimed it.
 	ID string `json:"id"`
@@ -28,15 +28,16 @@ type Ownership struct {
 
 	// Replaces is the previous owner, if this one was its standby and has taken over.
 	Replaces string `json:"replaces,omitempty"`
-	// FrozenAt is the cut of the record that has shown the freeze to that take-over, or 0 if it has accepted a loss.
+	// FrozenAt is the cut of the record in which the take-over saw the primary frozen, or 0 if the take-over accepted
+	// data loss.
 	FrozenAt int64 `json:"frozen_at,omitempty"`
-	// LostAfter is the time (unix ms) to which that take-over has gone back because of damaged files, or 0.
+	// LostAfter is the time (Unix ms) to which the take-over rolled back because of damaged files, or 0.
 	LostAfter int64 `json:"lost_after,omitempty"`
 	// Unread is true if the standby has taken over without reading the archive to its end.
 	Unread bool `json:"unread,omitempty"`
 	// Abandoned is true if the standby was given up before it opened.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// TakenBack is true if this owner was no standby, but the primary before the one that it Replaces.
+	// TakenBack is true if this owner is a former primary that has reclaimed the repository from its successor.
 	TakenBack bool `json:"taken_back,omitempty"`
 
 	// ExportedTo is the address of the Redis to which the owner was exported during its current freeze.
@@ -46,13 +47,13 @@ type Ownership struct {
 	number int
 }
 
-// Owner returns the ID of the cluster that has claimed the repository last; "" if none has.
+// Owner returns the ID of the cluster that owns the repository, or "" if none has claimed it.
 func (r *Repository) Owner(ctx context.Context) (id string, err error) {
 	o, err := r.Ownership(ctx)
 	return o.ID, err
 }
 
-// ID returns a random name that the repository keeps for ever. It is "" until a cluster has claimed it.
+// ID returns the repository's permanent random identifier. It is "" until a cluster has claimed the repository.
 func (r *Repository) ID(ctx context.Context) (string, error) {
 	o, err := r.Ownership(ctx)
 	return o.Place, err
@@ -122,7 +123,8 @@ func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership)
 	case err == nil:
 	case !errors.Is(err, ErrExists):
 		return r.failed(file, err)
-	case !r.has(ctx, file, data): // Otherwise the request was repeated after its response was lost.
+	case !r.has(ctx, file, data):
+		// The file is not ours. It would be if the request had been retried after a lost response.
 		return r.claimedByOther()
 	}
 	return nil

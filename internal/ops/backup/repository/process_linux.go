@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// processName names this process so that no other one ever has the same name: by the boot of its machine, the namespace of its id, its id and
-// the time of its start. It returns "" if the system does not tell.
+// processName returns a unique name for this process. It consists of the machine's boot ID, the PID namespace, the PID
+// and the start time. The result is "" if these are not available.
 func processName() string {
 	machine := machineName()
 	start, _ := startOf(os.Getpid())
@@ -21,7 +21,8 @@ func processName() string {
 	return fmt.Sprint(machine, " ", os.Getpid(), " ", start)
 }
 
-// isGone reports whether the process of a name certainly has ended. That is only known of those that have run beside this one.
+// isGone reports whether the named process has certainly exited. This can be known only for a process with the same
+// boot ID and PID namespace.
 func isGone(name string) bool {
 	machine, process, _ := strings.Cut(name, " ")
 	id, start, _ := strings.Cut(process, " ")
@@ -45,10 +46,10 @@ func machineName() string {
 	return string(bytes.TrimSpace(boot)) + "/" + ids
 }
 
-// startOf returns when a process has started, "" if that is not known, and whether it has ended, and only its parent does not know yet.
+// startOf returns the start time of a process, or "" if it is unknown. ended is true if the process is a zombie.
 func startOf(pid int) (start string, ended bool) {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	// The name of the program stands in brackets, and may have any characters.
+	// Skip the program name, which is in parentheses and may contain any character.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	const stateField, startField = 0, 19
 	if len(fields) <= startField {

@@ -2,8 +2,8 @@
 
 package repository
 
-// processName names this process so that no other one ever has the same name. On this system there is no such name.
+// processName returns "", because unique process names are implemented only on Linux.
 func processName() string { return "" }
 
-// isGone reports whether the process of a name certainly has ended.
+// isGone returns false, because it cannot tell on this system whether a process has exited.
 func isGone(string) bool { return false }

@@ -13,7 +13,7 @@ import (
 // readAhead is how many pieces of a stream are read before they are needed.
 const readAhead = 3
 
-// fetched is a piece, or why there is none.
+// fetched is the result of reading a piece.
 type fetched struct {
 	piece []byte
 	err   error
@@ -21,15 +21,19 @@ type fetched struct {
 
 // streamReader reads a stream, a few pieces ahead.
 type streamReader struct {
-	r       *Repository
-	ctx     context.Context
-	cancel  context.CancelFunc
-	left    int64 // bytes of the stream that have not come
+	r      *Repository
+	ctx    context.Context
+	cancel context.CancelFunc
+	// left is the number of bytes of the stream that are still expected.
+	left    int64
 	loading sync.WaitGroup
-	coming  chan chan fetched // pieces in their order; closed after the last
-	piece   []byte            // the current one
-	rest    []byte            // of it
-	err     error             // after which there is nothing more
+	// prefetched delivers the pending reads in stream order. It is closed after the last one.
+	prefetched chan chan fetched
+	// piece is the current piece, and rest is its unread part.
+	piece []byte
+	rest  []byte
+	// err ends the stream once rest is consumed.
+	err error
 }
 
 // Read returns the bytes of a stream. They are verified. An error names the file that is missing or
@@ -37,18 +41,18 @@ type streamReader struct {
 // may use it.
 func (r *Repository) Read(ctx context.Context, s Stream) io.ReadCloser {
 	ctx, cancel := context.WithCancel(ctx)
-	sr := &streamReader{r: r, ctx: ctx, cancel: cancel, left: s.Bytes, coming: make(chan chan fetched, readAhead)}
+	sr := &streamReader{r: r, ctx: ctx, cancel: cancel, left: s.Bytes, prefetched: make(chan chan fetched, readAhead)}
 	sr.loading.Go(func() { sr.load(s) })
 	return sr
 }
 
-// load begins to read the pieces in their order, and waits while readAhead of them are not used.
+// load starts reading the pieces in order, and stays at most readAhead pieces ahead of the consumer.
 func (sr *streamReader) load(s Stream) {
-	defer close(sr.coming)
+	defer close(sr.prefetched)
 	for path, err := range sr.r.piecesOf(sr.ctx, s) {
 		next := make(chan fetched, 1)
 		select {
-		case sr.coming <- next:
+		case sr.prefetched <- next:
 		case <-sr.ctx.Done():
 			return
 		}
@@ -80,13 +84,15 @@ func (sr *streamReader) next() {
 		sr.r.recycle(sr.piece)
 		sr.piece = nil
 	}
-	next, more := <-sr.coming
+	next, more := <-sr.prefetched
 	if !more {
 		sr.err = sr.checkEnd()
 		return
 	}
 	f := <-next
-	sr.piece, sr.rest, sr.err = f.piece, f.piece, f.err
+	sr.piece = f.piece
+	sr.rest = f.piece
+	sr.err = f.err
 	sr.left -= int64(len(f.piece))
 }
 
@@ -100,11 +106,12 @@ func (sr *streamReader) checkEnd() error {
 	return io.EOF
 }
 
-// Close ends the reading and frees what it uses.
+// Close cancels the pending reads and waits for them.
 func (sr *streamReader) Close() error {
 	sr.cancel()
 	sr.loading.Wait()
-	sr.rest, sr.err = nil, errors.New("the stream is closed")
+	sr.rest = nil
+	sr.err = errors.New("the stream is closed")
 	return nil
 }
 

@@ -18,12 +18,11 @@ const recordBytesMax = 64 << 20
 
 const records = "records"
 
-// namePattern is what every file system and bucket accepts.
+// namePattern matches the names that are valid in every file system and bucket.
 var namePattern = regexp.MustCompile(`^[0-9A-Za-z_][0-9A-Za-z_.-]{0,127}$`)
 
-// Save durably stores a record as JSON, or nothing. From then on the streams in it are a backup. It
-// returns ErrExists if there is a record of this name, and ErrInUse if the lock was lost since the
-// streams were written.
+// Save stores a record as JSON, atomically and durably. From then on its streams form a backup. It returns ErrExists if
+// the name is taken, and ErrInUse if the lock was lost since the streams were written.
 func (r *Repository) Save(ctx context.Context, name string, record any) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("name of a backup %.140q: want 1 to 128 letters, digits, '.', '_' and '-'", name)
@@ -42,7 +41,8 @@ func (r *Repository) Save(ctx context.Context, name string, record any) error {
 	data := r.keys.seal(file, text)
 	err = r.putLocked(ctx, file, data, false)
 	if errors.Is(err, ErrExists) && r.has(ctx, file, data) {
-		return nil // an attempt whose answer was lost had stored it
+		// An earlier attempt stored the record, but its response was lost.
+		return nil
 	}
 	if err != nil {
 		return r.failed(file, err)
@@ -59,7 +59,7 @@ func (r *Repository) has(ctx context.Context, file string, data []byte) bool {
 // Names returns the names of all records in ascending order.
 func (r *Repository) Names(ctx context.Context) ([]string, error) { return r.NamesAfter(ctx, "") }
 
-// NamesAfter is Names for those that are later than a name. That costs less.
+// NamesAfter is like Names, but returns only the names that sort after the given one, which is cheaper.
 func (r *Repository) NamesAfter(ctx context.Context, after string) ([]string, error) {
 	var names []string
 	from := ""
@@ -90,7 +90,7 @@ func (r *Repository) Load(ctx context.Context, name string, record any) error {
 	return nil
 }
 
-// record returns the file of a record, which is intact.
+// record reads and verifies the file of a record.
 func (r *Repository) record(ctx context.Context, name string) ([]byte, error) {
 	if !namePattern.MatchString(name) {
 		return nil, fmt.Errorf("%s: backup %.140q: %w", r.dest, name, ErrMissing)
@@ -98,7 +98,7 @@ func (r *Repository) record(ctx context.Context, name string) ([]byte, error) {
 	return r.text(ctx, path.Join(records, name))
 }
 
-// text returns a file of two lines, which are intact.
+// text reads, decrypts and verifies a file in the format of encodeText.
 func (r *Repository) text(ctx context.Context, file string) ([]byte, error) {
 	text, err := r.files.get(ctx, file, recordBytesMax+sealBytes)
 	if err == nil {
@@ -113,12 +113,13 @@ func (r *Repository) text(ctx context.Context, file string) ([]byte, error) {
 	return text, nil
 }
 
-// Delete deletes records. It is no error if there is none of a name. Sweep then frees the space.
+// Delete deletes records, and ignores those that do not exist. A later Sweep frees the space of their pieces.
 func (r *Repository) Delete(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		file := path.Join(records, name)
 		if !namePattern.MatchString(name) {
-			continue // Save refuses it, so there is none
+			// No such record can exist, because Save refuses the name.
+			continue
 		}
 		if err := r.files.remove(ctx, file); err != nil {
 			return r.failed(file, err)

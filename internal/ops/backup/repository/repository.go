@@ -18,32 +18,40 @@ import (
 
 // Options say how a repository is opened.
 type Options struct {
-	// Key encrypts all that a new repository stores; an existing one needs the same key again. It
-	// has at least 32 random bytes, as the content of a key file. nil: not encrypted.
+	// Key is the content of a key file, with at least 32 random bytes, or nil for no encryption. An existing repository
+	// needs the key with which it was created.
 	Key []byte
 }
 
-// storing is how many pieces are compressed and stored at once. It hides the time that a bucket
-// takes to answer. Each needs up to 16 MiB.
-const storing = 8
+// storeConcurrency is how many pieces are compressed and stored at once, to hide a bucket's latency. Each piece needs
+// up to 16 MiB of memory.
+const storeConcurrency = 8
 
-// Repository is a place with backups. It is safe for concurrent use.
+// Repository is a location that holds backups. It is safe for concurrent use.
 type Repository struct {
-	dest  string // for messages
+	// dest names the location in messages.
+	dest  string
 	files files
 	keys  keys
 	gear  *[256]uint64
 	zip   *zstd.Encoder
 	unzip *zstd.Decoder
 
-	slots   chan struct{} // one for each piece that is being stored
-	buffers chan []byte   // memory of pieces, to be used again
+	// slots is a semaphore for the pieces that are being stored.
+	slots chan struct{}
+	// buffers is a pool of piece buffers.
+	buffers chan []byte
 
-	mu        sync.Mutex            // guards what follows; see index.go
-	locks     map[string]*lock      // that this Repository holds, by purpose
-	known     map[string]pieceState // pieces; nil without the lock for backups
-	reuse     bool                  // whether streams may use those again that are there
-	confirmed map[string]bool       // folders of such pieces that were synced since the lock was taken
+	// mu guards locks and the index of pieces. See index.go.
+	mu sync.Mutex
+	// locks holds this Repository's locks, by purpose.
+	locks map[string]*lock
+	// known has the state of each piece. It is nil unless Lock is held.
+	known map[string]pieceState
+	// reuse is true if streams may reuse existing pieces.
+	reuse bool
+	// confirmed is the set of piece folders that have been synced under the current lock.
+	confirmed map[string]bool
 
 	read, added, stored atomic.Int64
 }
@@ -54,8 +62,8 @@ func Open(ctx context.Context, dest string, o Options) (*Repository, error) {
 	return open(ctx, dest, o, false)
 }
 
-// Create opens the repository at dest. If there is none, it begins one in an empty place. It creates
-// a missing directory, but no bucket.
+// Create opens the repository at dest, or creates one if the location is empty. It creates a missing directory, but not
+// a missing bucket.
 func Create(ctx context.Context, dest string, o Options) (*Repository, error) {
 	return open(ctx, dest, o, true)
 }
@@ -74,7 +82,7 @@ func open(ctx context.Context, dest string, o Options, create bool) (*Repository
 
 func openIn(ctx context.Context, files files, dest string, o Options, create bool) (r *Repository, err error) {
 	r = &Repository{dest: dest, files: files, locks: make(map[string]*lock),
-		slots: make(chan struct{}, storing), buffers: make(chan []byte, 2*storing)}
+		slots: make(chan struct{}, storeConcurrency), buffers: make(chan []byte, 2*storeConcurrency)}
 	r.keys, err = r.readFormat(ctx, o.Key)
 	if create && errors.Is(err, ErrNoRepository) {
 		r.keys, err = r.createOrJoin(ctx, o.Key)
@@ -95,7 +103,7 @@ func (r *Repository) prepare() (err error) {
 	return err
 }
 
-// String returns the place: the absolute path of a directory, or s3://BUCKET/PREFIX.
+// String returns the location: the absolute path of a directory, or s3://BUCKET/PREFIX.
 func (r *Repository) String() string {
 	if strings.Contains(r.dest, "://") {
 		return r.dest
@@ -110,19 +118,19 @@ func fullPath(dir string) string {
 	return dir
 }
 
-// Close frees what the repository uses. Streams and locks must be closed before.
+// Close releases the repository's resources. All streams and locks must be closed first.
 func (r *Repository) Close() error {
 	r.unzip.Close()
 	return r.files.close()
 }
 
-// Stats returns how many bytes streams were given, how many of them had not been stored before, and
-// how many were written for them.
+// Stats returns three byte counts: the input of all streams, the part of it that was new, and the size of that part
+// after compression and encryption.
 func (r *Repository) Stats() (read, added, stored int64) {
 	return r.read.Load(), r.added.Load(), r.stored.Load()
 }
 
-// Risks returns what the rules of a bucket will do to the backups, one sentence each, as far as the server tells.
+// Risks returns a warning for each lifecycle rule of a bucket that would damage backups, if the rules can be read.
 func (r *Repository) Risks(ctx context.Context) []string {
 	if b, is := r.files.(*bucket); is {
 		return b.risks(ctx)
@@ -145,9 +153,12 @@ const (
 type format struct {
 	Format  string `json:"format"`
 	Version int    `json:"version"`
-	Release string `json:"release"`         // the first release that reads this version
-	Salt    string `json:"salt,omitempty"`  // of the keys; empty: not encrypted
-	Check   string `json:"check,omitempty"` // see keys
+	// Release is the first release that can read this version.
+	Release string `json:"release"`
+	// Salt is used to derive the keys. It is empty if the repository is not encrypted.
+	Salt string `json:"salt,omitempty"`
+	// Check is derived from the key, to detect a wrong one.
+	Check string `json:"check,omitempty"`
 }
 
 // firstRelease is the first release that reads formatVersion.
@@ -208,7 +219,8 @@ func (r *Repository) checkKey(f format, key []byte) (keys, error) {
 	return k, err
 }
 
-// createOrJoin makes a repository, unless another process has just made it. Files that are in the way may be those of that process.
+// createOrJoin creates a repository, or opens one that another process has just created. If create finds files in the
+// way, they may belong to that process, so the format file is read in either case.
 func (r *Repository) createOrJoin(ctx context.Context, key []byte) (keys, error) {
 	refusal := r.create(ctx, key)
 	if refusal != nil && !errors.Is(refusal, ErrNoRepository) {
@@ -221,13 +233,14 @@ func (r *Repository) createOrJoin(ctx context.Context, key []byte) (keys, error)
 	return k, err
 }
 
-// create makes a repository in an empty place.
+// create creates a repository in an empty location.
 func (r *Repository) create(ctx context.Context, key []byte) error {
 	for f, err := range r.files.list(ctx, "", "") {
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.dest, err)
 		}
-		if !incompletePattern.MatchString(f.path) { // another process was killed here
+		// Incomplete files are allowed. A killed process may have left them.
+		if !incompletePattern.MatchString(f.path) {
 			return fmt.Errorf("%s: %w here, but other files (%.100q): choose an empty place", r.dest, ErrNoRepository, f.path)
 		}
 	}
@@ -245,7 +258,8 @@ func (r *Repository) create(ctx context.Context, key []byte) error {
 		return err
 	}
 	err = r.files.put(ctx, formatFile, text, false)
-	if err != nil && !errors.Is(err, ErrExists) { // another process has created it just now
+	// ErrExists means that another process has just created the repository.
+	if err != nil && !errors.Is(err, ErrExists) {
 		return r.failed(formatFile, err)
 	}
 	return nil

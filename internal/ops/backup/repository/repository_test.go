@@ -97,7 +97,7 @@ func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 	lockFor(t, r)
 	piece := bytes.Repeat([]byte("x"), 100)
 	w := r.NewStream(t.Context())
-	for range inRecord + 1 {
+	for range recordPiecesMax + 1 {
 		w.piece = append(r.buffer(), piece...)
 		if err := w.endPiece(); err != nil {
 			t.Fatal(err)
@@ -107,7 +107,7 @@ func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 	if err != nil || len(s.Pieces) != 0 || len(s.Lists) != 1 {
 		t.Fatalf("%+v, %v", s, err)
 	}
-	want := bytes.Repeat(piece, inRecord+1)
+	want := bytes.Repeat(piece, recordPiecesMax+1)
 	wantContent(t, r, s, want)
 	save(t, r, "long", s)
 	r = openMemory(t, m, nil)

@@ -14,18 +14,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Requests to a bucket are repeated after errors that may be temporary: broken connections, answers
-// that are cut, a server that is overloaded or restarts. The pauses add up to about a minute.
+// Requests to a bucket are retried after errors that may be temporary: broken connections, truncated responses, and an
+// overloaded or restarting server. The pauses add up to about a minute.
 const (
-	tries      = 10
-	triesFirst = 3 // before the server has ever answered: its address may be wrong
+	tries = 10
+	// triesFirst applies until the server has responded once, because its address may be wrong.
+	triesFirst = 3
 	pauseFirst = 100 * time.Millisecond
 	pauseMax   = 15 * time.Second
-	answerTime = time.Minute     // for an answer to begin
-	tryTime    = 5 * time.Minute // for a request and its whole answer
+	// responseTimeout limits the wait for the start of a response.
+	responseTimeout = time.Minute
+	// attemptTimeout limits a request and its whole response.
+	attemptTimeout = 5 * time.Minute
 )
 
-// ErrAway: the server could not be reached, or could not do anything, for a while. Later it may.
+// ErrAway means that the server was unreachable or failing for a while. A later attempt may succeed.
 var ErrAway = errors.New("the server is away")
 
 // awayError is ErrAway with the reason.
@@ -33,18 +36,19 @@ type awayError struct{ error }
 
 func (e awayError) Unwrap() []error { return []error{ErrAway, e.error} }
 
-// try runs do until it succeeds or has failed for good.
+// try calls do until it succeeds, fails permanently, or runs out of attempts.
 func (b *bucket) try(ctx context.Context, do func(context.Context) error) error {
 	var before error
 	for n := 1; ; n++ {
 		err := once(ctx, do)
-		if err == nil || answerOf(err).StatusCode != 0 {
+		if err == nil || responseOf(err).StatusCode != 0 {
 			b.reached.Store(true)
 		}
 		switch {
 		case err == nil || isFinal(err):
 			return err
-		case ctx.Err() != nil && before != nil: // it says more
+		case ctx.Err() != nil && before != nil:
+			// Include the previous error, which is more informative than the cancellation.
 			return fmt.Errorf("%w (%w)", ctx.Err(), before)
 		case ctx.Err() != nil:
 			return err
@@ -58,13 +62,13 @@ func (b *bucket) try(ctx context.Context, do func(context.Context) error) error 
 }
 
 func once(ctx context.Context, do func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, tryTime)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	return do(ctx)
 }
 
-// answerOf returns what the server said. The status is 0 if it did not answer.
-func answerOf(err error) (answer minio.ErrorResponse) {
+// responseOf returns the server's error response. Its status is 0 if the server did not respond.
+func responseOf(err error) (answer minio.ErrorResponse) {
 	errors.As(err, &answer)
 	return answer
 }
@@ -74,10 +78,11 @@ func isFinal(err error) bool {
 	if errors.Is(err, ErrDamaged) {
 		return true
 	}
-	answer := answerOf(err)
+	answer := responseOf(err)
 	switch answer.Code {
 	case "RequestTimeout", "IncompleteBody", "BadDigest", "ConditionalRequestConflict", "OperationAborted":
-		return false // although the status says that the request is wrong
+		// These errors are temporary, despite their 4xx status.
+		return false
 	}
 	switch answer.StatusCode {
 	case http.StatusRequestTimeout, http.StatusTooManyRequests:
@@ -85,5 +90,6 @@ func isFinal(err error) bool {
 	case http.StatusNotImplemented:
 		return true
 	}
-	return answer.StatusCode >= 300 && answer.StatusCode < 500 // 301: the bucket is in another region
+	// Redirects are final too: 301 means that the bucket is in another region.
+	return answer.StatusCode >= 300 && answer.StatusCode < 500
 }

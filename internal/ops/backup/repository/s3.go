@@ -28,12 +28,15 @@ type bucket struct {
 	client    *minio.Client
 	transport *http.Transport
 	name      string
-	prefix    string      // of all files; empty, or ends in a slash
-	reached   atomic.Bool // it has answered: what fails now may be temporary
-	inHost    atomic.Bool // the server wants the bucket in the host name
+	// prefix is prepended to all paths. It is empty or ends in a slash.
+	prefix string
+	// reached is true once the server has responded. Later failures are probably temporary.
+	reached atomic.Bool
+	// inHost is true if the server requires the bucket in the host name.
+	inHost atomic.Bool
 }
 
-// openBucket opens s3://BUCKET/PREFIX?endpoint=URL&region=REGION&style=STYLE. It asks the server nothing.
+// openBucket opens s3://BUCKET/PREFIX?endpoint=URL&region=REGION&style=STYLE. It sends no request to the server.
 func openBucket(dest string) (files, string, error) {
 	place, err := parseBucket(dest)
 	if err != nil {
@@ -43,8 +46,8 @@ func openBucket(dest string) (files, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	transport.ResponseHeaderTimeout = answerTime
-	transport.MaxIdleConnsPerHost = 2 * storing
+	transport.ResponseHeaderTimeout = responseTimeout
+	transport.MaxIdleConnsPerHost = 2 * storeConcurrency
 	if c := transport.TLSClientConfig; c != nil && c.RootCAs == nil {
 		system, _ := x509.SystemCertPool()
 		c.RootCAs = rootsIfNone(system)
@@ -67,7 +70,8 @@ func openBucket(dest string) (files, string, error) {
 	return b, place.String(), nil
 }
 
-// rootsIfNone returns the system's root certificates, or Mozilla's if it has none, as in a container with nothing but this program.
+// rootsIfNone returns the system's root certificates, or Mozilla's if it has none, as in a container with nothing but
+// this program.
 func rootsIfNone(system *x509.CertPool) *x509.CertPool {
 	roots := x509.NewCertPool()
 	if system != nil && !system.Equal(roots) {
@@ -75,7 +79,8 @@ func rootsIfNone(system *x509.CertPool) *x509.CertPool {
 	}
 	for root := range bundle.Roots() {
 		switch parsed, err := x509.ParseCertificate(root.Certificate); {
-		case err != nil: // it is for a newer version of Go
+		case err != nil:
+			// Skip a certificate that needs a newer version of Go.
 		case root.Constraint != nil:
 			roots.AddCertWithConstraint(parsed, root.Constraint)
 		default:
@@ -85,31 +90,34 @@ func rootsIfNone(system *x509.CertPool) *x509.CertPool {
 	return roots
 }
 
-// bucketPlace says where a bucket is.
-type bucketPlace struct {
+// bucketLocation is a parsed s3:// destination.
+type bucketLocation struct {
 	bucket, prefix string
 	host           string
 	secure         bool
-	region         string // empty: the server is asked
-	instance       bool   // whether the cloud may be asked for credentials
-	style          minio.BucketLookupType
+	// region is empty if it must be requested from the server.
+	region string
+	// instance is true if credentials may be fetched from the cloud's metadata service.
+	instance bool
+	style    minio.BucketLookupType
 }
 
-func (p bucketPlace) String() string {
+func (p bucketLocation) String() string {
 	return strings.TrimSuffix("s3://"+p.bucket+"/"+p.prefix, "/")
 }
 
 const bucketForm = "s3://BUCKET/PREFIX?endpoint=https://HOST:PORT&region=REGION"
 
-func parseBucket(dest string) (p bucketPlace, err error) {
+func parseBucket(dest string) (p bucketLocation, err error) {
 	u, err := url.Parse(dest)
 	if err != nil || u.Host == "" || u.Fragment != "" {
-		return p, fmt.Errorf("want %s", bucketForm) // the destination may have a secret
+		// Do not quote the destination, because it may contain a secret.
+		return p, fmt.Errorf("want %s", bucketForm)
 	}
 	if u.User != nil {
 		return p, fmt.Errorf("want %s: credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from ~/.aws/credentials", bucketForm)
 	}
-	p = bucketPlace{bucket: u.Host, prefix: strings.Trim(u.Path, "/")}
+	p = bucketLocation{bucket: u.Host, prefix: strings.Trim(u.Path, "/")}
 	if p.prefix != "" {
 		p.prefix += "/"
 	}
@@ -139,7 +147,7 @@ func parseBucket(dest string) (p bucketPlace, err error) {
 	return p, p.setEndpoint(endpoint)
 }
 
-func (p *bucketPlace) setEndpoint(endpoint string) error {
+func (p *bucketLocation) setEndpoint(endpoint string) error {
 	if !strings.Contains(endpoint, "://") {
 		endpoint = "https://" + endpoint
 	}
@@ -147,24 +155,26 @@ func (p *bucketPlace) setEndpoint(endpoint string) error {
 	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.Scheme != "https" && u.Scheme != "http" {
 		return fmt.Errorf("%s: endpoint %.100q: want https://HOST:PORT", p, endpoint)
 	}
-	p.host, p.secure = u.Host, u.Scheme == "https"
+	p.host = u.Host
+	p.secure = u.Scheme == "https"
 	return nil
 }
 
-// credentials returns where credentials are looked for. The address at which clouds give them to their
-// machines is asked only if the user wants it: elsewhere it may belong to a stranger.
-func (p bucketPlace) credentials() []credentials.Provider {
+// credentials returns the credential providers. The metadata service is used only on request, because outside a cloud
+// its address may belong to an untrusted host.
+func (p bucketLocation) credentials() []credentials.Provider {
 	from := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
 	if p.instance {
-		from = append(from, &credentials.IAM{Client: &http.Client{Timeout: answerTime}})
+		from = append(from, &credentials.IAM{Client: &http.Client{Timeout: responseTimeout}})
 	}
 	return from
 }
 
-// request repeats a request until it succeeds or has failed for good. The error says what to change if the destination is wrong.
+// request runs a request with retries. It switches to virtual-hosted style if the server requires that, and explains a
+// wrong region.
 func (b *bucket) request(ctx context.Context, do func(context.Context) error) error {
 	err := b.try(ctx, do)
-	answer := answerOf(err)
+	answer := responseOf(err)
 	if slices.Contains(wantsHost, answer.Code) && !b.inHost.Swap(true) {
 		return b.request(ctx, do)
 	}
@@ -174,15 +184,16 @@ func (b *bucket) request(ctx context.Context, do func(context.Context) error) er
 	return err
 }
 
-// Codes of servers that want the bucket in the host name, and of those that tell the region of the bucket.
+// Error codes that ask for the bucket in the host name, and error codes that report the bucket's region.
 var (
 	wantsHost  = []string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "PathStyleRequestNotAllowed"}
 	saysRegion = []string{minio.AuthorizationHeaderMalformed, minio.InvalidRegion, "IllegalLocationConstraintException"}
 )
 
 func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool) error {
-	data = bytes.Clone(data) // a request that was given up may still read it
-	// Buckets with Object Lock want a checksum. All servers know this one, but some older ones refuse the others.
+	// A canceled request may still read the data after put has returned.
+	data = bytes.Clone(data)
+	// Buckets with Object Lock require a checksum. All servers support MD5, but some older ones refuse other kinds.
 	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true}
 	if !replace {
 		options.SetMatchETagExcept("*")
@@ -191,7 +202,7 @@ func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool
 		_, err := b.client.PutObject(ctx, b.name, b.prefix+path, bytes.NewReader(data), int64(len(data)), options)
 		return err
 	})
-	switch answerOf(err).StatusCode {
+	switch responseOf(err).StatusCode {
 	case http.StatusPreconditionFailed:
 		return ErrExists
 	case http.StatusNotImplemented:
@@ -202,7 +213,7 @@ func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool
 	return err
 }
 
-// putNew is for servers that cannot check whether a file exists while they store it.
+// putNew is the fallback for servers without conditional writes. Its check for an existing file is not atomic.
 func (b *bucket) putNew(ctx context.Context, path string, data []byte) error {
 	_, err := b.get(ctx, path, int64(len(data)))
 	if errors.Is(err, ErrMissing) {
@@ -216,7 +227,7 @@ func (b *bucket) get(ctx context.Context, path string, limit int64) (data []byte
 		data, err = b.getOnce(ctx, path, limit)
 		return err
 	})
-	if answerOf(err).Code == minio.NoSuchKey {
+	if responseOf(err).Code == minio.NoSuchKey {
 		return nil, ErrMissing
 	}
 	return data, err
@@ -231,7 +242,8 @@ func (b *bucket) getOnce(ctx context.Context, path string, limit int64) ([]byte,
 	if info.Size > limit {
 		return nil, ErrDamaged
 	}
-	data := bytes.NewBuffer(make([]byte, 0, max(info.Size, 0)+bytes.MinRead)) // some servers do not tell the size
+	// The size is negative if the server does not report it.
+	data := bytes.NewBuffer(make([]byte, 0, max(info.Size, 0)+bytes.MinRead))
 	_, err = data.ReadFrom(io.LimitReader(body, limit+1))
 	if int64(data.Len()) > limit {
 		return nil, ErrDamaged
@@ -239,7 +251,7 @@ func (b *bucket) getOnce(ctx context.Context, path string, limit int64) ([]byte,
 	return data.Bytes(), err
 }
 
-// pageFiles is how many files a server lists in an answer.
+// pageFiles is the number of files in one page of a listing.
 const pageFiles = 1000
 
 func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
@@ -259,7 +271,8 @@ func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file,
 				return
 			}
 			for _, o := range page {
-				if strings.HasSuffix(o.Key, "/") && o.Size == 0 { // a folder that was made in a console
+				if strings.HasSuffix(o.Key, "/") && o.Size == 0 {
+					// Skip folder markers, which web consoles create.
 					continue
 				}
 				if !yield(file{path: strings.TrimPrefix(o.Key, b.prefix), bytes: o.Size, modified: o.LastModified}, nil) {
@@ -288,7 +301,8 @@ func (b *bucket) page(ctx context.Context, prefix, after string) (page []minio.O
 				break
 			}
 		}
-		return ctx.Err() // the list ends without an error if the context does
+		// If the context ends, the iterator stops without an error.
+		return ctx.Err()
 	})
 	return page, err
 }
@@ -299,10 +313,10 @@ func (b *bucket) remove(ctx context.Context, path string) error {
 	})
 }
 
-// lifecycleTime is how long the server may take to tell the rules of a bucket.
+// lifecycleTime is the timeout for reading a bucket's lifecycle rules.
 const lifecycleTime = 10 * time.Second
 
-// risks returns what the rules of the bucket will do to the files. It returns nothing if the user may not read the rules.
+// risks implements Repository.Risks. It returns nothing if the rules cannot be read.
 func (b *bucket) risks(ctx context.Context) (risks []string) {
 	ctx, cancel := context.WithTimeout(ctx, lifecycleTime)
 	defer cancel()
@@ -318,7 +332,7 @@ func (b *bucket) risks(ctx context.Context) (risks []string) {
 	return risks
 }
 
-// exclude says how to change a rule. Rules can only name prefixes that they include.
+// exclude returns advice on how to exempt the backups from a rule. Rules can include prefixes, but not exclude them.
 func (b *bucket) exclude() string {
 	if b.prefix == "" {
 		return "remove the rule, or keep the backups in another bucket"
@@ -326,10 +340,11 @@ func (b *bucket) exclude() string {
 	return fmt.Sprintf("limit the rule to prefixes other than %q", b.prefix)
 }
 
-// harm says what a rule does to files that are old and still needed; "" if nothing.
+// harm describes how a rule damages old files that are still needed, or returns "" if it is harmless.
 func harm(r *lifecycle.Rule) string {
 	days := max(int(r.Expiration.Days), r.AllVersionsExpiration.Days)
-	archived := slices.Contains([]string{"GLACIER", "DEEP_ARCHIVE"}, r.Transition.StorageClass) // others can be read at once
+	// Files in other storage classes can still be read directly.
+	archived := slices.Contains([]string{"GLACIER", "DEEP_ARCHIVE"}, r.Transition.StorageClass)
 	switch {
 	case r.Status != "Enabled":
 		return ""
@@ -343,7 +358,8 @@ func harm(r *lifecycle.Rule) string {
 	return ""
 }
 
-// concerns reports whether a rule applies to files that backups need. They have no tags.
+// concerns reports whether a rule applies to the files of backups. Rules with a tag filter do not, because the files
+// have no tags.
 func (b *bucket) concerns(r *lifecycle.Rule) bool {
 	f := r.RuleFilter
 	if f.Tag.Key != "" || len(f.And.Tags) > 0 {
@@ -355,7 +371,8 @@ func (b *bucket) concerns(r *lifecycle.Rule) bool {
 	})
 }
 
-func (b *bucket) confirm(string) error { return nil } // a server answers when a file is durable
+// confirm does nothing, because a server acknowledges a file only when it is durable.
+func (b *bucket) confirm(string) error { return nil }
 
 func (b *bucket) close() error {
 	b.transport.CloseIdleConnections()

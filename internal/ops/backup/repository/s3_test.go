@@ -13,7 +13,7 @@ func TestPlacesOfBuckets(t *testing.T) {
 	for _, name := range []string{"AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"} {
 		t.Setenv(name, "")
 	}
-	for dest, want := range map[string]bucketPlace{
+	for dest, want := range map[string]bucketLocation{
 		"s3://b":                      {bucket: "b", host: "s3.amazonaws.com", secure: true},
 		"s3://b/":                     {bucket: "b", host: "s3.amazonaws.com", secure: true},
 		"s3://b/x/y/?region=r":        {bucket: "b", prefix: "x/y/", host: "s3.amazonaws.com", secure: true, region: "r"},
@@ -36,7 +36,7 @@ func TestPlacesOfBuckets(t *testing.T) {
 func TestTheCloudIsAskedOnRequest(t *testing.T) {
 	for _, instance := range []bool{false, true} {
 		asks := false
-		for _, from := range (bucketPlace{instance: instance}).credentials() {
+		for _, from := range (bucketLocation{instance: instance}).credentials() {
 			switch from.(type) {
 			case *credentials.EnvAWS, *credentials.FileAWSCredentials:
 			default:

@@ -3,20 +3,20 @@ package repository
 const (
 	pieceBytesMin = 1 << 20
 	pieceBytesMax = 8 << 20
-	// splitBits: after pieceBytesMin, one byte in 2^splitBits ends the piece, so that pieces have
-	// 2 MiB on average.
+	// Beyond pieceBytesMin, each byte ends the piece with a probability of 1/2^splitBits, so the average piece has 2
+	// MiB.
 	splitBits = 20
 )
 
-// splitter finds the ends of pieces with a gear hash: its upper bits depend on the last 64 bytes and
-// on nothing before them. Where the content is the same again, pieces soon end at the same bytes.
+// splitter finds piece boundaries with a gear hash, whose upper bits depend only on the last 64 bytes. So the
+// boundaries resynchronize soon after a change in the content.
 type splitter struct {
 	gear *[256]uint64
 	hash uint64
 }
 
-// cut returns how many of the next bytes belong to a piece that already has some, and whether it
-// ends after them.
+// cut returns how many bytes of next belong to the current piece, and whether the piece ends there. has is the piece's
+// size so far.
 func (s *splitter) cut(has int, next []byte) (n int, ends bool) {
 	next = next[:min(len(next), pieceBytesMax-has)]
 	skip := min(max(pieceBytesMin-has, 0), len(next))
@@ -29,5 +29,6 @@ func (s *splitter) cut(has int, next []byte) (n int, ends bool) {
 		}
 	}
 	s.hash = hash
-	return len(next), has+len(next) == pieceBytesMax // the hash soon forgets what was before
+	// The hash needs no reset at a forced cut, because old bytes soon shift out of it.
+	return len(next), has+len(next) == pieceBytesMax
 }

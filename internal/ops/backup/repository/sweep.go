@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// sweepAfter is how old the pieces must be that were stored without the lock, and files that are
-// incomplete. Another process may be about to save a record for them.
+// sweepAfter is the minimum age at which Sweep removes incomplete files, and pieces that were stored without the lock.
+// Until then, another process may be about to save a record for them.
 const sweepAfter = time.Hour
 
-// sweeping is how many files are read or removed at once.
-const sweeping = 8
+// sweepConcurrency is how many files are read or removed at once.
+const sweepConcurrency = 8
 
-// Sweep removes the pieces that are in no record, and what killed processes have left. It returns how
-// many bytes that were. It needs the lock for backups, and takes it if this Repository does not have
-// it. After Sweep, streams store all their pieces anew until the lock is taken again.
+// Sweep removes unreferenced pieces and the leftovers of killed processes, and returns the number of bytes freed. It
+// takes the backup lock unless this Repository already holds it. After Sweep, streams reuse no pieces until the lock is
+// taken again.
 func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 	l := r.held(backups)
 	if l == nil {
@@ -44,7 +44,8 @@ func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 	}
 	used, err := r.usedPieces(ctx, names, func(ctx context.Context, name string) ([]byte, error) {
 		text, err := r.record(ctx, name)
-		if errors.Is(err, ErrMissing) { // deleted meanwhile
+		if errors.Is(err, ErrMissing) {
+			// The record was deleted meanwhile.
 			return nil, nil
 		}
 		return text, err
@@ -60,7 +61,8 @@ func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 		case !isPiece(f.path) || used[f.path] || r.isKept(f.path):
 			return false
 		}
-		return isOld || !strings.Contains(f.path, "-") // only the holder of the lock stores pieces without a suffix
+		// Only the lock's holder stores pieces without a suffix, so those need no grace period.
+		return isOld || !strings.Contains(f.path, "-")
 	}
 	for _, folder := range []string{pieces, lists, incomplete} {
 		n, err := r.removeAll(ctx, folder, isGarbage)
@@ -72,12 +74,12 @@ func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 	return freed, nil
 }
 
-// readFunc reads a file that names pieces.
+// readFunc reads a record or a list.
 type readFunc func(ctx context.Context, name string) ([]byte, error)
 
-// usedPieces returns the pieces that records name, and those in the lists that they name.
+// usedPieces returns the pieces that the given records refer to, directly or through lists.
 func (r *Repository) usedPieces(ctx context.Context, names []string, read readFunc) (map[string]bool, error) {
-	inRecords, err := named(ctx, names, read)
+	inRecords, err := referencedPieces(ctx, names, read)
 	if err != nil {
 		return nil, err
 	}
@@ -87,17 +89,18 @@ func (r *Repository) usedPieces(ctx context.Context, names []string, read readFu
 			listed = append(listed, path)
 		}
 	}
-	inLists, err := named(ctx, listed, r.loadPiece)
+	inLists, err := referencedPieces(ctx, listed, r.loadPiece)
 	maps.Copy(inRecords, inLists)
 	return inRecords, err
 }
 
-// named reads files, several at once, and returns all pieces that they name.
-func named(ctx context.Context, files []string, read readFunc) (map[string]bool, error) {
+// referencedPieces reads files concurrently, and returns all pieces that they refer to.
+func referencedPieces(ctx context.Context, files []string, read readFunc) (map[string]bool, error) {
 	found := make(map[string]bool)
-	var mu sync.Mutex // guards found
+	// mu guards found.
+	var mu sync.Mutex
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(sweeping)
+	group.SetLimit(sweepConcurrency)
 	for _, file := range files {
 		group.Go(func() error {
 			text, err := read(ctx, file)
@@ -116,7 +119,7 @@ func named(ctx context.Context, files []string, read readFunc) (map[string]bool,
 func (r *Repository) removeAll(ctx context.Context, folder string, isGarbage func(file) bool) (int64, error) {
 	var freed atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(sweeping)
+	group.SetLimit(sweepConcurrency)
 	for f, err := range r.files.list(ctx, folder, "") {
 		if err == nil {
 			err = r.stillLocked()

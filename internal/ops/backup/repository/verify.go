@@ -16,9 +16,9 @@ import (
 // reportedMax is how many files Verify names for a record.
 const reportedMax = 10
 
-// Verify reads what records need, and yields for each of them nil or an error that names the files
-// that are missing or damaged. It reads a piece once, however many records have it. progress is called with the bytes that
-// were read so far, by several goroutines at the same time; it may be nil.
+// Verify reads all files of the given records. For each record it yields nil, or an error that names the missing and
+// damaged files. Shared pieces are read only once. progress, if not nil, is called concurrently with the number of
+// bytes read so far.
 func (r *Repository) Verify(ctx context.Context, progress func(read int64), names ...string) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		checked := make(map[string]error)
@@ -39,13 +39,14 @@ func (r *Repository) Verify(ctx context.Context, progress func(read int64), name
 	}
 }
 
-// check reads the pieces that have not been checked, several at once. It returns what is wrong with
-// the used ones.
+// check reads the pieces in used that are not yet in checked, and adds their results. It returns the errors of all
+// pieces in used.
 func (r *Repository) check(ctx context.Context, used map[string]bool, checked map[string]error, intact func(piece []byte)) error {
-	var mu sync.Mutex // guards found
+	// mu guards found.
+	var mu sync.Mutex
 	found := make(map[string]error)
 	var group errgroup.Group
-	group.SetLimit(sweeping)
+	group.SetLimit(sweepConcurrency)
 	for path := range used {
 		if _, done := checked[path]; done || ctx.Err() != nil {
 			continue
@@ -67,7 +68,7 @@ func (r *Repository) check(ctx context.Context, used map[string]bool, checked ma
 	return errors.Join(ctx.Err(), problems(used, checked))
 }
 
-// problems returns the errors of the used pieces, as far as they can be read by a person.
+// problems joins the errors of the used pieces, up to reportedMax.
 func problems(used map[string]bool, checked map[string]error) error {
 	var errs []error
 	for _, path := range slices.Sorted(maps.Keys(used)) {

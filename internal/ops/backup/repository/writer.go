@@ -9,18 +9,20 @@ import (
 	"time"
 )
 
-// Stream is where the bytes of a stream are. A record must contain it, or Sweep removes them.
+// Stream refers to the pieces of a stored stream. It must be saved in a record, or Sweep removes the pieces.
 type Stream struct {
-	Bytes  int64    `json:"bytes"`
-	Pieces []string `json:"pieces,omitempty"` // paths of the pieces, in their order
-	Lists  []string `json:"lists,omitempty"`  // if there are many: paths of the files that name them
+	Bytes int64 `json:"bytes"`
+	// Pieces has the paths of the pieces, in order.
+	Pieces []string `json:"pieces,omitempty"`
+	// Lists replaces Pieces for a long stream. It has the paths of the files that list the pieces.
+	Lists []string `json:"lists,omitempty"`
 }
 
 const (
-	// inRecord is how many pieces a Stream names itself, so that records stay small.
-	inRecord = 64
-	// inList is how many pieces a list names. It is then about half as large as a piece can be.
-	inList = 50_000
+	// recordPiecesMax limits Stream.Pieces, so that records stay small.
+	recordPiecesMax = 64
+	// listPiecesMax limits the pieces in one list, which keeps the list at about half of pieceBytesMax.
+	listPiecesMax = 50_000
 )
 
 // unlockedMax is how long a stream can take if the repository is not locked. Sweep spares its pieces
@@ -30,17 +32,21 @@ const unlockedMax = sweepAfter / 2
 // StreamWriter stores a stream. It keeps up to 8 MiB in memory, besides the pieces that are being
 // stored. One goroutine at a time may use it.
 type StreamWriter struct {
-	r       *Repository
-	ctx     context.Context
-	cancel  context.CancelCauseFunc
-	began   time.Time
-	suffix  string // see claim
-	own     bool   // likewise
-	split   splitter
-	piece   []byte // not complete
-	bytes   int64
-	paths   []*string      // of all pieces before; set when storing is done
-	storing sync.WaitGroup // counts pieces
+	r      *Repository
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	began  time.Time
+	// suffix and own are passed to Repository.claim.
+	suffix string
+	own    bool
+	split  splitter
+	// piece is the piece that is being filled.
+	piece []byte
+	bytes int64
+	// paths has an element for each completed piece. Its value is set when the piece has been stored.
+	paths []*string
+	// storing counts the pieces that are being stored.
+	storing sync.WaitGroup
 }
 
 // NewStream begins a stream. The caller must Close it, even after an error. ctx ends it early.
@@ -56,11 +62,12 @@ func (r *Repository) NewOwnStream(ctx context.Context) *StreamWriter {
 	return w
 }
 
-// Write adds to the stream. It waits while too many pieces are being stored. If one could not be
-// stored, it returns the reason when the next one ends.
+// Write appends to the stream. It blocks while too many pieces are being stored. Pieces are stored in the background,
+// so a failure is reported by a later Write or by Close.
 func (w *StreamWriter) Write(p []byte) (written int, err error) {
 	for written < len(p) {
-		if w.piece == nil && len(w.paths) > 0 { // there may be thousands of streams with little in each
+		// The first piece gets no large buffer, because there may be thousands of tiny streams.
+		if w.piece == nil && len(w.paths) > 0 {
 			w.piece = w.r.buffer()
 		}
 		n, ends := w.split.cut(len(w.piece), p[written:])
@@ -75,14 +82,15 @@ func (w *StreamWriter) Write(p []byte) (written int, err error) {
 	return written, nil
 }
 
-// endPiece stores the piece while the stream goes on.
+// endPiece starts storing the current piece in the background.
 func (w *StreamWriter) endPiece() error {
 	select {
 	case w.r.slots <- struct{}{}:
 	case <-w.ctx.Done():
 		return context.Cause(w.ctx)
 	}
-	content, path := w.piece, new(string)
+	content := w.piece
+	path := new(string)
 	w.piece = nil
 	w.bytes += int64(len(content))
 	w.r.read.Add(int64(len(content)))
@@ -99,11 +107,12 @@ func (w *StreamWriter) endPiece() error {
 	return nil
 }
 
-// Close waits until the whole stream is stored. If it returns an error, the stream is not there.
+// Close waits until the whole stream is stored. After an error, the stream must not be used in a record.
 func (w *StreamWriter) Close() (Stream, error) {
 	defer w.cancel(errors.New("the stream is closed"))
 	if len(w.piece) > 0 {
-		_ = w.endPiece() // the context has the error
+		// Any error is picked up from the context below.
+		_ = w.endPiece()
 	}
 	w.storing.Wait()
 	if err := context.Cause(w.ctx); err != nil {
@@ -124,10 +133,10 @@ func (w *StreamWriter) stream() (Stream, error) {
 	for _, path := range w.paths {
 		s.Pieces = append(s.Pieces, *path)
 	}
-	if len(s.Pieces) <= inRecord {
+	if len(s.Pieces) <= recordPiecesMax {
 		return s, nil
 	}
-	for named := range slices.Chunk(s.Pieces, inList) {
+	for named := range slices.Chunk(s.Pieces, listPiecesMax) {
 		list, err := w.r.storePiece(w.ctx, lists, []byte(strings.Join(named, "\n")), w.suffix, w.own)
 		if err != nil {
 			return Stream{}, err
@@ -152,7 +161,7 @@ func (r *Repository) storePiece(ctx context.Context, folder string, content []by
 	if err := r.putLocked(ctx, path, data, true); err != nil {
 		return "", r.failed(path, err)
 	}
-	r.isStored(path)
+	r.markStored(path)
 	r.added.Add(int64(len(content)))
 	r.stored.Add(int64(len(data)))
 	return path, nil
@@ -169,7 +178,7 @@ func (r *Repository) isReusable(ctx context.Context, path string) bool {
 	return err == nil
 }
 
-// buffer returns memory for a piece, that of an earlier one if possible.
+// buffer returns an empty buffer for a piece, from the pool if possible.
 func (r *Repository) buffer() []byte {
 	select {
 	case b := <-r.buffers:
@@ -179,7 +188,7 @@ func (r *Repository) buffer() []byte {
 	}
 }
 
-// recycle takes back the memory of a piece.
+// recycle returns a piece's buffer to the pool.
 func (r *Repository) recycle(piece []byte) {
 	if cap(piece) < pieceBytesMin {
 		return
