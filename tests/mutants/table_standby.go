@@ -57,7 +57,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "standby-never-repaired",
 			breaks:  "a slice that differs from the archive is written again",
-			changes: in(backup+"standby.go", "s.unsure[c.slice] = true", ""),
+			changes: in(backup+"standby.go", "s.dirty[c.slice] = true", ""),
 			killers: by(virtual, "TestAFollowerRepairsItsStandby"),
 		},
 		{

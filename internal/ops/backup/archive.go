@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// archiveLock is the purpose of the lock that only one archive at a place has.
+// archiveLock names the lock that allows only one archive at a location.
 const archiveLock = "archive"
 
 // archivePause is the time until an archive tries again after it has failed.
@@ -25,32 +25,39 @@ const archivePause = 5 * time.Second
 // frozenEveryMax limits the time between records of a frozen cluster, because Thaw may wait for the next one.
 const frozenEveryMax = 10 * time.Second
 
-// Archive adds to a repository what happens in a cluster.
+// Archive continuously copies a cluster's writes into a repository.
 type Archive struct {
 	Cluster Cluster
 	To      *repository.Repository
-	Every   time.Duration // how often a record is saved, about
+	// Every is the approximate interval between records.
+	Every   time.Duration
 	Options Options
-	Save    func(context.Context, *Record) error // saves a record
-	Saved   func(context.Context, *Record) error // is called after that, without the lock for backups
-	// Waits is called with the reason why the archive cannot go on, once and then seldom, and with nil when it goes on. It may be called by several
-	// goroutines.
+	// Save saves a record.
+	Save func(context.Context, *Record) error
+	// Saved is called after Save, once the backup lock is released.
+	Saved func(context.Context, *Record) error
+	// Waits is called with a reason when the archive stalls, occasionally while it stays stalled, and with nil when it
+	// resumes. It may be called concurrently.
 	Waits func(reason error, waited time.Duration)
-	Full  func(context.Context) // deletes what is outdated, because there is no room
+	// Full is called when the location is out of space. It should delete outdated backups.
+	Full func(context.Context)
 
 	waits  *waiting
 	keeper *logKeeper
-	unlock func() // of archiveLock; nil: not yet
-	begun  bool   // there is a record
+	// unlock releases archiveLock. It is nil until the lock is first acquired.
+	unlock func()
+	// begun is true once this archive or an earlier one has saved a record.
+	begun bool
 	// shardMap is the cluster's map as of the last record or attempt. It is nil until the cluster has answered.
 	shardMap atomic.Pointer[shardmap.Map]
 }
 
-// Run saves records until ctx ends. It continues the last one of the archive, as far as the nodes still have the log since then, or a later
-// backup. Otherwise it copies the states of the groups first. Spans tells which times there are.
+// Run saves records until ctx ends. It continues from the archive's last record or from a later backup, if the nodes
+// still have the log since then. Otherwise it first copies the states of the groups. Spans tells which times can be
+// restored.
 //
-// Whatever fails after the first record is tried again, also if an earlier archive has saved that. Before that, only what may be over soon is: a server
-// or nodes that were reached, and do not answer any more.
+// Once an archive has saved a record at the location, Run retries every failure. Before that, it retries only failures
+// that are likely to be temporary, such as a server or node that has stopped responding.
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
@@ -103,7 +110,7 @@ func (a *Archive) awaitSuccessor(ctx context.Context) error {
 	return nil
 }
 
-// runAndRetry saves records until ctx ends, or something fails that Run does not try again.
+// runAndRetry saves records until ctx ends or a permanent error occurs.
 func (a *Archive) runAndRetry(ctx context.Context) error {
 	a.keeper = newLogKeeper(a.Cluster, a.Every)
 	telling, stop := context.WithCancel(ctx)
@@ -140,13 +147,14 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 
 // run saves records until something fails.
 func (a *Archive) run(ctx context.Context) error {
-	if err := a.checkOwner(ctx); err != nil { // This comes first, because a successor's archive holds the lock.
+	// Check the owner before locking, because a successor's archive would hold the lock.
+	if err := a.checkOwner(ctx); err != nil {
 		return err
 	}
 	if err := a.lock(ctx); err != nil {
 		return cmp.Or(a.checkOwner(ctx), err)
 	}
-	// With this lock a new backup stores only what others do not have. If another backup has it, that is no harm.
+	// The backup lock lets a new backup reuse existing pieces. If another process holds it, continue without reuse.
 	unlock, err := a.To.Lock(ctx)
 	switch {
 	case errors.Is(err, repository.ErrInUse):
@@ -169,10 +177,12 @@ func (a *Archive) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.keeper.is(a.To.String() + "@" + id)
-	s.pace.perSecond, s.options, s.archive = a.Options.BytesPerSecond, a.Options, true
+	a.keeper.setArchive(a.To.String() + "@" + id)
+	s.pace.perSecond = a.Options.BytesPerSecond
+	s.options = a.Options
+	s.archive = true
 	if len(s.before) > 0 && s.before[0].Archived {
-		a.keeper.has(s.before[0], s.m)
+		a.keeper.setRecord(s.before[0], s.m)
 	}
 	previous := new(Record)
 	if len(s.before) > 0 {
@@ -198,7 +208,7 @@ func (a *Archive) run(ctx context.Context) error {
 		previous = r
 		a.shardMap.Store(s.m)
 		unlock()
-		a.keeper.has(r, s.m)
+		a.keeper.setRecord(r, s.m)
 		a.waits.over(a)
 		if err := a.Saved(ctx, r); err != nil {
 			return s.cause(err)
@@ -207,7 +217,7 @@ func (a *Archive) run(ctx context.Context) error {
 		if r.isClosed() {
 			every = min(every, frozenEveryMax)
 		}
-		if err := s.rest(began.Add(every)); err != nil {
+		if err := s.waitUntil(began.Add(every)); err != nil {
 			return s.cause(err)
 		}
 	}
@@ -221,7 +231,8 @@ func (a *Archive) checkOwner(ctx context.Context) error {
 		err = takeOwnership(ctx, a.Cluster, m, a.To, Options{})
 	}
 	if err != nil && !a.begun && !errors.Is(err, ErrOtherCluster) {
-		records, _ := Records(ctx, a.To) // Without records the archive ends with err.
+		// If the records cannot be read, begun stays false and the archive ends with err.
+		records, _ := Records(ctx, a.To)
 		a.noteBegun(records)
 	}
 	return err
@@ -232,8 +243,9 @@ func (a *Archive) noteBegun(records []*Record) {
 	a.begun = a.begun || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
 }
 
-// followFreeze does the archive's part for a Thaw that cannot reach the location, before r is saved. It revokes a
-// freeze that has ended, and passes on the note of an export. That note stays until the cluster serves again.
+// followFreeze acts on behalf of a Thaw that cannot reach the location. It runs before r is saved. If a freeze has
+// ended, it revokes the freeze at the location. It also sets r.Exported if the location shows a finished export. The
+// location keeps that mark until the cluster serves again.
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
@@ -253,7 +265,7 @@ func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 // rightsCheckEvery is how often an archive checks whether its user could freeze the cluster.
 const rightsCheckEvery = 10 * time.Minute
 
-// freezeRights is the result of that check.
+// freezeRights caches whether the archive's user may freeze the cluster.
 type freezeRights struct {
 	missing bool
 	checked time.Time
@@ -264,7 +276,8 @@ func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap
 		return
 	}
 	r.checked = time.Now()
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout/4) // A dead node must hardly delay the next record.
+	// Use a short timeout, so that a dead node does not hold up the next record.
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout/4)
 	defer cancel()
 	if responses, _ := describe(ctx, cluster, m); len(responses) > 0 {
 		r.missing = !responses[0].GetMayFreeze()
@@ -287,7 +300,7 @@ func (a *Archive) lock(ctx context.Context) error {
 	return err
 }
 
-// cause returns why the series has ended, if that is the reason for err.
+// cause returns the reason why the series was canceled, or err if it was not canceled.
 func (s *series) cause(err error) error {
 	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)
@@ -295,15 +308,16 @@ func (s *series) cause(err error) error {
 	return err
 }
 
-// EndArchive makes the nodes forget an archive that will not continue: they keep no log for it, and do not miss it.
-// The place may be gone. If an archive at another place of the same name still runs, it registers at the nodes again.
-// If the location is a directory that shows a successor, the cluster is frozen first.
+// EndArchive unregisters an archive that will not continue. The nodes stop retaining logs for it, and no longer report
+// it as late. The location need not exist. If an archive is still running at another location with the same name, it
+// registers again. If the location is a directory that shows a successor, the cluster is frozen first.
 func EndArchive(ctx context.Context, cluster Cluster, place string) error {
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return err
 	}
-	// Afterwards neither an archive nor Thaw would look for a successor there.
+	// This is the last chance to notice a successor, because neither an archive nor Thaw will check this location
+	// again.
 	if at, err := (Location{}).orDirectory(place).open(ctx); err == nil {
 		defer at.Close()
 		if replaced, is := errors.AsType[replacedError](checkNotReplaced(ctx, at, m.ClusterID)); is {
@@ -315,24 +329,27 @@ func EndArchive(ctx context.Context, cluster Cluster, place string) error {
 	return tellNodes(ctx, cluster, m, &flotillav1.KeepLogRequest{ClusterId: m.ClusterID, Archive: place, Ended: true})
 }
 
-// foundedEvery is how often an archive looks for new groups. Their logs must be followed before their beginnings are compacted.
-const foundedEvery = time.Second
+// newGroupsEvery is how often an archive checks for new groups. It must start copying their logs before the first
+// entries are compacted.
+const newGroupsEvery = time.Second
 
-// foundedRest is the least pause between two looks, as a multiple of the time that the last one took. The map of a large cluster has megabytes.
-const foundedRest = 50
+// newGroupsPauseFactor is the minimum pause between two checks, as a multiple of the last check's duration. The shard
+// map of a large cluster has megabytes.
+const newGroupsPauseFactor = 50
 
-// rest waits until the next record is due. Meanwhile it begins to copy groups that are founded.
-func (s *series) rest(until time.Time) error {
-	every := foundedEvery
+// waitUntil waits until the next record is due. Meanwhile it starts copying any new groups.
+func (s *series) waitUntil(until time.Time) error {
+	every := newGroupsEvery
 	for left := time.Until(until); left > 0; left = time.Until(until) {
 		if err := tick.Sleep(s.ctx, min(left, every)); err != nil {
 			return err
 		}
 		began := time.Now()
 		m, err := s.cluster.Map(s.ctx)
-		every = max(foundedEvery, foundedRest*time.Since(began))
+		every = max(newGroupsEvery, newGroupsPauseFactor*time.Since(began))
 		if err != nil {
-			continue // the next record needs the map, and waits for it
+			// The next record fetches the map again, and waits for it if necessary.
+			continue
 		}
 		s.m = m
 		s.startCopies()

@@ -8,23 +8,26 @@ import (
 	"time"
 )
 
-// The moments of groups (their hybrid logical clocks) never go back, and a backup is a moment. Clocks do go back, when they were ahead and are put right. Until they
-// have caught up, the groups stay at the latest moment that they have seen, and each cut is one millisecond later than the one before.
-// So one time can stand for several moments. The records tell which: they say what the clocks showed at each cut.
+// This file maps wall-clock times to moments. A moment is a value of the groups' hybrid logical clocks, and never goes
+// back. Wall clocks do go back, if they were ahead and are corrected. Until they catch up, the groups stay at their
+// latest moment, and each cut is one millisecond after the previous one. So one time can correspond to several moments.
+// To tell them apart, each record stores the wall-clock time at its cut.
 
-// clockSlack is how much clocks may be changed, or differ, before it counts.
+// clockSlack is the threshold below which clock jumps and differences are ignored.
 const clockSlack = 10 * time.Second
 
-// hostSlack is the same for records of release 0.2.0, which only have the time of the computer where the command ran.
+// hostSlack replaces clockSlack for records of release 0.2.0. They only have the time of the host that ran the command.
 const hostSlack = time.Minute
 
-// reading is what the clocks of the nodes showed at some time.
+// reading is a sample of the nodes' clocks, taken at the local time at.
 type reading struct {
-	shown int64 // unix ms; 0: not known
+	// shown is the nodes' time in Unix milliseconds, or 0 if it is unknown.
+	shown int64
 	at    time.Time
 }
 
-// leapSince returns how far the clocks were put ahead since an earlier reading, besides the time that has passed.
+// leapSince returns how far the clocks have jumped since an earlier reading, in milliseconds. A backward jump is
+// negative.
 func (r reading) leapSince(before reading) int64 {
 	if r.shown == 0 || before.shown == 0 {
 		return 0
@@ -36,18 +39,22 @@ func (r reading) leapSince(before reading) int64 {
 	return leap
 }
 
-// Step is what a record tells of the clocks. See Record.
+// Step is the clock information of one record. Its fields correspond to those of Record.
 type Step struct {
-	Cut   int64 `json:"cut"`
-	Clock int64 `json:"clock"` // the cut, unless the clocks are behind it
+	Cut int64 `json:"cut"`
+	// Clock equals Cut, unless the clocks were behind the cut.
+	Clock int64 `json:"clock"`
 	Leap  int64 `json:"leap,omitempty"`
 }
 
-// step returns what the record tells. before is the one before it; nil: none. Without Clock, only the cuts and the computer where the command ran tell
-// that the clocks were behind: the cuts stood still while time went on. If they did not, that computer was slow.
+// step returns the record's clock information. before is the previous record, or nil.
+//
+// If the record has no Clock, step infers it. The clocks were behind the cut if the cut is ahead of the backup host's
+// time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was slow
+// instead.
 func (r *Record) step(before *Record) Step {
 	s := Step{Cut: r.Cut, Clock: r.Clock, Leap: r.Leap}
-	if s.Clock == 0 && r.host() > hostSlack.Milliseconds() && r.standsStill(before) {
+	if s.Clock == 0 && r.aheadOfHost() > hostSlack.Milliseconds() && r.standsStill(before) {
 		s.Clock = r.Ended.UnixMilli()
 	}
 	if s.Clock == 0 || s.Cut-s.Clock < clockSlack.Milliseconds() {
@@ -64,8 +71,8 @@ func (r *Record) standsStill(before *Record) bool {
 	return 100*(r.Cut-before.Cut) < r.Ended.Sub(before.Ended).Milliseconds()
 }
 
-// host returns how far the cut was ahead of the clock of the computer where the command ran.
-func (r *Record) host() int64 {
+// aheadOfHost returns how far the cut was ahead of the clock of the host that ran the command, in milliseconds.
+func (r *Record) aheadOfHost() int64 {
 	if r.Ended.IsZero() {
 		return 0
 	}
@@ -77,14 +84,19 @@ func (s Step) isBehind() bool { return s.Clock < s.Cut }
 // matters reports whether the step must be kept when records are joined.
 func (s Step) matters() bool { return s.isBehind() || s.Leap != 0 }
 
-// era is the time between two corrections of clocks that were ahead.
+// era is the period between two backward corrections of the clocks. Times and offsets are in milliseconds.
 type era struct {
 	steps []Step
-	host  int64 // the clocks were always at least so far ahead of the computer where the command ran
-	until int64 // the moment when the clocks were put back, or never
-	ahead int64 // how far they were ahead then
-	known bool  // whether it is known since when
-	since int64 // the real time then
+	// host is the smallest Record.aheadOfHost in the era.
+	host int64
+	// until is the moment at which the clocks were set back, or never.
+	until int64
+	// ahead is how far the clocks were ahead before they were set back.
+	ahead int64
+	// known is true if since is valid.
+	known bool
+	// since is the real time from which the clocks were ahead.
+	since int64
 }
 
 // eras returns the eras of a cluster, in ascending order.
@@ -99,7 +111,7 @@ func eras(records []*Record) (all []era) {
 		for _, s := range r.Steps {
 			steps = append(steps, dated{s, never})
 		}
-		steps = append(steps, dated{r.step(before), r.host()})
+		steps = append(steps, dated{r.step(before), r.aheadOfHost()})
 		before = r
 	}
 	slices.SortStableFunc(steps, func(a, b dated) int { return cmp.Compare(a.Cut, b.Cut) })
@@ -111,35 +123,40 @@ func eras(records []*Record) (all []era) {
 			all = append(all, era{until: never, host: never})
 		}
 		e := &all[len(all)-1]
-		e.steps, e.host = append(e.steps, s.Step), min(e.host, s.host)
+		e.steps = append(e.steps, s.Step)
+		e.host = min(e.host, s.host)
 	}
 	return all
 }
 
-// endBefore ends an era. next is the first step after the clocks were put right.
+// endBefore ends an era. next is the first step after the clocks were corrected.
 func (e *era) endBefore(next Step) {
-	e.until, e.ahead = next.Cut, next.Cut-next.Clock
+	e.until = next.Cut
+	e.ahead = next.Cut - next.Clock
 	if next.Leap < 0 {
 		e.ahead = -next.Leap
 	}
-	isAll := func(leap int64) bool {
+	explainsOffset := func(leap int64) bool {
 		return max(leap-e.ahead, e.ahead-leap) <= max(clockSlack.Milliseconds(), e.ahead/10)
 	}
 	for _, s := range slices.Backward(e.steps) {
-		if isAll(s.Leap) {
-			e.known, e.since = true, s.Clock-s.Leap
+		if explainsOffset(s.Leap) {
+			e.known = true
+			e.since = s.Clock - s.Leap
 			return
 		}
 	}
-	if isAll(e.host) {
-		e.known, e.since = true, e.steps[0].Clock-e.ahead
+	if explainsOffset(e.host) {
+		e.known = true
+		e.since = e.steps[0].Clock - e.ahead
 	}
 }
 
-// wasAhead reports whether the clocks were ahead when they showed a time, as far as known.
+// wasAhead reports whether the clocks are known to have been ahead when they showed the given time.
 func (e *era) wasAhead(shown int64) bool { return e.known && shown > e.since }
 
-// last returns the last moment at which the clocks did not show more than a time. It is false if the time is not in this era.
+// last returns the last moment at which the clocks showed at most the given time. It returns false if that time is not
+// in this era.
 func (e *era) last(shown int64) (moment int64, there bool) {
 	if shown >= e.until {
 		return 0, false
@@ -154,7 +171,8 @@ func (e *era) last(shown int64) (moment int64, there bool) {
 			return max(s.Cut, shown), !s.isBehind() || s.Clock == shown
 		}
 	}
-	return shown, !e.steps[0].isBehind() // the log may reach back
+	// The time is before the era's first step, but the log may still cover it.
+	return shown, !e.steps[0].isBehind()
 }
 
 // shows returns what the clocks showed at a moment of the era.
@@ -165,13 +183,14 @@ func (e *era) shows(moment int64) int64 {
 	return moment
 }
 
-// Period is a time of which any moment can be restored, as the clocks of the nodes showed it.
+// Period is an interval in which any moment can be restored, as measured by the nodes' clocks.
 type Period struct {
 	From, To int64
-	Ahead    int64 // how far the clocks were ahead at the end, if they were put right then (ms)
+	// Ahead is how many milliseconds the clocks were ahead, if the period ends with their correction.
+	Ahead int64
 }
 
-// Periods returns the periods of a cluster in the order of its history. Its records are in the order of their cuts.
+// Periods returns the periods of a cluster in the order in which they occurred. The records must be sorted by cut.
 func Periods(records []*Record) (periods []Period) {
 	all := eras(records)
 	for _, s := range Spans(records) {
@@ -194,15 +213,18 @@ func Periods(records []*Record) (periods []Period) {
 	return periods
 }
 
-// A Choice is a moment that a time can stand for.
+// A Choice is one of the moments that a wall-clock time can refer to.
 type Choice struct {
 	Moment int64
-	Shown  int64 // by the clocks of the nodes then
-	Ahead  int64 // how far these were ahead (ms), as far as known
-	Until  int64 // what they showed when they were put right; never if they were not
+	// Shown is the time that the nodes' clocks showed at Moment.
+	Shown int64
+	// Ahead is how many milliseconds the clocks were ahead, if that is known.
+	Ahead int64
+	// Until is the time that the clocks showed when they were corrected, or math.MaxInt64 if they were not.
+	Until int64
 }
 
-// String says which moment it is.
+// String describes the moment for an operator.
 func (c Choice) String() string {
 	switch {
 	case c.Ahead > 0:
@@ -217,8 +239,8 @@ func milliseconds(n int64) time.Duration {
 	return (time.Duration(n) * time.Millisecond).Round(time.Second)
 }
 
-// Choices returns the moments that a time can stand for, in the order of the cluster's history. Usually there is one. When clocks were ahead, a time
-// can be what they showed, or the real one.
+// Choices returns the moments that a time can refer to, in ascending order. Usually there is one. If the clocks were
+// ahead, the time can mean either what they showed or the real time.
 func Choices(records []*Record, at int64) (choices []Choice) {
 	all := eras(records)
 	first := starts(records)
@@ -232,7 +254,8 @@ func Choices(records []*Record, at int64) (choices []Choice) {
 	}
 	add := func(e *era, shown int64) {
 		moment, there := e.last(shown)
-		there = there && covered(moment) && (e.shows(moment) == shown || moment == shown || covered(moment+1)) // otherwise there is a gap behind it
+		// An inexact match counts only if no gap follows it, because the requested time would be in that gap.
+		there = there && covered(moment) && (e.shows(moment) == shown || moment == shown || covered(moment+1))
 		if !there || slices.ContainsFunc(choices, func(c Choice) bool { return c.Moment == moment }) {
 			return
 		}
@@ -244,7 +267,8 @@ func Choices(records []*Record, at int64) (choices []Choice) {
 	}
 	for i := range all {
 		e := &all[i]
-		if never := e.known && at > e.since && at <= e.since+e.ahead; !never { // the clocks have leapt over it
+		// The clocks never showed a time that they jumped over.
+		if skipped := e.known && at > e.since && at <= e.since+e.ahead; !skipped {
 			add(e, at)
 		}
 		if e.wasAhead(at) {
@@ -255,11 +279,12 @@ func Choices(records []*Record, at int64) (choices []Choice) {
 	return choices
 }
 
-// ErrAmbiguous: a time stands for several moments.
+// ErrAmbiguous means that a time refers to several moments.
 var ErrAmbiguous = errors.New("this time can stand for several moments, because the clocks of the nodes were wrong")
 
-// Back returns the plan to go back to a time, and the moment for which it stands. If there are several, occurrence chooses one, from 1 on; 0 only accepts
-// that there is no choice. records are those of one cluster.
+// Back returns the plan for restoring a wall-clock time, and the moment that the time refers to. If there are several
+// moments, occurrence selects one, counting from 1. If occurrence is 0, the time must be unambiguous. All records must
+// belong to one cluster.
 func Back(records []*Record, at int64, occurrence int) (*Plan, Choice, error) {
 	choices := Choices(records, at)
 	if len(choices) == 0 {
@@ -280,5 +305,5 @@ func Back(records []*Record, at int64, occurrence int) (*Plan, Choice, error) {
 	return p, c, err
 }
 
-// IsPlain reports whether the moment is just what the time says.
+// IsPlain reports whether the moment equals the requested time, with no clock correction involved.
 func (c Choice) IsPlain(at int64) bool { return c.Moment == at && c.Ahead == 0 && c.Until == never }

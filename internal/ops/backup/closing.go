@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Check returns an error if a cluster has keys that are not from a backup, so that the backup cannot be restored there. It returns true if
-// an earlier attempt had written everything, and broke off while it opened the cluster. Then the cluster is open now.
+// Check returns an error if the named backup cannot be restored because the cluster has other keys. If an earlier
+// attempt had written everything and was interrupted while opening the cluster, Check finishes opening it and returns
+// true.
 func Check(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
@@ -26,19 +27,21 @@ func (l *loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 	switch {
 	case restored:
 		return true, staysClosed(l.openAll(ctx, m), l.backup)
-	case errors.Is(err, errRefused): // an earlier attempt may have closed some groups, and clients wrote to the others
+	case errors.Is(err, errRefused):
+		// An earlier attempt may have closed some groups, while clients wrote to the others.
 		return false, l.notEmpty(ctx, m, err)
 	}
 	return false, err
 }
 
-// notEmpty opens the groups without keys again.
+// notEmpty reopens the groups that have no keys, and returns the error for a cluster that is not empty.
 func (l *loader) notEmpty(ctx context.Context, m *shardmap.Map, why error) error {
 	_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
 	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", why)
 }
 
-// Close closes a cluster to all clients, until a backup is restored. Like Check it may refuse, and then closes nothing.
+// Close closes a cluster to all clients until a backup is restored. It refuses in the same cases as Check, and then
+// closes nothing.
 func Close(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
@@ -69,7 +72,7 @@ func closerOf(name string, cluster Cluster, m *shardmap.Map) *loader {
 	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, backup: name, groups: make(map[raft.GroupID]*replicas)}
 }
 
-// closedError says what the error of a restore means for the cluster.
+// closedError is the error of a restore that leaves the cluster closed.
 type closedError struct {
 	error
 	backup string
@@ -82,7 +85,7 @@ func (e closedError) Error() string {
 // Unwrap returns the cause.
 func (e closedError) Unwrap() error { return e.error }
 
-// staysClosed adds to the error of a restore what it means for the cluster.
+// staysClosed wraps err in a closedError, unless it is nil or already wrapped.
 func staysClosed(err error, name string) error {
 	if err == nil || errors.As(err, new(closedError)) {
 		return err
@@ -90,8 +93,8 @@ func staysClosed(err error, name string) error {
 	return closedError{err, name}
 }
 
-// openAll opens all groups when the backup is restored. Clients may change the keys of a group as soon as it opens. So before, all groups
-// note that the backup was complete, and a restore that breaks off here does not begin again.
+// openAll opens all groups after a restore. Clients may change keys as soon as a group opens. So all groups first
+// record that the restore is complete, which keeps a retry from starting over.
 func (l *loader) openAll(ctx context.Context, m *shardmap.Map) error {
 	_, err := l.stepAll(ctx, m, flotillav1.CloseRequest_OPEN_SOON)
 	if err == nil {
@@ -100,8 +103,8 @@ func (l *loader) openAll(ctx context.Context, m *shardmap.Map) error {
 	return err
 }
 
-// stepAll sends a step to all groups. If one refuses, the others are still asked, except to close. restored says whether a group is only
-// closed because the cluster was not opened completely.
+// stepAll sends a step to all data groups, one after another. It continues after a refusal, unless the step is CLOSE.
+// restored is true if any group reports that the restore is complete.
 func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.CloseRequest_Step) (restored bool, refused error) {
 	for _, g := range m.Groups {
 		if g.ID == raft.ConfigGroup {
@@ -126,22 +129,26 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 // step sends a step to one group. A group that has been removed had no shards, and needs none.
 func (l *loader) step(ctx context.Context, id raft.GroupID,
 	q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse, err error) {
-	q.ClusterId, q.Group, q.Backup = l.clusterID, uint64(id), l.backup
+	q.ClusterId = l.clusterID
+	q.Group = uint64(id)
+	q.Backup = l.backup
 	err = l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		a, err = leader.Close(ctx, q)
-		return answered(a, err)
+		return responseError(a, err)
 	})
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
 	}
 	freezes := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
 	if freezes && errors.Is(err, errRefused) && a.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
-		return a, nil // The group is frozen already, under a name that it keeps.
+		// The group is already frozen, and keeps the name of that freeze.
+		return a, nil
 	}
 	switch round := a.GetClosure().GetRound(); {
-	case q.GetStep() != flotillav1.CloseRequest_CLOSE: // not later: then two processes would both go on
+	case q.GetStep() != flotillav1.CloseRequest_CLOSE:
+		// Adopt the group's round only when closing. Doing so later would let a fenced-off process continue.
 	case l.reason == flotillav1.Closure_FOLLOW:
 		l.round.granted(round)
 	default:
@@ -150,8 +157,9 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	return a, err
 }
 
-// Abandon ends a restore that broke off: it deletes what was written, and the cluster serves again. If everything was written, some groups
-// may serve already. Then it deletes nothing, opens the others, and returns an error.
+// Abandon cancels an interrupted restore: it deletes the restored keys and reopens the cluster. If the restore had
+// written everything, some groups may already be serving. In that case Abandon deletes nothing, opens the remaining
+// groups, and returns an error.
 func Abandon(ctx context.Context, name string, cluster Cluster) error {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {

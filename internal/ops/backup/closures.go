@@ -17,8 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Closed says why a cluster is closed, as the first closed group has it. It is nil if all groups are open. It changes
-// nothing.
+// Closed returns the closure of the first closed group, or nil if all groups are open. It changes nothing.
 func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 	l, m, err := newCloser(ctx, "", cluster)
 	if err != nil {
@@ -35,8 +34,8 @@ func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 	return nil, nil
 }
 
-// closureOf returns why a group is closed, or nil. The loader must have no name: the group then refuses the step, but
-// it responds through its log, and with its closure.
+// closureOf returns the closure of a group, or nil if it is open. The loader must have no name. The group then refuses
+// the step, but the refusal passes through its log and includes its closure.
 func (l *loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
 	a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
 	if err != nil && a.GetCode() != flotillav1.Code_INVALID {
@@ -51,7 +50,8 @@ func closuresOf(ctx context.Context, cluster Cluster) (map[raft.GroupID]*flotill
 	if err != nil {
 		return nil, nil, err
 	}
-	var mu sync.Mutex // guards closures
+	// mu guards closures.
+	var mu sync.Mutex
 	closures := make(map[raft.GroupID]*flotillav1.Closure)
 	err = eachDataGroup(m, func(id raft.GroupID) error {
 		closure, err := l.closureOf(ctx, id)
@@ -77,8 +77,8 @@ func eachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
 	return all.Wait()
 }
 
-// standbyState is what the groups of a standby know together. Below level 5 they know nothing of source, cut,
-// rewriting and finishing; see flotillav1.Closure for those.
+// standbyState combines the closures of a standby's groups. See flotillav1.Closure for the fields. Below level 5,
+// source, cut, rewriting and finishing are not available.
 type standbyState struct {
 	// primary is the cluster that the standby follows, or "" if it is no standby.
 	primary string
@@ -117,15 +117,17 @@ func readStandby(ctx context.Context, cluster Cluster) (s standbyState, id strin
 // time returns the time (unix ms) up to which the standby has the primary's writes.
 func (s standbyState) time() int64 { return min(cmp.Or(s.cut, s.reached), s.reached) }
 
-// describeTimeout is how long describe waits for a node. All nodes know about the same, so a slow one does not matter.
+// describeTimeout is how long describe waits for a node. All nodes have nearly the same information, so a slow one can
+// be skipped.
 const describeTimeout = 2 * time.Second
 
-// describe returns the responses of the nodes that answer, or an error if none does. Nodes up to release 0.4.0 answer
-// that they do not know the call.
+// describe asks all nodes about the cluster's closure. It returns an error only if no node responds. Nodes up to
+// release 0.4.0 do not implement the call: they count as responding, but add nothing to the result.
 func describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses []*flotillav1.DescribeClosureResponse, err error) {
 	var (
-		all      errgroup.Group
-		mu       sync.Mutex // guards responses and answered
+		all errgroup.Group
+		// mu guards responses and answered.
+		mu       sync.Mutex
 		answered bool
 	)
 	all.SetLimit(keepAtOnce)
@@ -145,7 +147,7 @@ func describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses 
 			defer mu.Unlock()
 			answered = answered || err == nil || status.Code(err) == codes.Unimplemented
 			if err != nil {
-				return fmt.Errorf("node %s: %w", n.Name, plain(err))
+				return fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			}
 			responses = append(responses, r)
 			return nil

@@ -18,13 +18,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Times of calls to nodes.
+// Timeouts and retries of calls to nodes.
 const (
-	callTimeout  = 5 * time.Second
-	retryPause   = 100 * time.Millisecond
-	goneAfter    = 30 * time.Second // until a log is given up that some replicas lack while others are silent
-	groupTimeout = 2 * time.Minute  // for a group that does not answer
-	longCalls    = 5                // that may fail before groupTimeout ends: nodes may restart during a long copy
+	callTimeout = 5 * time.Second
+	retryPause  = 100 * time.Millisecond
+	// goneAfter is how long to wait for silent replicas when the others have compacted the required log.
+	goneAfter = 30 * time.Second
+	// groupTimeout is how long to retry a group that does not respond.
+	groupTimeout = 2 * time.Minute
+	// longCalls is how many long-running calls may fail and restart groupTimeout. Nodes may restart during a long copy.
+	longCalls = 5
 )
 
 // Cluster finds the nodes of a cluster.
@@ -35,22 +38,25 @@ type Cluster interface {
 	Conn(addr string) (grpc.ClientConnInterface, error)
 }
 
-// replicas asks the replicas of a group, one after another.
+// replicas sends requests to a group, trying its replicas in turn.
 type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
-	waits   *waiting // of an archive, which never gives up; nil: see groupTimeout
+	// waits is set for an archive, which retries forever. If it is nil, groupTimeout applies.
+	waits *waiting
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	current *shardmap.Map
-	last    raft.NodeID // answered last
+	// last is the node that most recently responded.
+	last raft.NodeID
 }
 
 var errGroupGone = errors.New("the group has been removed")
 
-// nodes are the nodes of the group, the one that answered last first.
-func (r *replicas) nodes(ctx context.Context, anew bool) (nodes []shardmap.Node, err error) {
-	if err := r.loadMap(ctx, anew); err != nil {
+// nodes returns the nodes of the group, starting with the one that most recently responded.
+func (r *replicas) nodes(ctx context.Context, refresh bool) (nodes []shardmap.Node, err error) {
+	if err := r.loadMap(ctx, refresh); err != nil {
 		return nil, err
 	}
 	r.mu.Lock()
@@ -68,13 +74,13 @@ func (r *replicas) nodes(ctx context.Context, anew bool) (nodes []shardmap.Node,
 	return nodes, nil
 }
 
-// loadMap gets a map if there is none yet, or if anew is set. It does not hold the lock meanwhile, so that other
-// callers can go on or give up.
-func (r *replicas) loadMap(ctx context.Context, anew bool) error {
+// loadMap gets a map if there is none yet, or if refresh is set. It does not hold the lock meanwhile, so that other
+// callers can continue or cancel.
+func (r *replicas) loadMap(ctx context.Context, refresh bool) error {
 	r.mu.Lock()
 	before := r.current
 	r.mu.Unlock()
-	if before != nil && !anew {
+	if before != nil && !refresh {
 		return nil
 	}
 	m, err := r.cluster.Map(ctx)
@@ -83,7 +89,8 @@ func (r *replicas) loadMap(ctx context.Context, anew bool) error {
 	if err == nil && r.current == before {
 		r.current = m
 	}
-	if r.current != nil { // An old map may do until the config group is back.
+	if r.current != nil {
+		// Keep using the old map until the config group is back.
 		return nil
 	}
 	return err
@@ -95,21 +102,22 @@ func (r *replicas) answered(node raft.NodeID) {
 	r.last = node
 }
 
-// ask calls do with the service of each replica until one returns nil. It gives up if none does so for long, unless it asks for an archive, or if
-// another replica cannot do better.
+// ask calls do for each replica in turn, until one call succeeds. It stops at an error that another replica would
+// return too. It also gives up after groupTimeout, unless r.waits is set.
 func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) error) error {
 	last := errors.New("it has no replicas")
 	long := 0
-	var unreadySince, goneSince time.Time // all nodes, some nodes
+	// unreadySince is when all nodes became unready. goneSince is when a node first reported the log as compacted.
+	var unreadySince, goneSince time.Time
 	defer r.waits.over(r)
-	for began, anew := time.Now(), false; r.waits != nil || time.Since(began) < groupTimeout; anew = true {
+	for began, refresh := time.Now(), false; r.waits != nil || time.Since(began) < groupTimeout; refresh = true {
 		if time.Since(began) > waitsAfter {
 			r.waits.note(r, fmt.Errorf("group %d does not answer: %w", r.id, last))
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		nodes, err := r.nodes(ctx, anew)
+		nodes, err := r.nodes(ctx, refresh)
 		if err != nil {
 			return err
 		}
@@ -124,17 +132,18 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 				r.answered(n.ID)
 				return nil
 			}
-			if errors.As(err, new(ownError)) {
+			if errors.As(err, new(repositoryError)) {
 				return err
 			}
-			last = fmt.Errorf("node %s: %w", n.Name, plain(err))
-			if final(err) {
+			last = fmt.Errorf("node %s: %w", n.Name, plainError(err))
+			if isFinal(err) {
 				return finalError{last}
 			}
 			if ctx.Err() != nil {
 				return last
 			}
-			if time.Since(asked) > 2*callTimeout && long < longCalls { // it has done something
+			if time.Since(asked) > 2*callTimeout && long < longCalls {
+				// The call ran long enough to have made progress.
 				began = time.Now()
 				long++
 			}
@@ -148,14 +157,16 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 		if gone > 0 && goneSince.IsZero() {
 			goneSince = time.Now()
 		}
-		if gone > 0 && (gone == len(nodes) || time.Since(goneSince) > goneAfter) { // another one may have it, and be starting
+		// Give silent replicas some time. One that is restarting may still have the log.
+		if gone > 0 && (gone == len(nodes) || time.Since(goneSince) > goneAfter) {
 			return errLogGone
 		}
 		if unready == 0 || unready < len(nodes) {
 			unreadySince = time.Time{}
 		} else if unreadySince.IsZero() {
 			unreadySince = time.Now()
-		} else if time.Since(unreadySince) > callTimeout { // a node that starts is not ready either
+		} else if time.Since(unreadySince) > callTimeout {
+			// This has lasted too long for nodes that are merely starting.
 			return last
 		}
 		if err := tick.Sleep(ctx, retryPause); err != nil {
@@ -165,8 +176,8 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 	return fmt.Errorf("group %d has not answered for %v: %w", r.id, groupTimeout, last)
 }
 
-// final reports whether no other replica can do better.
-func final(err error) bool {
+// isFinal reports whether every replica would return the same error.
+func isFinal(err error) bool {
 	switch status.Code(err) {
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.Unauthenticated:
 		return true
@@ -174,23 +185,23 @@ func final(err error) bool {
 	return errors.Is(err, errRefused)
 }
 
-// finalError is an error of which final has said so.
+// finalError marks an error that retrying cannot fix.
 type finalError struct{ error }
 
 // Unwrap returns the cause.
 func (e finalError) Unwrap() error { return e.error }
 
-// ownError is an error of the repository. No node is to blame.
-type ownError struct{ error }
+// repositoryError marks an error of the repository, so that ask does not try another node.
+type repositoryError struct{ error }
 
 // Unwrap returns the cause.
-func (e ownError) Unwrap() error { return e.error }
+func (e repositoryError) Unwrap() error { return e.error }
 
 // errLogGone means that no replica has the next entries of the log any more.
 var errLogGone = errors.New("the log has been compacted")
 
-// plain is an error without gRPC's words.
-func plain(err error) error {
+// plainError strips the gRPC status prefix from an error.
+func plainError(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return errors.New("its release does not know backups: upgrade it first")
 	}

@@ -17,12 +17,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// logPause is how often a group is asked for new entries of its log. With more than logsOften groups it is less often, but
-// nodes keep the log only for a while after they were asked.
+// logPause is how often a group is polled for new log entries. The interval grows by logPause for every
+// groupsPerLogPause groups. It is capped at logPauseMax, because nodes retain the log only briefly after a poll.
 const (
-	logPause    = 250 * time.Millisecond
-	logPauseMax = 5 * time.Second
-	logsOften   = 200
+	logPause          = 250 * time.Millisecond
+	logPauseMax       = 5 * time.Second
+	groupsPerLogPause = 200
 )
 
 // copier copies one group: a state, and the log after it, until its context ends.
@@ -31,71 +31,90 @@ type copier struct {
 	clusterID string
 	to        *repository.Repository
 
-	resume   []logEnd      // the log after one of them is enough; the first that works
-	archive  bool          // when the group is removed, what was copied of it counts
-	rest     time.Duration // see logPause
-	wake     chan struct{} // ends the rest; capacity 1
-	pace     *pace
-	slowness slowness // of calls for the log
-	marks    replicas // for marks. The copier itself reads on at nodes that the latest map does not have any more
+	// resume lists log positions from which the copy can continue without a new state. They are tried in order.
+	resume []logEnd
+	// archive is true if the copied data must be kept when the group is removed.
+	archive bool
+	// pollPause is the interval between polls of the log. See logPause.
+	pollPause time.Duration
+	// wake interrupts the pause between polls. Its capacity is 1.
+	wake chan struct{}
+	pace *pace
+	// timeout applies to reads of the log.
+	timeout adaptiveTimeout
+	// marks sends the marks of cuts. It has its own shard map, because the copier must keep reading from replicas that
+	// the latest map no longer lists.
+	marks replicas
 
-	now    sync.Mutex // guards what follows
-	copied Group      // since the last call of takeSealed
-	stands standing
-	wants  uint64 // the log is to be sealed when it has reached this index
+	// statusMu guards the fields below.
+	statusMu sync.Mutex
+	// copied is the data copied since the last call of takeSealed.
+	copied Group
+	state  copyStatus
+	// sealAt is the index at which the current log stream must be sealed, or 0.
+	sealAt uint64
 }
 
 // logEnd is the last entry of a log that was copied before.
 type logEnd struct{ index, term uint64 }
 
-// standing is how far the copy of a group is.
-type standing struct {
-	attempt int   // how often it has begun again
-	whole   bool  // the state is copied
-	sealed  bool  // the log through wants is in copied
-	removed bool  // the group does not exist any more, and nothing of it counts
-	ended   bool  // the group does not exist any more, and all of its log is copied
-	leaves  bool  // the group was gone when the cut was marked: the copy comes to an end too
-	bytes   int64 // of the state, so far
+// copyStatus is the progress of a group's copy.
+type copyStatus struct {
+	// attempt counts how often the copy has started over.
+	attempt int
+	// whole is true once the state is copied, or if none is needed.
+	whole bool
+	// sealed is true if copier.copied contains the log through copier.sealAt.
+	sealed bool
+	// removed is true if the group no longer exists and its copy was discarded.
+	removed bool
+	// ended is true if the group no longer exists and its whole log was copied.
+	ended bool
+	// leaving is true if the group was gone when the cut was marked, so the copy is about to end.
+	leaving bool
+	// bytes is how much of the state has been copied.
+	bytes int64
 }
 
 func newCopier(cluster Cluster, clusterID string, id raft.GroupID, to *repository.Repository) *copier {
-	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, to: to, copied: Group{ID: uint64(id)}, rest: logPause, wake: make(chan struct{}, 1),
+	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, to: to, copied: Group{ID: uint64(id)}, pollPause: logPause, wake: make(chan struct{}, 1),
 		marks: replicas{cluster: cluster, id: id}}
 }
 
-func (c *copier) standing() standing {
-	c.now.Lock()
-	defer c.now.Unlock()
-	return c.stands
+func (c *copier) status() copyStatus {
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	return c.state
 }
 
-// seal has the log sealed when it has reached an index.
+// seal asks the copier to close its current log stream once it has reached index.
 func (c *copier) seal(index uint64) {
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.wants, c.stands.sealed = index, false
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.sealAt = index
+	c.state.sealed = false
 	select {
 	case c.wake <- struct{}{}:
 	default:
 	}
 }
 
-// leaves notes that the group was gone when the cut was marked.
-func (c *copier) leaves() {
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.stands.leaves = true
+// markLeaving notes that the group was gone when the cut was marked.
+func (c *copier) markLeaving() {
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.state.leaving = true
 }
 
-// errTorn: a copy was lost after it had been found complete.
+// errTorn means that a copy had to start over after it was found complete.
 var errTorn = errors.New("the log was lost at the last moment: run the command again")
 
-// takeSealed returns what was copied and sealed since the last call, if that is still the given attempt.
+// takeSealed returns the data sealed since the last call. It fails if the copy has started over since the given
+// attempt.
 func (c *copier) takeSealed(attempt int) (Group, error) {
-	c.now.Lock()
-	defer c.now.Unlock()
-	if c.stands.attempt != attempt || !c.stands.sealed && !c.stands.ended {
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	if c.state.attempt != attempt || !c.state.sealed && !c.state.ended {
 		return Group{}, fmt.Errorf("group %d: %w", c.id, errTorn)
 	}
 	g := c.copied
@@ -103,30 +122,33 @@ func (c *copier) takeSealed(attempt int) (Group, error) {
 	return g, nil
 }
 
-// run copies until ctx ends, or the group is removed. If the log gets lost, it begins again.
+// run copies until ctx ends or the group is removed. It starts over if the required log has been compacted.
 func (c *copier) run(ctx context.Context) error {
 	for {
-		err := c.copy(ctx) // nil if the group has ended
+		// copy returns nil if it has reached the end of a removed group's log.
+		err := c.copy(ctx)
 		if !errors.Is(err, errLogGone) && !errors.Is(err, errGroupGone) {
 			return err
 		}
 		removed := errors.Is(err, errGroupGone)
-		c.now.Lock()
-		c.copied, c.wants = Group{ID: uint64(c.id)}, 0
-		c.stands = standing{attempt: c.stands.attempt + 1, removed: removed}
-		c.now.Unlock()
+		c.statusMu.Lock()
+		c.copied = Group{ID: uint64(c.id)}
+		c.sealAt = 0
+		c.state = copyStatus{attempt: c.state.attempt + 1, removed: removed}
+		c.statusMu.Unlock()
 		if removed {
 			return nil
 		}
 	}
 }
 
-// copy follows the log from now on. Meanwhile it copies a state that is not older.
+// copy continues the log from the next position in c.resume. If there is none, it follows the log from the current
+// index, and concurrently copies a state that is at least as recent.
 func (c *copier) copy(ctx context.Context) error {
 	if len(c.resume) > 0 {
 		end := c.resume[0]
 		c.resume = c.resume[1:]
-		c.begins(end.index, true)
+		c.setLogStart(end.index, true)
 		return c.follow(ctx, end.index, end.term)
 	}
 	var begin uint64
@@ -138,7 +160,7 @@ func (c *copier) copy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.begins(begin, false)
+	c.setLogStart(begin, false)
 	both, ctx := errgroup.WithContext(ctx)
 	both.Go(func() error { return c.follow(ctx, begin, 0) })
 	both.Go(func() error {
@@ -147,29 +169,33 @@ func (c *copier) copy(ctx context.Context) error {
 	return both.Wait()
 }
 
-// begins notes that the log is copied from an index on.
-func (c *copier) begins(after uint64, whole bool) {
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.copied.After, c.copied.Last, c.stands.whole = after, after, whole
+// setLogStart records the index after which the log is copied.
+func (c *copier) setLogStart(after uint64, whole bool) {
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.copied.After = after
+	c.copied.Last = after
+	c.state.whole = whole
 }
 
 func (c *copier) readLog(ctx context.Context, from flotillav1.BackupClient, after, term uint64) (*flotillav1.ReadLogResponse, error) {
 	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: after, Term: term}
-	if c.slowness > 0 { // smaller pages also keep the time short for which nodes have to hold the log
-		q.BytesMax = max(logPageBytes>>c.slowness, logPageBytesMin)
+	if c.timeout > 0 {
+		// Request smaller pages after timeouts. This also shortens the time for which nodes must hold the log.
+		q.BytesMax = max(logPageBytes>>c.timeout, logPageBytesMin)
 	}
 	var r *flotillav1.ReadLogResponse
-	err := c.slowness.call(ctx, callTimeout, func(ctx context.Context) (err error) {
+	err := c.timeout.call(ctx, callTimeout, func(ctx context.Context) (err error) {
 		r, err = from.ReadLog(ctx, q)
 		return err
 	})
 	return r, err
 }
 
-// Sizes of the log that a copier asks for at once, after calls have taken too long.
+// After timeouts, the requested page size starts from logPageBytes and halves with each doubling of the timeout, down
+// to logPageBytesMin.
 const (
-	logPageBytes    uint32 = 1 << 20 // before
+	logPageBytes    uint32 = 1 << 20
 	logPageBytesMin uint32 = 16 << 10
 )
 
@@ -179,7 +205,8 @@ func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, be
 	to := c.to.NewStream(ctx)
 	defer to.Close()
 	defer cancel()
-	c.count(0) // another replica may have begun
+	// Reset the progress of any earlier attempt at another replica.
+	c.count(0)
 	pieces, err := from.ReadState(ctx, &flotillav1.ReadStateRequest{ClusterId: c.clusterID, Group: uint64(c.id)})
 	if err != nil {
 		return err
@@ -200,7 +227,7 @@ func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, be
 			}
 		}
 		if _, err := to.Write(piece.GetData()); err != nil && ctx.Err() == nil {
-			return ownError{err}
+			return repositoryError{err}
 		}
 		copied += int64(len(piece.GetData()))
 		c.count(copied)
@@ -210,20 +237,23 @@ func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, be
 	}
 	state, err := to.Close()
 	if err != nil {
-		return ownError{err}
+		return repositoryError{err}
 	}
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.copied.Index, c.copied.Term, c.copied.Membership, c.copied.State = mark.GetIndex(), mark.GetTerm(), mark.GetMembership(), state
-	c.stands.whole = true
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.copied.Index = mark.GetIndex()
+	c.copied.Term = mark.GetTerm()
+	c.copied.Membership = mark.GetMembership()
+	c.copied.State = state
+	c.state.whole = true
 	return nil
 }
 
 // count notes how much of the state is copied.
 func (c *copier) count(bytes int64) {
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.stands.bytes = bytes
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.state.bytes = bytes
 }
 
 // follow copies the log after an index until ctx ends.
@@ -235,17 +265,24 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 		to.Close()
 	}()
 	var (
-		asked  time.Time // for the last entries
-		all    bool      // they had everything until then
-		empty  bool      // the group had no shards then; otherwise the replica lags, or more has followed
-		looked uint64    // what was wanted then
+		// asked is when the last read started.
+		asked time.Time
+		// all is true if the last read reached the replica's applied index.
+		all bool
+		// empty is true if the group had no shards at the last read. If a removed group still had shards, the replica
+		// was lagging or more entries followed.
+		empty bool
+		// looked is the value of c.sealAt at the last read.
+		looked uint64
 	)
 	for {
-		c.now.Lock()
-		wants := c.wants
-		due := wants != 0 && after >= wants && wants == looked && !c.stands.sealed // a group that was recovered may have another log now
-		wentBack := wants != 0 && wants < c.copied.After && !c.stands.sealed       // the group was recovered from a replica that had less
-		c.now.Unlock()
+		c.statusMu.Lock()
+		wants := c.sealAt
+		// Read at least once after the request to seal, because a recovered group may have a different log now.
+		due := wants != 0 && after >= wants && wants == looked && !c.state.sealed
+		// The log goes back if the group was recovered from a lagging replica.
+		wentBack := wants != 0 && wants < c.copied.After && !c.state.sealed
+		c.statusMu.Unlock()
 		if wentBack {
 			return errLogGone
 		}
@@ -263,7 +300,8 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 		if err != nil {
 			return err
 		}
-		asked, looked = began, wants
+		asked = began
+		looked = wants
 		c.resume = nil
 		for _, e := range answer.GetEntries() {
 			if _, err := protodelim.MarshalTo(to, e); err != nil {
@@ -271,10 +309,11 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 			}
 			after, term = e.GetIndex(), e.GetTerm()
 		}
-		all, empty = after >= answer.GetApplied(), !answer.GetHasShards()
+		all = after >= answer.GetApplied()
+		empty = !answer.GetHasShards()
 		if all {
 			select {
-			case <-time.After(c.rest):
+			case <-time.After(c.pollPause):
 			case <-c.wake:
 			case <-ctx.Done():
 				return ctx.Err()
@@ -283,39 +322,44 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 	}
 }
 
-// keptFor is how long a node keeps the replica of a removed group for a backup that lacks its last entries. It is multiraft.FollowedFor.
+// keptFor is how long a node keeps the replica of a removed group for a backup that lacks its last entries. It is
+// multiraft.FollowedFor.
 const keptFor = 10 * time.Second
 
 // conclude ends the log of a group that was removed.
 func (c *copier) conclude(part *repository.StreamWriter, last, term uint64) error {
-	if !c.standing().whole { // its state was still being copied
+	if !c.status().whole {
+		// The group was removed while its state was being copied.
 		return errGroupGone
 	}
 	if err := c.endPart(part, last, term); err != nil {
 		return err
 	}
-	c.now.Lock()
-	defer c.now.Unlock()
-	c.copied.Ended, c.stands.ended = true, true
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
+	c.copied.Ended = true
+	c.state.ended = true
 	return nil
 }
 
-// endPart ends a part of the log.
+// endPart closes a log stream, and adds it to the copied data.
 func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error {
 	log, err := part.Close()
 	if err != nil {
 		return err
 	}
-	c.now.Lock()
-	defer c.now.Unlock()
+	c.statusMu.Lock()
+	defer c.statusMu.Unlock()
 	if log.Bytes > 0 {
 		c.copied.Log = append(c.copied.Log, log)
 	}
-	c.copied.Last, c.copied.LastTerm, c.stands.sealed = last, term, last >= c.wants
+	c.copied.Last = last
+	c.copied.LastTerm = term
+	c.state.sealed = last >= c.sealAt
 	return nil
 }
 
-// entriesAfter asks for the entries after an index, at a replica that has applied those through wants.
+// entriesAfter reads the entries after an index, from a replica whose applied index is at least wants.
 func (c *copier) entriesAfter(
 	ctx context.Context, after, term, wants uint64,
 ) (answer *flotillav1.ReadLogResponse, err error) {

@@ -34,9 +34,9 @@ func TestFollowAfterARecovery(t *testing.T) {
 	end()
 	for _, sealed := range []bool{false, true} {
 		c := newCopier(twoNodes(), "", 2, to)
-		c.begins(2000, true)
+		c.setLogStart(2000, true)
 		c.seal(1520)
-		c.stands.sealed = sealed
+		c.state.sealed = sealed
 		if err := c.follow(ended, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
 			t.Errorf("the last mark is copied: %v; the copy ended with %v", sealed, err)
 		}
@@ -79,9 +79,9 @@ func TestALogEndsOnlyWithoutShards(t *testing.T) {
 		for _, hasShards := range []bool{false, true} {
 			c := newCopier(&lastWords{answer: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, to)
 			c.archive, c.resume = true, []logEnd{{7, 1}}
-			if err := c.run(t.Context()); err != nil || c.standing().ended == hasShards ||
-				c.standing().removed != hasShards {
-				t.Errorf("with shards: %v; the copy is %+v, %v", hasShards, c.standing(), err)
+			if err := c.run(t.Context()); err != nil || c.status().ended == hasShards ||
+				c.status().removed != hasShards {
+				t.Errorf("with shards: %v; the copy is %+v, %v", hasShards, c.status(), err)
 			}
 		}
 	})

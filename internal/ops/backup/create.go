@@ -20,22 +20,27 @@ import (
 )
 
 const (
-	look        = 20 * time.Millisecond // how often it is checked how far the copies are
-	marksAtOnce = 64
+	// statusPollEvery is how often a series checks the progress of its copiers.
+	statusPollEvery = 20 * time.Millisecond
+	marksAtOnce     = 64
 )
 
 // Options of a backup.
 type Options struct {
-	BytesPerSecond int64                  // of the states, for all groups together; 0: no limit
-	Sizes          map[raft.GroupID]int64 // about how large the states are, as far as known
-	Progress       Progress               // of the states; may be nil
-	TakeOver       bool                   // see Own
-	// AcceptLoss allows TakeOver even from a cluster that has replaced this one and has served.
+	// BytesPerSecond limits the total rate at which states are copied. 0 means unlimited.
+	BytesPerSecond int64
+	// Sizes has the estimated size of each group's state, where known.
+	Sizes map[raft.GroupID]int64
+	// Progress, if not nil, reports on the copying of states.
+	Progress Progress
+	// TakeOver takes the location from the cluster that owns it. See Own.
+	TakeOver bool
+	// AcceptLoss allows TakeOver even if the owner has replaced this cluster and has served clients.
 	AcceptLoss bool
 }
 
-// Create copies the cluster into a repository, and returns the record. The caller has locked the repository, and
-// saves the record.
+// Create copies the cluster into a repository, and returns the record. The caller must hold the repository's lock, and
+// must save the record.
 func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o Options) (*Record, error) {
 	s, err := follow(ctx, cluster, to, nil, nil)
 	if err != nil {
@@ -51,7 +56,8 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 		}
 		return nil, err
 	}
-	s.pace.perSecond, s.options = o.BytesPerSecond, o
+	s.pace.perSecond = o.BytesPerSecond
+	s.options = o
 	r, err := s.next()
 	if err == nil && !r.IsWhole() {
 		err = errTorn
@@ -59,28 +65,35 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 	return r, err
 }
 
-// series copies all groups of a cluster, and makes records of that.
+// series copies all groups of a cluster, and produces consecutive records.
 type series struct {
 	cluster   Cluster
 	clusterID string
 	to        *repository.Repository
 	running   *errgroup.Group
-	ctx       context.Context // of running
-	stop      func()          // ends and awaits running
-	copiers   map[raft.GroupID]*copier
-	m         *shardmap.Map
-	before    []*Record // that the series may continue, the first that it can
-	archive   bool
-	waits     *waiting // only of archives, which wait for ever
-	pace      pace
-	options   Options
-	clocks    reading // at the last cut
-	frozen    bool    // all groups were frozen before the last cut
+	// ctx is the context of the copiers in running.
+	ctx context.Context
+	// stop cancels the copiers and waits for them.
+	stop    func()
+	copiers map[raft.GroupID]*copier
+	m       *shardmap.Map
+	// before lists the records that the series may continue from, in order of preference.
+	before  []*Record
+	archive bool
+	// waits is set only for an archive, which retries forever.
+	waits   *waiting
+	pace    pace
+	options Options
+	// clocks is the reading of the nodes' clocks at the last cut.
+	clocks reading
+	// frozen is true if all groups were frozen before the last cut.
+	frozen bool
 	// freeze is Record.Freeze for the last cut.
 	freeze string
 }
 
-// follow begins a series. It continues the last record of an archive of this cluster, or the last backup, as far as there is still a log.
+// follow starts a series. It continues from this cluster's last archive record or last backup, if the nodes still have
+// the log since then.
 func follow(ctx context.Context, cluster Cluster, to *repository.Repository, records []*Record, waits *waiting) (*series, error) {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
@@ -98,7 +111,8 @@ func follow(ctx context.Context, cluster Cluster, to *repository.Repository, rec
 	return s, nil
 }
 
-// continued returns the records that a series may continue: the last one of an archive, and a backup that is later.
+// continued returns the records that a series may continue from: the last archive record, and the last backup if that
+// is later.
 func continued(own []*Record) (records []*Record) {
 	for _, r := range slices.Backward(own) {
 		if r.Archived || len(records) == 0 {
@@ -111,7 +125,7 @@ func continued(own []*Record) (records []*Record) {
 	return records
 }
 
-// next returns a record that reaches from the last one to a new cut.
+// next returns a record that covers everything from the previous record to a new cut.
 func (s *series) next() (*Record, error) {
 	r := &Record{Version: recordVersion, ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards)}
 	before := s.clocks
@@ -120,15 +134,19 @@ func (s *series) next() (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.Cut, r.Ended, r.Frozen = cut, time.Now(), s.frozen
+	r.Cut = cut
+	r.Ended = time.Now()
+	r.Frozen = s.frozen
 	r.Freeze = s.freeze
-	r.Clock, r.Leap = s.clocks.shown, s.clocks.leapSince(before)
+	r.Clock = s.clocks.shown
+	r.Leap = s.clocks.leapSince(before)
 	for _, id := range slices.Sorted(maps.Keys(s.copiers)) {
 		g, err := s.copiers[id].takeSealed(at[id].attempt)
 		if err != nil {
 			return nil, err
 		}
-		if at[id].ended { // otherwise the next record says so
+		// If the group ended after the cut was chosen, the next record sets Over.
+		if at[id].ended {
 			g.Over = true
 			s.forget(id)
 		}
@@ -144,18 +162,20 @@ func (s *series) next() (*Record, error) {
 // forget ends the copy of a group that was removed.
 func (s *series) forget(id raft.GroupID) {
 	delete(s.copiers, id)
-	m := *s.m // it may be older
+	// Remove the group from our shard map too, which may be stale.
+	m := *s.m
 	m.Groups = slices.DeleteFunc(slices.Clone(m.Groups), func(g shardmap.Group) bool { return g.ID == id })
 	s.m = &m
 }
 
-// cut chooses a cut to which all copies reach. at is where they stood before that.
-func (s *series) cut() (cut int64, at map[raft.GroupID]standing, err error) {
+// cut chooses a cut, and waits until all copies have reached it. at has the status of each copy just before the cut was
+// chosen.
+func (s *series) cut() (cut int64, at map[raft.GroupID]copyStatus, err error) {
 	for {
 		s.startCopies()
-		at = make(map[raft.GroupID]standing)
+		at = make(map[raft.GroupID]copyStatus)
 		if err := s.await(func(c *copier) bool {
-			now := c.standing()
+			now := c.status()
 			at[c.id] = now
 			return now.whole || now.removed
 		}); err != nil {
@@ -167,13 +187,13 @@ func (s *series) cut() (cut int64, at map[raft.GroupID]standing, err error) {
 		}
 		lost := false
 		if err := s.await(func(c *copier) bool {
-			now := c.standing()
+			now := c.status()
 			lost = lost || now.attempt != at[c.id].attempt || now.removed
-			return lost || now.ended || now.sealed && !now.leaves
+			return lost || now.ended || now.sealed && !now.leaving
 		}); err != nil {
 			return 0, nil, err
 		}
-		// A group that was founded meanwhile may have got a shard before the cut.
+		// A group that was created meanwhile may have received a shard before the cut.
 		if err := s.newMap(); err != nil {
 			return 0, nil, err
 		}
@@ -183,7 +203,7 @@ func (s *series) cut() (cut int64, at map[raft.GroupID]standing, err error) {
 	}
 }
 
-// newMap asks for the present groups. It waits for the config group as for others.
+// newMap refreshes the shard map. It retries the config group for as long as any other group.
 func (s *series) newMap() error {
 	defer s.waits.over(s)
 	for began := time.Now(); ; {
@@ -205,28 +225,33 @@ func (s *series) newMap() error {
 	}
 }
 
-// lacks reports whether a group holds keys and is not copied yet.
+// lacks reports whether g is a data group without a copier.
 func (s *series) lacks(g shardmap.Group) bool {
 	return g.ID != raft.ConfigGroup && s.copiers[g.ID] == nil
 }
 
-// startCopies begins to copy the groups that are not copied yet, and forgets those that have been removed. Their shards are in
-// other groups.
+// startCopies starts a copier for each group that has none. It drops the copiers of removed groups, whose shards have
+// moved to other groups.
 func (s *series) startCopies() {
 	first := len(s.copiers) == 0
-	maps.DeleteFunc(s.copiers, func(_ raft.GroupID, c *copier) bool { return c.standing().removed })
+	maps.DeleteFunc(s.copiers, func(_ raft.GroupID, c *copier) bool { return c.status().removed })
 	for _, g := range s.m.Groups {
 		if s.lacks(g) {
 			c := newCopier(s.cluster, s.clusterID, g.ID, s.to)
-			c.pace, c.archive, c.current, c.marks.current = &s.pace, s.archive, s.m, s.m
-			c.waits, c.marks.waits = s.waits, s.waits
-			c.rest = min(logPause*time.Duration(1+len(s.m.Groups)/logsOften), logPauseMax)
+			c.pace = &s.pace
+			c.archive = s.archive
+			c.current = s.m
+			c.marks.current = s.m
+			c.waits = s.waits
+			c.marks.waits = s.waits
+			c.pollPause = min(logPause*time.Duration(1+len(s.m.Groups)/groupsPerLogPause), logPauseMax)
 			for _, r := range s.before {
 				if before, there := r.group(uint64(g.ID)); there {
 					c.resume = append(c.resume, logEnd{before.Last, before.LastTerm})
 				}
 			}
-			if s.archive && len(c.resume) == 0 && (!first || len(s.before) > 0) { // if it was founded just now, all of its log is there
+			if s.archive && len(c.resume) == 0 && (!first || len(s.before) > 0) {
+				// A newly created group still has its whole log, so try to do without a state.
 				c.resume = append(c.resume, logEnd{})
 			}
 			s.copiers[g.ID] = c
@@ -235,11 +260,11 @@ func (s *series) startCopies() {
 	}
 }
 
-// await waits until all copies are as they should be.
+// await waits until ready has returned true for each copier.
 func (s *series) await(ready func(*copier) bool) error {
 	for _, c := range s.copiers {
 		for !ready(c) {
-			if err := tick.Sleep(s.ctx, look); err != nil {
+			if err := tick.Sleep(s.ctx, statusPollEvery); err != nil {
 				return context.Cause(s.ctx)
 			}
 			s.report()
@@ -248,11 +273,12 @@ func (s *series) await(ready func(*copier) bool) error {
 	return nil
 }
 
-// report says how much of the states is copied, until all are.
+// report reports the progress of copying the states, until all are complete.
 func (s *series) report() {
-	copied, expected, whole := int64(0), int64(0), true
+	var copied, expected int64
+	whole := true
 	for id, c := range s.copiers {
-		now := c.standing()
+		now := c.status()
 		copied += now.bytes
 		expected += now.bytes
 		if !now.whole {
@@ -260,7 +286,8 @@ func (s *series) report() {
 			expected += max(0, s.options.Sizes[id]-now.bytes)
 		}
 	}
-	if expected == copied { // not known, or there is more than estimated
+	if expected == copied {
+		// The total is unknown, or the estimate has been exceeded.
 		expected = 0
 	}
 	if !whole {
@@ -268,23 +295,24 @@ func (s *series) report() {
 	}
 }
 
-// cutAhead is how far ahead a cut is chosen. Then all groups pass it at about the same time, by their clocks, and not when
-// the mark reaches them.
+// cutAhead is how far in the future a cut is placed. All groups then pass it at about the same time by their own
+// clocks, regardless of when the mark reaches them.
 const cutAhead = 200 * time.Millisecond
 
-// mark chooses the cut, marks it in the logs of all groups, and has the copies sealed behind that.
+// mark chooses the cut, marks it in the log of each group, and tells each copier to seal its log after the mark.
 func (s *series) mark() (cut int64, err error) {
 	now, err := s.markAll(0)
 	if err != nil {
 		return 0, err
 	}
-	s.clocks, s.frozen = reading{at: time.Now()}, len(now) > 0
+	s.clocks = reading{at: time.Now()}
+	s.frozen = len(now) > 0
 	for id, r := range now {
 		s.frozen = s.frozen && (r.GetFrozen() || !s.hasShards(id))
 		if name := r.GetFreeze(); name != "" && (s.freeze == "" || protocol.MayRenameFreeze(s.freeze, name)) {
 			s.freeze = name
 		}
-		if r.GetClock() != 0 { // otherwise it is not known
+		if r.GetClock() != 0 {
 			s.clocks.shown = max(s.clocks.shown, r.GetClock()+cutAhead.Milliseconds())
 		}
 		cut = max(cut, r.GetMoment(), s.clocks.shown)
@@ -297,23 +325,24 @@ func (s *series) mark() (cut int64, err error) {
 		if r, there := marked[id]; there {
 			c.seal(r.GetIndex())
 		} else if err == nil {
-			c.leaves()
+			c.markLeaving()
 		}
 	}
 	return cut, err
 }
 
-// hasShards reports whether a group has shards. One that was founded after a freeze is open, but gets none.
+// hasShards reports whether a group has shards. A group created after a freeze is open, but receives no shards.
 func (s *series) hasShards(id raft.GroupID) bool {
 	return slices.ContainsFunc(s.m.Shards, func(shard shardmap.Assignment) bool { return shard.Group == id })
 }
 
-// markAll asks the leaders of all groups at the same time. Groups that have been removed do not answer.
+// markAll sends a mark to the leaders of all groups concurrently. Removed groups are missing from the result.
 func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkResponse, err error) {
 	all, ctx := errgroup.WithContext(s.ctx)
 	all.SetLimit(marksAtOnce)
 	answers = make(map[raft.GroupID]*flotillav1.MarkResponse)
-	var mu sync.Mutex // guards answers
+	// mu guards the result.
+	var mu sync.Mutex
 	for id, c := range s.copiers {
 		all.Go(func() error {
 			r, err := c.mark(ctx, cut)
@@ -329,7 +358,7 @@ func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkRe
 	return answers, all.Wait()
 }
 
-// mark asks the group's leader to mark a cut, or with 0 only for the group's moment.
+// mark asks the group's leader to mark a cut. If cut is 0, it only reads the group's current moment.
 func (c *copier) mark(ctx context.Context, cut int64) (answer *flotillav1.MarkResponse, err error) {
 	return c.marks.mark(ctx, &flotillav1.MarkRequest{ClusterId: c.clusterID, Group: uint64(c.id), Cut: cut})
 }
@@ -369,10 +398,10 @@ func (r *replicas) mark(ctx context.Context, q *flotillav1.MarkRequest) (answer 
 	return answer, err
 }
 
-// errRefused: the group has refused something for good.
+// errRefused means that a group has refused a request permanently.
 var errRefused = errors.New("refused")
 
-// refusal is the error of an answer.
+// refusal converts the code and message of a response to an error.
 func refusal(code flotillav1.Code, message string) error {
 	switch code {
 	case flotillav1.Code_NOT_LEADER:

@@ -1,49 +1,61 @@
-// Package backup copies a cluster into a repository, and writes what a copy has into another cluster.
+// Package backup copies a cluster into a repository, restores such a copy into another cluster, and runs standbys.
+//
+// # Terms
+//
+//   - A moment is a value of the groups' hybrid logical clocks. The cut is the moment that a backup represents.
+//   - A state is a snapshot of one group.
+//   - A [Record] describes a backup, or one increment of an archive. A rebuild.Record is a stored key or page.
+//   - A slice is a set of source shards and target shards that cover the same keys. The two clusters may have
+//     different numbers of shards, so one side of a slice has a single shard, and the other has one or more.
+//   - A closed cluster refuses clients during a restore, as a standby, or while frozen. During an import it is
+//     read-only. A closure says why a group is closed.
+//   - A round is a fencing token. A closed group refuses loads from a lower round than the highest that it has seen.
 //
 // # Create
 //
-//  1. Copy the state of each group, from any replica. From the index of that state on, follow the group's log.
-//     So it does no harm that the states are of different moments.
-//  2. When all states are there, choose the cut: a moment of the groups' hybrid logical clocks that is not before anything
-//     that was acknowledged until now. Mark it in the log of each group, and follow the logs to these marks.
-//  3. Save the record. Without it, the rest is never found.
+//  1. Copy the state of each group from any replica, and follow the group's log from there. Because of the logs, the
+//     states need not be from the same moment.
+//  2. When all states are copied, choose a cut that includes every write acknowledged so far. Mark the cut in the log
+//     of each group, and follow the logs to these marks.
+//  3. Save the record, which makes the backup visible.
 //
-// If a node fails, another replica continues. If none has the next log entries any more, the group begins again.
-// Nothing is stored at the nodes for it.
+// If a node fails, the copy continues from another replica. If no replica has the next log entries any more, the copy
+// of that group starts over. The nodes store nothing for a backup in progress.
 //
 // # Archive
 //
-// An archive makes records in the same way, one after another. All but the first have only logs. With the logs of all groups one can go
-// back to any moment between the first cut and the last.
+// An archive makes records in the same way, one after another. All but the first contain only logs. With the logs of
+// all groups, any moment between the first and the last cut can be restored.
 //
-//   - The nodes keep the log after the last record for half an hour, as far as their disks have room (KeepLog). So an archive that fails or is
-//     killed continues from its last record, and nothing is missing. It handles every failure in this way, whether in the repository or in the cluster.
-//   - A new group is found within about a second. Its log is copied from its first entry on, so it needs no state.
-//   - When a group has been removed, its nodes keep it until the archive has the end of its log. Only a log after
-//     which the group has no shards counts as ended: the replica that was asked last may have been cut off.
-//   - If a part of a log is missing nevertheless, Spans has a gap until the next record with a state of that group.
+//   - The nodes retain the log after the last record for half an hour, if their disks have space (KeepLog). So an
+//     archive can continue from its last record without a gap. It recovers in this way from being killed, and from
+//     every failure of the repository or the cluster.
+//   - A new group is found within about a second. Its log is copied from the first entry, so it needs no state.
+//   - The nodes retain a removed group until the archive has the end of its log. The log counts as complete only if
+//     the group has no shards at its end, because the replica that was read last may have been cut off.
+//   - If part of a log is lost anyway, Spans has a gap until the next record with a state of that group.
 //
 // # Restore
 //
-// Package shardkv/rebuild finds out what the cluster held at the cut. That is written into another cluster, which may have
-// other nodes, groups and shards. The records travel through the groups' logs, in the order of their keys. Each replica
-// writes them to finished files of its state store (docs/decisions/0022).
+// Package shardkv/rebuild reconstructs the cluster's data as of the cut. The data is then written to another cluster,
+// which may have different nodes, groups and shards. It passes through the groups' logs in key order, and each replica
+// builds table files for its state store directly from it (docs/decisions/0022).
 //
 // # Follow
 //
-// A Mirror is a rebuilt cluster that is not settled, and applies each new record of an archive. A Follower keeps a
-// standby equal to one (docs/decisions/0031):
+// A Mirror is a local reconstruction of a cluster that applies each new record of an archive. It is not settled, so it
+// may contain unfinished transactions. A Follower keeps a standby equal to a mirror (docs/decisions/0031):
 //
-//  1. Close the standby, with a held clock (Target). Raise the versions of all shards, which shuts out earlier
+//  1. Close the standby and hold its clock (Target). Raise the versions of all shards, which fences off earlier
 //     followers.
-//  2. Compare each slice with the mirror, and clear and write those that differ.
-//  3. For each record, send what the changed keys and pages have now. Then let the clock go on. Meanwhile compare one
-//     slice after another.
-//  4. TakeOver gives the place to the standby. When the follower sees that, it applies the last records, settles the
-//     mirror, sends what that has changed, marks all groups as complete, and opens them.
+//  2. Compare each slice with the mirror, and rewrite those that differ.
+//  3. For each record, send the current values of the changed keys and pages. Then let the clock advance. In the
+//     background, compare one slice after another.
+//  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the mirror, sends
+//     the resulting changes, marks all groups as complete, and opens them.
 //
-// The follower stores nothing that lasts. After a crash or a gap it begins at step 1.
+// The follower has no persistent state. After a crash or a gap it starts again at step 1.
 //
-// If the location is lost, TakeOver asks the follower through the standby's groups, or opens the standby as it is
+// If the location is lost, TakeOver signals the follower through the standby's groups, or opens the standby as it is
 // (lostarchive.go). The location also keeps a replaced primary from serving again (thaw.go, docs/decisions/0032).
 package backup

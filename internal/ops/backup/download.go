@@ -27,7 +27,8 @@ func downloadLogs(ctx context.Context, from *repository.Repository, r *Record, d
 	}
 	d := &download{file: file, logs: make(map[uint64]*io.SectionReader)}
 	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(marksAtOnce) // Most of the time goes into waiting for small files.
+	// Use high concurrency, because most of the time is spent waiting for small files.
+	all.SetLimit(marksAtOnce)
 	offset := int64(0)
 	for _, g := range r.Groups {
 		start := offset

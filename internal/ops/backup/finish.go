@@ -35,7 +35,7 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 	return f.finish(ctx, claim.FrozenAt != 0 && f.standby.mirror.Last.Cut >= claim.FrozenAt)
 }
 
-// amendClaim changes what the location says about the take-over.
+// amendClaim updates the take-over's ownership file at the location.
 func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Ownership)) error {
 	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
 	defer cancel()
@@ -59,13 +59,15 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 func (f *Follower) finishFromMirror(ctx context.Context) error {
 	trying, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
-	_ = f.tryToClaim(trying) // The take-over warns that the old primary may go on.
+	// If this fails, the take-over warns that the old primary may keep running.
+	_ = f.tryToClaim(trying)
 	s := f.standby
 	if s == nil {
 		return errCannotFinish
 	}
 	for moved := !s.settled; moved; {
-		moved, _ = s.mirror.CatchUp(trying, true) // The take-over has accepted the loss of what cannot be read.
+		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
+		moved, _ = s.mirror.CatchUp(trying, true)
 	}
 	if s.mirror.torn {
 		return errCannotFinish
@@ -73,7 +75,7 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	return f.finish(ctx, false)
 }
 
-// tryToClaim claims the location for a standby that opens in any case.
+// tryToClaim claims the location for a standby that will open whether or not this succeeds.
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
 	if err == nil && !(f.isClaimed(current) && current.Unread) {
@@ -82,8 +84,8 @@ func (f *Follower) tryToClaim(ctx context.Context) error {
 	return err
 }
 
-// finish ends the transactions that were under way at the last cut, and marks the standby as complete. lossless says
-// that the primary has taken no write after that cut. It can be repeated.
+// finish resolves the transactions that were in progress at the last cut, and marks the standby as complete. lossless
+// is true if the primary accepted no write after that cut. finish is safe to repeat.
 func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	s := f.standby
 	if err := s.settle(); err != nil {
@@ -103,9 +105,9 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	return s.MarkComplete(ctx)
 }
 
-// raiseRevisions raises the revisions of all virtual etcds and compacts their histories, as a restore does. Their
-// clients may have seen revisions that are lost, and would silently miss the events that got the same ones. Repeating
-// it does no harm.
+// raiseRevisions raises the revisions of all virtual etcds and compacts their histories, as a restore does. Clients may
+// have seen revisions that are now lost, and would silently miss new events that reused those numbers. It is safe to
+// repeat.
 func (f *Follower) raiseRevisions(ctx context.Context) error {
 	w := f.target.Writer(ctx)
 	all, ctx := errgroup.WithContext(ctx)
@@ -124,7 +126,7 @@ func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID,
 		err := f.target.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
 			q.Group = group
 			page, err = leader.ListKeys(ctx, q)
-			return page.GetCode(), answered(page, err)
+			return page.GetCode(), responseError(page, err)
 		})
 		if err != nil {
 			return err

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// standbyPrefix and the ID of the primary are the name under which a standby is closed.
+// A standby is closed under the name standbyPrefix + the primary's cluster ID.
 const standbyPrefix = "standby-of-"
 
 // clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
@@ -26,35 +26,39 @@ const raiseVersionsEvery = time.Hour
 // followPause is the time until a follower tries again after it has failed.
 const followPause = time.Second
 
-// Follower keeps a standby equal to the cluster that archives to a place, and opens it after TakeOver.
+// Follower keeps a standby equal to the cluster that archives to a location, and opens the standby after TakeOver.
 type Follower struct {
 	From    *repository.Repository
 	Standby Cluster
-	Dir     string // for temporary files, about as large as the data. It must not exist
+	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
+	Dir string
 	// Say tells the user what happens. Several goroutines may call it.
 	Say func(format string, args ...any)
 	// Stage, if not nil, is called when a long step begins: "read" or "written". end is called after it.
 	Stage func(what string) (progress Progress, end func())
 
-	primary, own string // IDs of the clusters
+	// primary and own are the cluster IDs of the primary and of the standby.
+	primary, own string
 	target       *Target
-	standby      *standby // nil while there is no mirror
-	waits        *waiting
-	report       *reporter
-	unusable     int // see isStuck
-	// takeOver has the options of TakeOver, if that does the follower's work.
+	// standby is nil while there is no mirror.
+	standby *standby
+	waits   *waiting
+	report  *reporter
+	// unusable counts how often the archive was unusable after a take-over. See isStuck.
+	unusable int
+	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
 	takeOver TakeOverOptions
-	// claimed is true while that take-over relies on its claim of the location.
+	// claimed is true while that TakeOver depends on having claimed the location.
 	claimed bool
-	// intact has the records up to the cut to which a take-over has gone back. It is nil unless it has.
+	// intact holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
 	intact []*Record
-	// warned is true if the user knows that the primary's archive cannot freeze it.
+	// warned is true once the user has been warned that the archive cannot freeze the primary.
 	warned bool
 }
 
-// Run follows until ctx ends, or the standby has taken over and serves. It waits for the place and for the standby if
-// they fail. It ends with an error if the standby was opened by others, another follower has begun, or the archive
-// is damaged at a take-over.
+// Run follows until ctx ends, or until the standby has taken over and is serving. It waits out failures of the location
+// and of the standby. It returns an error if another process has opened the standby, another follower has started, or
+// the archive is damaged at a take-over.
 func (f *Follower) Run(ctx context.Context) error {
 	if err := f.begin(ctx); err != nil {
 		return err
@@ -67,7 +71,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	return f.target.Open(ctx)
 }
 
-// identify sets the IDs of both clusters, and returns what the standby knows.
+// identify sets the IDs of both clusters, and returns the standby's state.
 func (f *Follower) identify(ctx context.Context) (s standbyState, err error) {
 	s, f.own, err = readStandby(ctx, f.Standby)
 	f.primary = s.primary
@@ -95,7 +99,7 @@ func (f *Follower) begin(ctx context.Context) error {
 	return f.closeStandby(ctx)
 }
 
-// closeStandby closes the standby, and shuts out earlier followers.
+// closeStandby closes the standby, and fences off earlier followers.
 func (f *Follower) closeStandby(ctx context.Context) (err error) {
 	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primary, flotillav1.Closure_FOLLOW, clockAtStart)
 	return err
@@ -137,7 +141,7 @@ func (f *Follower) isClaimed(o repository.Ownership) bool {
 	return o.ID == f.own && o.Replaces == f.primary
 }
 
-// follow returns nil when the standby has all that the primary has left.
+// follow runs the follower and its reporter. It returns nil when a take-over has completed the standby.
 func (f *Follower) follow(ctx context.Context) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var reporting sync.WaitGroup
@@ -148,7 +152,9 @@ func (f *Follower) follow(ctx context.Context) error {
 	reading, stopReading := context.WithCancel(ctx)
 	defer stopReading()
 	finish := func() {
-		if !f.takeOver.AcceptLoss { // Otherwise this is a later take-over, which has found the archive again.
+		// A take-over ignores the request. It comes from an earlier take-over, and this one has found the archive
+		// again.
+		if !f.takeOver.AcceptLoss {
 			stopReading()
 		}
 	}
@@ -160,7 +166,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	return err
 }
 
-// followArchive takes turns until the standby is complete.
+// followArchive calls turn until the standby is complete.
 func (f *Follower) followArchive(ctx context.Context) error {
 	for {
 		complete, err := f.turn(ctx)
@@ -205,8 +211,8 @@ func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err)
 // TakeOverOptions.GoBack.
 const goBackMax = time.Minute
 
-// goBack chooses the latest cut that needs no damaged file. If that loses writes, it notes so at the place first, so
-// that a take-over which is repeated reports the loss too.
+// goBack rolls back to the latest cut that needs no damaged file. If that loses writes, it first records the loss at
+// the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
 	f.dropMirror()
 	intact, lost, err := intactRecords(ctx, f.From, f.primary, func(name string, why error) {
@@ -215,7 +221,8 @@ func (f *Follower) goBack(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	last, has := intact[len(intact)-1], f.report.current().cut
+	last := intact[len(intact)-1]
+	has := f.report.current().cut
 	at := last.Time().UnixMilli()
 	ahead := time.Duration(has-last.Cut) * time.Millisecond
 	if (ahead > goBackMax || ahead > 0 && !lost) && !f.takeOver.GoBack {
@@ -238,7 +245,7 @@ func (f *Follower) goBack(ctx context.Context) error {
 }
 
 // isStuck reports whether the archive is unusable for the second time since the take-over. A new mirror may get past
-// the first, but no later record will come.
+// the first failure. After the second, waiting is pointless, because no more records will arrive.
 func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	if !isUnusable(err) {
 		return false
@@ -249,7 +256,7 @@ func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	return f.unusable > 1
 }
 
-// IsLasting reports whether it is useless to try again after an error of a Mirror or a Target.
+// IsLasting reports whether an error of a Mirror or a Target is permanent.
 func IsLasting(err error) bool {
 	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
 		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
@@ -271,11 +278,12 @@ func (f *Follower) sayWaits(reason error, waited time.Duration) {
 	f.Say("The follower waits, and goes on as soon as it can: %v", reason)
 }
 
-// giveUpMirror drops a mirror that cannot go on. The archive may never yield another one, so it first tries to
-// complete the standby's transactions.
+// giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
+// tries to complete the standby's transactions.
 func (f *Follower) giveUpMirror(ctx context.Context) {
 	if s := f.standby; s != nil && !s.mirror.torn && s.settle() == nil && s.collect() == nil {
-		_ = s.send(ctx, nil) // The next mirror compares all shards.
+		// A failure is harmless, because the next mirror compares all shards.
+		_ = s.send(ctx, nil)
 	}
 	f.dropMirror()
 }
@@ -283,7 +291,7 @@ func (f *Follower) giveUpMirror(ctx context.Context) {
 func (f *Follower) dropMirror() {
 	if s := f.standby; s != nil {
 		s.endComparison()
-		_ = s.mirror.Close() // nothing of it is needed any more
+		_ = s.mirror.Close()
 		f.standby = nil
 	}
 }
@@ -295,7 +303,7 @@ func (f *Follower) stage(what string) (Progress, func()) {
 	return f.Stage(what)
 }
 
-// turn brings the standby up to date once. complete says that it can be opened.
+// turn brings the standby up to date once. complete is true if the standby can be opened.
 func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if f.standby == nil {
 		if err := f.load(ctx); err != nil || f.target.Complete {
@@ -307,7 +315,8 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	o, err := f.ownership(ctx) // first, so that no record before the take-over is missed
+	// Read the ownership before the records, so that no record from before the take-over is missed.
+	o, err := f.ownership(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -323,7 +332,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	if f.report.current().last != s.mirror.Last || moved || len(s.names)+len(s.unsure) > 0 {
+	if f.report.current().last != s.mirror.Last || moved || len(s.names)+len(s.dirty) > 0 {
 		if err := f.send(ctx, nil); err != nil {
 			return false, err
 		}
@@ -371,7 +380,8 @@ func (f *Follower) load(ctx context.Context) error {
 	if err = f.standby.collect(); err == nil {
 		err = f.standby.raiseVersions(ctx)
 	}
-	if err == nil { // an earlier follower may have got that far before it was shut out
+	if err == nil {
+		// An earlier follower may have completed the standby before it was fenced off.
 		f.target.Complete, err = f.target.stepAll(ctx, f.target.closed, flotillav1.CloseRequest_CHECK)
 	}
 	if f.target.Complete {
@@ -395,7 +405,8 @@ func (f *Follower) load(ctx context.Context) error {
 	return err
 }
 
-// send sends what has changed. Only then may the clock of the standby go on, and not while changes are held back.
+// send sends the mirror's changes to the standby, and then lets the standby's clock advance. The clock stays where it
+// is while a comparison holds changes back.
 func (f *Follower) send(ctx context.Context, progress Progress) error {
 	s := f.standby
 	if err := s.collect(); err != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Freeze makes a cluster refuse all clients. Its keys stay, and its archive goes on. It can be repeated.
+// Freeze makes a cluster refuse all clients. The cluster keeps its keys, and its archive continues. It is safe to
+// repeat.
 func Freeze(ctx context.Context, cluster Cluster) error {
 	l, m, err := newCloser(ctx, protocol.Frozen, cluster)
 	if err == nil {

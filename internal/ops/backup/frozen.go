@@ -9,14 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// ErrThawed means that the cluster may have taken writes since it was found frozen.
+// ErrThawed means that the cluster may have accepted writes since it was found frozen.
 var ErrThawed = errors.New("the freeze was undone, or the archive has a gap")
 
 // FreezeWatch finds out how long a cluster stays frozen after the cut of a Mirror. Record.Frozen is not enough for
 // that, because a freeze may be undone and set again between two records. So it reads the logs.
 type FreezeWatch struct {
 	mirror *Mirror
-	read   map[uint64]uint64 // for each group, the index of the last entry that was read
+	// read maps each group to the index of the last entry that was read.
+	read map[uint64]uint64
 }
 
 // WatchFreeze returns nil unless the cluster is known to be frozen at the mirror's cut.
@@ -34,10 +35,10 @@ func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
 	return w, nil
 }
 
-// Until returns the latest cut until which the archive shows the freeze, or ErrThawed. It applies nothing, so the
-// mirror may be settled.
+// Until returns the latest cut up to which the archive shows the freeze, or ErrThawed. It applies no records, so it
+// also works on a settled mirror.
 func (w *FreezeWatch) Until(ctx context.Context) (cut int64, err error) {
-	if err := w.mirror.look(ctx, false); err != nil {
+	if err := w.mirror.poll(ctx, false); err != nil {
 		return 0, err
 	}
 	cut = w.mirror.Last.Cut

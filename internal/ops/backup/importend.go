@@ -11,18 +11,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// An import is either completed or abandoned, and the group of ImportKey decides which. Whoever deletes keys begins
-// with the shard of ImportKey, in a new round. Whoever completes the import marks that group first, and names the round
-// in which it has seen ImportKey. The group takes only the one that comes first. All other groups refuse to delete keys
-// in a round that is older than their copy.
+// An import is either completed or abandoned, and the group that stores ImportKey decides which. A process that deletes
+// keys starts with the shard of ImportKey, in a new round. A process that completes the import marks that group first,
+// and passes the round in which it read ImportKey. The group accepts only the first of these two requests. The other
+// groups refuse deletions from a round older than their data.
 
-// ImportKey is the key in database 0 that says how far an import is. An importer changes no key without comparing it.
+// ImportKey is the key in database 0 that stores an import's position. Every write of an importer is conditional on it.
 const ImportKey = "flotilla:import"
 
 // ErrAbandoned means that keys of an import were deleted before it was complete.
 var ErrAbandoned = errors.New("the import was abandoned")
 
-// decideTries is how often a command begins again because another one has changed the round.
+// decideTries limits the attempts of a command if other commands keep changing the round.
 const decideTries = 5
 
 // ImportState says whether an import has ended, and how.
@@ -30,9 +30,12 @@ type ImportState int
 
 // The states of an import.
 const (
-	ImportUndecided ImportState = iota // the cluster is closed
-	ImportComplete                     // the cluster has all keys, and is open or going to be
-	ImportAbandoned                    // groups have been opened without their keys
+	// ImportUndecided means that the cluster is still closed for the import.
+	ImportUndecided ImportState = iota
+	// ImportComplete means that the cluster has all keys, and is open or about to open.
+	ImportComplete
+	// ImportAbandoned means that groups have been cleared and reopened.
+	ImportAbandoned
 )
 
 // decider returns the shard of ImportKey, and its group.
@@ -43,7 +46,7 @@ func (l *loader) decider() (shardmap.ShardID, raft.GroupID) {
 	return shard, l.m.Shards[shard].Group
 }
 
-// ImportState asks the group that decides.
+// ImportState returns the state of the import, according to the deciding group.
 func (t *Target) ImportState(ctx context.Context) (ImportState, error) {
 	state, _, err := t.decision(ctx)
 	return state, err
@@ -59,12 +62,13 @@ func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error
 	return state == ImportComplete, err
 }
 
-// decision also returns the round of the group that decides, as long as it has not.
+// decision returns the state of the import. While that is undecided, it also returns the deciding group's round.
 func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
 	_, group := l.decider()
 	a, err := l.step(ctx, group, checkImport())
 	closed := l.isImport(a)
-	if !closed && (err == nil || errors.Is(err, errRefused)) { // an open group tells its past only when it refuses this
+	if !closed && (err == nil || errors.Is(err, errRefused)) {
+		// An open group reports how its last import ended only when it refuses a HOLD.
 		a, err = l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
 	}
 	switch {
@@ -78,9 +82,9 @@ func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err
 	return ImportUndecided, a.GetClosure().GetRound(), nil
 }
 
-// CompleteImport notes in all groups that an import has all keys. The cluster stays closed until OpenImport. isWhole
-// must read ImportKey, and report whether that says so. If it does not, or if keys have been deleted since, the error
-// is ErrAbandoned. Several processes may call CompleteImport, also repeatedly.
+// CompleteImport records in all groups that an import has all keys. The cluster stays closed until OpenImport. isWhole
+// must read ImportKey, and report whether it shows a complete copy. If it does not, or if keys have been deleted since,
+// the error is ErrAbandoned. CompleteImport may be called repeatedly, and by several processes.
 func (t *Target) CompleteImport(ctx context.Context, isWhole func() (bool, error)) error {
 	if !t.Complete {
 		if err := t.decideComplete(ctx, isWhole); err != nil {
@@ -98,7 +102,9 @@ func (l *loader) decideComplete(ctx context.Context, isWhole func() (bool, error
 		switch {
 		case err != nil || state == ImportComplete:
 			return err
-		case state == ImportAbandoned || !whole: // only now, because ImportKey is also deleted after the mark
+		case state == ImportAbandoned || !whole:
+			// Trust a negative isWhole only after reading the state again, because a completed import also deletes
+			// ImportKey.
 			return ErrAbandoned
 		}
 		if whole, err = isWhole(); err != nil {
@@ -147,10 +153,12 @@ func (t *Target) ClearImport(ctx context.Context) error {
 func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
 	for range decideTries {
 		closed, round, failed := l.closedForImport(ctx, m)
-		if found = found || len(closed) > 0; failed != nil || !found {
+		found = found || len(closed) > 0
+		if failed != nil || !found {
 			return found, failed
 		}
-		// This must follow the rounds: if the decider is open, they are lower than those of any later import.
+		// Read the decision after the rounds. If the deciding group is open, those rounds are then lower than any round
+		// of a later import.
 		switch state, _, err := l.decision(ctx); {
 		case err != nil:
 			return true, err
@@ -171,22 +179,23 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 	return true, nil
 }
 
-// closedForImport returns the groups that are closed for an import, and a round above those of its copy. That stops an
-// importer that is writing, but not one that begins later; see Target.Outrank.
+// closedForImport returns the groups that are closed for an import, and a round above those that the import has used.
+// This round fences off the current importer, but not one that starts later; see Target.Outrank.
 func (l *loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
 	var closed []shardmap.Group
 	var round uint64
 	answers, err := l.checkEach(ctx, m.Groups)
 	for i, a := range answers {
 		if l.isImport(a) {
-			closed, round = append(closed, m.Groups[i]), max(round, a.GetClosure().GetRound())
+			closed = append(closed, m.Groups[i])
+			round = max(round, a.GetClosure().GetRound())
 		}
 	}
 	return closed, max(1, (round+roundsOfRank-1)/roundsOfRank*roundsOfRank), err
 }
 
-// clearImport deletes the keys of some groups, and opens none. ImportKey goes first: then a running importer cannot
-// write any more, and a later one does not continue with a part of the keys.
+// clearImport deletes the keys of the given groups, without opening them. It deletes ImportKey first, so that a running
+// importer can no longer write, and a later one does not resume from incomplete data.
 func (l *loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, round uint64) error {
 	first, _ := l.decider()
 	for i := range m.Shards {

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FindImport returns a cluster for which CloseForImport has succeeded, and changes nothing. It returns nil if the
-// cluster is not closed under this name, or only in part and not Complete.
+// FindImport returns the Target of an earlier CloseForImport, without changing anything. It returns nil if the cluster
+// is not closed under this name. It also returns nil if only some groups are closed, unless the import is complete.
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {
@@ -23,15 +23,18 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 	if err != nil {
 		return nil, err
 	}
-	l.total, l.reason = len(m.Shards), flotillav1.Closure_IMPORT
+	l.total = len(m.Shards)
+	l.reason = flotillav1.Closure_IMPORT
 	answers, err := l.checkEach(ctx, m.Groups)
 	if err != nil {
 		return nil, err
 	}
-	t, whole := &Target{loader: l, closed: &shardmap.Map{}}, true
+	t := &Target{loader: l, closed: &shardmap.Map{}}
+	whole := true
 	for i, g := range m.Groups {
 		if a := answers[i]; l.isImport(a) {
-			t.closed.Groups, t.Complete = append(t.closed.Groups, g), t.Complete || a.GetRestored()
+			t.closed.Groups = append(t.closed.Groups, g)
+			t.Complete = t.Complete || a.GetRestored()
 			whole = whole && a.GetClosure().GetReached() != 0
 		} else if shardOf(m, g.ID) >= 0 {
 			whole = false
@@ -63,7 +66,7 @@ func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil i
 			heldUntil = max(heldUntil, a.GetClosure().GetUntil())
 			complete = complete || a.GetRestored()
 		} else if a != nil && err == nil {
-			err = answered(a, nil)
+			err = responseError(a, nil)
 		}
 	}
 	if err != nil && !complete {
@@ -72,12 +75,13 @@ func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil i
 	return heldUntil, nil
 }
 
-// LastReport returns when an importer has last called Hold, and up to what time the cluster had all writes of the
-// source then. Both are by the cluster's clocks (unix ms).
+// LastReport returns when an importer last called Hold, and the time up to which the cluster then had all writes of the
+// source. Both are in Unix milliseconds, by the cluster's clocks.
 func (t *Target) LastReport(ctx context.Context) (reported, reached int64, err error) {
 	_, group := t.decider()
 	a, err := t.step(ctx, group, checkImport())
-	if errors.Is(err, errRefused) { // it is open
+	if errors.Is(err, errRefused) {
+		// The group is open.
 		err = nil
 	}
 	return a.GetClosure().GetReported(), a.GetClosure().GetReached(), err
@@ -87,12 +91,12 @@ func checkImport() *flotillav1.CloseRequest {
 	return &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK, Reason: flotillav1.Closure_IMPORT, Until: 1}
 }
 
-// isImport reports whether the group that has answered is closed for this import.
+// isImport reports whether a response comes from a group that is closed for this import.
 func (l *loader) isImport(a *flotillav1.LoadResponse) bool {
 	return a.GetClosure().GetName() == l.backup && a.GetClosure().GetReason() == flotillav1.Closure_IMPORT
 }
 
-// checkEach returns what groups answer to checkImport, also if they refuse. The config group's answer is nil.
+// checkEach sends checkImport to each group, and returns the responses, including refusals. The config group's is nil.
 func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flotillav1.LoadResponse, error) {
 	answers := make([]*flotillav1.LoadResponse, len(groups))
 	return answers, eachGroup(groups, func(i int) (err error) {
@@ -103,7 +107,7 @@ func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flo
 	})
 }
 
-// stepEach sends a step to groups at the same time.
+// stepEach sends a step to the given groups concurrently.
 func (l *loader) stepEach(ctx context.Context, groups []shardmap.Group, step flotillav1.CloseRequest_Step,
 	round uint64) error {
 	return eachGroup(groups, func(i int) error {
@@ -112,7 +116,7 @@ func (l *loader) stepEach(ctx context.Context, groups []shardmap.Group, step flo
 	})
 }
 
-// eachGroup calls do for all groups but the config group at the same time. It returns the first error.
+// eachGroup calls do concurrently for each group except the config group. It returns the first error.
 func eachGroup(groups []shardmap.Group, do func(i int) error) error {
 	var all errgroup.Group
 	all.SetLimit(marksAtOnce)
@@ -132,14 +136,14 @@ func shardOf(m *shardmap.Map, id raft.GroupID) int {
 // roundsOfRank is how many rounds may follow Outrank: each Fence and Writer takes one, and ClearImport two.
 const roundsOfRank = 8
 
-// Outrank makes the next rounds higher than those of all processes with a lower rank, and lower than those of the
-// others. All processes of an import must call it before they write, each with another rank.
+// Outrank sets this process's rank. Its next rounds are above those of all lower ranks, and below those of all higher
+// ranks. Every process of an import must call it with a unique rank before writing.
 func (t *Target) Outrank(rank uint64) { t.round.last.Store(rank * roundsOfRank) }
 
 // ErrOutranked means that a process with a higher rank has called Fence, or that the cluster is no longer closed.
 var ErrOutranked = errors.New("another process has taken over")
 
-// Fence makes all groups refuse the records and clears of earlier rounds, from whichever process.
+// Fence makes all groups refuse writes and deletions from earlier rounds of any process.
 func (t *Target) Fence(ctx context.Context) error {
 	m, err := t.cluster.Map(ctx)
 	round := t.round.next()
@@ -149,7 +153,8 @@ func (t *Target) Fence(ctx context.Context) error {
 			if shard < 0 {
 				return nil
 			}
-			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1} // a request must do something
+			// VersionsAfter is a no-op here. It is set because a request must not be empty.
+			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1}
 			return t.load(ctx, shardmap.ShardID(shard), q)
 		})
 	}

@@ -16,7 +16,7 @@ func isDamage(err error) bool {
 }
 
 // intactRecords returns the records of a cluster up to the latest cut that can be rebuilt without damaged files. It
-// calls damaged for each record that it leaves out for that reason. lost says that the archive may have had later cuts.
+// calls damaged for each damaged record that it skips. lost is true if the archive may have had later cuts.
 func intactRecords(ctx context.Context, from *repository.Repository, cluster string,
 	damaged func(name string, why error)) (own []*Record, lost bool, err error) {
 	records, err := loadAllRecords(ctx, from, func(name string, why error) {
@@ -26,7 +26,8 @@ func intactRecords(ctx context.Context, from *repository.Repository, cluster str
 	if err != nil {
 		return nil, false, err
 	}
-	all, verified := Of(cluster, records), make(map[string]bool)
+	all := Of(cluster, records)
+	verified := make(map[string]bool)
 	for own = slices.Clone(all); ; {
 		spans := Spans(own)
 		if len(spans) == 0 {
@@ -43,7 +44,8 @@ func intactRecords(ctx context.Context, from *repository.Repository, cluster str
 			return own, lost || cut < all[len(all)-1].Cut, nil
 		}
 		for name, err := range from.Verify(ctx, nil, names...) {
-			if verified[name] = true; isDamage(err) {
+			verified[name] = true
+			if isDamage(err) {
 				damaged(name, err)
 				own = slices.DeleteFunc(own, func(r *Record) bool { return r.Name == name })
 			} else if err != nil {

@@ -2,9 +2,11 @@ package backup
 
 import "slices"
 
-// Outdated returns the records that are not needed to go back to a moment or any later one. All are of one cluster.
+// Outdated returns the records that are not needed to restore the given moment or any later one. All records must
+// belong to one cluster.
 func Outdated(records []*Record, moment int64) (outdated []*Record) {
-	var base *Record // the latest backup that is not later
+	// base is the latest whole backup at or before the moment.
+	var base *Record
 	for _, r := range records {
 		if r.IsWhole() && r.Cut <= moment && (base == nil || r.Cut > base.Cut) {
 			base = r
@@ -21,20 +23,24 @@ func Outdated(records []*Record, moment int64) (outdated []*Record) {
 	return outdated
 }
 
-// goesBeyond reports whether a part of a log has entries that a backup lacks. An archive beside it may continue from there.
+// goesBeyond reports whether g has log entries after the end of base. An archive that ran concurrently with that backup
+// may continue from them.
 func goesBeyond(g *Group, base *Record) bool {
 	has, there := base.group(g.ID)
 	return there && g.Last > has.Last
 }
 
-// Join returns one record that does what an archive's records without states do together, each of which continues the
-// one before. It returns nil if they do not fit together.
+// Join merges consecutive archive records into one equivalent record. It returns nil if there are fewer than two, if
+// one has a state, or if they are not contiguous.
 func Join(records []*Record) *Record {
 	if len(records) < 2 {
 		return nil
 	}
 	last := *records[len(records)-1]
-	last.Began, last.Bytes, last.Stored, last.Groups = records[0].Began, 0, 0, slices.Clone(records[0].Groups)
+	last.Began = records[0].Began
+	last.Bytes = 0
+	last.Stored = 0
+	last.Groups = slices.Clone(records[0].Groups)
 	for i := range last.Groups {
 		last.Groups[i].Log = slices.Clone(last.Groups[i].Log)
 	}
@@ -57,15 +63,18 @@ func Join(records []*Record) *Record {
 			case g.State.Bytes > 0 || n > 0 && g.After != to.Last:
 				return nil
 			case n > 0:
-				to.Log, to.Last, to.LastTerm = append(to.Log, g.Log...), g.Last, g.LastTerm
-				to.Ended, to.Over = g.Ended, g.Over
+				to.Log = append(to.Log, g.Log...)
+				to.Last = g.Last
+				to.LastTerm = g.LastTerm
+				to.Ended = g.Ended
+				to.Over = g.Over
 			}
 		}
 	}
 	return &last
 }
 
-// Runs splits records into those that Join can join.
+// Runs splits records into consecutive runs with the same groups, as Join requires.
 func Runs(records []*Record) (runs [][]*Record) {
 	for i, r := range records {
 		if i == 0 || !sameGroups(r.Groups, records[i-1].Groups) {

@@ -15,47 +15,54 @@ import (
 )
 
 const (
-	keepEvery   = time.Minute // how often an archive tells the nodes that it still needs their logs, besides with each record
-	keepAtOnce  = 64          // nodes that get a message at the same time
+	// keepEvery is how often an archive renews its request to retain logs. It also does so after each record.
+	keepEvery = time.Minute
+	// keepAtOnce limits how many nodes are called concurrently.
+	keepAtOnce  = 64
 	keepTimeout = 5 * time.Second
 )
 
-// logKeeper tells the nodes which part of their logs an archive needs. If the archive cannot go on or is killed, they keep the log after its last
-// record for a while, so that nothing is missing later. They also notice that it is late.
+// logKeeper tells the nodes which part of their logs an archive needs. If the archive stalls or is killed, the nodes
+// retain the log after its last record for a while, so that it can resume without a gap. They also report the archive
+// as late.
 type logKeeper struct {
 	cluster Cluster
 	every   time.Duration
 
-	mu      sync.Mutex // guards what follows
-	archive string     // see KeepLogRequest
+	// mu guards the fields below.
+	mu sync.Mutex
+	// archive is the archive's name in a KeepLogRequest.
+	archive string
 	m       *shardmap.Map
-	record  *Record       // the last one of the archive; nil: none yet
-	changed chan struct{} // has room for one
+	// record is the archive's latest record, or nil.
+	record *Record
+	// changed wakes run. Its capacity is 1.
+	changed chan struct{}
 }
 
 func newLogKeeper(cluster Cluster, every time.Duration) *logKeeper {
 	return &logKeeper{cluster: cluster, every: every, changed: make(chan struct{}, 1)}
 }
 
-// is notes which archive it is.
-func (k *logKeeper) is(archive string) {
+func (k *logKeeper) setArchive(archive string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.archive = archive
 }
 
-// has notes what the archive has stored.
-func (k *logKeeper) has(r *Record, m *shardmap.Map) {
+// setRecord sets the archive's latest record, and triggers a request to the nodes.
+func (k *logKeeper) setRecord(r *Record, m *shardmap.Map) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.record, k.m = r, m
+	k.record = r
+	k.m = m
 	select {
 	case k.changed <- struct{}{}:
 	default:
 	}
 }
 
-// run tells the nodes until ctx ends.
+// run sends requests to the nodes until ctx ends.
 func (k *logKeeper) run(ctx context.Context) {
 	ticker := time.NewTicker(keepEvery)
 	defer ticker.Stop()
@@ -67,7 +74,9 @@ func (k *logKeeper) run(ctx context.Context) {
 			return
 		}
 		k.mu.Lock()
-		r, m, archive := k.record, k.m, k.archive
+		r := k.record
+		m := k.m
+		archive := k.archive
 		k.mu.Unlock()
 		if r == nil {
 			continue
@@ -77,18 +86,20 @@ func (k *logKeeper) run(ctx context.Context) {
 		for _, g := range r.Groups {
 			q.Logs = append(q.Logs, &flotillav1.StoredLog{Group: g.ID, Last: g.Last})
 		}
-		_ = tellNodes(ctx, k.cluster, m, q) // those that do not answer get the message again soon
+		// Nodes that do not respond get the request again soon.
+		_ = tellNodes(ctx, k.cluster, m, q)
 	}
 }
 
-// tellNodes sends a request to all nodes, and returns an error if one does not answer. Those of release 0.2.0 keep no log for archives.
+// tellNodes sends a request to all nodes, and returns an error if any of them fails. It ignores nodes of release 0.2.0,
+// which retain no log for archives.
 func tellNodes(ctx context.Context, cluster Cluster, m *shardmap.Map, q *flotillav1.KeepLogRequest) error {
 	var all errgroup.Group
 	all.SetLimit(keepAtOnce)
 	for _, n := range m.Nodes {
 		all.Go(func() error {
 			if err := tellNode(ctx, cluster, n, q); err != nil && status.Code(err) != codes.Unimplemented {
-				return fmt.Errorf("node %s: %w", n.Name, plain(err))
+				return fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			}
 			return nil
 		})

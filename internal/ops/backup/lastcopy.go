@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// newRecordTimeout is how long a healthy standby may get no new record. Archives save every 10 seconds by default.
+// newRecordTimeout is the longest that a healthy standby waits for a new record. Archives save every 10 seconds by
+// default.
 const newRecordTimeout = 15 * time.Second
 
 // stoppedRecently is how long a healthy follower's last report counts as evidence that the archive exists.
@@ -48,7 +49,7 @@ func AbandonStandby(ctx context.Context, name string, cluster Cluster, o Abandon
 					"flotilla take-over --accept-loss opens the standby", state.primary, err)
 			}
 		}
-		// This shuts out the follower, which could otherwise open some groups while others are cleared.
+		// Fence off the follower, which could otherwise open some groups while others are being cleared.
 		if _, err := closeTarget(ctx, cluster, name, flotillav1.Closure_FOLLOW, clockAtStart); err != nil {
 			return err
 		}
@@ -67,7 +68,8 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 		defer at.Close()
 		return checkArchiveCovers(ctx, at, state)
 	}
-	// A script that stops the follower and then abandons the standby names no bucket and no key.
+	// Only warn if a healthy follower has just stopped. Scripts stop it and then abandon the standby, without passing a
+	// bucket or key.
 	uncheckable := o.Archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
 	wasHealthy := state.reported-state.reached < newRecordTimeout.Milliseconds()
 	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < stoppedRecently {
@@ -79,10 +81,11 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 	return err
 }
 
-// awaitNewRecord reports whether the standby gets a record that was made after its state before was read.
+// awaitNewRecord reports whether the standby receives a record that was made after the given state was read.
 func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState,
 	timeout time.Duration) (advances, followerRuns bool, err error) {
-	since := int64(0) // This becomes the time of the first new report, by the standby's clocks.
+	// since becomes the time of the follower's first new report, by the standby's clocks.
+	since := int64(0)
 	for began := time.Now(); time.Since(began) < timeout; {
 		now, err := Closed(ctx, cluster)
 		switch {
@@ -106,7 +109,8 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState,
 func checkArchiveCovers(ctx context.Context, at *repository.Repository, state standbyState) error {
 	ignore := func(string, error) {}
 	intact, _, err := intactRecords(ctx, at, state.primary, ignore)
-	if errors.Is(err, errNoArchive) { // The primary's successor may have deleted these records as outdated.
+	if errors.Is(err, errNoArchive) {
+		// The primary's successor may have deleted these records as outdated.
 		if mention, _ := lastMention(ctx, at, state.primary); mention.Replaces == state.primary {
 			intact, _, err = intactRecords(ctx, at, mention.ID, ignore)
 		}

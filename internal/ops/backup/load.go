@@ -20,9 +20,10 @@ import (
 
 const (
 	slicesAtOnce = 8
-	sendsAtOnce  = 4 // requests with records of a slice
-	// uncompared is how long the comparison of a slice may take. Keys that expire until then do not count.
-	uncompared = 10 * time.Minute
+	// sendsAtOnce limits the concurrent load requests of one slice.
+	sendsAtOnce = 4
+	// compareTimeout is how long comparing a slice may take. Keys that expire within that time are not compared.
+	compareTimeout = 10 * time.Minute
 )
 
 // Contents counts keys, and their bytes.
@@ -30,34 +31,37 @@ type Contents struct {
 	Keys, Bytes int64
 }
 
-// Load writes what a backup has into a cluster. When all is there and has been compared, the cluster serves again. If Load
-// breaks off, it can be repeated with the same backup, and continues.
+// Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
+// with the same backup resumes it.
 func (b *Rebuilt) Load(ctx context.Context, to Cluster, progress Progress) (Contents, error) {
-	if err := b.fits(ctx, to, nil); err != nil {
+	if err := b.checkLevel(ctx, to, nil); err != nil {
 		return Contents{}, err
 	}
-	if restored, err := Close(ctx, b.Name, to); err != nil || restored { // groups may have been founded since the first time
+	// Close the cluster again, because groups may have been created since the caller closed it.
+	if restored, err := Close(ctx, b.Name, to); err != nil || restored {
 		return Contents{}, err
 	}
 	has, err := b.loadAll(ctx, to, progress)
 	return has, staysClosed(err, b.Name)
 }
 
-// fits returns an error if a cluster has not got the feature level for some of the keys. Its nodes may be of release 0.2.0, which would
-// take them and misread them.
-func (b *Rebuilt) fits(ctx context.Context, to Cluster, only *Keys) error {
+// checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run release
+// 0.2.0, which would accept such keys and misread them.
+func (b *Rebuilt) checkLevel(ctx context.Context, to Cluster, only *Keys) error {
 	m, err := to.Map(ctx)
-	if err != nil || m.Level >= protocol.Level3 { // no key needs a higher one
+	// No key needs a level above 3.
+	if err != nil || m.Level >= protocol.Level3 {
 		return err
 	}
 	check := func(r rebuild.Record) error {
-		if level := r.Level(); level > m.Level && only.have(r.Name) {
+		if level := r.Level(); level > m.Level && only.contains(r.Name) {
 			return fmt.Errorf("the backup has keys that need feature level %d, and the cluster has level %d: run flotilla upgrade finish first", level, m.Level)
 		}
 		return ctx.Err()
 	}
 	for shard := range b.Shards {
-		for _, pages := range [2]bool{false, true} { // only pages tell whether a collection has large elements
+		// Check the pages too, because only they show whether a collection has large elements.
+		for _, pages := range [2]bool{false, true} {
 			if err := b.cluster.Records(shardmap.ShardID(shard), 0, pages, check); err != nil {
 				return err
 			}
@@ -71,7 +75,8 @@ func (b *Rebuilt) loadAll(ctx context.Context, to Cluster, progress Progress) (C
 	if err != nil {
 		return Contents{}, err
 	}
-	l.backup, l.written.guess = b.Name, b.bytes
+	l.backup = b.Name
+	l.written.guess = b.bytes
 	if err := l.each(ctx, l.slice); err != nil {
 		return l.has, err
 	}
@@ -104,24 +109,31 @@ func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 	return nil
 }
 
-// loader writes what a backup has into a cluster.
+// loader writes a backup into a cluster.
 type loader struct {
 	cluster   Cluster
 	clusterID string
-	total     int // shards of the cluster
-	from      *Rebuilt
-	backup    string // its name, "" if the cluster is not closed
-	only      *Keys  // nil: all
-	written   meter  // by slice
-	turns     *turns
+	// total is the number of shards in the target cluster.
+	total int
+	from  *Rebuilt
+	// backup is the name under which the cluster is closed, or "" if it stays open.
+	backup string
+	// only selects the keys to restore. nil means all keys.
+	only *Keys
+	// written tracks progress, with one part for each slice.
+	written   meter
+	scheduler *sliceScheduler
 	reason    flotillav1.Closure_Reason
-	until     int64 // at which the clock is held when the cluster is closed
-	round     rounds
+	// until is the time at which the cluster's clock is held while it is closed.
+	until int64
+	round rounds
 
-	mu     sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu     sync.Mutex
 	m      *shardmap.Map
 	groups map[raft.GroupID]*replicas
-	has    Contents // the slices of the backup that are complete in the cluster
+	// has counts the contents of the slices that are completely restored.
+	has Contents
 }
 
 func (b *Rebuilt) loader(ctx context.Context, to Cluster, progress Progress) (*loader, error) {
@@ -137,7 +149,7 @@ func (b *Rebuilt) loader(ctx context.Context, to Cluster, progress Progress) (*l
 	for i := range owners {
 		owners[i] = m.Shards[l.toShards(i)[0]].Group
 	}
-	l.turns = newTurns(owners)
+	l.scheduler = newSliceScheduler(owners)
 	return l, nil
 }
 
@@ -145,21 +157,21 @@ func (b *Rebuilt) loader(ctx context.Context, to Cluster, progress Progress) (*l
 func (l *loader) each(ctx context.Context, do func(context.Context, int) error) error {
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(slicesAtOnce)
-	for _, i := range l.turns.order() {
+	for _, i := range l.scheduler.order() {
 		all.Go(func() error { return do(ctx, i) })
 	}
 	return all.Wait()
 }
 
-// isThere notes that a slice is complete.
-func (l *loader) isThere(slice Contents) {
+// addRestored counts the contents of a completely restored slice.
+func (l *loader) addRestored(slice Contents) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.has.join(slice)
 }
 
-// answered is the error of an answer, nil if it is OK.
-func answered(a interface {
+// responseError returns err, or the error that the response reports, or nil.
+func responseError(a interface {
 	GetCode() flotillav1.Code
 	GetMessage() string
 }, err error) error {
@@ -169,15 +181,15 @@ func answered(a interface {
 	return refusal(a.GetCode(), a.GetMessage())
 }
 
-// slice restores the shards of the backup and of the cluster that have the same keys. One side has one shard, the other
-// one or more.
+// slice restores and verifies one slice: a set of shards of the backup and of the cluster that cover the same keys.
 func (l *loader) slice(ctx context.Context, i int) error {
-	until := time.Now().Add(uncompared).UnixMilli()
+	until := time.Now().Add(compareTimeout).UnixMilli()
 	there, err := l.sums(ctx, i, until)
 	if err != nil {
 		return err
 	}
-	if len(there) > 0 { // an earlier attempt was that far
+	if len(there) > 0 {
+		// An earlier attempt has written to this slice. Skip the slice if it is complete.
 		has, equal, err := l.compare(ctx, i, there, until)
 		if err != nil {
 			return err
@@ -186,7 +198,7 @@ func (l *loader) slice(ctx context.Context, i int) error {
 			soon, err := l.expireSoon(ctx, i, has)
 			if err == nil && !soon {
 				l.written.leaveOut()
-				l.isThere(has)
+				l.addRestored(has)
 			}
 			if err != nil || !soon {
 				return err
@@ -201,7 +213,7 @@ func (l *loader) slice(ctx context.Context, i int) error {
 		return err
 	}
 	l.written.measure(has.Bytes)
-	until = time.Now().Add(uncompared).UnixMilli()
+	until = time.Now().Add(compareTimeout).UnixMilli()
 	there, err = l.sums(ctx, i, until)
 	if err != nil {
 		return err
@@ -211,23 +223,23 @@ func (l *loader) slice(ctx context.Context, i int) error {
 		err = fmt.Errorf("what was stored in shard %d differs from the backup", l.toShards(i)[0])
 	}
 	if err == nil {
-		l.isThere(has)
+		l.addRestored(has)
 	}
 	return err
 }
 
-// expireSoon reports whether a slice has keys that were left out when it was compared, because they will expire soon. has is what was
-// compared.
+// expireSoon reports whether the comparison of a slice skipped keys because they expire soon. has counts the keys that
+// were compared.
 func (l *loader) expireSoon(ctx context.Context, i int, has Contents) (bool, error) {
 	all, err := l.records(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
 	return all.Keys > has.Keys, err
 }
 
-// laterVersions is how many versions a shard may have given after the backup. If a shard is remade without keys, its versions begin 1<<32
-// higher for each of its generations. Several restores in a row must not reach that.
+// laterVersions is how many versions a shard may have issued since the backup. A shard that is recreated empty starts
+// its versions 1<<32 higher for each generation, and several consecutive restores must stay below that.
 const laterVersions = 1 << 31
 
-// raiseVersions makes the cluster continue above all versions that clients may still know from the one that was backed up.
+// raiseVersions raises the versions of a slice above any that clients may know from the backed-up cluster.
 func (l *loader) raiseVersions(ctx context.Context, i int) error {
 	last := uint64(0)
 	for _, shard := range l.fromShards(i) {
@@ -241,11 +253,13 @@ func (l *loader) raiseVersions(ctx context.Context, i int) error {
 	return nil
 }
 
-func (l *loader) toShards(i int) []shardmap.ShardID   { return part(i, l.total, l.from.Shards) }
-func (l *loader) fromShards(i int) []shardmap.ShardID { return part(i, l.from.Shards, l.total) }
+func (l *loader) toShards(i int) []shardmap.ShardID { return shardsOfSlice(i, l.total, l.from.Shards) }
+func (l *loader) fromShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, l.from.Shards, l.total)
+}
 
-// part returns which of n shards belong to a slice, if the other side has so many.
-func part(i, n, others int) (shards []shardmap.ShardID) {
+// shardsOfSlice returns the shards of slice i in a cluster with n shards. others is the other cluster's shard count.
+func shardsOfSlice(i, n, others int) (shards []shardmap.ShardID) {
 	each := n / min(n, others)
 	for s := range each {
 		shards = append(shards, shardmap.ShardID(i*each+s))
@@ -253,7 +267,8 @@ func part(i, n, others int) (shards []shardmap.ShardID) {
 	return shards
 }
 
-// sums returns the digests of what the cluster has of a slice, by shard, without keys that expire until a time.
+// sums returns the digests of the cluster's non-empty shards in a slice. They exclude keys that expire by the given
+// time.
 func (l *loader) sums(ctx context.Context, i int, until int64) (map[shardmap.ShardID]rebuild.Sum, error) {
 	there := make(map[shardmap.ShardID]rebuild.Sum)
 	for _, shard := range l.toShards(i) {
@@ -268,7 +283,8 @@ func (l *loader) sums(ctx context.Context, i int, until int64) (map[shardmap.Sha
 	return there, nil
 }
 
-// compare reports whether the digests of a slice are those of the backup. has is what the backup has of it.
+// compare reports whether the cluster's digests of a slice match the backup. has counts the slice's contents in the
+// backup.
 func (l *loader) compare(ctx context.Context, i int, there map[shardmap.ShardID]rebuild.Sum, until int64) (has Contents, equal bool, err error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	has, err = l.records(ctx, i, until, func(to shardmap.ShardID, r rebuild.Record) error {
@@ -283,7 +299,7 @@ func (l *loader) compare(ctx context.Context, i int, there map[shardmap.ShardID]
 // records visits the backup's records of a slice that are to be restored, and counts them.
 func (l *loader) records(ctx context.Context, i int, until int64, visit func(shardmap.ShardID, rebuild.Record) error) (has Contents, err error) {
 	for _, pages := range []bool{true, false} {
-		some, err := l.some(ctx, i, until, pages, visit)
+		some, err := l.recordsOfKind(ctx, i, until, pages, visit)
 		if err != nil {
 			return has, err
 		}
@@ -292,11 +308,11 @@ func (l *loader) records(ctx context.Context, i int, until int64, visit func(sha
 	return has, nil
 }
 
-// some is records for the pages of large collections, or for all other records.
-func (l *loader) some(ctx context.Context, i int, until int64, pages bool, visit func(shardmap.ShardID, rebuild.Record) error) (has Contents, err error) {
+// recordsOfKind is like records, but visits either only the pages of large collections, or only the other records.
+func (l *loader) recordsOfKind(ctx context.Context, i int, until int64, pages bool, visit func(shardmap.ShardID, rebuild.Record) error) (has Contents, err error) {
 	for _, shard := range l.fromShards(i) {
 		err := l.from.cluster.Records(shard, until, pages, func(r rebuild.Record) error {
-			if err := ctx.Err(); err != nil || !l.only.have(r.Name) {
+			if err := ctx.Err(); err != nil || !l.only.contains(r.Name) {
 				return err
 			}
 			has.add(r, pages)
@@ -323,13 +339,14 @@ func (c *Contents) add(r rebuild.Record, page bool) {
 
 // write writes the records of a slice.
 func (l *loader) write(ctx context.Context, i int) (has Contents, err error) {
-	end, err := l.turns.acquire(ctx, i)
+	end, err := l.scheduler.acquire(ctx, i)
 	if err != nil {
 		return has, err
 	}
 	defer end()
-	for _, pages := range []bool{true, false} { // no client sees a collection without its pages
-		some, err := l.writeSome(ctx, i, pages)
+	// Write the pages first, so that no client sees a collection without its pages.
+	for _, pages := range []bool{true, false} {
+		some, err := l.writeKind(ctx, i, pages)
 		if err != nil {
 			return has, err
 		}
@@ -338,8 +355,8 @@ func (l *loader) write(ctx context.Context, i int) (has Contents, err error) {
 	return has, nil
 }
 
-// writeSome writes the pages of a slice, or all other records.
-func (l *loader) writeSome(ctx context.Context, i int, pages bool) (has Contents, err error) {
+// writeKind writes the pages of a slice, or all other records.
+func (l *loader) writeKind(ctx context.Context, i int, pages bool) (has Contents, err error) {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(sendsAtOnce)
 	out := outbox{batches: make(map[shardmap.ShardID]*batch)}
@@ -347,14 +364,15 @@ func (l *loader) writeSome(ctx context.Context, i int, pages bool) (has Contents
 		sends.Go(func() error { return l.load(ctx, to, &flotillav1.LoadRequest{Records: records}) })
 		return ctx.Err()
 	}
-	has, err = l.some(ctx, i, time.Now().UnixMilli(), pages, func(to shardmap.ShardID, r rebuild.Record) error {
+	has, err = l.recordsOfKind(ctx, i, time.Now().UnixMilli(), pages, func(to shardmap.ShardID, r rebuild.Record) error {
 		l.written.add(len(r.Name) + len(r.Value))
 		return out.add(to, r)
 	})
 	if err == nil {
 		err = out.sendAll()
 	}
-	if failed := sends.Wait(); failed != nil { // err may only say that the context has ended for it
+	// Prefer the error of a request, because err may only be the resulting cancellation.
+	if failed := sends.Wait(); failed != nil {
 		err = failed
 	}
 	return has, err
@@ -372,9 +390,12 @@ func (l *loader) replicasOf(id raft.GroupID) *replicas {
 // load sends a request to the group of a shard.
 func (l *loader) load(ctx context.Context, shard shardmap.ShardID, q *flotillav1.LoadRequest) error {
 	return l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
-		q.ClusterId, q.Group, q.Shard, q.Backup = l.clusterID, group, uint32(shard), l.backup
+		q.ClusterId = l.clusterID
+		q.Group = group
+		q.Shard = uint32(shard)
+		q.Backup = l.backup
 		a, err := leader.Load(ctx, q)
-		return a.GetCode(), answered(a, err)
+		return a.GetCode(), responseError(a, err)
 	})
 }
 
@@ -383,7 +404,7 @@ func (l *loader) sum(ctx context.Context, shard shardmap.ShardID, until int64) (
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		a, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: until})
 		s = sumOf(a.GetSum())
-		return a.GetCode(), answered(a, err)
+		return a.GetCode(), responseError(a, err)
 	})
 	return s, err
 }
@@ -392,16 +413,17 @@ func sumOf(d *flotillav1.CopyDigest) rebuild.Sum {
 	return rebuild.Sum{High: d.GetHigh(), Low: d.GetLow(), Count: d.GetCount(), Bytes: d.GetBytes()}
 }
 
-// askOwner asks the leader of the group that serves a shard. If the shard has moved, it looks for it again.
+// askOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
 func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
-	var slow slowness // the digest of a large shard takes long
+	// Computing the digest of a large shard can take a long time.
+	var slow adaptiveTimeout
 	for began := time.Now(); ; {
 		l.mu.Lock()
 		id := l.m.Shards[shard].Group
 		l.mu.Unlock()
 		moved := false
 		err := l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
-			err := slow.call(ctx, uncompared, func(ctx context.Context) error {
+			err := slow.call(ctx, compareTimeout, func(ctx context.Context) error {
 				code, err := do(ctx, uint64(id), leader)
 				moved = code == flotillav1.Code_MOVED
 				return err

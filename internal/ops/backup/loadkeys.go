@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// Keys are those of a database that begin with a prefix.
+// Keys selects the keys of a database that start with a prefix.
 type Keys struct {
 	Database int
 	Prefix   string
@@ -26,8 +26,8 @@ func (k *Keys) String() string {
 	return s
 }
 
-// have reports whether a stored record is one of the keys, or a page of one. nil has all.
-func (k *Keys) have(name []byte) bool {
+// contains reports whether a stored name is a selected key, or a page of one. A nil *Keys contains everything.
+func (k *Keys) contains(name []byte) bool {
 	if k == nil {
 		return true
 	}
@@ -35,10 +35,11 @@ func (k *Keys) have(name []byte) bool {
 	return database == k.Database && bytes.HasPrefix(key, []byte(k.Prefix))
 }
 
-// LoadKeys writes some keys of a backup into a cluster that serves clients. It writes nothing if the cluster has such keys that are not
-// as in the backup. So if it breaks off, it can be repeated, and continues.
+// LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
+// key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
+// resumes.
 func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, to Cluster, progress Progress) (Contents, error) {
-	if err := b.fits(ctx, to, &keys); err != nil {
+	if err := b.checkLevel(ctx, to, &keys); err != nil {
 		return Contents{}, err
 	}
 	l, err := b.loader(ctx, to, progress)
@@ -46,10 +47,11 @@ func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, to Cluster, progress 
 		return Contents{}, err
 	}
 	l.only = &keys
-	until := time.Now().Add(uncompared).UnixMilli()
-	there := make([]int64, l.written.parts) // keys that the cluster has, by slice
+	until := time.Now().Add(compareTimeout).UnixMilli()
+	// Count the selected keys that the cluster already has in each slice.
+	there := make([]int64, l.written.parts)
 	err = l.each(ctx, func(ctx context.Context, i int) (err error) {
-		there[i], err = l.restored(ctx, i, until)
+		there[i], err = l.countRestored(ctx, i, until)
 		return err
 	})
 	if err == nil {
@@ -58,7 +60,7 @@ func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, to Cluster, progress 
 	return l.has, err
 }
 
-// fill writes the keys of a slice, unless all are there.
+// fill writes the keys of a slice, unless the cluster already has all of them.
 func (l *loader) fill(ctx context.Context, i int, there, until int64) error {
 	has, err := l.records(ctx, i, until, func(shardmap.ShardID, rebuild.Record) error { return nil })
 	if err != nil {
@@ -69,24 +71,25 @@ func (l *loader) fill(ctx context.Context, i int, there, until int64) error {
 			return err
 		} else if !soon {
 			l.written.leaveOut()
-			l.isThere(has)
+			l.addRestored(has)
 			return nil
 		}
 	}
 	// The first check may be minutes old, and the write would replace what clients have written since.
-	if _, err := l.restored(ctx, i, until); err != nil {
+	if _, err := l.countRestored(ctx, i, until); err != nil {
 		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
 	}
 	l.written.measure(has.Bytes)
 	has, err = l.write(ctx, i)
 	if err == nil {
-		l.isThere(has)
+		l.addRestored(has)
 	}
 	return err
 }
 
-// restored counts the keys of a slice that the cluster has and that do not expire until a time. All must be as in the backup.
-func (l *loader) restored(ctx context.Context, i int, until int64) (n int64, err error) {
+// countRestored counts the cluster's selected keys in a slice, except those that expire by the given time. It returns
+// an error if any key differs from the backup.
+func (l *loader) countRestored(ctx context.Context, i int, until int64) (n int64, err error) {
 	for _, shard := range l.toShards(i) {
 		for after, more := []byte(nil), true; more; {
 			page, err := l.list(ctx, shard, after)
@@ -95,10 +98,10 @@ func (l *loader) restored(ctx context.Context, i int, until int64) (n int64, err
 			}
 			for _, k := range page.GetKeys() {
 				after = k.GetName()
-				if !l.only.have(after) {
+				if !l.only.contains(after) {
 					continue
 				}
-				if err := l.isRestored(k); err != nil {
+				if err := l.checkRestored(k); err != nil {
 					return 0, err
 				}
 				if k.GetExpireAt() == 0 || k.GetExpireAt() > until {
@@ -111,8 +114,8 @@ func (l *loader) restored(ctx context.Context, i int, until int64) (n int64, err
 	return n, nil
 }
 
-// isRestored returns an error if a key of the cluster is not as in the backup.
-func (l *loader) isRestored(k *flotillav1.KeyDigest) error {
+// checkRestored returns an error if a key in the cluster differs from the backup.
+func (l *loader) checkRestored(k *flotillav1.KeyDigest) error {
 	s, there, err := l.from.cluster.KeySum(k.GetName())
 	if err != nil || there && s == sumOf(k.GetSum()) {
 		return err
@@ -127,12 +130,12 @@ func (l *loader) isRestored(k *flotillav1.KeyDigest) error {
 		"and select the old backup with --backup or --at", name, why, l.only)
 }
 
-// list asks for keys of a shard after one of them.
+// list returns the page of a shard's keys that follows the given key.
 func (l *loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
 	prefix := keyname.In(l.only.Database, []byte(l.only.Prefix))
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		page, err = leader.ListKeys(ctx, &flotillav1.ListKeysRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Prefix: prefix, After: after})
-		return page.GetCode(), answered(page, err)
+		return page.GetCode(), responseError(page, err)
 	})
 	return page, err
 }

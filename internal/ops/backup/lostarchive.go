@@ -16,7 +16,7 @@ func meansArchiveLost(err error) bool {
 	return errors.Is(err, errNoArchive) || errors.Is(err, errNoLocation) || repository.IsUnreachable(err)
 }
 
-// WithTakeOverAdvice says how to open a standby, if an error may mean that its archive is lost.
+// WithTakeOverAdvice adds advice on how to open a standby, if the error may mean that its archive is lost.
 func WithTakeOverAdvice(err error) error {
 	if !meansArchiveLost(err) {
 		return err
@@ -44,10 +44,13 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 		}
 	}
 	named, err := repository.Place(f.takeOver.Archive.Name)
-	if err != nil || state.source == "" || named == state.source { // No name is an error, too.
+	// err is set if the operator has named no location.
+	if err != nil || state.source == "" || named == state.source {
 		return nil
 	}
-	if filepath.IsAbs(state.source) { // Machines may mount a directory under different names.
+	if filepath.IsAbs(state.source) {
+		// Machines may mount the same directory under different names, so check whether the follower's path still
+		// exists.
 		at, err := Location{Name: state.source, Options: f.takeOver.Archive.Options}.open(ctx)
 		if meansArchiveLost(err) {
 			return nil
@@ -78,7 +81,8 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 		r.Last = &Record{ClusterID: f.primary, Cut: state.time()}
 	}
 	open := state.primary == ""
-	if !complete && state.source != "" { // Otherwise the groups or the follower are too old for the request.
+	// If source is empty, the groups or the follower are too old to understand the request.
+	if !complete && state.source != "" {
 		if open, err = f.askFollowerToFinish(ctx); err != nil {
 			return r, err
 		}
@@ -109,7 +113,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	return r, nil
 }
 
-// askFollowerToFinish passes that request through the standby, and waits as awaitFollower does.
+// askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
 func (f *Follower) askFollowerToFinish(ctx context.Context) (open bool, err error) {
 	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
 	if err != nil {
@@ -118,7 +122,8 @@ func (f *Follower) askFollowerToFinish(ctx context.Context) (open bool, err erro
 	err = eachDataGroup(m, func(id raft.GroupID) error {
 		_, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD,
 			LagMs: unknownLag.Milliseconds(), Standby: &flotillav1.StandbyReport{Finish: true}})
-		if errors.Is(err, errRefused) { // The group is new, or the follower has opened it already.
+		if errors.Is(err, errRefused) {
+			// The group is new, or the follower has already opened it.
 			return nil
 		}
 		return err
@@ -137,7 +142,8 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if f.target.Complete {
 		return nil, f.target.Open(ctx)
 	}
-	state, _, err := readStandby(ctx, f.Standby) // No follower can change this any more.
+	// Read the state again, now that no follower can change it.
+	state, _, err := readStandby(ctx, f.Standby)
 	if err != nil {
 		return nil, err
 	}

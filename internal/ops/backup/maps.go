@@ -11,25 +11,30 @@ import (
 // mapTimeout is how long the nodes may take to return the shard map.
 const mapTimeout = 30 * time.Second
 
-// sharedMaps is a Cluster for thousands of groups that need a new map at the same time, because a node has failed. They share one
-// request.
+// sharedMaps is a Cluster that coalesces concurrent calls of Map. When a node fails, the copiers of thousands of groups
+// need a new map at the same time.
 type sharedMaps struct {
 	Cluster
-	ctx  context.Context // of all who ask
-	turn chan struct{}   // has room for one: whoever asks the cluster
+	// ctx is the context of the shared requests.
+	ctx context.Context
+	// turn is a semaphore that allows one request at a time.
+	turn chan struct{}
 
-	mu   sync.Mutex // guards next
-	next *mapAnswer // of the request that is about to begin; nil if no caller has asked since the last one
+	// mu guards next.
+	mu sync.Mutex
+	// next is the response to the request that is waiting to start, or nil if no caller is waiting.
+	next *mapResponse
 }
 
-// mapAnswer is the answer to all who have asked before the request began.
-type mapAnswer struct {
-	done chan struct{} // closed when the others are set
+// mapResponse is shared by all callers that arrived before its request started.
+type mapResponse struct {
+	// done is closed when m and err are set.
+	done chan struct{}
 	m    *shardmap.Map
 	err  error
 }
 
-// shareMaps returns a cluster that can be asked until ctx ends.
+// shareMaps wraps c in a sharedMaps, which can be used until ctx ends.
 func shareMaps(ctx context.Context, c Cluster) Cluster {
 	return &sharedMaps{Cluster: c, ctx: ctx, turn: make(chan struct{}, 1)}
 }
@@ -37,9 +42,10 @@ func shareMaps(ctx context.Context, c Cluster) Cluster {
 // Map implements Cluster.
 func (s *sharedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	s.mu.Lock()
-	answer, first := s.next, s.next == nil
+	answer := s.next
+	first := s.next == nil
 	if first {
-		answer = &mapAnswer{done: make(chan struct{})}
+		answer = &mapResponse{done: make(chan struct{})}
 		s.next = answer
 	}
 	s.mu.Unlock()
@@ -54,8 +60,9 @@ func (s *sharedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	}
 }
 
-// ask asks the cluster for everybody who has come until its turn. Others must not lack the answer because this caller gives up.
-func (s *sharedMaps) ask(answer *mapAnswer) {
+// ask waits for its turn, and then fetches the map for all callers that have arrived. It uses s.ctx, so that one
+// caller's cancellation does not affect the others.
+func (s *sharedMaps) ask(answer *mapResponse) {
 	ctx, cancel := context.WithTimeout(s.ctx, mapTimeout)
 	defer cancel()
 	s.turn <- struct{}{}

@@ -17,34 +17,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// ErrGap means that a Mirror cannot go on, because the archive does not continue what it has. A new one can.
+// ErrGap means that the archive does not continue from a Mirror's position. A new Mirror may get past the gap.
 var ErrGap = errors.New("the archive has a gap")
 
 // catchUpBytes is how much log a Mirror applies at once, so that the changes fit into memory. A record may exceed it.
 const catchUpBytes = 32 << 20
 
-// backupAheadMin is by how many ms a whole backup must be later than a Mirror to be worth beginning anew.
+// backupAheadMin is how many milliseconds a whole backup must be ahead of a Mirror to justify rebuilding the Mirror.
 const backupAheadMin = 10_000
 
-// Mirror is a rebuilt cluster that keeps up with an archive. It is not settled, so transactions may be there in part.
+// Mirror is a local reconstruction of a cluster that keeps up with an archive. It is not settled, so it may contain
+// incomplete transactions.
 type Mirror struct {
 	*rebuild.Cluster
-	Last *Record // whose cut it has reached
+	// Last is the record whose cut the mirror has reached.
+	Last *Record
 
-	from    *repository.Repository
-	dir     string
-	tail    *tail
-	waiting []*Record // that are later than Last, by their cuts
+	from *repository.Repository
+	dir  string
+	tail *tail
+	// waiting holds the records after Last, sorted by cut.
+	waiting []*Record
 	logs    map[raft.GroupID]*mirroredLog
 	// torn is true if applying a record has failed, so that the groups are at different cuts.
 	torn bool
 }
 
-// mirroredLog is how far a Mirror has the log of a group.
+// mirroredLog is a Mirror's position in the log of a group.
 type mirroredLog struct {
-	ahead []raft.Entry // read, but later than the cut
-	last  uint64       // index of the last entry that was read
-	ended bool         // the group was removed after that entry
+	// ahead holds the entries that were read, but come after the cut.
+	ahead []raft.Entry
+	// last is the index of the last entry that was read.
+	last uint64
+	// ended is true if the group was removed after that entry.
+	ended bool
 }
 
 // OpenMirror rebuilds a cluster as of its latest record, or returns ErrGap. It makes dir, and Close removes it.
@@ -57,14 +63,14 @@ func OpenMirror(ctx context.Context, from *repository.Repository, cluster, dir s
 	return openMirror(ctx, from, cluster, records, dir, progress)
 }
 
-// openMirror is OpenMirror for some records, which are in the order of their cuts.
+// openMirror is like OpenMirror, but uses only the given records, which must be sorted by cut.
 func openMirror(ctx context.Context, from *repository.Repository, cluster string, records []*Record, dir string,
 	progress Progress) (*Mirror, error) {
 	own := Of(cluster, records)
 	if len(own) == 0 {
 		return nil, fmt.Errorf("%s has %w of cluster %s yet", from, errNoArchive, cluster)
 	}
-	// An earlier cut will not do: the mirror would seem to have everything, because it finds no new records.
+	// Do not fall back to an earlier cut. The mirror would find no new records, and so appear to be up to date.
 	latest := own[len(own)-1]
 	p, err := At(own, latest.Cut)
 	if err != nil {
@@ -112,16 +118,17 @@ func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error 
 	return all.Wait()
 }
 
-// CatchUp applies new records, and reports whether there were any. It may leave some for the next call. With all, it
-// looks harder, and returns false only if the place has nothing later.
+// CatchUp applies new records, and reports whether there were any. It may leave some for the next call. If all is true,
+// it lists every record, and returns false only if the location has nothing newer.
 //
 // If the location fails, the mirror stays at the cut of Last. After ErrGap no further call will succeed.
 func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
-	if err := m.look(ctx, all); err != nil {
+	if err := m.poll(ctx, all); err != nil {
 		return false, err
 	}
 	if len(m.waiting) > 0 && !slices.ContainsFunc(m.waiting, m.continues) && !all {
-		if err := m.look(ctx, true); err != nil { // records may have been joined just now
+		// List all records, because the missing ones may just have been joined under another name.
+		if err := m.poll(ctx, true); err != nil {
 			return false, err
 		}
 	}
@@ -138,8 +145,9 @@ func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
 		if err := m.apply(ctx, r); err != nil {
 			return false, fmt.Errorf("record %s: %w", r.Name, err)
 		}
-		m.Last, bytes = r, bytes+r.Bytes
-		m.waiting = slices.DeleteFunc(m.waiting, func(w *Record) bool { return w.Cut <= r.Cut || w.isBeside(r) })
+		m.Last = r
+		bytes += r.Bytes
+		m.waiting = slices.DeleteFunc(m.waiting, func(w *Record) bool { return w.Cut <= r.Cut || w.isConcurrentBackup(r) })
 	}
 	return m.Last != before, nil
 }
@@ -147,14 +155,16 @@ func (m *Mirror) CatchUp(ctx context.Context, all bool) (bool, error) {
 // IsBehind reports whether CatchUp has left records for its next call.
 func (m *Mirror) IsBehind() bool { return len(m.waiting) > 0 }
 
-// isBeside reports whether a record is a whole backup that was made while the archive was at another record.
-func (r *Record) isBeside(last *Record) bool { return !r.Archived && r.Cut < last.Cut+backupAheadMin }
+// isConcurrentBackup reports whether r is a separate backup that is less than backupAheadMin ahead of last.
+func (r *Record) isConcurrentBackup(last *Record) bool {
+	return !r.Archived && r.Cut < last.Cut+backupAheadMin
+}
 
-// look adds new records to those that wait.
-func (m *Mirror) look(ctx context.Context, all bool) error {
+// poll adds new records to m.waiting.
+func (m *Mirror) poll(ctx context.Context, all bool) error {
 	records, err := m.tail.next(ctx, all)
 	for _, r := range records {
-		if r.Cut > m.Last.Cut && !r.isBeside(m.Last) {
+		if r.Cut > m.Last.Cut && !r.isConcurrentBackup(m.Last) {
 			m.waiting = append(m.waiting, r)
 		}
 	}
@@ -162,7 +172,7 @@ func (m *Mirror) look(ctx context.Context, all bool) error {
 	return err
 }
 
-// continues reports whether a record has the log of all groups from where the mirror is.
+// continues reports whether a record continues the log of every group from the mirror's position.
 func (m *Mirror) continues(r *Record) bool {
 	known := 0
 	for i := range r.Groups {
@@ -185,7 +195,7 @@ func (m *Mirror) continues(r *Record) bool {
 	return known == 0 && r.Shards == m.Last.Shards
 }
 
-// apply takes all groups to the cut of a record that continues. It can be repeated.
+// apply advances all groups to the cut of r, for which continues must be true. It is safe to repeat.
 func (m *Mirror) apply(ctx context.Context, r *Record) error {
 	logs, err := downloadLogs(ctx, m.from, r, m.dir)
 	if isDamage(err) {
@@ -224,7 +234,7 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 	return all.Wait()
 }
 
-// broken is the error after which a mirror cannot be used any more.
+// broken wraps err in ErrGap, to show that the mirror can no longer be used.
 func broken(err error) error {
 	if errors.Is(err, ErrGap) {
 		return err
@@ -234,11 +244,13 @@ func broken(err error) error {
 
 // applyLog applies the log of a group up to the cut, and keeps the entries after it.
 func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error {
-	id, passed := raft.GroupID(g.ID), false
+	id := raft.GroupID(g.ID)
+	passed := false
 	apply := func(entries []raft.Entry) (err error) {
 		for _, e := range entries {
 			if uint64(e.Index) > log.last {
-				log.ahead, log.last = append(log.ahead, e), uint64(e.Index)
+				log.ahead = append(log.ahead, e)
+				log.last = uint64(e.Index)
 			}
 		}
 		if passed {
@@ -256,7 +268,8 @@ func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error 
 		err = source(apply)
 	}
 	log.last = max(log.last, uint64(m.Applied(id)))
-	switch log.ended = err == nil && g.Ended || log.ended; {
+	log.ended = err == nil && g.Ended || log.ended
+	switch {
 	case isDamage(err):
 		return broken(err)
 	case err != nil, passed:
@@ -273,7 +286,7 @@ type (
 	entryVisitor func([]raft.Entry) error
 )
 
-// storedEntries returns the log of a group at the location. read gets the bytes that are read.
+// storedEntries reads the log of a group from the location. All bytes are also copied to read.
 func (m *Mirror) storedEntries(ctx context.Context, g *Group, read io.Writer) entrySource {
 	return func(do entryVisitor) error {
 		for _, part := range g.Log {

@@ -9,34 +9,40 @@ import (
 )
 
 const (
-	loadBytes      = 512 << 10 // of one request, about
+	// loadBytes is the approximate size of one request.
+	loadBytes      = 512 << 10
 	loadRecordsMax = 4096
-	outboxBytesMax = 64 << 20 / slicesAtOnce // of memory, for each slice. Beyond it, smaller requests are sent
-	recordBytes    = 256                     // that a record takes in memory beside its name and value, about
+	// outboxBytesMax limits the memory for each slice. At the limit, batches are sent before they are full.
+	outboxBytesMax = 64 << 20 / slicesAtOnce
+	// recordBytes is the approximate memory overhead of a record.
+	recordBytes = 256
 )
 
 // outbox collects records for several shards, and sends them in large requests.
 type outbox struct {
 	send    func(shardmap.ShardID, []*flotillav1.LoadRecord) error
 	batches map[shardmap.ShardID]*batch
-	bytes   int // of memory that all batches take, about
-	more    int // bytes that it may take beyond outboxBytesMax
+	// bytes is the approximate memory use of all batches.
+	bytes int
+	// more is added to the limit outboxBytesMax.
+	more int
 }
 
-// batch are records for one shard.
+// batch holds records for one shard.
 type batch struct {
 	records []*flotillav1.LoadRecord
-	bytes   int // of names and values
+	// bytes is the total size of the names and values.
+	bytes int
 }
 
-// add sends a record at once or later.
+// add queues a record, and sends its batch if that is full.
 func (o *outbox) add(to shardmap.ShardID, r rebuild.Record) error {
 	return o.queue(to, &flotillav1.LoadRecord{
 		Name: bytes.Clone(r.Name), Type: uint32(r.Type), Value: bytes.Clone(r.Value), ExpireAt: r.Expires,
 	})
 }
 
-// delete is add for a record that is gone.
+// delete queues the deletion of a record.
 func (o *outbox) delete(to shardmap.ShardID, name []byte) error {
 	return o.queue(to, &flotillav1.LoadRecord{Name: bytes.Clone(name), Deleted: true})
 }

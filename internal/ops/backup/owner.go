@@ -11,11 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ErrOtherCluster: the place belongs to another cluster.
+// ErrOtherCluster means that the location belongs to another cluster.
 var ErrOtherCluster = errors.New("these backups belong to another cluster")
 
-// Own makes sure that a place belongs to a cluster, before it stores anything there. An empty place becomes its own, and so does one of release 0.2.0 with
-// backups of this cluster. takeOver takes the place from the cluster that had it, for example because that is lost.
+// Own ensures that a location belongs to a cluster, and must be called before storing anything there. It claims an
+// empty location, or one from release 0.2.0 that has backups of this cluster. If takeOver is true, it also takes the
+// location from another owner, for example from a lost cluster.
 func Own(ctx context.Context, at *repository.Repository, cluster string, takeOver bool) error {
 	owner, err := at.Owner(ctx)
 	if err != nil || owner == cluster {
@@ -54,8 +55,8 @@ func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, at *re
 	return Own(ctx, at, m.ClusterID, o.TakeOver)
 }
 
-// takeBack returns a location to the cluster from which a standby has claimed it. Unless that standby is known to be
-// abandoned, this needs acceptLoss, and the current owner counts as replaced in turn.
+// takeBack returns a location to the primary from which a standby has claimed it. Unless the standby is known to be
+// abandoned, this requires acceptLoss, and marks the current owner as replaced.
 func takeBack(ctx context.Context, at *repository.Repository, claim repository.Ownership, acceptLoss bool) error {
 	current, err := at.Ownership(ctx)
 	switch {
@@ -70,11 +71,13 @@ func takeBack(ctx context.Context, at *repository.Repository, claim repository.O
 		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, at)
 }
 
-// claimLate records a take-over at a location that was lost at the time, and has come back or has been made anew. The
-// old primary's archive then freezes that cluster. Unless anyLocation is set, it must be the location that the standby
-// has followed: a drill with a copy of the archive must not stop the primary. For other clusters it does nothing.
+// claimLate records an earlier take-over at a location that was lost at the time, and has since come back or been
+// recreated. The old primary's archive then freezes the old primary. Unless anyLocation is set, this must be the
+// location that the standby followed, so that a drill with a copy of the archive cannot stop the primary. claimLate
+// does nothing if the cluster was never a standby.
 func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, at *repository.Repository, anyLocation bool) error {
-	responses, _ := describe(ctx, cluster, m) // If no node answers, the caller fails in its next step.
+	// If no node responds, the caller fails in its next step.
+	responses, _ := describe(ctx, cluster, m)
 	for _, r := range responses {
 		primary, wasStandby := strings.CutPrefix(r.GetRestored(), standbyPrefix)
 		if !wasStandby || !anyLocation && r.GetFollowed() != at.String() {
@@ -93,7 +96,7 @@ func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, at *reposi
 	return nil
 }
 
-// Owns reports whether a place belongs to a cluster. It stores nothing, so it works on a full disk too.
+// Owns reports whether a location belongs to a cluster. It stores nothing, so it also works on a full disk.
 func Owns(ctx context.Context, cluster Cluster, at *repository.Repository) bool {
 	m, err := cluster.Map(ctx)
 	if err != nil {
@@ -103,52 +106,57 @@ func Owns(ctx context.Context, cluster Cluster, at *repository.Repository) bool 
 	if err != nil || owner != "" {
 		return err == nil && owner == m.ClusterID
 	}
-	records, err := Records(ctx, at) // of release 0.2.0
+	// A location from release 0.2.0 has no owner file, so its records decide.
+	records, err := Records(ctx, at)
 	return err == nil && len(records) > 0 && len(Of(m.ClusterID, records)) == len(records)
 }
 
-// life is the time between the first and the last record of a cluster, by its clocks.
-type life struct {
+// clusterSpan holds a cluster's records, and the times of the first and the last by that cluster's clocks.
+type clusterSpan struct {
 	records  []*Record
 	from, to int64
 }
 
-func (l *life) id() string { return l.records[0].ClusterID }
+func (l *clusterSpan) id() string { return l.records[0].ClusterID }
 
-// lives returns the clusters of a place, those that began later behind the others.
-func lives(records []*Record) (all []life) {
+// clusterSpans returns a span for each cluster that has records, sorted by start.
+func clusterSpans(records []*Record) (all []clusterSpan) {
 	for own := range ByCluster(records) {
-		l := life{records: own, from: never}
+		l := clusterSpan{records: own, from: never}
 		var before *Record
 		for _, r := range own {
 			at := r.step(before).Clock
 			before = r
-			l.from, l.to = min(l.from, at), max(l.to, at)
+			l.from = min(l.from, at)
+			l.to = max(l.to, at)
 		}
 		all = append(all, l)
 	}
-	slices.SortFunc(all, func(a, b life) int { return int(min(max(a.from-b.from, -1), 1)) })
+	slices.SortFunc(all, func(a, b clusterSpan) int { return int(min(max(a.from-b.from, -1), 1)) })
 	return all
 }
 
-// Belonging returns the records of the cluster to which a place belonged at a time. That is its owner, or one that was there before: then the owner was
-// restored from it. It is an error if several clusters used the place at that time, and none of them is the owner.
+// Belonging returns the records of the cluster that used a location at the given time. That is either the current
+// owner, or a predecessor from which the owner was restored. It returns an error if several clusters used the location
+// at that time, and none of them is the owner.
 func Belonging(records []*Record, owner string, at int64) ([]*Record, error) {
-	var together []life // that overlap, and were the last to begin before the time
+	// together is the last set of overlapping spans that starts by the given time.
+	var together []clusterSpan
 	until := int64(0)
-	for _, l := range lives(records) {
+	for _, l := range clusterSpans(records) {
 		if len(together) > 0 && l.from > until {
 			if l.from > at {
 				break
 			}
 			together = nil
 		}
-		together, until = append(together, l), max(until, l.to)
+		together = append(together, l)
+		until = max(until, l.to)
 	}
 	if len(together) == 0 {
 		return nil, nil
 	}
-	if i := slices.IndexFunc(together, func(l life) bool { return l.id() == owner }); i >= 0 {
+	if i := slices.IndexFunc(together, func(l clusterSpan) bool { return l.id() == owner }); i >= 0 {
 		return together[i].records, nil
 	}
 	if len(together) == 1 {

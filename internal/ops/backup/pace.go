@@ -8,18 +8,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// paceAhead is how much may be copied at once after a pause.
+// paceAhead is how much unused time can be saved up for a burst.
 const paceAhead = 100 * time.Millisecond
 
-// pace limits how much is copied in a second.
+// pace is a rate limiter for copied bytes.
 type pace struct {
-	perSecond int64 // 0: no limit
+	// perSecond is the limit in bytes. 0 means unlimited.
+	perSecond int64
 
-	mu   sync.Mutex // guards next
-	next time.Time  // when what was copied so far has taken its time
+	// mu guards next.
+	mu sync.Mutex
+	// next is the earliest time at which more bytes may be copied.
+	next time.Time
 }
 
-// wait waits until more may be copied. It counts n bytes.
+// wait accounts for n bytes, and blocks until more may be copied.
 func (p *pace) wait(ctx context.Context, n int) error {
 	if p.perSecond == 0 {
 		return nil

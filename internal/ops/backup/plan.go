@@ -10,25 +10,29 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// Plan says what is needed to go back to a time.
+// Plan lists the states and logs that are needed to restore a moment.
 type Plan struct {
-	Cut    int64 // the moment to go back to
+	// Cut is the moment to restore.
+	Cut    int64
 	Shards int
-	Bytes  int64 // to read
+	// Bytes is the amount of data to read.
+	Bytes  int64
 	groups []Group
 }
 
-// ErrNoTime: there is no backup of that time.
+// ErrNoTime means that no backup covers the requested time.
 var ErrNoTime = errors.New("there is no backup of that time")
 
-// At returns the plan for a moment, usually a time in unix ms. records are all that there are at a place, of one or more clusters.
+// At returns the plan for a moment, which is usually a time in Unix milliseconds. The records may belong to several
+// clusters.
 func At(records []*Record, cut int64) (*Plan, error) {
 	var last *Record
 	var until []*Record
 	for own := range ByCluster(records) {
 		for i, from := range starts(own) {
 			if r := own[i]; from <= cut && cut <= r.Cut && (last == nil || r.Cut < last.Cut) {
-				last, until = r, own[:i+1]
+				last = r
+				until = own[:i+1]
 			}
 		}
 	}
@@ -38,24 +42,26 @@ func At(records []*Record, cut int64) (*Plan, error) {
 	return planFor(until, cut)
 }
 
-// noTime names the nearest times that there are.
+// noTime returns ErrNoTime with the nearest times that can be restored.
 func noTime(records []*Record, cut int64) error {
 	before, after := "there is none before it", "there is none after it"
 	earlier, later := int64(math.MinInt64), int64(math.MaxInt64)
 	for own := range ByCluster(records) {
 		for _, s := range Periods(own) {
 			if s.To < cut && s.To > earlier {
-				earlier, before = s.To, "the last one before it is "+TimeText(s.To)
+				earlier = s.To
+				before = "the last one before it is " + TimeText(s.To)
 			}
 			if s.From > cut && s.From < later {
-				later, after = s.From, "the first one after it is "+TimeText(s.From)
+				later = s.From
+				after = "the first one after it is " + TimeText(s.From)
 			}
 		}
 	}
 	return fmt.Errorf("%w: %s, and %s", ErrNoTime, before, after)
 }
 
-// Of returns the records of a cluster. Others can be at the same place, for example of the cluster that it was restored from.
+// Of returns the records of one cluster. A location can also hold records of other clusters, such as a predecessor.
 func Of(cluster string, records []*Record) (own []*Record) {
 	for _, r := range records {
 		if r.ClusterID == cluster {
@@ -80,14 +86,15 @@ func planFor(records []*Record, cut int64) (*Plan, error) {
 	return p, nil
 }
 
-// copied is what a record has of a group.
+// copied is one record's data for a group, with that record's cut.
 type copied struct {
 	Group
 	cut int64
 }
 
-// planGroup goes back from the last record. Logs reach a bit beyond the cut, so it may have to go back in the order in which the logs end.
-// The order of the cuts comes first, because after a recovery an old log may end later than new ones.
+// planGroup finds the state and the log of one group, searching backwards from the last record. It first tries the
+// records in the order of their cuts, because after a recovery an old log may end at a higher index than newer ones. If
+// that fails, it orders them by their last index, because logs extend slightly beyond their cuts.
 func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
 	var parts []copied
 	for _, r := range records {
@@ -105,17 +112,20 @@ func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
 		g.Ended = ended
 		return g, nil
 	}
-	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNoTime, id) // starts was wrong
+	// This can happen only if starts has a bug.
+	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNoTime, id)
 }
 
-// goBack returns the latest state that is not later than the cut, with the log from there to the last part. A group needs no state if its
-// whole log is there.
+// goBack returns the latest state at or before the cut, with the log from there through the last part. No state is
+// needed if the log is complete from its first entry.
 func goBack(parts []copied, cut int64) (Group, bool) {
 	var log []repository.Stream
-	after := uint64(math.MaxUint64) // the log is there from this index on
+	// log contains all entries after this index.
+	after := uint64(math.MaxUint64)
 	for _, g := range slices.Backward(parts) {
 		if after == math.MaxUint64 || g.After < after && after <= g.Last {
-			log, after = append(slices.Clone(g.Log), log...), g.After
+			log = append(slices.Clone(g.Log), log...)
+			after = g.After
 		}
 		if g.State.Bytes > 0 && g.Index >= after && g.cut <= cut {
 			g.Log = log

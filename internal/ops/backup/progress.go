@@ -2,8 +2,8 @@ package backup
 
 import "sync"
 
-// Progress is called now and then with how many bytes are done, and about how many there will be; 0: not known yet. Several goroutines may call it
-// at the same time.
+// Progress is called periodically with the number of bytes done and the estimated total, which is 0 if unknown. It may
+// be called concurrently.
 type Progress func(done, expected int64)
 
 func (p Progress) report(done, expected int64) {
@@ -12,15 +12,18 @@ func (p Progress) report(done, expected int64) {
 	}
 }
 
-// meter counts bytes of parts that are about equally large. So it can tell early how many bytes all parts have.
+// meter tracks progress over parts of roughly equal size. It extrapolates the total from the parts measured so far.
 type meter struct {
 	progress Progress
 	parts    int
 
-	mu       sync.Mutex // guards what follows
-	guess    int64      // bytes that all parts have, about; 0: not known. It counts until a part is measured
-	measured int        // parts whose size is known
-	size     int64      // of these
+	// mu guards the fields below.
+	mu sync.Mutex
+	// guess is the estimated total until the first part is measured, or 0 if there is no estimate.
+	guess int64
+	// measured is the number of parts whose size is known, and size is their total.
+	measured int
+	size     int64
 	done     int64
 }
 
@@ -32,7 +35,7 @@ func (m *meter) measure(bytes int64) {
 	m.size += bytes
 }
 
-// leaveOut leaves out a part that was not measured.
+// leaveOut removes an unmeasured part from the total.
 func (m *meter) leaveOut() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,25 +10,35 @@ import (
 // recordVersion is the version of records that this release writes, and the newest that it reads.
 const recordVersion = 1
 
-// Record describes a backup. It is what makes the streams in a repository a backup.
+// Record describes a backup or one increment of an archive, and refers to its streams in the repository.
 type Record struct {
-	Name string `json:"-"` // in the repository
+	// Name is the record's name in the repository.
+	Name string `json:"-"`
 
-	Version   int       `json:"version"`
-	Release   string    `json:"release"` // of the program that made it
-	ClusterID string    `json:"cluster_id"`
-	Cut       int64     `json:"cut"`             // the moment of the groups, unix ms. What is later does not belong to the backup
-	Clock     int64     `json:"clock,omitempty"` // what the clocks of the nodes showed at the cut, unix ms; 0: not known
-	Leap      int64     `json:"leap,omitempty"`  // how far they were put ahead since the record before, in ms; below 0: put back
-	Steps     []Step    `json:"steps,omitempty"` // of earlier records that are joined in this one, as far as they tell how the clocks were changed
-	Began     time.Time `json:"began"`
-	Ended     time.Time `json:"ended"`
-	Archived  bool      `json:"archived,omitempty"` // made by an archive
-	Frozen    bool      `json:"frozen,omitempty"`   // all groups were frozen before the cut, so it has all writes
-	Shards    int       `json:"shards"`
-	Groups    []Group   `json:"groups"`
-	Bytes     int64     `json:"bytes"`  // of all streams
-	Stored    int64     `json:"stored"` // that this backup has added to the repository
+	Version int `json:"version"`
+	// Release is the release of the program that made the record.
+	Release   string `json:"release"`
+	ClusterID string `json:"cluster_id"`
+	// Cut is the moment that the record represents, in Unix milliseconds. Later writes are not part of it.
+	Cut int64 `json:"cut"`
+	// Clock is the nodes' wall-clock time at the cut, in Unix milliseconds, or 0 if it is unknown.
+	Clock int64 `json:"clock,omitempty"`
+	// Leap is how many milliseconds the clocks have jumped since the previous record. A backward jump is negative.
+	Leap int64 `json:"leap,omitempty"`
+	// Steps preserves the clock changes of the earlier records that were joined into this one.
+	Steps []Step    `json:"steps,omitempty"`
+	Began time.Time `json:"began"`
+	Ended time.Time `json:"ended"`
+	// Archived is true if an archive made the record.
+	Archived bool `json:"archived,omitempty"`
+	// Frozen is true if all groups were frozen before the cut, so that no write is missing.
+	Frozen bool    `json:"frozen,omitempty"`
+	Shards int     `json:"shards"`
+	Groups []Group `json:"groups"`
+	// Bytes is the total size of the streams.
+	Bytes int64 `json:"bytes"`
+	// Stored is the number of bytes that this record has added to the repository.
+	Stored int64 `json:"stored"`
 
 	// Freeze is the name of the freeze, if any group was frozen; see protocol.Frozen.
 	Freeze string `json:"freeze,omitempty"`
@@ -55,18 +65,23 @@ func (r *Record) IsWhole() bool {
 
 // Group is the copy of a group: a state, and the log after it.
 type Group struct {
-	ID         uint64            `json:"id"`
-	Index      uint64            `json:"index"` // of the last entry that the state contains
-	Term       uint64            `json:"term"`
-	Membership []byte            `json:"membership"`
-	State      repository.Stream `json:"state"` // see package statestore
+	ID uint64 `json:"id"`
+	// Index and Term identify the last log entry that State contains.
+	Index      uint64 `json:"index"`
+	Term       uint64 `json:"term"`
+	Membership []byte `json:"membership"`
+	// State is a snapshot in the format of package statestore.
+	State repository.Stream `json:"state"`
 
-	// The log between After and Last, both are indexes: flotillav1.LogEntry messages, each behind its length (uvarint). If After is 0,
-	// that is all since the group was founded, and no state is needed.
-	After    uint64              `json:"after"`
-	Last     uint64              `json:"last"`
-	LastTerm uint64              `json:"last_term"` // of the last entry; 0: not known
+	// Log holds the entries with indexes in (After, Last], as flotillav1.LogEntry messages with a uvarint length
+	// prefix. If After is 0, the log starts at the group's creation, and no state is needed.
+	After uint64 `json:"after"`
+	Last  uint64 `json:"last"`
+	// LastTerm is the term of the entry at Last, or 0 if it is unknown.
+	LastTerm uint64              `json:"last_term"`
 	Log      []repository.Stream `json:"log,omitempty"`
-	Ended    bool                `json:"ended,omitempty"` // the group was removed. It had no shards any more
-	Over     bool                `json:"over,omitempty"`  // that was before the cut was chosen
+	// Ended is true if the group was removed, after giving up all its shards.
+	Ended bool `json:"ended,omitempty"`
+	// Over is true if the group had ended before the cut was chosen.
+	Over bool `json:"over,omitempty"`
 }

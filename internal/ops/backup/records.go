@@ -15,14 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Names of records are made of the time of their cuts. Those that need others begin with logPrefix.
+// A record is named after the time of its cut. The name starts with logPrefix unless the record is a whole backup.
 const (
 	nameLayout  = "2006-01-02T15-04-05.000Z"
 	logPrefix   = "log-"
 	loadsAtOnce = 32
 )
 
-// Save saves a record, and gives it its name. It refuses if another cluster has taken the place over.
+// Save names a record and saves it. It refuses if another cluster has taken over the location.
 func Save(ctx context.Context, to *repository.Repository, r *Record) error {
 	if owner, err := to.Owner(ctx); err != nil {
 		return err
@@ -42,16 +42,17 @@ func Save(ctx context.Context, to *repository.Repository, r *Record) error {
 // errNewerRecord means that a record cannot be read before the program is upgraded.
 var errNewerRecord = errors.New("this is an older version: use that one")
 
-// Records loads all records, in the order of their cuts. An archive may join records meanwhile.
+// Records loads all records, sorted by cut. It is safe to call while an archive is joining records.
 func Records(ctx context.Context, from *repository.Repository) ([]*Record, error) {
 	return loadAllRecords(ctx, from, nil)
 }
 
-// loadAllRecords is Records. If damaged is not nil, it gets the records that are damaged, and they are left out.
+// loadAllRecords implements Records. If damaged is not nil, damaged records are reported to it and skipped.
 func loadAllRecords(ctx context.Context, from *repository.Repository,
 	damaged func(name string, why error)) (records []*Record, err error) {
 	tried := make(map[string]bool)
-	for deleted := true; deleted; { // the record that replaces a deleted one may not have been listed
+	// If a record has disappeared, list again to find the joined record that replaces it.
+	for deleted := true; deleted; {
 		names, err := from.Names(ctx)
 		if err != nil {
 			return nil, err
@@ -70,8 +71,8 @@ func loadAllRecords(ctx context.Context, from *repository.Repository,
 	return records, nil
 }
 
-// loadRecords loads some records. deleted says that not all of them are there any more. damaged is as in
-// loadAllRecords.
+// loadRecords loads the named records. deleted is true if any is missing from the result. See loadAllRecords for
+// damaged.
 func loadRecords(ctx context.Context, from *repository.Repository, names []string,
 	damaged func(name string, why error)) (records []*Record, deleted bool, err error) {
 	records = make([]*Record, len(names))
@@ -91,7 +92,8 @@ func loadRecords(ctx context.Context, from *repository.Repository, names []strin
 				return err
 			case r.Version > recordVersion:
 				return fmt.Errorf("backup %s was made by flotilla %s, and %w", name, r.Release, errNewerRecord)
-			case r.Shards < 0 || r.Shards > shardmap.ShardsMax: // a restore allocates memory for each
+			case r.Shards < 0 || r.Shards > shardmap.ShardsMax:
+				// A restore allocates memory for each shard, so the count must be checked.
 				return fmt.Errorf("backup %s has %d shards: %w", name, r.Shards, repository.ErrDamaged)
 			}
 			records[i] = r
@@ -110,5 +112,6 @@ func loadRecords(ctx context.Context, from *repository.Repository, names []strin
 	return records, len(records) < len(names), nil
 }
 
-// Time is what the clocks of the nodes showed at the cut. After they were ahead, the groups are at later moments for a while.
+// Time returns the nodes' wall-clock time at the cut. It is earlier than Cut for a while after the clocks were set
+// back.
 func (r *Record) Time() time.Time { return time.UnixMilli(r.step(nil).Clock).UTC() }

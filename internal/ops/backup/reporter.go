@@ -8,17 +8,18 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// reportEvery is how often a follower reports to the standby, at least.
+// reportEvery is the maximum interval between a follower's reports to the standby.
 const reportEvery = time.Second
 
-// reporter tells the standby how far it is. That also shows that the follower lives.
+// reporter reports a follower's progress to the standby. The reports also serve as heartbeats.
 type reporter struct {
 	// source is the location of the archive.
 	source string
 	// wake has an element if there is something new to report.
 	wake chan struct{}
 
-	mu   sync.Mutex // guards sent
+	// mu guards sent.
+	mu   sync.Mutex
 	sent sent
 }
 
@@ -26,7 +27,7 @@ type reporter struct {
 type sent struct {
 	// last is the record that the standby has, except for a slice that is being compared. It is nil at first.
 	last *Record
-	// cut is the cut of the latest record that the standby has without exception.
+	// cut is the cut of the latest record that the standby has in all slices.
 	cut int64
 	// until is how far the standby's clock may go.
 	until int64
@@ -34,7 +35,7 @@ type sent struct {
 	round uint64
 }
 
-// update notes what a send has reached. The cut and the clock never go back.
+// update records the progress of a send. The cut and the clock limit never decrease.
 func (r *reporter) update(s sent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -58,7 +59,8 @@ func (r *reporter) current() sent {
 // run reports until ctx ends, or the standby refuses. It calls finish if a take-over has given up the archive.
 func (r *reporter) run(ctx context.Context, to *Target, finish func()) error {
 	for {
-		s, lag := r.current(), unknownLag
+		s := r.current()
+		lag := unknownLag
 		if s.last != nil {
 			lag = max(0, time.Since(s.last.Time()))
 		}

@@ -19,21 +19,25 @@ import (
 )
 
 const (
-	pieceBytes    = 256 << 10 // of a state, read at once
-	entryBytesMax = 64 << 20  // of a log, so that a damaged length does not take all memory
+	// pieceBytes is how much of a state is read at once.
+	pieceBytes = 256 << 10
+	// entryBytesMax limits a log entry, so that a damaged length cannot exhaust memory.
+	entryBytesMax = 64 << 20
 	entriesAtOnce = 256
 	groupsAtOnce  = 4
 )
 
-// Rebuilt is what a cluster held.
+// Rebuilt is a local reconstruction of a cluster's data from a backup.
 type Rebuilt struct {
-	Name    string // of the backup
+	// Name is the name of the backup.
+	Name    string
 	Shards  int
 	cluster *rebuild.Cluster
-	bytes   int64 // of the groups' states
+	// bytes is the total size of the groups' states.
+	bytes int64
 }
 
-// Rebuild finds out what the cluster held at the time of a plan. dir is for temporary files, about as large as the data.
+// Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data.
 func Rebuild(ctx context.Context, from *repository.Repository, name string, p *Plan, dir string, progress Progress) (*Rebuilt, error) {
 	c, err := rebuild.Open(dir, p.Cut)
 	if err != nil {
@@ -60,8 +64,8 @@ func Rebuild(ctx context.Context, from *repository.Repository, name string, p *P
 	return r, nil
 }
 
-// RaiseRevisions makes virtual etcds start so many revisions above the base for the current time. Call it before
-// anything else.
+// RaiseRevisions makes virtual etcds start the given number of revisions above store.RestoreBase for the current time.
+// It must be called before any other method.
 func (b *Rebuilt) RaiseRevisions(by int64) {
 	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), by)
 }
@@ -69,7 +73,7 @@ func (b *Rebuilt) RaiseRevisions(by int64) {
 // Close frees what Rebuild has stored. The directory can then be deleted.
 func (b *Rebuilt) Close() error { return b.cluster.Close() }
 
-// Count counts what the cluster held.
+// Count counts the keys and bytes in the backup.
 func (b *Rebuilt) Count(ctx context.Context, progress Progress) (all Contents, err error) {
 	read := meter{progress: progress, parts: b.Shards}
 	for shard := range b.Shards {
@@ -161,7 +165,7 @@ func (b *builder) log(ctx context.Context, part repository.Stream, id raft.Group
 	}
 }
 
-// readEntries reads some entries, none at the end.
+// readEntries reads up to entriesAtOnce entries. It returns none at the end of the log.
 func readEntries(from *bufio.Reader) (entries []raft.Entry, err error) {
 	for len(entries) < entriesAtOnce {
 		e := new(flotillav1.LogEntry)

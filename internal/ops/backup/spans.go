@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Restorable is a time to each moment of which one can go back, in unix ms.
+// Restorable is an interval in which every moment can be restored, in Unix milliseconds.
 type Restorable struct{ From, To int64 }
 
-// Spans returns the spans of a cluster in ascending order. Its records are in the order of their cuts.
+// Spans returns the restorable intervals of a cluster in ascending order. The records must be sorted by cut.
 func Spans(records []*Record) (spans []Restorable) {
 	for i, from := range starts(records) {
 		if from <= records[i].Cut {
@@ -32,8 +32,8 @@ func Spans(records []*Record) (spans []Restorable) {
 
 const never = math.MaxInt64
 
-// starts returns for each record from when on one can go back to any time until its cut: from when on there is a state of each
-// group, and all of its log after that.
+// starts returns, for each record, the start of the restorable interval that ends at its cut. From that moment on,
+// every group has a state and a log without gaps.
 func starts(records []*Record) []int64 {
 	all := make([]int64, len(records))
 	logs := make(map[uint64]*groupLog)
@@ -44,7 +44,9 @@ func starts(records []*Record) []int64 {
 				continue
 			}
 			until := log.record
-			if !log.over { // it is not known what it had after the last record of it
+			if !log.over {
+				// The group has disappeared without the end of its log, so the time until the next record cannot be
+				// restored.
 				until++
 			}
 			all[i] = max(all[i], records[until].Cut)
@@ -53,27 +55,33 @@ func starts(records []*Record) []int64 {
 			if logs[g.ID] == nil {
 				logs[g.ID] = new(groupLog)
 			}
-			logs[g.ID].record, logs[g.ID].over = i, g.Over
+			logs[g.ID].record = i
+			logs[g.ID].over = g.Over
 			all[i] = max(all[i], logs[g.ID].add(&g, r.Cut))
 		}
 	}
 	return all
 }
 
-// groupLog is what the records have of a group.
+// groupLog tracks which parts of a group's log the records contain.
 type groupLog struct {
-	record int       // the last one
-	over   bool      // that one has its end
-	parts  []logPart // with gaps between them
+	// record is the index of the last record that contains the group.
+	record int
+	// over is Group.Over of that record.
+	over bool
+	// parts are disjoint, with gaps between them.
+	parts []logPart
 }
 
-// logPart is a log without gaps, which one or more records have.
+// logPart is a contiguous range of a log, from one or more records.
 type logPart struct {
 	after, last uint64
-	start       int64 // the cut of the earliest record with a state in it, or never. It has always been there if the group was founded in it
+	// start is the cut of the earliest record with a state in this range, or never. It is math.MinInt64 if the range
+	// starts at the group's creation.
+	start int64
 }
 
-// add adds the log of a record, and returns when the part begins that it belongs to.
+// add merges a record's log into parts, and returns the start of the resulting part.
 func (l *groupLog) add(g *Group, cut int64) int64 {
 	p := logPart{g.After, g.Last, never}
 	if g.State.Bytes > 0 && g.Index >= g.After {
@@ -107,7 +115,7 @@ func ByCluster(records []*Record) iter.Seq[[]*Record] {
 	}
 }
 
-// TimeText is a moment as restores accept it.
+// TimeText formats a moment in the form that a restore accepts.
 func TimeText(moment int64) string {
 	return time.UnixMilli(moment).UTC().Format("2006-01-02T15:04:05.000Z")
 }

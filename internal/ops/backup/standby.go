@@ -16,52 +16,59 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// A follower compares one slice after another. After each it pauses for comparePause, or compareRest times as long as
-// the comparison took.
+// A follower compares one slice after another. After each it pauses for comparePause, or comparePauseFactor times
+// as long as the comparison took.
 const (
-	comparePause = time.Second
-	compareRest  = 10
+	comparePause       = time.Second
+	comparePauseFactor = 10
 )
 
 // unsentNamesMax is how many names of changed records a follower keeps while it cannot send them.
 const unsentNamesMax = 1 << 20
 
-// standby keeps a Target equal to a Mirror. A slice is the shards of both that have the same keys.
+// standby keeps a Target equal to a Mirror. It works on slices: sets of shards on both sides that cover the same keys.
 type standby struct {
 	*Target
 	mirror *Mirror
 	slices int
 
-	names  map[shardmap.ShardID]map[string]struct{} // of the mirror, that have changed and are not sent yet
-	unsure map[int]bool                             // slices that may differ in other records too
-	time   int64                                    // of the mirror's last Changes
-	passed int64                                    // the clock of the cluster may have reached this, although the mirror is earlier
+	// names holds the names of changed records that have not been sent, by shard of the mirror.
+	names map[shardmap.ShardID]map[string]struct{}
+	// dirty is the set of slices that may differ in unknown records, and must be compared in full.
+	dirty map[int]bool
+	// time is the mirror's time at the last call of Changes.
+	time int64
+	// passed is a time that the cluster's clock may have reached, even though the mirror was rolled back to before it.
+	passed int64
 
-	comparing *comparison // nil if none runs
-	next      int         // slice to compare
-	nextAt    time.Time
+	// comparing is the comparison in progress, or nil.
+	comparing *comparison
+	// next is the next slice to compare, and nextAt is when.
+	next   int
+	nextAt time.Time
 
-	// settled is true if the mirror has ended its transactions, and so takes no more records.
+	// settled is true once the mirror has resolved its transactions. It then accepts no more records.
 	settled bool
 	// versionsRaised is when raiseVersions last succeeded.
 	versionsRaised time.Time
 }
 
-// comparison compares a slice in the background. Its changes are held back meanwhile.
+// comparison compares a slice in the background. Changes to that slice are held back meanwhile.
 type comparison struct {
 	slice int
 	began time.Time
 	stop  context.CancelFunc
-	done  chan struct{} // closed when equal and err are set
+	// done is closed when equal and err are set.
+	done  chan struct{}
 	equal bool
 	err   error
 }
 
 func newStandby(t *Target, m *Mirror) *standby {
-	s := &standby{Target: t, mirror: m, slices: min(t.total, m.Last.Shards), unsure: make(map[int]bool)}
+	s := &standby{Target: t, mirror: m, slices: min(t.total, m.Last.Shards), dirty: make(map[int]bool)}
 	s.names = make(map[shardmap.ShardID]map[string]struct{})
 	for i := range s.slices {
-		s.unsure[i] = true
+		s.dirty[i] = true
 	}
 	return s
 }
@@ -70,15 +77,19 @@ func (s *standby) sliceOf(from shardmap.ShardID) int {
 	return int(from) / (s.mirror.Last.Shards / s.slices)
 }
 
-func (s *standby) fromShards(i int) []shardmap.ShardID { return part(i, s.mirror.Last.Shards, s.total) }
-func (s *standby) toShards(i int) []shardmap.ShardID   { return part(i, s.total, s.mirror.Last.Shards) }
+func (s *standby) fromShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, s.mirror.Last.Shards, s.total)
+}
+func (s *standby) toShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, s.total, s.mirror.Last.Shards)
+}
 
-// expired is the time until which keys count as expired. No later one may be left out, because a write may renew it.
-// The clock of the cluster is held well before that.
+// expired returns the time up to which keys count as expired. A key that expires later must be copied, because a write
+// may still renew it. The cluster's clock is held well before this time.
 func (s *standby) expired() int64 { return max(s.time-ClockMargin.Milliseconds()/2, s.passed) }
 
-// notePassed notes how far the clocks of the groups may go, which is at least until. Keys that expire until then are
-// left out from now on, so the mirror must be settled before it is sent.
+// notePassed sets s.passed to the latest time that any group's clock may reach, and at least to until. Keys that expire
+// by then are no longer copied, so the mirror must be settled before it is sent.
 func (s *standby) notePassed(ctx context.Context, until int64) error {
 	s.passed = until
 	for _, g := range s.closed.Groups {
@@ -94,7 +105,7 @@ func (s *standby) notePassed(ctx context.Context, until int64) error {
 	return nil
 }
 
-// collect takes over what has changed in the mirror.
+// collect moves the mirror's changes into s.names and s.dirty.
 func (s *standby) collect() error {
 	changes, err := s.mirror.Changes(s.mirror.Last.Shards)
 	if err != nil {
@@ -102,13 +113,14 @@ func (s *standby) collect() error {
 	}
 	s.time = changes.Time
 	for shard := range changes.Whole {
-		s.unsure[s.sliceOf(shard)] = true
+		s.dirty[s.sliceOf(shard)] = true
 	}
 	s.addNames(changes.Names, unsentNamesMax)
 	return nil
 }
 
-// addNames notes names that have changed. If more than limit are left from earlier, their slices become unsure instead.
+// addNames adds the names of changed records. If more than limit earlier names are still unsent, it drops those and
+// marks their slices as dirty.
 func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
 	unsent := 0
 	for _, names := range s.names {
@@ -116,7 +128,7 @@ func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, lim
 	}
 	if unsent > limit {
 		for shard := range s.names {
-			s.unsure[s.sliceOf(shard)] = true
+			s.dirty[s.sliceOf(shard)] = true
 		}
 		clear(s.names)
 	}
@@ -131,15 +143,15 @@ func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, lim
 
 // send makes the cluster equal to the mirror, except for a slice that is being compared. It can be repeated.
 func (s *standby) send(ctx context.Context, progress Progress) error {
-	if len(s.unsure) > 0 {
+	if len(s.dirty) > 0 {
 		s.endComparison()
-		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.unsure)), progress); err != nil {
+		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.dirty)), progress); err != nil {
 			return err
 		}
 		maps.DeleteFunc(s.names, func(shard shardmap.ShardID, _ map[string]struct{}) bool {
-			return s.unsure[s.sliceOf(shard)]
+			return s.dirty[s.sliceOf(shard)]
 		})
-		clear(s.unsure)
+		clear(s.dirty)
 	}
 	isSent := func(shard shardmap.ShardID, _ map[string]struct{}) bool {
 		return s.comparing == nil || s.comparing.slice != s.sliceOf(shard)
@@ -158,7 +170,7 @@ func (s *standby) send(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// closeWriter prefers the error of a request, because err may only follow from it.
+// closeWriter closes w. It prefers the writer's error to err, which may only be a consequence of it.
 func closeWriter(w *Writer, err error) error {
 	if failed := w.Close(); failed != nil {
 		return failed
@@ -166,7 +178,7 @@ func closeWriter(w *Writer, err error) error {
 	return err
 }
 
-// sendNames sends what records have now. So a key costs one write, however often it has changed.
+// sendNames sends the current values of the named records. So a key costs one write, however often it has changed.
 func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]struct{}) error {
 	view, err := s.mirror.View(shard)
 	if err != nil {
@@ -190,7 +202,7 @@ func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]
 	return nil
 }
 
-// reload clears and writes those of some slices that differ from the mirror, and compares them again.
+// reload compares the given slices with the mirror. It rewrites and verifies those that differ.
 func (s *standby) reload(ctx context.Context, some []int, progress Progress) error {
 	some, err := s.differing(ctx, some)
 	if err != nil || len(some) == 0 {
@@ -203,7 +215,8 @@ func (s *standby) reload(ctx context.Context, some []int, progress Progress) err
 	if err := s.clear(ctx, shards); err != nil {
 		return err
 	}
-	w, written := s.Writer(ctx), meter{progress: progress, parts: len(some)}
+	w := s.Writer(ctx)
+	written := meter{progress: progress, parts: len(some)}
 	err = s.eachSlice(ctx, some, func(ctx context.Context, _ int, views []*rebuild.View) error {
 		bytes := 0
 		defer func() { written.measure(int64(bytes)) }()
@@ -222,9 +235,10 @@ func (s *standby) reload(ctx context.Context, some []int, progress Progress) err
 	return err
 }
 
-// differing returns those of some slices whose digests differ between the cluster and the mirror.
+// differing returns the subset of the given slices whose digests differ between the cluster and the mirror.
 func (s *standby) differing(ctx context.Context, some []int) (differ []int, err error) {
-	var mu sync.Mutex // guards differ
+	// mu guards differ.
+	var mu sync.Mutex
 	err = s.eachSlice(ctx, some, func(ctx context.Context, i int, views []*rebuild.View) error {
 		equal, err := s.isEqual(ctx, s.toShards(i), views, s.expired())
 		mu.Lock()
@@ -238,7 +252,7 @@ func (s *standby) differing(ctx context.Context, some []int) (differ []int, err 
 	return differ, err
 }
 
-// eachSlice calls do with views of some slices, for several at once.
+// eachSlice calls do concurrently for the given slices, with the mirror's views of each.
 func (s *standby) eachSlice(ctx context.Context, some []int,
 	do func(context.Context, int, []*rebuild.View) error) error {
 	all, ctx := errgroup.WithContext(ctx)
@@ -256,7 +270,7 @@ func (s *standby) eachSlice(ctx context.Context, some []int,
 	return all.Wait()
 }
 
-// views returns the mirror's shards of a slice.
+// views returns a view of each of the mirror's shards in a slice.
 func (s *standby) views(i int) (views []*rebuild.View, err error) {
 	for _, shard := range s.fromShards(i) {
 		v, err := s.mirror.View(shard)
@@ -271,7 +285,7 @@ func (s *standby) views(i int) (views []*rebuild.View, err error) {
 
 func closeViews(views []*rebuild.View) {
 	for _, v := range views {
-		_ = v.Close() // it has only read
+		_ = v.Close()
 	}
 }
 
@@ -293,7 +307,7 @@ func eachRecord(ctx context.Context, views []*rebuild.View, time int64, visit fu
 	return nil
 }
 
-// isEqual reports whether shards of the cluster have what views have, without the keys that expire until a time.
+// isEqual reports whether the cluster's shards match the views, ignoring keys that expire by the given time.
 func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View,
 	time int64) (bool, error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
@@ -316,8 +330,8 @@ func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views [
 	return true, nil
 }
 
-// compare begins the next comparison if it is due, or takes the result of the last one. It must follow a send that has
-// succeeded. It returns the first shard of a slice that differs; the next send corrects that.
+// compare collects the result of the running comparison, or starts the next one if it is due. It must be called after a
+// successful send. If a slice differs, compare returns its first shard, and the next send repairs it.
 func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs bool) {
 	if c := s.comparing; c != nil {
 		select {
@@ -326,19 +340,22 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 			return 0, false
 		}
 		s.endComparison()
-		return s.toShards(c.slice)[0], s.unsure[c.slice]
+		return s.toShards(c.slice)[0], s.dirty[c.slice]
 	}
 	if time.Now().Before(s.nextAt) {
 		return 0, false
 	}
 	views, err := s.views(s.next)
 	if err != nil {
-		return 0, false // the next send fails too
+		// The next send fails too, and reports the error.
+		return 0, false
 	}
 	ctx, stop := context.WithCancel(ctx)
 	c := &comparison{slice: s.next, began: time.Now(), stop: stop, done: make(chan struct{})}
-	s.comparing, s.next = c, (s.next+1)%s.slices
-	shards, expired := s.toShards(c.slice), s.expired()
+	s.comparing = c
+	s.next = (s.next + 1) % s.slices
+	shards := s.toShards(c.slice)
+	expired := s.expired()
 	go func() {
 		defer close(c.done)
 		defer closeViews(views)
@@ -347,20 +364,22 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 	return 0, false
 }
 
-// endComparison stops the comparison, if one runs. If it has found a difference, its slice becomes unsure.
+// endComparison stops any running comparison. If it has found a difference, its slice is marked as dirty.
 func (s *standby) endComparison() {
 	if c := s.comparing; c != nil {
 		c.stop()
 		<-c.done
-		if c.err == nil && !c.equal { // after an error the slice waits for its next turn
-			s.unsure[c.slice] = true
+		// After an error, the slice is simply compared again in the next cycle.
+		if c.err == nil && !c.equal {
+			s.dirty[c.slice] = true
 		}
-		s.comparing, s.nextAt = nil, time.Now().Add(max(comparePause, compareRest*time.Since(c.began)))
+		s.comparing = nil
+		s.nextAt = time.Now().Add(max(comparePause, comparePauseFactor*time.Since(c.began)))
 	}
 }
 
-// raiseVersions makes the cluster continue above all versions that clients may know from the primary. As it reaches all
-// shards, it also makes all groups refuse an earlier follower.
+// raiseVersions raises the cluster's versions above any that clients may know from the primary. Because it writes to
+// every shard, it also fences off earlier followers.
 func (s *standby) raiseVersions(ctx context.Context) error {
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(changesAtOnce)
@@ -382,8 +401,8 @@ func (s *standby) raiseVersions(ctx context.Context) error {
 	return nil
 }
 
-// settle ends the transactions that were under way at the mirror's cut. The next send has their results. It can be
-// repeated.
+// settle resolves the transactions that were in progress at the mirror's cut. The next send delivers the results. It is
+// safe to repeat.
 func (s *standby) settle() error {
 	s.endComparison()
 	if s.settled {

@@ -10,11 +10,11 @@ import (
 // TestUnsentNamesAreBounded: their slice is compared instead, and no other.
 func TestUnsentNamesAreBounded(t *testing.T) {
 	s := newStandby(&Target{loader: &loader{total: 2}}, &Mirror{Last: &Record{Shards: 4}})
-	clear(s.unsure)
+	clear(s.dirty)
 	for i := range 20 {
 		s.addNames(map[shardmap.ShardID]map[string]struct{}{3: {strconv.Itoa(i): {}}}, 5)
 	}
-	if len(s.names[3]) > 6 || !s.unsure[1] || s.unsure[0] {
-		t.Errorf("names %v, unsure %v", s.names, s.unsure)
+	if len(s.names[3]) > 6 || !s.dirty[1] || s.dirty[0] {
+		t.Errorf("names %v, unsure %v", s.names, s.dirty)
 	}
 }

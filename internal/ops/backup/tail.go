@@ -13,27 +13,31 @@ import (
 // LookEvery is how often followers of an archive look for new records.
 const LookEvery = 100 * time.Millisecond
 
-// listAllAfter is how long an archive may seem to be silent until all names are listed. A record has an earlier name
-// than others if it is a whole backup, or if the clocks were put back.
+// listAllAfter is how long tail waits for a new record before it lists all names. A new record can sort before the last
+// one if it is a whole backup, or if the clocks were set back.
 const listAllAfter = 10 * time.Second
 
 // listAllEvery is how often all names are listed anyway, so that those of deleted records are forgotten.
 const listAllEvery = time.Hour
 
-// tail finds the records that a cluster adds to a place. It usually lists only the names after the last one.
+// tail finds the records that a cluster adds to a location. It usually lists only the names after the last record.
 type tail struct {
 	from    *repository.Repository
 	cluster string
 	seen    map[string]bool
-	after   string    // the name of the last record without a state
-	heard   time.Time // when it has last found a record, or listed all names
-	listed  time.Time // when it has last listed all names
+	// after is the name of the last record that starts with logPrefix.
+	after string
+	// heard is when tail last found a record or listed all names.
+	heard time.Time
+	// listed is when tail last listed all names.
+	listed time.Time
 }
 
-// newTail finds the records that are not among some names.
+// newTail returns a tail that treats the given names as already seen.
 func newTail(from *repository.Repository, cluster string, names []string) *tail {
 	t := &tail{from: from, cluster: cluster, seen: make(map[string]bool), after: logPrefix}
-	t.heard, t.listed = time.Now(), time.Now()
+	t.heard = time.Now()
+	t.listed = time.Now()
 	for _, name := range names {
 		t.seen[name] = true
 		if strings.HasPrefix(name, logPrefix) {
@@ -43,10 +47,11 @@ func newTail(from *repository.Repository, cluster string, names []string) *tail 
 	return t
 }
 
-// next returns the records that it has not returned before, in the order of their cuts. With all, it misses none.
+// next returns new records, sorted by cut. If all is true, it lists all names, and so misses no record.
 func (t *tail) next(ctx context.Context, all bool) ([]*Record, error) {
 	after := t.after
-	if all = all || time.Since(t.heard) > listAllAfter || time.Since(t.listed) > listAllEvery; all {
+	all = all || time.Since(t.heard) > listAllAfter || time.Since(t.listed) > listAllEvery
+	if all {
 		after = ""
 	}
 	names, err := t.from.NamesAfter(ctx, after)

@@ -18,13 +18,13 @@ import (
 // freezeTimeout is how long a take-over waits for the archive to show that the primary is frozen.
 const freezeTimeout = 30 * time.Second
 
-// followerDeadAfter is how long a follower may not report until a take-over does its work.
+// followerDeadAfter is how long a follower may be silent before a take-over does the follower's work itself.
 const followerDeadAfter = 3 * reportEvery
 
 // ErrNotFrozen means that a take-over could lose writes.
 var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
 
-// errNoArchive means that a location has nothing of a cluster.
+// errNoArchive means that a location has no records of a cluster.
 var errNoArchive = errors.New("no backup")
 
 // TakeOverOptions are the options of TakeOver.
@@ -33,7 +33,7 @@ type TakeOverOptions struct {
 	Archive Location
 	// AcceptLoss takes over from a primary that is not frozen, even if the archive is damaged or lost.
 	AcceptLoss bool
-	// GoBack, with AcceptLoss, goes back before damaged files even if the standby has much later writes.
+	// GoBack, with AcceptLoss, rolls back to before damaged files even if that discards many of the standby's writes.
 	GoBack bool
 	// IgnoreArchive, with AcceptLoss, opens the standby with what it has.
 	IgnoreArchive bool
@@ -41,19 +41,19 @@ type TakeOverOptions struct {
 
 // TakeOverResult says what a take-over has achieved.
 type TakeOverResult struct {
-	// Last is the last record that the standby certainly has. What was written after it is lost, unless it is Frozen.
-	// Without such a record only its time is set. It is nil if an earlier take-over has opened the standby without
-	// the archive.
+	// Last is the last record that the standby is known to have. Later writes are lost, unless Last.Frozen is true. If
+	// the record itself is not available, only ClusterID and Cut are set. Last is nil if an earlier take-over has
+	// opened the standby without the archive.
 	Last *Record
-	// SawFreeze is true if the freeze still lasted when this run claimed the location.
+	// SawFreeze is true if the primary was still frozen when this run claimed the location.
 	SawFreeze bool
 	// Warnings are sentences for the operator.
 	Warnings []string
 }
 
-// TakeOver makes the standby replace its primary, and returns when it serves. Without AcceptLoss, it changes nothing
-// before the archive has shown that the primary is frozen. If no follower runs, f does that work itself. It sets f.From,
-// and can be repeated.
+// TakeOver makes the standby replace its primary, and returns when the standby is serving. Without AcceptLoss, it
+// changes nothing until the archive shows that the primary is frozen. If no follower is running, TakeOver does the
+// follower's work itself. It sets f.From, and is safe to repeat.
 func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverResult, err error) {
 	f.takeOver = o
 	state, err := f.identify(ctx)
@@ -126,11 +126,12 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	return f.conclude(ctx, nil)
 }
 
-// conclude checks a standby that has opened after a claim. before is as in reached.
+// conclude checks a standby that has opened after a claim, and builds the result. It passes before to f.reached.
 func (f *Follower) conclude(ctx context.Context, before *Record) (r TakeOverResult, err error) {
 	complete, err := wasCompleted(ctx, f.Standby, f.primary)
 	if err == nil && !complete {
-		if _, err := lastRecord(ctx, f.From, f.own); errors.Is(err, errNoArchive) { // Otherwise the cluster is in use.
+		// A cluster that has stored records of its own is in use, and must not be marked as abandoned.
+		if _, err := lastRecord(ctx, f.From, f.own); errors.Is(err, errNoArchive) {
 			// Without this note, taking the location back needs --accept-loss.
 			_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Abandoned = true })
 		}
@@ -154,8 +155,8 @@ const switchOffAdvice = "Switch the old primary off, or both clusters take write
 
 var errAbandoned = errors.New("the standby was abandoned, so this cluster does not have the keys of the primary")
 
-// reached returns the last record that the standby certainly has. before is the last one before the claim, nil if that
-// is not known. The archive may have saved one more after the follower had finished.
+// reached returns the last record that the standby is known to have. before is the last record before the claim, or nil
+// if it is unknown. It is preferred, because the archive may have saved another record after the follower finished.
 func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error) {
 	claim, err := f.From.Ownership(ctx)
 	switch {
@@ -172,7 +173,7 @@ func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error)
 	return before, nil
 }
 
-// afterClaim adds to an error what it means once the location is claimed.
+// afterClaim adds advice to an error that occurred after the location was claimed.
 func (f *Follower) afterClaim(err error) error {
 	if errors.Is(err, errTakenBack) || errors.Is(err, errNoArchive) {
 		return err
@@ -187,7 +188,8 @@ func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, e
 	if err != nil || m.Level < protocol.Level4 {
 		return false, err
 	}
-	// Open groups refuse this step, but say what they have restored. One is enough: groups may have been added since.
+	// Open groups refuse this step, but report whether they were restored. One such group is enough, because others may
+	// have been added since.
 	var complete atomic.Bool
 	err = eachDataGroup(m, func(id raft.GroupID) error {
 		a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: unknownLag.Milliseconds()})
@@ -206,7 +208,8 @@ func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, e
 // last record before that, or nil if an earlier run has claimed the location.
 func (f *Follower) claim(ctx context.Context) (*Record, error) {
 	for try := 1; ; try++ {
-		current, err := f.ownership(ctx) // This must come before the proof of the freeze; see Thaw.
+		// Read the ownership before verifying the freeze; see thaw.go.
+		current, err := f.ownership(ctx)
 		if err != nil {
 			return nil, unreadError{err}
 		}
@@ -226,7 +229,8 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 			if last, err = awaitFreeze(ctx, f.From, last); err != nil {
 				return nil, err
 			}
-			if last.Freeze != "" && last.Freeze != protocol.Frozen { // That has happened at another location.
+			if last.Freeze != "" && last.Freeze != protocol.Frozen {
+				// The primary was replaced or exported through another location.
 				return nil, fmt.Errorf("the primary is %s. If that successor is not in use, add --accept-loss",
 					protocol.FreezeText(last.Freeze))
 			}
@@ -242,24 +246,29 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 	}
 }
 
-// awaitFreeze waits for a frozen record that the archive has begun after the call, and returns it. last is the latest
-// one at the call. An earlier record proves nothing, because the freeze may have been undone since. That includes the
-// first new one, which may have been on its way for long. Nor does a backup beside the archive count, because a Mirror
-// may pass over it.
+// awaitFreeze waits for a frozen record that the archive started after this call, and returns it. last is the latest
+// record at the time of the call.
+//
+// Older records prove nothing, because the freeze may have been undone since. The first new record may also have been
+// started long ago, so awaitFreeze waits for the second. Separate backups do not count, because a Mirror may skip them.
 func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record) (*Record, error) {
 	names, err := from.Names(ctx)
 	if err != nil {
 		return nil, err
 	}
-	t, why, found := newTail(from, last.ClusterID, names), "it has stored nothing. Start flotilla backup archive at the primary", 0
+	t := newTail(from, last.ClusterID, names)
+	why := "it has stored nothing. Start flotilla backup archive at the primary"
+	found := 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
 		records, err := t.next(ctx, false)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range records {
-			if r.Archived && r.Cut > last.Cut { // joined records are new, too
-				last, why = r, "it stores records too seldom. Run it with --every 1s"
+			// Compare the cuts, because joining old records also produces a new name.
+			if r.Archived && r.Cut > last.Cut {
+				last = r
+				why = "it stores records too seldom. Run it with --every 1s"
 				found++
 			}
 		}
@@ -278,7 +287,9 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record)
 
 // awaitFollower waits until the standby is open, or no follower reports any more.
 func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
-	reported, heard, said := int64(0), time.Now(), false
+	reported := int64(0)
+	heard := time.Now()
+	said := false
 	for began := heard; ; {
 		if !said && time.Since(began) > waitsAfter {
 			said = true
@@ -293,7 +304,8 @@ func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
 			if f.claimed && f.isTakenBack(ctx) {
 				return false, errTakenBack
 			}
-			reported, heard = closed.GetReported(), time.Now()
+			reported = closed.GetReported()
+			heard = time.Now()
 		}
 		if time.Since(heard) > followerDeadAfter {
 			return false, nil
@@ -312,7 +324,7 @@ func (f *Follower) isTakenBack(ctx context.Context) bool {
 	return err == nil && owner == f.primary
 }
 
-// awaitOpening waits while a follower reports, and otherwise follows itself.
+// awaitOpening waits for the follower to open the standby. If no follower reports, it runs one itself.
 func (f *Follower) awaitOpening(ctx context.Context) error {
 	if open, err := f.awaitFollower(ctx); open || err != nil {
 		return err
@@ -320,15 +332,17 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
 	primary := f.primary
 	err := f.Run(ctx)
-	f.primary = primary // Run finds none if the standby has just opened
+	// Run clears f.primary if the standby has just opened.
+	f.primary = primary
 	if closed, failed := Closed(ctx, f.Standby); err != nil && failed == nil && closed == nil {
-		return nil // the follower was only slow, and has opened the standby
+		// The follower was only slow, and has opened the standby.
+		return nil
 	}
 	return err
 }
 
-// lastRecord returns the latest record of a cluster, by the order of names. It loads only a few, and passes
-// over damaged ones.
+// lastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
+// ones.
 func lastRecord(ctx context.Context, from *repository.Repository, cluster string) (last *Record, err error) {
 	names, err := from.Names(ctx)
 	if err != nil {
@@ -341,11 +355,12 @@ func lastRecord(ctx context.Context, from *repository.Repository, cluster string
 			if err != nil {
 				return nil, err
 			}
-			if records = Of(cluster, records); len(records) == 0 {
+			records = Of(cluster, records)
+			if len(records) == 0 {
 				continue
 			}
-			// The records of an archive come second. They count unless a backup is much later, as for a Mirror.
-			if r := records[0]; last == nil || r.Cut > last.Cut || last.isBeside(r) {
+			// The second pass sees the archive's records. As in a Mirror, they win unless a backup is much later.
+			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
 				last = r
 			}
 			break

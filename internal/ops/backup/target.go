@@ -18,32 +18,36 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// ClockMargin is how far a held clock stays behind the time of the source that has been applied.
+// ClockMargin is how far a held clock stays behind the source's time at the last applied write.
 const ClockMargin = time.Minute
 
-// changesAtOnce is how many requests with records a Writer has under way.
+// changesAtOnce limits the requests that a Writer has in flight.
 const changesAtOnce = 32
 
-// importBytes is further memory for the Writer of an import. Its records go to all shards in turn, so with less it
-// would send only a few dozen in a request.
+// importBytes is extra buffer memory for the Writer of an import. Its records arrive in no shard order, so with less
+// memory each request would carry only a few dozen.
 const importBytes = 88 << 20
 
-// Target is a cluster that is closed for an import or a follower, with a held clock. Hold may be called at any time.
-// Clear and Writers must follow one another.
+// Target is a cluster that is closed for an import or a follower. Its clock is held: it advances only as far as Hold
+// allows, so that keys do not expire early. Hold may be called at any time. Calls of Clear and the lifetimes of Writers
+// must not overlap.
 type Target struct {
 	*loader
-	closed *shardmap.Map // has all groups that were closed
-	// Complete says that an earlier attempt had called MarkComplete. Some groups may be open. Only Open is left to do.
+	// closed is a shard map with all groups that were closed.
+	closed *shardmap.Map
+	// Complete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
+	// called.
 	Complete bool
 }
 
-// CloseForImport closes a cluster without keys, or continues with one that is closed under this name. Clients may
-// read, and only those of ImportRand may write. The clock is held at until (unix ms), or later if it was already.
+// CloseForImport closes an empty cluster, or continues with one that is already closed under this name. All clients may
+// read, but only those created with ImportRand may write. The clock is held at until (Unix ms), unless it is already
+// held at a later time.
 func CloseForImport(ctx context.Context, cluster Cluster, name string, until int64) (*Target, error) {
 	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, until)
 }
 
-// ImportRand returns the client.Options.Rand of a client whose writes pass during an import.
+// ImportRand returns the client.Options.Rand for a client that may write during an import.
 func ImportRand(name string) func() uint64 {
 	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
 }
@@ -57,15 +61,19 @@ func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Cl
 	if err != nil {
 		return nil, err
 	}
-	l.total, l.reason, l.until = len(m.Shards), why, max(until, 1)
+	l.total = len(m.Shards)
+	l.reason = why
+	l.until = max(until, 1)
 	t := &Target{loader: l, closed: m}
-	if t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK); t.Complete {
+	t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	if t.Complete {
 		return t, nil
 	}
 	if err == nil {
 		t.closed, err = l.closeAll(ctx, m)
 	}
-	if errors.Is(err, errRefused) { // clients may have written to some groups after others were closed
+	if errors.Is(err, errRefused) {
+		// Clients may have written to some groups after others were closed.
 		_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
 		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
 	}
@@ -83,8 +91,8 @@ func needsLevel4(m *shardmap.Map) error {
 	return nil
 }
 
-// closeAll closes all groups, also those that are founded meanwhile. It returns a map without others. Later ones get no
-// shards, because closed groups give none away.
+// closeAll closes all groups, including any that are created meanwhile. It returns a shard map in which all data groups
+// are closed. Groups created later get no shards, because closed groups give none away.
 func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, error) {
 	for {
 		if _, err := l.stepAll(ctx, m, flotillav1.CloseRequest_CLOSE); err != nil {
@@ -99,7 +107,8 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 			_, known := m.Group(g.ID)
 			founded = founded || !known
 		}
-		if m = next; !founded {
+		m = next
+		if !founded {
 			return m, nil
 		}
 		l.mu.Lock()
@@ -111,17 +120,18 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 // Shards is the number of shards of the cluster.
 func (t *Target) Shards() int { return t.total }
 
-// unknownLag leaves the lag as it was reported last. If there is none, it counts from now.
+// unknownLag keeps the last reported lag. If none has been reported, the lag is measured from now.
 const unknownLag = -time.Millisecond
 
-// Hold lets the clock go on to until (unix ms), and reports how far the cluster is behind its source. The clock never
-// goes back. It fails if the cluster is no longer closed under this name.
+// Hold lets the cluster's clock advance to until (Unix ms), and tells the cluster how far it lags behind its source.
+// The clock never goes back. Hold fails if the cluster is no longer closed under this name.
 func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error {
 	_, err := t.hold(ctx, until, lag, nil)
 	return err
 }
 
-// hold is Hold with the report of a follower. finishing says that a take-over wants it to finish without the archive.
+// hold is like Hold, and also sends a follower's report. finishing is true if a take-over has asked the follower to
+// finish without the archive.
 func (t *Target) hold(ctx context.Context, until int64, lag time.Duration,
 	report *flotillav1.StandbyReport) (finishing bool, err error) {
 	var asked atomic.Bool
@@ -179,21 +189,23 @@ func (t *Target) MarkComplete(ctx context.Context) error {
 // Open marks the cluster as complete, releases its clock, and opens it to all clients.
 func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closed) }
 
-// roundsApart is how far an import begins above the rounds of an earlier one, which may still run.
+// roundsApart is the gap between an import's first round and the rounds of an earlier import, which may still be
+// running.
 const roundsApart = 1 << 20
 
-// rounds numbers the steps in which a Target is written; see flotillav1.LoadRequest.
+// rounds issues the fencing tokens for writes to a Target. See flotillav1.LoadRequest.
 type rounds struct{ last, firstGrant atomic.Uint64 }
 
-// A group grants each follower roundsOfGrant rounds, as its state machine defines. The follower uses one of their
-// parts. It leaves the upper half unused, so that the next grant is far above.
+// A group's state machine grants each follower a range of roundsOfGrant rounds. The follower divides the range into
+// partsOfGrant parts, and uses one from the lower half, so that the next grant is far above its rounds.
 const (
 	roundsOfGrant = 1 << 36
 	partsOfGrant  = 256
 )
 
-// granted takes rounds that a group has granted, if they are the highest so far. Two followers that overtake each other
-// may get the same highest grant from different groups. So what the first group has granted chooses the part.
+// granted adopts a range that a group has granted, if it is the highest so far. Two racing followers may get the same
+// highest range from different groups. Their grants from the first group always differ, so that grant selects the part
+// of the range.
 func (r *rounds) granted(round uint64) {
 	r.firstGrant.CompareAndSwap(0, round)
 	part := r.firstGrant.Load() / roundsOfGrant % (partsOfGrant / 2)
@@ -202,7 +214,7 @@ func (r *rounds) granted(round uint64) {
 
 func (r *rounds) next() uint64 { return r.last.Add(1) }
 
-// saw makes later rounds higher than one that a group has seen.
+// saw ensures that later rounds are higher than the given one.
 func (r *rounds) saw(round uint64) {
 	for last := r.last.Load(); round > last && !r.last.CompareAndSwap(last, round); {
 		last = r.last.Load()
@@ -215,7 +227,8 @@ type Writer struct {
 	sends  *errgroup.Group
 	shards int
 
-	mu  sync.Mutex // guards out
+	// mu guards out.
+	mu  sync.Mutex
 	out outbox
 }
 
@@ -237,8 +250,8 @@ func (t *Target) Writer(ctx context.Context) *Writer {
 	return w
 }
 
-// Put stores a record: a key or a page, under its stored name. It copies the bytes. It waits if many requests are under
-// way, and fails if one has failed.
+// Put queues a copy of a key or page, under its stored name. It blocks while too many requests are in flight, and fails
+// if one of them has failed.
 func (w *Writer) Put(r rebuild.Record) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -17,15 +17,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A planned take-over and the undoing of its freeze must not both succeed. They never talk to each other, so the
-// location decides:
+// A planned take-over and a thaw of the same freeze must not both succeed. The two commands do not communicate, so the
+// location arbitrates:
 //
-//  1. Thaw renames the freeze to protocol.Thawing. Records that begin later show no freeze, so a take-over that begins
-//     later cannot claim the location.
-//  2. It swaps the location's ownership for an equal one (revokeFreeze). A take-over that began earlier has read the old
-//     one, so its claim fails. If Thaw cannot write to the location, it waits for the archive, which does the same
-//     before it saves the first record without the freeze.
-//  3. It opens the groups.
+//  1. Thaw renames the freeze to protocol.Thawing. Records started after that show no freeze, so a later take-over
+//     cannot claim the location.
+//  2. Thaw rewrites the location's ownership unchanged (revokeFreeze). An earlier take-over has read the old version,
+//     so its compare-and-swap fails. If Thaw cannot write to the location, it waits for the archive, which does the
+//     same before it saves its first record without the freeze.
+//  3. Thaw opens the groups.
 
 // errExported means that an export has finished during the current freeze.
 var errExported = errors.New("an export of this cluster has finished, so programs may be writing to the Redis")
@@ -57,7 +57,8 @@ func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
 		t.names[id] = c.GetName()
 	}
 	if o.AcceptLoss {
-		_, _ = t.revokeEverywhere(ctx) // This removes the note of an export, if the location can be reached.
+		// Clear any mark of a finished export, at the locations that can be reached.
+		_, _ = t.revokeEverywhere(ctx)
 	} else if err := t.excludeSuccessors(ctx); err != nil {
 		return fmt.Errorf("%w. The cluster stays frozen, so that only one side takes writes. If you are sure that "+
 			"no successor is in use, add --accept-loss", err)
@@ -72,7 +73,8 @@ type thaw struct {
 	m       *shardmap.Map
 	// names has the name of each frozen group's freeze.
 	names map[raft.GroupID]string
-	// successor is the cluster that the groups name as their replacement, until a location shows that it was given back.
+	// successor is the cluster that has replaced this one, according to the groups. It is cleared if a location turns
+	// out to have been given back.
 	successor string
 	// reached has the names of the locations at which the freeze has been revoked.
 	reached []string
@@ -80,7 +82,7 @@ type thaw struct {
 	oldNodes bool
 }
 
-// stepFrozen sends a step to each frozen group, with its entry of names.
+// stepFrozen sends a step to each frozen group, under the name of that group's freeze.
 func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step) error {
 	return eachDataGroup(t.m, func(id raft.GroupID) (err error) {
 		if name, frozen := t.names[id]; frozen {
@@ -156,7 +158,8 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 		if last := left[name]; last.GetFrozen() || last.GetCut() == 0 {
 			return fmt.Errorf("%s. %s", problem, advice)
 		}
-		if t.Warn != nil { // The location has never shown this freeze.
+		if t.Warn != nil {
+			// The location has never shown this freeze, so no planned take-over can have succeeded.
 			if err := t.Warn(problem); err != nil {
 				return err
 			}
@@ -257,7 +260,7 @@ func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string
 	}
 }
 
-// awaitArchives waits for the next record without a freeze of each archive in left, and then removes it from there.
+// awaitArchives waits for each archive in left to save a new record without the freeze, and removes those that do.
 func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.KnownArchive) error {
 	var patience time.Duration
 	for _, a := range left {
@@ -279,7 +282,8 @@ func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.Kn
 			case now.GetCut() <= before.GetCut():
 			case now.GetExported():
 				return errExported
-			case before.GetCut() == 0, now.GetFrozen() && t.m.Level >= protocol.Level5: // It may be an earlier record.
+			case before.GetCut() == 0, now.GetFrozen() && t.m.Level >= protocol.Level5:
+				// The record may have been started before the thaw, so wait for another.
 				left[name] = now
 			default:
 				delete(left, name)

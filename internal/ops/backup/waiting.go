@@ -6,20 +6,26 @@ import (
 )
 
 const (
-	waitsAfter = 15 * time.Second // without an answer of a group, until the user gets a message
-	waitsEvery = 10 * time.Minute // until the user gets it again
+	// waitsAfter is how long a stall must last before the user is told.
+	waitsAfter = 15 * time.Second
+	// waitsEvery is how often the message is repeated.
+	waitsEvery = 10 * time.Minute
 )
 
-// waiting reports to the user what an archive waits for: once, then seldom, and when it goes on.
+// waiting tells the user about stalls of an archive or follower: when they start, periodically, and when they end.
 type waiting struct {
-	report func(reason error, waited time.Duration) // reason nil: it goes on
+	// report is called with a nil reason when the stall ends.
+	report func(reason error, waited time.Duration)
 
-	mu              sync.Mutex   // guards what follows
-	who             map[any]bool // that wait
-	since, reported time.Time    // reported is zero if nothing waits
+	// mu guards the fields below.
+	mu sync.Mutex
+	// who is the set of stalled components.
+	who map[any]bool
+	// since is when the stall started, and reported is when it was last reported.
+	since, reported time.Time
 }
 
-// note says that who waits, and why.
+// note records that a component is stalled, and why.
 func (w *waiting) note(who any, reason error) {
 	if w == nil {
 		return
@@ -27,7 +33,9 @@ func (w *waiting) note(who any, reason error) {
 	now := time.Now()
 	w.mu.Lock()
 	if len(w.who) == 0 {
-		w.who, w.since, w.reported = make(map[any]bool), now, time.Time{}
+		w.who = make(map[any]bool)
+		w.since = now
+		w.reported = time.Time{}
 	}
 	w.who[who] = true
 	due := now.Sub(w.reported) >= waitsEvery
@@ -41,7 +49,7 @@ func (w *waiting) note(who any, reason error) {
 	}
 }
 
-// over says that who does not wait any more.
+// over records that a component is no longer stalled.
 func (w *waiting) over(who any) {
 	if w == nil {
 		return
@@ -49,7 +57,8 @@ func (w *waiting) over(who any) {
 	w.mu.Lock()
 	waited := w.who[who]
 	delete(w.who, who)
-	last, since := waited && len(w.who) == 0, w.since
+	last := waited && len(w.who) == 0
+	since := w.since
 	w.mu.Unlock()
 	if last {
 		w.report(nil, time.Since(since))

@@ -38,8 +38,8 @@ func TestTheLogIsReadOverASlowLink(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if c.slowness != 0 {
-			t.Errorf("on a quick link the slowness is still %d", c.slowness)
+		if c.timeout != 0 {
+			t.Errorf("on a quick link the slowness is still %d", c.timeout)
 		}
 	})
 }

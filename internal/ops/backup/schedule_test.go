@@ -11,7 +11,7 @@ import (
 
 // TestGroupsTakeTurns: the slices of a group come in their order, those of different groups at the same time.
 func TestGroupsTakeTurns(t *testing.T) {
-	turns := newTurns([]raft.GroupID{2, 2, 2, 3, 3, 4})
+	turns := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
 	if got, want := turns.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}

@@ -1,0 +1,51 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// sliceScheduler makes each group receive one slice at a time, in shard order. The nodes then write sorted data to
+// their disks. With concurrent slices, compactions would have to rewrite most of it.
+type sliceScheduler struct {
+	// groups has the target group of each slice.
+	groups []raft.GroupID
+	busy   map[raft.GroupID]chan struct{}
+}
+
+// newSliceScheduler returns a scheduler, given the target group of each slice.
+func newSliceScheduler(groups []raft.GroupID) *sliceScheduler {
+	t := &sliceScheduler{groups: groups, busy: make(map[raft.GroupID]chan struct{})}
+	for _, id := range groups {
+		t.busy[id] = make(chan struct{}, 1)
+	}
+	return t
+}
+
+// order returns all slices, interleaved so that neighbors belong to different groups where possible.
+func (t *sliceScheduler) order() []int {
+	order := make([]int, len(t.groups))
+	place := make([]int, len(t.groups))
+	before := make(map[raft.GroupID]int)
+	for i, id := range t.groups {
+		order[i] = i
+		place[i] = before[id]
+		before[id]++
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(place[a], place[b]) })
+	return order
+}
+
+// acquire waits until the slice's group is free. The caller must call end when it has written the slice.
+func (t *sliceScheduler) acquire(ctx context.Context, slice int) (end func(), err error) {
+	busy := t.busy[t.groups[slice]]
+	select {
+	case busy <- struct{}{}:
+		return func() { <-busy }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
