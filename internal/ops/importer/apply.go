@@ -12,17 +12,18 @@ import (
 )
 
 const (
-	// lookEvery is how often an idle stream looks whether its position is still its own.
-	lookEvery = time.Second
+	// positionCheckEvery is how often an idle applier checks that it still owns its position.
+	positionCheckEvery = time.Second
 	// commitTarget is how long a transaction should take at most, so that it does not time out. Large ones catch up
 	// faster, because much of their cost is fixed.
 	commitTarget = requestTimeout / 2
-	// stepsMin is the size of the first transaction, and the least to which slow ones shrink.
+	// stepsMin is the number of steps in the first transaction, and the lower bound for resize.
 	stepsMin = 256
-	// aloneTries is how often a command may fail alone. A leader that has just been elected may refuse it wrongly.
+	// aloneTries is how often a single command is tried in a transaction of its own. A newly elected leader may refuse
+	// it wrongly.
 	aloneTries = 3
-	// announcedBytes is the size beyond which a transaction gets so much extra time that it may outlast quietTime.
-	// Only a large command can make it so large.
+	// announcedBytes is the size above which a transaction must be announced first, because its timeout may exceed
+	// quietTime. Only a single large command can make a transaction this large.
 	announcedBytes = 2 * stepBytesMax
 )
 
@@ -31,29 +32,38 @@ type applier struct {
 	*stream
 	queue queue
 	guard evictionGuard
-	at    position // as it is stored
+	// at is the position as last read from the cluster.
+	at position
 
-	wanted int // steps in a transaction; see resize
-	most   int // also within a transaction of the source. It halves after a failure, and doubles after a success
+	// wanted is the target number of steps in a transaction. See resize.
+	wanted int
+	// stepLimit is the hard limit of steps, which may split a transaction of the source. It halves after a failure, and
+	// doubles after a success.
+	stepLimit int
 
-	announced bool // since the last attempt
+	// announced is true if announce has run since the last attempt.
+	announced bool
 
-	failures int       // in a row
-	alone    int       // of them, with a single step
-	since    time.Time // of the first of them
+	// failures counts the consecutive failed attempts.
+	failures int
+	// alone counts those failures that had a single step.
+	alone int
+	// since is the time of the first of those failures.
+	since time.Time
 }
 
-// apply commits what the spool has and will get. It begins at a position of this process.
+// apply commits the commands in the spool as they arrive. It starts at the given position, which this process must own.
 func (s *stream) apply(ctx context.Context, at position) (err error) {
-	a := applier{stream: s, at: at, wanted: stepsMin, most: stepsMax}
+	a := applier{stream: s, at: at, wanted: stepsMin, stepLimit: stepsMax}
 	a.queue = queue{take: s.spool.take, slots: s.slots, end: at.cursor}
 	a.guard = evictionGuard{stream: s, count: at.Evictions}
 	defer a.guard.close()
 	for err == nil {
-		arrived, known := s.spool.size(), len(a.queue.lacking)
+		arrived := s.spool.size()
+		known := len(a.queue.lacking)
 		a.queue.fill()
 		s.im.warnOfLacking(a.queue.lacking[known:])
-		switch steps := a.queue.next(a.wanted, a.most); {
+		switch steps := a.queue.next(a.wanted, a.stepLimit); {
 		case len(steps) > 0 && a.mustAnnounce(steps):
 			err = a.announce(ctx)
 		case len(steps) > 0:
@@ -67,14 +77,15 @@ func (s *stream) apply(ctx context.Context, at position) (err error) {
 	return err
 }
 
-// idle waits for more commands. First it stores the new ID after a failover, or that there is no more, because Finish
-// waits for both. It also stores new replicas. The first handled bytes of the spool have nothing left to apply.
+// idle waits for more commands. If the stored position has an outdated replication ID, More flag or list of servers,
+// idle updates it instead, because Finish depends on these. handled is the number of bytes of the spool in which
+// nothing is left to apply.
 func (a *applier) idle(ctx context.Context, handled int64) error {
 	if _, start := a.link(); start.ID != a.at.ID || a.at.More || a.knownServers() != a.at.Servers {
 		return a.try(ctx, nil)
 	}
 	a.handled.Store(handled)
-	look := time.NewTimer(lookEvery)
+	look := time.NewTimer(positionCheckEvery)
 	defer look.Stop()
 	select {
 	case <-a.spool.grown:
@@ -86,24 +97,29 @@ func (a *applier) idle(ctx context.Context, handled int64) error {
 	}
 }
 
-// mustAnnounce reports whether the position may stand still for so long that Finish would take the stream for applied.
+// mustAnnounce reports whether the next commit may take so long that Finish would wrongly consider the stream fully
+// applied.
 func (a *applier) mustAnnounce(steps []step) bool {
 	return !a.at.More && !a.announced && (a.failures > 0 || bytesOf(steps) > announcedBytes)
 }
 
-// announce tries once to note in the position that there is more.
+// announce makes one attempt to set More in the stored position.
 func (a *applier) announce(ctx context.Context) error {
 	next := a.at
-	next.More, a.announced = true, true
-	_ = a.im.commit(ctx, a.index, a.at.version, next, nil) // if it fails, it is repeated after the next attempt
+	next.More = true
+	a.announced = true
+	// If this fails, announce runs again after the next attempt.
+	_ = a.im.commit(ctx, a.index, a.at.version, next, nil)
 	err := a.reload(ctx)
-	if a.at.Offset != next.Offset { // an earlier attempt has succeeded after all
+	if a.at.Offset != next.Offset {
+		// An earlier attempt has succeeded after all.
 		a.failures, a.alone = 0, 0
 	}
 	return err
 }
 
-// tryGuarded is like try, but stops before evictions. It stores their number, because the master may forget it.
+// tryGuarded is like try, but applies no steps if they may contain unexpected evictions. It still stores the eviction
+// count, because the master may reset its counter.
 func (a *applier) tryGuarded(ctx context.Context, steps []step) error {
 	evicted := a.guard.admit(ctx, steps)
 	if evicted != nil {
@@ -112,12 +128,15 @@ func (a *applier) tryGuarded(ctx context.Context, steps []step) error {
 	return cmp.Or(evicted, a.try(ctx, steps))
 }
 
-// try makes one attempt to commit steps. It returns nil also if there shall be another one.
+// try makes one attempt to commit steps. It returns nil on success, and also if the caller should retry.
 func (a *applier) try(ctx context.Context, steps []step) error {
 	server, start := a.link()
-	next, before := a.at, a.at.version
-	next.ID, next.Time = start.ID, a.gauge.read(time.Now()).source
-	next.More, a.announced = a.queue.hasMore(len(steps)), false
+	next := a.at
+	before := a.at.version
+	next.ID = start.ID
+	next.Time = a.gauge.read(time.Now()).source
+	next.More = a.queue.hasMore(len(steps))
+	a.announced = false
 	next.Servers = a.knownServers()
 	next.TLS = server.TLS != nil
 	next.Evictions = a.guard.count
@@ -135,8 +154,11 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 	if err := a.reload(ctx); err != nil {
 		return err
 	}
-	if a.at.version != before { // by this attempt, or by an earlier one that had no answer
-		a.most, a.failures, a.alone = min(2*a.most, stepsMax), 0, 0
+	if a.at.version != before {
+		// This attempt has succeeded, or an earlier one whose response was lost.
+		a.stepLimit = min(2*a.stepLimit, stepsMax)
+		a.failures = 0
+		a.alone = 0
 		return nil
 	}
 	if failure == nil {
@@ -169,13 +191,15 @@ func (a *applier) reload(ctx context.Context) (err error) {
 	return nil
 }
 
-// failed decides what follows an attempt without effect. The transaction may have been too large, or one of its
-// commands may have failed. Halving finds out in both cases.
+// failed handles an attempt that had no effect. Either the transaction was too large, or one of its commands failed.
+// Halving it cures the first problem, and isolates the command in the second.
 func (a *applier) failed(ctx context.Context, steps []step, failure error) error {
-	if a.failures++; a.failures == 1 {
+	a.failures++
+	if a.failures == 1 {
 		a.since = time.Now()
 	}
-	if a.most = max(len(steps)/2, 1); len(steps) == 1 {
+	a.stepLimit = max(len(steps)/2, 1)
+	if len(steps) == 1 {
 		a.alone++
 	}
 	refused := errors.Is(failure, client.ErrInvalid) && !errors.Is(failure, client.ErrDenied)

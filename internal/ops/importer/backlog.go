@@ -16,7 +16,7 @@ const (
 	backlogDefault = 1 << 20
 	// backlogMin is the size of the smallest backlog that Redis allows.
 	backlogMin = 16 << 10
-	// A backlog counts as small if it takes at most one part in backlogShare of maxmemory.
+	// A backlog counts as small if it takes at most 1/backlogShare of maxmemory.
 	backlogShare = 10
 )
 

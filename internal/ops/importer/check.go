@@ -13,13 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// namedMax is how many keys that cannot be stored are named. Further ones are counted.
+// namedMax is how many unsupported keys and commands are reported individually. The rest are only counted.
 const namedMax = 1000
 
-// smallBytes is the size in a file up to which a value always fits, however well it is compressed.
+// smallBytes is the encoded size up to which a value is certain to fit, however well it is compressed.
 const smallBytes = 32 << 10
 
-// findings collects all that stops an import, so that the operator learns of it in one run.
+// findings collects all problems that prevent an import, so that the operator sees them in one run.
 type findings struct {
 	im *Import
 	// namesAll lifts the limit of namedMax.
@@ -67,7 +67,7 @@ func (f *findings) err(ctx context.Context) error {
 	return err
 }
 
-// check reads dumps, and names all that the cluster cannot store.
+// check reads the dumps, and reports everything that the cluster cannot store.
 func (im *Import) check(ctx context.Context, dumps []*dump) error {
 	im.begin(Checking, sizeOf(dumps))
 	found := &findings{im: im}
@@ -79,7 +79,8 @@ func (im *Import) check(ctx context.Context, dumps []*dump) error {
 
 // checkDump records what is wrong with a dump. It calls see with each key that can be stored.
 func (f *findings) checkDump(ctx context.Context, d *dump, see func(*rdb.Key)) rdb.Extras {
-	beyond := make(map[uint64]int) // keys by database
+	// beyond counts the keys in each database that Flotilla does not have.
+	beyond := make(map[uint64]int)
 	x, err := f.im.walk(ctx, d, func(k *rdb.Key, size int64) error {
 		if k.Database >= keyname.Databases {
 			beyond[k.Database]++
@@ -106,7 +107,7 @@ func (f *findings) checkDump(ctx context.Context, d *dump, see func(*rdb.Key)) r
 	return x
 }
 
-// refusal says why a key cannot be stored, "" if it can. size is that in the file.
+// refusal returns the reason why a key cannot be stored, or "". size is the key's encoded size in the file.
 func (d *dump) refusal(k *rdb.Key, size int64) string {
 	if why := refuseName(int(k.Database), k.Name, d.slots); why != "" {
 		return why
@@ -121,7 +122,7 @@ func (d *dump) refusal(k *rdb.Key, size int64) string {
 	return ""
 }
 
-// refuseName says why there cannot be such a key, "" if there can.
+// refuseName returns the reason why a key name is not allowed, or "".
 func refuseName(database int, name []byte, in *slots) string {
 	switch {
 	case len(name) == 0:
@@ -130,7 +131,7 @@ func refuseName(database int, name []byte, in *slots) string {
 		return "its name is reserved"
 	case len(keyname.In(database, name)) > limits.KeyBytesMax:
 		return "its name is too long"
-	case !in.have(name):
+	case !in.contains(name):
 		return "its slot belongs to another master: " + slotsMustStay
 	}
 	return ""

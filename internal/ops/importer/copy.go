@@ -18,15 +18,21 @@ import (
 
 // dump is an RDB file in memory.
 type dump struct {
-	name  string // for messages
-	data  []byte // mapped
-	time  int64  // keys that expire until then are left out; unix ms
-	slots *slots // that its keys must be in; nil: any
+	// name identifies the dump in messages.
+	name string
+	// data is the memory-mapped file.
+	data []byte
+	// time is in Unix milliseconds. Keys that expire by then are skipped.
+	time int64
+	// slots has the hash slots that the keys must be in. nil allows all slots.
+	slots *slots
 
-	file     *rdb.File // after check
-	database int       // likewise; see rdb.Extras
+	// file is set when the dump is first read.
+	file *rdb.File
+	// database is set by checkDump, from rdb.Extras.Database.
+	database int
 
-	// flushes says which databases the commands that follow the dump in an AOF have emptied. Their keys are left out.
+	// flushes records the databases that later commands of the same AOF have flushed. Their keys are skipped.
 	flushes flushes
 	// isSpare is true if the file must outlive the process; see spare.go.
 	isSpare bool
@@ -34,17 +40,20 @@ type dump struct {
 	sparePath string
 }
 
-// Counts says how much a copy had.
+// Counts summarizes an imported copy.
 type Counts struct {
-	Keys, Bytes int64 // that were stored
-	Expired     int64 // keys that were left out
-	Earlier     bool  // nothing was stored, because an earlier run had done that
+	// Keys and Bytes count the stored data.
+	Keys, Bytes int64
+	// Expired counts the keys that were skipped because they had expired.
+	Expired int64
+	// Earlier is true if nothing was stored because an earlier run had already done so.
+	Earlier bool
 
 	// Commands is how many commands of AOFs were applied after the keys were stored.
 	Commands int64
 }
 
-// String tells the keys and bytes.
+// String formats the numbers of keys and bytes.
 func (n Counts) String() string {
 	if n.Keys == 1 {
 		return "1 key, " + bytesize.Text(n.Bytes)
@@ -75,7 +84,7 @@ func guarded(read func() error) (err error) {
 	return read()
 }
 
-// walk visits the keys of a dump, and counts its bytes as done.
+// walk visits the keys of a dump, and reports its progress.
 func (im *Import) walk(ctx context.Context, d *dump, visit func(*rdb.Key, int64) error) (x rdb.Extras, err error) {
 	before := int64(0)
 	err = guarded(func() (err error) {
@@ -88,7 +97,7 @@ func (im *Import) walk(ctx context.Context, d *dump, visit func(*rdb.Key, int64)
 			size := k.End - before
 			before = k.End
 			im.done.Add(size)
-			if err := ctx.Err(); err != nil || d.flushes.erase(0, int(k.Database)) {
+			if err := ctx.Err(); err != nil || d.flushes.erases(0, int(k.Database)) {
 				return err
 			}
 			return visit(k, size)
@@ -108,11 +117,11 @@ func sizeOf(dumps []*dump) (bytes int64) {
 	return bytes
 }
 
-// replace makes checked dumps the content of the cluster. own are the positions, which this process has claimed. It
-// returns those that are there in the end. They say that the cluster has no whole copy.
+// replace replaces the cluster's keys with those of the dumps, which must have been checked. own has the positions that
+// this process has claimed. replace returns the new positions, which still mark the copy as incomplete.
 //
-// A rival may claim the positions at any time, and then fences and clears the cluster too. So this process has the only
-// whole copy if its last fence holds, and the positions are still as it has left them after clearing.
+// Another importer may claim the positions at any time, and then also fences and clears the cluster. So this process's
+// copy is intact only if its last fence succeeds, and the positions are unchanged since it cleared the cluster.
 func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_ []position, n Counts, err error) {
 	im.begin(Writing, sizeOf(dumps))
 	own, err = im.swap(ctx, own, make([]position, len(own)))
@@ -120,7 +129,8 @@ func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_
 		return nil, n, err
 	}
 	if now, err := backup.FindImport(ctx, im.o.Nodes, Name); err != nil || now == nil || now.Complete {
-		return nil, n, cmp.Or(err, im.deletePositions(ctx), errRival) // the key was absent because the import had ended
+		// The import has already ended, which is why the position key was absent. Remove it again.
+		return nil, n, cmp.Or(err, im.deletePositions(ctx), errRival)
 	}
 	rank := own[0].version
 	im.target.Outrank(rank)
@@ -133,7 +143,8 @@ func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_
 	if err == nil {
 		n, err = im.write(ctx, dumps)
 	}
-	if err == nil { // also, no request that was repeated can arrive late
+	if err == nil {
+		// The last fence also blocks any late duplicates of our own requests.
 		err = im.target.Fence(ctx)
 	}
 	if err != nil && ctx.Err() == nil && errors.Is(im.target.Fence(ctx), backup.ErrOutranked) {
@@ -142,8 +153,8 @@ func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_
 	return own, n, err
 }
 
-// reclaim writes the first position again after the cluster was cleared. Of two processes that do so, the one with the
-// higher rank goes on, because the other one is fenced.
+// reclaim recreates the first position after the cluster was cleared. If two processes race, the one with the higher
+// rank wins, because the other is fenced off.
 func (im *Import) reclaim(ctx context.Context, rank uint64) (own []position, err error) {
 	for range claimTries {
 		old, err := im.readPosition(ctx, 0)

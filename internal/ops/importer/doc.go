@@ -1,11 +1,12 @@
-// Package importer moves the data of a Redis or Valkey into a cluster without keys. It runs in the process of the
-// command, not in the nodes.
+// Package importer moves the data of a Redis or Valkey server into an empty cluster. It runs in the command's process,
+// not in the nodes.
 //
 // # The copy
 //
-// A copy is an RDB file: one that the operator names, or one that a master sends as it would to a replica. It is read
-// twice. The first pass names all that cannot be stored. The second builds the records of each key, and sends them as
-// a restore does. Meanwhile the cluster is closed: clients may read, and its clock is held (see package backup).
+// A copy is an RDB file, either named by the operator or sent by a master as if to a replica. It is read twice. The
+// first pass reports everything that cannot be stored. The second builds the records of each key, and sends them as a
+// restore does. Meanwhile the cluster is closed: it is read-only for clients, and its clock is held (see package
+// backup).
 //
 // # The stream
 //
@@ -17,12 +18,13 @@
 //
 // # Positions
 //
-// Each transaction also compares and writes a position key, which says how much of the stream the cluster has. So each
-// command takes effect once and in order, whoever is killed. A node undoes the transaction if a command replies an
-// error. After every attempt the importer reads the key, and goes by that, not by the answer.
+// Each transaction also does a compare-and-swap on a position key, which records how much of the stream has been
+// applied. So each command takes effect exactly once and in order, even if processes are killed. A node rolls the
+// transaction back if a command returns an error. After every attempt, the importer reads the key instead of trusting
+// the response.
 //
-// The key also names the process that writes it. A new process puts its own name there, which ends an older one.
-// Records of a copy compare nothing. They are fenced instead, with a number that follows from the key's version.
+// The key also identifies the process that owns it. A new process claims the key, which stops the old one. Writes of a
+// copy do not check the key. They carry a fencing token instead, which is derived from the key's version.
 //
 // # A source that loses data
 //
@@ -41,7 +43,8 @@
 // # The end
 //
 // [Import.Finish] runs in another process. It makes the source refuse writes, waits until the positions have reached
-// the source's offsets, and seals the first one. Whoever finds the seal marks the groups as complete, deletes the
-// positions, and opens the cluster. The first mark is the decision. Until then the import can be abandoned.
-// The position of files is deleted only after the cluster has opened, so that a later run can recognize them.
+// the source's offsets, and seals the first position. Any process that sees the seal marks the groups as complete,
+// deletes the positions, and opens the cluster. Marking the first group is the commit point: until then, the import can
+// be abandoned. An import from files deletes its position only after the cluster has opened, so that a repeated run can
+// recognize the files.
 package importer

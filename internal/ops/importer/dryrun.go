@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// CheckFiles makes the checks of [Import.Files], and changes nothing. It continues after a problem, and returns all of
-// them in one error. The counts have no bytes.
+// CheckFiles runs the checks of [Import.Files] without changing anything. It continues after a problem, and returns all
+// problems in one error. Counts.Bytes is not set.
 func (im *Import) CheckFiles(ctx context.Context, from Files) (Counts, error) {
 	found := &findings{im: im, namesAll: true}
 	found.ok(im.findTarget(ctx))
@@ -36,7 +36,8 @@ func (im *Import) CheckLive(ctx context.Context, source remote.Server) (n Counts
 		return n, found.err(ctx)
 	}
 	var masters []*master
-	for i, shard := range l.shards { // One at a time, so that a single copy is on the disk.
+	// Check one master at a time, so that only one copy is on the disk.
+	for i, shard := range l.shards {
 		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); found.ok(err) {
 			m.index = i
 			masters = append(masters, m)
@@ -61,7 +62,8 @@ func (im *Import) findTarget(ctx context.Context) error {
 			return err
 		}
 	}
-	_, err = im.readPosition(ctx, 0) // The user may lack the right to use keys.
+	// Check that the user has the right to access keys.
+	_, err = im.readPosition(ctx, 0)
 	return err
 }
 
@@ -85,7 +87,8 @@ func (f *findings) checkMaster(ctx context.Context, m *master) (keys int64) {
 		f.im.note("WARNING: flotilla import finish will need --source-stopped, because %v", err)
 	}
 	f.ok(f.im.checkSource([]*master{m}))
-	if m.checkBacklog() != nil { // A dry run must not cause evictions, even if the import may.
+	if m.checkBacklog() != nil {
+		// A dry run must not cause evictions, even if the import may.
 		f.ok(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
 		return 0
 	}
@@ -96,7 +99,8 @@ func (f *findings) checkMaster(ctx context.Context, m *master) (keys int64) {
 	if !f.ok(err) {
 		return 0
 	}
-	link.Close() // Otherwise the master would buffer its writes during the check.
+	// Close the link now, or the master would buffer its writes during the check.
+	link.Close()
 	f.im.begin(Checking, int64(len(d.data)))
 	f.checkDump(ctx, d, func(*rdb.Key) { keys++ })
 	return keys

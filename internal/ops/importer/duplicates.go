@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// bucketBytes is how many bytes of the inputs share a bucket, unless that would take more than bucketsMax.
+	// There is one bucket for every bucketBytes of input, up to bucketsMax.
 	bucketBytes = 16 << 20
 	bucketsMax  = 512
 )
@@ -52,10 +52,11 @@ func (x *nameIndex) add(input int, name []byte) {
 	out := x.buckets[maphash.Bytes(x.seed, name)%uint64(len(x.buckets))].out
 	record := binary.LittleEndian.AppendUint32(out.AvailableBuffer(), uint32(input))
 	record = binary.LittleEndian.AppendUint32(record, uint32(len(name)))
-	_, _ = out.Write(append(record, name...)) // Flush returns the error again.
+	// Any error is reported later, by Flush.
+	_, _ = out.Write(append(record, name...))
 }
 
-// duplicates calls visit once for each further input that has a key.
+// duplicates calls visit whenever a key that occurs in one input occurs again in a later one.
 func (x *nameIndex) duplicates(ctx context.Context, visit func(name []byte, first, second int)) error {
 	for _, b := range x.buckets {
 		if err := ctx.Err(); err != nil {
@@ -79,7 +80,8 @@ func (b bucket) duplicates(visit func(name []byte, first, second int)) error {
 	defer unmapFile(data)
 	inputOf := make(map[string]int)
 	for len(data) > 0 {
-		input, end := int(binary.LittleEndian.Uint32(data)), 8+binary.LittleEndian.Uint32(data[4:])
+		input := int(binary.LittleEndian.Uint32(data))
+		end := 8 + binary.LittleEndian.Uint32(data[4:])
 		name := data[8:end]
 		if earlier, seen := inputOf[string(name)]; seen && earlier != input {
 			visit(name, earlier, input)

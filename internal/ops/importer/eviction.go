@@ -86,24 +86,26 @@ func (g *evictionGuard) admit(ctx context.Context, steps []step) error {
 
 // check returns an evictedError if the master answers, and has evicted keys unexpectedly.
 func (g *evictionGuard) check(ctx context.Context) error {
-	if !g.ask(ctx) {
+	if !g.refresh(ctx) {
 		return nil
 	}
 	g.count = g.im.countEvictions(g.count, g.master)
 	return g.count.check(g.master)
 }
 
-// ask renews what the guard knows about the present master, and reports whether that has answered.
-func (g *evictionGuard) ask(ctx context.Context) bool {
+// refresh reads the state of the current master, and reports whether it succeeded.
+func (g *evictionGuard) refresh(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, evictionTimeout)
 	defer cancel()
 	server, start := g.link()
-	if g.master != nil && g.master.ask(ctx) == nil && g.master.isMasterOf(start.ID) {
+	if g.master != nil && g.master.refresh(ctx) == nil && g.master.isMasterOf(start.ID) {
 		return true
 	}
 	g.close()
-	g.master, _ = dialServer(ctx, server) // If the master is gone, receive says so.
-	// If the position named a server that has restarted without its data, that server would pass for a copy.
+	// If the master is gone, stream.receive reports that.
+	g.master, _ = dialServer(ctx, server)
+	// Ignore a server that has restarted without its data. If the position recorded its run ID, it would later be
+	// mistaken for a server that still has the keys.
 	return g.master != nil && (g.master.knows(start.ID) || g.master.runID() == g.count.Server)
 }
 

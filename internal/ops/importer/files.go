@@ -29,8 +29,8 @@ var (
 	errOtherRun = errors.New("the cluster has the keys of another run of flotilla import")
 )
 
-// Files imports files, and opens the cluster. If a file is damaged or incomplete, or has what cannot be stored, the
-// cluster is not touched.
+// Files imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
+// contains unsupported data.
 func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
 	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
 	// closeCluster has to open them again.
@@ -52,7 +52,8 @@ func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
 	}
 	own, stored, err := v.checkEarlierImport(ctx, id)
 	switch {
-	case errors.Is(err, errOtherRun): // That run was complete, and whoever finds that out opens the cluster.
+	case errors.Is(err, errOtherRun):
+		// The other run was complete, and any process that notices this must open the cluster.
 		return n, cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and these files were not imported", err))
 	case err != nil:
 		return n, err
@@ -68,7 +69,8 @@ func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
 	return n, err
 }
 
-// id tells these files from others, whatever their order. It stands for the replication ID in the position.
+// id returns a fingerprint of the files that does not depend on their order. The position stores it in place of a
+// replication ID.
 func (v *inventory) id() (string, error) {
 	size, sum := int64(0), uint32(0)
 	err := guarded(func() error {

@@ -14,9 +14,12 @@ import (
 )
 
 const (
-	lagMax    = time.Second        // with more, Finish refuses
-	pauseMax  = 10 * time.Second   // for which the source refuses writes before Finish gives up
-	quietTime = 2 * requestTimeout // without progress, after which a stopped source counts as applied
+	// lagMax is the largest lag at which Finish starts to switch over.
+	lagMax = time.Second
+	// pauseMax is how long Finish keeps the source refusing writes before it gives up.
+	pauseMax = 10 * time.Second
+	// quietTime is how long a position must stay unchanged before a stopped source counts as fully applied.
+	quietTime = 2 * requestTimeout
 	pollEvery = 5 * time.Millisecond
 )
 
@@ -63,24 +66,26 @@ func (im *Import) noImport(ctx context.Context) error {
 	return errors.New(text + ", and none has finished: it was abandoned, or this is the wrong cluster")
 }
 
-// finishAgain completes the work of a Finish that has broken off after its seal.
+// finishAgain completes a Finish that was interrupted after it had sealed the import.
 func (im *Import) finishAgain(ctx context.Context, source remote.Server, positions []position, stopped bool) error {
 	if err := im.open(ctx); err != nil || stopped {
 		return err
 	}
 	masters, err := dialMasters(ctx, source)
-	defer hangUp(masters)
+	defer closeMasters(masters)
 	if err == nil && positions[0].sealed {
 		err = checkMasters(masters, positions)
 	}
-	if err == nil { // The clients of a wrong server must not be disconnected.
+	if err == nil {
+		// Make sure that these are the right servers, before disconnecting their clients.
 		err = checkRefusals(ctx, masters)
 	}
 	if err != nil {
 		return mayLackWrites(err)
 	}
 	for _, m := range masters {
-		if !positions[0].sealed && m.evicted() > 0 { // The counts were deleted with the positions.
+		if !positions[0].sealed && m.evicted() > 0 {
+			// The eviction counts were deleted with the positions, so use the master's own.
 			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evicted()))
 		}
 	}
@@ -90,7 +95,7 @@ func (im *Import) finishAgain(ctx context.Context, source remote.Server, positio
 // finishRunning switches over from a source that still takes writes.
 func (im *Import) finishRunning(ctx context.Context, source remote.Server, positions []position) error {
 	masters, err := dialMasters(ctx, source)
-	defer hangUp(masters)
+	defer closeMasters(masters)
 	if err == nil {
 		err = checkHistory(masters, positions)
 	}
@@ -160,22 +165,23 @@ func (im *Import) switchOver(ctx context.Context, masters []*master, positions [
 		err = undo[i].checkOwn(ctx, masters[i].conn)
 	}
 	if err != nil {
-		return im.putBack(ctx, undo, err)
+		return im.restoreSettings(ctx, undo, err)
 	}
 	if err = im.seal(ctx); err == nil {
 		err = im.open(ctx)
 	}
 	switch {
 	case errors.Is(err, errNoCopy), errors.Is(err, backup.ErrAbandoned):
-		return im.putBack(ctx, undo, err)
-	case err != nil: // the seal may be there, so the source must not take writes again
+		return im.restoreSettings(ctx, undo, err)
+	case err != nil:
+		// The import may be sealed, so the source must not accept writes again.
 		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
 	}
 	return im.retire(ctx, masters)
 }
 
-// retire disconnects the clients of the masters after the cluster has opened. Then it makes sure that the
-// masters still refuse writes: a Finish that has failed may have been about to put their settings back.
+// retire disconnects the masters' clients after the cluster has opened. It then checks that the masters still refuse
+// writes, because another, failed Finish may have restored their settings.
 func (im *Import) retire(ctx context.Context, masters []*master) error {
 	for _, m := range masters {
 		for _, kind := range []string{"normal", "pubsub"} {
@@ -196,9 +202,9 @@ func mayLackWrites(why error) error {
 	return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", why)
 }
 
-// putBack restores the settings of masters after a failure, also if that was an interrupt. It does not if another
-// Finish may have switched over. The masters know that too, so it does not need an answer from the cluster.
-func (im *Import) putBack(ctx context.Context, undo []settings, cause error) error {
+// restoreSettings restores the masters' settings after a failure or an interrupt, unless another Finish may have
+// switched over. The token at each master reveals that too, so this works even if the cluster does not respond.
+func (im *Import) restoreSettings(ctx context.Context, undo []settings, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
 	asking, stop := context.WithTimeout(ctx, requestTimeout)
@@ -218,10 +224,11 @@ func (im *Import) putBack(ctx context.Context, undo []settings, cause error) err
 // behindError means that await has run out of time.
 type behindError struct{ error }
 
-// await waits until the cluster has all that the masters have now, or all that they had less than lag ago.
+// await waits up to limit until the cluster has caught up with the masters' current offsets. If lag is positive, being
+// less than lag behind is enough.
 func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.Duration) error {
 	for _, m := range masters {
-		if err := m.ask(ctx); err != nil {
+		if err := m.refresh(ctx); err != nil {
 			return err
 		}
 		if err := m.checkRole(ctx); err != nil {
@@ -230,7 +237,8 @@ func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.
 	}
 	began := time.Now()
 	for i := 0; i < len(masters); {
-		late := time.Since(began) > limit // before reading, which may take long
+		// Check the time before the read, which may be slow.
+		late := time.Since(began) > limit
 		p, err := im.readPosition(ctx, masters[i].index)
 		switch m := masters[i]; {
 		case err != nil:

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// If a lagging replica is promoted, the source's history forks. The cluster has the last writes of the old master, and
-// the new master takes others. They cannot be merged, so the operator has to choose.
+// If a lagging replica is promoted, the source's history forks. The cluster has the last writes of the old master,
+// while the new master accepts different ones. The two cannot be merged, so the operator has to choose.
 
 // forkError means that a new master lacks writes that the cluster has.
 type forkError struct{ error }
@@ -42,7 +42,7 @@ func checkForks(masters []*master, positions []position) error {
 }
 
 // findFork returns the forkError of the first promoted replica in a survey that lacks writes of a position.
-func findFork(found []finding, p position) error {
+func findFork(found []surveyResult, p position) error {
 	for _, f := range found {
 		if f.err == nil && f.info["role"] == "master" && f.mayReplace(p) == nil && f.lacks(p) > 0 {
 			return f.checkFork(p)
@@ -61,7 +61,7 @@ func (im *Import) refuseForks(masters []*master, positions []position) error {
 	return err
 }
 
-// withForkAdvice adds to a forkError how to keep either side.
+// withForkAdvice adds advice to a forkError on how to keep either side.
 func withForkAdvice(fork error, positions []position) error {
 	return fmt.Errorf("%w. %s, which deletes nothing on either side. To keep the new master's keys instead, first "+
 		"save what you need from the cluster: flotilla import --accept-loss with the new master's address deletes "+
@@ -75,7 +75,8 @@ func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	if err != nil || im.o.AcceptLoss || positions[0].copying() || positions[0].sealed {
 		return err
 	}
-	safe, mayApply := make(map[int]string), false
+	safe := make(map[int]string)
+	mayApply := false
 	for i, p := range positions {
 		if i < len(masters) && (masters[i].id() == p.ID || p.hasEnded()) {
 			safe[i] = masters[i].server.Addr
@@ -99,7 +100,8 @@ func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	if err != nil {
 		return err
 	}
-	return im.checkResume(ctx, masters) // The cluster may have passed the fork in the meantime.
+	// Check again, because the cluster may have passed the fork in the meantime.
+	return im.checkResume(ctx, masters)
 }
 
 // stillReports reports whether another import shows within a few seconds that it is running.

@@ -6,33 +6,45 @@ import (
 )
 
 const (
-	samplesMax = 4096            // that are not applied yet. Beyond it, every other one is dropped
-	rateWindow = 5 * time.Second // over which the rate of a stream is measured
-	backlogMax = time.Hour       // a backlog that lasts longer is not worth a word
+	// samplesMax limits the pending samples. At the limit, every second one is dropped.
+	samplesMax = 4096
+	// rateWindow is the interval over which a stream's rate is measured.
+	rateWindow = 5 * time.Second
+	// backlogMax is the longest backlog duration that is worth reporting.
+	backlogMax = time.Hour
 )
 
-// sample says that a master's stream had all its writes until some time before an offset.
+// sample relates a time to a replication offset: all writes up to that time precede the offset.
 type sample struct {
 	offset int64
-	source int64     // that time by the master's clock, unix ms
-	local  time.Time // and by ours
+	// source is the time by the master's clock, in Unix milliseconds.
+	source int64
+	// local is the same time by this machine's clock.
+	local time.Time
 }
 
-// gauge finds the master's time of what has been applied. It has no clock.
+// gauge measures the lag, by mapping the applied offset to the master's time. It never reads the clock itself.
 type gauge struct {
-	mu      sync.Mutex // guards all
-	applied int64      // offset
-	reached sample     // the last one that is applied
-	guessed bool       // reached is only what was known at the start
-	ahead   []sample   // ascending
-	window  sample     // where the present rateWindow began
+	// mu guards all fields.
+	mu sync.Mutex
+	// applied is the offset up to which the stream has been applied.
+	applied int64
+	// reached is the latest sample whose offset has been applied.
+	reached sample
+	// guessed is true while reached is only the initial estimate.
+	guessed bool
+	// ahead holds the samples beyond the applied offset, in ascending order.
+	ahead []sample
+	// window is the sample at the start of the current rateWindow.
+	window  sample
 	backlog time.Duration
 }
 
-// reading is what a gauge shows.
+// reading is a snapshot of a gauge.
 type reading struct {
-	applied      int64
-	source       int64 // see sample
+	applied int64
+	// source is the master's time up to which all writes are applied, in Unix milliseconds.
+	source       int64
 	guessed      bool
 	lag, backlog time.Duration
 }
@@ -43,7 +55,7 @@ func (g *gauge) read(now time.Time) reading {
 	return reading{g.applied, g.reached.source, g.guessed, max(0, now.Sub(g.reached.local)), g.backlog}
 }
 
-// add takes a sample, and the size of the master's backlog.
+// add records a sample, and updates the estimate of how long the master's backlog lasts.
 func (g *gauge) add(s sample, backlogBytes int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -57,14 +69,14 @@ func (g *gauge) add(s sample, backlogBytes int64) {
 	g.catchUp()
 	if took := s.local.Sub(g.window.local); took >= rateWindow {
 		if !g.window.local.IsZero() {
-			g.backlog = lasts(backlogBytes, float64(s.offset-g.window.offset)/took.Seconds())
+			g.backlog = backlogDuration(backlogBytes, float64(s.offset-g.window.offset)/took.Seconds())
 		}
 		g.window = s
 	}
 }
 
-// lasts is how long a backlog lasts at a rate in bytes a second, 0 if that is above backlogMax.
-func lasts(bytes int64, rate float64) time.Duration {
+// backlogDuration returns how long a backlog lasts at a rate in bytes per second, or 0 if that exceeds backlogMax.
+func backlogDuration(bytes int64, rate float64) time.Duration {
 	if seconds := float64(bytes) / rate; rate > 0 && seconds < backlogMax.Seconds() {
 		return time.Duration(seconds * float64(time.Second))
 	}
@@ -79,7 +91,7 @@ func (g *gauge) apply(offset int64) {
 	g.catchUp()
 }
 
-// forget drops the samples that are not applied. After a failover their offsets may never come.
+// forget drops the pending samples. After a failover, their offsets may never be reached.
 func (g *gauge) forget() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -88,6 +100,8 @@ func (g *gauge) forget() {
 
 func (g *gauge) catchUp() {
 	for len(g.ahead) > 0 && g.ahead[0].offset <= g.applied {
-		g.reached, g.ahead, g.guessed = g.ahead[0], g.ahead[1:], false
+		g.reached = g.ahead[0]
+		g.ahead = g.ahead[1:]
+		g.guessed = false
 	}
 }

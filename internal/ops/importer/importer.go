@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// Name is that for which an import closes the cluster. It does not depend on the source, whose address may change.
+// Name is the name under which an import closes the cluster. It does not depend on the source, whose address may
+// change.
 const Name = "import"
 
 // abandonCommand deletes what an import has written, and opens the cluster.
@@ -24,20 +25,23 @@ const abandonCommand = "flotilla backup abandon " + Name
 
 // These sentences end the errors of an import that leaves the cluster closed.
 const (
-	startOver = "The cluster stays read-only: to start over, first run " + abandonCommand
-	goOn      = "The cluster stays read-only: run the command again. If the source still has its data, " +
+	startOverAdvice = "The cluster stays read-only: to start over, first run " + abandonCommand
+	retryAdvice     = "The cluster stays read-only: run the command again. If the source still has its data, " +
 		"you can also give up with " + abandonCommand
 )
 
-// cleanUpTimeout limits what is done after a failure.
+// cleanUpTimeout limits the cleanup after a failure.
 const cleanUpTimeout = time.Minute
 
 // Options are what an import needs.
 type Options struct {
-	Nodes  backup.Cluster
-	Client *client.Client    // of the same cluster, made with backup.ImportRand(Name)
-	Temp   string            // directory for temporary files; "" means the system's
-	Note   func(text string) // gets messages for the operator, from several goroutines
+	Nodes backup.Cluster
+	// Client must connect to the same cluster, and be created with backup.ImportRand(Name).
+	Client *client.Client
+	// Temp is the directory for temporary files. "" means the system default.
+	Temp string
+	// Note receives messages for the operator. It may be called concurrently.
+	Note func(text string)
 	// AcceptLoss turns the refusals that protect against a loss of data into warnings.
 	AcceptLoss bool
 	// RewriteConfig makes Finish save the source's settings in its configuration files.
@@ -46,9 +50,11 @@ type Options struct {
 
 // Import is one run of an import. Call one of Files, Live, Finish, CheckFiles and CheckLive, once.
 type Import struct {
-	o      Options
-	run    string         // names this process in positions
-	target *backup.Target // nil until the cluster is closed
+	o Options
+	// run identifies this process in positions.
+	run string
+	// target is nil until the cluster is closed.
+	target *backup.Target
 	// source is the server that was given to Live.
 	source remote.Server
 	// losses has the texts that warnOfLoss has printed.
@@ -56,10 +62,12 @@ type Import struct {
 	// savedRefusal is true if all masters have saved the settings of Finish.
 	savedRefusal bool
 
-	done, total atomic.Int64 // see Status
+	// done, total and commands are the counters that Status reports.
+	done, total atomic.Int64
 	commands    atomic.Int64
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	stage   Stage
 	streams []*stream
 }
@@ -67,27 +75,33 @@ type Import struct {
 // New returns an import that has not begun.
 func New(o Options) *Import { return &Import{o: o, run: rand.Text()} }
 
-// Stage is what an import does.
+// Stage is a phase of an import.
 type Stage int
 
-// The stages. An import may go back to Receiving.
+// An import receives, checks and writes a copy. It then follows the replication stream, or replays the commands of
+// AOFs. It returns to Receiving if it needs a new copy.
 const (
-	Starting  Stage = iota
-	Receiving       // the copy
+	Starting Stage = iota
+	Receiving
 	Checking
 	Writing
-	Following // the stream
+	Following
 	Replaying
 )
 
-// Status says how far an import is.
+// Status is the progress of an import.
 type Status struct {
-	Stage       Stage
-	Done, Total int64 // bytes of the copy in this stage; Total is 0 if it is not known
+	Stage Stage
+	// Done and Total count the bytes of the current stage. Total is 0 if it is unknown.
+	Done, Total int64
 
-	Commands int64         // that were applied
-	Lag      time.Duration // the cluster has all that the source had so long ago
-	Backlog  time.Duration // how long the source's backlog lasts at its present rate; 0: not known, or for hours
+	// Commands counts the applied commands.
+	Commands int64
+	// Lag is how far the cluster is behind the source.
+	Lag time.Duration
+	// Backlog is how long the source's backlog lasts at the current rate. It is 0 if that is unknown or at least an
+	// hour.
+	Backlog time.Duration
 }
 
 // Status may be called at any time.
@@ -138,12 +152,13 @@ func (im *Import) warnOfLoss(loss error) {
 // MayLackWrites reports whether Finish has warned that the cluster may lack something that was written to the source.
 func (im *Import) MayLackWrites() bool { return len(im.losses) > 0 }
 
-// closeCluster closes the cluster, or finds it closed. now is the source's time. The clock of a cluster that is closed
-// already stays as it is, because its keys may be old.
+// closeCluster closes the cluster, unless it is already closed. now is the source's time. The clock of an already
+// closed cluster is not advanced, because its keys may be outdated and must not expire.
 func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
 	im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
 	if im.target == nil && err == nil && im.hasPosition(ctx) {
-		im.target, err = backup.FindImport(ctx, im.o.Nodes, Name) // a rival may just have begun
+		// Look again, because another importer may just have started.
+		im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
 		if err == nil && im.target == nil {
 			return fmt.Errorf("the cluster has keys that an earlier import has left, such as %s: first run %s",
 				firstKey, abandonCommand)
@@ -155,7 +170,8 @@ func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
 	return err
 }
 
-// hasPosition asks only briefly, because a cluster that is closed for something else refuses reads.
+// hasPosition reports whether the first position key exists. It uses a short timeout, because a cluster that is closed
+// for another reason refuses reads.
 func (im *Import) hasPosition(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -163,8 +179,8 @@ func (im *Import) hasPosition(ctx context.Context) bool {
 	return err == nil
 }
 
-// open ends an import that is sealed. If it breaks off, it can be repeated, also by several processes at once. It
-// returns backup.ErrAbandoned if keys were deleted before the groups were marked.
+// open completes a sealed import and opens the cluster. It is safe to repeat, and to call from several processes at
+// once. It returns backup.ErrAbandoned if keys were deleted before the groups were marked as complete.
 func (im *Import) open(ctx context.Context) error {
 	err := im.target.CompleteImport(ctx, func() (bool, error) {
 		p, err := im.readPosition(ctx, 0)
@@ -182,13 +198,13 @@ func (im *Import) open(ctx context.Context) error {
 	return nil
 }
 
-// receiptTime is how long the position of files stays in an open cluster if the import dies before it deletes it.
+// receiptTime is the time to live of a file import's position key, in case the importer dies before deleting it.
 const receiptTime = time.Minute
 
 // openComplete opens the groups of a complete import, and deletes its positions.
 //
-// The position of files stays until all groups are open, because nothing else tells a later run which files were
-// imported. It cannot expire before that, because the clock of its group is held, and that group opens last.
+// A file import keeps its position until all groups are open, because nothing else tells a later run which files were
+// imported. The key cannot expire earlier, because its group's clock is held, and that group opens last.
 func (im *Import) openComplete(ctx context.Context) error {
 	p, err := im.readPosition(ctx, 0)
 	switch {
@@ -222,19 +238,20 @@ type stuckError struct{ error }
 
 func stuck(format string, args ...any) error { return stuckError{fmt.Errorf(format, args...)} }
 
-// giveUp finds out what a failure means after the cluster was closed. If the cluster has no whole copy, giveUp empties
-// and opens it. It returns errEnded if the reason is that the import was finished.
+// giveUp handles a failure after the cluster was closed, and returns the error for the operator. If the copy is
+// incomplete, giveUp clears and reopens the cluster. It returns errEnded if another command has finished the import.
 func (im *Import) giveUp(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
-		return errors.New("interrupted. " + goOn)
+		return errors.New("interrupted. " + retryAdvice)
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanUpTimeout)
 	defer cancel()
-	positions, errRead := im.readPositions(ctx) // first, because they are deleted only after the mark
+	// Read the positions first, because they are deleted only after the groups are marked as complete.
+	positions, errRead := im.readPositions(ctx)
 	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
 	switch {
 	case err != nil || errRead != nil:
-		return fmt.Errorf("%w. %s", cause, goOn)
+		return fmt.Errorf("%w. %s", cause, retryAdvice)
 	case now == nil:
 		return im.ended(ctx, positions[0])
 	case now.Complete || positions[0].sealed:
@@ -257,14 +274,15 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 		if positions[0].Run == im.run {
 			im.markEnded(ctx, positions, false)
 		}
-		return fmt.Errorf("%w. %s", cause, startOver)
+		return fmt.Errorf("%w. %s", cause, startOverAdvice)
 	}
-	return fmt.Errorf("%w. %s", cause, goOn)
+	return fmt.Errorf("%w. %s", cause, retryAdvice)
 }
 
-// ended says how another command has ended the import, after groups were found open. first is the first position.
+// ended returns how another command has ended the import. It is called when groups turn out to be open.
 func (im *Import) ended(ctx context.Context, first position) error {
-	if first.Run == im.run && first.copying() { // it was written after the end
+	if first.Run == im.run && first.copying() {
+		// This process wrote the position after the import had ended.
 		if err := im.deletePositions(ctx); err != nil {
 			return err
 		}

@@ -29,7 +29,7 @@ type input struct {
 	hasPreamble bool
 }
 
-// log is the commands in data[from:].
+// log is a sequence of AOF commands, stored in data[from:].
 type log struct {
 	name string
 	data []byte
@@ -53,7 +53,8 @@ func (f *findings) openInputs(ctx context.Context, from Files) (inputs []*input)
 	for _, path := range f.distinct(from.Paths) {
 		done := make(chan result)
 		results = append(results, done)
-		go func() { // Opening or reading a pipe cannot be interrupted, so this may outlive the call.
+		// Opening or reading a pipe cannot be interrupted, so this goroutine may outlive the call.
+		go func() {
 			in := &input{name: path}
 			err := in.open(ctx, f.im, from)
 			select {
@@ -77,14 +78,16 @@ func (f *findings) openInputs(ctx context.Context, from Files) (inputs []*input)
 	return inputs
 }
 
-// distinct returns the paths without those that name a file again. These are errors, because the operator probably
-// meant another file.
+// distinct removes paths that refer to the same file as an earlier one. It records them as errors, because the operator
+// probably meant another file.
 func (f *findings) distinct(paths []string) (distinct []string) {
 	var infos []os.FileInfo
 	for _, path := range paths {
-		info, _ := os.Stat(path) // Opening the file reports the error.
+		// Any error is reported later, when the file is opened.
+		info, _ := os.Stat(path)
 		same := slices.IndexFunc(infos, func(other os.FileInfo) bool { return os.SameFile(info, other) })
-		if same = max(same, slices.Index(distinct, path)); same >= 0 {
+		same = max(same, slices.Index(distinct, path))
+		if same >= 0 {
 			f.ok(fmt.Errorf("%s and %s are the same file", distinct[same], path))
 			continue
 		}
@@ -105,7 +108,8 @@ func (in *input) open(ctx context.Context, im *Import, from Files) (err error) {
 		return nil
 	}
 	paths := []string{in.name}
-	if in.manifest, err = findManifest(in.name); in.manifest != "" {
+	in.manifest, err = findManifest(in.name)
+	if in.manifest != "" {
 		paths, err = readManifest(in.manifest)
 	}
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// duplicatesNamed is how many common keys of two inputs are named. Often they have all keys in common.
+	// duplicatesNamed limits the duplicate keys reported for each pair of inputs. Often all their keys are duplicates.
 	duplicatesNamed = 10
 
 	rdbAdvice = "import an RDB file of the server instead"
@@ -62,7 +62,8 @@ func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
 	f.im.begin(Checking, size)
 	if len(v.inputs) > 1 {
 		var err error
-		if v.names, err = newNameIndex(f.im.o.Temp, size); f.ok(err) {
+		v.names, err = newNameIndex(f.im.o.Temp, size)
+		if f.ok(err) {
 			defer v.names.close()
 		}
 	}
@@ -72,7 +73,8 @@ func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
 			v.checkLogs(ctx, i)
 		}
 	}
-	if len(f.errs) == before { // The keys of a file that could not be read would look like a gap.
+	// Skip this check if a file could not be read, because its missing keys would look like a gap.
+	if len(f.errs) == before {
 		v.checkSlots()
 	}
 	if v.names != nil {
@@ -125,12 +127,14 @@ func (v *inventory) seeExpiries(times ...int64) {
 
 func (v *inventory) checkBase(ctx context.Context, input int) {
 	in := v.inputs[input]
-	d, hasLogs := in.base, len(in.logs) > 0
+	d := in.base
+	hasLogs := len(in.logs) > 0
 	if d == nil {
 		return
 	}
 	d.flushes = in.flushes
-	if !hasLogs { // Otherwise a command may still renew an expired key.
+	// Drop expired keys only if there are no logs, because a later command may renew them.
+	if !hasLogs {
 		d.time = v.now.UnixMilli()
 	}
 	x := v.checkDump(ctx, d, func(k *rdb.Key) {
@@ -150,7 +154,8 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 }
 
 func (v *inventory) checkLogs(ctx context.Context, input int) {
-	in, refused := v.inputs[input], 0
+	in := v.inputs[input]
+	refused := 0
 	v.ok(v.im.eachCommand(ctx, in, func(l *log, c *aof.Command) error {
 		run, err := v.checkCommand(c)
 		if err != nil {
@@ -225,9 +230,13 @@ func (v *inventory) checkSlots() {
 }
 
 func (v *inventory) checkDuplicates(ctx context.Context) {
-	byPair, total, advice := make(map[[2]int]int), 0, "name one file for each master, saved while no slots move"
+	byPair := make(map[[2]int]int)
+	total := 0
+	advice := "name one file for each master, saved while no slots move"
 	v.ok(v.names.duplicates(ctx, func(stored []byte, first, second int) {
-		a, b, pair := v.inputs[first], v.inputs[second], [2]int{first, second}
+		a := v.inputs[first]
+		b := v.inputs[second]
+		pair := [2]int{first, second}
 		total++
 		byPair[pair]++
 		if byPair[pair] <= duplicatesNamed || v.namesAll {

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// keepAdvice replaces the advice to abandon an import if the source may have lost its data.
-// isAhead says that the source has commands which the cluster will not get.
+// keepAdvice tells the operator how to keep the cluster's keys if the source may have lost its data. isAhead is true if
+// the source has commands that the cluster will not get.
 func keepAdvice(positions []position, isAhead bool) string {
 	command := "flotilla import finish " + positions[0].sourceURL() + " --source-stopped"
 	if isAhead {
@@ -50,7 +50,8 @@ func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func
 		return err
 	}
 	positions, err := im.readPositions(ctx)
-	if errors.As(err, new(stuckError)) { // No import has written the key.
+	if errors.As(err, new(stuckError)) {
+		// The position key was not written by an import.
 		return nil
 	}
 	if err != nil {
@@ -63,7 +64,8 @@ func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func
 	if doubt == nil && refusal == "" {
 		return nil
 	}
-	if follows, err := im.stillFollows(ctx); err != nil || follows { // Its machine may be the only one with access.
+	// A running import proves that the source exists. Its machine may be the only one that can reach the source.
+	if follows, err := im.stillFollows(ctx); err != nil || follows {
 		return err
 	}
 	const unknown = "cannot find out whether the source still has the keys"
@@ -83,7 +85,8 @@ func hasCredentials(s remote.Server) bool {
 
 // stillFollows reports whether a running import catches up with the source within a few seconds.
 func (im *Import) stillFollows(ctx context.Context) (bool, error) {
-	if err := tick.Sleep(ctx, 2*holdEvery); err != nil { // The last report may be older than the loss of the source.
+	// Wait for a fresh report, because the last one may predate the loss of the source.
+	if err := tick.Sleep(ctx, 2*holdEvery); err != nil {
 		return false, err
 	}
 	first, _, err := im.target.LastReport(ctx)
@@ -97,15 +100,17 @@ func (im *Import) stillFollows(ctx context.Context) (bool, error) {
 	return reached > first, err
 }
 
-// checkOtherCopy fails unless the source still seems to have the data that the cluster has at these positions. If
-// it has to assume that of a server which refuses to be asked, it returns the text of the refusal.
+// checkOtherCopy returns an error unless the source still seems to have the data that the cluster has at these
+// positions. A server that refuses access is assumed to have its data, and its error text is returned in refusal.
 func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, positions []position) (refusal string, _ error) {
-	if positions[0].copying() || positions[0].Servers == "" { // Imports of files and of release 0.4.0 name no servers.
+	if positions[0].copying() || positions[0].Servers == "" {
+		// There is nothing to check. Imports from files and imports by release 0.4.0 record no servers.
 		return "", nil
 	}
 	found := survey(ctx, source, positions)
 	for _, p := range positions {
-		evicts := func(f finding) bool { // Its replicas delete the same keys, but do not count them.
+		// Only masters count evictions, although their replicas delete the same keys.
+		evicts := func(f surveyResult) bool {
 			return f.err == nil && f.info["role"] == "master" && (f.knows(p.ID) || f.runID() == p.Evictions.Server) &&
 				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
 		}
@@ -120,7 +125,7 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 			return "", fmt.Errorf("%s: the source (%s) does not answer, or may have lost them",
 				onlyCopy, strings.ReplaceAll(p.Servers, " ", ", "))
 		}
-		if !slices.ContainsFunc(found, func(f finding) bool { return f.err == nil && p.isKeptBy(f) }) {
+		if !slices.ContainsFunc(found, func(f surveyResult) bool { return f.err == nil && p.isKeptBy(f) }) {
 			refusal = found[keeper].err.Error()
 		}
 	}
@@ -128,9 +133,10 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 }
 
 // isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
-func (p *position) isKeptBy(f finding) bool {
+func (p *position) isKeptBy(f surveyResult) bool {
 	isOwn := p.remembers(f.addr)
-	if f.err != nil { // Without credentials, the only evidence is that the server runs, and what the import has seen.
+	if f.err != nil {
+		// Without credentials, we only know that the server runs, and what the import has recorded.
 		return isOwn && !p.OnlyCopy && f.refuses()
 	}
 	switch {
@@ -165,7 +171,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 	return cause
 }
 
-// markEnded takes the positions, and records that nothing applies commands any more, so that Finish need not wait.
+// markEnded claims the positions, and records that no process applies commands any more, so that Finish need not wait.
 func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy bool) {
 	marked := slices.Clone(positions)
 	for i := range marked {
@@ -180,7 +186,7 @@ func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy 
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
 		p := positions[m.index]
-		if p.remembers(m.server.Addr) && !p.isKeptBy(finding{master: m, addr: m.server.Addr}) {
+		if p.remembers(m.server.Addr) && !p.isKeptBy(surveyResult{master: m, addr: m.server.Addr}) {
 			lost = true
 			if !p.OnlyCopy {
 				p.OnlyCopy = true

@@ -15,13 +15,14 @@ import (
 // The streams of two masters have no common order. So a key that moves from one to the other might be lost.
 const slotsMustStay = "slots must not move during an import"
 
-// slots are those of a master in a Redis Cluster. nil stands for a single server, which has all keys.
+// slots is the set of hash slots of a master in a Redis Cluster. nil means a standalone server, which has all keys.
 type slots struct {
-	text string // such as "0-5460 6000"
+	// text lists the ranges, for example "0-5460 6000".
+	text string
 	has  [hashslot.Count]bool
 }
 
-func (s *slots) have(key []byte) bool { return s == nil || s.has[hashslot.Of(key)] }
+func (s *slots) contains(key []byte) bool { return s == nil || s.has[hashslot.Of(key)] }
 
 func (s *slots) ranges() string {
 	if s == nil {
@@ -59,13 +60,17 @@ func parseSlots(ranges []string) (*slots, error) {
 
 // layout is a Redis Cluster as one of its nodes sees it.
 type layout struct {
-	shards []shard  // in the order of their slots
-	nodes  []string // addresses
-	own    string   // the slots of the node that was asked
+	// shards is sorted by slot.
+	shards []shard
+	// nodes has the addresses of all nodes.
+	nodes []string
+	// own has the slot ranges of the node that was asked.
+	own string
 }
 
 type shard struct {
-	addr  string // of its master
+	// addr is the address of the shard's master.
+	addr  string
 	slots *slots
 }
 
@@ -77,7 +82,8 @@ func parseLayout(text, asked string) (l layout, err error) {
 		if len(fields) < 8 {
 			return l, fmt.Errorf("%w in CLUSTER NODES: %.80q", remote.ErrProtocol, line)
 		}
-		addr, flags := nodeAddr(fields[1], asked), strings.Split(fields[2], ",")
+		addr := nodeAddr(fields[1], asked)
+		flags := strings.Split(fields[2], ",")
 		if !slices.Contains(flags, "noaddr") {
 			l.nodes = append(l.nodes, addr)
 		}
@@ -88,7 +94,8 @@ func parseLayout(text, asked string) (l layout, err error) {
 		if err != nil {
 			return l, err
 		}
-		if l.shards = append(l.shards, shard{addr, owns}); slices.Contains(flags, "myself") {
+		l.shards = append(l.shards, shard{addr, owns})
+		if slices.Contains(flags, "myself") {
 			l.own = owns.text
 		}
 	}
@@ -98,7 +105,8 @@ func parseLayout(text, asked string) (l layout, err error) {
 	return l, nil
 }
 
-// nodeAddr prefers the name that a node announces. One that has met no other does not know its IP address.
+// nodeAddr returns a node's address, preferring the host name that it announces. A node that has never met another does
+// not know its own IP address, so the host that was asked is the fallback.
 func nodeAddr(field, asked string) string {
 	parts := append(strings.Split(field, ","), "")
 	addr, _, _ := strings.Cut(parts[0], "@")

@@ -18,11 +18,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// holdEvery is how often the held clock goes on.
+// holdEvery is how often the cluster's held clock is advanced.
 const holdEvery = time.Second
 
-// Live imports from a running server or Redis Cluster, or continues an import that broke off. It returns nil when
-// another command has finished the import.
+// Live imports from a running server or Redis Cluster, or resumes an interrupted import. It returns nil when another
+// command has finished the import.
 func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	probe, err := tempFile(im.o.Temp)
 	if err != nil {
@@ -33,7 +33,7 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	if err != nil {
 		return err
 	}
-	defer hangUp(masters)
+	defer closeMasters(masters)
 	for _, m := range masters {
 		im.note("Importing from %v", m)
 	}
@@ -47,7 +47,8 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	if err := im.checkResume(ctx, masters); err != nil {
 		return err
 	}
-	if im.target.Complete { // The positions may be gone, and nothing else says which server was imported.
+	if im.target.Complete {
+		// The positions may be gone, and nothing else says which server was imported.
 		im.note("WARNING: this run has imported nothing from %s. It only opens the cluster, which has the keys of "+
 			"an earlier import, possibly from another server", source.Addr)
 		return im.open(ctx)
@@ -74,16 +75,18 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	if err == nil {
 		return nil
 	}
-	if positions[0].sealed { // That run was complete, and whoever finds that out opens the cluster.
+	if positions[0].sealed {
+		// The other run was complete, and any process that notices this must open the cluster.
 		return cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and this run has imported nothing", errOtherRun))
 	}
 	switch follows, failed := im.stillFollows(ctx); {
 	case failed != nil:
 		return failed
-	case follows: // This process may be unable to reach the real source, and would take it for lost.
+	case follows:
+		// This process may be unable to reach the real source, and must not conclude that it is lost.
 		return fmt.Errorf("%w. Another import is running: check the addresses of the source and of the cluster", err)
 	}
-	advice := startOver
+	advice := startOverAdvice
 	known := remembered(positions)
 	if len(known) > 0 && !slices.ContainsFunc(masters, func(m *master) bool { return slices.Contains(known, m.server.Addr) }) {
 		advice = "This cluster imports from " + positions[0].sourceURL() + ": check the addresses of the source and of the cluster"
@@ -91,7 +94,7 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, advice))
 }
 
-// earliest is the time of the master whose clock is behind all others.
+// earliest returns the earliest of the masters' clock readings.
 func earliest(masters []*master) int64 {
 	at := int64(math.MaxInt64)
 	for _, m := range masters {
@@ -122,7 +125,7 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 			return fmt.Errorf("%v, and %w", again, err)
 		}
 		if err = im.checkReplace(ctx, masters); err != nil {
-			hangUp(masters)
+			closeMasters(masters)
 			return err
 		}
 		im.note("Copying again, because %v", again)
@@ -130,7 +133,7 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 	}
 }
 
-// checkReplace fails if the cluster has a whole copy that new ones from these masters must not replace.
+// checkReplace returns an error if new copies from these masters must not replace the cluster's complete copy.
 func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
 	if err != nil || positions[0].copying() {
@@ -138,7 +141,8 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	}
 	err = checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
-		if i < len(im.streams) { // the position's time stands still while the source is idle
+		if i < len(im.streams) {
+			// Prefer the gauge's time, because the position's time does not advance while the source is idle.
 			if seen := im.streams[i].gauge.read(time.Now()); !seen.guessed {
 				positions[i].Time = max(positions[i].Time, seen.source)
 			}
@@ -154,7 +158,8 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 // redial connects to the masters again. The node that the operator has named may be the one that has failed.
 func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*master, err error) {
 	masters, err = dialMasters(ctx, source)
-	for _, s := range im.streams { // only this goroutine changes the list
+	// No lock is needed, because only this goroutine changes im.streams.
+	for _, s := range im.streams {
 		if server, _ := s.link(); err != nil && server.Addr != source.Addr {
 			masters, err = dialMasters(ctx, server)
 		}
@@ -162,15 +167,18 @@ func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*
 	return masters, err
 }
 
-// attempt runs all streams until one fails. They continue at positions, or begin with a copy if there are none.
+// attempt runs all streams until one fails. They resume at the positions in from, or start with a new copy if it is
+// nil.
 func (im *Import) attempt(ctx context.Context, masters []*master, from []position) error {
 	streams := make([]*stream, len(masters))
 	for i, m := range masters {
 		s := im.newStream(i, m)
 		defer s.spool.close()
-		if streams[i] = s; from != nil {
+		streams[i] = s
+		if from != nil {
 			age := time.Duration(m.at.source-from[i].Time) * time.Millisecond
-			s.start, s.gauge.reached = from[i].point(), sample{source: from[i].Time, local: m.at.local.Add(-age)}
+			s.start = from[i].point()
+			s.gauge.reached = sample{source: from[i].Time, local: m.at.local.Add(-age)}
 			s.servers = m.remember(from[i].Servers)
 			if from[i].Evictions.Server == "" || im.o.AcceptLoss {
 				from[i].Evictions = im.countEvictions(from[i].Evictions, m)
@@ -178,9 +186,10 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 		}
 	}
 	im.mu.Lock()
-	im.stage, im.streams = Starting, streams
+	im.stage = Starting
+	im.streams = streams
 	im.mu.Unlock()
-	defer hangUp(masters)
+	defer closeMasters(masters)
 	loops, ctx := errgroup.WithContext(ctx)
 	loops.Go(func() error { return im.hold(ctx, streams) })
 	loops.Go(func() (err error) {
@@ -189,7 +198,7 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 				return err
 			}
 		} else {
-			hangUp(masters)
+			closeMasters(masters)
 			for _, s := range streams {
 				loops.Go(func() error { return drain(ctx, streams, s.receive(ctx, nil)) })
 			}
@@ -205,15 +214,19 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 	return loops.Wait()
 }
 
-// hold moves the held clock along, and reports the lag to the cluster.
+// hold periodically advances the held clock, and reports the lag to the cluster.
 func (im *Import) hold(ctx context.Context, streams []*stream) error {
 	for told := false; ; {
-		status, until, guessed := im.Status(), int64(math.MaxInt64), false
+		status := im.Status()
+		until := int64(math.MaxInt64)
+		guessed := false
 		for _, s := range streams {
 			r := s.gauge.read(time.Now())
-			until, guessed = min(until, r.source-backup.ClockMargin.Milliseconds()), guessed || r.guessed
+			until = min(until, r.source-backup.ClockMargin.Milliseconds())
+			guessed = guessed || r.guessed
 		}
-		if status.Stage != Following { // the cluster may still have the keys of an earlier copy
+		if status.Stage != Following {
+			// Keep the clock still, because the cluster may have the keys of an earlier copy.
 			until = 0
 		}
 		if err := im.target.Hold(ctx, until, status.Lag); err != nil {
@@ -229,8 +242,8 @@ func (im *Import) hold(ctx context.Context, streams []*stream) error {
 	}
 }
 
-// copy fills the cluster with a copy from each master, and returns the positions after that. It adds the loops that
-// receive the streams. What the cluster had is deleted only after all copies were checked.
+// copy fills the cluster with a copy from each master, and returns the resulting positions. It starts the receiving
+// goroutines in loops. The cluster's old keys are deleted only after all copies have been checked.
 func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master,
 	streams []*stream) ([]position, error) {
 	began := time.Now()
@@ -324,7 +337,7 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 	return own, err
 }
 
-// fetch turns the connection to a master into a link, and receives its copy.
+// fetch starts replication on a master's connection, and receives its copy.
 func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Link, error) {
 	f, err := im.createCopyFile(m, into)
 	if err != nil {
@@ -352,7 +365,7 @@ func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Lin
 	return nil, copyAgainError{fmt.Errorf("the copy broke off: %w", err), true}
 }
 
-// countedFile is a temporary file whose bytes count as done.
+// countedFile adds the bytes written to a temporary file to the import's progress.
 type countedFile struct {
 	file *os.File
 	im   *Import
@@ -360,7 +373,8 @@ type countedFile struct {
 
 func (c countedFile) Write(p []byte) (int, error) {
 	n, err := c.file.Write(p)
-	if c.im.done.Add(int64(n)); err != nil {
+	c.im.done.Add(int64(n))
+	if err != nil {
 		return n, fmt.Errorf("%w: %w", errTemp, err)
 	}
 	return n, nil

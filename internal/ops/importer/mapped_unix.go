@@ -13,4 +13,5 @@ func mapFile(f *os.File, size int64) ([]byte, error) {
 	return data, os.NewSyscallError("mmap", err)
 }
 
-func unmapFile(data []byte) { _ = syscall.Munmap(data) } // it fails only if nothing was mapped
+// unmapFile releases the result of mapFile. Munmap fails only if nothing was mapped.
+func unmapFile(data []byte) { _ = syscall.Munmap(data) }

@@ -16,7 +16,7 @@ import (
 
 const (
 	gzipMagic = "\x1f\x8b"
-	// magicBytes is enough of a file to tell its format.
+	// magicBytes is the number of leading bytes that identify a file's format.
 	magicBytes = 6
 )
 
@@ -42,7 +42,8 @@ func (im *Import) openFile(ctx context.Context, path string) (_ *file, err error
 	if err != nil {
 		return nil, err
 	}
-	opened, in := &file{name: path}, bufio.NewReader(f)
+	opened := &file{name: path}
+	in := bufio.NewReader(f)
 	if info.Mode().IsRegular() {
 		opened.onDisk = info
 	}
@@ -58,7 +59,8 @@ func (im *Import) openFile(ctx context.Context, path string) (_ *file, err error
 }
 
 func isGzip(in *bufio.Reader) bool {
-	magic, _ := in.Peek(len(gzipMagic)) // The next read meets the same error.
+	// The next read returns the same error.
+	magic, _ := in.Peek(len(gzipMagic))
 	return bytes.HasPrefix(magic, []byte(gzipMagic))
 }
 

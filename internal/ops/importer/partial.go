@@ -15,7 +15,8 @@ import (
 
 // This file recognizes inputs that are valid, but hold only a part of a data set.
 
-// dragonflyName matches the files of Dragonfly's own format. Those of early versions have no fields that say so.
+// dragonflyName matches the file names of Dragonfly's own format. Files from its early versions can be recognized only
+// by name.
 var dragonflyName = regexp.MustCompile(`-(summary|\d{4})\.dfs(\.gz)?$`)
 
 // missingFiles returns nil unless the input needs further files.
@@ -28,7 +29,8 @@ func (in *input) missingFiles() error {
 		return fmt.Errorf("%s is only a part of a Dragonfly snapshot: run SAVE RDB there, and import that", in.name)
 	}
 	part, isPart := aof.ParseName(filepath.Base(in.name))
-	manifest := in.name + aof.ManifestSuffix // The AOF of Redis 6 keeps its name when it becomes a base.
+	// An AOF of Redis 6 keeps its name when it becomes the base of a multi-part AOF.
+	manifest := in.name + aof.ManifestSuffix
 	if isPart {
 		manifest = filepath.Join(filepath.Dir(in.name), part.Manifest)
 	}
@@ -70,7 +72,8 @@ const stopServer = "shut the server down and import its AOF again"
 func (in *input) laterWrites() error {
 	isAOF := in.manifest != "" || in.hasPreamble || len(in.logs) > 0
 	changed := isAOF && slices.ContainsFunc(in.files, (*file).hasChanged)
-	if in.manifest != "" { // A rewrite continues in a new file.
+	if in.manifest != "" {
+		// After an AOF rewrite, the server continues in a new file.
 		listed, err := readManifest(in.manifest)
 		changed = changed || err != nil || len(listed) != len(in.files)
 	}
@@ -80,9 +83,10 @@ func (in *input) laterWrites() error {
 	return nil
 }
 
-// No file says which slots its master had, or how many masters there were. But keys spread evenly over all slots, so a
-// missing master leaves a range of slots without keys. These are numbers of keys that one would expect in that range.
-// They are high because the slots of numbered keys are far from random: 100 such keys may leave half of the slots empty.
+// No file says which slots its master had, or how many masters there were. But keys spread evenly over the slots, so a
+// missing master leaves a range of empty slots. These thresholds apply to the number of keys expected in that range.
+// They are high because the slots of numbered keys are far from random: 100 such keys may leave half of the slots
+// empty.
 const (
 	gapSuspicious = 30
 	gapCertain    = 300
@@ -99,18 +103,21 @@ type coverage struct {
 // range would have if it was as full as the other slots.
 func (c *coverage) widestGap() (first, last int, expected float64) {
 	start := slices.Index(c.used[:], true)
-	width, used, previous := 0, 0, start
+	width := 0
+	used := 0
+	previous := start
 	for slot := start + 1; start >= 0 && slot <= start+hashslot.Count; slot++ {
 		if !c.used[slot%hashslot.Count] {
 			continue
 		}
 		if gap := slot - previous - 1; gap > width {
-			first, width = previous+1, gap
+			first = previous + 1
+			width = gap
 		}
 		used++
 		previous = slot
 	}
-	// A few keys say nothing, even if their slots are neighbors. So the other slots count as at least 256.
+	// A few keys in neighboring slots prove nothing, so assume that the occupied range has at least 256 slots.
 	share := float64(used) / float64(max(hashslot.Count-width, 256)+1)
 	expected = min(-math.Log1p(-share)*float64(width), float64(used*used)/4)
 	return first % hashslot.Count, (first + width - 1) % hashslot.Count, expected

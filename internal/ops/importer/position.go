@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// firstKey is the position key of the first master, in database 0. Those of further ones end with ":1" and so on.
+// firstKey is the position key of the first master, in database 0. The keys of further masters append ":1" and so on.
 const firstKey = backup.ImportKey
 
 func positionKey(master int) string {
@@ -36,24 +36,32 @@ func isPositionKey(name []byte) bool {
 	return is && (len(rest) == 0 || rest[0] == ':')
 }
 
-// cursor is a place between two commands of a stream.
+// cursor is a point between two commands of a stream.
 type cursor struct {
-	Offset   int64 `json:"offset"`
-	Database int   `json:"database"`       // that is selected
-	Torn     bool  `json:"torn,omitempty"` // it is between MULTI and EXEC
+	Offset int64 `json:"offset"`
+	// Database is the currently selected database.
+	Database int `json:"database"`
+	// Torn is true between MULTI and EXEC.
+	Torn bool `json:"torn,omitempty"`
 }
 
-// position is the value of a position key: how much the cluster has of one master.
+// position is the value of a position key. It records how much of one master's data the cluster has.
 type position struct {
-	Run string `json:"run"`          // the process that writes it
-	ID  string `json:"id,omitempty"` // the replication ID; empty while the cluster has no whole copy
+	// Run identifies the process that owns the position.
+	Run string `json:"run"`
+	// ID is the replication ID. It is empty until the cluster has a complete copy.
+	ID string `json:"id,omitempty"`
 	cursor
-	// the cluster has all that the master had then, by the master's clock; unix ms
-	Time    int64  `json:"time"`
-	Masters int    `json:"masters"`         // how many position keys there are
-	Slots   string `json:"slots,omitempty"` // of a master in a Redis Cluster
-	Rank    uint64 `json:"rank,omitempty"`  // of the process while it writes a copy; see backup.Target.Outrank
-	More    bool   `json:"more,omitempty"`  // the process had received further transactions
+	// Time is the master's time up to which the cluster has all writes, in Unix milliseconds.
+	Time int64 `json:"time"`
+	// Masters is the number of position keys.
+	Masters int `json:"masters"`
+	// Slots has the master's slot ranges in a Redis Cluster.
+	Slots string `json:"slots,omitempty"`
+	// Rank is the rank of the process that is writing a copy. See backup.Target.Outrank.
+	Rank uint64 `json:"rank,omitempty"`
+	// More is true if the process had received transactions beyond this position.
+	More bool `json:"more,omitempty"`
 
 	// Servers has the addresses of the master and of its replicas, past and present, separated by spaces.
 	Servers string `json:"servers,omitempty"`
@@ -69,11 +77,13 @@ type position struct {
 	// Ended is the Run of the last process that has stopped by itself.
 	Ended string `json:"ended,omitempty"`
 
-	version uint64 // of the key; 0 if it does not exist
-	sealed  bool   // see seal
+	// version is the version of the key, or 0 if it does not exist.
+	version uint64
+	// sealed is true after Import.seal.
+	sealed bool
 }
 
-// sealMark stands behind the JSON of a position that is sealed.
+// sealMark follows the JSON of a sealed position.
 const sealMark = " sealed"
 
 func (p *position) copying() bool { return p.ID == "" }
@@ -109,17 +119,19 @@ func (p *position) isFromFiles() bool { return strings.HasPrefix(p.ID, filesPref
 func (p *position) point() remote.Point { return remote.Point{ID: p.ID, Offset: p.Offset} }
 
 func (p *position) encode() []byte {
-	b, _ := json.Marshal(p) // it has only strings and numbers
+	// Marshaling these plain fields cannot fail.
+	b, _ := json.Marshal(p)
 	if p.sealed {
 		b = append(b, sealMark...)
 	}
 	return b
 }
 
-// Times of requests to the cluster.
+// Timeouts of requests to the cluster.
 const (
 	requestTimeout = 10 * time.Second
-	outageMax      = 2 * time.Minute // as for the calls of package backup
+	// outageMax is how long a request is retried. It matches the limit in package backup.
+	outageMax = 2 * time.Minute
 )
 
 var retryPauses = backoff.Backoff{First: 50 * time.Millisecond, Most: time.Second}
@@ -130,8 +142,8 @@ func isFinal(err error) bool {
 		errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrClosed) || errors.Is(err, errRival)
 }
 
-// persist repeats a request to the cluster while that is out of reach, for up to outageMax.
-func persist(ctx context.Context, try func(context.Context) error) error {
+// withRetries retries a request while the cluster is unavailable, for up to outageMax.
+func withRetries(ctx context.Context, try func(context.Context) error) error {
 	for tries, began := 0, time.Now(); ; tries++ {
 		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
 		err := try(attempt)
@@ -148,7 +160,7 @@ func persist(ctx context.Context, try func(context.Context) error) error {
 // readPosition returns the zero position if the key does not exist.
 func (im *Import) readPosition(ctx context.Context, master int) (p position, err error) {
 	var item client.Item
-	err = persist(ctx, func(ctx context.Context) (err error) {
+	err = withRetries(ctx, func(ctx context.Context) (err error) {
 		if item, err = im.o.Client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
 			return nil
 		}
@@ -164,7 +176,8 @@ func (im *Import) readPosition(ctx context.Context, master int) (p position, err
 	if json.Unmarshal(value, &p) != nil || p.Masters < 1 || p.Masters > hashslot.Count {
 		return position{}, stuck("the key %s was not written by flotilla import", positionKey(master))
 	}
-	p.version, p.sealed = item.Version, len(value) < len(item.Value) && !p.copying()
+	p.version = item.Version
+	p.sealed = len(value) < len(item.Value) && !p.copying()
 	return p, nil
 }
 
@@ -180,16 +193,17 @@ func (im *Import) readPositions(ctx context.Context) (all []position, err error)
 	return all, nil
 }
 
-// swap replaces positions in one step, and returns the new ones with their versions. It returns errRival if one of the
-// old ones has changed, or is sealed. There must be at least as many new ones as old ones.
+// swap replaces the positions atomically, and returns the new ones with their versions. It returns errRival if an old
+// position has changed or is sealed. next must be at least as long as old.
 func (im *Import) swap(ctx context.Context, old, next []position) (stored []position, err error) {
 	if old[0].sealed {
 		return nil, errRival
 	}
-	err = persist(ctx, func(ctx context.Context) error {
+	err = withRetries(ctx, func(ctx context.Context) error {
 		txn := im.o.Client.Txn()
 		for i := range next {
-			next[i].Run, next[i].Masters = im.run, len(next)
+			next[i].Run = im.run
+			next[i].Masters = len(next)
 			if i < len(old) {
 				txn.If(client.VersionIs(positionKey(i), old[i].version))
 			}
@@ -198,7 +212,8 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 		_, err := txn.Commit(ctx)
 		return err
 	})
-	if err == nil { // the compare also fails if an earlier attempt has succeeded
+	if err == nil {
+		// Read the result back, because the compare also fails if an earlier attempt has succeeded.
 		stored, err = im.readPositions(ctx)
 	}
 	same := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
@@ -208,10 +223,10 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	return stored, err
 }
 
-// claimTries is how often claim tries. The last transactions of a process that was killed may still arrive.
+// claimTries limits the attempts of claim, which can race with the last transactions of a killed process.
 const claimTries = 3
 
-// claim writes the name of this process into the positions, so that no other one can go on.
+// claim writes this process's ID into the positions, which stops any other importer.
 func (im *Import) claim(ctx context.Context) (claimed []position, err error) {
 	for range claimTries {
 		var old []position
@@ -228,10 +243,11 @@ func (im *Import) claim(ctx context.Context) (claimed []position, err error) {
 // errNoCopy means that the cluster cannot be opened yet.
 var errNoCopy = errors.New("the cluster has no whole copy: flotilla import is still copying, or is being abandoned")
 
-// seal says that the cluster has all writes. From then on no importer replaces its keys, and whoever finds the seal
-// opens it. seal appends to the first position, because a compare might never succeed while the importer writes.
+// seal records that the cluster has all writes. From then on no importer replaces its keys, and any process that sees
+// the seal opens the cluster. seal appends to the first position, because a compare-and-swap might never succeed while
+// the importer is writing.
 func (im *Import) seal(ctx context.Context) error {
-	err := persist(ctx, func(ctx context.Context) error {
+	err := withRetries(ctx, func(ctx context.Context) error {
 		mark := client.AppendOp(firstKey, []byte(sealMark))
 		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
 		return err
@@ -248,9 +264,10 @@ func (im *Import) seal(ctx context.Context) error {
 	return errNoCopy
 }
 
-// state says whether the import has ended. One that is sealed counts as complete, although it can still be abandoned.
+// state returns the state of the import. A sealed import counts as complete, although it can still be abandoned.
 func (im *Import) state(ctx context.Context) (backup.ImportState, error) {
-	p, err := im.readPosition(ctx, 0) // first, because it is deleted only after the mark
+	// Read the position first, because it is deleted only after the groups are marked as complete.
+	p, err := im.readPosition(ctx, 0)
 	switch {
 	case err != nil:
 		return backup.ImportUndecided, err
@@ -265,7 +282,7 @@ func (im *Import) deletePositions(ctx context.Context) error {
 	if err != nil || all[0].version == 0 {
 		return err
 	}
-	return persist(ctx, func(ctx context.Context) error {
+	return withRetries(ctx, func(ctx context.Context) error {
 		txn := im.o.Client.Txn()
 		for i := range all {
 			txn.Then(client.DeleteOp(positionKey(i)))
@@ -275,8 +292,8 @@ func (im *Import) deletePositions(ctx context.Context) error {
 	})
 }
 
-// commit tries once to run commands together with the change of a position. The typed methods of the client cannot do
-// that, because the commands may be in several databases.
+// commit makes one attempt to run commands and update a position in one transaction. It cannot use the client's typed
+// methods, because the commands may use several databases.
 func (im *Import) commit(ctx context.Context, master int, version uint64, next position, steps []step) error {
 	key := []byte(positionKey(master))
 	q := &flotillav1.Request{
@@ -301,7 +318,7 @@ func (im *Import) runOnPosition(ctx context.Context, p position, command string,
 	for _, arg := range args {
 		run.Args = append(run.Args, []byte(arg))
 	}
-	return persist(ctx, func(ctx context.Context) error {
+	return withRetries(ctx, func(ctx context.Context) error {
 		return im.submit(ctx, &flotillav1.Request{
 			Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: p.version}},
 			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},

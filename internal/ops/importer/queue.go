@@ -14,20 +14,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// Limits of a transaction. Its last command may exceed the second one.
+// Limits of a transaction. Its last command may take it beyond stepBytesMax.
 const (
 	stepsMax     = 5000
 	stepBytesMax = 4 << 20
 )
 
-// readBytes is the least for which the queue's buffer grows.
+// readBytes is the minimum amount by which the queue's buffer grows.
 const readBytes = 256 << 10
 
 // step is a command of a master's stream.
 type step struct {
-	run     *flotillav1.Run // nil if it changes no key
-	flushes bool            // it is FLUSHDB or FLUSHALL
-	deletes bool            // A master also sends DEL or UNLINK for a key that it evicts.
+	// run is nil if the command changes no key.
+	run *flotillav1.Run
+	// flushes is true for FLUSHDB and FLUSHALL.
+	flushes bool
+	// deletes is true for DEL and UNLINK, which a master also sends for evicted keys.
+	deletes bool
 	bytes   int
 	after   cursor
 }
@@ -53,14 +56,20 @@ func describe(command, key []byte, database int) string {
 
 // queue turns the bytes of a stream into transactions. It does no I/O of its own.
 type queue struct {
-	take  func([]byte) (int, error) // see spool.take
-	slots *slots                    // of the master; nil outside of a Redis Cluster
+	// take reads the next bytes of the stream. See spool.take.
+	take func([]byte) (int, error)
+	// slots has the master's hash slots. It is nil outside a Redis Cluster.
+	slots *slots
 
-	unparsed []byte // steps share the memory before it
-	end      cursor // of the last step
-	steps    []step
-	bytes    int   // of steps
-	stop     error // why the stream cannot be applied beyond the steps
+	// unparsed is the rest of the buffer. The steps point into the part before it.
+	unparsed []byte
+	// end is the cursor after the last step.
+	end   cursor
+	steps []step
+	// bytes is the total size of steps.
+	bytes int
+	// stop is the reason why nothing after steps can be applied, or nil.
+	stop error
 
 	// lacking lists the features that clients of the master have used, and that Flotilla lacks; see rewrite.
 	lacking []string
@@ -76,9 +85,11 @@ func (q *queue) fill() {
 		case err != nil:
 			q.stop = fmt.Errorf("%w at offset %d: %w", errDamaged, q.end.Offset, err)
 		case size > 0:
-			q.unparsed, q.stop = q.unparsed[size:], q.add(args, size)
+			q.stop = q.add(args, size)
+			q.unparsed = q.unparsed[size:]
 		case len(q.unparsed) > limits.RequestBytesMax:
-			lines := append(bytes.Split(q.unparsed[:100], []byte("\r\n")), nil, nil) // two lengths, and the name
+			// The command's name is on the third line, after two lengths.
+			lines := append(bytes.Split(q.unparsed[:100], []byte("\r\n")), nil, nil)
 			q.stop = stuck("the source has run a command of more than %d MiB: %q in database %d",
 				limits.RequestBytesMax>>20, lines[2], q.end.Database)
 		case !q.read():
@@ -94,11 +105,12 @@ func (q *queue) read() bool {
 		q.unparsed = slices.Grow(q.unparsed, max(have, readBytes))
 	}
 	n, err := q.take(q.unparsed[have:cap(q.unparsed)])
-	q.unparsed, q.stop = q.unparsed[:have+n], err
+	q.unparsed = q.unparsed[:have+n]
+	q.stop = err
 	return n > 0
 }
 
-// add appends the step of a command, or says why there cannot be one.
+// add appends a step for a command, or returns an error if the command cannot be applied.
 func (q *queue) add(args [][]byte, size int) (err error) {
 	s := step{bytes: size, after: q.end}
 	s.after.Offset += int64(size)
@@ -119,7 +131,8 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 			return stuck("%s was flushed, and the keys of one master cannot be deleted alone", q.slots)
 		}
 		s.flushes = true
-		if name == "flushall" || s.after.Database < keyname.Databases { // there are no keys beyond
+		// A database that Flotilla does not have holds no keys, and needs no flush.
+		if name == "flushall" || s.after.Database < keyname.Databases {
 			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.after.Database % keyname.Databases)}
 		}
 	default:
@@ -135,11 +148,13 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 			return err
 		}
 	}
-	q.steps, q.bytes, q.end = append(q.steps, s), q.bytes+size, s.after
+	q.steps = append(q.steps, s)
+	q.bytes += size
+	q.end = s.after
 	return nil
 }
 
-// runOf finds the keys of a command.
+// runOf validates a command, and converts it to a Run with its key positions.
 func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	database := q.end.Database
 	refuse := func(key []byte, why string) error {
@@ -152,7 +167,8 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 		return nil, refuse(args[min(1, len(args)-1)], fmt.Sprintf("the last database is %d", keyname.Databases-1))
 	default:
 		run := &flotillav1.Run{Args: args, Database: uint32(database), Others: c.Others(args)}
-		keys, _ := c.KeysOf(args) // if the arguments are wrong, the reply says so
+		// Invalid arguments are reported when the command runs.
+		keys, _ := c.KeysOf(args)
 		for _, at := range keys {
 			if why := refuseName(database, args[at], q.slots); why != "" {
 				return nil, refuse(args[at], why)
@@ -163,10 +179,10 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	}
 }
 
-// next returns the steps of the next transaction: about as many as wanted, and no more than most. It returns none if
-// more has to arrive first.
+// next returns the steps of the next transaction. wanted is a soft limit, and most is a hard one. The result is empty
+// if more data must arrive first.
 //
-// A flush stands alone, because it may be too large. A transaction of the source is cut only if it does not fit.
+// A flush gets its own transaction, because it may be too large. A MULTI block is split only if it does not fit.
 func (q *queue) next(wanted, most int) []step {
 	n := min(most, len(q.steps))
 	if flush := slices.IndexFunc(q.steps[:n], func(s step) bool { return s.flushes }); flush >= 0 {
@@ -184,7 +200,7 @@ func (q *queue) next(wanted, most int) []step {
 	return q.steps[:n]
 }
 
-// hasMore reports whether another transaction has arrived behind the first n steps. If the queue is full, one may have.
+// hasMore reports whether another complete transaction follows the first n steps. It assumes so if the queue is full.
 func (q *queue) hasMore(n int) bool {
 	return q.full() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.after.Torn })
 }

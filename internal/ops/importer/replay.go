@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// flushes says where an AOF has last emptied its databases. An import leaves out what precedes a flush instead of
-// running it, because a flush may be too large for a transaction, and would delete the keys of other inputs too.
+// flushes records the last flush of each database in an AOF. An import skips everything before a flush instead of
+// running the flush, which may be too large for a transaction, and would also delete the keys of other inputs.
 //
 // The commands of an AOF are numbered from 1, and its base has the number 0.
 type flushes struct {
@@ -41,8 +41,8 @@ func (f *flushes) see(number int64, c *aof.Command) {
 	}
 }
 
-// erase reports whether a flush undoes what the command with the given number has written to a database.
-func (f *flushes) erase(number int64, database int) bool {
+// erases reports whether a flush undoes what the command with the given number has written to a database.
+func (f *flushes) erases(number int64, database int) bool {
 	last := max(f.all, f.byDatabase[database])
 	return last > 0 && number <= last
 }
@@ -66,14 +66,15 @@ func (in *input) scan(ctx context.Context) (tail int, err error) {
 			return 0, fmt.Errorf("%s is cut off after byte %d, and is not the last file of its AOF", l.name, complete)
 		default:
 			in.logs[i].data = l.data[:complete]
-			_, err = in.scan(ctx) // The tail may have had a flush.
+			// Scan again, because the dropped tail may have contained a flush.
+			_, err = in.scan(ctx)
 			return len(l.data) - complete, err
 		}
 	}
 	return 0, nil
 }
 
-// eachCommand visits the commands of an input that no flush undoes, and counts the bytes of its logs as done.
+// eachCommand visits the commands of an input that no later flush erases, and reports its progress.
 func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *aof.Command) error) error {
 	number := int64(0)
 	for _, l := range in.logs {
@@ -82,7 +83,7 @@ func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *
 			number++
 			im.done.Add(int64(c.End - counted))
 			counted = c.End
-			if err := ctx.Err(); err != nil || in.flushes.erase(number, c.Database) && !c.Is("function") {
+			if err := ctx.Err(); err != nil || in.flushes.erases(number, c.Database) && !c.Is("function") {
 				return err
 			}
 			return visit(&l, c)
@@ -109,9 +110,9 @@ func (im *Import) replay(ctx context.Context, inputs []*input, at position) (pos
 	defer feeding.Wait()
 	defer r.Close()
 	feeding.Go(func() { w.CloseWithError(im.feed(ctx, inputs, w)) })
-	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, at: at, wanted: stepsMin, most: stepsMax}
+	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, at: at, wanted: stepsMin, stepLimit: stepsMax}
 	for a.queue.fill(); len(a.queue.steps) > 0; a.queue.fill() {
-		if err := a.try(ctx, a.queue.next(a.wanted, a.most)); err != nil {
+		if err := a.try(ctx, a.queue.next(a.wanted, a.stepLimit)); err != nil {
 			return a.at, err
 		}
 	}
@@ -123,7 +124,8 @@ func (im *Import) replay(ctx context.Context, inputs []*input, at position) (pos
 
 // feed writes the commands of the inputs as one stream.
 func (im *Import) feed(ctx context.Context, inputs []*input, to io.Writer) error {
-	out, selected := bufio.NewWriterSize(to, readBytes), 0
+	out := bufio.NewWriterSize(to, readBytes)
+	selected := 0
 	for _, in := range inputs {
 		err := im.eachCommand(ctx, in, func(_ *log, c *aof.Command) error {
 			b := out.AvailableBuffer()
@@ -131,7 +133,8 @@ func (im *Import) feed(ctx context.Context, inputs []*input, to io.Writer) error
 				b = remote.AppendCommand(b, "SELECT", strconv.Itoa(c.Database))
 				selected = c.Database
 			}
-			_, err := out.Write(append(b, c.Raw...)) // Only this goroutine is guarded, so it must do the copying.
+			// Copy the mapped bytes here, because only this goroutine recovers from memory faults. See guarded.
+			_, err := out.Write(append(b, c.Raw...))
 			return err
 		})
 		if err != nil {

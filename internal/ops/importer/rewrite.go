@@ -17,10 +17,12 @@ func rewrite(name string, args [][]byte) (_ [][]byte, lacking string) {
 		return nil, idempotentAdd
 	case "set":
 		return rewriteSet(args)
-	case "delex": // A master sends it only if it has deleted the key.
+	case "delex":
+		// A master replicates DELEX only if it has deleted the key.
 		return append([][]byte{[]byte("DEL")}, args[1:min(2, len(args))]...), "DELEX"
 	case "function":
-		if len(args) > 1 && isOneOf(args[1], "flush") { // A source with functions is not imported.
+		if len(args) > 1 && isOneOf(args[1], "flush") {
+			// There is nothing to flush, because a source with functions cannot be imported.
 			return nil, ""
 		}
 	}
@@ -48,9 +50,11 @@ func rewriteStreamOptions(args [][]byte) (_ [][]byte, lacking string) {
 		case isOneOf(option, "idmp") && i+2 < len(args):
 			args = slices.Delete(args, i, i+3)
 			lacking = idempotentAdd
-		case lacking != "" && string(option) == "*": // The master has assigned no ID, so the entry was a duplicate.
+		case lacking != "" && string(option) == "*":
+			// The master has assigned no ID, so the entry was a duplicate.
 			return nil, lacking
-		default: // This is the ID, and fields follow.
+		default:
+			// This is the entry's ID, which ends the options.
 			return args, lacking
 		}
 	}

@@ -11,22 +11,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// The settings with which a master refuses all writes, also in scripts. The first has no effect if the second is 0.
+// Finish makes a master refuse all writes, even in scripts, by requiring more replicas than any master has.
 //
-// No master has so many replicas, so any other value of the second will do. Each Finish draws a value of its own. It
-// relies on the refusal, or ends it, only while the master has that value.
+// That works with any nonzero lagSetting, so each Finish stores a random token there. It relies on the refusal, or
+// reverts it, only while the master still has its token.
 const (
 	replicasSetting = "min-replicas-to-write"
 	replicasNeeded  = "99"
 	lagSetting      = "min-replicas-max-lag"
-	tokenMin        = 1_000_000_000 // twice that still fits the setting
+	// Tokens are between tokenMin and 2*tokenMin, which still fits the setting.
+	tokenMin = 1_000_000_000
 )
 
-// settings are those that a master had.
+// settings holds a master's original settings.
 type settings struct {
 	server        remote.Server
 	replicas, lag string
-	token         string // the value of lagSetting that this process has set
+	// token is the value of lagSetting that this process has set.
+	token string
 }
 
 func getSetting(ctx context.Context, conn *remote.Conn, name string) (string, error) {
@@ -52,17 +54,19 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) (err error)
 	}
 	*undo = append(*undo, old)
 	_, err = m.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, old.token)
-	if errors.As(err, new(*remote.Error)) { // it has changed nothing
+	if errors.As(err, new(*remote.Error)) {
+		// The server has refused, so there is nothing to undo.
 		*undo = (*undo)[:len(*undo)-1]
 		return fmt.Errorf("%w %s", err, advice)
 	}
 	return err
 }
 
-// warnOfEarlierFinish warns if a master already has the settings of a Finish. They do not say for which cluster.
+// warnOfEarlierFinish warns if a master already has the settings of a Finish, which may have been for another cluster.
 func (im *Import) warnOfEarlierFinish(ctx context.Context, masters []*master) {
 	for _, m := range masters {
-		if replicas, _ := getSetting(ctx, m.conn, replicasSetting); replicas == replicasNeeded { // CONFIG may be forbidden.
+		// Errors are ignored, because CONFIG may be forbidden.
+		if replicas, _ := getSetting(ctx, m.conn, replicasSetting); replicas == replicasNeeded {
 			im.note("WARNING: %s already refuses writes because of another flotilla import finish. If that was for "+
 				"another cluster, your programs may be writing there, and this cluster lacks those writes", m.server.Addr)
 			return
@@ -110,8 +114,9 @@ func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 	}
 }
 
-// saveRefusal makes the masters refuse writes after a restart too, or says how to. It does not do that unasked: other
-// tools may own the files, and a source that is used again after a rehearsal would stop at its next restart.
+// saveRefusal makes the masters refuse writes after a restart too, if Options.RewriteConfig is set. Otherwise it only
+// prints advice: other tools may own the configuration files, and a source that returns to service after a rehearsal
+// would refuse writes after its next restart.
 func (im *Import) saveRefusal(ctx context.Context, masters []*master) {
 	saved := 0
 	for _, m := range masters {

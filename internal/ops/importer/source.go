@@ -16,13 +16,15 @@ import (
 // redisMin is the first major version whose stream has no scripts and no relative expiries.
 const redisMin = 7
 
-// master is a connection to a master of the source, and what it has said.
+// master is a connection to a master of the source, with its last reported state.
 type master struct {
 	server remote.Server
 	conn   *remote.Conn
-	slots  *slots   // nil outside of a Redis Cluster
-	peers  []string // addresses of all nodes of that
-	// index is that of the master's position. Only masters in a list have one.
+	// slots is nil outside a Redis Cluster.
+	slots *slots
+	// peers has the addresses of the servers that this one knows, such as the nodes of its Redis Cluster.
+	peers []string
+	// index selects the master's position key. It is set only for masters in a list.
 	index int
 
 	info remote.Info
@@ -36,7 +38,7 @@ func dialServer(ctx context.Context, server remote.Server) (*master, error) {
 		return nil, err
 	}
 	m := &master{server: server, conn: conn}
-	if err := m.ask(ctx); err != nil {
+	if err := m.refresh(ctx); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -78,8 +80,8 @@ func (im *Import) checkSource(masters []*master) error {
 	return im.unlessAccepted(summarize(dangers))
 }
 
-// ask renews info and at. The time comes first, so that all writes until then are before the offset.
-func (m *master) ask(ctx context.Context) error {
+// refresh updates m.info and m.at. It reads the time first, so that all writes up to that time precede the offset.
+func (m *master) refresh(ctx context.Context) error {
 	local := time.Now()
 	source, err := m.conn.Time(ctx)
 	if err != nil {
@@ -115,11 +117,11 @@ func (m *master) checkVersion() error {
 	return nil
 }
 
-// errFailsOverToImport means that a plain FAILOVER has chosen the import as the new master. Redis never gives that up.
+// errFailsOverToImport means that a plain FAILOVER has chosen the importer as the new master. Redis then waits forever.
 var errFailsOverToImport = errors.New("blocks all writes, because it tries to fail over to the import: " +
 	"run FAILOVER ABORT there, and then FAILOVER TO HOST PORT")
 
-// checkRole fails if the server is no master, or has other slots than expected.
+// checkRole returns an error if the server is not a master, or its slots have changed.
 func (m *master) checkRole(ctx context.Context) error {
 	if m.info["master_failover_state"] == "failover-in-progress" && m.info["master_port"] == "0" {
 		return fmt.Errorf("%s %w", m.server.Addr, errFailsOverToImport)
@@ -131,7 +133,8 @@ func (m *master) checkRole(ctx context.Context) error {
 		return nil
 	}
 	l, err := askLayout(ctx, m.conn, m.server.Addr)
-	if err == nil && l.own != "" && l.own != m.slots.text { // without any it is being replaced by its replica
+	// Having no slots at all is not a permanent error: the master is being replaced by its replica.
+	if err == nil && l.own != "" && l.own != m.slots.text {
 		return stuck("%s now has %.200s: %s", m.slots, l.own, slotsMustStay)
 	}
 	if err == nil && l.own == "" {
@@ -141,7 +144,7 @@ func (m *master) checkRole(ctx context.Context) error {
 	return err
 }
 
-// String says what the master is, and how long an import may be cut off from it.
+// String describes the master, and how long an outage its backlog can bridge.
 func (m *master) String() string {
 	product := "Redis " + m.info["redis_version"]
 	if m.isValkey() {
@@ -149,8 +152,9 @@ func (m *master) String() string {
 	}
 	size := m.backlog()
 	text := fmt.Sprintf("%s at %s, with a backlog of %s", product, m.server.Addr, bytesize.Text(size))
-	input, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64) // it includes reads
-	if d := lasts(size, 1024*input); d > 0 {
+	// This overestimates the write rate, because it includes read commands.
+	input, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64)
+	if d := backlogDuration(size, 1024*input); d > 0 {
 		text += fmt.Sprintf(", which lasts about %v at its present load", d.Round(100*time.Millisecond))
 	}
 	return text
@@ -165,7 +169,7 @@ func dialMasters(ctx context.Context, source remote.Server) (all []*master, err 
 	for _, shard := range l.shards {
 		m, err := dialMaster(ctx, source.At(shard.addr), shard.slots)
 		if err != nil {
-			hangUp(all)
+			closeMasters(all)
 			return nil, err
 		}
 		m.index = len(all)
@@ -174,7 +178,7 @@ func dialMasters(ctx context.Context, source remote.Server) (all []*master, err 
 	return all, nil
 }
 
-func hangUp(masters []*master) {
+func closeMasters(masters []*master) {
 	for _, m := range masters {
 		m.conn.Close()
 	}
@@ -206,7 +210,7 @@ func askLayout(ctx context.Context, conn *remote.Conn, addr string) (layout, err
 	return parseLayout(string(r.Data), addr)
 }
 
-// checkLayout fails if the masters are not those of which the cluster has positions.
+// checkLayout returns an error if the masters and their slots do not match the positions.
 func checkLayout(masters []*master, positions []position) error {
 	if !slices.EqualFunc(masters, positions, func(m *master, p position) bool { return m.slots.ranges() == p.Slots }) {
 		return stuck("the source has other masters or slots than when it was copied: %s", slotsMustStay)

@@ -15,8 +15,8 @@ import (
 
 const sparePrefix = "flotilla-import-copy-"
 
-// spareName returns how the names of a master's spares begin. It changes if the master restarts, so a copy from a
-// master that has lost its data does not remove them.
+// spareName returns the file name prefix of a master's spares. It changes when the master restarts, so a copy from a
+// master that has lost its data does not remove older spares.
 func (m *master) spareName() string {
 	return fmt.Sprintf("%s%08x-", sparePrefix, crc32.ChecksumIEEE([]byte(m.runID())))
 }
@@ -64,7 +64,7 @@ func (im *Import) sparesOf(masters []*master) (paths []string) {
 	return paths
 }
 
-// removeSpares must not be called while the cluster lacks keys that were deleted for these spares.
+// removeSpares deletes spares. It must not be called between clearing the cluster and completing the new copy.
 func removeSpares(paths []string) {
 	for _, path := range paths {
 		_ = os.Remove(path) // If the file stays, warnOfSpares names it.

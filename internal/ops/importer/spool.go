@@ -10,7 +10,7 @@ import (
 // segmentBytes is the size of the files of a spool. A file is freed when it has been read.
 const segmentBytes = 64 << 20
 
-// errTemp marks the failures of temporary files, which are not those of the link that fills them.
+// errTemp distinguishes failures of temporary files from failures of the connection that fills them.
 var errTemp = errors.New("temporary files failed (see --temp)")
 
 // tempFile makes a file without a name, so that nothing is left if the process is killed.
@@ -19,7 +19,8 @@ func tempFile(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errTemp, err)
 	}
-	_ = os.Remove(f.Name()) // Windows refuses
+	// This fails on Windows, which cannot remove an open file.
+	_ = os.Remove(f.Name())
 	return f, nil
 }
 
@@ -27,10 +28,13 @@ func tempFile(dir string) (*os.File, error) {
 type spool struct {
 	dir     string
 	segment int64
-	grown   chan struct{} // has an element if something was written since it was last taken
+	// grown is signaled after each write.
+	grown chan struct{}
 
-	mu            sync.Mutex // guards what follows
-	files         []*os.File // the first one has the next byte to read
+	// mu guards the fields below.
+	mu sync.Mutex
+	// files[0] contains the next byte to read.
+	files         []*os.File
 	written, read int64
 }
 
@@ -66,7 +70,8 @@ func (s *spool) Write(p []byte) (done int, err error) {
 
 // end returns where the next byte is written.
 func (s *spool) end() (f *os.File, at int64, err error) {
-	if at = s.size() % s.segment; at == 0 {
+	at = s.size() % s.segment
+	if at == 0 {
 		if f, err = tempFile(s.dir); err != nil {
 			return nil, 0, err
 		}
@@ -79,10 +84,12 @@ func (s *spool) end() (f *os.File, at int64, err error) {
 	return s.files[len(s.files)-1], at, nil
 }
 
-// take reads what is there. It returns 0 instead of waiting.
+// take reads the available bytes. It returns 0 instead of blocking.
 func (s *spool) take(p []byte) (int, error) {
 	s.mu.Lock()
-	files, at, left := s.files, s.read%s.segment, s.written-s.read
+	files := s.files
+	at := s.read % s.segment
+	left := s.written - s.read
 	s.mu.Unlock()
 	n := min(int64(len(p)), left, s.segment-at)
 	if n == 0 {
@@ -108,7 +115,7 @@ func (s *spool) close() {
 	}
 }
 
-// signal wakes whoever waits for a channel with room for one element.
+// signal does a non-blocking send on a channel with a capacity of 1.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

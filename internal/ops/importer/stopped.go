@@ -19,7 +19,7 @@ const stillTime = time.Second
 // nothing writes to it. finishStopped checks that with all servers that answer.
 func (im *Import) finishStopped(ctx context.Context, source remote.Server, positions []position) error {
 	masters, err := dialMasters(ctx, source)
-	defer hangUp(masters)
+	defer closeMasters(masters)
 	if err == nil {
 		err = checkHistory(masters, positions)
 	}
@@ -57,7 +57,7 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		m := masters[i]
-		if err = m.ask(ctx); err == nil && m.at.offset != before[i].at.offset && m.changes() != before[i].changes() {
+		if err = m.refresh(ctx); err == nil && m.at.offset != before[i].at.offset && m.changes() != before[i].changes() {
 			err = im.unlessAccepted(fmt.Errorf("%s still takes writes, and the cluster would lack the next ones: "+
 				"stop all programs that write to it", m.server.Addr))
 		}
@@ -71,9 +71,11 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 var errOtherScheme = errors.New("cannot tell whether the source is lost: " +
 	"use the same scheme as the import, either redis:// or rediss://")
 
-// awaitLost waits until the cluster has all that is left of a source which has lost a master.
+// awaitLost handles a source that has lost a master. It waits until the cluster has all writes that can still be
+// recovered.
 func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions []position) error {
-	if p := positions[0]; p.Servers != "" && p.TLS != (source.TLS != nil) { // Then every server would look lost.
+	if p := positions[0]; p.Servers != "" && p.TLS != (source.TLS != nil) {
+		// With the wrong scheme, every server would appear to be lost.
 		if err := im.unlessAccepted(errOtherScheme); err != nil {
 			return err
 		}
@@ -82,7 +84,8 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 	if err == nil {
 		err = im.awaitQuiet(ctx, survivors)
 	}
-	if err == nil { // A server may have come back or been promoted in the meantime.
+	if err == nil {
+		// Check again, because a server may have come back or been promoted in the meantime.
 		survivors, err = im.checkRemains(ctx, source)
 	}
 	if err != nil || len(survivors) == 0 {
@@ -113,9 +116,9 @@ func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survi
 	found := survey(ctx, source, positions)
 	survivors = make(map[int]string)
 	for i, p := range positions {
-		if at := slices.IndexFunc(found, func(f finding) bool { return f.err == nil && f.isMasterOf(p.ID) }); at >= 0 {
+		if at := slices.IndexFunc(found, func(f surveyResult) bool { return f.err == nil && f.isMasterOf(p.ID) }); at >= 0 {
 			survivors[i] = found[at].addr
-			found = slices.DeleteFunc(found, func(f finding) bool { return f.err == nil && f.id() == p.ID })
+			found = slices.DeleteFunc(found, func(f surveyResult) bool { return f.err == nil && f.id() == p.ID })
 		}
 	}
 	var doubts []error
@@ -149,9 +152,9 @@ func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survi
 
 var errStillApplies = errors.New("flotilla import still applies commands: stop the source, and try again later")
 
-// awaitQuiet makes sure that no importer still applies what it has received, and says what the cluster has then. If one
-// had received more, that may be the only copy. So it counts as dead only when it no longer reports either.
-// It ignores the positions of survivors, which move with each ping.
+// awaitQuiet waits until no importer is applying commands, and reports how far the cluster has got. An importer with
+// unapplied commands may hold their only copy, so it counts as dead only once its reports have stopped too. The
+// positions of surviving masters are ignored, because they advance with each ping.
 func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) error {
 	read := func() (lost []position, err error) {
 		all, err := im.readPositions(ctx)
@@ -180,10 +183,11 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 		return err
 	}
 	for began, late := time.Now(), false; !late; {
-		if err := tick.Sleep(ctx, lookEvery); err != nil {
+		if err := tick.Sleep(ctx, positionCheckEvery); err != nil {
 			return err
 		}
-		late = time.Since(began) >= quiet // before reading, which may take long
+		// Check the time before the read, which may be slow.
+		late = time.Since(began) >= quiet
 		now, err := read()
 		if err != nil {
 			return err
@@ -219,7 +223,8 @@ func (im *Import) reportReached(positions []position) {
 
 // sameProgress reports whether an importer has neither applied nor announced commands between two positions.
 func sameProgress(a, b position) bool {
-	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy { // A command has only noted why the import ends.
+	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy {
+		// markEnded or markLost has changed the position, which is not progress.
 		return a.point() == b.point() && a.More == b.More
 	}
 	return a == b

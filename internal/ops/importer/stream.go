@@ -15,26 +15,34 @@ import (
 )
 
 const (
-	ackEvery    = time.Second
-	sampleEvery = 200 * time.Millisecond // the lag that is shown may be too high by this
-	roleSamples = 5                      // after so many, the master's slots are checked again
+	ackEvery = time.Second
+	// sampleEvery is the interval between samples. The reported lag may be too high by this much.
+	sampleEvery = 200 * time.Millisecond
+	// roleSamples is the number of samples between two checks of the master's role and slots.
+	roleSamples = 5
 )
 
-// stream is the link to one master, and what has come through it.
+// stream is the replication link to one master, with the data received from it.
 type stream struct {
-	im      *Import
-	index   int // of its position key
-	slots   *slots
-	spool   *spool
-	gauge   gauge
-	applied chan struct{} // has an element if the master has not been told yet
+	im *Import
+	// index selects the stream's position key.
+	index int
+	slots *slots
+	spool *spool
+	gauge gauge
+	// applied is signaled when the applied offset should be acknowledged to the master.
+	applied chan struct{}
 	// handled is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
 	handled atomic.Int64
 
-	mu     sync.Mutex    // guards what follows
-	server remote.Server // changes in a failover of a Redis Cluster
-	peers  []string      // which may know where to
-	start  remote.Point  // of the spool. The ID changes in a failover
+	// mu guards the fields below.
+	mu sync.Mutex
+	// server is the current master. It changes when a Redis Cluster fails over.
+	server remote.Server
+	// peers lists the nodes to ask for the new master after a failover.
+	peers []string
+	// start is the point at which the spool begins. Its ID changes in a failover.
+	start remote.Point
 	// servers is the latest value for position.Servers.
 	servers string
 }
@@ -45,7 +53,8 @@ func (im *Import) newStream(index int, m *master) *stream {
 		server: m.server, peers: m.peers, servers: m.remember(""),
 	}
 	s.handled.Store(-1)
-	s.gauge.reached, s.gauge.guessed = m.at, true
+	s.gauge.reached = m.at
+	s.gauge.guessed = true
 	return s
 }
 
@@ -74,11 +83,12 @@ func (s *stream) rememberServers(m *master) {
 	s.servers = m.remember(s.servers)
 }
 
-// drain returns the error with which the link to a master has ended, but only after the cluster has all that has
-// arrived. If the source has lost its data, the temporary files have the only copy.
+// drain waits until all received commands are applied, and then returns cause, the error that ended a link. If the
+// source has lost its data, the spools hold the only copy of those commands.
 func drain(ctx context.Context, streams []*stream, cause error) error {
 	var again copyAgainError
-	if errors.As(cause, &again) && again.recurs { // The master has just shown that it has the data.
+	if errors.As(cause, &again) && again.recurs {
+		// There is no need to wait, because the master still has the data.
 		return cause
 	}
 	for _, s := range streams {
@@ -91,7 +101,7 @@ func drain(ctx context.Context, streams []*stream, cause error) error {
 	return cause
 }
 
-// hasApplied reports whether the cluster has the copy, and all whole transactions in the first bytes of the spool.
+// hasApplied reports whether the cluster has the copy, and all complete transactions up to the given size of the spool.
 func (s *stream) hasApplied(bytes int64) bool {
 	_, start := s.link()
 	return s.handled.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
@@ -100,7 +110,8 @@ func (s *stream) hasApplied(bytes int64) bool {
 // copyAgainError says why the stream cannot be continued, although a new copy may succeed.
 type copyAgainError struct {
 	error
-	recurs bool // the same is likely to happen to that copy
+	// recurs is true if a new copy is likely to fail in the same way.
+	recurs bool
 }
 
 // receive fills the spool, and connects again whenever the link fails. link may be nil at first.
@@ -111,11 +122,13 @@ func (s *stream) receive(ctx context.Context, link *remote.Link) (err error) {
 				s.im.note("Continuing with %v", s.slots)
 			}
 			began := time.Now()
-			if err, said = s.pump(ctx, link), ""; time.Since(began) > ackEvery {
+			err = s.pump(ctx, link)
+			said = ""
+			if time.Since(began) > ackEvery {
 				tries = 0
 			}
 		}
-		if isLasting(err) || ctx.Err() != nil {
+		if isPermanent(err) || ctx.Err() != nil {
 			return err
 		}
 		if err != nil && said != err.Error() {
@@ -129,8 +142,8 @@ func (s *stream) receive(ctx context.Context, link *remote.Link) (err error) {
 	}
 }
 
-// isLasting reports whether it is of no use to wait for the source after an error.
-func isLasting(err error) bool {
+// isPermanent reports whether reconnecting to the source cannot fix an error.
+func isPermanent(err error) bool {
 	var refusal *remote.Error
 	if errors.As(err, &refusal) {
 		return slices.Contains([]string{"NOAUTH", "WRONGPASS", "NOPERM"}, refusal.Code())
@@ -138,8 +151,8 @@ func isLasting(err error) bool {
 	return errors.Is(err, errTemp) || errors.As(err, new(stuckError)) || errors.As(err, new(copyAgainError))
 }
 
-// pump fills the spool from a link until that fails. It acknowledges only what the cluster has, so that WAIT at the
-// source stays true.
+// pump fills the spool from a link until the link fails. It acknowledges only applied commands, so that WAIT at the
+// source keeps its meaning.
 func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 	ctx, stop := context.WithCancel(ctx)
 	var acking sync.WaitGroup
@@ -149,7 +162,8 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 	acking.Go(func() {
 		every := time.NewTicker(ackEvery)
 		defer every.Stop()
-		for link.Ack(s.gauge.read(time.Now()).applied) == nil { // if it fails, reading does too
+		// If Ack fails, ReadStream fails too and reports the error.
+		for link.Ack(s.gauge.read(time.Now()).applied) == nil {
 			select {
 			case <-s.applied:
 			case <-every.C:
@@ -161,7 +175,7 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 	return link.ReadStream(ctx, s.spool)
 }
 
-// reconnect asks the present master for what follows the spool.
+// reconnect resumes replication from the current master, at the end of the spool.
 func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, err error) {
 	server, start := s.link()
 	m, err := dialMaster(ctx, s.findMaster(ctx, server, tries), s.slots)
@@ -182,11 +196,13 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 	s.gauge.forget()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.server, s.peers, s.start.ID = m.server, m.peers, link.ID
+	s.server = m.server
+	s.peers = m.peers
+	s.start.ID = link.ID
 	return link, nil
 }
 
-// canContinue fails if the master's stream does not lead through a point.
+// canContinue returns an error if the master cannot resume its stream at p.
 func (m *master) canContinue(p remote.Point) error {
 	switch {
 	case !m.knows(p.ID):
@@ -194,7 +210,8 @@ func (m *master) canContinue(p remote.Point) error {
 	case p.ID != m.id() && p.Offset > m.forkOffset():
 		why := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
 		return copyAgainError{why, false}
-	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"): // PSYNC would make it write a copy in vain
+	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"):
+		// Do not send PSYNC, which would make the master write a full copy for nothing.
 		return m.overrun()
 	}
 	return nil
@@ -205,13 +222,14 @@ func (m *master) overrun() error {
 		m.server.Addr, bytesize.Text(m.backlog()), m.backlogAdvice()), true}
 }
 
-// mayReplace fails if a copy from the master must not replace the keys of a position, because the master may have lost
-// its data. Then the cluster has the only copy, and that is not replaced without the operator.
+// mayReplace returns an error if the master may have lost its data, so that a new copy must not replace the keys of a
+// position. The cluster may then have the only copy, and only the operator may discard it.
 //
-// A server that has started from an old file has the ID of that as its earlier one, just as after a failover. But a
-// replica has been running since before the position.
+// A server restarted from an old file reports that file's replication ID as its previous ID, just like a promoted
+// replica. The difference is that a replica has been running since before the position's time.
 func (m *master) mayReplace(p position) error {
-	started := m.at.source - 1000*(m.info.Int("uptime_in_seconds")-1) // at the latest
+	// Uptime is in whole seconds, so use the latest possible start time.
+	started := m.at.source - 1000*(m.info.Int("uptime_in_seconds")-1)
 	if p.ID == m.id() || m.knows(p.ID) && started < p.Time {
 		return nil
 	}
@@ -223,7 +241,7 @@ func (m *master) lostHistory() error {
 		"or has been without replicas for too long", m.server.Addr)
 }
 
-// findMaster asks a node of a Redis Cluster who has the stream's slots: at each try another one.
+// findMaster asks a node of a Redis Cluster which master has the stream's slots. Each attempt asks a different node.
 func (s *stream) findMaster(ctx context.Context, last remote.Server, tries int) remote.Server {
 	s.mu.Lock()
 	peers := s.peers
@@ -231,7 +249,8 @@ func (s *stream) findMaster(ctx context.Context, last remote.Server, tries int) 
 	if len(peers) == 0 {
 		return last
 	}
-	l, _ := layoutAt(ctx, last.At(peers[tries%len(peers)])) // if it fails, the last master may tell why
+	// On an error, fall back to the last master, whose own error may explain more.
+	l, _ := layoutAt(ctx, last.At(peers[tries%len(peers)]))
 	for _, shard := range l.shards {
 		if shard.slots.ranges() == s.slots.ranges() {
 			return last.At(shard.addr)
@@ -240,7 +259,7 @@ func (s *stream) findMaster(ctx context.Context, last remote.Server, tries int) 
 	return last
 }
 
-// measure feeds the gauge. While the master is out of reach the lag grows, and receive says why.
+// measure feeds the gauge. While the master is unreachable, the lag grows, and receive reports the reason.
 func (s *stream) measure(ctx context.Context) error {
 	for warned := false; ; {
 		server, _ := s.link()
@@ -249,12 +268,13 @@ func (s *stream) measure(ctx context.Context) error {
 			err = s.sampleFrom(ctx, m)
 			m.conn.Close()
 		}
-		blocked := errors.Is(err, errFailsOverToImport) // The link stays up, so receive does not notice that.
+		// The link stays up during such a failover, so receive does not notice it.
+		blocked := errors.Is(err, errFailsOverToImport)
 		if blocked && !warned {
 			s.im.note("WARNING: %v", err)
 		}
 		warned = blocked
-		if isLasting(err) {
+		if isPermanent(err) {
 			return err
 		}
 		if err := tick.Sleep(ctx, sampleEvery); err != nil {
@@ -263,7 +283,7 @@ func (s *stream) measure(ctx context.Context) error {
 	}
 }
 
-// sampleFrom takes samples as long as a master is that of the link.
+// sampleFrom takes samples for as long as m is the master of the stream.
 func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
 	warned := false
 	for i := 1; err == nil; i++ {
@@ -277,7 +297,7 @@ func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
 			s.im.note("WARNING: %v", danger)
 		}
 		if err = tick.Sleep(ctx, sampleEvery); err == nil {
-			err = m.ask(ctx)
+			err = m.refresh(ctx)
 		}
 		if err == nil && i%roleSamples == 0 {
 			err = m.checkRole(ctx)

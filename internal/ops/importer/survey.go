@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// rememberedMax is how many addresses a position keeps. Those that were not seen for longest are dropped.
+	// rememberedMax limits the addresses in a position. The least recently seen are dropped.
 	rememberedMax = 8
 	// surveyedMax is how many servers a survey asks at most. It is twice the size of the largest Redis Cluster.
 	surveyedMax = 2000
@@ -70,25 +70,25 @@ func remembered(positions []position) (addrs []string) {
 	return addrs
 }
 
-// finding is the result of asking one server of the source. Either the master or the error is nil. The server may
-// have any role, and the connection to it is closed.
-type finding struct {
+// surveyResult is the result of querying one server of the source. Exactly one of master and err is nil. The server may
+// have any role, and its connection is closed.
+type surveyResult struct {
 	*master
 	addr string
 	err  error
 }
 
-// refuses reports whether a server runs at the address, but does not say what it has.
-func (f finding) refuses() bool {
+// refuses reports whether a server runs at the address, but cannot be queried. The "remote error" below is a TLS alert.
+func (f surveyResult) refuses() bool {
 	var op *net.OpError
 	return errors.As(f.err, new(*remote.Error)) || errors.Is(f.err, remote.ErrProtocol) ||
 		errors.Is(f.err, remote.ErrNoCertificate) ||
 		errors.As(f.err, new(stuckError)) || errors.As(f.err, new(*tls.CertificateVerificationError)) ||
-		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error" // a TLS alert
+		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error"
 }
 
 // hangs reports whether a server has accepted the connection, but has not answered in time.
-func (f finding) hangs() bool {
+func (f surveyResult) hangs() bool {
 	var op *net.OpError
 	if errors.As(f.err, &op) && op.Op == "dial" {
 		return false
@@ -115,8 +115,8 @@ func summarize(errs []error) (all error) {
 
 // visit connects to servers concurrently, with the credentials of source, and calls do for those that answer.
 func visit(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
-	do func(context.Context, *master) error) []finding {
-	found := make([]finding, len(addrs))
+	do func(context.Context, *master) error) []surveyResult {
+	found := make([]surveyResult, len(addrs))
 	var visits errgroup.Group
 	visits.SetLimit(askedAtOnce)
 	for i, addr := range addrs {
@@ -128,20 +128,21 @@ func visit(ctx context.Context, source remote.Server, addrs []string, timeout ti
 				defer m.conn.Close()
 				err = do(ctx, m)
 			}
-			found[i] = finding{addr: addr, err: err}
+			found[i] = surveyResult{addr: addr, err: err}
 			if err == nil {
 				found[i].master = m
 			}
 			return nil
 		})
 	}
-	_ = visits.Wait() // The errors are in the findings.
+	// The errors are in the results.
+	_ = visits.Wait()
 	return found
 }
 
-// survey asks all servers of the source that it can find: the one that the operator has named, those that the positions
-// remember, and the masters, replicas and fellow nodes of these.
-func survey(ctx context.Context, source remote.Server, positions []position) (found []finding) {
+// survey queries every server of the source that it can find. It starts with the one that the operator has named and
+// those in the positions, and continues with their masters, replicas and cluster peers.
+func survey(ctx context.Context, source remote.Server, positions []position) (found []surveyResult) {
 	addrs := appendNew(nil, append([]string{source.Addr}, remembered(positions)...), surveyedMax)
 	for len(found) < len(addrs) {
 		for _, f := range visit(ctx, source, addrs[len(found):], requestTimeout, findPeers) {
