@@ -24,7 +24,7 @@ func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Back
 	}
 	form, err := rdb.BacklenOf(replies[1].Data)
 	if err != nil {
-		return 0, lasting("cannot send the stream %.200q to %s: %w", key, s.addr, err)
+		return 0, permanent("cannot send the stream %.200q to %s: %w", key, s.addr, err)
 	}
 	return form, nil
 }

@@ -27,14 +27,17 @@ const (
 
 // copier sends the keys of a mirror to a server.
 type copier struct {
-	mirror   *backup.Mirror
-	to       *server
-	now      int64 // what expires until then is left out
+	mirror *backup.Mirror
+	to     *server
+	// now is the mirror's time. Keys that expire by then are skipped.
+	now      int64
 	leaveOut func(etcd []byte)
 
 	large map[string]*largeKey
-	bytes int64 // sent
-	keys  int64 // that the server has, after finish
+	// bytes counts the payload bytes sent.
+	bytes int64
+	// keys is the server's key count. It is set by finish.
+	keys int64
 
 	// backlen is the form that the server expects. It is a guess until probed is true.
 	backlen rdb.Backlen
@@ -43,8 +46,9 @@ type copier struct {
 
 // largeKey is a key that was large when it was sent last.
 type largeKey struct {
-	sent    time.Time
-	changed bool // since then
+	sent time.Time
+	// changed is true if the key has changed since it was sent.
+	changed bool
 }
 
 func newCopier(m *backup.Mirror, to *server, now int64, leaveOut func([]byte)) *copier {
@@ -86,21 +90,24 @@ func hasTimedFields(r rebuild.Record) bool {
 	return kind.Plain() == keyspace.KindHash && kind&keyspace.Timed != 0
 }
 
-// encoded is a key as the server gets it.
+// encoded is a key in the form in which it is sent to the server.
 type encoded struct {
-	payload []byte   // for RESTORE; nil if the key has expired or is left out
-	fields  [][]byte // of a hash, with their values
-	expire  []int64  // when each field expires, 0 for never
+	// payload is the argument of RESTORE, or nil if the key has expired or is skipped.
+	payload []byte
+	// fields has a hash's fields and values, alternating.
+	fields [][]byte
+	// expire has each field's expiry time, or 0 for none.
+	expire []int64
 
 	// needsBacklen is true if the payload is valid only for servers with one form of [rdb.Backlen].
 	needsBacklen bool
 }
 
-// readPerPayload is how many times the largest payload a key may take in the cluster. Reading ends there, so that a
-// huge key is named before it fills the memory.
+// Reading a key stops at readPerPayload times the server's payload limit, so that a huge key is reported before it
+// exhausts memory.
 const readPerPayload = 4
 
-// encode reads a key. It returns a lastingError if the server cannot store it.
+// encode reads a key. It returns a permanentError if the server cannot store it.
 func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err error) {
 	db, key := keyname.Split(r.Name)
 	switch {
@@ -110,39 +117,44 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err er
 		c.leaveOut(key)
 		return e, nil
 	case db >= c.to.databases:
-		return e, lasting("the key %.200q is in database %d, which %s does not have", key, db, c.to.addr)
+		return e, permanent("the key %.200q is in database %d, which %s does not have", key, db, c.to.addr)
 	case hasTimedFields(r) && !c.to.timedFields:
-		return e, lasting("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
+		return e, permanent("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
 			key, c.to.addr)
 	}
-	from := &source{view: view, key: r, room: readPerPayload * c.to.payloadBytesMax}
+	from := &source{view: view, key: r, bytesLeft: readPerPayload * c.to.payloadBytesMax}
 	v, exists, err := commands.Value(from, r.Name, c.now)
 	if err == nil && exists {
-		e.fields, e.expire, v.Expiries = v.Items, v.Expiries, nil // Valkey refuses the format that Redis has for them
+		// Field expiries are sent separately, because Valkey refuses Redis's encoding of them.
+		e.fields = v.Items
+		e.expire = v.Expiries
+		v.Expiries = nil
 		e.payload = rdb.EncodeWith(v, c.backlen)
 		e.needsBacklen = v.DependsOnBacklen()
 	}
-	if from.room < 0 || int64(len(e.payload)) > c.to.payloadBytesMax {
-		return e, lasting("the key %.200q has more than the %s that %s takes: "+
+	if from.bytesLeft < 0 || int64(len(e.payload)) > c.to.payloadBytesMax {
+		return e, permanent("the key %.200q has more than the %s that %s takes: "+
 			"raise proto-max-bulk-len and client-query-buffer-limit there",
 			key, bytesize.Text(c.to.payloadBytesMax), c.to.addr)
 	}
 	if err != nil {
-		return e, lasting("cannot read the key %.200q: %w", key, err)
+		return e, permanent("cannot read the key %.200q: %w", key, err)
 	}
 	return e, nil
 }
 
-// namedMax is how many keys survey names.
+// namedMax limits the keys that survey lists in its error.
 const namedMax = 100
 
-// survey names what is left out. It returns an error that names the keys which the server cannot store.
+// survey checks all keys, and reports the virtual etcds that will be skipped. It returns an error that lists the keys
+// which the server cannot store.
 func (c *copier) survey(ctx context.Context) error {
 	var reasons []string
 	refused := 0
 	err := c.eachKey(ctx, c.now, func(view *rebuild.View, r rebuild.Record) error {
 		if _, err := c.encode(view, r); err != nil {
-			if refused++; refused <= namedMax {
+			refused++
+			if refused <= namedMax {
 				reasons = append(reasons, err.Error())
 			}
 		}
@@ -152,7 +164,7 @@ func (c *copier) survey(ctx context.Context) error {
 		reasons = append(reasons, fmt.Sprintf("and %d more", refused-namedMax))
 	}
 	if err == nil && refused > 0 {
-		return lasting("some keys cannot be exported:\n  %s", strings.Join(reasons, "\n  "))
+		return permanent("some keys cannot be exported:\n  %s", strings.Join(reasons, "\n  "))
 	}
 	return err
 }
@@ -174,7 +186,7 @@ func (c *copier) sendAll(ctx context.Context, progress backup.Progress) error {
 	return c.to.flush(ctx)
 }
 
-// sendChanges sends the keys that have changed. Unless all is set, large ones wait for their turn.
+// sendChanges sends the changed keys. Unless all is true, it defers large keys that were sent within largeEvery.
 func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, all bool) error {
 	c.now = changes.Time
 	for shard, names := range changes.Names {
@@ -212,7 +224,7 @@ func (c *copier) sendOne(ctx context.Context, name []byte) error {
 	return c.inShard(shard, func(view *rebuild.View) error { return c.send(ctx, view, name) })
 }
 
-// send replaces a key of the server by what the view has. It keeps name.
+// send replaces or deletes a key at the server to match the view. It retains name.
 func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) error {
 	db, key := keyname.Split(name)
 	r, exists, err := view.Get(name)
@@ -234,7 +246,8 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 	case e.payload == nil:
 		return c.to.queue(ctx, db, []byte("UNLINK"), key)
 	}
-	if c.bytes += int64(len(e.payload)); len(e.payload) > largeBytes {
+	c.bytes += int64(len(e.payload))
+	if len(e.payload) > largeBytes {
 		c.large[string(name)] = &largeKey{sent: time.Now()}
 	}
 	err = c.to.queue(ctx, db, []byte("RESTORE"), key, number(r.Expires), e.payload, []byte("REPLACE"), []byte("ABSTTL"))
@@ -248,11 +261,12 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 
 func number(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
 
-// source reads a key, which is known already, and its pages.
+// source serves one key, whose record has already been read, and that key's pages.
 type source struct {
 	view *rebuild.View
 	key  rebuild.Record
-	room int64 // how many bytes it may still read
+	// bytesLeft is how many more bytes may be read.
+	bytesLeft int64
 }
 
 // Load implements keyspace.Source.
@@ -261,7 +275,8 @@ func (s *source) Load(name []byte) (stored keyspace.Stored, known bool, err erro
 	if !bytes.Equal(name, r.Name) {
 		r, exists, err = s.view.Get(name)
 	}
-	if s.room -= int64(len(r.Value)); s.room < 0 {
+	s.bytesLeft -= int64(len(r.Value))
+	if s.bytesLeft < 0 {
 		return stored, true, errors.New("it is too large")
 	}
 	if exists {
@@ -271,7 +286,7 @@ func (s *source) Load(name []byte) (stored keyspace.Stored, known bool, err erro
 	return stored, true, err
 }
 
-// compare compares the numbers of keys.
+// compare checks the server's key count in each database against the mirror.
 func (c *copier) compare(ctx context.Context) error {
 	info, err := c.to.Info(ctx, "keyspace")
 	if err != nil {
@@ -281,8 +296,10 @@ func (c *copier) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Keys that have expired may be counted or not, at either side.
-	has, least, most := keysOf(info), map[int]int64{0: 1}, map[int]int64{0: 1}
+	// Either side may or may not count expired keys, so the expected count is a range. Database 0 also holds the mark.
+	has := keysOf(info)
+	least := map[int]int64{0: 1}
+	most := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0, func(_ *rebuild.View, r rebuild.Record) error {
 		if db, _ := keyname.Split(r.Name); !isEtcd(r) && string(r.Name) != markKey {
 			most[db]++
@@ -298,14 +315,14 @@ func (c *copier) compare(ctx context.Context) error {
 			if most[db] > least[db] {
 				want += fmt.Sprint(" to ", most[db])
 			}
-			return lasting("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
+			return permanent("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
 				db, c.to.addr, has[db], want)
 		}
 	}
 	return err
 }
 
-// finish replaces the mark by what the cluster has under its name.
+// finish removes the mark. If the cluster has a key with the same name, that key replaces it.
 func (c *copier) finish(ctx context.Context) error {
 	c.to.finishes = true
 	if err := c.sendOne(ctx, []byte(markKey)); err != nil {

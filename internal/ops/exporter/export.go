@@ -16,37 +16,42 @@ import (
 // retryPause is the time until an export tries again after it has failed.
 const retryPause = time.Second
 
-// silentAfter is how long an export waits for its last record until it says so.
+// silentAfter is how long an export waits for its last record before it tells the user.
 const silentAfter = 10 * time.Second
 
-// Export copies the cluster that archives to a place into a Redis.
+// Export copies a cluster from its archive into a Redis server.
 type Export struct {
 	From *repository.Repository
 	To   remote.Server
-	Dir  string // for temporary files, about as large as the data. It must not exist
+	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
+	Dir string
 	// Say tells the user what happens.
 	Say func(format string, args ...any)
 	// Stage is called when a long step begins: "read" or "written". end is called after it.
 	Stage func(what string) (progress backup.Progress, end func())
 
 	cluster string
-	mirror  *backup.Mirror // nil: it has to be rebuilt
-	first   int64          // the cut at which the first mirror began
-	server  *server        // nil: not connected
-	copy    *copier        // nil: the server has to be filled anew
-	named   map[string]bool
+	// mirror is nil if it must be rebuilt.
+	mirror *backup.Mirror
+	// first is the cut at which the first mirror started.
+	first int64
+	// server is nil while there is no connection.
+	server *server
+	// copy is nil if the server must be filled from scratch.
+	copy  *copier
+	named map[string]bool
 }
 
-// lastingError is an error after which it is useless to try again.
-type lastingError struct{ error }
+// permanentError marks an error that retrying cannot fix.
+type permanentError struct{ error }
 
 // Unwrap returns the cause.
-func (e lastingError) Unwrap() error { return e.error }
+func (e permanentError) Unwrap() error { return e.error }
 
-func lasting(format string, args ...any) error { return lastingError{fmt.Errorf(format, args...)} }
+func permanent(format string, args ...any) error { return permanentError{fmt.Errorf(format, args...)} }
 
-// Run exports until the cluster is frozen and the server has everything, and returns the number of keys. It waits for
-// the place and the server if they fail after it has reached them once.
+// Run exports until the cluster is frozen and the server has all keys, and returns their number. Once it has reached
+// the location and the server, it waits out their failures.
 func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	if e.cluster, err = e.From.Owner(ctx); err != nil {
 		return 0, err
@@ -72,13 +77,15 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 			return e.copy.keys, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
-		case errors.As(err, new(lastingError)), backup.IsLasting(err):
+		case errors.As(err, new(permanentError)), backup.IsLasting(err):
 			return 0, err
 		case err != nil:
 			if !waits {
 				e.Say("The export waits, and goes on as soon as it can: %v", err)
 			}
-			if waits, pause = true, retryPause; errors.Is(err, backup.ErrGap) {
+			waits = true
+			pause = retryPause
+			if errors.Is(err, backup.ErrGap) {
 				e.dropMirror()
 			}
 		case waits:
@@ -95,7 +102,7 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 
 func (e *Export) dropMirror() {
 	if e.mirror != nil {
-		_ = e.mirror.Close() // nothing of it is needed any more
+		_ = e.mirror.Close()
 	}
 	e.mirror, e.copy = nil, nil
 }
@@ -127,7 +134,9 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 	}
 	if err != nil {
 		e.disconnect()
-		if e.copy = nil; last { // a mirror that is settled takes no more entries
+		e.copy = nil
+		if last {
+			// A settled mirror accepts no more entries.
 			e.dropMirror()
 		}
 	}
@@ -139,7 +148,8 @@ func (e *Export) catchUp(ctx context.Context) (moved bool, err error) {
 	if e.mirror == nil {
 		progress, end := e.Stage("read")
 		e.mirror, err = backup.OpenMirror(ctx, e.From, e.cluster, e.Dir, progress)
-		if end(); err != nil {
+		end()
+		if err != nil {
 			return false, err
 		}
 		if e.first == 0 {
@@ -155,20 +165,23 @@ func (e *Export) catchUp(ctx context.Context) (moved bool, err error) {
 func (e *Export) checkOwner(ctx context.Context) error {
 	owner, err := e.From.Owner(ctx)
 	if err == nil && owner != e.cluster {
-		return lasting("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
+		return permanent("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
 	}
 	return err
 }
 
 // confirmFreeze waits for a new record of the archive. It fails unless the cluster has stayed frozen until then.
 func (e *Export) confirmFreeze(ctx context.Context, frozen *backup.FreezeWatch) error {
-	known, said := int64(0), false // the latest cut that was there at first
+	// known becomes the latest cut at the first poll.
+	known := int64(0)
+	said := false
 	for began := time.Now(); ; {
 		latest, err := frozen.Until(ctx)
 		if err != nil {
 			return fmt.Errorf("it has to start anew: %w", err)
 		}
-		if known = cmp.Or(known, latest); latest > known {
+		known = cmp.Or(known, latest)
+		if latest > known {
 			return nil
 		}
 		if !said && time.Since(began) > silentAfter {
@@ -184,8 +197,8 @@ func (e *Export) confirmFreeze(ctx context.Context, frozen *backup.FreezeWatch) 
 	}
 }
 
-// send sends what has changed in the mirror, or everything. If frozen is not nil, it holds nothing back, and checks
-// the result.
+// send sends the mirror's changes, or all keys if necessary. If frozen is not nil, this is the final pass: send
+// includes the deferred large keys, checks the result, and finishes the export.
 func (e *Export) send(ctx context.Context, frozen *backup.FreezeWatch) (err error) {
 	last := frozen != nil
 	changes, err := e.mirror.Changes(e.mirror.Last.Shards)
@@ -209,11 +222,13 @@ func (e *Export) send(ctx context.Context, frozen *backup.FreezeWatch) (err erro
 // finish ends the export if the cluster is still frozen. It first notes that at the location, so that the freeze can no
 // longer be undone by mistake.
 func (e *Export) finish(ctx context.Context, frozen *backup.FreezeWatch) error {
-	before, err := e.From.Ownership(ctx) // This must come before the proof of the freeze; see backup.Thaw.
+	// Read the ownership before verifying the freeze; see backup.Thaw.
+	before, err := e.From.Ownership(ctx)
 	if err != nil {
 		return err
 	}
-	if err := e.confirmFreeze(ctx, frozen); err != nil { // The copy may have taken long.
+	// Verify the freeze again, because the copy may have taken a long time.
+	if err := e.confirmFreeze(ctx, frozen); err != nil {
 		return err
 	}
 	if before.ID != e.cluster {
@@ -224,13 +239,15 @@ func (e *Export) finish(ctx context.Context, frozen *backup.FreezeWatch) error {
 	switch err := e.From.SwapOwnership(ctx, before, noted); {
 	case errors.Is(err, repository.ErrInUse):
 		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
-	case err != nil: // An export needs only read access.
+	case err != nil:
+		// Only warn, because an export does not require write access.
 		e.Say("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
 	}
 	err = e.copy.finish(ctx)
 	if err != nil {
 		if current, unread := e.From.Ownership(ctx); unread == nil && current.ExportedTo == e.To.Addr {
-			_ = e.From.SwapOwnership(ctx, current, before) // If the note stays, an undo needs --accept-loss.
+			// If this fails, undoing the freeze needs --accept-loss.
+			_ = e.From.SwapOwnership(ctx, current, before)
 		}
 	}
 	return err
@@ -239,7 +256,8 @@ func (e *Export) finish(ctx context.Context, frozen *backup.FreezeWatch) error {
 // fill deletes what the export has sent before, and sends all keys. It changes nothing if the server cannot store one
 // of them.
 func (e *Export) fill(ctx context.Context, now int64) (err error) {
-	e.disconnect() // the server may have closed the connection while the archive was read
+	// Reconnect, because the server may have closed the connection while the archive was being read.
+	e.disconnect()
 	if e.server, err = connect(ctx, e.To, e.cluster); err != nil {
 		return err
 	}
@@ -252,14 +270,15 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	}
 	progress, end := e.Stage("written")
 	err = e.copy.sendAll(ctx, progress)
-	if end(); err == nil {
+	end()
+	if err == nil {
 		e.Say("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
 			e.To.Addr, e.cluster, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
 	}
 	return err
 }
 
-// leaveOut names a virtual etcd once.
+// leaveOut warns that a virtual etcd is skipped, once for each etcd.
 func (e *Export) leaveOut(key []byte) {
 	if !e.named[string(key)] {
 		e.named[string(key)] = true

@@ -13,12 +13,13 @@ import (
 // markKey is the key in database 0 that has the mark while an export is not finished.
 const markKey = "flotilla:export"
 
-// mark proves that all keys of a server are from an export. A server counts the commands that it runs, and each batch
-// stores how many writes that makes. If the server has counted the same, nobody else has written.
+// mark proves that all keys of a server come from an export. A server counts the commands that it runs, and each batch
+// stores the expected count of writes in the mark. If the counts match, no other client has written.
 type mark struct {
 	cluster string
-	run     string // the server's run_id, because it counts anew after a restart
-	writes  int64
+	// run is the server's run_id. It is included because a restart resets the counts.
+	run    string
+	writes int64
 }
 
 // String returns the value of markKey.
@@ -26,10 +27,12 @@ func (m mark) String() string { return fmt.Sprint(m.cluster, " ", m.run, " ", m.
 
 // checkKeys fails unless the server is empty, or has only keys of an export of the cluster. Database 0 must be selected.
 func (s *server) checkKeys(ctx context.Context) (err error) {
-	if s.mark.writes, err = s.countWrites(ctx); err != nil { // first, so that the next count shows all later writes
+	// Count first, so that the next count reveals any write made during this check.
+	if s.mark.writes, err = s.countWrites(ctx); err != nil {
 		return err
 	}
-	found, err := s.Do(ctx, "MGET", markKey) // unlike GET it takes any type
+	// Unlike GET, MGET does not fail on a key of another type.
+	found, err := s.Do(ctx, "MGET", markKey)
 	if err != nil {
 		return err
 	}
@@ -41,12 +44,12 @@ func (s *server) checkKeys(ctx context.Context) (err error) {
 	}
 	info, err := s.Info(ctx)
 	if err == nil && len(keysOf(info)) > 0 {
-		err = lasting("%s has keys: an export needs an empty server", s.addr)
+		err = permanent("%s has keys: an export needs an empty server", s.addr)
 	}
 	return err
 }
 
-// checkWrites runs some commands, and then fails if others have written to the server.
+// checkWrites runs the given commands, and then returns an error if another client has written to the server.
 func (s *server) checkWrites(ctx context.Context, first ...[][]byte) error {
 	writes, err := s.countWrites(ctx, first...)
 	if err == nil && writes != s.mark.writes {
@@ -56,13 +59,13 @@ func (s *server) checkWrites(ctx context.Context, first ...[][]byte) error {
 }
 
 func (s *server) writtenByOthers() error {
-	return lasting("another client has written to %s since the export began, or the server has restarted or failed "+
+	return permanent("another client has written to %s since the export began, or the server has restarted or failed "+
 		"over, or its statistics were reset. The export deletes no keys that may belong to others: stop all "+
 		"other writers, save what you need, empty the server with FLUSHALL, and export again", s.addr)
 }
 
-// countWrites runs some commands, and returns how many writes the server has run until then, also in scripts. It
-// fails if the server has evicted keys.
+// countWrites runs the given commands, and returns the server's total count of write commands, including those in
+// scripts. It fails if the server has evicted keys.
 func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int64, err error) {
 	replies, err := s.exchange(ctx, append(first, words("INFO", "commandstats", "stats"))...)
 	if err != nil {
@@ -93,7 +96,7 @@ func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int
 	return writes, nil
 }
 
-// hasWriteFlag reports whether what COMMAND INFO says about a command has the flag of writes.
+// hasWriteFlag reports whether an entry of COMMAND INFO has the "write" flag.
 func hasWriteFlag(command reply.Reply) bool {
 	const flags = 2
 	return len(command.Elems) > flags &&

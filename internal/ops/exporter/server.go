@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// Limits of the commands that are sent together. One command may exceed the bytes. The time that WATCH takes grows with
-// the square of the keys.
+// Limits of a batch. Its last command may take it beyond batchBytesMax. Batches are small because the cost of WATCH is
+// quadratic in the number of keys.
 const (
 	batchCommandsMax = 500
 	batchBytesMax    = 4 << 20
@@ -27,14 +27,20 @@ const payloadBytesDefault = 512 << 20
 // server is a Redis that is being filled.
 type server struct {
 	*remote.Conn
-	addr            string
-	timedFields     bool  // it has HPEXPIREAT
-	databases       int   // that it has, as far as Flotilla has them too
-	payloadBytesMax int64 // of one key
+	addr string
+	// timedFields is true if the server supports HPEXPIREAT.
+	timedFields bool
+	// databases is the number of databases that both the server and Flotilla have.
+	databases int
+	// payloadBytesMax limits the payload of one key.
+	payloadBytesMax int64
 
-	mark     mark            // that it has, or gets
-	isWrite  map[string]bool // for the commands that it has run
-	finishes bool            // batches set no mark any more
+	// mark is the current mark, with the expected count of writes.
+	mark mark
+	// isWrite caches which commands are writes.
+	isWrite map[string]bool
+	// finishes is true once batches must no longer set the mark.
+	finishes bool
 
 	// mayEvict is true if the server evicts keys when its memory is full.
 	mayEvict bool
@@ -73,9 +79,9 @@ func (s *server) check(ctx context.Context) error {
 	major, _, _ := strings.Cut(info["redis_version"], ".")
 	switch n, _ := strconv.Atoi(major); {
 	case n < 7:
-		return lasting("%s has version %q: want Redis 7.0 or later, or Valkey", s.addr, info["redis_version"])
+		return permanent("%s has version %q: want Redis 7.0 or later, or Valkey", s.addr, info["redis_version"])
 	case info["role"] != "master" || info.Int("cluster_enabled") != 0:
-		return lasting("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
+		return permanent("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
 	}
 	s.mark.run = info["run_id"]
 	s.mayEvict = info.Int("maxmemory") > 0 && info["maxmemory_policy"] != "noeviction"
@@ -111,24 +117,25 @@ func (s *server) check(ctx context.Context) error {
 // and fields that expire make it inexact.
 func (s *server) checkEvicted(stats remote.Info) error {
 	if n := stats.Int("evicted_keys") - s.evicted; n > 0 {
-		return lasting("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
+		return permanent("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
 			"noeviction, and export again", s.addr, n)
 	}
 	return nil
 }
 
-// payloadLimit returns the largest payload that the settings of a server allow. Hosted ones may not tell them.
+// payloadLimit returns the largest payload that a server's settings allow. Hosted servers may hide their settings.
 func payloadLimit(settings reply.Reply) int64 {
 	limits := make(map[string]int64)
 	for i := 0; i+1 < len(settings.Elems); i += 2 {
 		limits[string(settings.Elems[i].Data)], _ = strconv.ParseInt(string(settings.Elems[i+1].Data), 10, 64)
 	}
 	// The buffer must also have room for the rest of a batch.
-	bulk, buffer := limits["proto-max-bulk-len"], limits["client-query-buffer-limit"]/2
+	buffer := limits["client-query-buffer-limit"] / 2
+	bulk := limits["proto-max-bulk-len"]
 	return min(cmp.Or(bulk, payloadBytesDefault), cmp.Or(buffer, payloadBytesDefault), math.MaxInt64/readPerPayload)
 }
 
-// keysOf returns how many keys the databases have that are not empty.
+// keysOf returns the key count of each non-empty database.
 func keysOf(info remote.Info) map[int]int64 {
 	counts := make(map[int]int64)
 	for name, value := range info {
@@ -148,8 +155,8 @@ func words(texts ...string) (args [][]byte) {
 	return args
 }
 
-// reset leaves the server with only the mark. FLUSHALL would also delete a key that another client has written just
-// now. So it lists the keys, and flush checks afterwards that nobody else has written.
+// reset deletes all keys and sets the mark. It avoids FLUSHALL, which would also delete a key that another client has
+// just written. Instead it lists the keys, and flush checks for other writers before deleting them.
 func (s *server) reset(ctx context.Context) error {
 	for db := range s.databases {
 		for cursor := ""; cursor != "0"; {
@@ -159,7 +166,7 @@ func (s *server) reset(ctx context.Context) error {
 			}
 			page := replies[1].Elems
 			if len(page) != 2 {
-				return lasting("%s has an unknown reply to SCAN", s.addr)
+				return permanent("%s has an unknown reply to SCAN", s.addr)
 			}
 			cursor = string(page[0].Data)
 			for _, key := range page[1].Elems {
@@ -169,7 +176,8 @@ func (s *server) reset(ctx context.Context) error {
 			}
 		}
 	}
-	if err := s.queue(ctx, 0, words("UNLINK", markKey)...); err != nil { // so that there is a batch, which sets it
+	// Make sure that the batch is not empty, so that flush sets the mark.
+	if err := s.queue(ctx, 0, words("UNLINK", markKey)...); err != nil {
 		return err
 	}
 	return s.flush(ctx)
@@ -177,7 +185,7 @@ func (s *server) reset(ctx context.Context) error {
 
 func selects(db int) [][]byte { return words("SELECT", strconv.Itoa(db)) }
 
-// queue sends a command that changes one key, now or later. It keeps the arguments.
+// queue adds a single-key write to the batch, and flushes the batch if it is full. It retains the arguments.
 func (s *server) queue(ctx context.Context, db int, args ...[]byte) error {
 	s.batch = append(s.batch, command{db, args})
 	for _, arg := range args {
@@ -189,12 +197,12 @@ func (s *server) queue(ctx context.Context, db int, args ...[]byte) error {
 	return s.flush(ctx)
 }
 
-// watchedTries is how often a batch is tried with all its keys watched. Keys and fields that expire abort it too, and
-// may do so all the time. So a last try watches only the mark.
+// watchedTries is how often a batch is tried with all its keys watched. Expiring keys and fields also abort a
+// transaction, and may do so every time. So one last attempt watches only the mark.
 const watchedTries = 5
 
-// flush carries out the batch as one transaction, unless others have written to the server. Even without commands it
-// notices that, and a connection that has broken.
+// flush runs the batch as one transaction, unless another client has written to the server. Even with an empty batch,
+// it detects such writes and a broken connection.
 func (s *server) flush(ctx context.Context) error {
 	batch := s.batch
 	s.batch, s.bytes = nil, 0
@@ -202,7 +210,8 @@ func (s *server) flush(ctx context.Context) error {
 		return s.checkWrites(ctx)
 	}
 	after := s.mark
-	if after.writes += int64(len(batch)); !s.finishes {
+	after.writes += int64(len(batch))
+	if !s.finishes {
 		after.writes++
 		batch = append(batch, command{0, words("SET", markKey, after.String())})
 	}
@@ -239,7 +248,7 @@ func watches(batch []command) (all []command) {
 	return all
 }
 
-// withSelects returns commands, each behind the SELECT that it needs.
+// withSelects returns the commands with a SELECT before each change of database.
 func withSelects(commands []command) (all [][][]byte) {
 	for i, c := range commands {
 		if i == 0 || c.db != commands[i-1].db {
@@ -250,7 +259,7 @@ func withSelects(commands []command) (all [][][]byte) {
 	return all
 }
 
-// exchange runs commands together. It fails if one of them does.
+// exchange runs commands in a pipeline. It fails if any of them does.
 func (s *server) exchange(ctx context.Context, commands ...[][]byte) ([]reply.Reply, error) {
 	replies, err := s.Pipeline(ctx, commands...)
 	if err != nil {
@@ -266,7 +275,7 @@ func (s *server) refusal(commands [][][]byte, replies []reply.Reply) error {
 			return err
 		}
 		if r.IsError() {
-			return lasting("%s refuses %.200q: %s", s.addr, commands[i][:min(2, len(commands[i]))], r.Text)
+			return permanent("%s refuses %.200q: %s", s.addr, commands[i][:min(2, len(commands[i]))], r.Text)
 		}
 	}
 	return nil

@@ -69,7 +69,7 @@ func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 		redis.Do(t, write...)
 		_, later := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 		for _, err := range []error{later, set(t, s, 0, "own"), s.reset(t.Context())} {
-			if !errors.As(err, new(lastingError)) || !strings.Contains(err.Error(), "another client has written") {
+			if !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "another client has written") {
 				t.Errorf("after %q: %v", write, err)
 			}
 		}
@@ -114,7 +114,7 @@ func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
 	_, s := connected(t)
 	for code, lasts := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
 		_, err := s.exchange(t.Context(), words("EVAL", "return {err='"+code+" text'}", "0"))
-		if err == nil || errors.As(err, new(lastingError)) != lasts {
+		if err == nil || errors.As(err, new(permanentError)) != lasts {
 			t.Errorf("%s: %#v", code, err)
 		}
 	}
@@ -127,7 +127,7 @@ func TestAnExportNoticesEviction(t *testing.T) {
 	succeeds(t, s.flush(t.Context()))
 	redis.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
 	redis.Do(t, "CONFIG", "SET", "maxmemory", "0")
-	if err := s.flush(t.Context()); !errors.As(err, new(lastingError)) || !strings.Contains(err.Error(), "evicted 1 of") {
+	if err := s.flush(t.Context()); !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "evicted 1 of") {
 		t.Errorf("after an eviction: %v", err)
 	}
 	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")

@@ -16,21 +16,21 @@ type Verdict string
 const (
 	Linearizable    Verdict = "linearizable"
 	NotLinearizable Verdict = "not linearizable"
-	Undecided       Verdict = "undecided" // the search took too long
+	// Undecided means that the search timed out.
+	Undecided Verdict = "undecided"
 )
 
 // Finding is a verdict with its evidence.
 type Finding struct {
 	Verdict Verdict
-	// Key and Ops are set if the verdict is NotLinearizable. Of the keys without a valid
-	// order, Key has the fewest operations. Ops are its operations in the order in which they
-	// began, up to the first answer that cannot be explained.
+	// Key and Ops are set if the verdict is NotLinearizable. Key is the failing key with the fewest operations. Ops has
+	// its operations in order of their start, up to the first response that cannot be explained.
 	Key string
 	Ops []Op
 }
 
-// Check looks for an order of the operations on each key that explains all answers. The search
-// for all keys together takes no longer than the timeout.
+// Check searches for an order of the operations on each key that explains all responses. The timeout applies to the
+// search for all keys together.
 func Check(h *History, timeout time.Duration) Finding {
 	end := time.Now().Add(timeout)
 	finding := Finding{Verdict: Linearizable}
@@ -54,8 +54,7 @@ func Check(h *History, timeout time.Duration) Finding {
 	return finding
 }
 
-// check checks one key. It returns Unknown if the timeout is not positive, which porcupine
-// would take for no limit.
+// check checks one key. It returns Unknown if the timeout is not positive, which porcupine would treat as unlimited.
 func check(ops []Op, timeout time.Duration) porcupine.CheckResult {
 	if timeout <= 0 {
 		return porcupine.Unknown
@@ -74,9 +73,8 @@ func byKey(ops []Op) map[string][]Op {
 	return keys
 }
 
-// shorten cuts a history after the first answer that cannot be explained. It finds the answer
-// by bisection: if a history is linearizable up to some time, it is so up to every earlier
-// one.
+// shorten truncates a history after the first response that cannot be explained. It uses binary search, because every
+// prefix of a linearizable history is linearizable.
 func shorten(ops []Op, timeout time.Duration) []Op {
 	var moments []time.Duration
 	for _, op := range ops {

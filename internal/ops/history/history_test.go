@@ -228,7 +228,7 @@ func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
 	}
 	second := r.key(1)
 	for range opensPerKeyMax {
-		r.wear(1)
+		r.countUnknown(1)
 	}
 	if r.key(1) == second {
 		t.Fatalf("%d operations are open, and the key is still used", opensPerKeyMax)

@@ -10,9 +10,9 @@ import (
 type keyState struct {
 	present bool
 	value   int64
-	// version of the last write, 0 if no answer has contained it
+	// version is the version of the last write, or 0 if no response has revealed it.
 	version uint64
-	// floor is the highest version in any answer so far. Later versions are higher.
+	// floor is the highest version in any response so far. Later writes must have higher versions.
 	floor uint64
 }
 
@@ -32,7 +32,8 @@ func model() porcupine.Model {
 // hash lets porcupine find equal states quickly. The same set of operations can lead to many
 // states.
 func (s keyState) hash() uint64 {
-	const prime = 0x9E3779B97F4A7C15 // 2^64 by the golden ratio
+	// The multiplier is 2^64 divided by the golden ratio.
+	const prime = 0x9E3779B97F4A7C15
 	h := uint64(s.value) * prime
 	h = (h ^ s.version) * prime
 	h = (h ^ s.floor) * prime
@@ -42,7 +43,7 @@ func (s keyState) hash() uint64 {
 	return h
 }
 
-// step applies an operation, and reports whether the answer is possible.
+// step applies an operation, and reports whether its response is possible.
 func step(s keyState, op Op) (bool, any) {
 	open := op.End == Open
 	switch op.Kind {
@@ -79,7 +80,7 @@ func step(s keyState, op Op) (bool, any) {
 	return s.write(op.Value, op.Version, open || op.Version == Untold)
 }
 
-// write sets the value, and the version unless it is untold.
+// write sets the value. It also checks and sets the version, unless the response had none (untold).
 func (s keyState) write(value int64, version uint64, untold bool) (bool, any) {
 	next := keyState{present: true, value: value, floor: s.floor}
 	if untold {
@@ -115,10 +116,10 @@ func (s keyState) String() string {
 	return fmt.Sprintf("%d at version %d", s.value, s.version)
 }
 
-// String is the operation with its answer.
+// String formats the operation and its response.
 func (op Op) String() string { return op.Call() + " -> " + op.Answer() }
 
-// Call is the operation without its answer.
+// Call formats the operation without its response.
 func (op Op) Call() string {
 	switch op.Kind {
 	case Get:
@@ -136,7 +137,7 @@ func (op Op) Call() string {
 	return fmt.Sprintf("cas %d %d", op.Old, op.Value)
 }
 
-// Answer is the answer to the operation.
+// Answer formats the operation's response.
 func (op Op) Answer() string {
 	if op.End == Open {
 		return "unknown"
@@ -163,7 +164,7 @@ func (op Op) Answer() string {
 	return "done" + op.at()
 }
 
-// at is the version in the answer.
+// at formats the version in the response, if there is one.
 func (op Op) at() string {
 	if op.Version == Untold {
 		return ""

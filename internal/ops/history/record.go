@@ -18,14 +18,22 @@ import (
 
 // Plan says what to record.
 type Plan struct {
-	Clients   int                 // concurrent clients
-	Keys      int                 // keys that the clients share
-	Duration  time.Duration       // no operation begins after this time
-	OpTimeout time.Duration       // of one operation
-	Pause     time.Duration       // of a client between two operations
-	Prefix    string              // of the keys; no other client may use it
-	Reads     []client.ReadOption // used for some of the reads, in equal shares
-	Seed      uint64              // of the choice of operations
+	// Clients is the number of concurrent clients.
+	Clients int
+	// Keys is the number of keys that the clients share.
+	Keys int
+	// Duration is how long the clients start new operations.
+	Duration time.Duration
+	// OpTimeout is the timeout of each operation.
+	OpTimeout time.Duration
+	// Pause is how long a client waits between operations.
+	Pause time.Duration
+	// Prefix is prepended to all keys. No other client may use it.
+	Prefix string
+	// Reads lists read options. Each read uses one of them or none, with equal probability.
+	Reads []client.ReadOption
+	// Seed seeds the random choice of operations.
+	Seed uint64
 }
 
 // Limits of a plan. The search for an order takes longer with more operations on a key, and
@@ -33,7 +41,8 @@ type Plan struct {
 const (
 	ClientsMax = 64
 	KeysMax    = 10_000
-	OpsMax     = 1_000_000 // the recording ends when it has this many operations
+	// OpsMax is the number of operations at which a recording ends.
+	OpsMax = 1_000_000
 	// A key is replaced by a new one after opsPerKeyMax operations, or after opensPerKeyMax
 	// operations with an unknown outcome. Each of the latter doubles the possible orders,
 	// because it may take effect at any later time.
@@ -41,7 +50,7 @@ const (
 	opensPerKeyMax = 5
 )
 
-// Check returns an error that names the first wrong field by its flag in flotilla check.
+// Check validates the plan. Its error names the corresponding flag of "flotilla check".
 func (p Plan) Check() error {
 	switch {
 	case p.Clients < 1 || p.Clients > ClientsMax:
@@ -56,7 +65,7 @@ func (p Plan) Check() error {
 	return nil
 }
 
-// Untold is the Version of an answer without a version, such as a reply of the Redis port.
+// Untold is the Version of a response that carries no version, such as a reply of the Redis port.
 const Untold = math.MaxUint64
 
 // Store is the store to test, such as a client.Client.
@@ -86,16 +95,23 @@ type Op struct {
 	Client int
 	Key    string
 	Kind   Kind
-	Value  int64 // Put, CAS: the new value; Incr: the increment
-	Old    int64 // CAS: the expected value, if HasOld
-	HasOld bool  // CAS: if false, the key must not exist
+	// Value is the new value of a Put or CAS, or the increment of an Incr.
+	Value int64
+	// Old is the value that a CAS expects, if HasOld is true. Otherwise the CAS expects the key to be absent.
+	Old    int64
+	HasOld bool
 
-	Begin, End time.Duration // since the start of the recording; End is Open if the outcome is unknown
+	// Begin and End are relative to the start of the recording. End is Open if the outcome is unknown.
+	Begin, End time.Duration
 
-	// The answer, unless the outcome is unknown.
-	Present bool   // Get, Delete: the key existed; CAS: the condition was met
-	Result  int64  // Get: the value; Incr: the new value
-	Version uint64 // Get, Put, successful CAS: the key's version, or Untold
+	// The remaining fields hold the response. They are not valid if the outcome is unknown.
+
+	// Present is true if a Get or Delete found the key, or if a CAS succeeded.
+	Present bool
+	// Result is the value that a Get or Incr returned.
+	Result int64
+	// Version is the key's version after a Get, a Put or a successful CAS, or Untold.
+	Version uint64
 }
 
 // Open is the End of an operation with an unknown outcome.
@@ -103,10 +119,12 @@ const Open = time.Duration(math.MaxInt64)
 
 // History is the result of a recording.
 type History struct {
-	Ops    []Op
-	Failed int   // operations that failed without effect; Ops does not contain them
-	Error  error // the last error
-	Took   time.Duration
+	Ops []Op
+	// Failed counts the operations that failed without effect. They are not in Ops.
+	Failed int
+	// Error is the last error of any operation.
+	Error error
+	Took  time.Duration
 }
 
 // Unknown counts the operations with an unknown outcome.
@@ -139,32 +157,36 @@ type recorder struct {
 	store Store
 	plan  Plan
 	start time.Time
-	begun []atomic.Int64 // operations on each key; one with an unknown outcome counts as many
+	// begun counts the operations in each of the plan's key slots. See key and countUnknown.
+	begun []atomic.Int64
 
-	mu      sync.Mutex // guards the fields below
+	// mu guards the fields below.
+	mu      sync.Mutex
 	history History
-	names   int // client numbers in use
+	// clients is how many client numbers have been assigned.
+	clients int
 }
 
 func newRecorder(s Store, p Plan) *recorder {
-	return &recorder{store: s, plan: p, start: time.Now(), names: p.Clients, begun: make([]atomic.Int64, p.Keys)}
+	return &recorder{store: s, plan: p, start: time.Now(), clients: p.Clients, begun: make([]atomic.Int64, p.Keys)}
 }
 
-// work is one client. It runs one operation at a time. After an operation with an unknown
-// outcome it takes a new number, because that operation may still be going on.
+// work runs one client, with one operation at a time. After an unknown outcome it continues under a new client number,
+// because that operation may still be in flight.
 func (r *recorder) work(ctx context.Context, name int) {
 	random := rand.New(rand.NewPCG(r.plan.Seed, uint64(name)))
-	seen := make(map[string]Op) // the last read of each key: what a CAS may expect
+	// seen has the last read of each key, which a CAS uses as its expected value.
+	seen := make(map[string]Op)
 	for ctx.Err() == nil {
-		place := random.IntN(r.plan.Keys)
-		op := r.choose(random, r.key(place), seen)
+		slot := random.IntN(r.plan.Keys)
+		op := r.choose(random, r.key(slot), seen)
 		op.Client = name
 		op, err := r.do(op, random)
 		if op.Kind == Get && err == nil {
 			seen[op.Key] = op
 		}
 		if errors.Is(err, client.ErrUnknownOutcome) {
-			r.wear(place)
+			r.countUnknown(slot)
 		}
 		var full bool
 		name, full = r.note(op, err, name)
@@ -175,7 +197,8 @@ func (r *recorder) work(ctx context.Context, name int) {
 	}
 }
 
-// isDenied reports whether err is client.ErrDenied. The tests of upgrades build this package with clients that do not have that name.
+// isDenied reports whether err is client.ErrDenied. It matches the text, because the upgrade tests build this package
+// against older clients that lack that variable.
 func isDenied(err error) bool { return err != nil && strings.Contains(err.Error(), "NOPERM ") }
 
 func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op {
@@ -184,34 +207,40 @@ func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op 
 	case n < 40:
 		op.Kind = Get
 	case n < 60:
-		op.Kind, op.Value = Put, random.Int64N(1_000_000)
+		op.Kind = Put
+		op.Value = random.Int64N(1_000_000)
 	case n < 75:
-		op.Kind, op.Value = Incr, 1+random.Int64N(9)
+		op.Kind = Incr
+		op.Value = 1 + random.Int64N(9)
 	case n < 95:
 		last := seen[op.Key]
-		op.Kind, op.Value, op.Old, op.HasOld = CAS, random.Int64N(1_000_000), last.Result, last.Present
+		op.Kind = CAS
+		op.Value = random.Int64N(1_000_000)
+		op.Old = last.Result
+		op.HasOld = last.Present
 	default:
 		op.Kind = Delete
 	}
 	return op
 }
 
-// key returns the key that is now used at a place of the plan.
-func (r *recorder) key(place int) string {
-	fresh := (r.begun[place].Add(1) - 1) / opsPerKeyMax
-	return fmt.Sprintf("%s%d-%d", r.plan.Prefix, place, fresh)
+// key counts an operation in a key slot, and returns the slot's current key. The key changes every opsPerKeyMax
+// operations.
+func (r *recorder) key(slot int) string {
+	generation := (r.begun[slot].Add(1) - 1) / opsPerKeyMax
+	return fmt.Sprintf("%s%d-%d", r.plan.Prefix, slot, generation)
 }
 
-// wear counts an operation with an unknown outcome.
-func (r *recorder) wear(place int) { r.begun[place].Add(opsPerKeyMax / opensPerKeyMax) }
+// countUnknown counts an unknown outcome as many operations, so that the slot's key is replaced sooner.
+func (r *recorder) countUnknown(slot int) { r.begun[slot].Add(opsPerKeyMax / opensPerKeyMax) }
 
-// do runs an operation and fills in the answer.
+// do runs an operation and fills in the response.
 func (r *recorder) do(op Op, random *rand.Rand) (Op, error) {
-	// An operation that has begun is always finished, so its context is its own.
+	// Use a separate context, so that the end of the recording does not cancel an operation in flight.
 	ctx, cancel := context.WithTimeout(context.Background(), r.plan.OpTimeout)
 	defer cancel()
 	op.Begin = time.Since(r.start)
-	err := op.carryOut(ctx, r.store, r.readOptions(random))
+	err := op.execute(ctx, r.store, r.readOptions(random))
 	op.End = time.Since(r.start)
 	return op, err
 }
@@ -223,14 +252,15 @@ func (r *recorder) readOptions(random *rand.Rand) []client.ReadOption {
 	return nil
 }
 
-func (op *Op) carryOut(ctx context.Context, s Store, reads []client.ReadOption) (err error) {
+func (op *Op) execute(ctx context.Context, s Store, reads []client.ReadOption) (err error) {
 	switch op.Kind {
 	case Get:
 		item, err := s.Get(ctx, op.Key, reads...)
 		if errors.Is(err, client.ErrNotFound) {
 			return nil
 		}
-		op.Present, op.Version = true, item.Version
+		op.Present = true
+		op.Version = item.Version
 		if err == nil {
 			op.Result, err = strconv.ParseInt(string(item.Value), 10, 64)
 		}
@@ -252,7 +282,8 @@ func (op *Op) carryOut(ctx context.Context, s Store, reads []client.ReadOption) 
 		old = decimal(op.Old)
 	}
 	put, err := s.CompareAndSwap(ctx, op.Key, old, decimal(op.Value))
-	op.Present, op.Version = err == nil, put.Version
+	op.Present = err == nil
+	op.Version = put.Version
 	if errors.Is(err, client.ErrConditionFailed) {
 		return nil
 	}
@@ -273,8 +304,8 @@ func (r *recorder) note(op Op, err error, name int) (next int, full bool) {
 	case errors.Is(err, client.ErrUnknownOutcome):
 		op.End = Open
 		r.history.Ops = append(r.history.Ops, op)
-		name = r.names
-		r.names++
+		name = r.clients
+		r.clients++
 	case err != nil:
 		r.history.Failed++
 	default:

@@ -12,8 +12,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// target says what a check covers: the replicas of a group if node is 0, and otherwise the files of that node. Those
-// are all its files if group is 0.
+// target says what a check covers. If node is 0, the check compares the replicas of group. Otherwise it reads that
+// node's files for group, or all its files if group is 0.
 type target struct{ node, group uint64 }
 
 // check is one call, with the outcome of its latest attempt.
@@ -21,13 +21,13 @@ type check struct {
 	target
 	// trusted is Options.Trust.
 	trusted uint64
-	// estimate is the number of bytes that the progress shows until the node knows better.
+	// estimate is the expected number of bytes, used for progress until the node reports a total.
 	estimate int64
 	last     *flotillav1.CheckProgress
 	err      error
 	// due is true if the check has to run, or to run again.
 	due bool
-	// absent has the nodes whose replicas the latest attempt missed, if that is the only reason for another one.
+	// absent lists the nodes that the latest attempt could not check. It is nil if damage also requires a retry.
 	absent []uint64
 	// took is the duration of the latest attempt.
 	took time.Duration
@@ -62,7 +62,8 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, atOnce i
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	sum, queue := Progress{Phase: phase, Total: len(checks)}, make(chan *check, len(checks))
+	sum := Progress{Phase: phase, Total: len(checks)}
+	queue := make(chan *check, len(checks))
 	for _, c := range checks {
 		sum.BytesTotal += c.estimate
 		queue <- c
@@ -97,9 +98,10 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, atOnce i
 	return context.Cause(ctx)
 }
 
-// runCounted runs a check, and sends what each of its messages adds to the progress of all checks.
+// runCounted runs a check, and sends its progress to changes as increments.
 func (c *check) runCounted(ctx context.Context, v flotillav1.VerifierClient, changes chan<- Progress) {
-	done, total := int64(0), c.estimate
+	done := int64(0)
+	total := c.estimate
 	c.run(ctx, v, func(p *flotillav1.CheckProgress) {
 		expected := p.BytesTotal
 		if expected == 0 {

@@ -1,4 +1,4 @@
-// Package verify checks a cluster for damage now. It is the work of "flotilla verify".
+// Package verify implements "flotilla verify", which checks a cluster for damage on demand.
 //
 // [Run] has the nodes read their files, and then has the groups compare their replicas. It repairs nothing itself: a
 // check marks a damaged replica, and the cluster repairs it. Run waits for that, and repeats each check that found

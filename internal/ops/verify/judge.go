@@ -50,7 +50,8 @@ func (r *run) judge(c *check) {
 	}
 }
 
-// skipFutile counts an attempt without making it, if all that the check has missed is on nodes that are still down.
+// skipFutile reports whether a retry is pointless because all missed nodes are still down. The skipped attempt counts
+// as a miss.
 func (r *run) skipFutile(c *check) bool {
 	mayAnswer := func(id uint64) bool {
 		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)

@@ -82,7 +82,7 @@ func (d Damage) String() string {
 	return fmt.Sprintf("not repaired: %v: %s", d.Subject, what)
 }
 
-// Unchecked is something that may or may not be whole.
+// Unchecked is a replica, group or node that could not be checked.
 type Unchecked struct {
 	Subject
 	Reason string `json:"reason"`

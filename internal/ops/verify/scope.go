@@ -38,8 +38,8 @@ func (r *run) covers(group uint64) bool {
 // concerns reports whether a node has a replica of a group that is to be checked.
 func (r *run) concerns(node, group uint64) bool { return r.covers(group) && r.hasReplica(node, group) }
 
-// plan adds the checks of new nodes and groups, and drops those of the ones that are gone. A node that is down and has
-// no replicas does not count, unless the caller has named it.
+// plan adds checks for new nodes and groups, and drops the checks of removed ones. It skips a node that is down and has
+// no replicas, unless the caller has named it.
 func (r *run) plan() {
 	wanted := make(map[target]int64)
 	for _, n := range r.status.Nodes {

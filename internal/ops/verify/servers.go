@@ -15,12 +15,14 @@ import (
 // statusTimeout bounds the wait for one server's status.
 const statusTimeout = 10 * time.Second
 
-// servers are the nodes that take the calls. No check may run during a call of status.
+// servers holds the connections to the nodes that Run may call. Its status method must not run concurrently with
+// checks.
 type servers struct {
 	conns []grpc.ClientConnInterface
-	// current is the index of the one that answered last.
+	// current is the index of the connection in use.
 	current int
-	// cluster is the ID in the first status. An address may lead to another cluster, as through a tunnel.
+	// cluster is the cluster ID from the first status. Other addresses may lead to another cluster, for example through
+	// a tunnel.
 	cluster string
 }
 
@@ -28,8 +30,8 @@ func (s *servers) verifier() flotillav1.VerifierClient {
 	return flotillav1.NewVerifierClient(s.conns[s.current])
 }
 
-// status asks the servers in turn. The first that answers takes the following calls. One that cannot reach the config
-// group may be cut off, so it is chosen only if there is no better one.
+// status asks the servers in turn, and selects the first that responds for later calls. A server that cannot reach the
+// config group may be cut off, so it is selected only as a last resort.
 func (s *servers) status(ctx context.Context) (best *flotillav1.ClusterStatus, failure error) {
 	failure = errors.New("no node answers")
 	for i, first := 0, s.current; i < len(s.conns) && (best == nil || best.Verification.GetPartial()); i++ {

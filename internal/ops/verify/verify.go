@@ -27,15 +27,17 @@ const (
 	// attemptsMax bounds the attempts of a check that misses a replica. The pauses between them add up to about 12
 	// seconds, which outlasts an election or a restart.
 	attemptsMax = 7
-	// An attempt counts more for each longAttempt that it took, so that much data is read only three times.
+	// A failed attempt counts as one extra miss for each longAttempt that it took, so that a large data set is read at
+	// most three times.
 	longAttempt = 10 * time.Second
 	// findsMax bounds the attempts of a check that keeps finding damage.
 	findsMax = 3
 	// roundsMax ends a run in a cluster that gets new groups all the time.
 	roundsMax = 20
-	// pollEvery is the time between two looks at the repairs.
+	// pollEvery is how often the progress of repairs is polled.
 	pollEvery = 500 * time.Millisecond
-	// lossPolls is how many looks in a row must show that no repair is possible. Replicas may just be stopping for one.
+	// lossPolls is how many consecutive polls must show that no repair is possible. One is not enough, because replicas
+	// also stop briefly for a repair.
 	lossPolls = 6
 )
 
@@ -87,7 +89,8 @@ type run struct {
 	damage  map[damageKey]*Damage
 }
 
-// Run checks a cluster through connections to one or more of its nodes. Damage is no error; see Result.OK.
+// Run checks a cluster through connections to one or more of its nodes. It reports damage in the Result, not as an
+// error.
 func Run(ctx context.Context, o Options, conns ...grpc.ClientConnInterface) (*Result, error) {
 	began := time.Now()
 	o.Parallel = cmp.Or(max(0, o.Parallel), DefaultParallel)
@@ -129,7 +132,8 @@ func (r *run) checkScope() error {
 	return nil
 }
 
-// isHopeless reports whether the replicas of a group wait in vain. The status still shows a dispute that Trust has decided.
+// isHopeless reports whether a group's damage cannot be repaired. It ignores a dispute that Options.Trust has resolved,
+// which the status still shows.
 func (r *run) isHopeless(group uint64) bool {
 	decided := r.Trust != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
 	return slices.ContainsFunc(r.status.Verification.GetLosses(), func(l *flotillav1.Loss) bool {
@@ -171,7 +175,7 @@ func (r *run) sorted() []*check {
 	})
 }
 
-// due returns the checks to run. Once a group has been checked, that is not repeated while it has a damaged replica.
+// due returns the checks to run. A check that has found damage is postponed while its group still awaits a repair.
 func (r *run) due() []*check {
 	marked := r.markedGroups()
 	return slices.DeleteFunc(r.sorted(), func(c *check) bool { return !c.due || marked[c.group] && c.finds > 0 })
@@ -194,7 +198,8 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 		if err := r.refresh(ctx); err != nil {
 			return err
 		}
-		left, v := 0, r.status.Verification
+		left := 0
+		v := r.status.Verification
 		hopeless++
 		for _, d := range v.GetDamaged() {
 			if !r.concerns(d.NodeId, d.Group) {
@@ -216,7 +221,8 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 	}
 }
 
-// refresh gets the status, and adapts the checks to it. Once work has been done, it waits for a server to come back.
+// refresh reads the cluster's status, and updates the checks to match. Except on the first call, it retries if no
+// server responds.
 func (r *run) refresh(ctx context.Context) error {
 	s, err := r.servers.status(ctx)
 	for try := 0; err != nil && r.status != nil && !isRefusal(err) && try < attemptsMax; try++ {
