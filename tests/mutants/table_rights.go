@@ -103,7 +103,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-opens-unnamed",
 			breaks:  "a key that may only be written opens only for a command that names it",
-			changes: in(program, " && p.names(stored) {", " {"),
+			changes: in(program, " && p.isNamed(stored) {", " {"),
 			killers: programs,
 		},
 		{
@@ -115,7 +115,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-names-of-last-command",
 			breaks:  "each command has its own named keys",
-			changes: in(program, "p.call, p.named = call, nil", "p.call = call"),
+			changes: in(program, "	p.named = nil\n", ""),
 			killers: programs,
 		},
 		{

@@ -2,11 +2,11 @@ package access
 
 import "context"
 
-// Caller is who has sent a gRPC call.
+// Caller identifies the sender of a gRPC call.
 type Caller interface {
-	// User returns the caller's user as it is now. It returns nil if nothing has to be checked, as for a node.
+	// User returns the caller's user with its current rights, or nil if the caller needs no checks, such as a node.
 	User() *User
-	// Name is what the record of an order calls its author, "" if a node has made it by itself.
+	// Name returns the name to record as the author of an administrative request, or "" if a node initiated it.
 	Name() string
 	// Refused records a refusal.
 	Refused(*Refusal)
@@ -14,12 +14,12 @@ type Caller interface {
 
 type callerKey struct{}
 
-// WithCaller returns the context of a call.
+// WithCaller returns a copy of ctx that carries c.
 func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// CallerOf returns who has sent a call. One without a caller comes from the node itself.
+// CallerOf returns the caller that ctx carries. If there is none, the call comes from the node itself.
 func CallerOf(ctx context.Context) Caller {
 	if c, is := ctx.Value(callerKey{}).(Caller); is {
 		return c
@@ -27,7 +27,7 @@ func CallerOf(ctx context.Context) Caller {
 	return OnBehalfOf("")
 }
 
-// OnBehalfOf is the node itself, when it acts for a user whose rights it has checked.
+// OnBehalfOf is the Caller that a node uses when it acts for the named user, whose rights it has already checked.
 type OnBehalfOf string
 
 // User implements Caller.
@@ -39,5 +39,5 @@ func (name OnBehalfOf) Name() string { return string(name) }
 // Refused implements Caller.
 func (OnBehalfOf) Refused(*Refusal) {}
 
-// NameHeader is the gRPC header in which a node that passes an order on names its author.
+// NameHeader is the gRPC header that names the original user when a node forwards an administrative request.
 const NameHeader = "flotilla-user-bin"

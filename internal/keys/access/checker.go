@@ -5,18 +5,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// Checker checks what a user's commands do at a leader. It implements commands.Rights and keyspace.Guard. Only one goroutine may use it.
+// Checker enforces a user's rights while commands run at a leader. It implements commands.Rights and keyspace.Guard. It
+// is not safe for concurrent use.
 type Checker struct {
-	User     *User
-	InScript bool // the commands are called by a script
-	// Refused are the first refusals.
+	User *User
+	// InScript is true if the commands are called by a script.
+	InScript bool
+	// Refused holds the first refusedMax refusals.
 	Refused []Refused
 
-	call  Call                // that runs
-	named map[string]struct{} // its keys, as they are stored; nil until they are needed
+	// call is the running command.
+	call Call
+	// named is the set of keys in the arguments of call. It is built on first use.
+	named map[string]struct{}
 }
 
-// Refused is a refusal with its context.
+// Refused is a refusal and the context in which it occurred, such as InScript.
 type Refused struct {
 	*Refusal
 	Context string
@@ -36,7 +40,8 @@ func (p *Checker) refuse(r *Refusal) (fault string) {
 	return fault
 }
 
-// PermitArgs is Permit for a command that has not been looked up. One that the catalog does not have is refused.
+// PermitArgs looks up the command in args and calls Permit. It refuses unknown commands, unless the user is
+// unrestricted.
 func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 	c := Call{Command: catalog.Find(args), Args: args, Database: db}
 	if c.Command == nil && !u.unrestricted {
@@ -45,13 +50,14 @@ func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 	return c, u.Permit(c)
 }
 
-// Begin checks the next command. It returns the error reply, "" if the command may run.
+// Begin checks the next command. It returns the error reply, or "" if the command may run.
 func (p *Checker) Begin(db int, args [][]byte) (fault string) {
 	call, r := p.User.PermitArgs(db, args)
 	if r != nil {
 		return p.refuse(r)
 	}
-	p.call, p.named = call, nil
+	p.call = call
+	p.named = nil
 	return ""
 }
 
@@ -61,13 +67,13 @@ func (p *Checker) Allows(db int, args [][]byte) bool {
 	return r == nil
 }
 
-// Shows reports whether a listing may have a key.
+// Shows reports whether a key may appear in a listing, such as the reply of KEYS.
 func (p *Checker) Shows(stored []byte) bool { return p.may(catalog.Read, stored) }
 
-// Open checks a key that the command is going to use. It must be readable, unless Begin has checked it: LPUSH reads a list that its user may
-// only write.
+// Open checks a key that the command is about to open. The user needs read access, unless the key is an argument that
+// Begin has already checked. For example, LPUSH opens a list but needs only write access.
 func (p *Checker) Open(stored []byte) error {
-	if p.may(catalog.Read, stored) || p.may(0, stored) && p.names(stored) {
+	if p.may(catalog.Read, stored) || p.may(0, stored) && p.isNamed(stored) {
 		return nil
 	}
 	return p.refuseKey(catalog.Read, stored)
@@ -90,17 +96,19 @@ func (p *Checker) refuseKey(use catalog.Use, stored []byte) error {
 	_, name := keyname.Split(stored)
 	r := &Refusal{User: p.User.Name, Reason: ReasonKey, Object: clip(name), use: use}
 	p.refuse(r)
-	return redisError(r.Reply()) // without the name, which may come from data
+	// The error omits the key's name, which may have been built from stored data.
+	return redisError(r.Reply())
 }
 
-// names reports whether the arguments of the command name a key.
-func (p *Checker) names(stored []byte) bool {
+// isNamed reports whether the key is among the arguments of the running command.
+func (p *Checker) isNamed(stored []byte) bool {
 	if p.named == nil && p.call.Command != nil {
 		p.named = make(map[string]struct{})
 		for _, k := range p.call.Command.AppendKeys(nil, p.call.Args) {
 			p.named[string(p.call.Args[k.At])] = struct{}{}
 		}
-		if p.call.Command.Group == "geo" || p.call.Command.Name == "sort" { // the last STORE counts, which the specification misses
+		// These commands write to the key of their last STORE option, which the key specifications can miss.
+		if p.call.Command.Group == "geo" || p.call.Command.Name == "sort" {
 			keys, _ := p.call.Command.KeysOf(p.call.Args)
 			for _, at := range keys {
 				p.named[string(p.call.Args[at])] = struct{}{}

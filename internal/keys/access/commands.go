@@ -27,7 +27,7 @@ func (s *commandSet) add(e *catalog.Entry) {
 	}
 }
 
-// categories has the commands of each category, and of "all".
+// categories maps the name of each category, including "all", to its commands.
 var categories = func() map[string]commandSet {
 	sets := make(map[string]commandSet)
 	for _, e := range catalog.All() {
@@ -40,53 +40,60 @@ var categories = func() map[string]commandSet {
 	return sets
 }()
 
-// commandRules are the rules of a selector that begin with + or -. They are kept as they were given, not only as their result, so that a
-// category also has the commands of later releases.
+// commandRules holds the rules of a selector that begin with + or -. It keeps the rules themselves as well as the
+// resulting set, so that a rule for a category also covers commands that later releases add.
 type commandRules struct {
-	all     bool // they follow +@all, not -@all
-	list    []commandRule
-	allowed commandSet // the result
+	// all is true if list applies on top of +@all, and false if it applies on top of -@all.
+	all  bool
+	list []commandRule
+	// allowed is the set of commands that results from all and list.
+	allowed commandSet
 }
 
 type commandRule struct {
 	allows bool
-	name   string // of a command, or of a category with its @
-	set    commandSet
+	// name is the name of a command, or of a category including its @.
+	name string
+	set  commandSet
 
-	// A rule such as +select|0 allows only one first argument. Its set is empty.
-	of    *catalog.Entry
-	first string // in lower case
+	// command and firstArg are set for a rule such as +select|0, which allows a command only with a certain first
+	// argument. firstArg is in lower case. For such a rule, set is empty.
+	command  *catalog.Entry
+	firstArg string
 }
 
 func (c *commandRules) allowsAll() bool { return c.all && len(c.list) == 0 }
 
 func (c *commandRules) allows(e *catalog.Entry, args [][]byte) bool {
 	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
-		return r.of == e && len(r.first) == len(args[1]) && r.first == lower(string(args[1]))
+		return r.command == e && len(r.firstArg) == len(args[1]) && r.firstArg == lower(string(args[1]))
 	})
 }
 
-// apply applies a rule in lower case.
+// apply applies a rule, which must be in lower case.
 func (c *commandRules) apply(rule string) error {
 	r, err := parseCommandRule(rule)
 	switch {
 	case err != nil:
 		return err
 	case r.name == "@all":
-		c.all, c.list = r.allows, nil
+		c.all = r.allows
+		c.list = nil
 		c.evaluate()
 		return nil
 	}
-	rules, subs := len(c.list), r.name+"|"
+	rules := len(c.list)
+	subs := r.name + "|"
 	c.list = slices.DeleteFunc(c.list, func(earlier commandRule) bool {
-		return earlier.name == r.name || strings.HasPrefix(earlier.name, subs) || earlier.of != nil && r.set.has(earlier.of)
+		return earlier.name == r.name || strings.HasPrefix(earlier.name, subs) || earlier.command != nil && r.set.has(earlier.command)
 	})
 	if len(c.list) < rules {
 		c.evaluate()
 	}
 	before := c.allowed
 	r.applyTo(&c.allowed)
-	if c.allowed != before || r.name[0] == '@' || r.of != nil && !before.has(r.of) { // otherwise it adds nothing
+	// Keep the rule only if it has an effect, or names a category, which may grow in a later release.
+	if c.allowed != before || r.name[0] == '@' || r.command != nil && !before.has(r.command) {
 		c.list = append(c.list, r)
 	}
 	return nil
@@ -104,7 +111,8 @@ func (c *commandRules) evaluate() {
 
 func (r *commandRule) applyTo(allowed *commandSet) {
 	for word, bits := range r.set {
-		if allowed[word] &^= bits; r.allows {
+		allowed[word] &^= bits
+		if r.allows {
 			allowed[word] |= bits
 		}
 	}
@@ -113,7 +121,8 @@ func (r *commandRule) applyTo(allowed *commandSet) {
 func parseCommandRule(rule string) (commandRule, error) {
 	r := commandRule{allows: rule[0] == '+', name: rule[1:]}
 	if category, is := strings.CutPrefix(r.name, "@"); is {
-		if r.set, is = categories[category]; !is {
+		r.set, is = categories[category]
+		if !is {
 			return r, errUnknown
 		}
 		return r, nil
@@ -126,17 +135,18 @@ func parseCommandRule(rule string) (commandRule, error) {
 	if bar < 0 || !r.allows {
 		return r, errUnknown
 	}
-	r.of, r.first = catalog.Named(r.name[:bar]), r.name[bar+1:]
+	r.command = catalog.Named(r.name[:bar])
+	r.firstArg = r.name[bar+1:]
 	switch {
-	case r.of == nil:
+	case r.command == nil:
 		return r, errUnknown
-	case strings.Contains(r.of.Name, "|"):
+	case strings.Contains(r.command.Name, "|"):
 		return r, redisError("Allowing first-arg of a subcommand is not supported")
-	case r.first == "":
+	case r.firstArg == "":
 		return r, errSyntax
-	case len(r.of.Subs) > 0:
+	case len(r.command.Subs) > 0:
 		return r, errUnknown
-	case hasBlank(r.first):
+	case hasBlank(r.firstArg):
 		return r, errors.New("a first argument cannot have spaces or null characters")
 	}
 	return r, nil

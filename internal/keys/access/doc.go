@@ -1,16 +1,17 @@
-// Package access says what users may do. Their rules are those of ACL SETUSER in Redis 7, with databases as in Valkey 9.1.
+// Package access decides what users may do. It implements the rules of ACL SETUSER in Redis 7, and the rules for
+// databases of Valkey 9.1.
 //
-//	user.go, selector.go   the rules of a user, and how they change
-//	commands.go            those of them that allow commands
-//	permit.go              may a user run a command?
-//	keys.go                may a user touch a key, or a range of keys?
-//	program.go             the same for commands that run at a leader, and for each key that they open
-//	refusal.go, log.go     why not, and the record of that
+//	user.go, selector.go   parse and edit the rules of a user
+//	commands.go            the rules that allow or forbid commands
+//	permit.go              checks whether a user may run a command
+//	keys.go                checks whether a user may access a key or a range of keys
+//	checker.go             checks the commands that run at a leader, and each key that they open
+//	refusal.go, log.go     explain and record refusals
 //	table.go               the users that a node knows
-//	caller.go              who sends a gRPC call
+//	caller.go              identifies the sender of a gRPC call
 //
-// The config group keeps each user as text ([Edit]), and publishes all with the shard map. A [User] and a [Table] never
-// change, so a check needs no lock.
+// The config group stores the rules of each user as text (see [Edit]), and publishes them with the shard map. [User]
+// and [Table] are immutable, so checks need no lock.
 //
 // # Where requests are checked
 //
@@ -20,5 +21,6 @@
 //	each key that it uses      when it is opened, listed or changed                  keyspace.Space
 //	every gRPC call            by a table of all methods                             package node/internal/guard
 //
-// A refusal has no effect. If a command opens a key that its arguments do not announce, its whole program is refused.
+// A refused request has no effect. If a running command opens a forbidden key that its arguments do not name, its whole
+// program (the command, transaction or script) is refused.
 package access

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// May reports whether any selector allows a use of a key, whatever the command is.
+// May reports whether any selector allows this use of a key, regardless of the command.
 func (u *User) May(use catalog.Use, db int, name []byte) bool {
 	for i := range u.Selectors {
 		if s := &u.Selectors[i]; s.has(db) && s.hasKey(name, use) {
@@ -19,7 +19,8 @@ func (u *User) May(use catalog.Use, db int, name []byte) bool {
 	return false
 }
 
-// MayStored is May for a name as it is stored. Only unrestricted users may use names that are not those of keys.
+// MayStored is like May, but takes the key's stored name, which includes its database. Only unrestricted users may
+// access hidden, internal names.
 func (u *User) MayStored(use catalog.Use, stored []byte) bool {
 	db, name := keyname.Split(stored)
 	return u.unrestricted || !keyname.Hidden(stored) && u.May(use, db, name)
@@ -40,7 +41,7 @@ func (u *User) ReadsAll() bool {
 	return true
 }
 
-// PermitCommand is Permit for a command without regard to databases and keys.
+// PermitCommand is like Permit, but checks only the command, and ignores databases and keys.
 func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 	if slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.commands.allowed.has(e) }) {
 		return nil
@@ -48,35 +49,36 @@ func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 	return &Refusal{User: u.Name, Reason: ReasonCommand, Object: e.Name, suspended: u.suspended}
 }
 
-// PermitKey is Permit for an operation on a stored name. It counts as a command; nil means any.
-func (u *User) PermitKey(as *catalog.Entry, use catalog.Use, stored []byte) *Refusal {
+// PermitKey is like Permit for an operation on one key, given by its stored name. The user must also be allowed
+// to run command, unless that is nil.
+func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, stored []byte) *Refusal {
 	db, name := keyname.Split(stored)
 	hidden := keyname.Hidden(stored)
-	return u.permitAs(as, use, db, name, func(s *Selector) bool { return !hidden && s.hasKey(name, use) })
+	return u.permitAs(command, use, db, name, func(s *Selector) bool { return !hidden && s.hasKey(name, use) })
 }
 
-// PermitPrefix is PermitKey for all keys of a database with a prefix.
-func (u *User) PermitPrefix(as *catalog.Entry, use catalog.Use, db int, prefix []byte) *Refusal {
-	return u.permitAs(as, use, db, prefix, func(s *Selector) bool { return s.hasPrefix(prefix, use) }).ofPrefix()
+// PermitPrefix is like PermitKey, but requires access to all keys in db that have the prefix.
+func (u *User) PermitPrefix(command *catalog.Entry, use catalog.Use, db int, prefix []byte) *Refusal {
+	return u.permitAs(command, use, db, prefix, func(s *Selector) bool { return s.hasPrefix(prefix, use) }).ofPrefix()
 }
 
-// PermitListing is PermitPrefix for an operation that leaves out the keys that the user may not read. It refuses only if there can
-// be no others.
-func (u *User) PermitListing(as *catalog.Entry, db int, prefix []byte) *Refusal {
+// PermitListing is like PermitPrefix, for an operation that filters out the keys that the user may not read. It is
+// enough that some key with the prefix could be readable.
+func (u *User) PermitListing(command *catalog.Entry, db int, prefix []byte) *Refusal {
 	overlaps := func(p pattern) bool {
 		return p.use&catalog.Read != 0 && (bytes.HasPrefix(prefix, p.prefix) || bytes.HasPrefix(p.prefix, prefix))
 	}
-	return u.permitAs(as, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).ofPrefix()
+	return u.permitAs(command, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).ofPrefix()
 }
 
-func (u *User) permitAs(as *catalog.Entry, use catalog.Use, db int, name []byte, has func(*Selector) bool) *Refusal {
+func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []byte, has func(*Selector) bool) *Refusal {
 	if u.unrestricted {
 		return nil
 	}
 	reason := ReasonCommand
 	for i := range u.Selectors {
 		switch s := &u.Selectors[i]; {
-		case as != nil && !s.commands.allowed.has(as):
+		case command != nil && !s.commands.allowed.has(command):
 		case !s.has(db):
 			reason = max(reason, ReasonDatabase)
 		case !has(s):
@@ -88,40 +90,43 @@ func (u *User) permitAs(as *catalog.Entry, use catalog.Use, db int, name []byte,
 	r := &Refusal{User: u.Name, Reason: reason, Object: clip(name), use: use, suspended: u.suspended}
 	switch reason {
 	case ReasonCommand:
-		r.Object = as.Name
+		r.Object = command.Name
 	case ReasonDatabase:
 		r.Object = strconv.Itoa(db)
 	}
 	return r
 }
 
-// NextReadable returns the first name from one on that a pattern for reading may match, as far as its prefix tells. It returns
-// false if there is none in the database.
-func (u *User) NextReadable(db int, from []byte) (next []byte, any bool) {
+// NextReadable returns the smallest name at or after from that the user might be allowed to read, judging by the
+// literal prefixes of the key patterns. It returns false if the database has no such name.
+func (u *User) NextReadable(db int, from []byte) (next []byte, found bool) {
 	for i := range u.Selectors {
 		for _, p := range u.Selectors[i].keys {
 			switch {
 			case p.use&catalog.Read == 0 || !u.Selectors[i].has(db):
 			case bytes.HasPrefix(from, p.prefix):
 				return from, true
-			case bytes.Compare(p.prefix, from) > 0 && (!any || bytes.Compare(p.prefix, next) < 0):
-				next, any = p.prefix, true
+			case bytes.Compare(p.prefix, from) > 0 && (!found || bytes.Compare(p.prefix, next) < 0):
+				next = p.prefix
+				found = true
 			}
 		}
 	}
-	return next, any
+	return next, found
 }
 
-// OnlyKey returns the one key of database 0 with a prefix that the user may read with a command. It returns "" if the
-// rules name none or several, or have a pattern that may match such keys.
-func (u *User) OnlyKey(as *catalog.Entry, prefix string) (only string) {
+// OnlyKey checks whether the rules let the user read exactly one key with the prefix in database 0, using the given
+// command, and returns that key. It returns "" if the rules name no such key or several, or if a wildcard pattern could
+// match such keys.
+func (u *User) OnlyKey(command *catalog.Entry, prefix string) (only string) {
 	for i := range u.Selectors {
 		s := &u.Selectors[i]
-		if !s.commands.allowed.has(as) || !s.has(0) {
+		if !s.commands.allowed.has(command) || !s.has(0) {
 			continue
 		}
 		for _, p := range s.keys {
-			literal, among := len(p.prefix) == len(p.text), bytes.HasPrefix(p.prefix, []byte(prefix))
+			literal := len(p.prefix) == len(p.text)
+			among := bytes.HasPrefix(p.prefix, []byte(prefix))
 			switch {
 			case p.use&catalog.Read == 0, !among && (literal || !bytes.HasPrefix([]byte(prefix), p.prefix)):
 			case !literal, only != "" && only != string(p.text):

@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// Limits of a log.
 const (
+	// logEntriesMax is the capacity of a Log. The oldest entries are dropped.
 	logEntriesMax = 128
-	logMergeAmong = 10 // the latest entries
-	logMergeTime  = time.Minute
+	// A refusal is merged into a matching entry if that is among the newest logMergeEntries entries and not older than
+	// logMergeTime.
+	logMergeEntries = 10
+	logMergeTime    = time.Minute
 )
 
-// Where a request was refused.
+// The contexts in which a request can be refused.
 const (
 	AtTop    = "toplevel"
 	InMulti  = "multi"
@@ -23,20 +25,23 @@ const (
 	AtEtcd   = "etcd"
 )
 
-// LogEntry stands for refusals that are alike.
+// LogEntry aggregates refusals with the same user, object, reason and context.
 type LogEntry struct {
 	User, Object string
 	Reason       Reason
-	Context      string // such as AtTop
-	Count        uint64
-	Last         time.Time
-	Client       string // of the last one
+	// Context says where the requests were refused, such as AtTop.
+	Context string
+	Count   uint64
+	Last    time.Time
+	// Client describes the client that was refused most recently.
+	Client string
 }
 
-// Log has the latest refusals of a node. The zero value is ready for use.
+// Log records the recent refusals of a node. The zero value is ready for use.
 type Log struct {
-	mu      sync.Mutex
-	entries []LogEntry // the latest first
+	mu sync.Mutex
+	// entries is ordered from newest to oldest.
+	entries []LogEntry
 	counts  [reasons]uint64
 }
 
@@ -46,7 +51,7 @@ func (l *Log) Add(r *Refusal, context, client string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.counts[r.Reason]++
-	at := slices.IndexFunc(l.entries[:min(len(l.entries), logMergeAmong)], func(o LogEntry) bool {
+	at := slices.IndexFunc(l.entries[:min(len(l.entries), logMergeEntries)], func(o LogEntry) bool {
 		return o.User == e.User && o.Object == e.Object && o.Reason == e.Reason && o.Context == e.Context && e.Last.Sub(o.Last) <= logMergeTime
 	})
 	if at >= 0 {
@@ -56,14 +61,14 @@ func (l *Log) Add(r *Refusal, context, client string) {
 	l.entries = slices.Insert(l.entries[:min(len(l.entries), logEntriesMax-1)], 0, e)
 }
 
-// Entries returns the entries, the latest first.
+// Entries returns the entries, newest first.
 func (l *Log) Entries() []LogEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.entries)
 }
 
-// Forget removes all entries. The counts go on.
+// Forget removes all entries. It does not reset Counts.
 func (l *Log) Forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,17 +10,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Call is a command with its arguments, in the database that is selected.
+// Call is a command with its arguments and the selected database.
 type Call struct {
-	Command  *catalog.Entry
-	Args     [][]byte // with the name of the command
+	Command *catalog.Entry
+	// Args begins with the name of the command.
+	Args     [][]byte
 	Database int
 }
 
 // CallOf returns the call of a command without arguments, such as "flotilla|status". The command must exist.
 func CallOf(name string) Call { return Call{Command: catalog.Named(name)} }
 
-// ParseCall looks up the command that arguments call, for a question about it. ONCE stands for the command after it. The error is worded as in Redis.
+// ParseCall looks up the command in args, so that it can be checked without being run. For ONCE, it returns the wrapped
+// command. Errors are worded as in Redis.
 func ParseCall(db int, args [][]byte) (Call, error) {
 	switch e := catalog.Find(args); {
 	case e == nil:
@@ -34,23 +36,25 @@ func ParseCall(db int, args [][]byte) (Call, error) {
 	}
 }
 
-// Permit returns why the user may not make a call, nil if it may. Whether the user is on does not matter.
+// Permit returns nil if the user may make the call, and otherwise the reason why not. It ignores User.On.
 func (u *User) Permit(c Call) *Refusal { return u.check(&c, true) }
 
-// DryRun is Permit with only the rules of Redis, for ACL DRYRUN. It does not know which keys a command uses beyond what COMMAND says.
+// DryRun is like Permit, but makes only the checks that Redis makes, for ACL DRYRUN. It considers only the keys that
+// COMMAND reports.
 func (u *User) DryRun(c Call) *Refusal { return u.check(&c, false) }
 
-// check returns the refusal of the selector that came closest.
-func (u *User) check(c *Call, whole bool) *Refusal {
+// check returns nil if a selector allows the call, and otherwise the refusal of the selector that passed the most
+// checks. If strict is true, it also checks accesses that the key specifications omit.
+func (u *User) check(c *Call, strict bool) *Refusal {
 	if u.unrestricted {
 		return nil
 	}
 	var space [8]catalog.Key
 	keys := c.Command.AppendKeys(space[:0], c.Args)
-	var closest fault
+	var closest missingRight
 	for i := range u.Selectors {
 		f := u.Selectors[i].check(c, keys)
-		if f.reason == 0 && whole {
+		if f.reason == 0 && strict {
 			f = u.Selectors[i].checkUnnamed(c)
 		}
 		if f.reason == 0 {
@@ -63,46 +67,50 @@ func (u *User) check(c *Call, whole bool) *Refusal {
 	return closest.refusal(u, c)
 }
 
-// fault is what a selector lacks for a call. The zero value is nothing.
-type fault struct {
+// missingRight describes why a selector does not allow a call. The zero value means that the call is allowed.
+type missingRight struct {
 	reason Reason
-	at     int // the argument with the key or channel; 0: all keys
-	use    catalog.Use
-	db     int // -1: all
+	// at is the index of the argument with the forbidden key or channel, or 0 if the call needs all keys.
+	at  int
+	use catalog.Use
+	// db is the forbidden database, or -1 if the call needs all databases.
+	db int
 }
 
-func (f fault) refusal(u *User, c *Call) *Refusal {
+func (f missingRight) refusal(u *User, c *Call) *Refusal {
 	r := &Refusal{User: u.Name, Reason: f.reason, Object: c.Command.Name, use: f.use, suspended: u.suspended}
 	switch {
 	case f.reason == ReasonDatabase && f.db >= 0:
 		r.Object = strconv.Itoa(f.db)
 	case f.reason == ReasonDatabase, f.reason == ReasonKey && f.at == 0:
-		r.Object, r.every = "*", true
+		r.Object = "*"
+		r.needsAll = true
 	case f.reason == ReasonKey, f.reason == ReasonChannel:
-		r.Object, r.pattern = clip(c.Args[f.at]), c.Command.Name == "psubscribe"
+		r.Object = clip(c.Args[f.at])
+		r.pattern = c.Command.Name == "psubscribe"
 	}
-	if at := unnamedSortKeys(c); r.every && at > 0 {
+	if at := unnamedSortKeys(c); r.needsAll && at > 0 {
 		r.option = string(bytes.ToUpper(c.Args[at]))
 	}
 	return r
 }
 
-func (s *Selector) check(c *Call, keys []catalog.Key) fault {
+func (s *Selector) check(c *Call, keys []catalog.Key) missingRight {
 	if !s.commands.allows(c.Command, c.Args) && !c.Command.Has("no_auth") {
-		return fault{reason: ReasonCommand}
+		return missingRight{reason: ReasonCommand}
 	}
 	if s.databases != allDatabases {
 		if db, lacks := s.lacksDatabase(c); lacks {
-			return fault{reason: ReasonDatabase, db: db}
+			return missingRight{reason: ReasonDatabase, db: db}
 		}
 	}
 	for _, k := range keys {
 		if !s.hasKey(c.Args[k.At], k.Use) {
-			return fault{reason: ReasonKey, at: k.At, use: k.Use}
+			return missingRight{reason: ReasonKey, at: k.At, use: k.Use}
 		}
 	}
 	if c.Command.Group != "pubsub" {
-		return fault{}
+		return missingRight{}
 	}
 	last := 0
 	switch c.Command.Name {
@@ -113,13 +121,14 @@ func (s *Selector) check(c *Call, keys []catalog.Key) fault {
 	}
 	for at := 1; at <= last; at++ {
 		if !s.hasChannel(c.Args[at], c.Command.Name == "psubscribe") {
-			return fault{reason: ReasonChannel, at: at}
+			return missingRight{reason: ReasonChannel, at: at}
 		}
 	}
-	return fault{}
+	return missingRight{}
 }
 
-// lacksDatabase returns a database that a call uses and the selector does not have, -1 if the call needs all.
+// lacksDatabase returns a database that the call uses and the selector does not allow, or -1 if the call needs all
+// databases.
 func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
 	var named [][]byte
 	switch args := c.Args; c.Command.Name {
@@ -141,8 +150,8 @@ func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
 	return c.Database, c.Command.InDatabase && c.Command.Name != "swapdb" && !s.has(c.Database)
 }
 
-// checkUnnamed checks what a command does with keys although its key specifications do not say so.
-func (s *Selector) checkUnnamed(c *Call) fault {
+// checkUnnamed checks the accesses to keys that a command's key specifications omit.
+func (s *Selector) checkUnnamed(c *Call) missingRight {
 	var every catalog.Use
 	switch c.Command.Name {
 	case "flushdb", "flushall", "flotilla|restore":
@@ -150,58 +159,66 @@ func (s *Selector) checkUnnamed(c *Call) fault {
 	case "flotilla|backup":
 		every = catalog.Read
 	case "sort", "sort_ro":
-		if f := s.checkOwnKeys(c, 1, catalog.Write); f.reason != 0 { // Redis misses the destination in STORE by STORE key
+		// Redis misses the real destination if an earlier one is named like an option, as in "STORE by STORE key".
+		if f := s.checkOwnKeys(c, 1, catalog.Write); f.reason != 0 {
 			return f
 		}
 		if unnamedSortKeys(c) > 0 {
 			every = catalog.Read
 		}
 	case "pfmerge":
-		if len(c.Args) == 2 { // without a source, the specifications find no key at all
+		// Without a source key, the specifications do not even find the destination.
+		if len(c.Args) == 2 {
 			return s.checkOwnKeys(c, 0, readWrite)
 		}
-	case "xreadgroup", "pfdebug": // they write. The specification also mistakes a group named "streams" for that option
+	case "xreadgroup", "pfdebug":
+		// These commands also write. In addition, the specification mistakes a group named "streams" for the option.
 		return s.checkOwnKeys(c, 0, readWrite)
-	case "xclaim", "xautoclaim": // they reply entries
+	case "xclaim", "xautoclaim":
+		// These commands return entries, so they need read access too.
 		return s.checkOwnKeys(c, 0, readWrite)
 	case "zadd":
-		if increments(c.Args) { // it replies the score
+		// ZADD INCR returns the score, so it needs read access too.
+		if increments(c.Args) {
 			return s.checkOwnKeys(c, 0, readWrite)
 		}
-	case "georadius", "georadiusbymember": // the specification finds the first STORE, but the last one counts
+	case "georadius", "georadiusbymember":
+		// The specification finds the first STORE option, but the command uses the last one.
 		return s.checkOwnKeys(c, 1, catalog.Write)
 	}
 	if every != 0 && !s.hasPrefix(nil, every) {
-		return fault{reason: ReasonKey, use: every}
+		return missingRight{reason: ReasonKey, use: every}
 	}
-	return fault{}
+	return missingRight{}
 }
 
 // increments reports whether a ZADD has the option INCR.
 func increments(args [][]byte) bool {
 	for _, arg := range args[min(2, len(args)):] {
-		if len(arg) != len("nx") || arg[0] <= '9' { // the other options have two letters
+		// Skip the other options, which all have two letters.
+		if len(arg) != len("nx") || arg[0] <= '9' {
 			return bytes.EqualFold(arg, []byte("incr"))
 		}
 	}
 	return false
 }
 
-// checkOwnKeys checks the keys that the command itself finds in its arguments, except the first skip of them.
-func (s *Selector) checkOwnKeys(c *Call, skip int, use catalog.Use) fault {
+// checkOwnKeys checks the keys that the command really uses, according to KeysOf. It ignores the first skip keys.
+func (s *Selector) checkOwnKeys(c *Call, skip int, use catalog.Use) missingRight {
 	if !c.Command.Takes(len(c.Args)) {
-		return fault{}
+		return missingRight{}
 	}
 	keys, _ := c.Command.KeysOf(c.Args)
 	for _, at := range keys[min(skip, len(keys)):] {
 		if !s.hasKey(c.Args[at], use) {
-			return fault{reason: ReasonKey, at: at, use: use}
+			return missingRight{reason: ReasonKey, at: at, use: use}
 		}
 	}
-	return fault{}
+	return missingRight{}
 }
 
-// unnamedSortKeys returns the place of the first option of SORT that makes up names of keys, 0 if the call has none.
+// unnamedSortKeys returns the index of the first option of SORT that builds key names from a pattern, or 0 if there is
+// none.
 func unnamedSortKeys(c *Call) int {
 	for i := 2; i+1 < len(c.Args) && (c.Command.Name == "sort" || c.Command.Name == "sort_ro"); i++ {
 		switch option := string(bytes.ToLower(c.Args[i][:min(len(c.Args[i]), 8)])); {
@@ -225,12 +242,13 @@ func (s *Selector) hasKey(name []byte, use catalog.Use) bool {
 	return false
 }
 
-// hasPrefix reports whether one pattern has all keys with a prefix.
+// hasPrefix reports whether a single pattern allows this use of all keys with the prefix.
 func (s *Selector) hasPrefix(prefix []byte, use catalog.Use) bool {
-	return slices.ContainsFunc(s.keys, func(p pattern) bool { return p.use&use == use && p.plain && bytes.HasPrefix(prefix, p.prefix) })
+	return slices.ContainsFunc(s.keys, func(p pattern) bool { return p.use&use == use && p.prefixOnly && bytes.HasPrefix(prefix, p.prefix) })
 }
 
-// hasChannel checks a channel, or a pattern of channels. As in Redis, the selector must have the very same pattern.
+// hasChannel reports whether the selector allows a channel or a channel pattern. As in Redis, a pattern must be
+// identical to one of the selector's, unless all channels are allowed.
 func (s *Selector) hasChannel(name []byte, isPattern bool) bool {
 	return isAll(s.channels) || slices.ContainsFunc(s.channels, func(p pattern) bool {
 		return isPattern && bytes.Equal(p.text, name) || !isPattern && p.matches(name)

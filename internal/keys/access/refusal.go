@@ -7,20 +7,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// Reason says what kind of rule is missing. Of several selectors, the one with the highest reason came closest.
+// Reason says what kind of rule is missing. The values are in the order of the checks, so the selector with the highest
+// reason came closest to allowing a call.
 type Reason uint8
 
-// The reasons.
+// The reasons for a refusal.
 const (
 	ReasonCommand Reason = iota + 1
 	ReasonDatabase
 	ReasonKey
 	ReasonChannel
-	ReasonAuth // there is no such user, it is off, or the password is wrong
+	// ReasonAuth means that the user does not exist or is disabled, or that the password is wrong.
+	ReasonAuth
 	reasons
 )
 
-// String returns the word of ACL LOG.
+// String returns the reason as ACL LOG reports it.
 func (r Reason) String() string {
 	return [reasons]string{"", "command", "database", "key", "channel", "auth"}[r]
 }
@@ -29,37 +31,46 @@ func (r Reason) String() string {
 type Refusal struct {
 	User   string
 	Reason Reason
-	Object string // the command, the number of the database, or the beginning of the key or channel
+	// Object is the refused command, database number, key or channel. Long names are truncated.
+	Object string
 
-	use       catalog.Use // of the key
-	every     bool        // all keys or databases are needed
-	prefix    bool        // Object stands for all keys that begin with it
-	pattern   bool        // Object is a pattern of channels
-	option    string      // of SORT, that needs all keys
-	forNodes  bool        // no rule allows it
-	suspended bool        // the rules of the user do not count now
-	password  bool        // the caller has given one
+	// use is the access to the key that the request needed.
+	use catalog.Use
+	// needsAll is true if the request needed all keys or all databases.
+	needsAll bool
+	// prefix is true if Object is a key prefix.
+	prefix bool
+	// pattern is true if Object is a channel pattern.
+	pattern bool
+	// option is the option of SORT, if any, that needed access to all keys.
+	option string
+	// forNodes is true if only nodes may make the request, so that no rule could allow it.
+	forNodes bool
+	// suspended is true if the user's rights were suspended; see Users.Suspend.
+	suspended bool
+	// failedLogin is true if the caller gave a password that was not accepted.
+	failedLogin bool
 }
 
-// RefuseOff refuses something to a user that is not on.
+// RefuseOff returns the refusal for a user that is disabled, does not exist, or has failed to log in.
 func (u *User) RefuseOff(what string) *Refusal {
-	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: what, password: u.failedLogin}
+	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: what, failedLogin: u.failedLogin}
 }
 
-// ForNodes refuses a user something that only nodes may do.
+// ForNodes returns the refusal for an operation that only nodes may perform.
 func ForNodes(user, what string) *Refusal {
 	return &Refusal{User: user, Reason: ReasonCommand, Object: what, forNodes: true}
 }
 
-// Suspended reports whether only this node refuses, and only for now; see Users.Suspend.
+// Suspended reports whether the refusal is temporary and local to this node; see Users.Suspend.
 func (r *Refusal) Suspended() bool { return r.suspended }
 
-// objectBytesMax is how much a refusal keeps of a name.
+// objectBytesMax is the length to which names in a refusal are truncated.
 const objectBytesMax = 256
 
 func clip(name []byte) string { return string(name[:min(len(name), objectBytesMax)]) }
 
-// ofPrefix notes that the key is a prefix. r may be nil.
+// ofPrefix marks the refused key as a prefix, and returns r, which may be nil.
 func (r *Refusal) ofPrefix() *Refusal {
 	if r != nil && r.Reason == ReasonKey {
 		r.prefix = true
@@ -78,7 +89,7 @@ func (r *Refusal) Reply() string {
 		return "NOPERM this user has no permissions to run the '" + r.Object + "' command"
 	case r.Reason == ReasonDatabase:
 		return "NOPERM No permissions to access database"
-	case r.every:
+	case r.needsAll:
 		return r.Error()
 	}
 	return "NOPERM this user has no permissions to access one of the " + r.Reason.String() + "s used as arguments"
@@ -114,7 +125,7 @@ func (r *Refusal) Error() string { return "NOPERM " + r.Explain() }
 // Explain says what the user may not do, and which rule would allow it.
 func (r *Refusal) Explain() string {
 	switch {
-	case r.password:
+	case r.failedLogin:
 		return fmt.Sprintf("user %q does not exist, is off, or does not have this password", r.User)
 	case r.Reason == ReasonAuth:
 		return fmt.Sprintf("user %q does not exist, or is off", r.User)
@@ -138,7 +149,7 @@ func (r *Refusal) Missing() (what, rule string) {
 	switch {
 	case r.Reason == ReasonCommand:
 		return "run " + r.Object, "+" + r.Object
-	case r.Reason == ReasonDatabase && r.every:
+	case r.Reason == ReasonDatabase && r.needsAll:
 		return "use all databases", "alldbs"
 	case r.Reason == ReasonDatabase:
 		return "use database " + r.Object, "db=" + r.Object
@@ -146,7 +157,7 @@ func (r *Refusal) Missing() (what, rule string) {
 		return fmt.Sprintf("use the channel %q", r.Object), "&" + r.Object
 	case r.Reason == ReasonChannel:
 		return fmt.Sprintf("use the channel %q", r.Object), "&" + literal
-	case r.every:
+	case r.needsAll:
 		return verb + " all keys", keyRule(r.use, "*")
 	case r.prefix:
 		return fmt.Sprintf("%s the keys that begin with %q", verb, r.Object), keyRule(r.use, literal)

@@ -14,12 +14,14 @@ import (
 
 // Selector is a set of commands, with the databases, keys and channels on which they may work.
 type Selector struct {
-	commands  commandRules
-	databases uint64 // a bit for each
+	commands commandRules
+	// databases has a bit set for each allowed database.
+	databases uint64
 	keys      []pattern
 	channels  []pattern
 
-	// allKeys says that keys is the rule ~*. Redis refuses further patterns after that, but not after %RW~*, which allows the same.
+	// allKeys is true if keys was set by the rule ~*. Redis rejects further patterns after ~*, but accepts them after
+	// the otherwise equivalent %RW~*.
 	allKeys bool
 }
 
@@ -27,28 +29,31 @@ const allDatabases = 1<<keyname.Databases - 1
 
 func newSelector() Selector { return Selector{databases: allDatabases} }
 
-// pattern is a pattern of keys or channels.
+// pattern is a glob pattern for keys or channels.
 type pattern struct {
-	text   []byte
-	prefix []byte      // with which all names that match begin
-	plain  bool        // all names with the prefix match
-	use    catalog.Use // of keys
+	text []byte
+	// prefix is the literal prefix of all matching names.
+	prefix []byte
+	// prefixOnly is true if the pattern is prefix followed by a single *.
+	prefixOnly bool
+	// use is the access that the pattern grants to matching keys.
+	use catalog.Use
 }
 
 func newPattern(text string, use catalog.Use) pattern {
 	p := pattern{text: []byte(text), use: use}
 	p.prefix = glob.Prefix(p.text)
-	p.plain = text[len(p.prefix):] == "*"
+	p.prefixOnly = text[len(p.prefix):] == "*"
 	return p
 }
 
 func (p *pattern) matches(name []byte) bool {
-	return bytes.HasPrefix(name, p.prefix) && (p.plain || glob.Match(p.text, name))
+	return bytes.HasPrefix(name, p.prefix) && (p.prefixOnly || glob.Match(p.text, name))
 }
 
 const readWrite = catalog.Read | catalog.Write
 
-// isAll reports whether one of the patterns allows every use of every name.
+// isAll reports whether one of the patterns grants full access to all names.
 func isAll(patterns []pattern) bool {
 	return slices.ContainsFunc(patterns, func(p pattern) bool { return string(p.text) == "*" && p.use == readWrite })
 }
@@ -66,9 +71,11 @@ const (
 func (s *Selector) apply(rule string) error {
 	switch word := lower(rule); {
 	case word == "allkeys", word == "~*":
-		s.keys, s.allKeys = []pattern{newPattern("*", readWrite)}, true
+		s.keys = []pattern{newPattern("*", readWrite)}
+		s.allKeys = true
 	case word == "resetkeys":
-		s.keys, s.allKeys = nil, false
+		s.keys = nil
+		s.allKeys = false
 	case word == "allchannels", word == "&*":
 		s.channels = []pattern{newPattern("*", readWrite)}
 	case word == "resetchannels":
@@ -108,7 +115,8 @@ func addPattern(to *[]pattern, text string, use catalog.Use) error {
 	}
 	at := slices.IndexFunc(*to, func(p pattern) bool { return string(p.text) == text })
 	if at < 0 {
-		at, *to = len(*to), append(*to, newPattern(text, use))
+		at = len(*to)
+		*to = append(*to, newPattern(text, use))
 	}
 	(*to)[at].use |= use
 	return nil
@@ -157,7 +165,7 @@ func (s *Selector) Channels() (rules []string) {
 	return rules
 }
 
-// Databases returns the rule for databases, "" if the selector has all.
+// Databases returns the rule for databases, or "" if the selector allows all of them.
 func (s *Selector) Databases() string {
 	switch s.databases {
 	case allDatabases:

@@ -10,23 +10,26 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Table is all users at one time. It is never changed.
+// Table is an immutable snapshot of all users.
 type Table struct {
-	Revision uint64 // of the shard map with the last change
-	// Enforced says that a certificate must be that of a node or a user, and that Default is closed unless an operator has
-	// given it a password or rules.
+	// Revision is the revision of the shard map in which the users last changed.
+	Revision uint64
+	// Enforced is true if a certificate must belong to a node or a user. In that case nobody can log in as Default
+	// until an operator gives it a password or rules.
 	Enforced bool
-	// Provisional says that the node has no shard map yet, so that it does not know the users.
+	// Provisional is true if the node has no shard map yet, and therefore does not know the users.
 	Provisional bool
 
 	byName map[string]*User
-	stored map[string]string // the rules that each was made from
-	// suspended takes the place of the restricted users of byName. It is nil unless Users.Suspend says otherwise.
+	// stored maps each user's name to the text of its rules.
+	stored map[string]string
+	// suspended overrides the restricted users in byName with copies that have no rights. It is nil unless rights are
+	// suspended; see Users.Suspend.
 	suspended map[string]*User
 	replaced  chan struct{}
 }
 
-// User returns a user with the rights that it has at this node now, nil if there is none with that name.
+// User returns the named user with the rights that it currently has at this node, or nil if there is no such user.
 func (t *Table) User(name string) *User {
 	if u := t.suspended[name]; u != nil {
 		return u
@@ -34,10 +37,10 @@ func (t *Table) User(name string) *User {
 	return t.byName[name]
 }
 
-// Stored is User with the rules that the user was given, even if they are suspended.
+// Stored is like User, but returns the user's configured rights even while they are suspended.
 func (t *Table) Stored(name string) *User { return t.byName[name] }
 
-// UserOrNobody returns a user, one without rights if there is none with that name.
+// UserOrNobody is like User, but returns a user without rights instead of nil.
 func (t *Table) UserOrNobody(name string) *User {
 	if u := t.User(name); u != nil {
 		return u
@@ -50,7 +53,7 @@ func (t *Table) Users() []*User {
 	return slices.SortedFunc(maps.Values(t.byName), func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// Accepts reports whether a password opens a user, which may be nil.
+// Accepts reports whether p authenticates u. It returns false if u is nil.
 func (t *Table) Accepts(u *User, p Password) bool {
 	if u == nil || !u.On {
 		return false
@@ -58,13 +61,14 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
-// Given are the passwords that a node was started with. They stand for nopass of the user default.
+// Given holds the passwords that a node was started with. The default user requires one of them while it has the rule
+// nopass.
 type Given []Password
 
-// StandFor reports whether they take the place of a user's password.
+// StandFor reports whether u must log in with one of these passwords.
 func (g Given) StandFor(u *User) bool { return u.Name == Default && u.NoPass && len(g) > 0 }
 
-// Accepts is Table.Accepts at a node with these passwords.
+// Accepts is like Table.Accepts, but takes the node's passwords into account.
 func (g Given) Accepts(t *Table, u *User, p Password) bool {
 	if u != nil && u.On && g.StandFor(u) {
 		return p.Among(g)
@@ -72,22 +76,24 @@ func (g Given) Accepts(t *Table, u *User, p Password) bool {
 	return t.Accepts(u, p)
 }
 
-// Replaced is closed when the node has a newer table.
+// Replaced returns a channel that is closed when the node has a newer table.
 func (t *Table) Replaced() <-chan struct{} { return t.replaced }
 
-// Users is what a node knows of users, and what it has refused them. Its methods may be called concurrently.
+// Users holds a node's current table of users and its log of refusals. It is safe for concurrent use.
 type Users struct {
 	Log Log
 
-	table  atomic.Pointer[Table]
-	from   atomic.Pointer[shardmap.Map]
-	follow sync.Mutex // held while they change
+	table    atomic.Pointer[Table]
+	shardMap atomic.Pointer[shardmap.Map]
+	// mu serializes updates of table and shardMap.
+	mu sync.Mutex
 
-	held    chan struct{} // see Hold
+	// held is closed by endHold when clients may be served; see Hold.
+	held    chan struct{}
 	endHold func()
 }
 
-// NewUsers returns users of which there is only Default.
+// NewUsers returns a Users that contains only Default.
 func NewUsers() *Users {
 	all := new(Users)
 	all.Hold()
@@ -101,35 +107,38 @@ func NewUsers() *Users {
 // Table returns the latest table.
 func (all *Users) Table() *Table { return all.table.Load() }
 
-// Map returns what Follow got last, nil if nothing.
-func (all *Users) Map() *shardmap.Map { return all.from.Load() }
+// Map returns the shard map that was last passed to Follow, or nil.
+func (all *Users) Map() *shardmap.Map { return all.shardMap.Load() }
 
-// Follow takes the users from a shard map. Those that have not changed stay the same values.
+// Follow updates the users from a shard map. Unchanged users keep their *User.
 func (all *Users) Follow(m *shardmap.Map) {
-	all.follow.Lock()
-	defer all.follow.Unlock()
-	before, last := all.Table(), all.Map()
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	before := all.Table()
+	last := all.Map()
 	if last == nil || last.ClusterID != m.ClusterID || !sameAccess(last.Access, m.Access) {
 		all.replace(newTable(m.Access, before), before.suspended != nil)
 	}
-	all.from.Store(m)
+	all.shardMap.Store(m)
 }
 
-// sameAccess compares more than revisions, because a repair of the config group can correct users without a new one.
+// sameAccess reports whether a and b are equal. Comparing revisions is not enough, because a repair of the config group
+// can correct users without changing the revision.
 func sameAccess(a, b shardmap.Access) bool {
 	return a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.Users, b.Users)
 }
 
-// Suspend takes all rights from the restricted users, or gives them back. They can still log in. It reports whether
-// that is a change.
+// Suspend revokes all rights of the restricted users, or restores them if suspend is false. Suspended users can still
+// log in. Suspend reports whether the state has changed.
 func (all *Users) Suspend(suspend bool) bool {
-	all.follow.Lock()
-	defer all.follow.Unlock()
+	all.mu.Lock()
+	defer all.mu.Unlock()
 	t := *all.Table()
 	if suspend == (t.suspended != nil) {
 		return false
 	}
-	t.replaced, t.suspended = make(chan struct{}), nil
+	t.replaced = make(chan struct{})
+	t.suspended = nil
 	all.replace(&t, suspend)
 	return true
 }
@@ -140,7 +149,8 @@ func (all *Users) replace(t *Table, suspend bool) {
 		for name, u := range t.byName {
 			if !u.unrestricted {
 				without := *u
-				without.Selectors, without.suspended = []Selector{newSelector()}, true
+				without.Selectors = []Selector{newSelector()}
+				without.suspended = true
 				t.suspended[name] = &without
 			}
 		}
@@ -148,14 +158,15 @@ func (all *Users) replace(t *Table, suspend bool) {
 	close(all.table.Swap(t).replaced)
 }
 
-// Hold says that the node's clients must wait until EndHold, because the users may be outdated. It must be called
-// before any other goroutine has all.
+// Hold makes the node's clients wait until EndHold, because the users may be outdated. It must be called before the
+// Users is shared with other goroutines.
 func (all *Users) Hold() {
 	held := make(chan struct{})
-	all.held, all.endHold = held, sync.OnceFunc(func() { close(held) })
+	all.held = held
+	all.endHold = sync.OnceFunc(func() { close(held) })
 }
 
-// EndHold lets the clients in. It may be called again.
+// EndHold releases the waiting clients. It is idempotent.
 func (all *Users) EndHold() { all.endHold() }
 
 // Held returns a channel that is closed when clients may be served.
@@ -170,7 +181,8 @@ func newTable(a shardmap.Access, before *Table) *Table {
 			u = Parse(stored.Name, stored.Rules)
 			u.Revision = stored.Revision
 		}
-		t.byName[u.Name], t.stored[u.Name] = u, stored.Rules
+		t.byName[u.Name] = u
+		t.stored[u.Name] = stored.Rules
 	}
 	return t
 }

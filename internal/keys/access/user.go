@@ -14,10 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// Default is the user of clients that name none. It always exists.
+// Default is the user of clients that give no user name. It always exists.
 const Default = "default"
 
-// defaultRules are those of Default until an operator changes them.
+// defaultRules are the rules of Default until an operator changes them.
 const defaultRules = "on\nnopass\n~*\n&*\n+@all"
 
 // Password is the hash of a password.
@@ -26,7 +26,8 @@ type Password [sha256.Size]byte
 // Hash returns the hash of a password.
 func Hash(password []byte) Password { return sha256.Sum256(password) }
 
-// HashGiven returns the hashes of a node's password and of its other spelling, as far as they are not "".
+// HashGiven returns the hashes of a node's password and of typed, an optional alternative spelling of it. It returns
+// nil if password is empty.
 func HashGiven(password, typed string) (all Given) {
 	for _, text := range []string{password, typed} {
 		if text != "" && password != "" {
@@ -36,8 +37,8 @@ func HashGiven(password, typed string) (all Given) {
 	return all
 }
 
-// Among reports whether p is one of the passwords. The time does not depend on their contents. The zero value stands for no password,
-// and is not among them even if a rule names that hash.
+// Among reports whether p is one of the passwords, comparing them in constant time. The zero Password means that none
+// was given. It never matches, even if a rule names the all-zero hash.
 func (p Password) Among(all []Password) bool {
 	found := 0
 	for i := range all {
@@ -51,24 +52,28 @@ func (p Password) String() string { return hex.EncodeToString(p[:]) }
 // User is a user with its rules. It must not be changed.
 type User struct {
 	Name string
-	// Revision is that of the shard map with the user's last change. It is 0 for Default as long as nobody has changed it.
-	Revision  uint64
-	On        bool
-	NoPass    bool // any password is right
+	// Revision is the revision of the shard map in which the user last changed. It is 0 for an unmodified Default.
+	Revision uint64
+	On       bool
+	// NoPass is true if any password is accepted.
+	NoPass    bool
 	Passwords []Password
-	// Selectors has at least one, which the rules outside parentheses make. A command must fit one selector as a whole.
+	// Selectors is never empty: the first selector holds the rules outside parentheses. A command is allowed only if a
+	// single selector allows everything that it does.
 	Selectors []Selector
 
-	payload      string // a flag of Redis that has no effect here
+	// payloadFlag is Redis's sanitize-payload or skip-sanitize-payload. It is stored, but has no effect.
+	payloadFlag  string
 	unrestricted bool
-	suspended    bool // see Users.Suspend
-	failedLogin  bool
+	// suspended is true in the copies without rights that Users.Suspend makes.
+	suspended   bool
+	failedLogin bool
 }
 
 // Nobody returns a user without rights.
 func Nobody(name string) *User { return &User{Name: name, Selectors: []Selector{newSelector()}} }
 
-// FailedLogin is Nobody for a caller whose password has not opened the user.
+// FailedLogin is like Nobody, for a caller whose password was not accepted.
 func FailedLogin(name string) *User {
 	u := Nobody(name)
 	u.failedLogin = true
@@ -78,8 +83,8 @@ func FailedLogin(name string) *User {
 // Unrestricted reports whether the user may do everything, so that nothing has to be checked.
 func (u *User) Unrestricted() bool { return u.unrestricted }
 
-// Parse reads rules that Edit has returned. It skips commands that only a newer release knows. If it cannot read another
-// rule, the user has no rights.
+// Parse parses rules that Edit has returned. It skips unknown commands, which may come from a newer release. If any
+// other rule is invalid, it returns a user without rights.
 func Parse(name, stored string) *User {
 	u := Nobody(name)
 	for rule := range strings.SplitSeq(stored, "\n") {
@@ -91,8 +96,9 @@ func Parse(name, stored string) *User {
 	return u
 }
 
-// Edit applies the arguments of ACL SETUSER to the stored rules of a user, which are "" for a new one. It returns the rules
-// to store. They have no passwords, only their hashes. If Redis would refuse the rules too, the error is worded as there; see IsRedisError.
+// Edit applies the arguments of ACL SETUSER to a user's stored rules, which are "" for a new user. It returns the rules
+// to store, with passwords replaced by their hashes. If Redis would reject the rules too, the error has Redis's
+// wording; see IsRedisError.
 func Edit(name, stored string, rules []string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
@@ -119,7 +125,7 @@ func Edit(name, stored string, rules []string) (string, error) {
 	return strings.Join(u.Rules(), "\n"), nil
 }
 
-// redisError is an error with a text of Redis.
+// redisError is an error with the same text as in Redis.
 type redisError string
 
 func (e redisError) Error() string { return string(e) }
@@ -131,18 +137,18 @@ const (
 	errNoPassword = redisError("The password you are trying to remove from the user does not exist")
 	errName       = redisError("Usernames can't contain spaces or null characters")
 
-	// ErrDeleteDefault refuses to delete Default.
+	// ErrDeleteDefault is the error for an attempt to delete Default.
 	ErrDeleteDefault = redisError("The 'default' user cannot be removed")
 )
 
-// How errors of Redis begin that quote a rule.
+// The prefixes of the Redis errors that quote a rule.
 const (
 	badRule     = "Error in ACL SETUSER modifier '"
 	badSelector = "Unmatched parenthesis in acl selector starting at '"
 )
 
-// IsRedisError reports whether Redis has the error with which a change of users was refused. It takes the text, because the error may
-// come from another node.
+// IsRedisError reports whether an error from changing a user has Redis's wording. It takes the error's text, because
+// the error may come from another node.
 func IsRedisError(text string) bool {
 	return strings.HasPrefix(text, badRule) || strings.HasPrefix(text, badSelector) || text == string(errName) || text == string(ErrDeleteDefault)
 }
@@ -161,7 +167,8 @@ const blanks = " \t\n\v\f\r"
 
 func hasBlank(s string) bool { return strings.ContainsAny(s, blanks+"\x00") }
 
-// lower changes only the letters of ASCII, as Redis does. Otherwise a rule such as +get|k would allow other keys, too.
+// lower converts only ASCII letters to lower case, as Redis does. With Unicode case mapping, a rule such as +get|k
+// would allow other keys too.
 func lower(s string) string {
 	b := []byte(s)
 	for i, c := range b {
@@ -172,7 +179,7 @@ func lower(s string) string {
 	return string(b)
 }
 
-// joinSelectors makes one rule of the arguments from an opening to a closing parenthesis.
+// joinSelectors joins the arguments from each opening parenthesis to its closing one into a single rule.
 func joinSelectors(args []string) (rules []string, err error) {
 	for i := 0; i < len(args); i++ {
 		n := 0
@@ -188,25 +195,27 @@ func joinSelectors(args []string) (rules []string, err error) {
 	return rules, nil
 }
 
-// apply applies one rule. lenient skips commands that this release does not know.
+// apply applies one rule. If lenient is true, it skips commands that this release does not know.
 func (u *User) apply(rule string, lenient bool) error {
 	switch word := lower(rule); {
 	case word == "":
 	case word == "on", word == "off":
 		u.On = word == "on"
 	case word == "nopass", word == "resetpass":
-		u.NoPass, u.Passwords = word == "nopass", nil
+		u.NoPass = word == "nopass"
+		u.Passwords = nil
 	case word == "sanitize-payload", word == "skip-sanitize-payload":
-		u.payload = word
+		u.payloadFlag = word
 	case word == "clearselectors":
 		u.Selectors = u.Selectors[:1]
 	case word == "reset":
 		*u = *Nobody(u.Name)
-		u.payload = "sanitize-payload"
+		u.payloadFlag = "sanitize-payload"
 	case strings.ContainsAny(word[:1], "><#!"):
 		return u.applyPassword(rule[0], rule[1:])
 	case word[0] == '(' && strings.HasSuffix(word, ")"):
-		if strings.ContainsAny(rule, `"'`) { // Redis removes them, so the rule would allow other keys here than there
+		// Redis strips quotes inside a selector, so such a rule would match different keys in Redis and in Flotilla.
+		if strings.ContainsAny(rule, `"'`) {
 			return errors.New("quotes are not supported inside a selector: in a pattern, use ? for one")
 		}
 		u.Selectors = append(u.Selectors, newSelector())
@@ -236,7 +245,8 @@ func (u *User) applyPassword(sign byte, text string) error {
 	}
 	switch at, adds := slices.Index(u.Passwords, p), sign == '>' || sign == '#'; {
 	case adds && at < 0:
-		u.NoPass, u.Passwords = false, append(u.Passwords, p)
+		u.NoPass = false
+		u.Passwords = append(u.Passwords, p)
 	case adds:
 	case at < 0:
 		return errNoPassword
@@ -246,7 +256,7 @@ func (u *User) applyPassword(sign byte, text string) error {
 	return nil
 }
 
-// Flags returns the rules that are single words.
+// Flags returns the user's flags, such as "on" and "nopass".
 func (u *User) Flags() []string {
 	flags := []string{"off"}
 	if u.On {
@@ -255,13 +265,13 @@ func (u *User) Flags() []string {
 	if u.NoPass {
 		flags = append(flags, "nopass")
 	}
-	if u.payload != "" {
-		flags = append(flags, u.payload)
+	if u.payloadFlag != "" {
+		flags = append(flags, u.payloadFlag)
 	}
 	return flags
 }
 
-// Rules returns rules that make a new user the same as this one, in the order of ACL LIST.
+// Rules returns the rules that recreate this user, in the order of ACL LIST.
 func (u *User) Rules() []string {
 	rules := u.Flags()
 	for _, p := range u.Passwords {
