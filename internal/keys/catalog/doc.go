@@ -1,9 +1,9 @@
-// Package catalog describes each Redis command once: its name, arity, flags and categories, where its keys are, and whether it
-// waits. It implements none; package commands binds functions to its entries. So the client can route a command, and the
-// controller can check a user's rules, without the code that runs it.
+// Package catalog describes each Redis command: its name, arity, flags and categories, the positions of its keys, and
+// whether it blocks. The implementations are in package commands. This lets the client route a command, and the
+// controller validate a user's rules, without importing the code that runs it.
 //
-// It has all commands of Redis 7.0, also those that Flotilla does not run, because the rules of users may name them. The subcommands
-// of "flotilla" cannot be called. They stand for the calls of operators in these rules.
+// The catalog lists all commands of Redis 7.0, even those that Flotilla does not support, because ACL rules may name
+// them. The subcommands of "flotilla" cannot be called. They exist so that rules can name administrative operations.
 //
 // # The table
 //
@@ -13,20 +13,20 @@
 //	name  tips   the tips
 //	name  flags  begin_search  find_keys  [notes]
 //
-// The first form describes the command, and must come before its other lines and its subcommands. COMMAND and ACL CAT reply in
-// the order of these lines. The third form is a key specification. The kinds are:
+// The first form describes the command, and must come before its other lines and its subcommands. COMMAND and ACL CAT
+// list commands in this order. The third form is a key specification. The kinds are:
 //
 //	leader  the leader of a group knows the command, so scripts and Go programs can name it
-//	row     only package resp runs it, or nobody
-//	hidden  only the leader knows it: clients and rules do not. There is one, Sweep, in the last line
+//	row     package resp runs the command, or it is not supported
+//	hidden  clients and rules cannot name the command; used only for Sweep, in the last line
 //
-// If package resp has a row of its own for a command, the summary stands there.
+// If a command has a row in the command table of package resp, its summary is in that row.
 //
-// # Two questions about keys
+// # Finding keys
 //
-// KeysOf returns the keys on which a command runs, and decides where it goes. AppendKeys returns the keys that the key
-// specifications of Redis find, with their uses, and decides on rights. A test compares them.
+// KeysOf returns the keys that a command really uses, and is used for routing. AppendKeys returns the keys that Redis's
+// key specifications find, with the access that each needs, and is used to check rights. A test compares the two.
 //
-// What depends on the arguments is code: positions.go finds keys that have no fixed positions, and waits.go says for what a
-// blocking command waits.
+// Properties that depend on the arguments are computed in code: positions.go finds keys without fixed positions, and
+// waits.go finds what a blocking command waits for.
 package catalog

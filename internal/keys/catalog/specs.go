@@ -9,13 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Use is what a command does with a key. 0 means that it only tells whether the key exists, or its type or size.
+// Use is the access that a command needs to a key. 0 means that it only reveals the key's existence, type or size.
 type Use uint8
 
 // The uses of a key.
 const (
-	Read  Use = 1 << iota // the command returns or copies data of the key
-	Write                 // it changes the key
+	// Read means that the command returns or copies the key's data.
+	Read Use = 1 << iota
+	// Write means that the command changes the key.
+	Write
 )
 
 // Key is an argument that names a key.
@@ -24,17 +26,24 @@ type Key struct {
 	Use Use
 }
 
-// Spec is a key specification. Begin and Find have the type of the search first, and then its values.
+// Spec is a Redis key specification. Begin and Find are its begin_search and find_keys steps. Each holds the type of
+// the step, followed by its parameters.
 type Spec struct {
 	Flags, Notes string
 	Begin, Find  []string
 
-	use     Use
-	notKey  bool
-	keyword string // "": the keys begin at from
+	use    Use
+	notKey bool
+	// The keys begin after keyword, which is searched for starting at the index from. If keyword is empty, they begin
+	// at that index.
+	keyword string
 	from    int
-	counted bool   // find is the place of the number of keys, that of the first key, and the step
-	find    [3]int // otherwise the last key, the step, and by what the rest of the arguments is divided
+	// counted is true if an argument gives the number of keys (the type "keynum").
+	counted bool
+	// find holds the parameters of find_keys. If counted is true, they are the offset of the key count, the offset of
+	// the first key, and the step. Otherwise they are the offset of the last key, the step, and a divisor for the
+	// number of remaining arguments.
+	find [3]int
 }
 
 func readSpec(fields []string) Spec {
@@ -60,8 +69,8 @@ func readSpec(fields []string) Spec {
 	return s
 }
 
-// AppendKeys appends the keys that Redis finds in arguments. If they are malformed, so that the command fails, there may be none.
-// Redis misses a key in a few valid calls of SORT, GEORADIUS, XREADGROUP and PFMERGE; KeysOf finds it.
+// AppendKeys appends the keys that Redis would find in args. It may append none if args is so malformed that the
+// command fails. Redis misses a key in a few valid calls of SORT, GEORADIUS, XREADGROUP and PFMERGE; KeysOf finds it.
 func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	switch {
 	case !e.Takes(len(args)):
@@ -80,7 +89,8 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 		if last < first || last >= len(args) {
 			return keys[:before]
 		}
-		if !wellFormed { // Redis then asks for any right on the keys, and checks the destination last
+		// If the key count is malformed, Redis accepts any kind of access to the keys, and checks the destination last.
+		if !wellFormed {
 			named := slices.Clone(keys[before:])
 			keys = keys[:before]
 			for at := first; at <= last; at += step {
@@ -98,7 +108,7 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	return keys
 }
 
-// begin returns where the search for keys begins, 0 if the call has no such keys.
+// begin returns the index at which the search for keys begins, or 0 if the specification does not apply to args.
 func (s *Spec) begin(args [][]byte) int {
 	switch {
 	case s.notKey:
@@ -107,14 +117,14 @@ func (s *Spec) begin(args [][]byte) int {
 		return s.from
 	}
 	for at := s.from; at < len(args)-1; at++ {
-		if is(args[at], s.keyword) {
+		if equalFold(args[at], s.keyword) {
 			return at + 1
 		}
 	}
 	return 0
 }
 
-// span returns where the keys are. wellFormed is false if their number is not written as a command wants it.
+// span returns the positions of the keys. wellFormed is false if the key count is not a valid non-negative integer.
 func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed bool) {
 	switch {
 	case s.counted:
@@ -130,7 +140,7 @@ func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed
 	return begin, begin + (len(args)-begin)/s.find[2] - 1, s.find[1], true
 }
 
-// atoi reads the beginning of an argument as the function of C does, with which Redis counts keys.
+// atoi parses the leading digits of arg like C's atoi, which Redis uses for key counts.
 func atoi(arg []byte) int {
 	arg = bytes.TrimLeft(arg, " \t\n\v\f\r")
 	end := 0
@@ -160,7 +170,7 @@ func specialKeys(name string) special {
 func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 	switch s {
 	case specialSet:
-		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "get") }) || SetCompares(args) {
+		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "get") }) || SetCompares(args) {
 			return append(keys, Key{1, Read | Write})
 		}
 		return append(keys, Key{1, Write})
@@ -176,22 +186,22 @@ func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 	return keys
 }
 
-// SetCompares reports whether a call of SET may have IFEQ or IFNE. Its reply then tells of the value, so unlike in
-// Redis it needs the right to read the key.
+// SetCompares reports whether a call of SET may have the option IFEQ or IFNE. The reply then reveals something about
+// the value, so unlike in Redis, the call needs read access to the key.
 func SetCompares(args [][]byte) bool {
-	return slices.ContainsFunc(args[3:], func(arg []byte) bool { return is(arg, "ifeq") || is(arg, "ifne") })
+	return slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "ifeq") || equalFold(arg, "ifne") })
 }
 
-// sortDestination returns the place of the key after the last STORE, 0 if there is none. Like Redis, it mistakes a destination with the
-// name of an option for that option.
+// sortDestination returns the index of the key after the last STORE, or 0 if there is none. Like Redis, it misreads a
+// destination that is named like an option.
 func sortDestination(args [][]byte) (at int) {
 	for i := 2; i+1 < len(args); i++ {
 		switch {
-		case is(args[i], "limit"):
+		case equalFold(args[i], "limit"):
 			i += 2
-		case is(args[i], "get"), is(args[i], "by"):
+		case equalFold(args[i], "get"), equalFold(args[i], "by"):
 			i++
-		case is(args[i], "store"):
+		case equalFold(args[i], "store"):
 			at = i + 1
 		}
 	}
@@ -201,9 +211,9 @@ func sortDestination(args [][]byte) (at int) {
 func bitFieldUse(args [][]byte) Use {
 	for len(args) > 0 {
 		switch {
-		case is(args[0], "get") && len(args) > 2:
+		case equalFold(args[0], "get") && len(args) > 2:
 			args = args[3:]
-		case is(args[0], "overflow") && len(args) > 1:
+		case equalFold(args[0], "overflow") && len(args) > 1:
 			args = args[2:]
 		default:
 			return Read | Write
@@ -213,14 +223,14 @@ func bitFieldUse(args [][]byte) Use {
 }
 
 func appendMigrated(keys []Key, args [][]byte) []Key {
-	hasList := slices.ContainsFunc(args[2:len(args)-1], func(arg []byte) bool { return is(arg, "keys") })
+	hasList := slices.ContainsFunc(args[2:len(args)-1], func(arg []byte) bool { return equalFold(arg, "keys") })
 	for i := 6; hasList && i < len(args); i++ {
 		switch {
-		case is(args[i], "auth"):
+		case equalFold(args[i], "auth"):
 			i++
-		case is(args[i], "auth2"):
+		case equalFold(args[i], "auth2"):
 			i += 2
-		case is(args[i], "keys"):
+		case equalFold(args[i], "keys"):
 			for at := i + 1; at < len(args) && len(args[3]) == 0; at++ {
 				keys = append(keys, Key{at, Read | Write})
 			}
@@ -230,6 +240,6 @@ func appendMigrated(keys []Key, args [][]byte) []Key {
 	return append(keys, Key{3, Read | Write})
 }
 
-func is(arg []byte, word string) bool {
+func equalFold(arg []byte, word string) bool {
 	return len(arg) == len(word) && strings.EqualFold(string(arg), word)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Wait returns the positions of the keys for which a client waits if this call replies null, and for how long,
-// 0 for ever. Without keys it does not wait.
+// Wait returns the positions of the keys that the client waits for if this call replies null, and the timeout, where 0
+// means forever. It returns no keys if the call does not block.
 func (e *Entry) Wait(args [][]byte) (keys []int, timeout time.Duration) {
 	if e.Blocks == nil || !e.Takes(len(args)) {
 		return nil, 0
@@ -21,9 +21,8 @@ func (e *Entry) Wait(args [][]byte) (keys []int, timeout time.Duration) {
 	return keys, timeout
 }
 
-// WaitsFor returns the type of the values for which a client waits, as TYPE names it, and which commands compete with
-// this one: those with the same rivals, because only one of them gets an element. rivals is "" if the command takes
-// nothing away.
+// WaitsFor returns the type of value that the client waits for, as TYPE names it. Calls with the same value of rivals
+// compete for elements, so only one of them gets each element. rivals is "" if the command consumes nothing.
 func (e *Entry) WaitsFor(args [][]byte) (kind, rivals string) {
 	switch e.Group {
 	case "sorted-set":
@@ -37,13 +36,13 @@ func (e *Entry) WaitsFor(args [][]byte) (kind, rivals string) {
 	return e.Group, e.Group
 }
 
-// Peek returns commands that only read, and whose replies tell FindsNothing what there is for clients that wait for a key.
+// Peek returns read-only commands that inspect a key on which clients are blocked. Pass their replies to FindsNothing.
 func Peek(key []byte) [][][]byte {
 	return [][][]byte{{[]byte("type"), key}, {[]byte("xinfo"), []byte("groups"), key}}
 }
 
-// FindsNothing reports whether a call that waits for only one key would find nothing, and so have no effect. If in
-// doubt, it returns false. peeked are the replies to the commands of Peek.
+// FindsNothing reports whether a call that blocks on a single key would find nothing, and so have no effect. If in
+// doubt, it returns false. peeked holds the replies to the commands of Peek.
 func (e *Entry) FindsNothing(args [][]byte, peeked []reply.Reply) bool {
 	if e.Group != "stream" {
 		return peeked[0].Text == "none"
@@ -54,15 +53,16 @@ func (e *Entry) FindsNothing(args [][]byte, peeked []reply.Reply) bool {
 	}
 	for _, group := range peeked[1].Elems {
 		if len(group.Elems) == 12 && string(group.Elems[1].Data) == string(o.Group) {
-			lag := &group.Elems[11] // null if it is not known
+			// The lag is null if it is unknown.
+			lag := &group.Elems[11]
 			return lag.Kind == reply.KindInt && lag.N == 0
 		}
 	}
 	return false
 }
 
-// OnKey returns the arguments with which a command waits for only one of its keys, at one of the positions that Wait
-// has returned.
+// OnKey rewrites the arguments of a blocking command so that it waits only for the key args[at]. keys holds the
+// positions that Wait has returned, and must contain at.
 func OnKey(args [][]byte, keys []int, at int) [][]byte {
 	if len(keys) == 1 {
 		return args
@@ -72,7 +72,8 @@ func OnKey(args [][]byte, keys []int, at int) [][]byte {
 	for _, key := range keys {
 		if key != at {
 			drop[key] = true
-			drop[key+len(keys)] = name == "xread" || name == "xreadgroup" // its ID
+			// Stream commands also have an ID argument for each key.
+			drop[key+len(keys)] = name == "xread" || name == "xreadgroup"
 		}
 	}
 	var one [][]byte
@@ -91,10 +92,12 @@ func OnKey(args [][]byte, keys []int, at int) [][]byte {
 // ErrNoSuchKey is the error of a command that needs its key to exist.
 const ErrNoSuchKey = "ERR no such key"
 
-// FixLastIDs returns the arguments with which a command can be run again while its client waits. "$" means to
-// XREAD the last ID that a stream has when the command arrives, not when the client wakes up: that ID takes its
-// place. run runs a command that only reads. If it fails, failed is the reply to the client, which must not wait:
-// it would miss entries. All other commands stay as they are.
+// FixLastIDs replaces each "$" in a blocking XREAD with the stream's current last ID, so that the command can be
+// retried while its client waits. "$" means the last ID when the command arrives, not when the client wakes up. The
+// arguments of other commands are returned unchanged.
+//
+// FixLastIDs calls run to execute read-only commands. If one fails, its reply is returned as failed. The client must
+// then get that reply instead of waiting, because it would miss entries.
 func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]byte, failed *reply.Reply) {
 	if !syntax.IsWord(args[0], "xread") {
 		return args, nil
@@ -116,8 +119,8 @@ func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]b
 	return fixed, nil
 }
 
-// lastIDIn is the last ID in a reply of XINFO STREAM, nil if that is an error. A stream that does not exist has
-// 0-0.
+// lastIDIn returns the last ID from a reply of XINFO STREAM. It returns 0-0 if the stream does not exist, and nil for
+// any other error.
 func lastIDIn(r *reply.Reply) []byte {
 	if r.Text == ErrNoSuchKey {
 		return []byte("0-0")
@@ -130,7 +133,7 @@ func lastIDIn(r *reply.Reply) []byte {
 	return nil
 }
 
-// blocksOf returns the Blocks of a command, nil if it never waits.
+// blocksOf returns the Entry.Blocks function of a command, or nil if it never blocks.
 func blocksOf(name string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
 	switch name {
 	case "blpop", "brpop", "bzpopmin", "bzpopmax":
@@ -149,7 +152,7 @@ func blocksOf(name string) func(args [][]byte) (keys []int, timeout time.Duratio
 	return nil
 }
 
-// keysThenTimeout is the Blocks of BLPOP and BZPOPMIN: key [key ...] timeout.
+// keysThenTimeout implements Entry.Blocks for commands such as BLPOP, whose arguments are: key [key ...] timeout.
 func keysThenTimeout(args [][]byte) (keys []int, timeout time.Duration, fault string) {
 	last := len(args) - 1
 	for i := 1; i < last; i++ {
@@ -174,7 +177,8 @@ func brpoplpushBlocks(args [][]byte) (keys []int, timeout time.Duration, fault s
 	return []int{1}, timeout, fault
 }
 
-// waitingMultiPop returns the Blocks of BLMPOP or BZMPOP: timeout, and what syntax.ParseMultiPop parses.
+// waitingMultiPop returns the Entry.Blocks function of BLMPOP or BZMPOP. Their first argument is the timeout, and
+// syntax.ParseMultiPop parses the rest.
 func waitingMultiPop(first, last string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
 	return func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
 		p, fault := syntax.ParseMultiPop(args, 2, first, last)
