@@ -1,8 +1,8 @@
-// Package follow keeps a watch of changed keys open for a part of a node.
+// Package follow keeps a watch on keys open for as long as a component of a node needs it.
 //
-// Three parts need to hear of changes, and each has a [Follower] for as few keys as it can: clients that block need
-// one key, the etcd port needs the keys of virtual etcds, and caching clients need all. A watch of all keys brings a
-// node every write of the cluster, so the others do not share it.
+// Three components need to learn of changes, and each has its own [Follower] for as few keys as possible. Blocked
+// clients need one key, the etcd port needs the keys of virtual etcds, and client-side caching needs all keys. They do
+// not share one watch of all keys, because such a watch sends every write in the cluster to the node.
 package follow
 
 import (
@@ -13,15 +13,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Options of a Follower.
+// Options configures a Follower.
 type Options struct {
-	// Watch tells of changes until ctx ends or it fails. It calls begun when all later changes will be told.
+	// Watch reports changes until ctx is done or the watch fails. It calls begun once the watch is established, so that
+	// no later change can be missed.
 	Watch func(ctx context.Context, begun func()) error
-	// Failed is called when Watch has returned although it is needed. Changes are missed until it has begun again.
+	// Failed is called if Watch returns while it is still needed. Changes are missed until the next watch is
+	// established.
 	Failed func(error)
 	// Pause is the time between a failure and the next watch.
 	Pause time.Duration
-	// Linger is how long the watch stays open after the last user has left, because others may come.
+	// Linger is how long the watch stays open after the last user has left, in case another one joins.
 	Linger time.Duration
 }
 
@@ -31,19 +33,23 @@ type Follower struct {
 	ctx     context.Context
 	running *sync.WaitGroup
 
-	mu     sync.Mutex // guards the fields below
-	users  int
-	stop   context.CancelFunc // nil if no watch runs
-	begun  chan struct{}
-	linger *time.Timer // runs while the watch has no user
+	// mu guards the fields below.
+	mu    sync.Mutex
+	users int
+	// stop cancels the running watch. It is nil if there is none.
+	stop  context.CancelFunc
+	begun chan struct{}
+	// linger stops the watch after Options.Linger. It is set only while the watch has no users.
+	linger *time.Timer
 }
 
-// New returns a Follower whose goroutine belongs to running, and ends with ctx. After that nobody may join.
+// New returns a Follower. Its goroutine is tracked by running, and exits when ctx is done. Join must not be called
+// after that.
 func New(ctx context.Context, running *sync.WaitGroup, o Options) *Follower {
 	return &Follower{options: o, ctx: ctx, running: running}
 }
 
-// Join counts a user until Leave is called. It does not block.
+// Join registers a user of the watch, and starts the watch if necessary. It does not block.
 func (f *Follower) Join() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -54,11 +60,12 @@ func (f *Follower) Join() {
 	}
 	ctx, stop := context.WithCancel(f.ctx)
 	begun := make(chan struct{})
-	f.stop, f.begun = stop, begun
+	f.stop = stop
+	f.begun = begun
 	f.running.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(begun) })) })
 }
 
-// Begun returns a channel that is closed when the watch has begun for the first time. The caller must be a user.
+// Begun returns a channel that is closed when the watch is first established. The caller must have called Join.
 func (f *Follower) Begun() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -69,16 +76,19 @@ func (f *Follower) Begun() <-chan struct{} {
 func (f *Follower) Leave() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.users--; f.users > 0 || f.ctx.Err() != nil {
+	f.users--
+	if f.users > 0 || f.ctx.Err() != nil {
 		return
 	}
 	var linger *time.Timer
 	linger = time.AfterFunc(f.options.Linger, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.linger == linger { // otherwise a user has come meanwhile
+		// If a user has joined in the meantime, this timer is stale.
+		if f.linger == linger {
 			f.stop()
-			f.stop, f.linger = nil, nil
+			f.stop = nil
+			f.linger = nil
 		}
 	})
 	f.linger = linger
@@ -111,14 +121,14 @@ type Watcher[Event any] interface {
 	Close() error
 }
 
-// Each tells of a watcher's events until ctx ends or it fails. Then it closes the watcher.
-func Each[Event any](ctx context.Context, w Watcher[Event], tell func(Event)) error {
+// Each calls handle for every event until ctx is done or the watcher fails. Then it closes the watcher.
+func Each[Event any](ctx context.Context, w Watcher[Event], handle func(Event)) error {
 	defer w.Close()
 	for {
 		e, err := w.Next(ctx)
 		if err != nil {
 			return err
 		}
-		tell(e)
+		handle(e)
 	}
 }
