@@ -1,11 +1,10 @@
-// Package glob matches the patterns of Redis, as KEYS, SCAN and PSUBSCRIBE have them.
+// Package glob implements the glob patterns of Redis, as used by KEYS, SCAN and PSUBSCRIBE.
 package glob
 
 import "bytes"
 
-// Match reports whether s matches a pattern of Redis: * ? [...] [^...] with ranges, and \
-// before a literal byte. It goes back to the last * only, so the time is at most proportional
-// to len(pattern)*len(s).
+// Match reports whether s matches pattern. Patterns support *, ?, the classes [...] and [^...] with ranges, and \ to
+// escape a byte. Match backtracks only to the last *, so it takes O(len(pattern)*len(s)) time.
 func Match(pattern, s []byte) bool {
 	p, i := 0, 0
 	star, mark := -1, 0
@@ -47,8 +46,8 @@ func matchOne(pattern []byte, p int, c byte) (next int, ok bool) {
 	return p + 1, pattern[p] == c
 }
 
-// matchClass matches a byte with the class that begins at p. A class without an end extends to
-// the end of the pattern.
+// matchClass matches a byte against the class that begins at p. An unterminated class extends to the end of the
+// pattern.
 func matchClass(pattern []byte, p int, c byte) (next int, ok bool) {
 	not := p < len(pattern) && pattern[p] == '^'
 	if not {
