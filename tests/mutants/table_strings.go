@@ -23,7 +23,7 @@ func stringMutants() []*mutant {
 		{
 			name:    "string-is-cached-after-a-write",
 			breaks:  "a program sees what it has written to a string",
-			changes: in("internal/keys/keyspace/text.go", "t.head.Bytes, t.all = max(t.head.Bytes, at+len(part)), nil", "t.head.Bytes = max(t.head.Bytes, at+len(part))"),
+			changes: in("internal/keys/keyspace/text.go", "	t.all = nil\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{

@@ -10,26 +10,29 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// Commands such as COPY and ZUNIONSTORE make a whole collection at once. They write its leaves in stored form. Inserting
-// the elements one by one would take ten times as long, and keep all of them decoded in memory.
+// Commands such as COPY and ZUNIONSTORE create a whole collection at once. They write its leaves directly in encoded
+// form. Inserting the elements one by one would take ten times as long, and keep all of them decoded in memory.
 
-// copyPages gives another key a copy of a hash, set, list or sorted set, page by page. It returns false if that key cannot have
-// the same pages.
+// copyPages copies a hash, set, list or sorted set to another key, page by page. It returns false if that key cannot
+// have pages.
 func (l *large) copyPages(to *Key) bool {
-	if !to.hasPages() {
+	if !to.canHavePages() {
 		return false
 	}
 	copied := &large{pages: newPages(to)}
-	copied.pages.next, copied.pages.free = l.pages.next, l.pages.free
-	copied.first, copied.second = l.first, l.second // only to be encoded
+	copied.pages.next = l.pages.next
+	copied.pages.free = l.pages.free
+	// Sharing the trees is safe, because copied is only used for encoding.
+	copied.first, copied.second = l.first, l.second
 	to.touch()
-	to.state, to.value = state{there: true, kind: l.pages.owner.kind, pages: copied.pages.id, body: copied.encode()}, nil
-	l.pages.copyBelow(l.first.top, copied.pages, 1)
-	l.pages.copyBelow(l.second.top, copied.pages, 1)
+	to.state = state{exists: true, kind: l.pages.owner.kind, pages: copied.pages.id, body: copied.encode()}
+	to.value = nil
+	l.pages.copyBelow(l.first.root, copied.pages, 1)
+	l.pages.copyBelow(l.second.root, copied.pages, 1)
 	return true
 }
 
-// copyBelow copies the pages that a node names, and those below them. They keep their numbers.
+// copyBelow recursively copies the pages that n refers to. They keep their page numbers.
 func (p *pages) copyBelow(n *node, to *pages, level int) {
 	space := p.owner.space
 	space.torn = space.torn || level > levelsMax
@@ -37,11 +40,11 @@ func (p *pages) copyBelow(n *node, to *pages, level int) {
 		for _, number := range slices.Concat(e.keyParts.all(), e.parts.all()) {
 			part := p.key(number)
 			to.store(number, KindText, part.pageBody())
-			space.torn = space.torn || !part.missing && (!part.there || part.kind != KindText)
+			space.torn = space.torn || !part.missing && (!part.exists || part.kind != KindText)
 		}
 	}
-	for _, child := range n.kids {
-		if space.Stopped() || len(space.missing) >= space.mayAsk() {
+	for _, child := range n.children {
+		if space.Stopped() || len(space.missing) >= space.missingPagesMax() {
 			return
 		}
 		k := p.key(child.number)
@@ -55,7 +58,7 @@ func (p *pages) copyBelow(n *node, to *pages, level int) {
 	}
 }
 
-// store sets a page that does not exist yet.
+// store creates a new page with an encoded body.
 func (p *pages) store(number uint32, kind Kind, body []byte) {
 	k := p.key(number)
 	k.loaded = true
@@ -63,9 +66,10 @@ func (p *pages) store(number uint32, kind Kind, body []byte) {
 	k.kind = kind
 }
 
-// Fill adds members to an empty sorted set. No name may be there twice, and the scores must be numbers.
+// Fill adds members to an empty sorted set. The names must be distinct, and no score may be NaN.
 func (z *ZSet) Fill(names [][]byte, scores []float64) {
-	size, plain := 0, z.key.hasPages()
+	size := 0
+	plain := z.key.canHavePages()
 	for _, name := range names {
 		size += scoreBytes + itemBytes(name)
 		plain = plain && !largestring.Has(scoreBytes+len(name))
@@ -84,18 +88,20 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 	z.large = newLarge(z.key)
 	score := func(i int) float64 {
 		if scores[i] == 0 {
-			return 0 // not -0, which is equal
+			// Normalize -0 to 0.
+			return 0
 		}
 		return scores[i]
 	}
 	z.large.first.fill(names, scoreBytes, func(i int) uint64 { return rankBits(score(i)) }, func(int) []byte { return nil })
 	var value [scoreBytes]byte
-	z.large.second.fill(names, placeBytes, func(i int) uint64 { return uint64(fieldPlace(names[i])) }, func(i int) []byte {
+	z.large.second.fill(names, positionBytes, func(i int) uint64 { return uint64(fieldPosition(names[i])) }, func(i int) []byte {
 		return binary.BigEndian.AppendUint64(value[:0], math.Float64bits(score(i)))
 	})
 }
 
-// fill fills an empty tree with an element for each name. Its key is the lowest bytes of a number, and then the name.
+// fill bulk-loads an empty tree with one element for each name. The key of element i is the low numberBytes bytes of
+// number(i), followed by the name.
 func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, value func(i int) []byte) {
 	type sorted struct {
 		number uint64
@@ -111,14 +117,14 @@ func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, 
 		}
 		return bytes.Compare(names[a.i], names[b.i])
 	})
-	var leaves []kid
+	var leaves []child
 	var key, last, body []byte
 	for _, x := range order {
 		key = append(binary.BigEndian.AppendUint64(key[:0], x.number<<(64-8*numberBytes))[:numberBytes], names[x.i]...)
 		e := element{key: key, value: value(x.i)}
 		if len(leaves) == 0 || len(body)+e.bytes() > filledBytes() {
 			t.storeLeaf(leaves, body)
-			leaves = append(leaves, kid{number: t.pages.newNumber(), from: bytes.Clone(separator(last, key))})
+			leaves = append(leaves, child{number: t.pages.newNumber(), from: bytes.Clone(separator(last, key))})
 			body = append(body[:0], plainLeaf)
 		}
 		body = appendItem(appendItem(body, e.key), e.value)
@@ -128,36 +134,36 @@ func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, 
 		key, last = last, key
 	}
 	t.storeLeaf(leaves, body)
-	t.top = t.stack(leaves)
+	t.root = t.buildInner(leaves)
 }
 
-// filledBytes is how full the nodes of a new tree are. The rest is room for later elements.
+// filledBytes returns the target size of bulk-loaded nodes, which leaves room for later inserts.
 func filledBytes() int { return nodeMax * 7 / 8 }
 
 // storeLeaf stores the last of the leaves, if there is one.
-func (t *tree) storeLeaf(leaves []kid, body []byte) {
+func (t *tree) storeLeaf(leaves []child, body []byte) {
 	if len(leaves) > 0 {
 		t.pages.store(leaves[len(leaves)-1].number, KindPage, bytes.Clone(body))
 	}
 }
 
-// stack makes the inner nodes above some nodes of one level, and returns the top.
-func (t *tree) stack(kids []kid) *node {
+// buildInner builds the inner nodes above one level of nodes, and returns the root.
+func (t *tree) buildInner(children []child) *node {
 	for {
 		var level []*node
-		for _, k := range kids {
-			if last := len(level) - 1; last < 0 || level[last].len() >= kidsMin && level[last].bytes+k.bytes() > filledBytes() {
+		for _, k := range children {
+			if last := len(level) - 1; last < 0 || level[last].len() >= childrenMin && level[last].bytes+k.bytes() > filledBytes() {
 				level = append(level, new(node))
 			}
 			n := level[len(level)-1]
-			n.insertKid(n.len(), k)
+			n.insertChild(n.len(), k)
 		}
 		if len(level) == 1 {
 			return level[0]
 		}
-		kids = kids[:0]
+		children = children[:0]
 		for _, n := range level {
-			kids = append(kids, kid{number: t.pages.add(n), count: n.count(), from: n.kids[0].from})
+			children = append(children, child{number: t.pages.add(n), count: n.count(), from: n.children[0].from})
 		}
 	}
 }

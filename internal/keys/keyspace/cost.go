@@ -2,55 +2,68 @@ package keyspace
 
 import "github.com/flotilla-kv/flotilla/internal/base/limits"
 
-// A program has two limits. Work is the bytes of values that it reads, writes and replies. What it builds is the memory
-// that it needs besides: a key or an element takes much more than its bytes if these are few.
+// A program has two limits. Its work is the size of the values that it reads, writes and returns. Its built bytes are
+// the additional memory that it allocates, which matters because a small key or element takes much more memory than its
+// length.
 const (
-	builtMax     = 512 << 20 // without the elements of collections; a number in a short command can ask for it
-	builtAllMax  = 1 << 30   // with them; one such program, and its garbage, fit into a node with 2 GiB
-	keyBytes     = 448       // a Key, with its name and its place in the space
-	elementBytes = 112       // an element of a tree, and its place in the list that a command makes of them
+	// builtMax limits the built bytes, excluding the elements of collections. A single number in a short command can
+	// request this much.
+	builtMax = 512 << 20
+	// builtAllMax limits the built bytes including elements. One such program and its garbage fit in a node with 2 GiB.
+	builtAllMax = 1 << 30
+	// keyBytes estimates the memory of a Key, including its name and its entry in the Space.
+	keyBytes = 448
+	// elementBytes estimates the memory of a tree element, including its entry in a command's result.
+	elementBytes = 112
 )
 
-// missingWork is what it costs to ask for a key that is missing, compared with reading a byte.
+// missingWork is the work, in bytes, that is charged for requesting a missing key.
 const missingWork = 4 << 10
 
-// cost is what the current program has cost.
+// cost tracks the resources that the current program has used.
 type cost struct {
-	work     int
-	built    int
-	elements int  // of trees, decoded or added, less those that were removed
-	held     int  // see Holds
-	largest  int  // see Largest
-	tooMuch  bool // see TooMuch
+	work  int
+	built int
+	// elements counts the tree elements that were decoded or added, minus those that were removed.
+	elements int
+	// held is the memory of the running script; see Holds.
+	held int
+	// largest is the size of the largest value handled; see Largest.
+	largest int
+	// tooMuch is true once the program has exceeded a limit; see TooMuch.
+	tooMuch bool
 }
 
 // Budget shares memory between spaces.
 type Budget interface {
-	// Grant returns how many bytes the space may have in all. If that is less than it needs, its program ends.
+	// Grant returns the total number of bytes that the space may use. If that is less than need, its program stops.
 	Grant(need int) (granted int)
 }
 
-// allowance is the memory of all programs of a space.
+// allowance tracks the memory of all programs of a space against its budget.
 type allowance struct {
-	budget  Budget // nil: there is always enough
+	// budget is nil if memory is unlimited.
+	budget  Budget
 	granted int
-	earlier int  // of programs that have ended
-	short   bool // see Short
+	// earlier is the memory that is still held from finished programs.
+	earlier int
+	// short is true once the budget has refused memory; see Short.
+	short bool
 }
 
 // Limit makes the space ask a budget for its memory.
 func (s *Space) Limit(b Budget) { s.budget = b }
 
-// Memory estimates how many bytes the space and its program have.
+// Memory estimates how many bytes the space and its current program use.
 func (s *Space) Memory() int { return s.earlier + s.realWork() + s.builtAll() + s.held }
 
-// builtAll is what the program has built, with the elements of collections.
+// builtAll returns the program's built bytes, including the elements of collections.
 func (s *Space) builtAll() int { return s.built + max(s.elements, 0)*elementBytes }
 
 func (s *Space) builtTooMuch() bool { return s.built > builtMax || s.builtAll() > builtAllMax }
 
-// Short reports whether the budget has refused memory. No results of the current program count then, nor those of later
-// ones. They must run again in another space, when there is more.
+// Short reports whether the budget has refused memory. If so, the results of the current program and all later ones are
+// invalid. They must run again in a new space when more memory is available.
 func (s *Space) Short() bool {
 	if need := s.Memory(); need > s.granted && s.budget != nil && !s.short && !s.tooMuch {
 		s.granted = s.budget.Grant(need)
@@ -59,10 +72,10 @@ func (s *Space) Short() bool {
 	return s.short
 }
 
-// TooMuch reports whether the program is beyond its limits. Its results do not count then.
+// TooMuch reports whether the program has exceeded its limits, which makes its results invalid.
 //
-// Once it is true, it stays so until the program ends, even if a large value raises the limit. Whoever has asked may
-// have stopped half way.
+// It stays true until the program ends, even if a large value raises the limit, because an earlier caller may have
+// stopped halfway.
 func (s *Space) TooMuch() bool {
 	s.tooMuch = s.tooMuch || !s.unlimited && (s.work > s.workMax() || s.builtTooMuch())
 	return s.tooMuch
@@ -71,47 +84,50 @@ func (s *Space) TooMuch() bool {
 // LiftLimits lets programs do any amount of work. Nodes must not call it: it is for tools that handle whole values.
 func (s *Space) LiftLimits() { s.unlimited = true }
 
-// Exhausted reports whether the program must read no further keys. One that only lacks many goes on, so that it learns
-// of all at once.
+// Exhausted reports whether the program must stop reading keys. It ignores the work that is charged for missing keys,
+// so that one run can discover all of them.
 func (s *Space) Exhausted() bool {
 	return (s.realWork() > s.workMax() || s.builtTooMuch()) && s.TooMuch() || s.Short()
 }
 
-// realWork is the work without that for keys that are missing.
+// realWork returns the work without the charge for missing keys.
 func (s *Space) realWork() int { return s.work - missingWork*len(s.missing) }
 
-// workMax is 256 MiB, and more for the largest value: it counts each time that a command takes, stores or replies it.
+// workMax returns the work limit: 256 MiB plus a multiple of the largest value, which is charged each time a command
+// reads, stores or returns it.
 func (s *Space) workMax() int { return limits.RequestWorkBytesMax + 8*s.largest }
 
-// Handles notes that the program handles a single value of a size.
+// Handles records that the program handles a single value of the given size.
 func (s *Space) Handles(bytes int) { s.largest = max(s.largest, min(bytes, limits.ElementBytesMax)) }
 
-// Largest is the size of the largest single value that the program has handled. Limits of its memory leave room for
-// some copies of it, so that whatever was stored can be taken out again.
+// Largest returns the size of the largest single value that the program has handled. The memory limits leave room for a
+// few copies of it, so that every stored value can be read back.
 func (s *Space) Largest() int { return s.largest }
 
-// Work counts bytes that a command handles besides values that it reads and writes, such as its arguments, or
-// members that it visits again and again.
+// Work charges the program for bytes other than the values that it reads and writes, such as arguments, or members that
+// it visits repeatedly.
 func (s *Space) Work(bytes int) { s.work += bytes }
 
-// MayBuild counts memory that a command is about to allocate. If it returns false, the command must not do so, and its
-// results do not count.
+// MayBuild charges memory that a command is about to allocate. If it returns false, the command must not allocate it,
+// and the program's results are invalid.
 func (s *Space) MayBuild(bytes int) bool {
 	s.built += bytes
 	return !s.Stopped()
 }
 
-// Frees takes back bytes of MayBuild that the command no longer needs. So a script may repeat the command.
+// Frees releases bytes that were charged by MayBuild, so that a script can repeat a command without reaching the limit.
 func (s *Space) Frees(bytes int) { s.built -= bytes }
 
-// Holds says how much memory a script has now. That has a limit of its own, so it only counts for the budget.
+// Holds records the current memory of a script. Scripts have their own limit, so this counts only against the budget.
 func (s *Space) Holds(bytes int) { s.held = bytes }
 
-// settle ends the accounts of a program. The space keeps the keys that it has read.
-func (s *Space) settle() {
+// resetCost ends the accounting of a program. Its memory stays charged, because the space keeps the keys that it read.
+func (s *Space) resetCost() {
 	s.held = 0
-	if s.earlier = s.Memory(); s.tooMuch && s.budget != nil {
-		s.earlier = min(s.earlier, s.granted) // it has not built what was refused
+	s.earlier = s.Memory()
+	if s.tooMuch && s.budget != nil {
+		// The program never allocated the memory that was refused.
+		s.earlier = min(s.earlier, s.granted)
 	}
 	s.cost = cost{}
 }

@@ -6,38 +6,38 @@ import (
 	"slices"
 )
 
-// fields is a tree of names with values, in the order of their places in a scan.
+// fields is a tree that maps names to values, ordered by scan position.
 type fields struct{ *tree }
 
-// placeBytes is how much of a name's place stands before it in its key. Names with the same beginning of their
-// places are in the order of the names.
-const placeBytes = 4
+// positionBytes is how many leading bytes of the scan position precede a name in its tree key. Ties are ordered by
+// name.
+const positionBytes = 4
 
 func fieldKey(name []byte) []byte {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, placeBytes+len(name)), fieldPlace(name))
+	b := binary.BigEndian.AppendUint32(make([]byte, 0, positionBytes+len(name)), fieldPosition(name))
 	return append(b, name...)
 }
 
-func fieldPlace(name []byte) uint32 { return uint32(scanPlace(name) >> (63 - 8*placeBytes)) }
+func fieldPosition(name []byte) uint32 { return uint32(scanPosition(name) >> (63 - 8*positionBytes)) }
 
 func (e element) name() []byte {
-	if len(e.key) < placeBytes {
+	if len(e.key) < positionBytes {
 		return nil
 	}
-	return e.key[placeBytes:]
+	return e.key[positionBytes:]
 }
 
 // cursor is the scan cursor at an element.
 func (e element) cursor() uint64 {
-	if len(e.key) < placeBytes {
+	if len(e.key) < positionBytes {
 		return 0
 	}
-	return uint64(binary.BigEndian.Uint32(e.key))<<(63-8*placeBytes) | 1
+	return uint64(binary.BigEndian.Uint32(e.key))<<(63-8*positionBytes) | 1
 }
 
-func (f fields) get(name []byte) (value []byte, there bool) {
-	at, there := f.find(fieldKey(name))
-	if !there {
+func (f fields) get(name []byte) (value []byte, exists bool) {
+	at, exists := f.find(fieldKey(name))
+	if !exists {
 		return nil, false
 	}
 	e, _ := at.element()
@@ -46,8 +46,8 @@ func (f fields) get(name []byte) (value []byte, there bool) {
 
 func (f fields) put(name, value []byte) (added bool) {
 	key := fieldKey(name)
-	at, there := f.find(key)
-	if there {
+	at, exists := f.find(key)
+	if exists {
 		f.replace(at, value)
 		return false
 	}
@@ -56,27 +56,31 @@ func (f fields) put(name, value []byte) (added bool) {
 }
 
 func (f fields) delete(name []byte) bool {
-	at, there := f.find(fieldKey(name))
-	if there {
+	at, exists := f.find(fieldKey(name))
+	if exists {
 		f.remove(at)
 	}
-	return there
+	return exists
 }
 
 func (f fields) all(visit func(element) bool) { f.each(f.at(0), false, visit) }
 
-// scan is like the function scan.
+// scan is the tree's equivalent of the package-level function scan.
 func (f fields) scan(cursor uint64, count int, visit func(element)) (next uint64) {
-	if f.count <= scanWhole || cursor == 0 && f.count <= count {
-		f.all(func(e element) bool { visit(e); return true })
+	if f.count <= scanPageMin || cursor == 0 && f.count <= count {
+		f.all(func(e element) bool {
+			visit(e)
+			return true
+		})
 		return 0
 	}
-	from := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*placeBytes)))
+	from := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*positionBytes)))
 	at, _ := f.find(from)
-	visited, last := 0, uint64(0)
+	visited := 0
+	last := uint64(0)
 	f.each(at, false, func(e element) bool {
 		visited++
-		if visited > max(count, scanWhole) && e.cursor() != last {
+		if visited > max(count, scanPageMin) && e.cursor() != last {
 			next = e.cursor()
 			return false
 		}
@@ -87,10 +91,13 @@ func (f fields) scan(cursor uint64, count int, visit func(element)) (next uint64
 	return next
 }
 
-// sample is like the function sample.
+// sample visits n distinct random elements, or all elements if there are not more than n.
 func (t *tree) sample(rng *rand.Rand, n int, visit func(element)) {
 	if n >= t.count {
-		t.each(t.at(0), false, func(e element) bool { visit(e); return true })
+		t.each(t.at(0), false, func(e element) bool {
+			visit(e)
+			return true
+		})
 		return
 	}
 	drawn := t.draw(rng, n)
@@ -100,18 +107,21 @@ func (t *tree) sample(rng *rand.Rand, n int, visit func(element)) {
 	}
 }
 
-// draw returns n random elements, in their order. There must be more.
+// draw returns n distinct random elements in tree order. The tree must have more than n elements.
 func (t *tree) draw(rng *rand.Rand, n int) []element {
 	if !t.pages.owner.space.MayBuild(n * elementBytes) {
 		return nil
 	}
-	ranks, drawn := make([]int, 0, max(n, 0)), make([]element, 0, max(n, 0))
+	ranks := make([]int, 0, max(n, 0))
+	drawn := make([]element, 0, max(n, 0))
 	sample(rng, n, t.count, func(i int) { ranks = append(ranks, i) })
 	slices.Sort(ranks)
 	for len(ranks) > 0 && !t.pages.owner.space.Stopped() {
 		leaf := t.at(ranks[0]).leaf()
-		first, end := ranks[0]-leaf.i, len(leaf.node.elements)
-		if leaf.i >= end { // the page is missing
+		first := ranks[0] - leaf.i
+		end := len(leaf.node.elements)
+		// Skip the rank if its page is missing.
+		if leaf.i >= end {
 			ranks = ranks[1:]
 		}
 		for ; len(ranks) > 0 && ranks[0]-first < end; ranks = ranks[1:] {

@@ -6,23 +6,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Guard says which keys a command may use. Names are those under which keys are stored.
+// Guard decides which keys a command may use. Its methods take stored names.
 type Guard interface {
-	Shows(name []byte) bool   // a listing may have the key
-	Open(name []byte) error   // the command may look at the key
-	Change(name []byte) error // it may write or delete the key
+	// Shows reports whether the key may appear in a listing.
+	Shows(name []byte) bool
+	// Open returns an error if the command may not open the key.
+	Open(name []byte) error
+	// Change returns an error if the command may not write or delete the key.
+	Change(name []byte) error
 }
 
-// Guard makes the space ask g about each key from now on. nil allows all.
+// Guard makes the space check each key with g from now on. A nil guard allows all keys.
 func (s *Space) Guard(g Guard) { s.guard = g }
 
-// Confine is for programs that others wait for. From now on a program is denied if it names a key that is not allowed,
-// or if it takes long.
+// Confine restricts programs that must be quick because other requests wait for them. From now on, a program is denied
+// if it accesses a key that allows rejects, or if it calls TakesLong.
 func (s *Space) Confine(allows func(name []byte) bool) { s.allows = allows }
 
 var errConfined = errors.New("the program has to run by itself")
 
-// TakesLong says that the current program takes more than microseconds.
+// TakesLong declares that the current program will take more than microseconds. A confined space then denies it.
 func (s *Space) TakesLong() {
 	if s.allows != nil {
 		s.deny(errConfined)
@@ -32,11 +35,11 @@ func (s *Space) TakesLong() {
 // BreaksConfinement reports whether the current program was denied because of Confine.
 func (s *Space) BreaksConfinement() bool { return errors.Is(s.denied, errConfined) }
 
-// Denied is the first error of the guard or of Confine in the current program.
-// If there is one, no results of the program count.
+// Denied returns the first refusal by the guard or by Confine in the current program. If it is not nil, the program's
+// results are invalid.
 func (s *Space) Denied() error { return s.denied }
 
-// guarded returns a key that a command names. If the guard refuses it, that is an absent key of another space.
+// guarded returns a key after checking access. If access is denied, it returns an absent key in a throwaway space.
 func (s *Space) guarded(name []byte) *Key {
 	var err error
 	if s.allows != nil && !s.allows(name) {
@@ -51,7 +54,8 @@ func (s *Space) guarded(name []byte) *Key {
 	return s.Stored(name)
 }
 
-// checkChange asks the guard before a key changes. A page changes only together with its key, and receipts are not the command's.
+// checkChange asks the guard before a key changes. Pages need no check, because they change only together with their
+// key. Neither do receipts, because the command itself does not write them.
 func (k *Key) checkChange() {
 	if s := k.space; s.guard != nil && s.denied == nil && !keyname.IsPage(k.name) {
 		s.deny(s.guard.Change(k.name))

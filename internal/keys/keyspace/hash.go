@@ -5,29 +5,35 @@ import (
 	"slices"
 )
 
-// Hash is the value of a hash. With empty values it is a set.
+// Hash is the value of a hash. It also implements Set, using empty values.
 type Hash struct {
-	key    *Key
-	set    bool   // values are not stored
-	large  *large // nil if all fields are in the key's record; otherwise the next four are not used
+	key *Key
+	// set is true if this is a set, whose values are not stored.
+	set bool
+	// large holds the fields if they are stored in pages. In that case fields, index, scanned and bytes are unused.
+	large  *large
 	fields []field
-	index  map[string]int // where each field is; nil until lookups pay for it
-	looked int            // fields that lookups have passed
-	bytes  int
+	// index maps each name to its position in fields. It is built lazily; see indexAfter.
+	index map[string]int
+	// scanned counts the fields that linear searches have visited.
+	scanned int
+	bytes   int
 
-	due, last int64 // the earliest and the latest expiry of the fields that are stored, 0 for none
+	// due and last are the earliest and the latest expiry of the stored fields, or 0 if none expires.
+	due, last int64
 }
 
 type field struct{ name, value []byte }
 
-// indexAfter is how often lookups pass through a whole collection before it gets an index, which costs about
-// as much.
+// indexAfter is the number of linear searches after which a collection builds an index. The index costs about as much
+// as that many searches.
 const indexAfter = 16
 
-// orderedMax is up to how many fields a hash keeps its order, as small hashes of Redis do.
+// As in Redis, a hash keeps its insertion order if it has at most orderedMax fields, and no name or value is longer
+// than orderedBytesMax.
 const (
 	orderedMax      = 512
-	orderedBytesMax = 64 // of a field or value
+	orderedBytesMax = 64
 )
 
 // Hash returns the key's value as a hash, an empty one if the key does not exist. The key must be a hash
@@ -80,7 +86,7 @@ func (h *Hash) encode() []byte {
 	return b
 }
 
-// gone is Len() == 0, but reads no pages.
+// gone reports whether Len() == 0, without reading any pages.
 func (h *Hash) gone() bool {
 	if h.large == nil {
 		return len(h.fields) == 0
@@ -99,18 +105,21 @@ func (h *Hash) copyTo(to *Key) {
 	if h.set {
 		copied = func() *Hash { return to.Set().hash }
 	}
-	h.Each(func(name, value []byte) bool { copied().Put(name, value); return !h.key.space.Stopped() })
+	h.Each(func(name, value []byte) bool {
+		copied().Put(name, value)
+		return !h.key.space.Stopped()
+	})
 }
 
-// keepsOrder reports whether Redis would keep the fields in their order: up to 512 of up to 64 bytes.
+// keepsOrder reports whether the hash is small enough that Redis would keep its insertion order.
 func (h *Hash) keepsOrder() bool {
 	return !h.set && len(h.fields) <= orderedMax && h.bytes <= 9*packedMax &&
 		!slices.ContainsFunc(h.fields, func(f field) bool { return len(f.name) > orderedBytesMax || len(f.value) > orderedBytesMax })
 }
 
-// grow moves the fields to pages, if they have become too many for the key's record.
+// grow moves the fields to pages if they no longer fit in the key's record.
 func (h *Hash) grow() {
-	if h.bytes > packedMax && !h.keepsOrder() && h.key.hasPages() {
+	if h.bytes > packedMax && !h.keepsOrder() && h.key.canHavePages() {
 		h.makeTree()
 	}
 }
@@ -120,7 +129,9 @@ func (h *Hash) makeTree() {
 	for _, f := range h.fields {
 		h.large.fields().put(f.name, f.value)
 	}
-	h.fields, h.index, h.bytes = nil, nil, 0
+	h.fields = nil
+	h.index = nil
+	h.bytes = 0
 }
 
 func (h *Hash) add(f field) {
@@ -138,18 +149,18 @@ func (h *Hash) reindex() {
 	}
 }
 
-// find is where a field is, -1 if it does not exist.
+// find returns the index of a field, or -1 if it does not exist.
 func (h *Hash) find(name []byte) int {
-	if h.index == nil && h.looked > indexAfter*len(h.fields) {
+	if h.index == nil && h.scanned > indexAfter*len(h.fields) {
 		h.reindex()
 	}
 	if h.index != nil {
-		if i, there := h.index[string(name)]; there {
+		if i, exists := h.index[string(name)]; exists {
 			return i
 		}
 		return -1
 	}
-	h.looked += len(h.fields)
+	h.scanned += len(h.fields)
 	return slices.IndexFunc(h.fields, func(f field) bool { return string(f.name) == string(name) })
 }
 
@@ -162,7 +173,7 @@ func (h *Hash) Len() int {
 }
 
 // Get returns the value of a field.
-func (h *Hash) Get(name []byte) (value []byte, there bool) {
+func (h *Hash) Get(name []byte) (value []byte, exists bool) {
 	if h.hasExpired(name) {
 		return nil, false
 	}
@@ -175,7 +186,7 @@ func (h *Hash) Get(name []byte) (value []byte, there bool) {
 	return nil, false
 }
 
-// Put sets a field without an expiry, and keeps both slices. It reports whether the field is new.
+// Put sets a field and clears its expiry. It retains both slices, and reports whether the field is new.
 func (h *Hash) Put(name, value []byte) (added bool) {
 	expired := h.persist(name)
 	return h.Update(name, value) || expired
@@ -211,7 +222,8 @@ func (h *Hash) Delete(name []byte) bool {
 	h.key.touch()
 	h.bytes -= itemBytes(h.fields[i].name) + itemBytes(h.fields[i].value)
 	if len(h.fields) <= orderedMax {
-		h.index, h.looked = nil, 0
+		h.index = nil
+		h.scanned = 0
 	} else if last := len(h.fields) - 1; i < last {
 		h.fields[i], h.fields[last] = h.fields[last], h.fields[i]
 		if h.index != nil {
@@ -243,24 +255,23 @@ func (h *Hash) Each(visit func(name, value []byte) bool) {
 	}
 }
 
-// Scan visits a page of the fields, about count of them, and returns the cursor of the next page, or 0 at
-// the end. The first cursor is 0. A field that exists all the time is visited at least once, however the
-// hash changes meanwhile.
+// Scan visits about count fields, and returns the next cursor, or 0 at the end. The first cursor is 0. A field that
+// exists throughout the scan is visited at least once, even if the hash changes.
 func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (next uint64) {
 	if h.large != nil {
-		return h.large.fields().scan(cursor, count, h.present(visit))
+		return h.large.fields().scan(cursor, count, h.skipExpired(visit))
 	}
 	return scan(h.fields, func(f field) []byte { return f.name }, cursor, count, func(f field) { visit(f.name, f.value) })
 }
 
-// Sample visits n random fields, each at most once, or fewer if there are not so many.
+// Sample visits n distinct random fields, or all fields if there are fewer.
 func (h *Hash) Sample(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	if h.isDue() {
 		h.samplePresent(rng, n, visit)
 		return
 	}
 	if h.large != nil {
-		h.large.first.sample(rng, n, h.present(visit))
+		h.large.first.sample(rng, n, h.skipExpired(visit))
 		return
 	}
 	sample(rng, n, len(h.fields), func(i int) { visit(h.fields[i].name, h.fields[i].value) })
@@ -274,11 +285,11 @@ func (s *Set) Len() int { return s.hash.Len() }
 
 // Has reports whether a member exists.
 func (s *Set) Has(member []byte) bool {
-	_, there := s.hash.Get(member)
-	return there
+	_, exists := s.hash.Get(member)
+	return exists
 }
 
-// Add adds a member and keeps the slice. It reports whether the member is new.
+// Add adds a member and retains the slice. It reports whether the member is new.
 func (s *Set) Add(member []byte) bool { return !s.Has(member) && s.hash.Put(member, nil) }
 
 // Remove removes a member. It reports whether there was one.
@@ -286,7 +297,8 @@ func (s *Set) Remove(member []byte) bool { return s.hash.Delete(member) }
 
 // Pop removes n random members, or all if there are fewer, and returns them.
 func (s *Set) Pop(rng *rand.Rand, n int) (members [][]byte) {
-	h, add := s.hash, func(member []byte) { members = append(members, member) }
+	h := s.hash
+	add := func(member []byte) { members = append(members, member) }
 	switch {
 	case h.Len() == 0:
 	case n >= h.Len():

@@ -6,13 +6,15 @@ import (
 	"slices"
 )
 
-// A hash with fields that expire is always a tree, however small it is. Its second tree has two elements for each such field:
+// A hash with expiring fields is always stored as a tree, however small it is. Its second tree has two elements for
+// each expiring field:
 //
-//	0, expiry (8 bytes), name    no value    the fields in the order in which they expire
-//	1, name                      the expiry
+//	key                          value    purpose
+//	0, expiry (8 bytes), name    empty    orders the fields by expiry
+//	1, name                      expiry   finds the expiry of a field
 //
-// A field that has expired is absent for all commands, but stays in both trees until [Key.Sweep] removes it. So no command
-// has to remove many fields that expire at once.
+// An expired field is invisible to commands, but stays in both trees until [Key.Sweep] removes it. So a command is not
+// slowed down by removals when many fields expire at once.
 const (
 	byExpiry = 0
 	byName   = 1
@@ -26,21 +28,24 @@ func expiryKey(at int64, name []byte) []byte {
 
 func nameKey(name []byte) []byte { return append([]byte{byName}, name...) }
 
-// decodeTimed reads a hash whose Kind has Timed set. It reads no pages, so the result stays valid if some are missing.
+// decodeTimed decodes a hash with expiring fields. It reads no pages, so the result is valid even if some are missing.
 func (h *Hash) decodeTimed(body []byte) *Hash {
 	end := max(len(body)-2*expiryBytes, 0)
 	h.large = decodeLarge(h.key, body[:end])
-	h.last, h.due = expiryIn(body[end:]), expiryIn(body[max(len(body)-expiryBytes, 0):])
+	h.last = expiryIn(body[end:])
+	h.due = expiryIn(body[max(len(body)-expiryBytes, 0):])
 	return h
 }
 
-// hideLapsed makes a key that was just read absent, if it is a hash whose fields have all expired.
+// hideLapsed marks a newly loaded key as absent if it is a hash whose fields have all expired.
 func (k *Key) hideLapsed() {
 	if !k.timed || k.kind != KindHash {
 		return
 	}
-	if k.value = decodeHash(k, k.body); k.value.gone() {
-		k.state, k.value = state{lapsed: true}, nil
+	k.value = decodeHash(k, k.body)
+	if k.value.gone() {
+		k.state = state{lapsed: true}
+		k.value = nil
 	}
 }
 
@@ -51,7 +56,8 @@ func expiryIn(b []byte) int64 {
 	return int64(binary.BigEndian.Uint64(b))
 }
 
-// appendDue completes the body of a key that has this hash, or a copy of it.
+// appendDue appends the latest and the earliest field expiry to body, if any field expires. It also updates the timed
+// flag of the key that will store body.
 func (h *Hash) appendDue(to *Key, body []byte) []byte {
 	to.timed = h.due != 0
 	if !to.timed {
@@ -60,10 +66,11 @@ func (h *Hash) appendDue(to *Key, body []byte) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(body, uint64(h.last)), uint64(h.due))
 }
 
-// FieldsMayExpire reports whether the key can have a hash with fields that expire.
-func (k *Key) FieldsMayExpire() bool { return k.hasPages() }
+// FieldsMayExpire reports whether the key can hold a hash with expiring fields.
+func (k *Key) FieldsMayExpire() bool { return k.canHavePages() }
 
-// LastFieldExpiry is the latest expiry of a field of the key, in unix ms. It is 0 if none has one, or if the key is not a hash.
+// LastFieldExpiry returns the latest expiry of any field, in unix ms. It returns 0 if no field expires, or if the key
+// is not a hash.
 func (k *Key) LastFieldExpiry() int64 {
 	if k.Kind() != KindHash || k.pages == 0 {
 		return 0
@@ -74,7 +81,7 @@ func (k *Key) LastFieldExpiry() int64 {
 // isDue reports whether the hash stores fields that have expired.
 func (h *Hash) isDue() bool { return h.due != 0 && h.due <= h.key.space.now }
 
-// expired is how many of the stored fields have expired.
+// expired returns the number of stored fields that have expired.
 func (h *Hash) expired() int {
 	if !h.isDue() {
 		return 0
@@ -83,29 +90,29 @@ func (h *Hash) expired() int {
 	return h.large.second.rank(at)
 }
 
-// ranked returns the field with a rank in the order of expiry. Its expiry is 0 if there is none.
+// ranked returns the field at the given rank in expiry order. at is 0 if there is no such field.
 func (h *Hash) ranked(rank int) (name []byte, at int64) {
-	e, there := h.large.second.at(rank).element()
-	if !there || len(e.key) < 1+expiryBytes {
+	e, exists := h.large.second.at(rank).element()
+	if !exists || len(e.key) < 1+expiryBytes {
 		return nil, 0
 	}
 	return e.key[1+expiryBytes:], expiryIn(e.key[1:])
 }
 
-// Expires is when a field expires, in unix ms, 0 for never.
+// Expires returns the expiry of a field in unix ms, or 0 if it has none.
 func (h *Hash) Expires(name []byte) int64 {
 	if h.due == 0 {
 		return 0
 	}
-	at, there := h.large.second.find(nameKey(name))
-	if !there {
+	at, exists := h.large.second.find(nameKey(name))
+	if !exists {
 		return 0
 	}
 	e, _ := at.element()
 	return expiryIn(e.value)
 }
 
-// hasExpired reports whether a field is stored, but absent for commands.
+// hasExpired reports whether a field has expired but is still stored.
 func (h *Hash) hasExpired(name []byte) bool {
 	if !h.isDue() {
 		return false
@@ -114,7 +121,8 @@ func (h *Hash) hasExpired(name []byte) bool {
 	return at != 0 && at <= h.key.space.now
 }
 
-// Expire sets when a field expires, 0 for never. If that time has come, it deletes the field. The field must exist.
+// Expire sets the expiry of an existing field, or clears it if at is 0. If at is not in the future, it deletes the
+// field.
 func (h *Hash) Expire(name []byte, at int64) {
 	if at != 0 && at <= h.key.space.now {
 		h.Delete(name)
@@ -158,14 +166,15 @@ func (h *Hash) persist(name []byte) (expired bool) {
 	return at <= h.key.space.now
 }
 
-// sweepBytes is how much a sweep reads before it ends early. Large fields must not make it exceed the limits of a program, because
-// it would fail each time.
+// sweepBytes limits the work of one sweep. Without it, large fields could push a sweep over the limits of a program,
+// and every attempt would fail.
 const sweepBytes = 4 << 20
 
-// Sweep removes up to n fields that have expired, or the key if all have. It does nothing to other kinds of values.
+// Sweep removes up to n expired fields of a hash, or the whole key if all fields have expired. It ignores other kinds
+// of values.
 func (k *Key) Sweep(n int) {
 	if k.Kind() != KindHash {
-		if k.lapsed && !k.there {
+		if k.lapsed && !k.exists {
 			k.remove()
 		}
 		return
@@ -177,23 +186,25 @@ func (k *Key) Sweep(n int) {
 	}
 }
 
-// skipWork is what it costs to pass over a field that has expired, compared with reading a byte.
+// skipWork is the work, in bytes, that is charged for skipping an expired field.
 const skipWork = 64
 
-// samplePresent is Sample for a hash that stores expired fields. It draws more and more fields until enough of them are present.
+// samplePresent implements Sample for a hash that stores expired fields. It draws larger and larger samples until one
+// has enough unexpired fields.
 func (h *Hash) samplePresent(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	n = min(n, h.Len())
 	var found []field
 	for drawn, all := n, false; len(found) < n && !all && !h.key.space.Stopped(); drawn *= 4 {
-		found, all = found[:0], drawn >= h.large.first.count
-		h.large.first.sample(rng, drawn, h.present(func(name, value []byte) { found = append(found, field{name, value}) }))
+		found = found[:0]
+		all = drawn >= h.large.first.count
+		h.large.first.sample(rng, drawn, h.skipExpired(func(name, value []byte) { found = append(found, field{name, value}) }))
 		h.key.space.Work(skipWork * (min(drawn, h.large.first.count) - len(found)))
 	}
 	sample(rng, n, len(found), func(i int) { visit(found[i].name, found[i].value) })
 }
 
-// present makes a visitor of the tree that passes over fields that have expired.
-func (h *Hash) present(visit func(name, value []byte)) func(element) {
+// skipExpired turns visit into a tree visitor that skips expired fields.
+func (h *Hash) skipExpired(visit func(name, value []byte)) func(element) {
 	return func(e element) {
 		if !h.hasExpired(e.name()) {
 			visit(e.name(), e.value)

@@ -2,7 +2,7 @@ package keyspace
 
 import "encoding/binary"
 
-// appendItem appends a byte string behind its length.
+// appendItem appends a length-prefixed byte string.
 func appendItem(to, item []byte) []byte {
 	return append(binary.AppendUvarint(to, uint64(len(item))), item...)
 }
@@ -17,7 +17,7 @@ func nextItem(b []byte) (item, rest []byte, ok bool) {
 	return b[:n:n], b[n:], true
 }
 
-// eachItem visits all items. It returns what follows them if b is damaged.
+// eachItem visits all items in b. If b is damaged, it returns the bytes that it could not decode.
 func eachItem(b []byte, visit func(item []byte)) (rest []byte) {
 	for {
 		item, next, ok := nextItem(b)
@@ -32,7 +32,7 @@ func eachItem(b []byte, visit func(item []byte)) (rest []byte) {
 // itemBytes is how many bytes appendItem appends.
 func itemBytes(item []byte) int { return lengthBytes(len(item)) + len(item) }
 
-// lengthBytes is how many of them stand before an item.
+// lengthBytes returns the size of an item's length prefix.
 func lengthBytes(length int) int {
 	n := 1
 	for ; length >= 0x80; length >>= 7 {

@@ -2,70 +2,90 @@ package keyspace
 
 import "github.com/flotilla-kv/flotilla/internal/base/keyname"
 
-// Key is a key while commands run. The slices that it returns must not be changed.
+// Key is the in-memory state of a key in a Space. Callers must not modify the slices that its methods return.
 type Key struct {
-	space   *Space
-	name    []byte // as it is stored
-	version uint64 // as read
-	loaded  bool   // the source was asked, or the key was overwritten before
-	read    bool   // a result depends on what the source has
-	peeked  bool   // a result depends on whether the key exists; see isThere
-	missing bool   // the source was asked and did not know
+	space *Space
+	// name is the stored name, which includes the database.
+	name []byte
+	// version is the version that was read from the source.
+	version uint64
+	// loaded is true if the key was read from the source, or was overwritten without being read.
+	loaded bool
+	// read is true if a result depends on the key's stored state.
+	read bool
+	// peeked is true if a result depends on whether the key exists; see peekExists.
+	peeked bool
+	// missing is true if the current program needed the key, but could not load it.
+	missing bool
 
-	// Of a page:
-	owner *Key
-	of    uint64 // the collection's ID
-	ahead bool   // it was only asked for in case that it is needed; see askAround
+	// owner and collectionID are set if the key is a page. They identify the collection to which it belongs.
+	owner        *Key
+	collectionID uint64
+	// prefetched is true if the page was only requested speculatively; see pages.prefetch.
+	prefetched bool
 
-	// If changes of earlier programs were taken:
-	altered   bool
-	rewritten bool  // not only the expiry
-	origin    state // before the first of them
-	unseen    bool  // the source had not been asked then
+	// altered is true if an earlier program in this space has changed the key.
+	altered bool
+	// rewritten is true if an earlier program has changed more than the expiry.
+	rewritten bool
+	// origin is the state before the first change of any program. It is valid if altered is true.
+	origin state
+	// originBlind is true if that first change was made without reading the key.
+	originBlind bool
 
 	state
-	value   collection // the decoded body; nil if it was not needed, or if the key is a string without pages
+	// value is the decoded body. It is nil until it is needed, and for a string without pages.
+	value   collection
 	changes change
 
-	// If the program has changed the key:
-	before state // when the program began
-	blind  bool  // the source had not been asked then
+	// before is the state at the start of the current program. It is valid if the program has changed the key.
+	before state
+	// blind is true if the current program changed the key before it was loaded.
+	blind bool
 }
 
 // state is a key's content.
 type state struct {
-	there   bool
-	kind    Kind
-	pages   uint64 // the ID of a collection or string that has pages, otherwise 0
-	timed   bool   // with pages: the body ends with the latest and the earliest expiry of a field
-	lapsed  bool   // the key was absent when it was read, but the source still stores a hash with only expired fields
+	exists bool
+	kind   Kind
+	// pages is the ID of the value's pages, or 0 if it has none.
+	pages uint64
+	// timed is true if the value has pages and needs a sweep, so that the body ends with expiry times; see Timed.
+	timed bool
+	// lapsed is true if the key reads as absent, but the source still stores a hash whose fields have all expired.
+	lapsed  bool
 	expires int64
-	body    []byte // if value was changed, out of date until the program ends
+	// body is the encoded value. After a change to Key.value, it is stale until the program ends.
+	body []byte
 }
 
 // change is what a program has done to a key.
 type change uint8
 
 const (
-	unchanged     change = iota
-	expiryChanged        // nothing else
-	written              // or deleted
+	unchanged change = iota
+	// expiryChanged means that only the expiry has changed.
+	expiryChanged
+	// written means that the key was written or deleted.
+	written
 )
 
 // collection is the decoded value of a key that is not a string.
 type collection interface {
 	encode() []byte
-	gone() bool // an empty collection does not exist
+	// gone reports whether the key no longer exists because the collection is empty.
+	gone() bool
 }
 
 // paged is a collection that may have pages.
 type paged interface {
 	collection
-	size() int // of what is stored
+	// size returns the stored size in bytes.
+	size() int
 	copyTo(*Key)
 }
 
-// collection is the value of a key that has pages.
+// collection returns the decoded value of a key that has pages.
 func (k *Key) collection() paged {
 	switch k.kind {
 	case String:
@@ -91,11 +111,13 @@ func (k *Key) load() {
 		return
 	}
 	if k.missing {
-		k.space.work += missingWork // so that no program asks for ever
+		// Charge every attempt, so that a program cannot loop forever on a missing key.
+		k.space.work += missingWork
 		return
 	}
 	if k.space.Exhausted() {
-		k.missing, k.space.unread = true, append(k.space.unread, k)
+		k.missing = true
+		k.space.unread = append(k.space.unread, k)
 		return
 	}
 	stored, known, err := k.space.source.Load(k.name)
@@ -111,12 +133,15 @@ func (k *Key) load() {
 		k.space.missing = append(k.space.missing, k)
 		return
 	}
-	k.loaded, k.read, k.version = true, true, stored.Version
+	k.loaded = true
+	k.read = true
+	k.version = stored.Version
 	if k.owner != nil {
 		k.space.pages++
 	}
-	k.state = state{there: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
-	k.value = nil // what a command may have seen while the key was missing
+	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
+	// Drop the empty collection that a command may have opened while the key was missing.
+	k.value = nil
 	k.space.work += len(stored.Body)
 	k.hideLapsed()
 }
@@ -130,18 +155,19 @@ func (k *Key) Name() []byte {
 // Exists reports whether the key exists.
 func (k *Key) Exists() bool {
 	k.load()
-	return k.there && (k.value == nil || !k.value.gone())
+	return k.exists && (k.value == nil || !k.value.gone())
 }
 
-// isThere is Exists for commands that use nothing else of the key. Their results still count if another client changes the
-// key meanwhile, as long as it exists.
-func (k *Key) isThere() bool {
+// peekExists is like Exists, for commands that depend only on the key's existence. Their results stay valid if another
+// client changes the value in the meantime.
+func (k *Key) peekExists() bool {
 	before := k.read
-	there := k.Exists()
+	exists := k.Exists()
 	if k.read && !before && k.owner == nil && !k.lapsed {
-		k.read, k.peeked = false, true
+		k.read = false
+		k.peeked = true
 	}
-	return there
+	return exists
 }
 
 // Kind is the type of the value. It is String if the key does not exist.
@@ -152,17 +178,17 @@ func (k *Key) Kind() Kind {
 	return k.kind
 }
 
-// Is reports whether the key can be used as a value of that kind: it does not exist, or has one.
+// Is reports whether the key can be used as the given kind, because it has that kind or does not exist.
 func (k *Key) Is(kind Kind) bool { return !k.Exists() || k.kind == kind }
 
-// HasVersion reports whether the key has a version, 0 if it does not exist. After a change it has none that
-// is known.
+// HasVersion reports whether the key has the given version, where 0 means absent. It returns false if any program in
+// this space has changed the key, because the new version is not known yet.
 func (k *Key) HasVersion(version uint64) bool {
 	k.load()
 	return !k.altered && k.changes == unchanged && k.version == version
 }
 
-// Expires is when the key expires, in unix ms, 0 for never.
+// Expires returns the key's expiry in unix ms, or 0 if it has none.
 func (k *Key) Expires() int64 {
 	if !k.Exists() {
 		return 0
@@ -183,7 +209,7 @@ func (k *Key) Bytes() []byte {
 	return k.body
 }
 
-// Size is the size of the stored value: of a string, its length.
+// Size returns the size of the stored value. For a string, that is its length.
 func (k *Key) Size() int {
 	if !k.Exists() {
 		return 0
@@ -197,10 +223,11 @@ func (k *Key) Size() int {
 	return len(k.body)
 }
 
-// SetBytes makes the key a string with a value and an expiry. It keeps value.
+// SetBytes makes the key a string with the given value and expiry. It retains value.
 func (k *Key) SetBytes(value []byte, expires int64) {
 	k.change(written)
-	k.state, k.value = state{there: true, expires: expires, body: value}, nil
+	k.state = state{exists: true, expires: expires, body: value}
+	k.value = nil
 	if k.mayBeLarge(len(value)) {
 		k.makeText(value)
 	} else {
@@ -211,20 +238,21 @@ func (k *Key) SetBytes(value []byte, expires int64) {
 
 // Delete deletes the key. It reports whether the key existed.
 func (k *Key) Delete() bool {
-	if !k.isThere() {
+	if !k.peekExists() {
 		return false
 	}
 	k.remove()
 	return true
 }
 
-// remove deletes the key without looking whether it exists.
+// remove deletes the key without checking whether it exists.
 func (k *Key) remove() {
 	k.change(written)
-	k.state, k.value = state{}, nil
+	k.state = state{}
+	k.value = nil
 }
 
-// Expire sets when the key expires, 0 for never. If that time has come, it deletes the key.
+// Expire sets the key's expiry, or clears it if at is 0. If at is not in the future, it deletes the key.
 func (k *Key) Expire(at int64) {
 	if !k.Exists() || at == k.expires {
 		return
@@ -240,8 +268,8 @@ func (k *Key) expireNow() {
 	}
 }
 
-// CopyTo gives another key the value and expiry of this one, which exists. If it has fields that expire, the other
-// key must allow that; see FieldsMayExpire.
+// CopyTo copies the value and expiry of k, which must exist, to another key. If k has expiring fields, the other key
+// must support them; see FieldsMayExpire.
 func (k *Key) CopyTo(to *Key) {
 	k.load()
 	if k.pages != 0 && to == k {
@@ -257,18 +285,22 @@ func (k *Key) CopyTo(to *Key) {
 		to.SetBytes(k.Bytes(), k.expires)
 		return
 	}
-	k.Size() // encodes the value
+	// Size brings k.body up to date.
+	k.Size()
 	to.change(written)
-	to.state, to.value = state{there: true, kind: k.kind, expires: k.expires, body: k.body}, nil
+	to.state = state{exists: true, kind: k.kind, expires: k.expires, body: k.body}
+	to.value = nil
 	to.space.work += len(k.body)
 }
 
-// change notes that the program changes the key.
+// change records that the program is about to change the key.
 func (k *Key) change(c change) {
 	k.checkChange()
 	if k.changes == unchanged {
-		k.before, k.blind = k.state, !k.loaded
-		k.loaded = true // what the source has is overwritten
+		k.before = k.state
+		k.blind = !k.loaded
+		// The stored state is being overwritten, so it must not be loaded later.
+		k.loaded = true
 		k.space.changed = append(k.space.changed, k)
 	}
 	k.changes = max(k.changes, c)
@@ -276,15 +308,18 @@ func (k *Key) change(c change) {
 
 // undo drops what the program has done to the key.
 func (k *Key) undo() {
-	k.state, k.value, k.changes = k.before, nil, unchanged
+	k.state = k.before
+	k.value = nil
+	k.changes = unchanged
 	k.loaded = !k.blind
 }
 
 // result returns what the program has done to the key so far.
-func (k *Key) result() (c Change, any bool) {
+func (k *Key) result() (c Change, ok bool) {
 	if k.changes == written && k.value != nil {
 		if k.value.gone() {
-			k.state, k.value = state{}, nil
+			k.state = state{}
+			k.value = nil
 		} else {
 			k.body = k.value.encode()
 			k.space.work += len(k.body)
@@ -293,9 +328,9 @@ func (k *Key) result() (c Change, any bool) {
 	return k.since(k.before, k.changes == written, k.blind)
 }
 
-// since is what has changed since the key had another state. rewritten is false if only the expiry may have
-// changed. blind means that the key was not read from the source.
-func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
+// since returns the change from old to the key's current state, or false if there is nothing to store. rewritten is
+// false if at most the expiry has changed. blind is true if old was not read from the source.
+func (k *Key) since(old state, rewritten, blind bool) (c Change, ok bool) {
 	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
 	if k.pages != 0 {
 		c.Kind |= Large
@@ -303,17 +338,21 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
 	if k.pages != 0 && k.timed {
 		c.Kind |= Timed
 	}
-	if c.Existed = old.there && (k.read || !k.peeked); c.Existed && old.kind == k.kind && old.pages == k.pages && old.timed == k.timed {
+	c.Existed = old.exists && (k.read || !k.peeked)
+	if c.Existed && old.kind == k.kind && old.pages == k.pages && old.timed == k.timed {
 		c.before = old.body
 	}
 	switch {
-	case k.owner != nil && k.owner.pages != k.of:
-		return c, false // the state machine removes all stored pages of a collection that is gone
-	case k.kind == KindPage && k.there && !blind && c.before != nil && string(c.before) == string(k.body):
-		return c, false // such as a full leaf after an element was added behind it
-	case !k.there && !old.there && !old.lapsed && !blind:
-		return c, false // it did not exist and does not exist
-	case !k.there:
+	case k.owner != nil && k.owner.pages != k.collectionID:
+		// The page's collection is gone, and the state machine removes all of its pages.
+		return c, false
+	case k.kind == KindPage && k.exists && !blind && c.before != nil && string(c.before) == string(k.body):
+		// The page is unchanged. For example, an append has split a full leaf at its end.
+		return c, false
+	case !k.exists && !old.exists && !old.lapsed && !blind:
+		// The key was absent and still is.
+		return c, false
+	case !k.exists:
 		c.Deleted = true
 	case !rewritten && k.expires == old.expires:
 		return c, false
@@ -323,10 +362,12 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, any bool) {
 	return c, true
 }
 
-// keep confirms what the program has done to the key. changed says whether that is anything.
+// keep accepts the program's changes to the key. changed is false if they had no net effect.
 func (k *Key) keep(changed bool) {
 	if changed && !k.altered {
-		k.altered, k.origin, k.unseen = true, k.before, k.blind
+		k.altered = true
+		k.origin = k.before
+		k.originBlind = k.blind
 	}
 	k.rewritten = k.rewritten || k.changes == written
 	k.changes = unchanged
@@ -337,7 +378,10 @@ func (k *Key) keep(changed bool) {
 func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T {
 	if !k.Exists() {
 		if k.kind != kind {
-			k.value, k.pages = nil, 0 // otherwise it is empty, and another caller may have it
+			// Drop the value only if its kind differs. Another caller may still be using an empty value of the same
+			// kind.
+			k.value = nil
+			k.pages = 0
 		}
 		k.state = state{kind: kind, pages: k.pages, lapsed: k.lapsed}
 	}
@@ -350,7 +394,7 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 // touch must be called before a collection changes.
 func (k *Key) touch() {
 	k.change(written)
-	k.there = true
+	k.exists = true
 }
 
 // empty must be called before a collection removes all of its elements at once. The state machine removes their pages.

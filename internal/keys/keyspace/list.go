@@ -7,14 +7,19 @@ import (
 
 // List is the value of a list. Adding and removing elements is fast at both ends.
 type List struct {
-	key   *Key
-	large *large   // nil if all elements are in the key's record; then only key and large are used
-	array [][]byte // from first on it has the elements; before that there is room for more
+	key *Key
+	// large holds the elements if they are stored in pages. In that case the fields below are unused.
+	large *large
+	// array[first:] holds the elements. The slots before first are spare room for pushes at the front.
+	array [][]byte
 	first int
 
-	body       listBody // all elements but these:
-	head, tail int      // how many at each end are not in body yet
-	bytes      int      // of all elements when they are stored
+	// body is the encoding of the elements, except for those that head and tail count.
+	body listBody
+	// head and tail are the numbers of elements at each end that are not in body yet.
+	head, tail int
+	// bytes is the encoded size of all elements.
+	bytes int
 }
 
 // List returns the key's value as a list, an empty one if the key does not exist. The key must be a list
@@ -31,7 +36,8 @@ func decodeList(k *Key, body []byte) *List {
 	l.setItems(nil, count)
 	eachItem(body, func(item []byte) { l.array = append(l.array, item) })
 	n := len(body) - len(rest)
-	l.body, l.bytes = listBody{array: body[:n:n], to: n, high: n}, n
+	l.body = listBody{array: body[:n:n], to: n, high: n}
+	l.bytes = n
 	return l
 }
 
@@ -44,10 +50,11 @@ func (l *List) encode() []byte {
 	return l.body.bytes()
 }
 
-// encodeAll has encode begin anew, because elements have changed that body has.
-func (l *List) encodeAll() {
+// invalidateBody discards body after an element in it has changed, so that encode starts from scratch.
+func (l *List) invalidateBody() {
 	l.body = listBody{}
-	l.head, l.tail = l.Len(), 0
+	l.head = l.Len()
+	l.tail = 0
 }
 
 func (l *List) gone() bool { return l.Len() == 0 }
@@ -58,12 +65,15 @@ func (l *List) copyTo(to *Key) {
 	if l.large.copyPages(to) {
 		return
 	}
-	l.Each(0, false, func(i int, item []byte) bool { to.List().Insert(i, item); return !l.key.space.Stopped() })
+	l.Each(0, false, func(i int, item []byte) bool {
+		to.List().Insert(i, item)
+		return !l.key.space.Stopped()
+	})
 }
 
-// grow moves the elements to pages, if they have become too many for the key's record.
+// grow moves the elements to pages if they no longer fit in the key's record.
 func (l *List) grow() {
-	if l.bytes <= packedMax || !l.key.hasPages() {
+	if l.bytes <= packedMax || !l.key.canHavePages() {
 		return
 	}
 	items := l.items()
@@ -71,16 +81,20 @@ func (l *List) grow() {
 	for _, item := range items {
 		l.large.first.push(element{value: item})
 	}
-	l.array, l.first, l.body, l.bytes = nil, 0, listBody{}, 0
+	l.array = nil
+	l.first = 0
+	l.body = listBody{}
+	l.bytes = 0
 }
 
 func (l *List) items() [][]byte { return l.array[l.first:] }
 
-// setItems moves the elements to an array with room for n of them, and for some more at each end.
+// setItems copies items to a new array with capacity for n elements, plus spare room at each end.
 func (l *List) setItems(items [][]byte, n int) {
 	spare := n/listSpare + 4
 	l.array = make([][]byte, spare, spare+n+spare)
-	l.array, l.first = append(l.array, items...), spare
+	l.array = append(l.array, items...)
+	l.first = spare
 }
 
 // Len is the number of elements.
@@ -100,7 +114,7 @@ func (l *List) At(i int) []byte {
 	return l.array[l.first+i]
 }
 
-// Put replaces the element at an index, which must exist. It keeps item.
+// Put replaces the element at index i, which must exist. It retains item.
 func (l *List) Put(i int, item []byte) {
 	l.key.touch()
 	if l.large != nil {
@@ -110,10 +124,10 @@ func (l *List) Put(i int, item []byte) {
 	defer l.grow()
 	l.bytes += itemBytes(item) - itemBytes(l.At(i))
 	l.array[l.first+i] = item
-	l.encodeAll()
+	l.invalidateBody()
 }
 
-// Insert adds an element before index i, from 0 to Len. It keeps item.
+// Insert adds an element before index i, where 0 <= i <= Len(). It retains item.
 func (l *List) Insert(i int, item []byte) {
 	l.key.touch()
 	if l.large != nil {
@@ -135,11 +149,11 @@ func (l *List) Insert(i int, item []byte) {
 		l.tail++
 	default:
 		l.array = slices.Insert(l.array, l.first+i, item)
-		l.encodeAll()
+		l.invalidateBody()
 	}
 }
 
-// Remove removes n elements from index i on, which must exist.
+// Remove removes n elements starting at index i. They must exist.
 func (l *List) Remove(i, n int) {
 	if n == 0 {
 		return
@@ -154,27 +168,30 @@ func (l *List) Remove(i, n int) {
 	switch {
 	case i == 0:
 		l.body.from += itemsBytes(l.encoded(0, n))
-		l.head, l.tail = max(l.head-n, 0), min(l.tail, l.Len()-n)
+		l.head = max(l.head-n, 0)
+		l.tail = min(l.tail, l.Len()-n)
 		clear(l.array[from : from+n])
 		l.first += n
 	case i+n == l.Len():
 		l.body.to -= itemsBytes(l.encoded(i, i+n))
-		l.head, l.tail = min(l.head, i), max(l.tail-n, 0)
+		l.head = min(l.head, i)
+		l.tail = max(l.tail-n, 0)
 		l.array = slices.Delete(l.array, from, from+n)
 	default:
 		l.array = slices.Delete(l.array, from, from+n)
-		l.encodeAll()
+		l.invalidateBody()
 	}
 }
 
-// encoded returns those of the elements from one index up to another that are in body.
+// encoded returns the elements in the index range [from, to) that are already in body.
 func (l *List) encoded(from, to int) [][]byte {
-	from, to = max(from, l.head), min(to, l.Len()-l.tail)
+	from = max(from, l.head)
+	to = min(to, l.Len()-l.tail)
 	return l.items()[from:max(from, to)]
 }
 
-// RemoveEqual removes the first elements that are equal to item, or the last ones if backwards. It removes
-// at most limit of them and returns how many.
+// RemoveEqual removes up to limit elements that equal item, and returns their number. It searches from the front, or
+// from the back if backwards is true.
 func (l *List) RemoveEqual(item []byte, limit int, backwards bool) (removed int) {
 	if l.large != nil {
 		return l.removeEqual(item, limit, backwards)
@@ -194,13 +211,13 @@ func (l *List) RemoveEqual(item []byte, limit int, backwards bool) (removed int)
 	})
 	if removed > 0 {
 		l.array = l.array[:l.first+len(kept)]
-		l.encodeAll()
+		l.invalidateBody()
 	}
 	return removed
 }
 
-// Each visits the elements from index i on, or backwards, until visit returns false. visit must not
-// change the list.
+// Each visits the elements in either direction, starting at index i, until visit returns false. visit must not change
+// the list.
 func (l *List) Each(i int, backwards bool, visit func(i int, item []byte) bool) {
 	step := 1
 	if backwards {
@@ -208,7 +225,10 @@ func (l *List) Each(i int, backwards bool, visit func(i int, item []byte) bool) 
 	}
 	if l.large != nil {
 		if i >= 0 && i < l.Len() {
-			l.large.first.each(l.large.first.at(i), backwards, func(e element) bool { i += step; return visit(i-step, e.value) })
+			l.large.first.each(l.large.first.at(i), backwards, func(e element) bool {
+				i += step
+				return visit(i-step, e.value)
+			})
 		}
 		return
 	}
@@ -216,7 +236,7 @@ func (l *List) Each(i int, backwards bool, visit func(i int, item []byte) bool) 
 	}
 }
 
-// removeEqual is RemoveEqual of a list that has pages.
+// removeEqual implements RemoveEqual for a list that has pages.
 func (l *List) removeEqual(item []byte, limit int, backwards bool) int {
 	var equal []int
 	start := 0

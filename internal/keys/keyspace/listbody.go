@@ -1,11 +1,13 @@
 package keyspace
 
-// listBody is a list's stored form, which grows and shrinks at both ends. A queue does not have to be encoded as
-// a whole after each program. The bytes that it has returned never change.
+// listBody is the encoded form of a list. It can grow and shrink at both ends, so that a queue need not be fully
+// re-encoded after each program. It never modifies bytes that it has returned.
 type listBody struct {
-	array     []byte
-	from, to  int // the elements
-	low, high int // what was returned so far
+	array []byte
+	// array[from:to] holds the encoded elements.
+	from, to int
+	// array[low:high] may have been returned to callers, and must not be overwritten.
+	low, high int
 }
 
 func (b *listBody) bytes() []byte { return b.array[b.from:b.to:b.to] }
@@ -20,11 +22,11 @@ func (b *listBody) add(head, tail [][]byte) {
 	appendItems(b.array[:b.from], head)
 	appendItems(b.array[:b.to], tail)
 	b.to += after
-	b.low, b.high = min(b.low, b.from), max(b.high, b.to)
+	b.low = min(b.low, b.from)
+	b.high = max(b.high, b.to)
 }
 
-// move moves the elements to a new array, with so much room before and after them, and some more for the next
-// ones.
+// move copies the elements to a new array, leaving at least the given numbers of bytes free before and after them.
 func (b *listBody) move(before, after int) {
 	elements := b.bytes()
 	spare := (before + len(elements) + after) / listSpare
@@ -35,10 +37,10 @@ func (b *listBody) move(before, after int) {
 	*b = listBody{array: array, from: from, to: to, low: from, high: to}
 }
 
-// listSpare says how much room a list has for more at each end: this part of its size.
+// A list reserves 1/listSpare of its size as spare room at each end.
 const listSpare = 8
 
-// appendItems appends all items in place: to has room for them.
+// appendItems appends all items in place. The destination must have enough capacity.
 func appendItems(to []byte, items [][]byte) {
 	for _, item := range items {
 		to = appendItem(to, item)

@@ -3,12 +3,14 @@ package keyspace
 // Message is a message that a program has published.
 type Message struct {
 	Channel, Payload []byte
-	Shard            bool // by SPUBLISH, for SSUBSCRIBE
+	// Shard is true if the message was sent with SPUBLISH.
+	Shard bool
 }
 
-const messageBytes = 64 // of a message, without its channel and payload
+// messageBytes estimates the memory of a message, excluding its channel and payload.
+const messageBytes = 64
 
-// Publish has a message published when the program's changes are committed. It keeps both slices.
+// Publish queues a message, which is published when the program's changes are committed. It retains the slices in m.
 func (s *Space) Publish(m Message) {
 	s.published = append(s.published, m)
 	s.work += messageBytes + len(m.Channel) + len(m.Payload)
@@ -19,13 +21,13 @@ func (s *Space) Published() int { return len(s.published) }
 
 // Audience is a Source that can tell how many subscribers would get a message.
 type Audience interface {
-	// Receivers returns their number at some time since the program was sent. If the source does not have it yet,
-	// known is false.
+	// Receivers returns the number of subscribers of m, as of some time after the program was sent. known is false if
+	// the source has not counted them yet.
 	Receivers(m *Message) (n int, known bool)
 }
 
-// Receivers is how many subscribers would get a message now, for programs that look at the reply of PUBLISH. No
-// subscriber gets it before the changes are committed.
+// Receivers returns how many subscribers would get m now, for programs that use the reply of PUBLISH. The message
+// itself is delivered only after the changes are committed.
 func (s *Space) Receivers(m *Message) int {
 	a, can := s.source.(Audience)
 	if !can {
@@ -38,6 +40,6 @@ func (s *Space) Receivers(m *Message) int {
 	return n
 }
 
-// Uncounted returns the messages of which the program needs the number of receivers, and the source does not have it
-// yet. If there are any, no results since the last Take count.
+// Uncounted returns the messages whose number of receivers the program needs, but the source does not know yet. If
+// there are any, all results since the last Take are invalid.
 func (s *Space) Uncounted() []Message { return s.uncounted }

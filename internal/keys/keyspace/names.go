@@ -6,15 +6,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Lister is a Source that can tell which keys there are.
+// Lister is a Source that can list keys.
 type Lister interface {
-	// List returns the stored names of all keys with a prefix, as they were at some time since the program was sent.
-	// If the source does not have them yet, known is false.
+	// List returns the stored names of all keys with a prefix, as of some time after the program was sent. known is
+	// false if the source has not listed them yet.
 	List(prefix []byte) (names [][]byte, known bool)
 }
 
-// Keys returns the keys of the database that have a prefix and match, in no order, as far as the guard shows them. A key that another
-// client creates while the program runs may be missing. Keys that are deleted meanwhile are not there: the results depend on each key.
+// Keys returns the keys in the selected database that have the prefix, match, and are visible to the guard, in no
+// particular order. It may miss a key that another client creates concurrently. A concurrent deletion is detected at
+// commit, because the results depend on the existence of each returned key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 	return s.list(keyname.In(s.db, prefix), func(name []byte) bool {
 		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.In(s.db, name)))
@@ -24,7 +25,7 @@ func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 // Clear deletes all keys of the database, or of all databases.
 func (s *Space) Clear(all bool) { s.Flush(all, false) }
 
-// Flush is Clear, but with spareEtcds the virtual etcds stay.
+// Flush is like Clear, but keeps the virtual etcds if spareEtcds is true.
 func (s *Space) Flush(all, spareEtcds bool) {
 	prefixes := [][]byte{keyname.In(s.db, nil)}
 	if all {
@@ -60,22 +61,23 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 		}
 		k := s.Stored(name)
 		seen[k] = struct{}{}
-		if k.isThere() {
+		if k.peekExists() {
 			keys = append(keys, k)
 		}
 		if s.Exhausted() {
 			return nil
 		}
 	}
-	for _, k := range s.order { // what programs have created
+	// Add the keys that programs have created in this space.
+	for _, k := range s.order {
 		among := k.loaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
-		if _, is := seen[k]; !is && among && k.isThere() {
+		if _, is := seen[k]; !is && among && k.peekExists() {
 			keys = append(keys, k)
 		}
 	}
 	return keys
 }
 
-// Unlisted returns a prefix of stored names of which the program needs the names of all keys, and the source does not have them yet.
-// It returns false if there is none. Otherwise no results since the last Take count.
-func (s *Space) Unlisted() (prefix []byte, any bool) { return s.unlisted, s.unlisted != nil }
+// Unlisted returns a stored-name prefix that the program needs to list, but the source has not listed yet. If it
+// returns true, all results since the last Take are invalid.
+func (s *Space) Unlisted() (prefix []byte, ok bool) { return s.unlisted, s.unlisted != nil }

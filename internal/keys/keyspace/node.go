@@ -5,24 +5,27 @@ import (
 	"slices"
 )
 
-// nodeMax is how many bytes a node of a tree has before it is split. Each write of an element stores one node of
-// each level again.
+// nodeMax is the size in bytes above which a tree node is split. Each write of an element rewrites one node per level.
 var nodeMax = 2 << 10
 
 // node is a node of a tree: a leaf with elements, or an inner node with children.
 type node struct {
-	page     *Key // nil for the top of the tree, which is stored in the collection's key
+	// page is the key that stores the node. It is nil for the root, which is stored in the collection's key.
+	page     *Key
 	elements []element
-	kids     []kid
+	children []child
 	bytes    int
-	torso    bool // a part of a key is missing
+	// incomplete is true if a page of an element's large key is missing.
+	incomplete bool
 }
 
-// element is an element of a tree. In trees without an order the key is empty.
+// element is a key and a value in a tree. In the tree of a list, all keys are empty.
 type element struct {
 	key, value []byte
-	keyParts   *parts // where the key is stored, if it is large
-	parts      *parts // where the value is stored, if it is large. value may be nil then; see whole
+	// keyParts locates the pages of a large key. It is nil for a small one.
+	keyParts *parts
+	// parts locates the pages of a large value. If it is set, value may be nil until whole loads it.
+	parts *parts
 }
 
 func (e *element) bytes() int {
@@ -32,32 +35,35 @@ func (e *element) bytes() int {
 	return itemBytes(e.key) + itemBytes(e.value)
 }
 
-// kid is a child of an inner node.
-type kid struct {
+// child is an inner node's reference to one of its children.
+type child struct {
 	number uint32
-	count  int    // elements below it
-	from   []byte // above the keys before the child, and not above its own; the first child does not need it
+	// count is the number of elements in the child's subtree.
+	count int
+	// from is greater than all keys of earlier children, and at most this child's first key. Searches ignore it for the
+	// first child.
+	from []byte
 }
 
-func (k kid) bytes() int { return itemBytes(k.from) + 6 }
+func (k child) bytes() int { return itemBytes(k.from) + 6 }
 
-func (n *node) inner() bool { return len(n.kids) > 0 }
+func (n *node) inner() bool { return len(n.children) > 0 }
 
-func (n *node) len() int { return len(n.elements) + len(n.kids) }
+func (n *node) len() int { return len(n.elements) + len(n.children) }
 
-// large reports whether the node should be split. An inner node with few children is not, even if their keys are
-// very long: the nodes above would become as large.
-func (n *node) large(bytesMax int) bool {
-	return n.bytes > bytesMax && (len(n.elements) > 1 || len(n.kids) > kidsMin)
+// needsSplit reports whether the node is too large. An inner node with few children is never split, even if their keys
+// are very long, because its parent would become just as large.
+func (n *node) needsSplit(bytesMax int) bool {
+	return n.bytes > bytesMax && (len(n.elements) > 1 || len(n.children) > childrenMin)
 }
 
-const kidsMin = 4
+const childrenMin = 4
 
 // count is the number of elements in the node and below it.
 func (n *node) count() int {
 	count := len(n.elements)
-	for i := range n.kids {
-		count += n.kids[i].count
+	for i := range n.children {
+		count += n.children[i].count
 	}
 	return count
 }
@@ -74,18 +80,18 @@ func (n *node) deleteElements(from, count int) {
 	n.elements = slices.Delete(n.elements, from, from+count)
 }
 
-func (n *node) insertKid(i int, k kid) {
-	n.kids = slices.Insert(n.kids, i, k)
+func (n *node) insertChild(i int, k child) {
+	n.children = slices.Insert(n.children, i, k)
 	n.bytes += k.bytes()
 }
 
-func (n *node) deleteKid(i int) {
-	n.bytes -= n.kids[i].bytes()
-	n.kids = slices.Delete(n.kids, i, i+1)
+func (n *node) deleteChild(i int) {
+	n.bytes -= n.children[i].bytes()
+	n.children = slices.Delete(n.children, i, i+1)
 }
 
-// cut moves the second part of a node into a new one. changed is where the node has grown: at an end it is cut
-// there, so that nodes are full if elements are always added at that end.
+// cut splits n and returns the new right node. changed is the index at which n has grown. If that is the first or the
+// last index, n is split there instead of in the middle, so that sequential inserts leave full nodes.
 func (n *node) cut(changed int) *node {
 	at := 1
 	switch last := n.len() - 1; changed {
@@ -99,9 +105,11 @@ func (n *node) cut(changed int) *node {
 	}
 	right := new(node)
 	if n.inner() {
-		right.kids, n.kids = slices.Clone(n.kids[at:]), slices.Clip(n.kids[:at])
+		right.children = slices.Clone(n.children[at:])
+		n.children = slices.Clip(n.children[:at])
 	} else {
-		right.elements, n.elements = slices.Clone(n.elements[at:]), slices.Clip(n.elements[:at])
+		right.elements = slices.Clone(n.elements[at:])
+		n.elements = slices.Clip(n.elements[:at])
 	}
 	right.measure()
 	n.bytes -= right.bytes
@@ -110,7 +118,7 @@ func (n *node) cut(changed int) *node {
 
 func (n *node) partBytes(i int) int {
 	if n.inner() {
-		return n.kids[i].bytes()
+		return n.children[i].bytes()
 	}
 	return n.elements[i].bytes()
 }
@@ -122,12 +130,13 @@ func (n *node) measure() {
 	}
 }
 
-// join appends another node of the same level, whose elements begin at a key.
+// join merges the right sibling into n. from is the separator key between them.
 func (n *node) join(right *node, from []byte) {
 	if right.inner() {
-		right.kids[0].from = from
+		right.children[0].from = from
 	}
-	n.elements, n.kids = append(n.elements, right.elements...), append(n.kids, right.kids...)
+	n.elements = append(n.elements, right.elements...)
+	n.children = append(n.children, right.children...)
 	n.measure()
 }
 
@@ -135,12 +144,15 @@ func (n *node) gone() bool { return false }
 
 // The first byte of a stored node.
 const (
-	plainLeaf   = 0 // its elements follow
-	innerNode   = 1 // its children follow
-	dividedLeaf = 2 // its elements follow, of which some are large
+	// plainLeaf is followed by the elements.
+	plainLeaf = 0
+	// innerNode is followed by the children.
+	innerNode = 1
+	// dividedLeaf is followed by the elements, some of which have their key or value in separate pages.
+	dividedLeaf = 2
 )
 
-// encode stores a node.
+// encode returns the stored form of the node.
 func (n *node) encode() []byte {
 	if n.divided() {
 		return n.encodeDivided()
@@ -152,7 +164,7 @@ func (n *node) encode() []byte {
 	if n.inner() {
 		b[0] = innerNode
 	}
-	for _, k := range n.kids {
+	for _, k := range n.children {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(k.number)), uint64(k.count))
 		b = appendItem(b, k.from)
 	}
@@ -160,12 +172,12 @@ func (n *node) encode() []byte {
 }
 
 func decodePage(k *Key, body []byte) *node {
-	n := decodeNode(k.owner, k.of, body)
+	n := decodeNode(k.owner, k.collectionID, body)
 	n.page = k
 	return n
 }
 
-// decodeNode reads a node of the collection with an ID.
+// decodeNode decodes a node of the collection with the given ID.
 func decodeNode(owner *Key, id uint64, body []byte) *node {
 	n := new(node)
 	if len(body) == 0 {
@@ -175,9 +187,10 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 		n.decodeDivided(&pages{owner: owner, id: id}, body[1:])
 		return n
 	}
-	r, inner := reader{rest: body[1:]}, body[0] == innerNode
+	r := reader{rest: body[1:]}
+	inner := body[0] == innerNode
 	if inner {
-		n.kids = make([]kid, 0, r.kidsLeft())
+		n.children = make([]child, 0, r.childrenLeft())
 	} else {
 		items := 0
 		eachItem(r.rest, func([]byte) { items++ })
@@ -186,8 +199,8 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 	}
 	for len(r.rest) > 0 {
 		if inner {
-			if k := r.kid(); !r.failed {
-				n.kids = append(n.kids, k)
+			if k := r.child(); !r.failed {
+				n.children = append(n.children, k)
 			}
 			continue
 		}
@@ -200,14 +213,14 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 	return n
 }
 
-func (r *reader) kid() kid {
-	return kid{number: uint32(min(r.number(), pageNumberMax)), count: int(r.number()), from: r.item()}
+func (r *reader) child() child {
+	return child{number: uint32(min(r.number(), pageNumberMax)), count: int(r.number()), from: r.item()}
 }
 
-// kidsLeft counts the children that are still to be read.
-func (r reader) kidsLeft() (n int) {
+// childrenLeft counts the remaining children without consuming them.
+func (r reader) childrenLeft() (n int) {
 	for ; len(r.rest) > 0; n++ {
-		r.kid()
+		r.child()
 	}
 	return n
 }

@@ -8,33 +8,46 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// A collection of up to packedMax bytes is stored in its key. A larger one has pages: keys of their own, which
-// only this package knows. A command reads and writes those that it needs.
+// A collection of up to packedMax bytes is stored in its key. A larger one is split into pages, which are separate
+// internal keys. A command reads and writes only the pages that it needs.
 var packedMax = 8 << 10
 
-// SmallPages makes collections and strings use pages early, and deep trees, until restore is called. It is for tests.
+// SmallPages lowers the size thresholds until restore is called, so that tests get pages and deep trees from small
+// values.
 func SmallPages(packed, node int) (restore func()) {
-	packedBefore, nodeBefore, partBefore, strings := packedMax, nodeMax, partBytes, largestring.SmallPages(packed, max(node/8, 3))
-	packedMax, nodeMax, partBytes = packed, node, max(packed/2, 3)
-	return func() { packedMax, nodeMax, partBytes = packedBefore, nodeBefore, partBefore; strings() }
+	packedBefore, nodeBefore, partBefore := packedMax, nodeMax, partBytes
+	restoreStrings := largestring.SmallPages(packed, max(node/8, 3))
+	packedMax = packed
+	nodeMax = node
+	partBytes = max(packed/2, 3)
+	return func() {
+		packedMax, nodeMax, partBytes = packedBefore, nodeBefore, partBefore
+		restoreStrings()
+	}
 }
 
 // Flags in the stored Kind.
 const (
-	Large Kind = 0x40 // a collection or string has pages
-	Timed Kind = 0x10 // the key needs a sweep, such as a large hash with fields that expire
+	// Large marks a collection or string that has pages.
+	Large Kind = 0x40
+	// Timed marks a key that needs a sweep, such as a hash with expiring fields.
+	Timed Kind = 0x10
 )
 
-// Kinds of records that are no keys.
+// The kinds of internal records, which clients do not see as keys.
 const (
-	KindPage Kind = 0x20 // a page of a collection
-	KindRest Kind = 0x21 // a deleted collection, or large string, whose pages are not removed yet
-	KindText Kind = 0x22 // a page of a large string, or of a large value in a collection
+	// KindPage is a page of a collection.
+	KindPage Kind = 0x20
+	// KindRest is a deleted collection or large string whose pages have not been removed yet.
+	KindRest Kind = 0x21
+	// KindText is a page of a large string, or of a large value in a collection.
+	KindText Kind = 0x22
 
-	KindReceipt Kind = 0x23 // see Receipt
+	// KindReceipt is a Receipt.
+	KindReceipt Kind = 0x23
 )
 
-// pagesID is the ID of a collection that has pages, otherwise 0.
+// pagesID returns the ID of the value's pages, or 0 if it has none.
 func (s *Stored) pagesID() uint64 {
 	if s.Kind&Large == 0 || len(s.Body) < 8 {
 		return 0
@@ -45,61 +58,69 @@ func (s *Stored) pagesID() uint64 {
 // Plain is the kind without its flags.
 func (k Kind) Plain() Kind { return k &^ (Large | Timed) }
 
-// pages are the pages of a collection. Each change of a page also changes the collection's key. So whoever knows
-// the key's version knows all pages.
+// pages allocates and loads the pages of a collection. Every change of a page also changes the collection's key, so the
+// key's version covers all pages.
 type pages struct {
 	owner *Key
-	id    uint64   // no other collection of the key ever has it; 0 if there can be no pages
-	next  uint32   // the lowest number that was never used
-	free  []uint32 // lower numbers that no page has, or some of them
+	// id is unique among all collections that the key has ever held. It is 0 if no pages may be allocated.
+	id uint64
+	// next is the lowest page number that has never been used.
+	next uint32
+	// free holds up to freeMax numbers of removed pages, for reuse.
+	free []uint32
 }
 
 const (
-	freeMax       = 32 // numbers that are remembered for later pages
+	// freeMax limits the list of free page numbers. Numbers that do not fit are never reused.
+	freeMax       = 32
 	pageNumberMax = 1<<32 - 1
 )
 
-// hasPages reports whether the key can have pages. Their names are longer than the key's.
-func (k *Key) hasPages() bool { return keyname.HasPages(k.name) }
+// canHavePages reports whether the key's name is short enough for pages, whose names are longer than the key's.
+func (k *Key) canHavePages() bool { return keyname.HasPages(k.name) }
 
-// mayAsk is how many pages that are missing a visit of many elements asks for at once. It grows with the number of
-// those that are there, because most visits need few.
-func (s *Space) mayAsk() int { return min(16+4*s.pages, 4096) }
+// missingPagesMax returns how many missing pages an iteration may request in one run. The limit grows with the number
+// of loaded pages, because most iterations need only a few.
+func (s *Space) missingPagesMax() int { return min(16+4*s.pages, 4096) }
 
 func newPages(owner *Key) *pages { return &pages{owner: owner, id: owner.space.newID() | 1} }
 
 // key returns a page's key.
 func (p *pages) key(number uint32) *Key {
 	k := p.owner.space.Stored(keyname.Page(p.owner.name, p.id, number))
-	k.owner, k.of = p.owner, p.id
+	k.owner = p.owner
+	k.collectionID = p.id
 	return k
 }
 
-// open returns a page.
+// open loads and decodes a page.
 func (p *pages) open(number uint32) *node {
 	k := p.key(number)
 	asked := k.missing
-	k.ahead = false
-	if k.Exists() && k.kind != KindPage { // it was read after the collection had changed
+	k.prefetched = false
+	// A page of another kind means that the collection has changed since its key was read.
+	if k.Exists() && k.kind != KindPage {
 		p.owner.space.torn = true
 		return new(node)
 	}
 	n := open(k, KindPage, decodePage)
 	if k.missing && !asked {
-		p.askAround(number)
+		p.prefetch(number)
 	}
-	p.owner.space.torn = p.owner.space.torn || !k.there && !k.missing
-	if n.torso {
-		k.value = nil // read it again when the part is there
+	p.owner.space.torn = p.owner.space.torn || !k.exists && !k.missing
+	if n.incomplete {
+		// Decode the node again when the missing part has been loaded.
+		k.value = nil
 	}
 	return n
 }
 
-// askAround asks for pages with near numbers too, if one is missing. A program that takes one element after another needs
-// them next. It asks for more the more pages the program has read, so that it soon has all.
-func (p *pages) askAround(number uint32) {
+// prefetch requests the pages with numbers near that of a missing page, because a program that iterates will need them
+// next. The window grows with the number of pages already read, so that a full iteration takes few runs.
+func (p *pages) prefetch(number uint32) {
 	if number >= p.next {
-		return // only damaged collections have such pages
+		// The number was never allocated, so the collection is damaged.
+		return
 	}
 	n := uint32(min(4*p.owner.space.pages, 4096))
 	if p.owner.space.scattered {
@@ -107,18 +128,18 @@ func (p *pages) askAround(number uint32) {
 	}
 	for near := number - min(n, number); near < number+min(n, p.next-number); near++ {
 		k := p.key(near)
-		k.ahead = k.ahead || !k.loaded && !k.missing
+		k.prefetched = k.prefetched || !k.loaded && !k.missing
 		k.load()
 	}
 }
 
-// readInARow counts the pages next to one that the program has read, in one direction. A few may be chance, and count
-// as none.
+// readInARow counts the consecutive pages that the program has read next to the given page, in the direction of step.
+// It returns 0 for a short run, which may be a coincidence.
 func (p *pages) readInARow(number uint32, step int32) (n uint32) {
 	const chance, most = 3, 1024
 	for ; n < most; n++ {
 		number += uint32(step)
-		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.read || k.ahead {
+		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.read || k.prefetched {
 			break
 		}
 	}
@@ -128,21 +149,21 @@ func (p *pages) readInARow(number uint32, step int32) (n uint32) {
 	return n
 }
 
-// ExpectScattered says that programs have many commands that each need other pages of a collection. Pages are then
-// asked for ahead only if the program has gone through those before them. Otherwise each program would read whole
-// collections.
+// ExpectScattered declares that programs have many commands that each need different pages of a collection. Pages are
+// then prefetched only after sequential reads. Without this, each program would load whole collections.
 func (s *Space) ExpectScattered() { s.scattered = true }
 
-// add makes a page of a node, and returns its number.
+// add stores n in a new page, and returns the page number.
 func (p *pages) add(n *node) uint32 {
 	number, k := p.fresh()
 	n.page = k
 	k.touch()
-	k.state, k.value = state{there: true, kind: KindPage}, n
+	k.state = state{exists: true, kind: KindPage}
+	k.value = n
 	return number
 }
 
-// fresh returns a page that does not exist yet, and its number.
+// fresh allocates a page, and returns its number and its key.
 func (p *pages) fresh() (number uint32, k *Key) {
 	number = p.newNumber()
 	k = p.key(number)
@@ -150,10 +171,11 @@ func (p *pages) fresh() (number uint32, k *Key) {
 	return number, k
 }
 
-// newNumber returns a number that no page has.
+// newNumber allocates an unused page number.
 func (p *pages) newNumber() (number uint32) {
 	if last := len(p.free) - 1; last >= 0 {
-		number, p.free = p.free[last], p.free[:last]
+		number = p.free[last]
+		p.free = p.free[:last]
 		return number
 	}
 	p.next++
@@ -168,7 +190,7 @@ func (p *pages) remove(number uint32) {
 	}
 }
 
-// encode begins the body of a collection's key. The state machine reads the ID.
+// encode returns the first part of the body of a collection's key. The state machine also reads the ID from it.
 func (p *pages) encode() []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 256), p.id)
 	b = binary.AppendUvarint(b, uint64(p.next))
@@ -186,7 +208,8 @@ func decodePages(owner *Key, r *reader) *pages {
 		r.failed = true
 		return p
 	}
-	p.id, r.rest = binary.BigEndian.Uint64(r.rest), r.rest[8:]
+	p.id = binary.BigEndian.Uint64(r.rest)
+	r.rest = r.rest[8:]
 	p.next = uint32(min(r.number(), pageNumberMax))
 	for n := r.number(); n > 0 && !r.failed; n-- {
 		p.free = append(p.free, uint32(min(r.number(), pageNumberMax)))
@@ -195,17 +218,19 @@ func decodePages(owner *Key, r *reader) *pages {
 	return p
 }
 
-// large is a collection that has pages: a tree, and for a sorted set another one.
+// large is a collection that has pages. Only sorted sets, hashes with expiring fields and virtual etcds use the second
+// tree.
 type large struct {
 	pages         *pages
 	first, second *tree
 }
 
-// newLarge begins to store a collection in pages.
+// newLarge returns an empty collection with pages, and records its ID in owner.
 func newLarge(owner *Key) *large {
 	l := &large{pages: newPages(owner)}
 	owner.pages = l.pages.id
-	l.first, l.second = newTree(l.pages), newTree(l.pages)
+	l.first = newTree(l.pages)
+	l.second = newTree(l.pages)
 	return l
 }
 
@@ -219,17 +244,18 @@ func (l *large) encode() []byte {
 
 func decodeLarge(owner *Key, body []byte) *large {
 	r := &reader{rest: body}
-	l := newHead(owner, r)
+	l := decodeHead(owner, r)
 	if len(r.rest) > 0 {
 		l.second = decodeTree(l.pages, r)
 	}
 	return l
 }
 
-// newHead reads a collection with one tree. What follows is left in r.
-func newHead(owner *Key, r *reader) *large {
+// decodeHead decodes the page numbers and the first tree of a collection, and leaves the rest in r.
+func decodeHead(owner *Key, r *reader) *large {
 	l := &large{pages: decodePages(owner, r)}
-	l.first, l.second = decodeTree(l.pages, r), newTree(l.pages)
+	l.first = decodeTree(l.pages, r)
+	l.second = newTree(l.pages)
 	return l
 }
 

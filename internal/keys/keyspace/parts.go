@@ -8,20 +8,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// dividedMax is how long a key or value can be. Up to 8 bytes stand before what a client has sent.
+// dividedMax is the maximum size of a tree key or value: the largest element, plus a prefix of up to 8 bytes.
 const dividedMax = limits.ElementBytesMax + 8
 
-// partBytes is how many bytes of a large key or value are in a page.
+// partBytes is the page size for large keys and values.
 var partBytes = 256 << 10
 
-// parts says where the key or value of an element is if it is too large for a node: in pages that have only bytes.
+// parts lists the pages that hold a key or value that is too large for a node. These pages contain raw bytes.
 type parts struct {
 	pages   *pages
 	numbers []uint32
-	size    int // of all together
+	// size is the length of the whole key or value.
+	size int
 }
 
-// divide stores a key or value in pages of its own, if it is large and the group can have such pages.
+// divide stores a large key or value in separate pages. It returns nil if the value is small, or if such pages are not
+// allowed.
 func (p *pages) divide(value []byte) *parts {
 	if !p.owner.space.largeStrings || p.id == 0 || !largestring.Has(len(value)) || len(value) > dividedMax {
 		return nil
@@ -35,7 +37,7 @@ func (p *pages) divide(value []byte) *parts {
 	return s
 }
 
-// join reads the pages. If some are missing, the result is too short.
+// join reads and concatenates the pages. If some are missing, the result is shorter than s.size.
 func (s *parts) join() []byte {
 	space := s.pages.owner.space
 	space.work += s.size
@@ -47,7 +49,7 @@ func (s *parts) join() []byte {
 	for _, number := range s.numbers {
 		k := s.pages.key(number)
 		part := k.pageBody()
-		space.torn = space.torn || !k.missing && (!k.there || k.kind != KindText || len(value)+len(part) > s.size)
+		space.torn = space.torn || !k.missing && (!k.exists || k.kind != KindText || len(value)+len(part) > s.size)
 		if space.Stopped() {
 			return nil
 		}
@@ -56,7 +58,7 @@ func (s *parts) join() []byte {
 	return value
 }
 
-// drop removes the pages of elements that are removed.
+// drop removes the pages that hold the large keys and values of the elements.
 func (p *pages) drop(elements ...element) {
 	for _, e := range elements {
 		for _, s := range [2]*parts{e.keyParts, e.parts} {
@@ -74,11 +76,12 @@ func (s *parts) all() []uint32 {
 	return s.numbers
 }
 
-// whole returns the element with its value.
+// whole returns the element, loading its value from separate pages if necessary.
 func (e *element) whole() element {
 	if e.parts != nil && e.value == nil {
 		value := e.parts.join()
-		if len(value) < e.parts.size { // pages are missing
+		// Do not cache the value if pages are missing.
+		if len(value) < e.parts.size {
 			return element{key: e.key, value: value}
 		}
 		e.value = value
@@ -90,7 +93,7 @@ func (n *node) divided() bool {
 	return slices.ContainsFunc(n.elements, func(e element) bool { return e.parts != nil || e.keyParts != nil })
 }
 
-// encodeDivided stores a leaf with large keys or values.
+// encodeDivided encodes a leaf that has large keys or values.
 func (n *node) encodeDivided() []byte {
 	b := []byte{dividedLeaf}
 	for _, e := range n.elements {
@@ -99,7 +102,7 @@ func (n *node) encodeDivided() []byte {
 	return b
 }
 
-// decodeDivided reads it. Keys are always needed, because the elements are in their order.
+// decodeDivided decodes what encodeDivided wrote. It loads large keys at once, because searches need them.
 func (n *node) decodeDivided(p *pages, body []byte) {
 	for r := (reader{rest: body}); len(r.rest) > 0; {
 		var e element
@@ -110,14 +113,15 @@ func (n *node) decodeDivided(p *pages, body []byte) {
 		}
 		if e.keyParts != nil {
 			e.key = e.keyParts.join()
-			n.torso = n.torso || len(e.key) < e.keyParts.size
+			n.incomplete = n.incomplete || len(e.key) < e.keyParts.size
 		}
 		n.elements = append(n.elements, e)
 	}
 	n.measure()
 }
 
-// appendDivided appends 0 and the bytes (an item), or how many pages have them, the numbers of these, and the size.
+// appendDivided appends a key or value. A small one is encoded as 0 followed by an item. A large one is encoded as the
+// page count, the page numbers and the total size.
 func appendDivided(to, bytes []byte, in *parts) []byte {
 	if in == nil {
 		return appendItem(append(to, 0), bytes)

@@ -2,18 +2,19 @@ package keyspace
 
 import "encoding/binary"
 
-// Pending is an entry that was delivered and is not acknowledged.
+// Pending is a stream entry that has been delivered, but not acknowledged.
 //
-// The pending entries of a group are in a tree by their IDs. Their values are the number of the consumer, the time of
-// the last delivery, and the number of deliveries (uvarint). If the stream has no pages, the tree has only its top.
+// The pending entries of a group are stored in a tree, keyed by ID. Each value holds the consumer's number, the time of
+// the last delivery, and the delivery count (uvarint). If the stream has no pages, the tree is just a root.
 type Pending struct {
-	ID         EntryID
-	Consumer   *Consumer
-	Delivered  int64 // unix ms
+	ID       EntryID
+	Consumer *Consumer
+	// Delivered is the time of the last delivery, in unix ms.
+	Delivered  int64
 	Deliveries uint64
 }
 
-// pendingWork is what it costs to look at a pending entry, compared with reading a byte.
+// pendingWork is the work, in bytes, that is charged for visiting a pending entry.
 const pendingWork = 8
 
 func (g *Group) decodePending(e element) Pending {
@@ -21,7 +22,8 @@ func (g *Group) decodePending(e element) Pending {
 	return Pending{ID: e.id(), Consumer: g.numberedConsumer(r.number()), Delivered: int64(r.number()), Deliveries: r.number()}
 }
 
-// numberedConsumer returns the consumer with a number. Only damaged groups lack it.
+// numberedConsumer returns the consumer with the given number. If a damaged group lacks it, the result is a
+// placeholder.
 func (g *Group) numberedConsumer(number uint64) *Consumer {
 	if g.numbered == nil {
 		g.numbered = make(map[uint64]*Consumer, len(g.Consumers))
@@ -43,12 +45,12 @@ func (g *Group) Bounds() (first, last EntryID) {
 	return g.pending.idAt(0), g.pending.idAt(g.pending.count - 1)
 }
 
-// Each visits the pending entries from an ID on until visit returns false: those of one consumer, or all if it is nil.
-// visit must not change the group. If the program has read too much, Each stops.
-func (g *Group) Each(of *Consumer, from EntryID, visit func(Pending) bool) {
+// Each visits the pending entries, starting at the given ID, until visit returns false or the program is stopped. If
+// the consumer is not nil, it visits only that consumer's entries. visit must not change the group.
+func (g *Group) Each(consumer *Consumer, from EntryID, visit func(Pending) bool) {
 	left := g.Pending()
-	if of != nil {
-		left = of.Pending
+	if consumer != nil {
+		left = consumer.Pending
 	}
 	if left == 0 {
 		return
@@ -56,7 +58,7 @@ func (g *Group) Each(of *Consumer, from EntryID, visit func(Pending) bool) {
 	at, _ := g.pending.find(idKey(from))
 	g.pending.each(at, false, func(e element) bool {
 		g.stream.key.space.Work(pendingWork)
-		if p := g.decodePending(e); of == nil || p.Consumer == of {
+		if p := g.decodePending(e); consumer == nil || p.Consumer == consumer {
 			left--
 			if !visit(p) {
 				return false
@@ -68,22 +70,22 @@ func (g *Group) Each(of *Consumer, from EntryID, visit func(Pending) bool) {
 
 // Find returns a pending entry. It returns false if the entry is not pending.
 func (g *Group) Find(id EntryID) (Pending, bool) {
-	at, there := g.pending.find(idKey(id))
-	if !there {
+	at, exists := g.pending.find(idKey(id))
+	if !exists {
 		return Pending{}, false
 	}
 	e, _ := at.element()
 	return g.decodePending(e), true
 }
 
-// Claim notes that an entry was delivered to a consumer, for which it is pending from now on.
+// Claim records that an entry was delivered to a consumer, and makes it pending for that consumer.
 func (g *Group) Claim(id EntryID, by *Consumer, delivered int64, deliveries uint64) {
 	g.touch()
 	by.Seen = g.stream.key.space.now
 	value := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 16), by.number), uint64(delivered))
 	value = binary.AppendUvarint(value, deliveries)
-	at, there := g.pending.find(idKey(id))
-	if there {
+	at, exists := g.pending.find(idKey(id))
+	if exists {
 		e, _ := at.element()
 		g.decodePending(e).Consumer.Pending--
 		g.pending.replace(at, value)
@@ -94,11 +96,11 @@ func (g *Group) Claim(id EntryID, by *Consumer, delivered int64, deliveries uint
 	by.Pending++
 }
 
-// Remove makes entries no longer pending. It returns how many were.
+// Remove removes entries from the pending list, and returns how many it found there.
 func (g *Group) Remove(ids []EntryID) (removed int) {
 	for _, id := range ids {
-		at, there := g.pending.find(idKey(id))
-		if !there {
+		at, exists := g.pending.find(idKey(id))
+		if !exists {
 			continue
 		}
 		g.touch()
@@ -110,31 +112,38 @@ func (g *Group) Remove(ids []EntryID) (removed int) {
 	return removed
 }
 
-// GroupValue is a group apart from a stream, for DUMP, RESTORE and COPY.
+// GroupValue is a consumer group that is detached from its stream, for DUMP, RESTORE and COPY.
 type GroupValue struct {
-	Name      []byte
-	LastID    EntryID
-	Read      int64
-	Consumers []*Consumer // by name
-	Pending   []Pending   // by ID, each of one of the consumers
+	Name   []byte
+	LastID EntryID
+	Read   int64
+	// Consumers is sorted by name.
+	Consumers []*Consumer
+	// Pending is sorted by ID. Each entry points to one of Consumers.
+	Pending []Pending
 }
 
 // Value returns the whole group. Its consumers must not be changed.
 func (g *Group) Value() *GroupValue {
 	v := &GroupValue{Name: g.Name, LastID: g.LastID, Read: g.Read, Consumers: g.Consumers}
-	g.Each(nil, EntryID{}, func(p Pending) bool { v.Pending = append(v.Pending, p); return true })
+	g.Each(nil, EntryID{}, func(p Pending) bool {
+		v.Pending = append(v.Pending, p)
+		return true
+	})
 	return v
 }
 
-// RestoreGroup adds a group, which the stream must not have.
+// RestoreGroup adds a group. The stream must not have a group with the same name.
 func (s *Stream) RestoreGroup(v *GroupValue) {
 	s.AddGroup(v.Name, v.LastID, v.Read)
-	g, own := s.Group(v.Name), make(map[*Consumer]*Consumer, len(v.Consumers))
+	g := s.Group(v.Name)
+	own := make(map[*Consumer]*Consumer, len(v.Consumers))
 	for _, c := range v.Consumers {
 		own[c] = g.AddConsumer(c.Name)
 	}
 	for _, p := range v.Pending {
-		if c := own[p.Consumer]; c != nil { // otherwise the value is damaged
+		// The consumer is unknown only if the value is damaged.
+		if c := own[p.Consumer]; c != nil {
 			g.Claim(p.ID, c, p.Delivered, p.Deliveries)
 		}
 	}

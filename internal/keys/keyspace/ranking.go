@@ -7,19 +7,19 @@ import (
 	"slices"
 )
 
-// ranking is a sorted set in pages: one tree has the members in the order of their scores, the other one finds
-// the score of a member.
+// ranking is a sorted set that is stored in pages. The first tree orders the members by score, and the second maps each
+// member to its score.
 type ranking struct{ *large }
 
-// scoreBytes is the size of a score, which stands before the member.
+// scoreBytes is the size of an encoded score.
 const scoreBytes = 8
 
-// rankKey is a member's key in the order of scores, which are numbers.
+// rankKey returns a member's key in the first tree. The score must not be NaN.
 func rankKey(score float64, member []byte) []byte {
 	return append(binary.BigEndian.AppendUint64(make([]byte, 0, scoreBytes+len(member)), rankBits(score)), member...)
 }
 
-// rankBits are in the same order as the scores.
+// rankBits maps a score to an integer that sorts in the same order.
 func rankBits(score float64) uint64 {
 	bits := math.Float64bits(score)
 	if bits>>63 == 0 {
@@ -28,7 +28,8 @@ func rankBits(score float64) uint64 {
 	return ^bits
 }
 
-// scoredOf reads what rankKey returned, or the beginning of that. Then the result is not after the member.
+// scoredOf decodes a key from rankKey. It also accepts a prefix of such a key, as found in inner nodes. The result then
+// sorts at or before the member.
 func scoredOf(key []byte) scored {
 	var score [scoreBytes]byte
 	key = key[copy(score[:], key):]
@@ -41,12 +42,12 @@ func scoredOf(key []byte) scored {
 	return scored{math.Float64frombits(bits), key}
 }
 
-func (r ranking) score(member []byte) (score float64, there bool) {
-	value, there := fields{r.second}.get(member)
-	return element{value: value}.score(), there
+func (r ranking) score(member []byte) (score float64, exists bool) {
+	value, exists := fields{r.second}.get(member)
+	return element{value: value}.score(), exists
 }
 
-// score is the score of a member, if the element is from the tree of members.
+// score decodes the score in an element of the second tree.
 func (e element) score() float64 {
 	if len(e.value) != scoreBytes {
 		return 0
@@ -61,16 +62,16 @@ func (r ranking) insert(m scored) {
 	fields{r.second}.put(m.member, binary.BigEndian.AppendUint64(nil, math.Float64bits(m.score)))
 }
 
-// drop takes a member out of the order. Then it must be inserted again, or forgotten.
+// drop removes a member from the first tree only. The caller must then call insert or forget.
 func (r ranking) drop(m scored) {
-	if at, there := r.first.find(rankKey(m.score, m.member)); there {
+	if at, exists := r.first.find(rankKey(m.score, m.member)); exists {
 		r.first.remove(at)
 	}
 }
 
 func (r ranking) forget(member []byte) { fields{r.second}.delete(member) }
 
-// removeSpan removes n members from a rank on.
+// removeSpan removes n members, starting at rank.
 func (r ranking) removeSpan(rank, n int) {
 	var names [][]byte
 	r.each(rank, false, func(member []byte, _ float64) bool {
@@ -82,7 +83,7 @@ func (r ranking) removeSpan(rank, n int) {
 	r.first.removeSpan(rank, n)
 }
 
-// seek is the rank of the first member that is not before a place.
+// seek returns the rank of the first member for which before returns false.
 func (r ranking) seek(before func(scored) bool) int {
 	return r.first.rank(r.first.seek(func(key []byte) bool { return before(scoredOf(key)) }))
 }

@@ -2,10 +2,11 @@ package keyspace
 
 import "github.com/flotilla-kv/flotilla/internal/base/keyname"
 
-// Receipt is what is kept of a command that must not run twice.
+// Receipt records the outcome of a command that must not run twice (see ONCE).
 type Receipt struct{ key *Key }
 
-// Receipt returns the receipt with an ID, whether it exists or not. owner is the stored name of a key, which need not exist either.
+// Receipt returns the receipt with the given ID, whether it exists or not. owner is the stored name of the key to which
+// it belongs. That key need not exist.
 func (s *Space) Receipt(owner, id []byte) Receipt {
 	return Receipt{s.Stored(keyname.Receipt(owner, id))}
 }
@@ -13,8 +14,8 @@ func (s *Space) Receipt(owner, id []byte) Receipt {
 // Body is what Keep has stored, nil if the receipt does not exist.
 func (r Receipt) Body() []byte { return r.key.Bytes() }
 
-// Keep stores the receipt until a time, in unix ms.
+// Keep stores the receipt with an expiry in unix ms.
 func (r Receipt) Keep(body []byte, until int64) {
 	r.key.change(written)
-	r.key.state = state{there: true, kind: KindReceipt, expires: until, body: body}
+	r.key.state = state{exists: true, kind: KindReceipt, expires: until, body: body}
 }

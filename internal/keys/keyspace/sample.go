@@ -12,7 +12,8 @@ func sample(rng *rand.Rand, n, size int, visit func(i int)) {
 		return
 	}
 	chosen := make(map[int]struct{}, max(n, 0))
-	for i := size - n; i < size; i++ { // Floyd's algorithm
+	// This is Floyd's sampling algorithm.
+	for i := size - n; i < size; i++ {
 		pick := rng.IntN(i + 1)
 		if _, taken := chosen[pick]; taken {
 			pick = i

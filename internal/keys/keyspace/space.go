@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Kind is the type of a key's value. The numbers are stored.
+// Kind is the type of a key's value. The numbers are stored on disk, and must not change.
 type Kind uint8
 
 // The kinds of values.
@@ -17,8 +17,10 @@ const (
 	KindSet
 	KindZSet
 	KindStream
-	KindEtcd // see Tables
-	Kinds    // how many there are
+	// KindEtcd is a virtual etcd; see Tables.
+	KindEtcd
+	// Kinds is the number of kinds.
+	Kinds
 )
 
 var kindNames = [Kinds]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
@@ -31,52 +33,70 @@ func (k Kind) String() string {
 	return "unknown"
 }
 
-// Stored is a key as the cluster has it. The zero value is a key that does not exist.
+// Stored is the stored state of a key. The zero value is a key that does not exist.
 type Stored struct {
-	Version uint64 // 0 if the key does not exist
-	Expires int64  // unix ms, 0 for never
+	// Version is 0 if the key does not exist.
+	Version uint64
+	// Expires is the expiry in unix ms, or 0 if there is none.
+	Expires int64
 	Kind    Kind
-	Body    []byte // must not be changed
+	// Body is the encoded value. It must not be modified.
+	Body []byte
 }
 
-// Source reads keys from one state, in which none of them has expired.
+// Source reads keys from one state of the store. It never returns an expired key.
 type Source interface {
 	// Load returns a key. If the source does not have it yet, known is false.
 	Load(name []byte) (s Stored, known bool, err error)
 }
 
-// Space is the keys on which commands run.
+// Space caches the keys on which commands run, and buffers their changes.
 type Space struct {
-	source  Source
-	newID   func() uint64 // for collections with pages
-	now     int64
-	db      int             // in which names of keys are looked up
-	keys    map[string]*Key // by their stored names
-	order   []*Key          // by first use
-	unused  []Key           // memory for further ones
-	changed []*Key          // by the current program
-	missing []*Key          // by the current program
-	unread  []*Key          // by the current program, because it was exhausted
-	pages   int             // that the source had
-	err     error
+	source Source
+	// newID generates the IDs of values that have pages.
+	newID func() uint64
+	now   int64
+	// db is the selected database.
+	db int
+	// keys holds every key that has been accessed, by stored name.
+	keys map[string]*Key
+	// order lists the same keys in order of first access.
+	order []*Key
+	// unused holds preallocated keys.
+	unused []Key
+	// changed lists the keys that the current program has changed.
+	changed []*Key
+	// missing lists the keys that the current program needs and the source does not have yet.
+	missing []*Key
+	// unread lists the keys that the current program did not load because it had exhausted its limits.
+	unread []*Key
+	// pages counts the pages that were loaded from the source.
+	pages int
+	err   error
 
 	cost
 	allowance
-	unlimited bool // see LiftLimits
-	scattered bool // see ExpectScattered
+	// These options are set by LiftLimits, ExpectScattered and AllowLargeStrings.
+	unlimited bool
+	scattered bool
 
-	largeStrings bool            // see AllowLargeStrings
-	newTexts     map[uint64]bool // IDs of large strings that programs have made: the source has no pages of them
+	largeStrings bool
+	// newTexts holds the IDs of large strings that were created in this space. Their pages need not be loaded.
+	newTexts map[uint64]bool
 
-	guard  Guard                  // nil: all keys may be used
-	denied error                  // see Denied
-	allows func(name []byte) bool // nil unless the space is confined
+	// guard is nil if all keys may be used.
+	guard Guard
+	// denied is the first refusal in the current program.
+	denied error
+	// allows is set by Confine.
+	allows func(name []byte) bool
 
-	torn     bool   // see Torn
-	unlisted []byte // see Unlisted
+	// torn, unlisted and uncounted are returned by the methods of the same names.
+	torn     bool
+	unlisted []byte
 
 	published []Message
-	uncounted []Message // see Uncounted
+	uncounted []Message
 }
 
 // New returns a space of keys from a source. now is the time at which the commands run, in unix ms.
@@ -84,22 +104,24 @@ func New(source Source, now int64) *Space {
 	return &Space{source: source, newID: rand.Uint64, now: now, keys: make(map[string]*Key)}
 }
 
-// Expect makes room for so many keys at once. It must be called before the first one is used.
+// Expect preallocates memory for the given number of keys. It must be called before any key is accessed.
 func (s *Space) Expect(keys int) {
-	s.keys, s.order, s.unused = make(map[string]*Key, keys), make([]*Key, 0, keys), make([]Key, keys)
+	s.keys = make(map[string]*Key, keys)
+	s.order = make([]*Key, 0, keys)
+	s.unused = make([]Key, keys)
 }
 
-// DrawIDs makes the space draw random numbers from another source than package rand.
+// DrawIDs replaces the random source from which the space generates the IDs of values with pages.
 func (s *Space) DrawIDs(from func() uint64) { s.newID = from }
 
 // Now is the time at which the commands run, in unix ms.
 func (s *Space) Now() int64 { return s.now }
 
-// Err is the error of the source, if there was one. Then no results count.
+// Err returns the first error of the source. If it is not nil, all results are invalid.
 func (s *Space) Err() error { return s.err }
 
-// Missing are the stored names of keys that commands need and the source does not have yet. If there are any, no results
-// of the current program count.
+// Missing returns the stored names of the keys that commands need and the source does not have yet. If there are any,
+// the results of the current program are invalid.
 func (s *Space) Missing() [][]byte {
 	var names [][]byte
 	for _, k := range s.missing {
@@ -108,20 +130,19 @@ func (s *Space) Missing() [][]byte {
 	return names
 }
 
-// Guesses reports whether keys or numbers of receivers are missing, so that what commands reply is a guess.
+// Guesses reports whether keys or receiver counts are missing, so that the replies of commands are only speculative.
 func (s *Space) Guesses() bool { return len(s.missing)+len(s.uncounted) > 0 }
 
-// Torn reports whether a page of a collection was gone although its key had been read. Another client has changed
-// the collection meanwhile. No results of the current program count then, and the program must run again on keys
-// that are read anew.
+// Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
+// between the two reads. If so, the results are invalid, and the program must run again on freshly read keys.
 func (s *Space) Torn() bool { return s.torn }
 
-// Stopped reports whether the program should stop, because its results do not count.
+// Stopped reports whether the program should stop because its results are invalid.
 func (s *Space) Stopped() bool {
 	return s.err != nil || s.torn || s.TooMuch() || s.Short() || s.unlisted != nil || s.denied != nil
 }
 
-// Select chooses the database of the keys that are named from now on. At first it is 0.
+// Select sets the database in which Key looks up names. The default is 0.
 func (s *Space) Select(db int) { s.db = db }
 
 // Key returns a key, whether it exists or not. It reads nothing yet.
@@ -133,15 +154,17 @@ func (s *Space) KeyIn(db int, name []byte) *Key { return s.guarded(keyname.In(db
 // Database is the database that was selected.
 func (s *Space) Database() int { return s.db }
 
-// Stored returns the key with a stored name. It does not ask the guard, so it is not for commands.
+// Stored returns the key with the given stored name. It bypasses the guard, so commands must not use it.
 func (s *Space) Stored(name []byte) *Key {
 	k := s.keys[string(name)]
 	if k == nil {
 		if len(s.unused) == 0 {
 			s.unused = make([]Key, 1)
 		}
-		k, s.unused = &s.unused[0], s.unused[1:]
-		k.space, k.name = s, name
+		k = &s.unused[0]
+		s.unused = s.unused[1:]
+		k.space = s
+		k.name = name
 		s.keys[string(name)] = k
 		s.order = append(s.order, k)
 		s.built += keyBytes
@@ -149,15 +172,15 @@ func (s *Space) Stored(name []byte) *Key {
 	return k
 }
 
-// Read is a key, as it is stored, on which the results depend, with the version that it had. 0 means that it did not
+// Read holds the stored name and the version of a key on which the results depend. Version is 0 if the key did not
 // exist.
 type Read struct {
 	Key     []byte
 	Version uint64
-	// Page says that the key is a page of a collection. If pages were read after their collection's key, the version
-	// of that one stands for theirs.
+	// Page is true if the key is a page of a collection. If the page was read after the collection's key, it is enough
+	// to check the version of that key.
 	Page bool
-	// Presence says that the results only depend on whether the key exists.
+	// Presence is true if the results depend only on whether the key exists.
 	Presence bool
 }
 
@@ -174,57 +197,62 @@ func (s *Space) Reads() []Read {
 
 // Change is what a program has done to a key.
 type Change struct {
-	Key     []byte // as it is stored
+	// Key is the stored name.
+	Key     []byte
 	Deleted bool
-	// Expiry says that only the expiry has changed.
-	Expiry  bool
-	Expires int64 // unix ms, 0 for never
+	// Expiry is true if only the expiry has changed.
+	Expiry bool
+	// Expires is the new expiry in unix ms, or 0 if there is none.
+	Expires int64
 	Kind    Kind
 	Body    []byte
-	Page    bool // the key is a page of a collection or a receipt, not one that a program has named
-	Existed bool // the key was read, and was there
+	// Page is true if the key is internal: a page of a collection, or a receipt.
+	Page bool
+	// Existed is true if the key was read and existed before the change.
+	Existed bool
 
-	before []byte // the body that it replaces, if the key had the same kind
+	// before is the previous body, if the key had the same kind.
+	before []byte
 }
 
 // Changes returns what the program has changed so far, one change for each key.
 func (s *Space) Changes() []Change { return s.AppendChanges(nil) }
 
-// AppendChanges is Changes with memory of the caller.
+// AppendChanges is like Changes, but appends to the given slice.
 func (s *Space) AppendChanges(changes []Change) []Change {
 	for _, k := range s.changed {
-		if c, any := k.result(); any {
+		if c, ok := k.result(); ok {
 			changes = append(changes, c)
 		}
 	}
 	return changes
 }
 
-// Take ends a program. It returns its changes, and what it has published.
+// Take ends a program, and returns its changes and the messages that it has published.
 func (s *Space) Take() (changes []Change, published []Message) {
 	changes = s.Changes()
 	return changes, s.Keep()
 }
 
-// Keep ends a program like Take, but does not encode its collections again. It must follow Changes, with no change in
-// between.
+// Keep is like Take, for a caller that has just called Changes. It avoids encoding the collections again. No key may
+// change between the two calls.
 func (s *Space) Keep() (published []Message) {
 	published = s.published
 	for _, k := range s.changed {
-		_, any := k.since(k.before, k.changes == written, k.blind)
-		k.keep(any)
+		_, ok := k.since(k.before, k.changes == written, k.blind)
+		k.keep(ok)
 	}
 	s.reset()
 	return published
 }
 
-// Net returns what all programs together have changed whose changes were taken, one change for each key.
+// Net returns the combined changes of all programs that ended with Take or Keep, one change for each key.
 func (s *Space) Net() (changes []Change) {
 	for i, k := range s.order {
 		if !k.altered {
 			continue
 		}
-		if c, any := k.since(k.origin, k.rewritten, k.unseen); any {
+		if c, ok := k.since(k.origin, k.rewritten, k.originBlind); ok {
 			if changes == nil {
 				changes = make([]Change, 0, len(s.order)-i)
 			}
@@ -249,7 +277,13 @@ func (s *Space) reset() {
 	for _, k := range s.unread {
 		k.missing = false
 	}
-	s.settle()
-	s.changed, s.published, s.missing, s.unread, s.unlisted, s.torn = s.changed[:0], nil, nil, nil, nil, false
-	s.uncounted, s.denied = nil, nil
+	s.resetCost()
+	s.changed = s.changed[:0]
+	s.published = nil
+	s.missing = nil
+	s.unread = nil
+	s.unlisted = nil
+	s.torn = false
+	s.uncounted = nil
+	s.denied = nil
 }

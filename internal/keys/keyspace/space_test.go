@@ -147,7 +147,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 	count, size, last := 0, 0, ""
 	var visit func(n *node, level, from string) int
 	visit = func(n *node, level, from string) (depth int) {
-		for i, k := range n.kids {
+		for i, k := range n.children {
 			below := tree.pages.open(k.number)
 			if pages++; below.count() != k.count || below.len() == 0 {
 				t.Fatalf("a node has %d elements, its parent says %d", below.count(), k.count)
@@ -172,7 +172,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 		}
 		return depth
 	}
-	visit(tree.top, "", "")
+	visit(tree.root, "", "")
 	if count != tree.count || size != tree.bytes {
 		t.Fatalf("a tree has %d elements and %d bytes, and says %d and %d", count, size, tree.count, tree.bytes)
 	}

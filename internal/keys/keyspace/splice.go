@@ -2,18 +2,19 @@ package keyspace
 
 import "bytes"
 
-// spliceMin is the size from which it is worth looking for what has changed in a value.
+// spliceMin is the smallest value for which a splice is worth computing.
 const spliceMin = 512
 
-// IsSmallRemainder reports whether the change only takes something away, and leaves too little for a splice to pay.
+// IsSmallRemainder reports whether the change deletes an existing key, or shrinks its value to less than spliceMin.
 func (c *Change) IsSmallRemainder() bool {
 	return c.Existed && (c.Deleted || !c.Expiry && len(c.Body) < min(len(c.before), spliceMin))
 }
 
-// Splice says how the value before the program becomes the new one: cut bytes at from go, and insert comes
-// instead. It returns false if that is not worth it, or if there was no such value.
+// Splice describes the change as an edit of the previous value: replace cut bytes at the offset from with insert. It
+// returns false if there was no previous value, or if a splice would save too little.
 func (c *Change) Splice() (from, cut int, insert []byte, worth bool) {
-	shorter := len(c.Body) < len(c.before) // then it counts as a removal, for which there is always room
+	// Always splice a value that shrinks. The write then counts as a removal, which is never refused for lack of space.
+	shorter := len(c.Body) < len(c.before)
 	if len(c.before) == 0 || len(c.Body) < spliceMin && !shorter {
 		return 0, 0, nil, false
 	}
@@ -24,13 +25,13 @@ func (c *Change) Splice() (from, cut int, insert []byte, worth bool) {
 	return from, len(before) - end, insert, shorter || len(insert) < len(c.Body)/2
 }
 
-// compared is how many bytes are compared at once.
-const compared = 1 << 10
+// compareBytes is the chunk size in which values are compared.
+const compareBytes = 1 << 10
 
 func samePrefix(a, b []byte) (n int) {
 	most := min(len(a), len(b))
-	for n+compared <= most && bytes.Equal(a[n:n+compared], b[n:n+compared]) {
-		n += compared
+	for n+compareBytes <= most && bytes.Equal(a[n:n+compareBytes], b[n:n+compareBytes]) {
+		n += compareBytes
 	}
 	for n < most && a[n] == b[n] {
 		n++
@@ -40,8 +41,8 @@ func samePrefix(a, b []byte) (n int) {
 
 func sameSuffix(a, b []byte) (n int) {
 	most := min(len(a), len(b))
-	for n+compared <= most && bytes.Equal(a[len(a)-n-compared:len(a)-n], b[len(b)-n-compared:len(b)-n]) {
-		n += compared
+	for n+compareBytes <= most && bytes.Equal(a[len(a)-n-compareBytes:len(a)-n], b[len(b)-n-compareBytes:len(b)-n]) {
+		n += compareBytes
 	}
 	for n < most && a[len(a)-n-1] == b[len(b)-n-1] {
 		n++

@@ -17,26 +17,32 @@ import (
 //	groups                        each an item, see streamgroup.go
 //	blocks                        each: first ID, last ID, number of entries (uvarint), entries (an item)
 //
-// An entry in a block is its time minus that of the block's first ID, its number (both uvarint), and an item
-// with its fields and values, which are items. A new entry changes only the last block. Other blocks, and
-// groups that are not needed, are copied as they are. If there is too much for one record, the entries are in pages
-// instead, and the pages' head stands before all this.
+// An entry in a block is encoded as its time relative to the block's first ID, its sequence number (both uvarint), and
+// one item that contains its fields and values as nested items. Adding an entry changes only the last block. Other
+// blocks and unused groups are copied without being decoded. If the stream outgrows one record, a tree of pages
+// replaces the blocks, and the body begins with that tree's header.
 type Stream struct {
 	StreamCounters
-	key    *Key
-	groups []*Group // by name
-	large  *large   // nil if there are blocks instead
+	key *Key
+	// groups is sorted by name.
+	groups []*Group
+	// large holds the entries if they are stored in pages. Otherwise it is nil, and they are in blocks.
+	large  *large
 	blocks []block
 	length int
 
-	lastBlock [2]int // if there are pages: entries and bytes of the last block
+	// lastBlock holds the entry count and the size of the last block. It is used only if the stream has pages.
+	lastBlock [2]int
 }
 
-// StreamCounters is what a stream remembers of entries, even if they are gone.
+// StreamCounters is the metadata of a stream that outlives its entries.
 type StreamCounters struct {
-	LastID    EntryID // new entries have higher IDs
-	DeletedID EntryID // the highest ID that Delete has removed
-	Added     uint64  // how many entries were added
+	// LastID is the last ID that was assigned. New entries must have higher IDs.
+	LastID EntryID
+	// DeletedID is the highest ID that Delete has removed.
+	DeletedID EntryID
+	// Added is the number of entries that were ever added.
+	Added uint64
 }
 
 // Entry is an entry of a stream.
@@ -45,11 +51,12 @@ type Entry struct {
 	body []byte
 }
 
-// block is a part of a stream. It is never empty.
+// block is a run of consecutive entries. It is never empty.
 type block struct {
 	first, last EntryID
 	count       int
-	body        []byte // may be appended to, but not changed otherwise: entries point into it
+	// body is append-only, because decoded entries point into it.
+	body []byte
 }
 
 // A block that has reached one of these limits gets no more entries. Approximate trimming removes whole
@@ -59,7 +66,7 @@ const (
 	blockBytesMax   = 4096
 )
 
-// entryWork is about how much memory it takes to reply an entry, besides its text.
+// entryWork estimates the memory that an entry takes in a reply, excluding its fields and values.
 const entryWork = 256
 
 // Stream returns the key's value as a stream, an empty one if the key does not exist. The key must be a
@@ -67,12 +74,15 @@ const entryWork = 256
 func (k *Key) Stream() *Stream { return open(k, KindStream, decodeStream) }
 
 func decodeStream(k *Key, body []byte) *Stream {
-	s, r := &Stream{key: k}, reader{rest: body}
+	s := &Stream{key: k}
+	r := reader{rest: body}
 	if k.pages != 0 {
-		s.large = newHead(k, &r)
+		s.large = decodeHead(k, &r)
 		s.lastBlock = [2]int{int(r.number()), int(r.number())}
 	}
-	s.LastID, s.DeletedID, s.Added = r.id(0), r.id(0), r.number()
+	s.LastID = r.id(0)
+	s.DeletedID = r.id(0)
+	s.Added = r.number()
 	for n := r.number(); n > 0 && !r.failed; n-- {
 		if g := newStoredGroup(s, r.item()); g != nil {
 			s.groups = append(s.groups, g)
@@ -86,7 +96,8 @@ func decodeStream(k *Key, body []byte) *Stream {
 		if r.failed || n == 0 || n > uint64(len(b.body)) || b.first.Compare(last) <= 0 || b.last.Compare(b.first) < 0 {
 			break
 		}
-		b.count, last = int(n), b.last
+		b.count = int(n)
+		last = b.last
 		s.blocks = append(s.blocks, b)
 		s.length += b.count
 	}
@@ -131,7 +142,7 @@ func (s *Stream) Len() int {
 	return s.length
 }
 
-// Blocks is the number of parts in which the entries are stored.
+// Blocks returns the number of blocks. It is an estimate if the stream has pages.
 func (s *Stream) Blocks() int {
 	if s.large != nil {
 		return (s.Len() + blockEntriesMax - 1) / blockEntriesMax
@@ -167,7 +178,7 @@ func (s *Stream) SetCounters(c StreamCounters) {
 	s.StreamCounters = c
 }
 
-// Add adds an entry, whose ID must be above LastID. fields are names and values in turn.
+// Add adds an entry, whose ID must be above LastID. fields holds alternating names and values.
 func (s *Stream) Add(id EntryID, fields [][]byte) {
 	s.key.touch()
 	var body []byte
@@ -191,11 +202,11 @@ func (s *Stream) Add(id EntryID, fields [][]byte) {
 // Delete removes an entry. It reports whether there was one.
 func (s *Stream) Delete(id EntryID) bool {
 	if s.large != nil {
-		there := s.entries().delete(id)
-		if there && id.Compare(s.DeletedID) > 0 {
+		exists := s.entries().delete(id)
+		if exists && id.Compare(s.DeletedID) > 0 {
 			s.DeletedID = id
 		}
-		return there
+		return exists
 	}
 	i := s.seek(id)
 	if i == len(s.blocks) {
@@ -213,7 +224,7 @@ func (s *Stream) Delete(id EntryID) bool {
 	return true
 }
 
-// replace puts what is left of a block in its place.
+// replace replaces block i with rest, or removes it if rest is empty.
 func (s *Stream) replace(i int, rest block) {
 	s.length += rest.count - s.blocks[i].count
 	if rest.count == 0 {
@@ -223,8 +234,8 @@ func (s *Stream) replace(i int, rest block) {
 	s.blocks[i] = rest
 }
 
-// Trim removes the n oldest entries. With whole it removes only whole blocks, and stops before it has removed
-// more than limit, if limit is not 0. It returns how many it has removed.
+// Trim removes up to n of the oldest entries, and returns how many it removed. If whole is true, it removes only whole
+// blocks, and at most limit entries, where 0 means unlimited.
 func (s *Stream) Trim(n int, whole bool, limit int) (removed int) {
 	if s.large != nil {
 		return s.trim(n, whole, limit)
@@ -244,7 +255,10 @@ func (s *Stream) Trim(n int, whole bool, limit int) (removed int) {
 	s.blocks = slices.Delete(s.blocks, 0, drop)
 	s.length -= removed
 	if left := n - removed; !whole && left > 0 && len(s.blocks) > 0 {
-		s.replace(0, s.blocks[0].without(func(Entry) bool { left--; return left >= 0 }))
+		s.replace(0, s.blocks[0].without(func(Entry) bool {
+			left--
+			return left >= 0
+		}))
 		removed = n
 	}
 	return removed
@@ -269,25 +283,28 @@ func (s *Stream) Before(id EntryID) (n int) {
 	return n
 }
 
-// seek is where the first block is that ends with id or later; the number of blocks if there is none.
+// seek returns the index of the first block whose last ID is at least id, or len(s.blocks) if there is none.
 func (s *Stream) seek(id EntryID) int {
 	return sort.Search(len(s.blocks), func(i int) bool { return s.blocks[i].last.Compare(id) >= 0 })
 }
 
 // Has reports whether an entry exists.
 func (s *Stream) Has(id EntryID) bool {
-	_, there := s.Get(id)
-	return there
+	_, exists := s.Get(id)
+	return exists
 }
 
 // Get returns an entry.
-func (s *Stream) Get(id EntryID) (found Entry, there bool) {
-	s.Each(id, id, false, func(e Entry) bool { found, there = e, true; return false })
-	return found, there
+func (s *Stream) Get(id EntryID) (found Entry, exists bool) {
+	s.Each(id, id, false, func(e Entry) bool {
+		found, exists = e, true
+		return false
+	})
+	return found, exists
 }
 
-// Each visits the entries between two IDs, which are included, or backwards, until visit returns false.
-// visit must not add or remove entries. If the program has read too much, Each stops.
+// Each visits the entries in the ID range [from, to], in either direction, until visit returns false or the program is
+// stopped. visit must not add or remove entries.
 func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) {
 	if s.large != nil {
 		s.entries().visit(from, to, backwards, func(e Entry) bool {
@@ -296,7 +313,8 @@ func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) 
 		})
 		return
 	}
-	i, step := s.seek(from), 1
+	i := s.seek(from)
+	step := 1
 	if backwards {
 		step = -1
 		i = s.seek(to)
@@ -335,7 +353,8 @@ func (b *block) add(e Entry) {
 }
 
 func (b *block) entries() []Entry {
-	entries, r := make([]Entry, 0, min(b.count, blockEntriesMax)), reader{rest: b.body}
+	entries := make([]Entry, 0, min(b.count, blockEntriesMax))
+	r := reader{rest: b.body}
 	for len(r.rest) > 0 {
 		e := Entry{r.id(b.first.Time), r.item()}
 		if r.failed {
@@ -346,7 +365,7 @@ func (b *block) entries() []Entry {
 	return entries
 }
 
-// without returns a copy of the block without some entries.
+// without returns a copy of the block without the entries for which drop returns true.
 func (b *block) without(drop func(Entry) bool) (rest block) {
 	for _, e := range b.entries() {
 		if !drop(e) {
@@ -356,7 +375,7 @@ func (b *block) without(drop func(Entry) bool) (rest block) {
 	return rest
 }
 
-// Fields returns the names and values of the entry in turn.
+// Fields returns the entry's alternating names and values.
 func (e Entry) Fields() (fields [][]byte) {
 	for r := (reader{rest: e.body}); len(r.rest) > 0 && !r.failed; {
 		fields = append(fields, r.item())

@@ -6,38 +6,48 @@ import (
 	"slices"
 )
 
-// Group is a group of consumers that share the entries of a stream. Only methods change it. It is valid
-// until the program ends.
+// Group is a consumer group of a stream. It must be changed only through its methods, and is valid until the program
+// ends.
 //
 // Stored as:
 //
 //	name               item
 //	last ID            delivered so far, as two uvarint
 //	entries read + 1   uvarint, 0 if unknown
-//	consumers          their number (uvarint); then of each its name (item), its number in the group, when it was
-//	                   seen, and how many entries are pending for it (uvarint)
+//	consumers          count (uvarint); for each, the name (item), and then its number, the time when it was
+//	                   last seen, and its count of pending entries (uvarint)
 //	pending entries    a tree, see pending.go
 type Group struct {
-	Name      []byte
-	LastID    EntryID     // new entries are those behind it
-	Read      int64       // how many entries of the stream were delivered, -1 if unknown
-	Consumers []*Consumer // by name
+	Name []byte
+	// LastID is the ID of the last entry that was delivered to the group.
+	LastID EntryID
+	// Read is the number of entries that were delivered, or -1 if it is unknown.
+	Read int64
+	// Consumers is sorted by name.
+	Consumers []*Consumer
 
-	stream   *Stream
-	pending  *tree
-	numbered map[uint64]*Consumer // by number; nil until it is needed
-	unused   uint64               // a number that no consumer has, and no higher one either
-	stored   []byte               // nil after a change
-	opened   bool                 // the fields have the content of stored, not only the name
+	stream  *Stream
+	pending *tree
+	// numbered indexes Consumers by number. It is built on first use.
+	numbered map[uint64]*Consumer
+	// nextNumber is greater than the number of every consumer.
+	nextNumber uint64
+	// stored is the encoded group. A change resets it to nil.
+	stored []byte
+	// opened is true once the group has been decoded. Until then, only Name is valid.
+	opened bool
 }
 
 // Consumer is a member of a group.
 type Consumer struct {
-	Name    []byte
-	Seen    int64 // unix ms
-	Pending int   // how many entries are pending for it
+	Name []byte
+	// Seen is when the consumer was last active, in unix ms.
+	Seen int64
+	// Pending is the number of entries that are pending for the consumer.
+	Pending int
 
-	number uint64 // stands for it in pending entries
+	// number identifies the consumer in stored pending entries.
+	number uint64
 }
 
 func newStoredGroup(s *Stream, stored []byte) *Group {
@@ -48,7 +58,7 @@ func newStoredGroup(s *Stream, stored []byte) *Group {
 	return &Group{Name: name, stream: s, stored: stored}
 }
 
-// open decodes the group if that was not needed before.
+// open decodes the group on first use.
 func (g *Group) open() *Group {
 	if g.opened {
 		return g
@@ -56,10 +66,12 @@ func (g *Group) open() *Group {
 	g.opened = true
 	r := reader{rest: g.stored}
 	r.item()
-	g.LastID, g.Read = r.id(0), int64(r.number())-1
+	g.LastID = r.id(0)
+	g.Read = int64(r.number()) - 1
 	for n := r.number(); n > 0 && !r.failed; n-- {
 		c := &Consumer{Name: r.item(), number: r.number(), Seen: int64(r.number()), Pending: int(r.number())}
-		g.Consumers, g.unused = append(g.Consumers, c), max(g.unused, c.number+1)
+		g.Consumers = append(g.Consumers, c)
+		g.nextNumber = max(g.nextNumber, c.number+1)
 	}
 	g.pending = decodeTree(g.stream.pages(), &r)
 	return g
@@ -69,7 +81,7 @@ func (g *Group) encoded() []byte {
 	if g.stored != nil {
 		return g.stored
 	}
-	b := appendItem(make([]byte, 0, 64+len(g.Name)+32*len(g.Consumers)+g.pending.top.bytes), g.Name)
+	b := appendItem(make([]byte, 0, 64+len(g.Name)+32*len(g.Consumers)+g.pending.root.bytes), g.Name)
 	b = binary.AppendUvarint(appendID(b, g.LastID, 0), uint64(g.Read+1))
 	b = binary.AppendUvarint(b, uint64(len(g.Consumers)))
 	for _, c := range g.Consumers {
@@ -85,7 +97,7 @@ func (g *Group) touch() {
 	g.stream.key.touch()
 }
 
-// Groups returns the groups by name.
+// Groups returns all groups, sorted by name.
 func (s *Stream) Groups() []*Group {
 	for _, g := range s.groups {
 		g.open()
@@ -99,38 +111,39 @@ func (s *Stream) findGroup(name []byte) (int, bool) {
 
 // Group returns a group, nil if it does not exist.
 func (s *Stream) Group(name []byte) *Group {
-	if i, there := s.findGroup(name); there {
+	if i, exists := s.findGroup(name); exists {
 		return s.groups[i].open()
 	}
 	return nil
 }
 
-// AddGroup adds a group and keeps its name. It reports whether the group is new.
+// AddGroup adds a group unless it exists, and reports whether it is new. It retains name.
 func (s *Stream) AddGroup(name []byte, last EntryID, read int64) bool {
-	i, there := s.findGroup(name)
-	if !there {
+	i, exists := s.findGroup(name)
+	if !exists {
 		s.key.touch()
 		g := &Group{Name: name, LastID: last, Read: read, stream: s, pending: newTree(s.pages()), opened: true}
 		s.groups = slices.Insert(s.groups, i, g)
 	}
-	return !there
+	return !exists
 }
 
 // RemoveGroup removes a group. It reports whether there was one.
 func (s *Stream) RemoveGroup(name []byte) bool {
-	i, there := s.findGroup(name)
-	if there {
+	i, exists := s.findGroup(name)
+	if exists {
 		s.key.touch()
 		s.groups[i].open().pending.clear()
 		s.groups = slices.Delete(s.groups, i, i+1)
 	}
-	return there
+	return exists
 }
 
-// Move sets up to where entries were delivered, and how many that are.
+// Move sets the group's last delivered ID and its count of delivered entries.
 func (g *Group) Move(last EntryID, read int64) {
 	g.touch()
-	g.LastID, g.Read = last, read
+	g.LastID = last
+	g.Read = read
 }
 
 func (g *Group) findConsumer(name []byte) (int, bool) {
@@ -139,28 +152,29 @@ func (g *Group) findConsumer(name []byte) (int, bool) {
 
 // Consumer returns a consumer, nil if it does not exist.
 func (g *Group) Consumer(name []byte) *Consumer {
-	if i, there := g.findConsumer(name); there {
+	if i, exists := g.findConsumer(name); exists {
 		return g.Consumers[i]
 	}
 	return nil
 }
 
-// AddConsumer returns a consumer. If it does not exist, AddConsumer adds it and keeps its name.
+// AddConsumer returns the named consumer, creating it if necessary. It retains name.
 func (g *Group) AddConsumer(name []byte) *Consumer {
-	i, there := g.findConsumer(name)
-	if !there {
+	i, exists := g.findConsumer(name)
+	if !exists {
 		g.touch()
-		g.Consumers = slices.Insert(g.Consumers, i, &Consumer{Name: name, Seen: g.stream.key.space.now, number: g.unused})
-		g.unused++
+		g.Consumers = slices.Insert(g.Consumers, i, &Consumer{Name: name, Seen: g.stream.key.space.now, number: g.nextNumber})
+		g.nextNumber++
 		g.numbered = nil
 	}
 	return g.Consumers[i]
 }
 
-// seenEvery is how often a consumer that gets nothing is noted, in ms. To note it, the stream must be stored.
+// seenEvery is the minimum interval, in ms, between updates of Seen for a consumer that polls without getting entries.
+// Each update is a write of the stream.
 const seenEvery = 10_000
 
-// See notes that a consumer has asked for entries.
+// See records that a consumer has asked for entries.
 func (g *Group) See(c *Consumer) {
 	if now := g.stream.key.space.now; now-c.Seen >= seenEvery {
 		g.touch()
@@ -170,15 +184,19 @@ func (g *Group) See(c *Consumer) {
 
 // RemoveConsumer removes a consumer. It returns how many entries were pending for it.
 func (g *Group) RemoveConsumer(name []byte) (pending int) {
-	i, there := g.findConsumer(name)
-	if !there {
+	i, exists := g.findConsumer(name)
+	if !exists {
 		return 0
 	}
 	g.touch()
 	c := g.Consumers[i]
 	var keys [][]byte
-	g.Each(c, EntryID{}, func(p Pending) bool { keys = append(keys, idKey(p.ID)); return true })
+	g.Each(c, EntryID{}, func(p Pending) bool {
+		keys = append(keys, idKey(p.ID))
+		return true
+	})
 	g.pending.removeAll(keys)
-	g.Consumers, g.numbered = slices.Delete(g.Consumers, i, i+1), nil
+	g.Consumers = slices.Delete(g.Consumers, i, i+1)
+	g.numbered = nil
 	return c.Pending
 }

@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// EntryID is the ID of a stream's entry: a time in unix ms, and a number among the entries of that time.
+// EntryID is the ID of a stream entry: a time in unix ms, and a sequence number within that millisecond.
 type EntryID struct{ Time, Number uint64 }
 
 // MaxEntryID is the highest ID.
@@ -42,12 +42,12 @@ func (a EntryID) String() string {
 	return string(strconv.AppendUint(b, a.Number, 10))
 }
 
-// appendID appends an ID whose time is stored relative to another one.
+// appendID appends an ID, with its time encoded relative to since.
 func appendID(to []byte, id EntryID, since uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(to, id.Time-since), id.Number)
 }
 
-// reader reads the parts of a stream one after another. After the first malformed one it returns zeros.
+// reader decodes the fields of a stored value in sequence. After the first malformed field it returns zero values.
 type reader struct {
 	rest   []byte
 	failed bool
@@ -56,7 +56,8 @@ type reader struct {
 func (r *reader) number() uint64 {
 	n, size := binary.Uvarint(r.rest)
 	if size <= 0 {
-		r.rest, r.failed = nil, true
+		r.rest = nil
+		r.failed = true
 		return 0
 	}
 	r.rest = r.rest[size:]
@@ -70,6 +71,7 @@ func (r *reader) id(since uint64) EntryID {
 
 func (r *reader) item() []byte {
 	item, rest, ok := nextItem(r.rest)
-	r.rest, r.failed = rest, r.failed || !ok
+	r.rest = rest
+	r.failed = r.failed || !ok
 	return item
 }

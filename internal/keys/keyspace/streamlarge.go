@@ -2,7 +2,7 @@ package keyspace
 
 import "encoding/binary"
 
-// entries are the entries of a stream that has pages, in a tree by their IDs.
+// entries holds the entries of a stream that has pages, in a tree that is keyed by ID.
 type entries struct{ *tree }
 
 const idBytes = 16
@@ -11,10 +11,10 @@ func idKey(id EntryID) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 0, idBytes), id.Time), id.Number)
 }
 
-// What stands before an entry's body: whether a block begins with it. Approximate trimming stops only there.
+// The first byte of a stored entry says whether it begins a block. Approximate trimming stops only at such entries.
 var withinBlock, beginsBlock = []byte{0}, []byte{1}
 
-// id is what idKey has made a key of.
+// id decodes a key that idKey has made.
 func (e element) id() EntryID {
 	if len(e.key) != idBytes {
 		return EntryID{}
@@ -46,8 +46,8 @@ func (s entries) add(e Entry, begins bool) {
 }
 
 func (s entries) delete(id EntryID) bool {
-	at, there := s.find(idKey(id))
-	if !there {
+	at, exists := s.find(idKey(id))
+	if !exists {
 		return false
 	}
 	e, _ := at.element()
@@ -56,7 +56,8 @@ func (s entries) delete(id EntryID) bool {
 	if !e.begins() {
 		return true
 	}
-	at = s.at(rank) // now the block begins with the next entry
+	// The deleted entry began a block, so move that mark to the next entry.
+	at = s.at(rank)
 	if next, more := at.element(); more && !next.begins() {
 		s.replace(at, append(beginsBlock[:1:1], next.value[min(1, len(next.value)):]...))
 	}
@@ -68,7 +69,7 @@ func (s entries) before(id EntryID) int {
 	return s.rank(at)
 }
 
-// trim is Trim if the entries are in pages.
+// trim implements Trim for a stream that has pages.
 func (s *Stream) trim(n int, whole bool, limit int) int {
 	n = min(n, s.Len())
 	if whole {
@@ -102,7 +103,7 @@ func (s entries) visit(from, to EntryID, backwards bool, visit func(Entry) bool)
 	})
 }
 
-// pages are the stream's pages, or stand for them as long as there are none.
+// pages returns the stream's pages, or a placeholder that allocates none if the stream is still small.
 func (s *Stream) pages() *pages {
 	if s.large != nil {
 		return s.large.pages
@@ -110,10 +111,9 @@ func (s *Stream) pages() *pages {
 	return &pages{owner: s.key}
 }
 
-// grow moves the entries, and those that are pending in groups, to pages, if they have become too many for the key's
-// record.
+// grow moves the entries and the groups' pending entries to pages if they no longer fit in the key's record.
 func (s *Stream) grow() {
-	if s.large != nil || !s.key.hasPages() || s.recordBytes() <= packedMax {
+	if s.large != nil || !s.key.canHavePages() || s.recordBytes() <= packedMax {
 		return
 	}
 	s.large = newLarge(s.key)
@@ -123,10 +123,11 @@ func (s *Stream) grow() {
 		}
 		s.lastBlock = [2]int{s.blocks[i].count, len(s.blocks[i].body)}
 	}
-	s.blocks, s.length = nil, 0
+	s.blocks = nil
+	s.length = 0
 	for _, g := range s.Groups() {
 		g.touch()
-		pending := g.pending.top.elements
+		pending := g.pending.root.elements
 		g.pending = newTree(s.large.pages)
 		for _, e := range pending {
 			g.pending.push(e)
@@ -134,7 +135,7 @@ func (s *Stream) grow() {
 	}
 }
 
-// recordBytes is about how much grow can move.
+// recordBytes estimates how many bytes of the key's record grow could move to pages.
 func (s *Stream) recordBytes() (size int) {
 	for i := range s.blocks {
 		size += len(s.blocks[i].body)
@@ -155,7 +156,8 @@ func (s *Stream) addLarge(e Entry) {
 		s.lastBlock = [2]int{}
 	}
 	s.lastBlock[0]++
-	s.lastBlock[1] += itemBytes(e.body) + 2 // about what its ID takes in a block
+	// An ID takes about 2 bytes in a block.
+	s.lastBlock[1] += itemBytes(e.body) + 2
 	s.entries().add(e, begins)
 }
 
@@ -171,7 +173,10 @@ func (s *Stream) size() int {
 
 func (s *Stream) copyTo(to *Key) {
 	copied := to.Stream()
-	s.Each(EntryID{}, MaxEntryID, false, func(e Entry) bool { copied.Add(e.ID, e.Fields()); return true })
+	s.Each(EntryID{}, MaxEntryID, false, func(e Entry) bool {
+		copied.Add(e.ID, e.Fields())
+		return true
+	})
 	copied.SetCounters(s.StreamCounters)
 	for _, g := range s.Groups() {
 		copied.RestoreGroup(g.Value())

@@ -5,11 +5,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// text is a large string, see package largestring. Its pages are keys of their own, as those of collections.
+// text is a large string; see package largestring. Its pages are separate keys, like those of collections.
 type text struct {
 	key  *Key
 	head largestring.Head
-	all  []byte // the whole string, if it was needed and has not changed since
+	// all caches the whole string until the next write.
+	all []byte
 }
 
 func (t *text) encode() []byte { return t.head.Encode() }
@@ -18,16 +19,17 @@ func (t *text) gone() bool { return false }
 
 func (t *text) size() int { return t.head.Bytes }
 
-// copyTo copies the pages that there are.
+// copyTo copies the string to another key, skipping pages that are all zeros.
 func (t *text) copyTo(to *Key) {
 	if !to.mayBeLarge(t.head.Bytes) {
 		to.SetBytes(t.bytes(), 0)
 		return
 	}
 	copied := to.makeText(nil)
-	copied.head.Bytes, copied.head.PageBytes = t.head.Bytes, t.head.PageBytes
+	copied.head.Bytes = t.head.Bytes
+	copied.head.PageBytes = t.head.PageBytes
 	for n := range t.head.Pages() {
-		if t.asksEnough() {
+		if t.shouldStop() {
 			return
 		}
 		if page := t.page(uint32(n)).pageBody(); len(page) > 0 {
@@ -36,13 +38,13 @@ func (t *text) copyTo(to *Key) {
 	}
 }
 
-// asksEnough reports whether to stop reading pages, because the program has to run again anyway.
-func (t *text) asksEnough() bool {
-	return t.key.space.Stopped() || len(t.key.space.missing) >= pagesAsked
+// shouldStop reports whether to stop reading pages, because the program has to run again anyway.
+func (t *text) shouldStop() bool {
+	return t.key.space.Stopped() || len(t.key.space.missing) >= missingTextPagesMax
 }
 
-// pagesAsked is how many pages that are missing a string asks for at once.
-const pagesAsked = 4096
+// missingTextPagesMax is how many missing pages of a string a program may request in one run.
+const missingTextPagesMax = 4096
 
 func (t *text) page(number uint32) *Key {
 	k := (&pages{owner: t.key, id: t.head.ID}).key(number)
@@ -55,15 +57,17 @@ func (t *text) bytes() []byte {
 	if t.all != nil {
 		return t.all
 	}
-	t.key.space.built += t.head.Bytes // zeros have no pages, so nothing else counts them
+	// Charge the full length here, because pages of zeros are not stored and cost nothing to load.
+	t.key.space.built += t.head.Bytes
 	b := t.read(0, t.head.Bytes)
-	if len(t.key.space.missing) == 0 && !t.key.space.Stopped() { // otherwise pages may be missing
+	// Cache the result only if no page can be missing from it.
+	if len(t.key.space.missing) == 0 && !t.key.space.Stopped() {
 		t.all = b
 	}
 	return b
 }
 
-// part is the string from one byte up to and without another.
+// part returns the bytes in [from, to).
 func (t *text) part(from, to int) []byte {
 	if t.all != nil {
 		return t.all[from:to:to]
@@ -72,7 +76,8 @@ func (t *text) part(from, to int) []byte {
 	return t.read(from, to)
 }
 
-// read returns nothing instead of a long part, if the program is exhausted.
+// read assembles the bytes in [from, to) from pages. If the range is long and the program is exhausted, it returns an
+// empty slice.
 func (t *text) read(from, to int) []byte {
 	if to-from > t.head.PageBytes+8 && t.key.space.Exhausted() {
 		return []byte{}
@@ -80,7 +85,7 @@ func (t *text) read(from, to int) []byte {
 	b := make([]byte, to-from)
 	rest := b
 	for s := range t.head.Spans(from, to) {
-		if t.asksEnough() {
+		if t.shouldStop() {
 			break
 		}
 		if page := t.page(s.Page).pageBody(); s.From < len(page) {
@@ -91,10 +96,11 @@ func (t *text) read(from, to int) []byte {
 	return b
 }
 
-// write overwrites a part of the string. The string becomes longer if it ends before the part does.
+// write overwrites the string at an offset, extending it if necessary.
 func (t *text) write(at int, part []byte) {
 	t.key.touch()
-	t.head.Bytes, t.all = max(t.head.Bytes, at+len(part)), nil
+	t.head.Bytes = max(t.head.Bytes, at+len(part))
+	t.all = nil
 	for s := range t.head.Spans(at, at+len(part)) {
 		page := t.page(s.Page)
 		if n := s.To - s.From; n == t.head.PageBytes {
@@ -106,7 +112,7 @@ func (t *text) write(at int, part []byte) {
 	}
 }
 
-// pageBody is the content of a page of a string. It is empty if there is none, because then it has only zeros.
+// pageBody returns the content of a string's page. A page of zeros is not stored, so its content is empty.
 func (k *Key) pageBody() []byte {
 	k.load()
 	return k.body
@@ -114,7 +120,7 @@ func (k *Key) pageBody() []byte {
 
 func (k *Key) setPage(body []byte) {
 	k.change(written)
-	k.state = state{there: true, kind: KindText, body: body}
+	k.state = state{exists: true, kind: KindText, body: body}
 	k.space.work += len(body)
 }
 
@@ -131,15 +137,15 @@ func (k *Key) InPages() bool { return k.pages != 0 && k.kind == String }
 
 // mayBeLarge reports whether a string of that size gets pages.
 func (k *Key) mayBeLarge(size int) bool {
-	return k.space.largeStrings && largestring.Has(size) && k.hasPages()
+	return k.space.largeStrings && largestring.Has(size) && k.canHavePages()
 }
 
-// makeText makes the key, which is a string or does not exist, a large string with a value.
+// makeText sets the key to a large string with the given value. The key must be a string or absent.
 func (k *Key) makeText(value []byte) *text {
 	expires := k.Expires()
 	k.change(written)
 	t := &text{key: k, head: largestring.New(k.space.newID()|1, len(value))}
-	k.state = state{there: true, pages: t.head.ID, expires: expires}
+	k.state = state{exists: true, pages: t.head.ID, expires: expires}
 	k.value = t
 	if k.space.newTexts == nil {
 		k.space.newTexts = make(map[uint64]bool)
@@ -154,18 +160,19 @@ func (k *Key) makeText(value []byte) *text {
 	return t
 }
 
-// AllowLargeStrings lets strings, and elements of collections, be large from now on. The group that stores them must have level 3.
+// AllowLargeStrings enables pages for large strings and large elements of collections. The group that stores them must
+// have at least feature level 3.
 func (s *Space) AllowLargeStrings() { s.largeStrings = true }
 
-// BytesMax is how long a string can be under the key.
+// BytesMax returns the maximum length of a string that this key can hold.
 func (k *Key) BytesMax() int {
-	if k.space.largeStrings && k.hasPages() {
+	if k.space.largeStrings && k.canHavePages() {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax
 }
 
-// Part is a string from one byte up to and without another, as far as the string has them.
+// Part returns the bytes of a string in [from, to), truncated at the end of the string.
 func (k *Key) Part(from, to int) []byte {
 	to = min(to, k.Size())
 	if from >= to {
@@ -177,8 +184,8 @@ func (k *Key) Part(from, to int) []byte {
 	return k.Bytes()[from:to]
 }
 
-// Overwrite writes a part of a string, from a position on. If the string ends before that, zeros follow it. The key must be
-// a string or absent, and keeps its expiry.
+// Overwrite writes part at an offset of a string, padding a shorter string with zeros. The key must be a string or
+// absent. It keeps its expiry.
 func (k *Key) Overwrite(at int, part []byte) {
 	size := max(k.Size(), at+len(part))
 	switch {

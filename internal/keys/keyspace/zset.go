@@ -10,15 +10,19 @@ import (
 	"sort"
 )
 
-// ZSet is the value of a sorted set: members in the order of their scores, and then of their names.
+// ZSet is the value of a sorted set. Members are ordered by score, and then by name.
 type ZSet struct {
-	key    *Key
-	large  *large     // nil if all members are in the key's record; then only key and large are used
-	leaves [][]scored // one after another they are in order; none is empty
+	key *Key
+	// large holds the members if they are stored in pages. In that case the fields below are unused.
+	large *large
+	// leaves holds the members in order, split into non-empty chunks.
+	leaves [][]scored
 	len    int
-	scores map[string]float64 // nil until lookups pay for it
-	looked int                // members that lookups have passed
-	bytes  int
+	// scores maps each member to its score. It is built lazily; see indexAfter.
+	scores map[string]float64
+	// scanned counts the members that linear searches have visited.
+	scanned int
+	bytes   int
 }
 
 type scored struct {
@@ -81,14 +85,17 @@ func (z *ZSet) copyTo(to *Key) {
 	if z.large.copyPages(to) {
 		return
 	}
-	z.Each(0, false, func(member []byte, score float64) bool { to.ZSet().Put(member, score); return !z.key.space.Stopped() })
+	z.Each(0, false, func(member []byte, score float64) bool {
+		to.ZSet().Put(member, score)
+		return !z.key.space.Stopped()
+	})
 }
 
 func (z *ZSet) ranking() ranking { return ranking{z.large} }
 
-// grow moves the members to pages, if they have become too many for the key's record.
+// grow moves the members to pages if they no longer fit in the key's record.
 func (z *ZSet) grow() {
-	if z.bytes <= packedMax || !z.key.hasPages() {
+	if z.bytes <= packedMax || !z.key.canHavePages() {
 		return
 	}
 	z.large = newLarge(z.key)
@@ -97,7 +104,10 @@ func (z *ZSet) grow() {
 			z.ranking().insert(m)
 		}
 	}
-	z.leaves, z.scores, z.bytes, z.len = nil, nil, 0, 0
+	z.leaves = nil
+	z.scores = nil
+	z.bytes = 0
+	z.len = 0
 }
 
 func (m scored) compare(with scored) int {
@@ -113,18 +123,18 @@ func (z *ZSet) Len() int {
 }
 
 // Score returns the score of a member.
-func (z *ZSet) Score(member []byte) (score float64, there bool) {
+func (z *ZSet) Score(member []byte) (score float64, exists bool) {
 	if z.large != nil {
 		return z.ranking().score(member)
 	}
-	if z.scores == nil && z.looked > indexAfter*z.len {
+	if z.scores == nil && z.scanned > indexAfter*z.len {
 		z.index()
 	}
 	if z.scores != nil {
-		score, there = z.scores[string(member)]
-		return score, there
+		score, exists = z.scores[string(member)]
+		return score, exists
 	}
-	z.looked += z.len
+	z.scanned += z.len
 	for _, leaf := range z.leaves {
 		for _, m := range leaf {
 			if string(m.member) == string(member) {
@@ -144,31 +154,31 @@ func (z *ZSet) index() {
 	}
 }
 
-// Put sets the score of a member and keeps the slice. The score must be a number. It reports whether the
-// member is new.
+// Put sets the score of a member, and reports whether the member is new. It retains member. The score must not be NaN.
 func (z *ZSet) Put(member []byte, score float64) (added bool) {
-	old, there := z.Score(member)
-	if there && old == score {
+	old, exists := z.Score(member)
+	if exists && old == score {
 		return false
 	}
 	if score == 0 {
-		score = 0 // not -0, which is equal
+		// Normalize -0 to 0.
+		score = 0
 	}
 	z.key.touch()
-	if there {
+	if exists {
 		z.drop(scored{old, member})
 	}
 	z.insert(scored{score, member})
 	if z.scores != nil {
 		z.scores[string(member)] = score
 	}
-	return !there
+	return !exists
 }
 
 // Remove removes a member. It reports whether there was one.
 func (z *ZSet) Remove(member []byte) bool {
-	score, there := z.Score(member)
-	if !there {
+	score, exists := z.Score(member)
+	if !exists {
 		return false
 	}
 	z.key.touch()
@@ -180,7 +190,7 @@ func (z *ZSet) Remove(member []byte) bool {
 	return true
 }
 
-// RemoveSpan removes n members from a rank on, which must exist.
+// RemoveSpan removes n members, starting at rank. They must exist.
 func (z *ZSet) RemoveSpan(rank, n int) {
 	switch {
 	case n <= 0:
@@ -237,7 +247,7 @@ func (z *ZSet) drop(m scored) {
 	}
 }
 
-// find returns the place of a member, or where it would be inserted: a leaf, and the index there.
+// find returns the leaf and the index where m is or would be inserted.
 func (z *ZSet) find(m scored) (leaf, i int) {
 	return z.seek(func(other scored) bool { return other.compare(m) < 0 })
 }
@@ -250,7 +260,7 @@ func (z *ZSet) seek(before func(scored) bool) (leaf, i int) {
 	return leaf, i
 }
 
-// rank is the rank of a place.
+// rank returns the rank of member i of a leaf.
 func (z *ZSet) rank(leaf, i int) int {
 	for _, l := range z.leaves[:leaf] {
 		i += len(l)
@@ -258,7 +268,7 @@ func (z *ZSet) rank(leaf, i int) int {
 	return i
 }
 
-// locate returns the place of a rank, which must exist.
+// locate returns the leaf and the index of a rank, which must exist.
 func (z *ZSet) locate(rank int) (leaf, i int) {
 	for rank >= len(z.leaves[leaf]) {
 		rank -= len(z.leaves[leaf])
@@ -267,10 +277,10 @@ func (z *ZSet) locate(rank int) (leaf, i int) {
 	return leaf, rank
 }
 
-// Rank is the place of a member, from 0, in ascending order.
-func (z *ZSet) Rank(member []byte) (rank int, there bool) {
-	score, there := z.Score(member)
-	if !there {
+// Rank returns the zero-based rank of a member in ascending order.
+func (z *ZSet) Rank(member []byte) (rank int, exists bool) {
+	score, exists := z.Score(member)
+	if !exists {
 		return 0, false
 	}
 	return z.Seek(func(other []byte, s float64) bool { return scored{s, other}.compare(scored{score, member}) < 0 }), true
@@ -286,8 +296,8 @@ func (z *ZSet) At(rank int) (member []byte, score float64) {
 	return z.leaves[leaf][i].member, z.leaves[leaf][i].score
 }
 
-// Seek is the lowest rank whose member is not before a place, as before tells; Len if all are. before
-// must be true up to a member, and false from there on.
+// Seek returns the rank of the first member for which before returns false, or Len() if there is none. It is a binary
+// search, so before must also return false for all later members.
 func (z *ZSet) Seek(before func(member []byte, score float64) bool) (rank int) {
 	each := func(m scored) bool { return before(m.member, m.score) }
 	if z.large != nil {
@@ -296,8 +306,8 @@ func (z *ZSet) Seek(before func(member []byte, score float64) bool) (rank int) {
 	return z.rank(z.seek(each))
 }
 
-// Each visits the members from a rank on, or backwards, until visit returns false. visit must not change
-// the set.
+// Each visits the members in either direction, starting at rank, until visit returns false. visit must not change the
+// set.
 func (z *ZSet) Each(rank int, backwards bool, visit func(member []byte, score float64) bool) {
 	if rank < 0 || rank >= z.Len() {
 		return
@@ -337,7 +347,10 @@ func (z *ZSet) Scan(cursor uint64, count int, visit func(member []byte, score fl
 // Sample is like Hash.Sample.
 func (z *ZSet) Sample(rng *rand.Rand, n int, visit func(member []byte, score float64)) {
 	if z.large != nil {
-		z.large.first.sample(rng, n, func(e element) { m := scoredOf(e.key); visit(m.member, m.score) })
+		z.large.first.sample(rng, n, func(e element) {
+			m := scoredOf(e.key)
+			visit(m.member, m.score)
+		})
 		return
 	}
 	all := slices.Concat(z.leaves...)
