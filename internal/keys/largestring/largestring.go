@@ -1,12 +1,12 @@
-// Package largestring defines how strings are stored that are too large for one record.
+// Package largestring defines the storage format of strings that are too large for one record.
 //
-// The record of the key has a [Head]. The bytes are in pages: records of their own, whose names are in package keyname.
-// Page n has the bytes from n*PageBytes on, without zeros at its end. So a page with only zeros is not stored, and
-// SETBIT far behind the end of a string costs one page.
+// The key's record holds a [Head]. The bytes are in pages, which are separate records named by package keyname. Page n
+// holds the bytes starting at n*PageBytes, without trailing zeros. A page of only zeros is not stored, so a SETBIT far
+// beyond the end of a string costs one page.
 //
-//	head   ID of the pages 8 (big-endian) | bytes of the string uv | bytes of a page uv
+//	head   ID of the pages (8 bytes, big-endian) | string length (uvarint) | page size (uvarint)
 //
-// The state machine reads and writes large strings for plain operations, and package keyspace for Redis commands.
+// The format is used by the state machine for plain operations, and by package keyspace for Redis commands.
 package largestring
 
 import (
@@ -22,17 +22,17 @@ var (
 	pageBytes = 8 << 10
 )
 
-// pageBytesMax is more than a page ever has. Only a damaged head could say more.
+// pageBytesMax bounds the page size. A head with a larger one is damaged.
 const pageBytesMax = 1 << 20
 
-// SmallPages makes small strings have pages, until restore is called. It is for tests.
+// SmallPages lowers the size threshold and the page size until restore is called. It is for tests.
 func SmallPages(small, page int) (restore func()) {
 	smallBefore, pageBefore := smallMax, pageBytes
 	smallMax, pageBytes = small, page
 	return func() { smallMax, pageBytes = smallBefore, pageBefore }
 }
 
-// Has reports whether a string of that size is a large one when it is written.
+// Has reports whether a string of the given size is written in pages.
 func Has(size int) bool { return size > smallMax }
 
 // Type is the type of a large string's record.
@@ -40,12 +40,14 @@ const Type = 0x40
 
 // Head is the value of a large string's record.
 type Head struct {
-	ID        uint64 // of the pages; the key's other values have other IDs
-	Bytes     int    // of the string
+	// ID identifies the string's pages. It is unique among the values that the key has held.
+	ID uint64
+	// Bytes is the length of the string.
+	Bytes     int
 	PageBytes int
 }
 
-// New returns the head of a new string. Without pages, the string has only zeros.
+// New returns the head of a new string, which reads as zeros until its pages are written.
 func New(id uint64, size int) Head { return Head{ID: id, Bytes: size, PageBytes: pageBytes} }
 
 // Encode returns the value of the key's record.
@@ -54,12 +56,13 @@ func (h Head) Encode() []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(h.Bytes)), uint64(h.PageBytes))
 }
 
-// Decode reads what Encode returned. If that is damaged, the string is empty.
+// Decode decodes what Encode returned. If b is damaged, it returns the head of an empty string.
 func Decode(b []byte) Head {
 	if len(b) < 8 {
 		return New(0, 0)
 	}
-	id, b := binary.BigEndian.Uint64(b), b[8:]
+	id := binary.BigEndian.Uint64(b)
+	b = b[8:]
 	size, n := binary.Uvarint(b)
 	page, m := binary.Uvarint(b[max(n, 0):])
 	if n <= 0 || m <= 0 || size > limits.StringBytesMax || page == 0 || page > pageBytesMax {
@@ -68,16 +71,16 @@ func Decode(b []byte) Head {
 	return Head{ID: id, Bytes: int(size), PageBytes: int(page)}
 }
 
-// Pages is how many pages the string can have.
+// Pages returns the number of pages, including those that are not stored.
 func (h Head) Pages() int { return (h.Bytes + h.PageBytes - 1) / h.PageBytes }
 
-// PagePart is a part of a page: the bytes From (inclusive) to To (exclusive).
+// PagePart is the byte range [From, To) of a page.
 type PagePart struct {
 	Page     uint32
 	From, To int
 }
 
-// Spans returns the parts of pages that hold the bytes from (inclusive) to to (exclusive) of the string.
+// Spans returns the parts of pages that hold the byte range [from, to) of the string.
 func (h Head) Spans(from, to int) iter.Seq[PagePart] {
 	return func(yield func(PagePart) bool) {
 		for from < to {
@@ -98,7 +101,7 @@ func (h Head) Put(whole []byte, page uint32, stored []byte) {
 	}
 }
 
-// Overwrite returns a copy of a page in which by replaces the bytes from at on.
+// Overwrite returns a trimmed copy of page, with new bytes written at the given offset.
 func Overwrite(page []byte, at int, by []byte) []byte {
 	b := make([]byte, max(len(page), at+len(by)))
 	copy(b, page)
