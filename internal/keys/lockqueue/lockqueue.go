@@ -12,11 +12,12 @@ const (
 	idBytes    = 26
 	idAlphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 
-	afterTagged   = "/lock/"
-	afterUntagged = ".lock/" // It differs, so that the names "a" and "a{a}" have different keys.
+	afterTagged = "/lock/"
+	// afterUntagged differs from afterTagged, so that the names "a" and "a{a}" have different keys.
+	afterUntagged = ".lock/"
 )
 
-// Prefix returns how the keys of a lock begin. It returns false if the name has braces that form no tag.
+// Prefix returns the common prefix of a lock's keys. It returns false if braces in the name prevent a valid hash tag.
 func Prefix(name string) (prefix string, valid bool) {
 	if hasTag(name) {
 		return name + afterTagged, true
@@ -33,12 +34,13 @@ func hasTag(name string) bool {
 // NewKey returns the key for a new place.
 func NewKey(prefix string) string { return prefix + rand.Text()[:idBytes] }
 
-// IsPlace reports whether a key and its value have the form of a place of any lock.
+// IsPlace reports whether a key and its value look like a place in the queue of some lock.
 func IsPlace(key string, value []byte) bool {
 	prefix := key[:max(len(key)-idBytes, 0)]
 	name, found := strings.CutSuffix(prefix, afterTagged)
 	if !found {
-		if name, found = strings.CutSuffix(prefix, "}"+afterUntagged); !found {
+		name, found = strings.CutSuffix(prefix, "}"+afterUntagged)
+		if !found {
 			return false
 		}
 		name = name[:len(name)/2]
@@ -48,7 +50,7 @@ func IsPlace(key string, value []byte) bool {
 	return valid && decoded && want == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
 }
 
-// Place is a holder or a waiter.
+// Place is the entry of a holder or a waiter in a lock's queue.
 type Place struct {
 	Token uint64
 	// Claimed is true if the owner has learned that it holds the lock.
@@ -78,11 +80,11 @@ func decode(stored []byte) (p Place, valid bool) {
 	return Place{Token: token, Claimed: len(number) == 1 || number[0] != '0', Value: value}, true
 }
 
-// Front is a token before which there is no place. So a Search for it finds the first one.
+// Front is the lowest possible token. A Search with Before set to Front finds the first place.
 const Front = 1
 
-// Search finds the place just before a token. If there is none, it finds the first place. The result is the same if
-// parts of a queue are searched, and then their results.
+// Search finds the place with the highest token below Before. If there is none, it finds the first place. It can run in
+// stages: searching the results for parts of a queue gives the same place as searching the whole queue.
 type Search struct {
 	// PrefixBytes is the length of the lock's prefix.
 	PrefixBytes int
@@ -91,8 +93,8 @@ type Search struct {
 	Found Place
 }
 
-// Offer takes a key with the lock's prefix, and reports whether it is the best place so far. It ignores other keys,
-// such as those of a lock whose name begins with that prefix.
+// Offer considers a key that has the lock's prefix, and reports whether it is the best place so far. It ignores keys
+// that are not places of this lock, such as those of another lock whose name begins with the prefix.
 func (s *Search) Offer(keyBytes int, value []byte, version uint64) (best bool) {
 	p, valid := decode(value)
 	p.Token = cmp.Or(p.Token, version)
