@@ -3,15 +3,15 @@
 //
 // # Changes
 //
-// A map travels whole, or as a change of a map that the receiver has. A change is a map from which the shards,
-// groups, nodes and users that are the same were left out. It passes through [Encode] like any other, so every other
-// field travels whole, and a new one needs no code for changes.
+// A map is sent either in full, or as a change to a map that the receiver already has. A change is a map without the
+// unchanged shards, groups, nodes and users. It goes through [Encode] like a full map, so all other fields are always
+// sent, and a new field needs no extra code for changes.
 //
-// A digest names the map of the receiver. It covers exactly what a change may leave out. The revision would not do:
-// a node may have two maps of one revision, because it keeps the higher generation of each shard. Only senders
-// compute digests, and receivers repeat them. So a release may compute them differently, at the price of one whole map.
+// A digest identifies the receiver's map. It covers exactly the parts that a change may omit. The revision is not
+// enough: a node keeps the higher generation of each shard, so two maps with the same revision can differ. Only senders
+// compute digests, and receivers echo them. So a new release may compute them differently, at the cost of sending one
+// full map.
 //
-// A sender has a [History]. A receiver has a [Version], and gets the next one from [Version.Next]. It gets a whole
-// map if it has none, if the sender never had its map, or if it is behind by more than 1,024 maps or half of the
-// elements.
+// A sender keeps a [History]. A receiver keeps a [Version], and updates it with [Version.Next]. It is sent a full map
+// if it has none, if the sender never had its map, or if it is behind by more than 1,024 maps or half of the elements.
 package mapcodec

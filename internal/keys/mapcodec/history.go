@@ -16,18 +16,23 @@ import (
 // stepsMax is how many maps a receiver may have missed and still get a change.
 const stepsMax = 1024
 
-// History has a sender's latest map, and knows what differs from the maps before. It keeps none of these. The zero
-// value is ready to use. It is not safe for concurrent use.
+// History holds a sender's latest map, and records which elements changed in recent maps. It does not keep the earlier
+// maps. The zero value is ready to use. It is not safe for concurrent use.
 type History struct {
-	latest   *shardmap.Map
-	sum      uint64 // of the hashes of all shards, groups and nodes in latest
-	steps    []step // the oldest first
-	elements int    // that the steps name; at most half of those in latest, because a whole map is no dearer then
+	latest *shardmap.Map
+	// sum is the sum of the hashes of all shards, groups and nodes in latest.
+	sum uint64
+	// steps is ordered from oldest to newest.
+	steps []step
+	// elements counts the shards, groups and nodes in steps. It is at most half the number in latest, because a larger
+	// change would be no cheaper than a full map.
+	elements int
 }
 
-// step names what differs between a map and the next one.
+// step lists the elements that differ between a map and the next one.
 type step struct {
-	from   uint64 // the digest of the earlier map
+	// from is the digest of the earlier map.
+	from   uint64
 	shards []uint32
 	groups []raft.GroupID
 	nodes  []raft.NodeID
@@ -69,7 +74,7 @@ func (h *History) Add(m *shardmap.Map) {
 	}
 }
 
-// compare returns what differs between two maps, and changes the sum accordingly.
+// compare returns the differences between two maps, and updates h.sum.
 func (h *History) compare(old, m *shardmap.Map) (s step) {
 	s.users = old.Access.Revision != m.Access.Revision
 	s.groups = groups.compare(old.Groups, m.Groups, &h.sum)
@@ -90,15 +95,15 @@ func (h *History) compare(old, m *shardmap.Map) (s step) {
 	return s
 }
 
-// Update is a map, or a change, that is ready to be encoded. It does not refer to its history.
+// Update is a full map or a change that is ready to be encoded. It stays valid when the History changes.
 type Update struct {
 	m      *shardmap.Map
 	digest uint64
 	change *flotillav1.MapChange
 }
 
-// Since returns the latest map for a receiver that has the map with a digest: as a change if the history reaches
-// back so far, otherwise whole. nil stands for a receiver that does not understand changes.
+// Since returns the update for a receiver whose map has the given digest. It is a change if the history reaches back
+// that far, and otherwise the full map. digest is nil if the receiver does not support changes.
 func (h *History) Since(digest *uint64) Update {
 	if digest == nil || h.latest == nil {
 		return Update{m: h.latest}
@@ -117,18 +122,19 @@ func (h *History) Since(digest *uint64) Update {
 	return u
 }
 
-// Encode returns the update as a protobuf message. The history must have had a map.
+// Encode returns the update as a protobuf message. The update must come from a non-empty History.
 func (u Update) Encode(withUsers bool) *flotillav1.ShardMap {
 	encode := Encode
 	if withUsers {
 		encode = EncodeForNodes
 	}
 	w := encode(u.m)
-	w.Digest, w.Change = u.digest, u.change
+	w.Digest = u.digest
+	w.Change = u.change
 	return w
 }
 
-// part returns the latest map with only the shards, groups and nodes that some steps name.
+// part returns the latest map, reduced to the shards, groups and nodes that the steps have changed.
 func (h *History) part(steps []step, base uint64) (*shardmap.Map, *flotillav1.MapChange) {
 	var all step
 	for _, s := range steps {
@@ -164,10 +170,10 @@ func hashShard(shard int, a shardmap.Assignment) uint64 {
 	return xxhash.Sum64(b[:])
 }
 
-// hashMessage hashes what is sent of an element, so that a node with the config group and a node without it have
-// the same digest.
+// hashMessage hashes the wire form of an element, so that nodes compute the same digest whether or not they have a
+// replica of the config group.
 func hashMessage(kind byte, m proto.Message) uint64 {
-	// An error means text that is not UTF-8. Such a map cannot be sent either.
+	// Marshaling fails only for invalid UTF-8, and such a map cannot be sent anyway.
 	b, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte{kind}, m)
 	return xxhash.Sum64(b)
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// list compares and changes the groups or the nodes of maps. Both are ascending by ID.
+// list computes and applies differences between the groups, or the nodes, of two maps. Its methods take slices that are
+// sorted by ID.
 type list[E any, ID ~uint64] struct {
 	id    func(E) ID
 	equal func(a, b E) bool
@@ -28,7 +29,8 @@ var nodes = list[shardmap.Node, raft.NodeID]{
 }
 
 func sameGroup(a, b shardmap.Group) bool {
-	_ = struct { // does not compile if a group gets a field that is not compared here
+	// This conversion stops compiling if Group gains a field, which must then be compared below.
+	_ = struct {
 		ID        raft.GroupID
 		Members   []shardmap.Member
 		Preferred raft.NodeID
@@ -37,17 +39,19 @@ func sameGroup(a, b shardmap.Group) bool {
 	return a.ID == b.ID && slices.Equal(a.Members, b.Members) && a.Preferred == b.Preferred && a.Epoch == b.Epoch
 }
 
-// compare returns the IDs of the elements that are new, differ or are gone. It changes a sum of the hashes in old to
-// that of those in now.
+// compare returns the IDs of the elements that were added, changed or removed. It also updates *sum, the sum of the
+// elements' hashes.
 func (l list[E, ID]) compare(old, now []E, sum *uint64) (ids []ID) {
 	for len(old) > 0 || len(now) > 0 {
 		switch {
 		case len(now) == 0 || len(old) > 0 && l.id(old[0]) < l.id(now[0]):
 			*sum -= l.hash(old[0])
-			ids, old = append(ids, l.id(old[0])), old[1:]
+			ids = append(ids, l.id(old[0]))
+			old = old[1:]
 		case len(old) == 0 || l.id(now[0]) < l.id(old[0]):
 			*sum += l.hash(now[0])
-			ids, now = append(ids, l.id(now[0])), now[1:]
+			ids = append(ids, l.id(now[0]))
+			now = now[1:]
 		default:
 			if !l.equal(old[0], now[0]) {
 				*sum += l.hash(now[0]) - l.hash(old[0])
@@ -59,7 +63,7 @@ func (l list[E, ID]) compare(old, now []E, sum *uint64) (ids []ID) {
 	return ids
 }
 
-// pick returns the elements with some IDs, and the IDs that none has.
+// pick returns the elements with the given IDs, and the IDs that were not found.
 func (l list[E, ID]) pick(all []E, ids []ID) (found []E, missing []uint64) {
 	for _, id := range ids {
 		if i, ok := slices.BinarySearchFunc(all, id, func(e E, id ID) int { return cmp.Compare(l.id(e), id) }); ok {
@@ -79,9 +83,11 @@ func (l list[E, ID]) apply(base, changed []E, removed []uint64) []E {
 	removed = slices.Sorted(slices.Values(removed))
 	all := make([]E, 0, len(base)+len(changed))
 	for _, e := range base {
-		id, replaced := l.id(e), false
+		id := l.id(e)
+		replaced := false
 		for ; len(changed) > 0 && l.id(changed[0]) <= id; changed = changed[1:] {
-			all, replaced = append(all, changed[0]), l.id(changed[0]) == id
+			all = append(all, changed[0])
+			replaced = l.id(changed[0]) == id
 		}
 		if _, gone := slices.BinarySearch(removed, uint64(id)); !gone && !replaced {
 			all = append(all, e)

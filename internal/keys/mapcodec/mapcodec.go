@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// EncodeForNodes is Encode with the users, which clients must not get.
+// EncodeForNodes is like Encode, but includes the users. The result must not be sent to clients.
 func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	w := Encode(m)
 	if a := &m.Access; a.Revision != 0 {
@@ -33,7 +33,8 @@ func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
 		w.Shards[i] = &assignments[i]
-		w.Shards[i].Group, w.Shards[i].Generation = uint64(a.Group), uint64(a.Generation)
+		w.Shards[i].Group = uint64(a.Group)
+		w.Shards[i].Generation = uint64(a.Generation)
 	}
 	for _, g := range m.Groups {
 		w.Groups = append(w.Groups, encodeGroup(g))
@@ -44,9 +45,8 @@ func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	return w
 }
 
-// Decode returns the map in w. It refuses a change, and a map that names no cluster or has an
-// impossible number of shards. Groups and nodes come back sorted by ID, even if
-// the sender did not sort them.
+// Decode decodes a full map. It returns an error if w is only a change, has no cluster ID, or has an invalid number of
+// shards. It sorts groups and nodes by ID.
 func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	if w.GetClusterId() == "" {
 		return nil, fmt.Errorf("shard map of revision %d has no cluster ID", w.GetRevision())
@@ -60,10 +60,10 @@ func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	return decode(w), nil
 }
 
-// millisecondsMax is the most that a time.Duration holds.
+// millisecondsMax is the largest number of milliseconds that fits in a time.Duration.
 const millisecondsMax = math.MaxInt64 / uint64(time.Millisecond)
 
-// decode returns what w has, be it a whole map or a change.
+// decode converts a full map or a change without validating it.
 func decode(w *flotillav1.ShardMap) *shardmap.Map {
 	m := &shardmap.Map{
 		ClusterID: w.GetClusterId(),
@@ -115,8 +115,8 @@ func decodeNode(w *flotillav1.Node) shardmap.Node {
 		Addr: w.GetAddr(), GossipAddr: w.GetGossipAddr(), RespAddr: w.GetRespAddr(), HTTPAddr: w.GetHttpAddr(), OnProbation: w.GetOnProbation()}
 }
 
-// decodeNodeState takes an unknown state for NodeUp: a newer server may send
-// one, and the node must stay reachable.
+// decodeNodeState parses a node's state. It treats an unknown state as NodeUp, because a newer server may send one, and
+// the node must stay reachable.
 func decodeNodeState(word string) shardmap.NodeState {
 	for s := shardmap.NodeUp; s <= shardmap.NodeRemoved; s++ {
 		if s.String() == word {

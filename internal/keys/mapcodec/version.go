@@ -10,11 +10,13 @@ import (
 
 // Version is a map with its digest. The zero value stands for no map.
 type Version struct {
-	Map    *shardmap.Map
-	Digest uint64 // 0: the sender told none
+	Map *shardmap.Map
+	// Digest is 0 if the sender did not provide one.
+	Digest uint64
 }
 
-// Next returns the map in w, which is whole or a change of v. It shares with v what has not changed.
+// Next returns the version that results from w, which is either a full map or a change to v. The result shares
+// unchanged parts with v.
 func (v Version) Next(w *flotillav1.ShardMap) (Version, error) {
 	change := w.GetChange()
 	if change == nil {
