@@ -1,10 +1,10 @@
 package reply
 
-// looseMax is how many elements a Builder keeps as they are.
-const looseMax = 256
+// unpackedMax is the number of elements above which a Builder packs them.
+const unpackedMax = 256
 
-// Builder makes an aggregate of any length. A Reply takes 112 bytes, however little it says. So if there are many
-// elements, the builder encodes them as they come, and the aggregate is packed.
+// Builder builds an aggregate reply of any length. Every Reply takes 112 bytes, however small its content. So if there
+// are many elements, the builder encodes them as they are added, and produces a packed aggregate.
 type Builder struct {
 	elems  []Reply
 	packed []byte
@@ -14,20 +14,21 @@ type Builder struct {
 // Add adds an element.
 func (b *Builder) Add(r Reply) {
 	b.n++
-	if b.n <= looseMax {
+	if b.n <= unpackedMax {
 		b.elems = append(b.elems, r)
 		return
 	}
 	for i := range b.elems {
 		b.packed = b.elems[i].Append(b.packed)
 	}
-	b.elems, b.packed = nil, r.Append(b.packed)
+	b.elems = nil
+	b.packed = r.Append(b.packed)
 }
 
 // Len is the number of elements.
 func (b *Builder) Len() int { return b.n }
 
-// Reply returns the aggregate. kind must be one that has Elems.
+// Reply returns the aggregate. kind must be a kind that uses Reply.Elems, such as KindArray.
 func (b *Builder) Reply(kind Kind) Reply {
 	if b.packed == nil {
 		return Reply{Kind: kind, Elems: b.elems}
@@ -35,11 +36,12 @@ func (b *Builder) Reply(kind Kind) Reply {
 	return Reply{Kind: kind, N: int64(b.n), Data: b.packed}
 }
 
-// Elements returns the elements of an aggregate, also if it is packed.
+// Elements returns the elements of an aggregate, decoding them if it is packed.
 func (r *Reply) Elements() []Reply {
 	if r.Data == nil {
 		return r.Elems
 	}
-	elems, _, _ := decodeElements(r.Data, int(r.N), 0) // a Builder has encoded them
+	// Decoding cannot fail, because a Builder has encoded the data.
+	elems, _, _ := decodeElements(r.Data, int(r.N), 0)
 	return elems
 }

@@ -7,16 +7,17 @@ import (
 	"math/bits"
 )
 
-// Encoding of a reply, in the log and between nodes:
+// In the log and between nodes, a reply is encoded as one byte for its kind, followed by the field that the kind uses:
 //
-//	kind  1
-//	then  N as a signed varint, Float in 8 bytes, or a length (uvarint) and the bytes of Text or Data.
-//	      List: its length, then for each element its length plus one, and its bytes; 0 is a null.
-//	      Elems: their number, then each.
+//	N            a signed varint
+//	Float        8 bytes
+//	Text, Data   the length (uvarint), then the bytes
+//	List         the count, then for each element its length plus one and its bytes; 0 encodes a null
+//	Elems        the count, then each element
 //
-// What follows a kind never changes. A newer kind is an error to an older release.
+// The encoding of a kind must never change. A release rejects kinds that it does not know.
 
-// ErrMalformed means that bytes are not a reply.
+// ErrMalformed is returned for bytes that are not a valid encoded reply.
 var ErrMalformed = errors.New("a reply is malformed")
 
 // depthMax limits how deep replies may be nested.
@@ -72,7 +73,8 @@ func (r *Reply) EncodedBytes() int {
 	case KindNull, KindNullArray:
 		return 1
 	}
-	n := 1 + numberBytes(uint64(r.N)+uint64(len(r.List)+len(r.Elems))) + len(r.Data) // it has one of the three
+	// An aggregate uses only one of N, List and Elems, so their sum is its element count.
+	n := 1 + numberBytes(uint64(r.N)+uint64(len(r.List)+len(r.Elems))) + len(r.Data)
 	for _, b := range r.List {
 		n += numberBytes(uint64(len(b))+1) + len(b)
 	}
@@ -125,7 +127,7 @@ func decodeElements(b []byte, n, depth int) (elems []Reply, rest []byte, err err
 	return elems, b, nil
 }
 
-// skip returns what follows an encoded reply.
+// skip validates the first encoded reply in b, and returns the bytes after it.
 func skip(b []byte, depth int) (rest []byte, err error) {
 	r, n, b, err := decodeHead(b, depth)
 	for ; n > 0 && err == nil; n-- {
@@ -144,12 +146,13 @@ func (k Kind) hasElems() bool {
 	return k == KindArray || k == KindMap || k == KindSet || k == KindPairs || k == KindPairMap
 }
 
-// decodeHead reads a reply without its elements, of which n follow.
+// decodeHead decodes a reply without its elements. n is the number of elements that follow.
 func decodeHead(b []byte, depth int) (r Reply, n int, rest []byte, err error) {
 	if len(b) == 0 || Kind(b[0]) >= kinds || depth > depthMax {
 		return r, 0, nil, ErrMalformed
 	}
-	r.Kind, b = Kind(b[0]), b[1:]
+	r.Kind = Kind(b[0])
+	b = b[1:]
 	switch r.Kind {
 	case KindNull, KindNullArray:
 		return r, 0, b, nil
@@ -168,10 +171,12 @@ func decodeHead(b []byte, depth int) (r Reply, n int, rest []byte, err error) {
 		return r, 0, b[8:], nil
 	}
 	length, size := binary.Uvarint(b)
-	if size <= 0 || length > uint64(len(b)-size) { // each element takes at least one byte
+	// This also bounds element counts, because each element takes at least one byte.
+	if size <= 0 || length > uint64(len(b)-size) {
 		return r, 0, nil, ErrMalformed
 	}
-	n, b = int(length), b[size:]
+	n = int(length)
+	b = b[size:]
 	switch r.Kind {
 	case KindStatus, KindError, KindText, KindVerbatim, KindBigNumber, KindDecimal:
 		r.Text = string(b[:n])
@@ -189,7 +194,8 @@ func decodeItem(b []byte) (item, rest []byte, err error) {
 	if size <= 0 || length > uint64(len(b)-size)+1 {
 		return nil, nil, ErrMalformed
 	}
-	if b = b[size:]; length == 0 {
+	b = b[size:]
+	if length == 0 {
 		return nil, b, nil
 	}
 	return b[: length-1 : length-1], b[length-1:], nil

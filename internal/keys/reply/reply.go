@@ -1,6 +1,6 @@
-// Package reply is what commands answer to Redis clients, whatever version of the protocol they
-// speak. The Redis port writes replies to sockets, scripts turn them into Lua values, and the log
-// keeps those of writes for clients that ask again.
+// Package reply represents the replies of Redis commands, independently of the protocol version. The Redis port writes
+// replies to sockets, scripts convert them to Lua values, and the log stores the replies of writes for clients that
+// retry.
 package reply
 
 import (
@@ -13,35 +13,55 @@ type Kind uint8
 
 // The kinds of replies. Stored replies contain them, so their numbers must not change.
 const (
-	KindStatus    Kind = iota // +Text
-	KindError                 // -Text
-	KindInt                   // :N
-	KindBulk                  // Data
-	KindText                  // Text as a bulk string
-	KindVerbatim              // Text; in RESP 3 a verbatim string "txt:"
-	KindNull                  // $-1, in RESP 3 _
-	KindNullArray             // *-1, in RESP 3 _
-	KindBulks                 // array of List; a nil element is a null
-	KindArray                 // array of Elems
-	KindMap                   // Elems are keys and values in turn; in RESP 2 a flat array
-	KindSet                   // Elems; in RESP 2 an array
-	KindDouble                // Float; in RESP 2 a bulk string
-	KindPairs                 // Elems are two values in turn; in RESP 2 a flat array, in RESP 3 an array of pairs
-	KindPairMap               // Elems are keys and values in turn; in RESP 2 an array of pairs, in RESP 3 a map
-	KindBool                  // N is 1 or 0; in RESP 2 an integer
-	KindBigNumber             // Text, a number of any size; in RESP 2 a bulk string
-	KindBulkMap               // map of List, keys and values in turn; in RESP 2 a flat array
-	KindBulkSet               // set of List; in RESP 2 an array
-	KindDecimal               // Text, a floating-point number with these digits; in RESP 2 a bulk string
+	// KindStatus is a simple string in Text.
+	KindStatus Kind = iota
+	// KindError is an error in Text.
+	KindError
+	// KindInt is an integer in N.
+	KindInt
+	// KindBulk is a bulk string in Data.
+	KindBulk
+	// KindText is a bulk string in Text.
+	KindText
+	// KindVerbatim is a verbatim string in Text, with the format "txt". RESP 2 uses a bulk string.
+	KindVerbatim
+	// KindNull is a null, which RESP 2 writes as $-1.
+	KindNull
+	// KindNullArray is a null, which RESP 2 writes as *-1.
+	KindNullArray
+	// KindBulks is an array of the bulk strings in List. A nil element is a null.
+	KindBulks
+	// KindArray is an array of Elems.
+	KindArray
+	// KindMap is a map with alternating keys and values in Elems. RESP 2 uses a flat array.
+	KindMap
+	// KindSet is a set of Elems. RESP 2 uses an array.
+	KindSet
+	// KindDouble is a number in Float. RESP 2 uses a bulk string.
+	KindDouble
+	// KindPairs is an array of pairs, flattened into Elems. RESP 2 uses a flat array.
+	KindPairs
+	// KindPairMap is like KindMap, but RESP 2 uses an array of pairs.
+	KindPairMap
+	// KindBool is a boolean, stored as 1 or 0 in N. RESP 2 uses an integer.
+	KindBool
+	// KindBigNumber is an integer of any size in Text. RESP 2 uses a bulk string.
+	KindBigNumber
+	// KindBulkMap is like KindMap, with bulk strings in List.
+	KindBulkMap
+	// KindBulkSet is like KindSet, with bulk strings in List.
+	KindBulkSet
+	// KindDecimal is a formatted floating-point number in Text. RESP 2 uses a bulk string.
+	KindDecimal
 	kinds
 )
 
-// KindEncoded says that Data is an encoded reply. It is written without being decoded as a whole.
+// KindEncoded means that Data is an encoded reply. A Writer decodes it piece by piece.
 const KindEncoded Kind = 255
 
 // Reply is a reply or a part of one. It does not depend on the version of the protocol.
 //
-// An aggregate that a [Builder] has packed has no Elems, but N encoded elements in Data.
+// In an aggregate that a [Builder] has packed, Elems is nil and Data holds N encoded elements.
 type Reply struct {
 	Kind  Kind
 	N     int64
@@ -58,11 +78,13 @@ func Status(s string) Reply { return Reply{Kind: KindStatus, Text: s} }
 // OK is the status OK.
 func OK() Reply { return Status("OK") }
 
-// Errors that redis-server does not give begin with a word of their own, because phpredis returns false for those that
-// begin with ERR, without an exception.
+// Errors that Redis itself never returns have their own codes. If they began with ERR, phpredis would silently return
+// false instead of throwing an exception.
 const (
-	Unsupported = "UNSUPPORTED "            // begins the refusal of what would be allowed in Redis, mostly for its size
-	Internal    = "INTERNAL internal error" // begins an error that should never happen
+	// Unsupported is the prefix of errors for requests that Redis would accept, mostly because of size limits.
+	Unsupported = "UNSUPPORTED "
+	// Internal is the prefix of errors that should never happen.
+	Internal = "INTERNAL internal error"
 )
 
 // Error is an error line. It begins with a code, such as ERR.
@@ -71,7 +93,7 @@ func Error(s string) Reply { return Reply{Kind: KindError, Text: s} }
 // Int is an integer.
 func Int(n int64) Reply { return Reply{Kind: KindInt, N: n} }
 
-// Bool is 1 or 0.
+// Bool is the integer 1 or 0.
 func Bool(b bool) Reply {
 	if b {
 		return Int(1)
@@ -82,16 +104,16 @@ func Bool(b bool) Reply {
 // Double is a floating-point number.
 func Double(f float64) Reply { return Reply{Kind: KindDouble, Float: f} }
 
-// Decimal is a floating-point number that has more or fewer digits than Double writes.
+// Decimal is a floating-point number that the caller has formatted, with a different precision than Double.
 func Decimal(digits string) Reply { return Reply{Kind: KindDecimal, Text: digits} }
 
 // Text is a bulk string.
 func Text(s string) Reply { return Reply{Kind: KindText, Text: s} }
 
-// Verbatim is text for people.
+// Verbatim is a verbatim string, which clients display without quoting.
 func Verbatim(s string) Reply { return Reply{Kind: KindVerbatim, Text: s} }
 
-// Bulk is a bulk string. It keeps b.
+// Bulk is a bulk string. It retains b.
 func Bulk(b []byte) Reply { return Reply{Kind: KindBulk, Data: b} }
 
 // Null stands for a string that does not exist.
@@ -103,7 +125,7 @@ func NullArray() Reply { return Reply{Kind: KindNullArray} }
 // Bulks is an array of bulk strings. A nil element is a null.
 func Bulks(list [][]byte) Reply { return Reply{Kind: KindBulks, List: list} }
 
-// BulkMap is a map of bulk strings: keys and values in turn.
+// BulkMap is a map of bulk strings, given as alternating keys and values.
 func BulkMap(list [][]byte) Reply { return Reply{Kind: KindBulkMap, List: list} }
 
 // BulkSet is a set of bulk strings.
@@ -112,7 +134,7 @@ func BulkSet(list [][]byte) Reply { return Reply{Kind: KindBulkSet, List: list} 
 // Array is an array.
 func Array(e ...Reply) Reply { return Reply{Kind: KindArray, Elems: e} }
 
-// Map is a map of keys and values, which come in turn.
+// Map is a map, given as alternating keys and values.
 func Map(e ...Reply) Reply { return Reply{Kind: KindMap, Elems: e} }
 
 // Set is a set.
@@ -121,10 +143,10 @@ func Set(e ...Reply) Reply { return Reply{Kind: KindSet, Elems: e} }
 // Pairs is a list of pairs, such as members with their scores.
 func Pairs(e ...Reply) Reply { return Reply{Kind: KindPairs, Elems: e} }
 
-// PairMap is a map that RESP 2 shows as a list of pairs, such as the streams that XREAD returns.
+// PairMap is a map that RESP 2 writes as an array of pairs, such as the streams that XREAD returns.
 func PairMap(e ...Reply) Reply { return Reply{Kind: KindPairMap, Elems: e} }
 
-// Encoded is a reply that Append has encoded. It keeps b.
+// Encoded is a reply that Append has encoded. It retains b.
 func Encoded(b []byte) Reply { return Reply{Kind: KindEncoded, Data: b} }
 
 // IsError reports whether the reply is an error.
@@ -137,7 +159,8 @@ func (r *Reply) IsNull() bool { return r.Kind == KindNull || r.Kind == KindNullA
 func (r *Reply) Bytes() int {
 	n := 16 + len(r.Text) + len(r.Data)
 	if r.Data != nil {
-		n += 14 * int(r.N) // of a packed aggregate
+		// Add the overhead of the elements of a packed aggregate.
+		n += 14 * int(r.N)
 	}
 	for _, b := range r.List {
 		n += 16 + len(b)
@@ -158,5 +181,6 @@ func AppendDouble(to []byte, f float64) []byte {
 	case math.IsNaN(f):
 		return append(to, "nan"...)
 	}
-	return strconv.AppendFloat(to, f, 'g', 17, 64) // as %.17g in C
+	// This matches %.17g in C.
+	return strconv.AppendFloat(to, f, 'g', 17, 64)
 }

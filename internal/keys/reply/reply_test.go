@@ -137,7 +137,7 @@ func TestAppendDouble(t *testing.T) {
 
 func TestABuilderMakesTheSameReply(t *testing.T) {
 	for _, kind := range []Kind{KindArray, KindMap, KindSet, KindPairs, KindPairMap} {
-		for _, n := range []int{0, 2, looseMax, looseMax + 2} {
+		for _, n := range []int{0, 2, unpackedMax, unpackedMax + 2} {
 			var b Builder
 			want := Reply{Kind: kind}
 			for i := range n {

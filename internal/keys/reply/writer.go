@@ -7,19 +7,21 @@ import (
 )
 
 const (
-	// WriteBytesMax is how many bytes a Writer collects for one write.
-	WriteBytesMax  = 64 << 10
-	writeDirectMin = 16 << 10 // larger values are not copied
+	// WriteBytesMax is the buffer size at which a Writer flushes.
+	WriteBytesMax = 64 << 10
+	// Values of at least writeDirectMin bytes are written directly, without being copied to the buffer.
+	writeDirectMin = 16 << 10
 )
 
-// Writer encodes replies and writes many at a time. After an error it does nothing.
+// Writer is a buffered RESP encoder. After an error it writes nothing more.
 type Writer struct {
 	Out io.Writer
-	Buf []byte // collected bytes
+	// Buf holds the bytes that have not been written yet.
+	Buf []byte
 	Err error
 }
 
-// Flush writes the collected bytes.
+// Flush writes the buffered bytes.
 func (w *Writer) Flush() {
 	if len(w.Buf) > 0 {
 		w.Write(w.Buf)
@@ -27,7 +29,7 @@ func (w *Writer) Flush() {
 	}
 }
 
-// Write writes bytes that are encoded already. Call Flush before it.
+// Write writes raw RESP bytes, bypassing the buffer. The caller must call Flush first.
 func (w *Writer) Write(b []byte) {
 	if w.Err == nil {
 		_, w.Err = w.Out.Write(b)
@@ -143,7 +145,7 @@ func (w *Writer) double(f float64, resp3 bool) {
 	w.Buf = append(AppendDouble(append(w.Buf, ','), f), '\r', '\n')
 }
 
-// encoded writes an encoded reply piece by piece. Decoded, it could take a hundred times its size.
+// encoded writes an encoded reply piece by piece. Decoding it all at once could take a hundred times its size.
 func (w *Writer) encoded(b []byte, resp3 bool) {
 	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
 		w.line('-', Internal+": "+ErrMalformed.Error())
@@ -195,7 +197,7 @@ func (w *Writer) bool(n int64, resp3 bool) {
 	}
 }
 
-// digits writes a number that is text already. mark is its type in RESP 3.
+// digits writes a formatted number. mark is its type byte in RESP 3.
 func (w *Writer) digits(mark byte, digits string, resp3 bool) {
 	if resp3 {
 		w.line(mark, digits)
@@ -214,16 +216,19 @@ func (w *Writer) item(b []byte, resp3 bool) {
 	w.flushIfFull()
 }
 
-// header begins a reply of n elements. pairs says that every two of them are an array of their own.
+// header writes the header of an aggregate with n elements. It returns true if the caller must wrap each pair of
+// elements in an array.
 func (w *Writer) header(kind Kind, n int, resp3 bool) (pairs bool) {
 	mark := byte('*')
 	switch {
 	case resp3 && (kind == KindMap || kind == KindPairMap || kind == KindBulkMap):
-		mark, n = '%', n/2
+		mark = '%'
+		n /= 2
 	case resp3 && (kind == KindSet || kind == KindBulkSet):
 		mark = '~'
 	case resp3 && kind == KindPairs, kind == KindPairMap:
-		n, pairs = n/2, true
+		n /= 2
+		pairs = true
 	}
 	w.number(mark, int64(n))
 	return pairs
