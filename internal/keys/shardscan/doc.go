@@ -1,8 +1,9 @@
-// Package shardscan makes scans of many shards with few requests. The Go client and the Redis port share it.
+// Package shardscan scans many shards with few requests. The Go client and the Redis port share it.
 //
-// [Order] sorts the shards by their groups. [Cut] takes a run from them: shards of one group that share a request.
-// [Ask] puts the run into a request, and [Read] takes the response apart. The node may stop before any shard but the
-// first, for example because it has moved. The caller then asks again for the rest. So a stale map costs only requests.
+// A run is a list of shards of one group that share a request. [Order] sorts the shards by group, [Cut] splits off the
+// next run, [Ask] adds the run to a request, and [Read] splits the response by shard. The node always scans the first
+// shard of a run, but may stop before any other, for example one that has moved. The caller then requests the rest
+// again, so a stale shard map only costs extra requests.
 //
-// Below feature level 4 a node may be of release 0.3.0, which scans only the first shard. Each run then has one.
+// Below feature level 4, each run has a single shard, because nodes of release 0.3.0 scan only the first one.
 package shardscan

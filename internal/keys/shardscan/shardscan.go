@@ -11,10 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// runsMin is into how many runs all shards are cut at least, so that a scan of much data keeps the nodes busy.
+// runsMin limits a run to 1/runsMin of all shards, so that a large scan has enough requests to keep the nodes busy.
 const runsMin = 64
 
-// Order returns the shards in [from, to), those of a group together and ascending.
+// Order returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
+// only by number.
 func Order(m *shardmap.Map, from, to int) []uint32 {
 	order := make([]uint32, 0, to-from)
 	if m.Level < protocol.Level4 {
@@ -34,9 +35,10 @@ func Order(m *shardmap.Map, from, to int) []uint32 {
 	return order
 }
 
-// Cut returns the first shards, as many as may share a request, and the rest. There must be a shard.
+// Cut splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.
 func Cut(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
-	n, group := 1, m.Shards[shards[0]].Group
+	n := 1
+	group := m.Shards[shards[0]].Group
 	if m.Level >= protocol.Level4 {
 		most := min(len(shards), len(m.Shards)/runsMin)
 		for n < most && shards[n] > shards[n-1] && m.Shards[shards[n]].Group == group {
@@ -46,8 +48,8 @@ func Cut(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
 	return shards[:n:n], shards[n:]
 }
 
-// Ask makes a request with a single scan one for a run, and returns it. The node stops when it has found so many keys;
-// 0 means its own limit.
+// Ask extends q, a request with a single scan, to all shards of a run, and returns q. The node stops once it has found
+// the given number of keys. If keys is 0, it uses its own limit.
 func Ask(q *flotillav1.Request, run []uint32, keys int) *flotillav1.Request {
 	q.Shard = uint64(run[0])
 	if len(run) > 1 {
@@ -58,26 +60,28 @@ func Ask(q *flotillav1.Request, run []uint32, keys int) *flotillav1.Request {
 
 // Page is the result of one shard.
 type Page struct {
-	Index int // of the shard in the run
+	// Index is the shard's position in the run.
+	Index int
 	*flotillav1.Result
 }
 
-var errMisfit = errors.New("the response does not fit the scan")
+var errMismatch = errors.New("the response does not fit the scan")
 
-// Read returns the pages in the response for a run, in its order, and how many of its shards were scanned. Only the
-// first shard always has a page. A count is right only as the sum of all pages.
+// Read returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
+// first shard is guaranteed to have a page. Key counts are meaningful only when summed over all pages.
 func Read(run []uint32, r *flotillav1.Response) (pages []Page, done int, err error) {
 	if len(r.GetResults()) != 1 || uint64(r.GetFurtherDone()) >= uint64(len(run)) {
-		return nil, 0, errMisfit
+		return nil, 0, errMismatch
 	}
-	pages, done = append(make([]Page, 0, 1+len(r.Parts)), Page{0, r.Results[0]}), 1+int(r.FurtherDone)
+	pages = append(make([]Page, 0, 1+len(r.Parts)), Page{0, r.Results[0]})
+	done = 1 + int(r.FurtherDone)
 	i := 0
 	for _, part := range r.Parts {
 		for i++; i < done && uint64(run[i]) != part.GetShard(); {
 			i++
 		}
 		if i >= done || len(part.GetResults()) != 1 {
-			return nil, 0, errMisfit
+			return nil, 0, errMismatch
 		}
 		pages = append(pages, Page{i, part.Results[0]})
 	}
