@@ -1,6 +1,6 @@
-// Package syntax parses arguments of commands as Redis 7.0 does: numbers, words, timeouts, and the options that decide which keys
-// a command has. It knows no keys and no values. The catalog and the implementations of commands share it, so that they agree on
-// what a call means.
+// Package syntax parses command arguments as Redis 7.0 does: numbers, keywords, timeouts, and the options that
+// determine a command's keys. It never accesses data. The catalog and the command implementations share it, so that
+// they agree on what a call means.
 //
-// A result named fault is the text of an error reply, "" if the arguments are right.
+// A result named fault is the text of an error reply, or "" if the arguments are valid.
 package syntax

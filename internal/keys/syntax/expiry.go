@@ -5,13 +5,15 @@ import (
 	"strings"
 )
 
-// Timing is a way to say when a key expires.
+// Timing describes how a command expresses an expiry.
 type Timing struct {
-	Unit int64 // in ms
-	At   bool  // a unix time, not a time from now
+	// Unit is the number of milliseconds in one unit of the argument.
+	Unit int64
+	// At is true for an absolute unix time, and false for a duration.
+	At bool
 }
 
-// The ways to say when a key expires.
+// The timings of EX, PX, EXAT and PXAT.
 var (
 	InSeconds = Timing{Unit: 1000}
 	InMillis  = Timing{Unit: 1}
@@ -34,7 +36,7 @@ func TimingOf(option []byte) (t Timing, ok bool) {
 	return t, false
 }
 
-// TimingIn returns the timing of SETEX, PSETEX, or one of the four EXPIRE commands. The name is in lower case.
+// TimingIn returns the timing of SETEX, PSETEX, or one of the four EXPIRE commands. command must be in lower case.
 func TimingIn(command string) Timing {
 	t := Timing{Unit: 1000, At: strings.HasSuffix(command, "at")}
 	if strings.HasPrefix(command, "p") {
@@ -43,13 +45,13 @@ func TimingIn(command string) Timing {
 	return t
 }
 
-// InvalidExpiry is the error for a time that a command does not take.
+// InvalidExpiry returns the error for an expiry that is out of range.
 func InvalidExpiry(command string) string {
 	return "ERR invalid expire time in '" + command + "' command"
 }
 
-// Millis parses the time of a command such as EXPIRE, which may be in the past. The result is in ms: a unix time if
-// t.At is set, and otherwise a time from now. now is a unix time in ms.
+// Millis parses the time argument of a command such as EXPIRE, which may be in the past. The result is in ms. It is a
+// unix time if t.At is set, and otherwise a duration. The current time, in unix ms, is used to detect overflow.
 func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, fault string) {
 	n, ok := ParseInt(arg)
 	switch {
@@ -61,9 +63,10 @@ func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, fault s
 	return n * t.Unit, ""
 }
 
-// PositiveMillis is Millis for a command that writes a value, such as SET.
+// PositiveMillis is like Millis, but requires a positive argument, as SET and similar commands do.
 func (t Timing) PositiveMillis(command string, arg []byte, now int64) (ms int64, fault string) {
-	if ms, fault = t.Millis(command, arg, now); fault == "" && ms <= 0 {
+	ms, fault = t.Millis(command, arg, now)
+	if fault == "" && ms <= 0 {
 		return 0, InvalidExpiry(command)
 	}
 	return ms, fault
@@ -72,7 +75,7 @@ func (t Timing) PositiveMillis(command string, arg []byte, now int64) (ms int64,
 // ExpireOptions are the conditions of EXPIRE.
 type ExpireOptions struct{ NX, XX, GT, LT bool }
 
-// echoedMax is how many bytes of an argument an error repeats.
+// echoedMax is how many bytes of an argument an error message quotes.
 const echoedMax = 128
 
 // ParseExpireOptions parses the arguments that follow the time.

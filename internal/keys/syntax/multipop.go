@@ -4,13 +4,15 @@ import "math"
 
 // MultiPop is a call of LMPOP or ZMPOP: numkeys key [key ...] side [COUNT count].
 type MultiPop struct {
-	Keys  []int // positions of the keys
-	Last  bool  // the second of the two sides
+	// Keys holds the positions of the keys.
+	Keys []int
+	// Last is true if the side is RIGHT or MAX.
+	Last  bool
 	Count int
 }
 
-// ParseMultiPop parses the arguments from numkeys, argument i, on. first and last are the words for the two
-// sides. If the arguments are wrong, it returns the error.
+// ParseMultiPop parses the arguments starting at numkeys, which is args[i]. first and last are the keywords for the two
+// sides, such as "left" and "right".
 func ParseMultiPop(args [][]byte, i int, first, last string) (p MultiPop, fault string) {
 	n, ok := ParseInt(args[i])
 	if !ok || n <= 0 {

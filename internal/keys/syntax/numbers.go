@@ -22,7 +22,8 @@ func ParseInt(b []byte) (int64, bool) {
 	if digits[0] == '0' {
 		return 0, len(b) == 1
 	}
-	var n uint64 // 19 digits fit
+	// A uint64 can hold any number of 19 digits.
+	var n uint64
 	for _, d := range digits {
 		if d < '0' || d > '9' {
 			return 0, false
@@ -35,15 +36,15 @@ func ParseInt(b []byte) (int64, bool) {
 	return int64(n), n < 1<<63
 }
 
-// ParseFloat parses a number as Redis does, with C's strtod: hexadecimal numbers and infinities count. Spaces,
-// NaN and numbers that a double cannot hold do not.
+// ParseFloat parses a number as Redis does, with C's strtod. It accepts hexadecimal numbers and infinities. It rejects
+// spaces, NaN, and numbers outside the range of a double.
 func ParseFloat(b []byte) (float64, bool) {
 	f, exact, ok := strtod(string(b))
 	return f, ok && exact
 }
 
-// ParseLoosely parses like strtod, which skips spaces and ends at a zero byte. An empty string is 0. For exact
-// see strtod.
+// ParseLoosely is like ParseFloat, but skips leading spaces, stops at a zero byte, and parses an empty string as 0. It
+// accepts overflow and underflow, for which exact is false.
 func ParseLoosely(b []byte) (f float64, exact, ok bool) {
 	b, _, _ = bytes.Cut(b, []byte{0})
 	if len(b) == 0 {
@@ -55,8 +56,8 @@ func ParseLoosely(b []byte) (f float64, exact, ok bool) {
 // FloatBytesMax is the length of the longest number that Redis parses.
 const FloatBytesMax = 5 << 10
 
-// strtod parses a whole string as strtod of C does, except NaN. exact is false if the number is so large that
-// it became infinite, or so small that it became 0.
+// strtod parses all of s like C's strtod, but rejects NaN. exact is false if the number overflowed to infinity or
+// underflowed to 0.
 func strtod(s string) (f float64, exact, ok bool) {
 	if len(s) > FloatBytesMax || strings.Contains(s, "_") {
 		return 0, false, false
@@ -66,7 +67,8 @@ func strtod(s string) (f float64, exact, ok bool) {
 		var exponent bool
 		digits, _, exponent = strings.Cut(hex[2:], "p")
 		if !exponent {
-			s += "p0" // which Go requires
+			// Go requires an exponent in hexadecimal floats.
+			s += "p0"
 		}
 	}
 	f, err := strconv.ParseFloat(s, 64)

@@ -4,15 +4,17 @@ import "time"
 
 // StreamRead is a call of XREAD or XREADGROUP.
 type StreamRead struct {
-	Block           bool
-	Timeout         time.Duration
-	Count           int64 // 0 for all
+	Block   bool
+	Timeout time.Duration
+	// Count limits the entries per stream. 0 means unlimited.
+	Count           int64
 	Group, Consumer []byte
 	NoAck           bool
-	first, Streams  int // where the keys begin, and how many there are. Their IDs follow
+	// first is the position of the first key, and Streams is the number of keys. The IDs follow the keys.
+	first, Streams int
 }
 
-// ParseStreamRead parses the arguments of XREAD, or of XREADGROUP. Otherwise it returns the error.
+// ParseStreamRead parses the arguments of XREAD or XREADGROUP.
 func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 	groups := len(args[0]) == len("xreadgroup")
 	for i := 1; i < len(args) && o.first == 0; i++ {
@@ -36,12 +38,14 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 			if more%2 != 0 {
 				return o, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 			}
-			o.first, o.Streams = i+1, more/2
+			o.first = i + 1
+			o.Streams = more / 2
 		case IsWord(word, "group") && more >= 2:
 			if !groups {
 				return o, "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
 			}
-			o.Group, o.Consumer = args[i+1], args[i+2]
+			o.Group = args[i+1]
+			o.Consumer = args[i+2]
 			i += 2
 		case IsWord(word, "noack"):
 			if !groups {

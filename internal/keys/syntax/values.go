@@ -1,15 +1,19 @@
 package syntax
 
-// ValueOptions are the options of SET, MSETEX and GETEX. Their arguments are given by index.
+// ValueOptions holds the options of SET, MSETEX and GETEX.
 type ValueOptions struct {
-	Absent, Present bool // NX, XX
-	Compare         int  // the argument of IFEQ or IFNE; 0 if there is none
-	Differs         bool // IFNE
-	Get             bool
-	KeepExpiry      bool
-	Persist         bool
-	Timing          Timing
-	Time            int // the argument with the expiry; 0 if there is none
+	// Absent is set by NX, and Present by XX.
+	Absent, Present bool
+	// Compare is the index of the argument of IFEQ or IFNE, or 0 if there is none.
+	Compare int
+	// Differs is set by IFNE.
+	Differs    bool
+	Get        bool
+	KeepExpiry bool
+	Persist    bool
+	Timing     Timing
+	// Time is the index of the expiry argument, or 0 if there is none.
+	Time int
 }
 
 // OptionsOf says which command's options are parsed.
@@ -22,24 +26,27 @@ const (
 	OfMSetEx
 )
 
-// ParseValueOptions parses the arguments from an index on. An option may be repeated: the last one counts.
+// ParseValueOptions parses args[from:]. If an option is repeated, the last one wins.
 func ParseValueOptions(args [][]byte, from int, of OptionsOf) (o ValueOptions, fault string) {
 	writes := of != OfGetEx
 	for i := from; i < len(args); i++ {
-		a, isLast := args[i], i+1 == len(args)
+		a := args[i]
+		isLast := i+1 == len(args)
 		timing, timed := TimingOf(a)
 		differs := IsWord(a, "ifne")
 		switch {
 		case timed && !isLast && o.takesTime(timing):
 			i++
-			o.Timing, o.Time = timing, i
+			o.Timing = timing
+			o.Time = i
 		case writes && IsWord(a, "nx") && !o.Present && o.Compare == 0:
 			o.Absent = true
 		case writes && IsWord(a, "xx") && !o.Absent && o.Compare == 0:
 			o.Present = true
 		case of == OfSet && (differs || IsWord(a, "ifeq")) && !isLast && o.takesCompare(differs):
 			i++
-			o.Compare, o.Differs = i, differs
+			o.Compare = i
+			o.Differs = differs
 		case of == OfSet && IsWord(a, "get"):
 			o.Get = true
 		case writes && IsWord(a, "keepttl") && o.Time == 0:

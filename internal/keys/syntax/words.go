@@ -1,12 +1,12 @@
 package syntax
 
-// Errors of many commands.
+// Errors that many commands share.
 const (
 	ErrSyntax     = "ERR syntax error"
 	ErrNotInteger = "ERR value is not an integer or out of range"
 )
 
-// IsWord reports whether an argument is a word, ignoring case. word must be in lower case.
+// IsWord reports whether arg equals word, ignoring case. word must be in lower case.
 func IsWord(arg []byte, word string) bool {
 	if len(arg) != len(word) {
 		return false
