@@ -15,12 +15,12 @@ func IsLog(data []byte) bool { return len(data) > 0 && (data[0] == '*' || data[0
 type Command struct {
 	Args     [][]byte
 	Database int
-	// Raw is the command as the log has it, and End is the offset of the byte after it.
+	// Raw is the encoded command, and End is the offset of the byte after it.
 	Raw []byte
 	End int
 }
 
-// Is reports whether the command has the given name, in any case.
+// Is reports whether the command has the given name, ignoring case.
 func (c *Command) Is(name string) bool { return is(c.Args[0], name) }
 
 func is(arg []byte, word string) bool {
@@ -32,7 +32,8 @@ func is(arg []byte, word string) bool {
 // It returns the offset up to which the log is complete. That is less than len(data) if the log ends within a command
 // or a transaction. Walk also visits the commands of such a transaction. To leave them out, walk data[:complete].
 func Walk(data []byte, from int, visit func(*Command) error) (complete int, err error) {
-	c, inTransaction := Command{End: from}, false
+	c := Command{End: from}
+	inTransaction := false
 	for complete = from; c.End < len(data); {
 		at := c.End
 		args, size, err := next(data[at:])
@@ -51,7 +52,8 @@ func Walk(data []byte, from int, visit func(*Command) error) (complete int, err 
 			}
 			inTransaction = !inTransaction
 		case c.Is("select"):
-			if c.Database, err = strconv.Atoi(string(args[len(args)-1])); err != nil || c.Database < 0 {
+			c.Database, err = strconv.Atoi(string(args[len(args)-1]))
+			if err != nil || c.Database < 0 {
 				return complete, fmt.Errorf("damaged at byte %d: SELECT has no database", at)
 			}
 		default:
@@ -66,7 +68,8 @@ func Walk(data []byte, from int, visit func(*Command) error) (complete int, err 
 	return complete, nil
 }
 
-// next reads a command, or an annotation, which has no arguments. The size is 0 if b has only a part of it.
+// next parses the first command or annotation in b. For an annotation, args is nil. size is 0 if the input is
+// incomplete.
 func next(b []byte) (args [][]byte, size int, err error) {
 	if b[0] == '#' {
 		return nil, bytes.IndexByte(b, '\n') + 1, nil

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// ManifestSuffix ends the name of a manifest.
+// ManifestSuffix is the file name suffix of a manifest.
 const ManifestSuffix = ".manifest"
 
 var (
@@ -32,7 +32,8 @@ func ParseManifest(text string) ([]string, error) {
 		switch {
 		case err != nil || name != filepath.Base(name) || !filepath.IsLocal(name):
 			return nil, fmt.Errorf("the line %.200q of the manifest is malformed", line)
-		case kind == "h": // A rewrite has replaced this file.
+		case kind == "h":
+			// Skip history files, which a rewrite has replaced.
 		case slices.Contains(base, name) || slices.Contains(increments, name):
 			return nil, fmt.Errorf("the manifest lists %.200q twice", name)
 		case kind == "b" && base == nil:
