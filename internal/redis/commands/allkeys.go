@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// allKeysFamily has the commands on all keys as scripts and transactions call them. Clients have those of package resp, which go
-// through the shards one after another and have no limit.
+// allKeysFamily returns the commands that work on all keys, for use in scripts and transactions. Direct calls use the
+// implementations in package resp, which visit one shard at a time and have no size limit.
 func allKeysFamily() family {
 	return family{
 		"keys":      runKeys,
@@ -38,8 +38,8 @@ func namesOf(keys []*keyspace.Key) reply.Reply {
 
 func runKeys(c *Call) { c.answer(namesOf(c.matching(c.arg(1)))) }
 
-// runScan replies all keys in one page, as SCAN may. So it does for a cursor that the client has got outside of
-// the transaction: SCAN may reply a key twice, but must not leave one out.
+// runScan returns all keys in one page. It ignores the cursor, which may come from a SCAN outside the transaction. That
+// is safe, because SCAN may return a key twice as long as it omits none.
 func runScan(c *Call) {
 	c.cursor(1)
 	kind := ""

@@ -9,14 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// bitFieldOp is a part of BITFIELD. It reads or changes an integer somewhere in the value.
+// bitFieldOp is one operation of BITFIELD. It reads or changes an integer at a bit offset in the string.
 type bitFieldOp struct {
 	kind     bitFieldKind
 	overflow overflow
 	signed   bool
-	bits     int // of the integer: up to 64, or 63 without a sign
-	at       int // where its highest bit is
-	n        int64
+	// bits is the width of the integer: at most 64 if it is signed, and otherwise 63.
+	bits int
+	// at is the offset of the integer's most significant bit.
+	at int
+	n  int64
 }
 
 type bitFieldKind uint8
@@ -53,7 +55,7 @@ func runBitField(c *Call) {
 	results := c.replies()
 	for _, op := range ops {
 		result := reply.Null()
-		if n, does := op.run(w.show(&op)); does {
+		if n, does := op.run(w.load(&op)); does {
 			result = reply.Int(n)
 		}
 		if !results.add(result) {
@@ -64,19 +66,21 @@ func runBitField(c *Call) {
 	c.answer(results.array())
 }
 
-// bitWindow is a part of a string on which operations work one after another: as much as an operation needs if the string has
-// pages, otherwise all of it.
+// bitWindow buffers the part of a string on which BITFIELD is working. If the string has pages, the window covers only
+// the bytes of one operation. Otherwise it covers the whole string.
 type bitWindow struct {
-	key    *keyspace.Key
-	first  int // byte of the string
+	key *keyspace.Key
+	// first is the window's byte offset in the string.
+	first  int
 	before []byte
 	bytes  []byte
 }
 
-// show returns the bytes that have the bits of an operation, as far as the string has them, and makes the operation's place
-// relative to them.
-func (w *bitWindow) show(op *bitFieldOp) []byte {
-	from, to := op.at/8, min((op.at+op.bits+7)/8, w.key.Size())
+// load moves the window over the bits of op, and returns its bytes, which stop at the end of the string. It makes op.at
+// relative to the window.
+func (w *bitWindow) load(op *bitFieldOp) []byte {
+	from := op.at / 8
+	to := min((op.at+op.bits+7)/8, w.key.Size())
 	if from < w.first || to > w.first+len(w.bytes) {
 		w.store()
 		w.first = 0
@@ -92,18 +96,19 @@ func (w *bitWindow) show(op *bitFieldOp) []byte {
 	return w.bytes
 }
 
-// store writes what has changed.
+// store writes the window back if it has changed.
 func (w *bitWindow) store() {
 	if !bytes.Equal(w.before, w.bytes) {
 		w.key.Overwrite(w.first, w.bytes)
 	}
 }
 
-// bitFieldOps parses the parts of BITFIELD. size is what the value needs for those that write.
+// bitFieldOps parses the operations of BITFIELD. size is the string length that the writes require.
 func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
-	then := overflowWrap
+	overflowMode := overflowWrap
 	for i := 2; i < len(c.args); {
-		op, more := bitFieldOp{overflow: then}, len(c.args)-i-1
+		op := bitFieldOp{overflow: overflowMode}
+		more := len(c.args) - i - 1
 		switch {
 		case c.is(i, "get") && more >= 2:
 		case c.is(i, "set") && more >= 3:
@@ -111,14 +116,14 @@ func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
 		case c.is(i, "incrby") && more >= 3:
 			op.kind = bitFieldAdd
 		case c.is(i, "overflow") && more >= 1:
-			then = c.overflow(i + 1)
+			overflowMode = c.overflow(i + 1)
 			i += 2
 			continue
 		default:
 			c.fail(errSyntax)
 			return nil, 0
 		}
-		c.bitFieldPlace(i+1, &op)
+		c.bitFieldPosition(i+1, &op)
 		i += 3
 		if op.kind != bitFieldGet {
 			op.n = c.int(i)
@@ -142,9 +147,9 @@ func (c *Call) overflow(i int) overflow {
 	return overflowWrap
 }
 
-// bitFieldPlace parses the type of an integer in argument i, such as u8, and its offset behind it. #2 is the
-// place of the third integer of that type.
-func (c *Call) bitFieldPlace(i int, op *bitFieldOp) {
+// bitFieldPosition parses an integer type such as u8 in argument i, and the offset in the next argument. An offset such
+// as #2 is multiplied by the width of the type.
+func (c *Call) bitFieldPosition(i int, op *bitFieldOp) {
 	kind, offset := c.arg(i), c.arg(i+1)
 	bits := int64(0)
 	if len(kind) > 1 && (kind[0] == 'i' || kind[0] == 'u') {
@@ -157,7 +162,8 @@ func (c *Call) bitFieldPlace(i int, op *bitFieldOp) {
 	op.bits = int(bits)
 	unit := 1
 	if len(offset) > 0 && offset[0] == '#' {
-		offset, unit = offset[1:], op.bits
+		offset = offset[1:]
+		unit = op.bits
 	}
 	op.at = c.bitOffset(offset) * unit
 	if op.at >= 8*readBytesMax {
@@ -165,8 +171,7 @@ func (c *Call) bitFieldPlace(i int, op *bitFieldOp) {
 	}
 }
 
-// run reads or changes the integer in value, and returns its result. ok is false if the number does not fit
-// and is to stay as it is.
+// run applies the operation to value, and returns its result. ok is false if OVERFLOW FAIL has prevented the write.
 func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	old := op.read(value)
 	switch op.kind {
@@ -186,7 +191,7 @@ func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	return old, true
 }
 
-// fit adds two numbers and has the result fit into the integer.
+// fit returns n+by, applying the overflow mode if the sum does not fit the integer type.
 func (op bitFieldOp) fit(n, by int64) (sum int64, ok bool) {
 	most, least := int64(math.MaxInt64), int64(0)
 	if op.bits < 64 {
@@ -209,10 +214,11 @@ func (op bitFieldOp) fit(n, by int64) (sum int64, ok bool) {
 	case below && (op.signed || op.kind == bitFieldAdd):
 		return least, true
 	}
-	return most, true // also for SET of a negative number, which counts as a large one if there is no sign
+	// Saturate at the maximum. This includes SET of a negative number, which an unsigned type treats as very large.
+	return most, true
 }
 
-// extend returns the integer whose bits are the highest ones of word.
+// extend returns the top op.bits bits of word as an integer, sign-extended if the type is signed.
 func (op bitFieldOp) extend(word uint64) int64 {
 	if op.signed {
 		return int64(word) >> (64 - op.bits)
@@ -222,7 +228,8 @@ func (op bitFieldOp) extend(word uint64) int64 {
 
 func (op bitFieldOp) read(value []byte) int64 {
 	word := wordAt(value, op.at)
-	if rest := op.at % 8; rest > 0 { // the integer may extend into a ninth byte
+	// An unaligned integer may extend into a ninth byte.
+	if rest := op.at % 8; rest > 0 {
 		word |= wordAt(value, op.at+64-rest) >> (64 - rest)
 	}
 	return op.extend(word)

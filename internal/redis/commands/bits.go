@@ -25,7 +25,8 @@ const (
 	errNotBit    = "ERR bit is not an integer or out of range"
 )
 
-// readBytesMax is the limit of strings in Redis. Bits up to there can be read, and are 0 behind the end of the string.
+// readBytesMax is the maximum length of a string in Redis. Any bit below this limit can be read. Bits past the end of
+// the string are 0.
 const readBytesMax = 512 << 20
 
 // bitOffset parses the offset of a bit.
@@ -38,7 +39,7 @@ func (c *Call) bitOffset(b []byte) int {
 	return int(n)
 }
 
-// bit returns a bit of a value, 0 behind its end. Bit 0 is the highest one of the first byte.
+// bit returns one bit of value, or 0 past its end. Bit 0 is the most significant bit of the first byte.
 func bit(value []byte, at int) int {
 	if at/8 >= len(value) {
 		return 0
@@ -52,7 +53,8 @@ func runGetBit(c *Call) {
 }
 
 func runSetBit(c *Call) {
-	at, set := c.bitOffset(c.arg(2)), c.toInt(c.arg(3), errNotBit)
+	at := c.bitOffset(c.arg(2))
+	set := c.toInt(c.arg(3), errNotBit)
 	if set&^1 != 0 {
 		c.fail(errNotBit)
 	}
@@ -71,7 +73,7 @@ func runSetBit(c *Call) {
 	c.overwrite(k, at/8, changed)
 }
 
-// bitUnit parses BYTE or BIT, which argument i may have, and returns how many bits the unit has.
+// bitUnit parses the optional BYTE or BIT in argument i, and returns the size of the unit in bits.
 func (c *Call) bitUnit(i int) int {
 	if c.is(i, "bit") {
 		return 1
@@ -86,7 +88,8 @@ func runBitCount(c *Call) {
 	k := c.text(1)
 	switch {
 	case !k.Exists():
-		c.answerInt(0) // whatever the other arguments are
+		// Redis does not validate the other arguments if the key is absent.
+		c.answerInt(0)
 		return
 	case len(c.args) == 2:
 		c.answerInt(c.countBits(k, 0, 8*k.Size()))
@@ -97,7 +100,8 @@ func runBitCount(c *Call) {
 	}
 	s := c.span(2)
 	if s.first < 0 && s.last < 0 && s.first > s.last {
-		c.answerInt(0) // likewise
+		// Redis does not validate the unit for such a range.
+		c.answerInt(0)
 		return
 	}
 	unit := c.bitUnit(4)
@@ -105,8 +109,8 @@ func runBitCount(c *Call) {
 	c.answerInt(c.countBits(k, from*unit, to*unit))
 }
 
-// bitPieces visits the bits of a string from one position up to and without another, in pieces, until visit returns false.
-// The piece begins at position at of the string, and has the bits from one position in it up to and without another.
+// bitPieces visits the bit range [from, to) of a string in pieces, until visit returns false. It passes visit each
+// piece, the piece's bit offset in the string, and the bit range within the piece.
 func (c *Call) bitPieces(k *keyspace.Key, from, to int, visit func(piece []byte, at, from, to int) bool) {
 	const most = 8 * 64 << 10
 	for more := true; more && from < to && !c.Space.Stopped(); {
@@ -125,7 +129,7 @@ func (c *Call) countBits(k *keyspace.Key, from, to int) (n int) {
 	return n
 }
 
-// countBits counts the bits that are set from one position up to and without another.
+// countBits counts the set bits in the bit range [from, to).
 func countBits(value []byte, from, to int) int {
 	n := 0
 	for at := from; at < to; at += 64 - at%8 {
@@ -138,8 +142,8 @@ func countBits(value []byte, from, to int) int {
 	return n
 }
 
-// wordAt returns the bits from a position on, the first one in the highest place: 64 of them if a byte begins
-// there, otherwise those of 8 bytes. Behind them, and behind the value, it returns zeros.
+// wordAt loads 8 bytes and shifts them so that the bit at the given offset is the most significant. The result has
+// 64-at%8 bits of the value, followed by zeros. Bits past the end of the value are zero too.
 func wordAt(value []byte, at int) uint64 {
 	value = value[min(at/8, len(value)):]
 	if len(value) < 8 {
@@ -159,7 +163,8 @@ func runBitPos(c *Call) {
 	k := c.text(1)
 	switch {
 	case !k.Exists():
-		c.answerInt(-int(want)) // an endless row of zeros
+		// An absent key acts as an infinite string of zeros.
+		c.answerInt(-int(want))
 		return
 	case len(c.args) > 6:
 		c.fail(errSyntax)
@@ -174,12 +179,13 @@ func runBitPos(c *Call) {
 		return found < 0
 	})
 	if found < 0 && want == 0 && from < to && len(c.args) < 5 {
-		found = 8 * k.Size() // without an end, zeros follow the value
+		// If no end is given, the string is treated as padded with zeros.
+		found = 8 * k.Size()
 	}
 	c.answerInt(found)
 }
 
-// bitPosRange returns the bits among which BITPOS searches a value of n bytes.
+// bitPosRange returns the bit range that BITPOS searches in a value of n bytes.
 func (c *Call) bitPosRange(n int) (from, to int) {
 	s := indexRange{0, -1}
 	if len(c.args) > 3 {
@@ -188,7 +194,8 @@ func (c *Call) bitPosRange(n int) (from, to int) {
 	unit := c.bitUnit(5)
 	if len(c.args) > 4 {
 		s.last = c.int(4)
-		if s.last < 0 { // before the first byte means the first byte
+		// An end before the start of the string is clamped to 0.
+		if s.last < 0 {
 			s.last = max(s.last+int64(8*n/unit), 0)
 		}
 	}
@@ -196,8 +203,7 @@ func (c *Call) bitPosRange(n int) (from, to int) {
 	return from * unit, to * unit
 }
 
-// findBit returns the first bit that is set, or clear, from one position up to and without another. It
-// returns -1 if there is none.
+// findBit returns the offset of the first set or clear bit in [from, to), or -1 if there is none.
 func findBit(value []byte, from, to int, set bool) int {
 	for at := from; at < to; at += 64 - at%8 {
 		word := wordAt(value, at)
@@ -230,7 +236,8 @@ func runBitOp(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	values, size := make([][]byte, len(c.args)-3), 0
+	values := make([][]byte, len(c.args)-3)
+	size := 0
 	for i := range values {
 		values[i] = c.text(3 + i).Bytes()
 		size = max(size, len(values[i]))
@@ -243,16 +250,18 @@ func runBitOp(c *Call) {
 		c.key(2).Delete()
 		return
 	}
-	c.Space.Work(size * len(values)) // the same key may come again and again
+	// Charge for each argument, because the same key may be named many times.
+	c.Space.Work(size * len(values))
 	if !c.Space.Stopped() {
 		c.write(c.key(2), combineBits(values, size, flip, op), 0)
 	}
 }
 
-// combineBits returns size bytes: the first value with the bits of flip inverted, then changed by op with each
-// further one. A shorter value is as if zeros followed it.
+// combineBits XORs the first value with flip, and then combines it with each other value using op. All values are
+// padded with zeros to size bytes.
 func combineBits(values [][]byte, size int, flip uint64, op func(a, b uint64) uint64) []byte {
-	result := make([]byte, size+7) // whole words
+	// Leave room to write the last word in full.
+	result := make([]byte, size+7)
 	for at := 0; at < size; at += 8 {
 		word := wordAt(values[0], 8*at) ^ flip
 		for _, value := range values[1:] {

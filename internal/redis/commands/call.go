@@ -10,30 +10,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Env is what commands work with.
+// Env is the environment in which commands run.
 type Env struct {
 	Space  *keyspace.Space
 	Random *rand.Rand
-	Level  uint32       // feature level of the group that stores the changes
-	Time   func() int64 // for TIME, in unix microseconds; nil: the time of the space
-	// ReplyUnused says that nobody looks at the reply of the next command, unless it is an error.
+	// Level is the feature level of the group that stores the changes.
+	Level uint32
+	// Time returns the result of TIME in unix microseconds. If it is nil, TIME uses Space.Now.
+	Time func() int64
+	// ReplyUnused is true if the reply of the next command is ignored unless it is an error.
 	ReplyUnused bool
-	Rights      Rights // nil: all commands may run
-	LeadsSince  int64  // when the leader ran its first program that writes, in unix ms
-	// Replays says that the commands come from the master of an import, where they have succeeded. The time of the
-	// space is behind the master's.
+	// Rights is nil if all commands are allowed.
+	Rights Rights
+	// LeadsSince is when the leader ran its first writing program, in unix ms.
+	LeadsSince int64
+	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The space's
+	// time is then behind the master's.
 	Replays bool
 }
 
-// Rights says which commands the user of a program may run.
+// Rights decides which commands the user of a program may run.
 type Rights interface {
-	// Begin returns the error reply, "" if the command may run now.
+	// Begin is called before a command runs. It returns the error reply, or "" if the command is allowed.
 	Begin(db int, args [][]byte) (fault string)
-	// Allows only answers the question.
+	// Allows reports whether Begin would allow a command, without recording anything.
 	Allows(db int, args [][]byte) bool
 }
 
-// Errors of many commands.
+// Errors that many commands share.
 const (
 	errSyntax      = syntax.ErrSyntax
 	errNotInteger  = syntax.ErrNotInteger
@@ -64,8 +68,8 @@ func (c *Call) answer(r reply.Reply) {
 	}
 }
 
-// fail makes an error the reply. Errors and answers that follow do not count, and all keys that the command opens
-// from now on are absent ones of a space that nobody else sees.
+// fail sets the reply to an error. Later errors and replies are ignored. Keys that the command opens from now on belong
+// to an empty throwaway space, so changing them has no effect.
 func (c *Call) fail(text string) {
 	if !c.failed() {
 		c.reply = reply.Error(text)
@@ -73,7 +77,7 @@ func (c *Call) fail(text string) {
 	}
 }
 
-// failIf fails with the fault of a parser, if there is one.
+// failIf fails the call if fault is not empty.
 func (c *Call) failIf(fault string) {
 	if fault != "" {
 		c.fail(fault)
@@ -82,13 +86,13 @@ func (c *Call) failIf(fault string) {
 
 func (c *Call) failed() bool { return c.reply.IsError() }
 
-// is reports whether argument i is a word, ignoring case. word must be in lower case.
+// is reports whether argument i equals word, ignoring case. word must be in lower case.
 func (c *Call) is(i int, word string) bool { return i < len(c.args) && syntax.IsWord(c.args[i], word) }
 
 // int parses argument i. If it is not an integer, the call fails.
 func (c *Call) int(i int) int64 { return c.toInt(c.args[i], errNotInteger) }
 
-// toInt parses an integer. If it is none, the call fails with that error, and toInt returns 0.
+// toInt parses an integer. If b is invalid, it fails the call with err and returns 0.
 func (c *Call) toInt(b []byte, err string) int64 {
 	n, ok := syntax.ParseInt(b)
 	if !ok {
@@ -111,8 +115,7 @@ func (c *Call) intIn(i int, low, high int64) int64 {
 // key returns the key that argument i names.
 func (c *Call) key(i int) *keyspace.Key { return c.Space.Key(c.args[i]) }
 
-// typed returns the key that argument i names, which is absent or has a value of that kind. Otherwise the call fails
-// with WRONGTYPE.
+// typed returns the key that argument i names. If the key holds another kind of value, the call fails with WRONGTYPE.
 func (c *Call) typed(i int, kind keyspace.Kind) *keyspace.Key {
 	if k := c.key(i); k.Is(kind) {
 		return k
@@ -121,7 +124,7 @@ func (c *Call) typed(i int, kind keyspace.Kind) *keyspace.Key {
 	return c.key(i)
 }
 
-// These return the collection that argument i names, an empty one if the key is absent.
+// The following methods return the collection that argument i names, or an empty one if the key is absent.
 func (c *Call) hash(i int) *keyspace.Hash     { return c.typed(i, keyspace.KindHash).Hash() }
 func (c *Call) set(i int) *keyspace.Set       { return c.typed(i, keyspace.KindSet).Set() }
 func (c *Call) list(i int) *keyspace.List     { return c.typed(i, keyspace.KindList).List() }
@@ -131,8 +134,9 @@ func (c *Call) stream(i int) *keyspace.Stream { return c.typed(i, keyspace.KindS
 // quickElementsMax is how many elements a command may list while other commands wait for it.
 const quickElementsMax = 2048
 
-// mustRunApart reports whether a command that is about to list n elements should end at once. It then runs again.
-func (c *Call) mustRunApart(n int) bool {
+// mustRunAlone reports whether a command that is about to list n elements must return at once, because it would delay
+// other commands. It is then retried by itself; see Space.Confine.
+func (c *Call) mustRunAlone(n int) bool {
 	if n <= quickElementsMax {
 		return false
 	}
@@ -143,6 +147,6 @@ func (c *Call) mustRunApart(n int) bool {
 	return c.failed()
 }
 
-// roomFor is for how many of n elements of a collection to make room at first. A command on a huge collection may be
-// ended long before it has all.
-func roomFor(n int) int { return min(n, 64<<10) }
+// initialCap returns the capacity to preallocate for n elements. It is capped, because a command on a huge collection
+// may be stopped long before it has read them all.
+func initialCap(n int) int { return min(n, 64<<10) }

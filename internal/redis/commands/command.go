@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// family has the functions of related commands, by their names in the catalog.
+// family maps the catalog names of related commands to their functions.
 type family map[string]func(*Call)
 
 func families() []family {
@@ -23,11 +23,12 @@ func families() []family {
 	}
 }
 
-// functions has the function of each entry of the catalog that Runs, by its ID.
+// functions holds the function of each command, indexed by catalog.Entry.ID.
 var functions = bind(families())
 
 func bind(families []family) []func(*Call) {
-	byID := make([]func(*Call), len(catalog.All())+1) // and Sweep
+	// The extra slot is for catalog.Sweep.
+	byID := make([]func(*Call), len(catalog.All())+1)
 	for _, f := range families {
 		for name, run := range f {
 			e := catalog.FindAtLeader(bytes.Split([]byte(name), []byte("|")))
@@ -40,7 +41,7 @@ func bind(families []family) []func(*Call) {
 	return byID
 }
 
-// blocking has a command check its timeout and other arguments before it runs.
+// blocking wraps a blocking command, so that its timeout and other arguments are validated before it runs.
 func blocking(run func(*Call)) func(*Call) {
 	return func(c *Call) {
 		if _, _, fault := c.command.Blocks(c.args); fault != "" {
@@ -51,11 +52,10 @@ func blocking(run func(*Call)) func(*Call) {
 	}
 }
 
-// argBytes is what an argument takes in memory besides its bytes.
+// argBytes is the memory overhead of an argument: the size of a slice header.
 const argBytes = 24
 
-// Run runs a command and returns its reply. The command may have changed keys only if the reply is not an
-// error.
+// Run runs a command and returns its reply. If the reply is an error, the command has changed nothing.
 func Run(env *Env, args [][]byte) reply.Reply {
 	c := catalog.FindAtLeader(args)
 	switch {
@@ -71,13 +71,15 @@ func Run(env *Env, args [][]byte) reply.Reply {
 			return reply.Error(fault)
 		}
 	}
-	for _, arg := range args { // what collections and replies keep of them has a limit, too
+	// Charge for the arguments, because collections and replies may retain them.
+	for _, arg := range args {
 		env.Space.Work(argBytes + len(arg))
 		env.Space.Handles(len(arg))
 	}
 	call := Call{Env: env, command: c, args: args}
 	functions[c.ID](&call)
-	env.Space.Work(call.reply.Bytes()) // transactions and scripts keep all replies
+	// Charge for the reply, because transactions and scripts retain all replies.
+	env.Space.Work(call.reply.Bytes())
 	if call.reply.Kind == reply.KindBulk {
 		env.Space.Handles(len(call.reply.Data))
 	}

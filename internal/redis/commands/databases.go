@@ -20,7 +20,8 @@ func (c *Call) database(i int) int {
 
 func runMove(c *Call) {
 	db := c.database(2)
-	from, to := c.key(1), c.Space.KeyIn(db, c.arg(1))
+	from := c.key(1)
+	to := c.Space.KeyIn(db, c.arg(1))
 	if from == to {
 		c.fail(errSameObject)
 		return

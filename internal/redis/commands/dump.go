@@ -32,7 +32,10 @@ func runDump(c *Call) {
 // valueOf returns the value of a key that exists.
 func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	v := rdb.Value{Kind: k.Kind()}
-	add := func(item []byte) bool { v.Items = append(v.Items, item); return space.MayBuild(argBytes) }
+	add := func(item []byte) bool {
+		v.Items = append(v.Items, item)
+		return space.MayBuild(argBytes)
+	}
 	defer func() { space.Frees(argBytes * len(v.Items)) }()
 	switch v.Kind {
 	case keyspace.String:
@@ -42,7 +45,8 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	case keyspace.KindSet:
 		k.Set().Each(add)
 	case keyspace.KindHash:
-		h, timed := k.Hash(), k.LastFieldExpiry() != 0
+		h := k.Hash()
+		timed := k.LastFieldExpiry() != 0
 		h.Each(func(name, value []byte) bool {
 			if timed {
 				v.Expiries = append(v.Expiries, h.Expires(name))
@@ -60,7 +64,7 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	return v
 }
 
-// restoreBytesMax limits what a payload may become, unless it is a string. It has room for the largest element.
+// restoreBytesMax limits the decoded size of a payload other than a string. It leaves room for the largest element.
 const restoreBytesMax = limits.ElementBytesMax + 4<<20
 
 func runRestore(c *Call) {
@@ -97,7 +101,7 @@ func runRestore(c *Call) {
 	c.answer(reply.OK())
 }
 
-// restoreOptions are the options of RESTORE. It ignores how often and when the key was used.
+// restoreOptions holds the options of RESTORE. IDLETIME and FREQ are validated, but have no effect.
 type restoreOptions struct{ replace, at, idle, freq bool }
 
 func (o *restoreOptions) parse(c *Call) {
@@ -126,7 +130,7 @@ func (o *restoreOptions) parse(c *Call) {
 	}
 }
 
-// setValue gives a key that does not exist a value.
+// setValue stores v in a key that does not exist yet.
 func setValue(space *keyspace.Space, k *keyspace.Key, v rdb.Value) {
 	switch v.Kind {
 	case keyspace.String:

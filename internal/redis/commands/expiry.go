@@ -10,7 +10,7 @@ func (c *Call) expiry(i int, t syntax.Timing) int64 {
 	return c.unixMillis(ms, t)
 }
 
-// expireTime parses argument i as EXPIRE does, and returns the unix time in ms. It may be in the past, also
+// expireTime parses argument i as EXPIRE does, and returns the unix time in ms. It may be in the past, or even
 // negative.
 func (c *Call) expireTime(i int, t syntax.Timing) int64 {
 	ms, fault := t.Millis(c.command.Name, c.arg(i), c.Space.Now())
@@ -18,7 +18,7 @@ func (c *Call) expireTime(i int, t syntax.Timing) int64 {
 	return c.unixMillis(ms, t)
 }
 
-// unixMillis returns a parsed time as a unix time. That is never 0, which would mean that the key does not expire.
+// unixMillis converts a parsed time to a unix time. It never returns 0, which would mean that the key does not expire.
 func (c *Call) unixMillis(ms int64, t syntax.Timing) int64 {
 	if !t.At {
 		ms += c.Space.Now()

@@ -40,7 +40,7 @@ func sixDigits(f float64) string {
 	return strconv.FormatFloat(f, 'f', 6, 64)
 }
 
-// unit parses argument i as a unit of length, and returns how many meters it has.
+// unit parses argument i as a unit of length, and returns its size in meters.
 func (c *Call) unit(i int) float64 {
 	switch {
 	case c.is(i, "km"):
@@ -81,16 +81,16 @@ func runGeoDist(c *Call) {
 		unit = c.unit(4)
 	}
 	z := c.zset(1)
-	a, there1 := z.Score(c.arg(2))
-	b, there2 := z.Score(c.arg(3))
-	if !there1 || !there2 {
+	a, exists1 := z.Score(c.arg(2))
+	b, exists2 := z.Score(c.arg(3))
+	if !exists1 || !exists2 {
 		c.answer(reply.Null())
 		return
 	}
 	c.answer(reply.Text(fourDigits(distance(positionOf(a), positionOf(b)) / unit)))
 }
 
-// fourDigits writes a distance.
+// fourDigits formats a distance with four decimal places.
 func fourDigits(f float64) string {
 	return strconv.FormatFloat(math.RoundToEven(f*1e4)/1e4, 'f', 4, 64)
 }
@@ -103,12 +103,12 @@ func runGeoHash(c *Call) {
 	c.eachPosition(reply.Null(), func(p position) reply.Reply { return reply.Text(geohash(p)) })
 }
 
-// eachPosition answers something about the position of each member, or null if the member does not exist.
-func (c *Call) eachPosition(null reply.Reply, about func(position) reply.Reply) {
+// eachPosition replies with an array that has format(position) for each member, or null if the member does not exist.
+func (c *Call) eachPosition(null reply.Reply, format func(position) reply.Reply) {
 	z := c.zset(1)
 	c.answerEach(c.args[2:], func(member []byte) reply.Reply {
-		if score, there := z.Score(member); there {
-			return about(positionOf(score))
+		if score, exists := z.Score(member); exists {
+			return format(positionOf(score))
 		}
 		return null
 	})
@@ -118,7 +118,7 @@ func coordinates(p position) reply.Reply {
 	return reply.Array(reply.Decimal(degrees(p.lon)), reply.Decimal(degrees(p.lat)))
 }
 
-// degrees writes up to 17 digits behind the decimal point.
+// degrees formats a coordinate with up to 17 decimal places.
 func degrees(f float64) string {
 	s := strings.TrimRight(strings.TrimRight(strconv.FormatFloat(f, 'f', 17, 64), "0"), ".")
 	if s == "-0" {
@@ -127,7 +127,7 @@ func degrees(f float64) string {
 	return s
 }
 
-// geohash is the geohash of a position as other programs know it: its grid reaches up to the poles.
+// geohash returns the standard geohash of a position. Unlike the grid of scores, its grid extends to the poles.
 func geohash(p position) string {
 	const alphabet = "0123456789bcdefghjkmnpqrstuvwxyz"
 	bits := cellOf(p, 90, gridStep).bits()
@@ -135,5 +135,6 @@ func geohash(p position) string {
 	for shift := 2*gridStep - 5; shift >= 0; shift -= 5 {
 		hash = append(hash, alphabet[bits>>shift&31])
 	}
-	return string(append(hash, '0')) // the last two bits are unused
+	// The last two bits are dropped, so the 11th character is always 0.
+	return string(append(hash, '0'))
 }

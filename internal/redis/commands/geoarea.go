@@ -10,24 +10,26 @@ type geoArea struct {
 	width, height float64
 }
 
-// distance returns how far a position is from the center, and whether the area has it.
+// distance returns how far p is from the center, and whether it is inside the area.
 func (a *geoArea) distance(p position) (float64, bool) {
 	d := distance(a.center, p)
 	if !a.box {
-		return d, !(d > a.radius) // NaN at the opposite side of the earth counts, as in Redis
+		// The distance to the opposite side of the earth can be NaN. As in Redis, that counts as inside.
+		return d, !(d > a.radius)
 	}
 	sideways := distance(p, position{a.center.lon, p.lat})
 	return d, latDistance(p, a.center) <= a.height/2 && !(sideways > a.width/2)
 }
 
-// corners are the least and greatest longitude and latitude of the area, about.
+// corners returns the approximate bounding box of the area.
 func (a *geoArea) corners() (low, high position) {
 	width, height := a.radius, a.radius
 	if a.box {
 		width, height = a.width/2, a.height/2
 	}
 	lat := height / earthRadius / radian
-	widest := a.center.lat + lat // degrees are shorter towards the pole
+	// Use the edge nearer to the pole, where the width spans the most degrees.
+	widest := a.center.lat + lat
 	if a.center.lat < 0 {
 		widest = a.center.lat - lat
 	}
@@ -35,7 +37,7 @@ func (a *geoArea) corners() (low, high position) {
 	return position{a.center.lon - lon, a.center.lat - lat}, position{a.center.lon + lon, a.center.lat + lat}
 }
 
-// step is the step of a grid in which a cell and its neighbors cover the area, or nearly so.
+// step estimates the grid step at which a cell and its neighbors cover the area.
 func (a *geoArea) step() uint {
 	reach := a.radius
 	if a.box {
@@ -72,7 +74,8 @@ func (a *geoArea) cells() []cell {
 		useless := y < 0 && first.lat < low.lat || y > 0 && last.lat > high.lat ||
 			x < 0 && first.lon < low.lon || x > 0 && last.lon > high.lon
 		next := center.move(x, y)
-		if center.step >= 2 && useless || next == cells[len(cells)-1] { // in a grid of two columns, both neighbors are the same
+		// Skip neighbors outside the area, and duplicates: in a 2x2 grid, opposite neighbors are the same cell.
+		if center.step >= 2 && useless || next == cells[len(cells)-1] {
 			continue
 		}
 		cells = append(cells, next)

@@ -2,13 +2,15 @@ package commands
 
 import "math"
 
-// A sorted set has positions on earth as scores. A score is a cell in a grid of 2^26 columns and rows: the bits
-// of both take turns, those of the column first. So cells of a coarser grid are ranges of scores.
+// Positions are stored as the scores of a sorted set. A score identifies a cell in a grid of 2^26 columns and rows. It
+// interleaves the bits of the column and the row, column first, so a cell of a coarser grid is a range of scores.
 
 const (
-	gridStep    = 26 // a grid of step n has 2^n columns and rows
-	lonMax      = 180
-	latMax      = 85.05112878 // where the grid ends, as in most web maps
+	// gridStep is the step of the finest grid. A grid of step n has 2^n columns and rows.
+	gridStep = 26
+	lonMax   = 180
+	// latMax is the latitude at which the grid ends, as in most web maps.
+	latMax      = 85.05112878
 	earthRadius = 6372797.560856
 	radian      = math.Pi / 180
 )
@@ -18,13 +20,13 @@ type position struct{ lon, lat float64 }
 
 func (p position) valid() bool { return math.Abs(p.lon) <= lonMax && math.Abs(p.lat) <= latMax }
 
-// cell is a part of a grid.
+// cell is column x and row y of a grid.
 type cell struct {
 	x, y uint32
 	step uint
 }
 
-// cellOf returns the cell around a position. The rows of the grid end at the latitude latEnd.
+// cellOf returns the cell that contains p, in a grid whose rows end at the latitude latEnd.
 func cellOf(p position, latEnd float64, step uint) cell {
 	cells := float64(uint64(1) << step)
 	return cell{
@@ -37,7 +39,7 @@ func cellOf(p position, latEnd float64, step uint) cell {
 // positionOf returns the position that a score stands for.
 func positionOf(score float64) position {
 	bits := uint64(int64(score))
-	low, high := cell{x: everySecond(bits >> 1), y: everySecond(bits), step: gridStep}.corners()
+	low, high := cell{x: unspread(bits >> 1), y: unspread(bits), step: gridStep}.corners()
 	return position{
 		lon: min(max((low.lon+high.lon)/2, -lonMax), lonMax),
 		lat: min(max((low.lat+high.lat)/2, -latMax), latMax),
@@ -48,23 +50,22 @@ func (c cell) corners() (low, high position) {
 	return position{c.degrees(c.x, lonMax), c.degrees(c.y, latMax)}, position{c.degrees(c.x+1, lonMax), c.degrees(c.y+1, latMax)}
 }
 
-// degrees is where a column or a row begins. The conversions keep compilers from rounding only once, so that
-// the result is the same on all machines.
+// degrees returns the coordinate at which a column or row begins. The outer float64 conversion prevents a fused
+// multiply-add, so that the result is the same on all machines.
 func (c cell) degrees(at uint32, end float64) float64 {
 	return -end + float64(float64(at)/float64(uint64(1)<<c.step)*(2*end))
 }
 
-// bits is the number of the cell.
+// bits returns the interleaved bits of the cell's column and row.
 func (c cell) bits() uint64 { return spread(c.x)<<1 | spread(c.y) }
 
-// scores is the range of scores in the cell, without to.
+// scores returns the range [from, to) of the scores in the cell.
 func (c cell) scores() (from, to float64) {
 	shift := 2 * (gridStep - c.step)
 	return float64(c.bits() << shift), float64((c.bits() + 1) << shift)
 }
 
-// move returns a cell some columns and rows away. The grid has no edges: behind the last column follows the
-// first one.
+// move returns the cell that is x columns and y rows away, wrapping around at the edges of the grid.
 func (c cell) move(x, y int) cell {
 	last := uint32(1)<<c.step - 1
 	if x != 0 {
@@ -76,7 +77,7 @@ func (c cell) move(x, y int) cell {
 	return c
 }
 
-// spread puts a zero before each bit.
+// spread interleaves the bits of v with zeros, so that bit i moves to bit 2*i.
 func spread(v uint32) uint64 {
 	b := uint64(v)
 	b = (b | b<<16) & 0x0000ffff0000ffff
@@ -86,8 +87,8 @@ func spread(v uint32) uint64 {
 	return (b | b<<1) & 0x5555555555555555
 }
 
-// everySecond undoes spread.
-func everySecond(b uint64) uint32 {
+// unspread is the inverse of spread.
+func unspread(b uint64) uint32 {
 	b &= 0x5555555555555555
 	b = (b | b>>1) & 0x3333333333333333
 	b = (b | b>>2) & 0x0f0f0f0f0f0f0f0f
@@ -96,8 +97,8 @@ func everySecond(b uint64) uint32 {
 	return uint32(b | b>>16)
 }
 
-// distance is the distance of two positions in meters, on a sphere. The last of its 17 digits may differ from
-// Redis, which has C's sines. Only STOREDIST shows them.
+// distance returns the great-circle distance between two positions, in meters. The last of its 17 digits may differ
+// from Redis, which uses C's sine function. Only STOREDIST exposes that many digits.
 func distance(a, b position) float64 {
 	x := math.Sin((b.lon*radian - a.lon*radian) / 2)
 	if x == 0 {

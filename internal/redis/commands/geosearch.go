@@ -9,20 +9,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// geoSearch is a call of GEOSEARCH or one of its relatives.
+// geoSearch holds the parsed arguments of GEOSEARCH, GEORADIUS or one of their variants.
 type geoSearch struct {
-	source int // position of the key
+	// source is the index of the argument with the key to search.
+	source int
 	area   geoArea
-	unit   float64 // in meters
-	from   string  // the option that said where the center is
-	by     string  // the option that said how large the area is
+	// unit is the size of the distance unit, in meters.
+	unit float64
+	// from is the option that set the center: "frommember" or "fromlonlat".
+	from string
+	// by is the option that set the shape: "byradius" or "bybox".
+	by string
 
 	withDist, withHash, withCoord bool
 	ascending, descending         bool
-	any                           bool  // the first members found will do
-	count                         int64 // 0 for all
-	store                         int   // position of the key that gets the members, 0 for none
-	storeDist                     bool
+	// any is true if the search may stop at the first matches, instead of finding the nearest ones.
+	any bool
+	// count limits the number of results. 0 means unlimited.
+	count int64
+	// store is the index of the argument with the destination key, or 0 if there is none.
+	store     int
+	storeDist bool
 }
 
 // geoFound is a member in the area of a search.
@@ -37,7 +44,8 @@ const geoStoredBytes = 128
 func runGeoSearch(c *Call) {
 	s := geoSearch{source: 1, unit: 1}
 	if c.command.Name == "geosearchstore" {
-		s.source, s.store = 2, 1
+		s.source = 2
+		s.store = 1
 	}
 	z := c.zset(s.source)
 	s.parse(c, z)
@@ -57,9 +65,11 @@ func runGeoSearch(c *Call) {
 		c.answerInt(0)
 		return
 	}
-	members, seen := new(zmembers), make(map[string]bool)
+	members := new(zmembers)
+	seen := make(map[string]bool)
 	for _, f := range found {
-		if seen[string(f.member)] { // cells of a very coarse grid can be searched twice
+		// Skip duplicates. In a very coarse grid, the same cell can be searched twice.
+		if seen[string(f.member)] {
 			continue
 		}
 		seen[string(f.member)] = true
@@ -71,7 +81,7 @@ func runGeoSearch(c *Call) {
 	c.store(s.store, members)
 }
 
-// parse reads the arguments behind the key.
+// parse parses the arguments after the key.
 func (s *geoSearch) parse(c *Call, z *keyspace.ZSet) {
 	i := s.source + 1
 	switch strings.TrimSuffix(c.command.Name, "_ro") {
@@ -81,7 +91,7 @@ func (s *geoSearch) parse(c *Call, z *keyspace.ZSet) {
 		i = 6
 	case "georadiusbymember":
 		if z.Len() > 0 {
-			s.around(c, z, c.arg(2))
+			s.centerOn(c, z, c.arg(2))
 			s.radius(c, 3)
 		}
 		i = 5
@@ -91,7 +101,7 @@ func (s *geoSearch) parse(c *Call, z *keyspace.ZSet) {
 	}
 }
 
-// option reads the option that begins with argument i. It returns how many arguments it has.
+// option parses the option at argument i, and returns the number of arguments that it consumed.
 func (s *geoSearch) option(c *Call, z *keyspace.ZSet, i int) (used int) {
 	left := len(c.args) - i - 1
 	search := strings.HasPrefix(c.command.Name, "geosearch")
@@ -106,9 +116,11 @@ func (s *geoSearch) option(c *Call, z *keyspace.ZSet, i int) (used int) {
 	case c.is(i, "any"):
 		s.any = true
 	case c.is(i, "asc"):
-		s.ascending, s.descending = true, false
+		s.ascending = true
+		s.descending = false
 	case c.is(i, "desc"):
-		s.ascending, s.descending = false, true
+		s.ascending = false
+		s.descending = true
 	case c.is(i, "count") && left >= 1:
 		s.count = c.int(i + 1)
 		if s.count <= 0 {
@@ -116,7 +128,8 @@ func (s *geoSearch) option(c *Call, z *keyspace.ZSet, i int) (used int) {
 		}
 		return 2
 	case mayStore && left >= 1 && (c.is(i, "store") || c.is(i, "storedist")):
-		s.store, s.storeDist = i+1, c.is(i, "storedist")
+		s.store = i + 1
+		s.storeDist = c.is(i, "storedist")
 		return 2
 	case c.command.Name == "geosearchstore" && c.is(i, "storedist"):
 		s.storeDist = true
@@ -128,14 +141,14 @@ func (s *geoSearch) option(c *Call, z *keyspace.ZSet, i int) (used int) {
 	return 1
 }
 
-// areaOption reads an option that says where GEOSEARCH looks.
+// areaOption is like option, for the options of GEOSEARCH that define the area.
 func (s *geoSearch) areaOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 	left := len(c.args) - i - 1
 	switch {
 	case c.is(i, "frommember") && left >= 1 && s.from != "fromlonlat":
 		s.from = "frommember"
 		if z.Len() > 0 {
-			s.around(c, z, c.arg(i+1))
+			s.centerOn(c, z, c.arg(i+1))
 		}
 		return 2
 	case c.is(i, "fromlonlat") && left >= 2 && s.from != "frommember":
@@ -147,7 +160,8 @@ func (s *geoSearch) areaOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 		s.radius(c, i+1)
 		return 3
 	case c.is(i, "bybox") && left >= 3 && s.by != "byradius":
-		s.by, s.area.box = "bybox", true
+		s.by = "bybox"
+		s.area.box = true
 		s.box(c, i+1)
 		return 4
 	}
@@ -155,11 +169,11 @@ func (s *geoSearch) areaOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 	return 1
 }
 
-// around puts the center where a member is.
-func (s *geoSearch) around(c *Call, z *keyspace.ZSet, member []byte) {
-	score, there := z.Score(member)
+// centerOn centers the area on a member's position.
+func (s *geoSearch) centerOn(c *Call, z *keyspace.ZSet, member []byte) {
+	score, exists := z.Score(member)
 	s.area.center = positionOf(score)
-	if !there {
+	if !exists {
 		c.fail("ERR could not decode requested zset member")
 	}
 }
@@ -176,15 +190,17 @@ func (s *geoSearch) radius(c *Call, i int) {
 
 // box parses the width and height of a box, and their unit.
 func (s *geoSearch) box(c *Call, i int) {
-	width, height := c.float(i, "ERR need numeric width"), c.float(i+1, "ERR need numeric height")
+	width := c.float(i, "ERR need numeric width")
+	height := c.float(i+1, "ERR need numeric height")
 	if width < 0 || height < 0 {
 		c.fail("ERR height or width cannot be negative")
 	}
 	s.unit = c.unit(i + 2)
-	s.area.width, s.area.height = width*s.unit, height*s.unit
+	s.area.width = width * s.unit
+	s.area.height = height * s.unit
 }
 
-// check checks that the options go together.
+// check fails the call if options conflict or are missing.
 func (s *geoSearch) check(c *Call) {
 	search := strings.HasPrefix(c.command.Name, "geosearch")
 	switch {
@@ -203,7 +219,7 @@ func (s *geoSearch) check(c *Call) {
 	}
 }
 
-// find returns the members in the area, as many as asked for.
+// find returns the members in the area, sorted and limited as the options request.
 func (s *geoSearch) find(z *keyspace.ZSet) (found []geoFound) {
 	enough := func() bool { return s.any && int64(len(found)) >= s.count }
 	for _, cell := range s.area.cells() {

@@ -34,7 +34,8 @@ func runHSet(c *Call) {
 		c.failArity()
 		return
 	}
-	h, added := c.hash(1), 0
+	h := c.hash(1)
+	added := 0
 	for i := 2; i < len(c.args) && !c.Space.Stopped(); i += 2 {
 		if h.Put(c.arg(i), c.arg(i+1)) {
 			added++
@@ -48,16 +49,16 @@ func runHSet(c *Call) {
 
 func runHSetNX(c *Call) {
 	h := c.hash(1)
-	_, there := h.Get(c.arg(2))
-	if !there {
+	_, exists := h.Get(c.arg(2))
+	if !exists {
 		h.Put(c.arg(2), c.arg(3))
 	}
-	c.answerBool(!there)
+	c.answerBool(!exists)
 }
 
 func runHGet(c *Call) {
 	c.answer(reply.Null())
-	if value, there := c.hash(1).Get(c.arg(2)); there {
+	if value, exists := c.hash(1).Get(c.arg(2)); exists {
 		c.answer(reply.Bulk(value))
 	}
 }
@@ -66,39 +67,48 @@ func runHMGet(c *Call) { c.answerValues(c.hash(1), c.args[2:], func([]byte) {}) 
 
 func runHGetAll(c *Call) {
 	h := c.hash(1)
-	if c.mustRunApart(h.Len()) {
+	if c.mustRunAlone(h.Len()) {
 		return
 	}
-	list := make([][]byte, 0, roomFor(2*h.Len()))
-	h.Each(func(name, value []byte) bool { list = append(list, name, value); return true })
+	list := make([][]byte, 0, initialCap(2*h.Len()))
+	h.Each(func(name, value []byte) bool {
+		list = append(list, name, value)
+		return true
+	})
 	c.answer(reply.BulkMap(list))
 }
 
 func runHKeys(c *Call) {
 	h := c.hash(1)
-	if c.mustRunApart(h.Len()) {
+	if c.mustRunAlone(h.Len()) {
 		return
 	}
-	names := make([][]byte, 0, roomFor(h.Len()))
-	h.Each(func(name, _ []byte) bool { names = append(names, name); return true })
+	names := make([][]byte, 0, initialCap(h.Len()))
+	h.Each(func(name, _ []byte) bool {
+		names = append(names, name)
+		return true
+	})
 	c.answer(reply.Bulks(names))
 }
 
 func runHVals(c *Call) {
 	h := c.hash(1)
-	if c.mustRunApart(h.Len()) {
+	if c.mustRunAlone(h.Len()) {
 		return
 	}
-	values := make([][]byte, 0, roomFor(h.Len()))
-	h.Each(func(_, value []byte) bool { values = append(values, value); return true })
+	values := make([][]byte, 0, initialCap(h.Len()))
+	h.Each(func(_, value []byte) bool {
+		values = append(values, value)
+		return true
+	})
 	c.answer(reply.Bulks(values))
 }
 
 func runHDel(c *Call) { c.answerInt(c.count(c.hash(1).Delete)) }
 
 func runHExists(c *Call) {
-	_, there := c.hash(1).Get(c.arg(2))
-	c.answerBool(there)
+	_, exists := c.hash(1).Get(c.arg(2))
+	c.answerBool(exists)
 }
 
 func runHLen(c *Call) { c.answerInt(c.hash(1).Len()) }
@@ -109,9 +119,10 @@ func runHStrLen(c *Call) {
 }
 
 func runHIncrBy(c *Call) {
-	by, h := c.int(3), c.hash(1)
+	by := c.int(3)
+	h := c.hash(1)
 	n := int64(0)
-	if value, there := h.Get(c.arg(2)); there {
+	if value, exists := h.Get(c.arg(2)); exists {
 		n = c.toInt(value, "ERR hash value is not an integer")
 	}
 	n = c.sum(n, by)
@@ -126,8 +137,9 @@ func runHIncrByFloat(c *Call) {
 	if by.IsInf() {
 		c.fail("ERR value is NaN or Infinity")
 	}
-	h, n := c.hash(1), new(big.Float)
-	if value, there := h.Get(c.arg(2)); there {
+	h := c.hash(1)
+	n := new(big.Float)
+	if value, exists := h.Get(c.arg(2)); exists {
 		n = c.toLongDouble(value, "ERR hash value is not a float")
 	}
 	sum := c.sumLongDoubles(n, by)

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// hashExpiryFamily has the commands for hash fields that expire. They are newer than Redis 7.0. If Redis 8 and Valkey 9 differ,
-// they accept what one of the two accepts, and have the errors of Redis.
+// hashExpiryFamily returns the commands for expiring hash fields, which are newer than Redis 7.0. If Redis 8 and Valkey
+// 9 differ, the commands accept what either one accepts, and use the error messages of Redis.
 func hashExpiryFamily() family {
 	return family{
 		"hexpire":      expireFields(syntax.InSeconds),
@@ -31,7 +31,7 @@ func hashExpiryFamily() family {
 	}
 }
 
-// What the commands reply for a field.
+// The result codes for each field.
 const (
 	fieldAbsent    = -2
 	fieldPermanent = -1
@@ -40,10 +40,11 @@ const (
 	fieldDeleted   = 2
 )
 
-// fieldExpiryMax is the latest expiry of a field, in the year 10889. Redis restores no payload with a later one.
+// fieldExpiryMax is the latest allowed expiry of a field, in the year 10889. Redis cannot restore a payload with a
+// later one.
 const fieldExpiryMax = 1<<48 - 1
 
-// sweptMax limits the fields of one sweep. If more have expired, the next one follows at once.
+// sweptMax limits how many fields one sweep removes. If more have expired, the next sweep follows at once.
 const sweptMax = 256
 
 func runSweep(c *Call) {
@@ -51,13 +52,14 @@ func runSweep(c *Call) {
 	c.answer(reply.OK())
 }
 
-// expiringHash is hash(1) for a command that is going to set the expiry of fields to a time, 0 for never.
+// expiringHash returns the hash that argument 1 names, after checking that its fields can be given the expiry. An
+// expiry of 0 means never.
 func (c *Call) expiringHash(at int64) *keyspace.Hash {
 	c.checkFieldExpiry(c.typed(1, keyspace.KindHash), at)
 	return c.hash(1)
 }
 
-// checkFieldExpiry fails the call if fields of a key cannot expire at a time.
+// checkFieldExpiry fails the call if the expiry is in the future and k does not support expiring fields.
 func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
 	switch {
 	case at <= c.Space.Now():
@@ -68,13 +70,15 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
 	}
 }
 
-// copyKey gives a key the value and expiry of another one. It reports false, and fails the call, if fields would lose their expiry.
+// copyKey copies the value and expiry of one key to another. It fails the call and returns false if the destination
+// cannot hold the value, for example because fields would lose their expiry.
 func (c *Call) copyKey(from, to *keyspace.Key) bool {
 	if from.Kind() == keyspace.KindEtcd && !to.FieldsMayExpire() {
 		c.fail(reply.Unsupported + "the name is too long for a virtual etcd")
 		return false
 	}
-	if c.checkFieldExpiry(to, from.LastFieldExpiry()); c.failed() {
+	c.checkFieldExpiry(to, from.LastFieldExpiry())
+	if c.failed() {
 		return false
 	}
 	from.CopyTo(to)
@@ -108,9 +112,9 @@ func (c *Call) lastFields() (names [][]byte) {
 	return nil
 }
 
-// fieldsAndOptions parses the arguments from one on: "FIELDS count" with width arguments for each field, and options before or
-// after them. option parses the one at argument i, and returns how many arguments it has, 0 if it is unknown. errCount is the error
-// for a wrong count.
+// fieldsAndOptions parses c.args[from:], which consists of "FIELDS count", width arguments for each field, and options
+// before or after them. The callback parses the option at argument i, and returns the number of arguments that it
+// consumed, or 0 for an unknown option. errCount is the error for an invalid count.
 func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i int) int) (fields [][]byte) {
 	for i := from; i < len(c.args) && !c.failed(); {
 		if !c.is(i, "fields") {
@@ -122,7 +126,8 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 			continue
 		}
 		n, ok := syntax.ParseInt(c.arg(min(i+1, len(c.args)-1)))
-		switch i += 2; {
+		i += 2
+		switch {
 		case fields != nil:
 			c.fail("ERR FIELDS keyword specified multiple times")
 		case !ok || n < 1:
@@ -140,22 +145,23 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 	return fields
 }
 
-// answerFields replies a number for each field, fieldAbsent for those that do not exist.
+// answerFields replies with a number for each field, or fieldAbsent if the field does not exist.
 func (c *Call) answerFields(h *keyspace.Hash, names [][]byte, number func(name []byte) int64) {
 	c.answerEach(names, func(name []byte) reply.Reply {
-		if _, there := h.Get(name); there {
+		if _, exists := h.Get(name); exists {
 			return reply.Int(number(name))
 		}
 		return reply.Int(fieldAbsent)
 	})
 }
 
-// answerValues replies the value of each field, and then changes the field if it exists.
+// answerValues replies with the value of each field. It calls change for each existing field after reading it.
 func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name []byte)) {
 	values := make([][]byte, len(names))
 	for i, name := range names {
-		value, there := h.Get(name)
-		if values[i] = value; there {
+		value, exists := h.Get(name)
+		values[i] = value
+		if exists {
 			change(name)
 		}
 		c.Space.Work(len(value))
@@ -165,7 +171,8 @@ func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name [
 
 func expireFields(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
-		c.typed(1, keyspace.KindHash) // Redis checks that before the arguments
+		// Redis checks the key's type before the arguments.
+		c.typed(1, keyspace.KindHash)
 		at := c.fieldExpiry(2, t)
 		var nx, xx, gt, lt bool
 		names := c.fieldsAndOptions(3, 1, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
@@ -180,7 +187,8 @@ func expireFields(t syntax.Timing) func(*Call) {
 			if never := before == 0; nx && !never || xx && never || gt && (never || at <= before) || lt && !never && at >= before {
 				return fieldUnchanged
 			}
-			if h.Expire(name, at); at <= c.Space.Now() {
+			h.Expire(name, at)
+			if at <= c.Space.Now() {
 				return fieldDeleted
 			}
 			return fieldChanged
@@ -188,7 +196,7 @@ func expireFields(t syntax.Timing) func(*Call) {
 	}
 }
 
-// flag sets a flag if argument i is its word, and returns how many arguments that were.
+// flag sets *set if argument i equals word. It returns the number of arguments that it consumed, 1 or 0.
 func (c *Call) flag(i int, word string, set *bool) int {
 	if !c.is(i, word) {
 		return 0
@@ -231,14 +239,16 @@ func runHGetDel(c *Call) {
 
 const errFieldCount = "ERR invalid number of fields"
 
-// expiryOption is EX, PX, EXAT or PXAT with a time, or another word instead of them.
+// expiryOption parses EX, PX, EXAT or PXAT with a time, or a keyword that excludes them.
 type expiryOption struct {
-	other string // in upper case
+	// other is that keyword in upper case: PERSIST or KEEPTTL.
+	other string
 	given bool
-	at    int64 // 0 if it is the other word, or not given
+	// at is the expiry in unix ms, or 0 if no time was given.
+	at int64
 }
 
-// parse returns how many arguments the option has, 0 if argument i is not such an option.
+// parse returns the number of arguments that it consumed, or 0 if argument i is not an expiry option.
 func (o *expiryOption) parse(c *Call, i int) (n int) {
 	t, timed := syntax.TimingOf(c.arg(i))
 	switch {
@@ -249,14 +259,16 @@ func (o *expiryOption) parse(c *Call, i int) (n int) {
 	case timed && i+1 == len(c.args):
 		c.fail("ERR missing expire time")
 	case timed:
-		o.at, n = c.fieldExpiry(i+1, t), 1
+		o.at = c.fieldExpiry(i+1, t)
+		n = 1
 	}
 	o.given = true
 	return n + 1
 }
 
 func runHGetEx(c *Call) {
-	c.typed(1, keyspace.KindHash) // Redis checks that before the arguments
+	// Redis checks the key's type before the arguments.
+	c.typed(1, keyspace.KindHash)
 	expiry := expiryOption{other: "PERSIST"}
 	names := c.fieldsAndOptions(2, 1, errFieldCount, func(i int) int { return expiry.parse(c, i) })
 	h := c.expiringHash(expiry.at)
@@ -282,8 +294,8 @@ func runHSetEx(c *Call) {
 	h := c.expiringHash(expiry.at)
 	allowed := !(nx && h.Len() > 0) && !(xx && h.Len() == 0)
 	for i := 0; i < len(pairs) && allowed && (fnx || fxx); i += 2 {
-		_, there := h.Get(pairs[i])
-		allowed = there == fxx
+		_, exists := h.Get(pairs[i])
+		allowed = exists == fxx
 	}
 	for i := 0; i < len(pairs) && allowed && !c.Space.Stopped(); i += 2 {
 		h.Update(pairs[i], pairs[i+1])

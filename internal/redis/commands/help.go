@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// answerHelp replies what the HELP subcommand of a command does: text, with the lines that all have.
+// answerHelp replies to a HELP subcommand with text, between the standard header and footer.
 func (c *Call) answerHelp(text string) {
 	lines := []reply.Reply{reply.Status(c.container() + " <subcommand> [<argument> ...]")}
 	for line := range strings.SplitSeq(text, "\n") {
@@ -16,18 +16,18 @@ func (c *Call) answerHelp(text string) {
 	c.answer(reply.Array(append(lines, reply.Status("HELP"), reply.Status("    Show this list."))...))
 }
 
-// container is the name of the command that has this subcommand, in upper case.
+// container returns the name of this subcommand's parent command, in upper case.
 func (c *Call) container() string {
 	name, _, _ := strings.Cut(c.command.Name, "|")
 	return strings.ToUpper(name)
 }
 
-// failArity fails because of the number of arguments.
+// failArity fails the call because it has the wrong number of arguments.
 func (c *Call) failArity() {
 	c.fail("ERR wrong number of arguments for '" + c.command.Name + "' command")
 }
 
-// failArguments fails because a subcommand cannot have these arguments.
+// failArguments fails the call because the subcommand's arguments are invalid.
 func (c *Call) failArguments() {
 	c.fail("ERR unknown subcommand or wrong number of arguments for '" + cut(c.arg(1)) + "'. Try " + c.container() + " HELP.")
 }
@@ -37,5 +37,5 @@ func unknownSubcommand(c *catalog.Entry, sub []byte) reply.Reply {
 	return reply.Error("ERR unknown subcommand '" + cut(sub) + "'. Try " + strings.ToUpper(c.Name) + " HELP.")
 }
 
-// cut returns the part of an argument that errors show.
+// cut truncates an argument for an error message.
 func cut(arg []byte) string { return string(arg[:min(len(arg), 128)]) }

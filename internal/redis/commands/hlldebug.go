@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// hyperLogLogDebugFamily has commands with which Redis tests its HyperLogLogs.
+// hyperLogLogDebugFamily returns the commands that Redis provides for testing HyperLogLogs.
 func hyperLogLogDebugFamily() family {
 	return family{
 		"pfdebug":    runPFDebug,
@@ -45,7 +45,7 @@ func runPFDebug(c *Call) {
 	}
 }
 
-// makeDense stores the HyperLogLog that argument 2 names in dense form. It returns false if that one is damaged.
+// makeDense stores h in dense form, in the key that argument 2 names. It returns false if h is damaged.
 func (c *Call) makeDense(h hyperLogLog) bool {
 	dense, ok := h.dense()
 	if !ok {
@@ -86,7 +86,8 @@ func (h hyperLogLog) runs() string {
 	}
 }
 
-// runPFSelfTest adds elements to a sparse and a dense HyperLogLog. They must agree, and be less than 5 % wrong.
+// runPFSelfTest adds the same elements to a sparse and a dense HyperLogLog. They must agree, with an error of at most
+// 5%.
 func runPFSelfTest(c *Call) {
 	const elements = 10000
 	sparse := newHyperLogLog()

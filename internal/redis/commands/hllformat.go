@@ -2,14 +2,14 @@ package commands
 
 import "slices"
 
-// hyperLogLog is a HyperLogLog as Redis stores it in a string, so that programs can copy it from one to the
-// other with GET and SET:
+// hyperLogLog is a HyperLogLog in the string format of Redis, so that applications can copy it between Redis and
+// Flotilla with GET and SET:
 //
-//	"HYLL"  encoding 1  unused 3  count 8  registers
+//	"HYLL" | encoding (1 byte) | unused (3 bytes) | cached count (8 bytes) | registers
 //
-// The count is in little endian. If its highest bit is set, it is out of date. There are two encodings of the
-// registers. Dense: 6 bits for each rank, the first register in the lowest bits. Sparse: runs of registers with
-// the same rank, in these forms, where x is the length of the run minus 1, and v is the rank minus 1:
+// The count is little-endian, and is stale if its highest bit is set. Each register holds a rank. The dense encoding
+// uses 6 bits per register, with the first register in the lowest bits. The sparse encoding stores runs of registers
+// with the same rank, in the following forms. x is the length of the run minus 1, and v is the rank minus 1.
 //
 //	00xxxxxx           rank 0
 //	01xxxxxx xxxxxxxx  rank 0
@@ -19,10 +19,12 @@ import "slices"
 type hyperLogLog []byte
 
 const (
-	hllMagic        = "HYLL"
-	hllEncoding     = 4 // where the encoding is
-	hllCountEnd     = 16
-	hllCountUnknown = 0x80 // in the last byte of the count
+	hllMagic = "HYLL"
+	// hllEncoding is the offset of the encoding byte.
+	hllEncoding = 4
+	hllCountEnd = 16
+	// hllCountUnknown is the bit in the last byte of the count that marks it as stale.
+	hllCountUnknown = 0x80
 
 	hllDense      = 0
 	hllSparse     = 1
@@ -62,12 +64,13 @@ func (h hyperLogLog) registers() (r *hllRegisters, ok bool) {
 		for i := range run.length {
 			r[register+i] = run.rank
 		}
-		register, at = register+run.length, at+run.bytes
+		register += run.length
+		at += run.bytes
 	}
 	return r, register == len(r)
 }
 
-// raise gives a register a rank if it has a lower one. ok is false if the registers are damaged.
+// raise sets a register to rank if its current rank is lower. ok is false if the registers are damaged.
 func (h *hyperLogLog) raise(register int, rank uint8) (raised, ok bool) {
 	if (*h)[hllEncoding] == hllSparse && rank <= hllSparseRankMax {
 		return h.raiseSparse(register, rank)
@@ -81,7 +84,7 @@ func (h *hyperLogLog) raise(register int, rank uint8) (raised, ok bool) {
 	return true, true
 }
 
-// Four dense registers are in three bytes.
+// denseRank returns a register of the dense form, which packs four registers into three bytes.
 
 func (h hyperLogLog) denseRank(register int) uint8 {
 	b := h[hllCountEnd+register/4*3:][:3]
@@ -91,7 +94,9 @@ func (h hyperLogLog) denseRank(register int) uint8 {
 func (h hyperLogLog) setDenseRank(register int, rank uint8) {
 	b := h[hllCountEnd+register/4*3:][:3]
 	change := uint32(h.denseRank(register)^rank) << (register % 4 * 6)
-	b[0], b[1], b[2] = b[0]^byte(change), b[1]^byte(change>>8), b[2]^byte(change>>16)
+	b[0] ^= byte(change)
+	b[1] ^= byte(change >> 8)
+	b[2] ^= byte(change >> 16)
 }
 
 // dense returns the dense form.
@@ -119,7 +124,7 @@ type hllRun struct {
 	bytes  int
 }
 
-// run returns the run that begins at a byte.
+// run decodes the run at a byte offset.
 func (h hyperLogLog) run(at int) (r hllRun, ok bool) {
 	if at >= len(h) {
 		return r, false
@@ -148,12 +153,16 @@ func appendRun(to []byte, r hllRun) []byte {
 	return append(to, 0x40|byte(n>>8), byte(n))
 }
 
-// raiseSparse splits the run in which the register is. The result has the same bytes as in Redis.
+// raiseSparse implements raise by splitting the run that contains the register. It produces the same bytes as Redis.
 func (h *hyperLogLog) raiseSparse(register int, rank uint8) (raised, ok bool) {
-	first, at, before := 0, hllCountEnd, hllCountEnd
+	first := 0
+	at := hllCountEnd
+	before := hllCountEnd
 	run, ok := h.run(at)
 	for ok && register >= first+run.length {
-		first, before, at = first+run.length, at, at+run.bytes
+		first += run.length
+		before = at
+		at += run.bytes
 		run, ok = h.run(at)
 	}
 	if !ok || run.rank >= rank {
@@ -176,14 +185,15 @@ func (h *hyperLogLog) raiseSparse(register int, rank uint8) (raised, ok bool) {
 	return true, true
 }
 
-// joinRuns joins runs of the same rank if one can hold them. It looks at as many runs as Redis does.
+// joinRuns merges adjacent runs with the same rank if they fit in a single run. It examines as many runs as Redis does.
 func (h *hyperLogLog) joinRuns(at int) {
 	for range 5 {
 		if at+1 >= len(*h) {
 			return
 		}
 		a, b := (*h)[at], (*h)[at+1]
-		length := a&3 + b&3 + 1 // minus 1
+		// This is the combined length in its encoded form, which is the length minus 1.
+		length := a&3 + b&3 + 1
 		switch {
 		case a&0xc0 == 0x40:
 			at += 2

@@ -31,9 +31,11 @@ func (c *Call) hyperLogLog(i int) hyperLogLog {
 
 func runPFAdd(c *Call) {
 	old := c.hyperLogLog(1)
-	h, changed := slices.Clone(old), false
+	h := slices.Clone(old)
+	changed := false
 	if old == nil {
-		h, changed = newHyperLogLog(), true
+		h = newHyperLogLog()
+		changed = true
 	}
 	for _, element := range c.args[2:] {
 		register, rank := hashElement(element)
@@ -57,8 +59,8 @@ func (c *Call) setHyperLogLog(h hyperLogLog) {
 	k.SetBytes(h, k.Expires())
 }
 
-// runPFCount uses the count of a HyperLogLog that comes from Redis. Unlike Redis it stores none, so that it
-// only reads.
+// runPFCount uses the cached count if there is one, as in a value that was copied from Redis. Unlike Redis, it never
+// updates the cache, so that the command is read-only.
 func runPFCount(c *Call) {
 	if len(c.args) == 2 {
 		if h := c.hyperLogLog(1); h != nil && h[hllCountEnd-1]&hllCountUnknown == 0 {
@@ -98,7 +100,7 @@ func (c *Call) mergeRegisters() (all *hllRegisters, dense bool) {
 		if h == nil {
 			continue
 		}
-		// The same key may be named a million times.
+		// Charge for each argument, because the same key may be named many times.
 		c.Space.Work(len(all))
 		if c.Space.Stopped() {
 			break
@@ -116,12 +118,12 @@ func (c *Call) mergeRegisters() (all *hllRegisters, dense bool) {
 	return all, dense
 }
 
-// hllRegisters has a rank for each register: how rare the rarest hash was that it has seen.
+// hllRegisters holds the highest rank that each register has seen.
 type hllRegisters [1 << hllIndexBits]uint8
 
 const hllIndexBits = 14
 
-// hashElement returns the register of an element, and the rank of its hash: one more than the zeros at its end.
+// hashElement returns an element's register and its rank, which is 1 plus the trailing zeros in the rest of its hash.
 func hashElement(element []byte) (register int, rank uint8) {
 	hash := murmur64A(element, 0xadc83b19)
 	rest := hash>>hllIndexBits | 1<<(64-hllIndexBits)

@@ -22,7 +22,8 @@ func runDecrBy(c *Call) {
 }
 
 func (c *Call) increment(by int64) {
-	k, n := c.text(1), int64(0)
+	k := c.text(1)
+	n := int64(0)
 	if k.Exists() {
 		n = c.toInt(k.Bytes(), errNotInteger)
 	}
@@ -40,7 +41,8 @@ func (c *Call) sum(n, by int64) int64 {
 }
 
 func runIncrByFloat(c *Call) {
-	k, n := c.text(1), new(big.Float)
+	k := c.text(1)
+	n := new(big.Float)
 	if k.Exists() {
 		n = c.toLongDouble(k.Bytes(), errNotFloat)
 	}

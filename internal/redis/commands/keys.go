@@ -32,7 +32,7 @@ func keyFamily() family {
 func runDel(c *Call)    { c.countKeys((*keyspace.Key).Delete) }
 func runExists(c *Call) { c.countKeys((*keyspace.Key).Exists) }
 
-// countKeys answers for how many of the keys do returns true.
+// countKeys calls do for each key, and replies with the number of true results.
 func (c *Call) countKeys(do func(*keyspace.Key) bool) {
 	n := 0
 	for i := range c.args[1:] {
@@ -51,7 +51,9 @@ func runType(c *Call) {
 }
 
 func runRename(c *Call) {
-	from, to, nx := c.key(1), c.key(2), c.command.Name == "renamenx"
+	from := c.key(1)
+	to := c.key(2)
+	nx := c.command.Name == "renamenx"
 	switch {
 	case !from.Exists():
 		c.fail(errNoSuchKey)
@@ -70,7 +72,8 @@ func runRename(c *Call) {
 
 func runCopy(c *Call) {
 	db, replace := c.copyOptions()
-	from, to := c.key(1), c.Space.KeyIn(db, c.arg(2))
+	from := c.key(1)
+	to := c.Space.KeyIn(db, c.arg(2))
 	if from == to {
 		c.fail(errSameObject)
 		return
@@ -94,12 +97,13 @@ func (c *Call) copyOptions() (db int, replace bool) {
 	return db, replace
 }
 
-// runExpire runs EXPIRE and its relatives, which differ in how they say the time.
+// runExpire implements EXPIRE and its variants, which differ only in how the time is given.
 func runExpire(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		o, fault := syntax.ParseExpireOptions(c.args[3:])
 		c.failIf(fault)
-		at, k := c.expireTime(2, t), c.key(1)
+		at := c.expireTime(2, t)
+		k := c.key(1)
 		allowed := k.Exists() && allowsExpiry(o, k.Expires(), at)
 		if allowed {
 			k.Expire(at)
@@ -128,7 +132,7 @@ func runPersist(c *Call) {
 	c.answerBool(expires)
 }
 
-// runTTL runs TTL and its relatives.
+// runTTL implements TTL and its variants.
 func runTTL(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		k := c.key(1)
@@ -142,7 +146,8 @@ func runTTL(t syntax.Timing) func(*Call) {
 			if !t.At {
 				n -= c.Space.Now()
 			}
-			c.answer(reply.Int(n/t.Unit + n%t.Unit*2/t.Unit)) // rounded
+			// Round to the nearest unit.
+			c.answer(reply.Int(n/t.Unit + n%t.Unit*2/t.Unit))
 		}
 	}
 }

@@ -5,15 +5,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// lcsCellsMax limits the product of the lengths of two strings that LCS compares, as Redis does. It bounds the
-// time, about half a second.
+// lcsCellsMax limits the product of the lengths of the two strings, as in Redis. It bounds the running time of LCS to
+// about half a second.
 const lcsCellsMax = 128 << 20
 
 func runLCS(c *Call) {
 	if !c.key(1).Is(keyspace.String) || !c.key(2).Is(keyspace.String) {
 		c.fail("ERR The specified keys must contain string values")
 	}
-	a, b, o := c.key(1).Bytes(), c.key(2).Bytes(), c.lcsOptions()
+	a := c.key(1).Bytes()
+	b := c.key(2).Bytes()
+	o := c.lcsOptions()
 	switch {
 	case c.failed():
 		return
@@ -42,8 +44,10 @@ func runLCS(c *Call) {
 
 type lcsOptions struct {
 	length, indexes bool
-	lengths         bool  // WITHMATCHLEN
-	lengthMin       int64 // MINMATCHLEN
+	// lengths is set by WITHMATCHLEN.
+	lengths bool
+	// lengthMin is the argument of MINMATCHLEN.
+	lengthMin int64
 }
 
 func (c *Call) lcsOptions() (o lcsOptions) {
@@ -65,16 +69,18 @@ func (c *Call) lcsOptions() (o lcsOptions) {
 	return o
 }
 
-// lcsTable has the longest common subsequence of two strings.
+// lcsTable is the backtracking table for the longest common subsequence of two strings.
 type lcsTable struct {
 	a, b   []byte
 	length int
-	up     []uint64 // a bit for each i and j: without a[i], more is in common than without b[j]
+	// up has one bit for each pair (i, j). It is set if dropping a[i] leaves a longer subsequence than dropping b[j].
+	up []uint64
 }
 
 func newLCSTable(a, b []byte) *lcsTable {
 	t := &lcsTable{a: a, b: b, up: make([]uint64, len(a)*len(b)/64+1)}
-	lengths := make([]int32, len(b)+1) // of what a[:i] and each b[:j] have in common
+	// lengths[j] is the length of the longest common subsequence of a[:i] and b[:j].
+	lengths := make([]int32, len(b)+1)
 	cell := 0
 	for i := range a {
 		diagonal, left := int32(0), int32(0)
@@ -87,7 +93,8 @@ func newLCSTable(a, b []byte) *lcsTable {
 				left = above
 				t.up[cell/64] |= 1 << (cell % 64)
 			}
-			lengths[j+1], diagonal = left, above
+			lengths[j+1] = left
+			diagonal = above
 			cell++
 		}
 	}
@@ -95,12 +102,14 @@ func newLCSTable(a, b []byte) *lcsTable {
 	return t
 }
 
-// each visits the matches, the last one first: n bytes from a[i] and b[j] on are the same.
+// each visits the matches from last to first. For each match, a[i:i+n] equals b[j:j+n].
 func (t *lcsTable) each(visit func(i, j, n int)) {
 	for i, j := len(t.a), len(t.b); i > 0 && j > 0; {
 		n := 0
 		for i > 0 && j > 0 && t.a[i-1] == t.b[j-1] {
-			i, j, n = i-1, j-1, n+1
+			i--
+			j--
+			n++
 		}
 		if n > 0 {
 			visit(i, j, n)
@@ -114,9 +123,10 @@ func (t *lcsTable) each(visit func(i, j, n int)) {
 	}
 }
 
-// common is the subsequence.
+// common returns the longest common subsequence.
 func (t *lcsTable) common() []byte {
-	text, end := make([]byte, t.length), t.length
+	text := make([]byte, t.length)
+	end := t.length
 	t.each(func(i, _, n int) {
 		end -= n
 		copy(text[end:], t.a[i:i+n])
@@ -124,7 +134,7 @@ func (t *lcsTable) common() []byte {
 	return text
 }
 
-// indexes says where the matches are.
+// indexes returns the reply for the option IDX, which lists the ranges of the matches.
 func (t *lcsTable) indexes(o lcsOptions) reply.Reply {
 	number := func(n int) reply.Reply { return reply.Int(int64(n)) }
 	var matches []reply.Reply

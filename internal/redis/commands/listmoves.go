@@ -5,7 +5,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// listMoveFamily has the commands that take elements from lists for queues, and those that wait for elements.
+// listMoveFamily returns the list commands that move elements, pop from one of several lists, or block.
 func listMoveFamily() family {
 	return family{
 		"lmpop":      runLMPop(1),
@@ -22,7 +22,8 @@ func listMoveFamily() family {
 // move moves an element between the lists of arguments 1 and 2, which may be the same.
 func (c *Call) move(from, to end) {
 	source := c.list(1)
-	if source.Len() == 0 { // Redis does not look at the other list
+	// Redis does not check the destination's type if the source is empty.
+	if source.Len() == 0 {
 		c.answer(reply.Null())
 		return
 	}
@@ -50,18 +51,18 @@ func parseEnd(arg []byte) (e end, ok bool) {
 	return e, e == tail || syntax.IsWord(arg, "left")
 }
 
-// runBPop is BLPOP or BRPOP.
+// runBPop implements BLPOP and BRPOP.
 func runBPop(from end) func(*Call) {
 	return func(c *Call) {
 		keys, _, _ := c.command.Blocks(c.args)
 		c.answer(reply.NullArray())
-		if l, key, any := firstFilled(c, keys, (*Call).list); any {
+		if l, key, ok := firstNonEmpty(c, keys, (*Call).list); ok {
 			c.answer(reply.Bulks([][]byte{key, popOne(l, from)}))
 		}
 	}
 }
 
-// runLMPop is LMPOP. The number of keys is argument i.
+// runLMPop implements LMPOP and BLMPOP. Argument i is the number of keys.
 func runLMPop(i int) func(*Call) {
 	return func(c *Call) {
 		p, fault := syntax.ParseMultiPop(c.args, i, "left", "right")
@@ -70,7 +71,7 @@ func runLMPop(i int) func(*Call) {
 			return
 		}
 		c.answer(reply.NullArray())
-		if l, key, any := firstFilled(c, p.Keys, (*Call).list); any {
+		if l, key, ok := firstNonEmpty(c, p.Keys, (*Call).list); ok {
 			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, end(p.Last), p.Count))))
 		}
 	}

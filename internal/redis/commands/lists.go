@@ -43,17 +43,17 @@ func push(l *keyspace.List, to end, item []byte) {
 	}
 }
 
-// pop removes and returns the first or last elements, beginning at the end of the list: n, or all if there
-// are fewer.
+// pop removes up to n elements from one end of the list, and returns them in the order of removal.
 func pop(l *keyspace.List, from end, n int) [][]byte {
 	n = min(n, l.Len())
 	if n == 0 {
 		return [][]byte{}
 	}
-	items := make([][]byte, 0, roomFor(n))
+	items := make([][]byte, 0, initialCap(n))
 	first, start := 0, 0
 	if from == tail {
-		first, start = l.Len()-n, l.Len()-1
+		first = l.Len() - n
+		start = l.Len() - 1
 	}
 	l.Each(start, from == tail, func(_ int, item []byte) bool {
 		items = append(items, item)
@@ -63,7 +63,7 @@ func pop(l *keyspace.List, from end, n int) [][]byte {
 	return items
 }
 
-// popOne removes an element of a list that has some.
+// popOne removes and returns an element of a non-empty list.
 func popOne(l *keyspace.List, from end) []byte {
 	i := 0
 	if from == tail {
@@ -74,10 +74,10 @@ func popOne(l *keyspace.List, from end) []byte {
 	return item
 }
 
-func runPush(to end, onlyIfThere bool) func(*Call) {
+func runPush(to end, onlyIfExists bool) func(*Call) {
 	return func(c *Call) {
 		l := c.list(1)
-		if !onlyIfThere || l.Len() > 0 {
+		if !onlyIfExists || l.Len() > 0 {
 			for i := 2; i < len(c.args) && !c.Space.Stopped(); i++ {
 				push(l, to, c.arg(i))
 			}
@@ -103,7 +103,7 @@ func runPop(from end) func(*Call) {
 	}
 }
 
-// popCount parses the count of LPOP, which may be missing.
+// popCount parses the optional count of LPOP and RPOP.
 func (c *Call) popCount() (n int, counted bool) {
 	switch len(c.args) {
 	case 2:
@@ -118,20 +118,24 @@ func (c *Call) popCount() (n int, counted bool) {
 func runLLen(c *Call) { c.answerInt(c.list(1).Len()) }
 
 func runLRange(c *Call) {
-	s, l := c.span(2), c.list(1)
+	s := c.span(2)
+	l := c.list(1)
 	from, to := s.of(l.Len())
-	if c.mustRunApart(to - from) {
+	if c.mustRunAlone(to - from) {
 		return
 	}
-	items := make([][]byte, 0, roomFor(to-from))
+	items := make([][]byte, 0, initialCap(to-from))
 	if from < to {
-		l.Each(from, false, func(i int, item []byte) bool { items = append(items, item); return i+1 < to })
+		l.Each(from, false, func(i int, item []byte) bool {
+			items = append(items, item)
+			return i+1 < to
+		})
 	}
 	c.answer(reply.Bulks(items))
 }
 
-// listIndex parses argument 2 as an index of a list, which counts from the end if it is negative. It is -1 if no
-// element is there.
+// listIndex parses argument 2 as an index into l. A negative index counts from the end. It returns -1 if the index is
+// out of range.
 func (c *Call) listIndex(l *keyspace.List) int {
 	index := c.int(2)
 	if index < 0 {
@@ -146,7 +150,8 @@ func (c *Call) listIndex(l *keyspace.List) int {
 func runLIndex(c *Call) {
 	l := c.list(1)
 	c.answer(reply.Null())
-	if l.Len() == 0 { // Redis does not look at the index
+	// Redis does not validate the index if the key is absent.
+	if l.Len() == 0 {
 		return
 	}
 	if i := c.listIndex(l); i >= 0 {
@@ -175,7 +180,8 @@ func runLInsert(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	l, at := c.list(1), -1
+	l := c.list(1)
+	at := -1
 	l.Each(0, false, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(3)) {
 			at = i
@@ -209,7 +215,8 @@ func runLRem(c *Call) {
 }
 
 func runLTrim(c *Call) {
-	s, l := c.span(2), c.list(1)
+	s := c.span(2)
+	l := c.list(1)
 	from, to := s.of(l.Len())
 	l.Remove(to, l.Len()-to)
 	l.Remove(0, from)

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// INCRBYFLOAT and HINCRBYFLOAT add numbers of C's type long double. On x86 it has 64 bits of precision, so that
-// 0.1 + 0.2 is 0.3. A big.Float of that precision gives the same digits.
+// In Redis, INCRBYFLOAT and HINCRBYFLOAT use C's long double. On x86 it has 64 bits of precision, so 0.1 + 0.2 prints
+// as 0.3. A big.Float with that precision gives the same digits.
 const (
 	longDoubleBits        = 64
 	longDoubleExponentMax = 16384
@@ -31,8 +31,10 @@ func parseLongDouble(b []byte) (*big.Float, bool) {
 	case digits == "inf" || digits == "infinity":
 		return new(big.Float).SetInf(sign == "-"), true
 	case strings.HasPrefix(digits, "0x"):
-		base, digits = 16, digits[2:]
-	case strings.Contains(digits, "p"): // would be an exponent of 2
+		base = 16
+		digits = digits[2:]
+	case strings.Contains(digits, "p"):
+		// Unlike strtold, big.ParseFloat would accept a binary exponent in a decimal number.
 		return nil, false
 	}
 	if digits == "" || digits[0] == '+' || digits[0] == '-' || digits[0] == 'i' {
@@ -45,7 +47,7 @@ func parseLongDouble(b []byte) (*big.Float, bool) {
 	return f, true
 }
 
-// toLongDouble parses a number. If it is none, the call fails with that error, and toLongDouble returns 0.
+// toLongDouble parses a number. If b is invalid, it fails the call with err and returns 0.
 func (c *Call) toLongDouble(b []byte, err string) *big.Float {
 	f, ok := parseLongDouble(b)
 	if !ok {
@@ -55,8 +57,7 @@ func (c *Call) toLongDouble(b []byte, err string) *big.Float {
 	return f
 }
 
-// sumLongDoubles returns the sum as text, with at most 17 digits behind the point. If it is not finite, the call
-// fails.
+// sumLongDoubles returns a+b, formatted with at most 17 decimal places. If the sum is not finite, the call fails.
 func (c *Call) sumLongDoubles(a, b *big.Float) []byte {
 	f := new(big.Float).SetPrec(longDoubleBits)
 	if a.IsInf() || b.IsInf() || f.Add(a, b).MantExp(nil) > longDoubleExponentMax {

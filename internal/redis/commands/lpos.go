@@ -8,17 +8,24 @@ import (
 
 // lposOptions are the options of LPOS.
 type lposOptions struct {
-	rank    int64 // of the first match that counts, negative from the end
-	count   int64 // of matches, 0 for all
-	counted bool  // COUNT is given, so the reply is an array
-	looks   int64 // at how many elements it looks, 0 for all
+	// rank selects the first match to return, counting from 1. A negative rank searches from the end.
+	rank int64
+	// count limits the number of matches to return. 0 means unlimited.
+	count int64
+	// counted is true if COUNT was given, which makes the reply an array.
+	counted bool
+	// maxLen limits the number of elements to compare. 0 means unlimited.
+	maxLen int64
 }
 
 func runLPos(c *Call) {
-	options, l := c.lposOptions(), c.list(1)
-	from, rank := 0, options.rank
+	options := c.lposOptions()
+	l := c.list(1)
+	from := 0
+	rank := options.rank
 	if rank < 0 {
-		from, rank = l.Len()-1, -rank
+		from = l.Len() - 1
+		rank = -rank
 	}
 	found := c.replies()
 	looked, matches := int64(0), int64(0)
@@ -30,7 +37,7 @@ func runLPos(c *Call) {
 			}
 		}
 		looked++
-		return looked != options.looks && found.lacks(options.count)
+		return looked != options.maxLen && found.wantsMore(options.count)
 	})
 	switch {
 	case options.counted:
@@ -60,7 +67,7 @@ func (c *Call) lposOptions() lposOptions {
 			o.counted = true
 			o.count = c.notNegative(i+1, "ERR COUNT can't be negative")
 		case c.is(i, "maxlen"):
-			o.looks = c.notNegative(i+1, "ERR MAXLEN can't be negative")
+			o.maxLen = c.notNegative(i+1, "ERR MAXLEN can't be negative")
 		default:
 			c.fail(errSyntax)
 		}
@@ -68,7 +75,7 @@ func (c *Call) lposOptions() lposOptions {
 	return o
 }
 
-// notNegative parses argument i. If it is not an integer, or negative, the call fails with that error.
+// notNegative parses argument i as a non-negative integer. If it is invalid, the call fails with err.
 func (c *Call) notNegative(i int, err string) int64 {
 	n := c.toInt(c.arg(i), err)
 	if n < 0 {

@@ -1,10 +1,11 @@
 package commands
 
-// firstFilled returns the first of several collections that has elements, and its key. The call fails if a key before it
-// has another type.
-func firstFilled[T interface{ Len() int }](c *Call, keys []int, open func(*Call, int) T) (found T, key []byte, any bool) {
+// firstNonEmpty returns the first non-empty collection among keys, and its name. The call fails if an earlier key has
+// the wrong type.
+func firstNonEmpty[T interface{ Len() int }](c *Call, keys []int, open func(*Call, int) T) (found T, key []byte, ok bool) {
 	for _, i := range keys {
-		if found = open(c, i); found.Len() > 0 {
+		found = open(c, i)
+		if found.Len() > 0 {
 			return found, c.arg(i), true
 		}
 	}

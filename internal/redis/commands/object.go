@@ -43,7 +43,7 @@ func runObjectIdleTime(c *Call) {
 	}
 }
 
-// runObjectRefCount answers what Redis does: small integers are shared.
+// runObjectRefCount imitates Redis, which shares small integers and reports the maximum count for them.
 func runObjectRefCount(c *Call) {
 	k := c.key(2)
 	c.answer(reply.Null())
@@ -66,14 +66,16 @@ func runObjectEncoding(c *Call) {
 
 // Up to these limits, Redis stores a collection compactly.
 const (
-	embeddedBytesMax = 44 // of a string
-	compactBytesMax  = 64 // of a name or a value in a collection
-	hashCompactMax   = 512
-	setCompactMax    = 512
-	zsetCompactMax   = 128
+	// embeddedBytesMax applies to a string.
+	embeddedBytesMax = 44
+	// compactBytesMax applies to each name and value in a collection.
+	compactBytesMax = 64
+	hashCompactMax  = 512
+	setCompactMax   = 512
+	zsetCompactMax  = 128
 )
 
-// encoding is how Redis would store a key's value that was written at once.
+// encoding returns the encoding that Redis would use if the key's value had been written by a single command.
 func encoding(k *keyspace.Key) string {
 	switch k.Kind() {
 	case keyspace.KindHash:

@@ -2,8 +2,7 @@ package commands
 
 import "github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 
-// publishFamily has the commands on channels that scripts can call. Clients can also subscribe; see package
-// resp.
+// publishFamily returns the pub/sub commands that scripts can call. Subscriptions are implemented in package resp.
 func publishFamily() family {
 	return family{
 		"publish":  runPublish(false),

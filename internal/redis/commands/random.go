@@ -2,11 +2,11 @@ package commands
 
 import "math"
 
-// repeatBytes is what an element counts that a reply has again and again, see Space.Work.
+// repeatBytes is the work that is charged for each element of a reply that may repeat elements; see Space.Work.
 const repeatBytes = 256
 
-// randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and the option behind it. A negative count means
-// that elements may be repeated.
+// randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and reports whether the given option follows it. A
+// negative count allows repeated elements.
 func (c *Call) randomCount(option string) (n int, with bool) {
 	count := c.intIn(2, -math.MaxInt64, math.MaxInt64)
 	switch {
@@ -18,8 +18,8 @@ func (c *Call) randomCount(option string) (n int, with bool) {
 	return int(count), len(c.args) == 4
 }
 
-// repeat calls draw as often as a negative count says, which returns the size of what it has drawn from a collection of
-// some length. A count that is too large is refused before anything is drawn.
+// repeat calls draw -count times if count is negative and the collection's length is not 0. draw returns the size of
+// the element that it has picked. An excessive count stops the program before anything is drawn.
 func (c *Call) repeat(count, length int, draw func() (bytes int)) {
 	if count >= 0 || length == 0 {
 		return

@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// Records returns how a cluster stores a key with a value of any size: its own record, and its pages. name is the
-// stored name. There are no records if the key or all its fields expire until now, in unix ms. The records may share
-// memory with the value. The error says why the value cannot be stored.
+// Records converts a value of any size to the records that a cluster stores: the key's own record, and its pages. name
+// is the stored name. It returns no records if the key, or all of its fields, have expired at now (unix ms). The
+// records may share memory with v. It returns an error if the value cannot be stored.
 func Records(name []byte, v rdb.Value, expires, now int64) ([]keyspace.Change, error) {
 	if expires != 0 && expires <= now {
 		return nil, nil

@@ -12,18 +12,22 @@ import (
 type replies struct {
 	reply.Builder
 	space *keyspace.Space
-	bytes int // encoded
+	// bytes is the encoded size of the elements.
+	bytes int
 }
 
 func (c *Call) replies() *replies { return &replies{space: c.Space} }
 
-// add adds elements. It returns false if the command should stop, because its results do not count.
+// add adds elements. It returns false if the command should stop because its results are invalid.
 func (l *replies) add(elems ...reply.Reply) bool {
 	for i := range elems {
-		if l.bytes += elems[i].EncodedBytes(); l.bytes > limits.ProgramResultBytesMax {
-			l.space.Work(math.MaxInt32) // no answer has room for it
+		l.bytes += elems[i].EncodedBytes()
+		if l.bytes > limits.ProgramResultBytesMax {
+			// The reply cannot fit in a response, so stop the program by exceeding its work limit.
+			l.space.Work(math.MaxInt32)
 		}
-		if !l.space.MayBuild(2 * elems[i].Bytes()) { // a list that grows is copied
+		// Charge twice the size, because a growing slice is copied.
+		if !l.space.MayBuild(2 * elems[i].Bytes()) {
 			return false
 		}
 		l.Add(elems[i])
@@ -31,12 +35,12 @@ func (l *replies) add(elems ...reply.Reply) bool {
 	return true
 }
 
-// lacks reports whether there are fewer elements than a count asks for. One that is not positive asks for all.
-func (l *replies) lacks(count int64) bool { return count <= 0 || int64(l.Len()) < count }
+// wantsMore reports whether there are fewer than count elements. A count of 0 or less means unlimited.
+func (l *replies) wantsMore(count int64) bool { return count <= 0 || int64(l.Len()) < count }
 
 func (l *replies) array() reply.Reply { return l.Reply(reply.KindArray) }
 
-// answerEach replies one element for each argument.
+// answerEach replies with an array that has one element for each argument.
 func (c *Call) answerEach(args [][]byte, about func(arg []byte) reply.Reply) {
 	list := c.replies()
 	for i := 0; i < len(args) && list.add(about(args[i])); i++ {

@@ -8,18 +8,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// scanCountFirst is the COUNT of a scan if none is given.
-const scanCountFirst = 10
+// scanCountDefault is the COUNT of a scan if none is given.
+const scanCountDefault = 10
 
-// scanPage visits a page of a collection's elements and returns the cursor of the next. add takes an
-// element's name, which MATCH looks at, and what follows it in the reply.
+// scanPage visits one page of a collection's elements, and returns the next cursor. It calls add with each element's
+// name, to which MATCH applies, and with any values that follow the name in the reply.
 type scanPage func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, more ...[]byte)) (next uint64)
 
-// scan answers HSCAN, SSCAN or ZSCAN.
+// scan implements HSCAN, SSCAN and ZSCAN.
 func (c *Call) scan(kind keyspace.Kind, page scanPage) {
-	cursor, k := c.cursor(2), c.typed(1, kind)
+	cursor := c.cursor(2)
+	k := c.typed(1, kind)
 	var found [][]byte
-	if k.Exists() { // otherwise Redis does not look at the options
+	// Redis does not validate the options if the key is absent.
+	if k.Exists() {
 		count, pattern := c.scanOptions(3)
 		cursor = page(k, cursor, count, func(name []byte, more ...[]byte) {
 			if pattern == nil || glob.Match(pattern, name) {
@@ -34,7 +36,7 @@ func (c *Call) scan(kind keyspace.Kind, page scanPage) {
 
 // scanOptions parses COUNT and MATCH from argument i on.
 func (c *Call) scanOptions(i int) (count int, pattern []byte) {
-	count = scanCountFirst
+	count = scanCountDefault
 	for ; i < len(c.args); i += 2 {
 		switch {
 		case i+1 < len(c.args) && c.is(i, "count"):
@@ -60,7 +62,7 @@ func (c *Call) cursor(i int) uint64 {
 	return cursor
 }
 
-// parseCursor parses a cursor as strtoul does, which takes an empty string and a sign.
+// parseCursor parses a cursor like C's strtoul, which accepts an empty string and a sign.
 func parseCursor(b []byte) (cursor uint64, ok bool) {
 	if len(b) > 0 && (b[0] == '+' || b[0] == '-') {
 		cursor, ok = parseCursor(b[1:])

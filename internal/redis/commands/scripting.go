@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// scriptingFamily has small commands that scripts call. Clients get them from package resp.
+// scriptingFamily returns small utility commands for use in scripts. Direct calls are handled by package resp.
 func scriptingFamily() family {
 	return family{
 		"time":         runTime,
@@ -25,7 +25,7 @@ func runTime(c *Call) {
 	c.answer(ReplyTime(now))
 }
 
-// ReplyTime is the reply of TIME for unix microseconds.
+// ReplyTime formats a time in unix microseconds as the reply of TIME.
 func ReplyTime(now int64) reply.Reply {
 	return reply.Array(reply.Text(strconv.FormatInt(now/1e6, 10)), reply.Text(strconv.FormatInt(now%1e6, 10)))
 }
@@ -47,10 +47,10 @@ func runSelect(c *Call) {
 	c.answer(reply.OK())
 }
 
-// KeyOverhead is about what a key takes on disk beside its name and value.
+// KeyOverhead estimates the bytes that a key takes on disk, in addition to its name and value.
 const KeyOverhead = 48
 
-// runMemoryUsage answers the same for any number of samples.
+// runMemoryUsage validates the option SAMPLES, but ignores its value.
 func runMemoryUsage(c *Call) {
 	for i := 3; i < len(c.args); i += 2 {
 		if !c.is(i, "samples") || i+1 == len(c.args) || c.int(i+1) < 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// setAlgebraFamily has the commands that combine sets.
+// setAlgebraFamily returns the commands that combine sets.
 func setAlgebraFamily() family {
 	return family{
 		"sintercard":  runSInterCard,
@@ -22,7 +22,7 @@ func setAlgebraFamily() family {
 	}
 }
 
-// combine returns the members of one or more sets that are in the result.
+// combine computes the intersection, union or difference of one or more sets.
 type combine func(space *keyspace.Space, sets []*keyspace.Set) [][]byte
 
 func runCombine(by combine) func(*Call) {
@@ -43,14 +43,16 @@ func runCombineStore(by combine) func(*Call) {
 	}
 }
 
-// sets returns the sets that the arguments from one position up to another name.
+// sets returns the sets that c.args[from:to] names.
 func (c *Call) sets(from, to int) (sets []*keyspace.Set) {
 	for i := from; i < to; i++ {
 		s := c.set(i)
 		sets = append(sets, s)
-		c.Space.Work(s.Len()) // the same set may be named a million times
+		// Charge for each argument, because the same set may be named many times.
+		c.Space.Work(s.Len())
 		if c.Space.Stopped() {
-			return sets[:1] // the result does not count
+			// The result will be discarded, so keep the remaining work small.
+			return sets[:1]
 		}
 	}
 	return sets
@@ -77,18 +79,18 @@ func eachCommon(sets []*keyspace.Set, visit func(member []byte) bool) {
 	})
 }
 
-// mappedBytes is the memory of a member in a map, without its name.
-const mappedBytes = 40
+// mapEntryBytes estimates the memory of a member in a Go map, excluding its name.
+const mapEntryBytes = 40
 
 func unite(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 	seen := make(map[string]struct{})
-	defer func() { space.Frees(mappedBytes * len(seen)) }()
+	defer func() { space.Frees(mapEntryBytes * len(seen)) }()
 	for _, s := range sets {
 		s.Each(func(m []byte) bool {
-			if _, there := seen[string(m)]; !there {
+			if _, exists := seen[string(m)]; !exists {
 				seen[string(m)] = struct{}{}
 				members = append(members, m)
-				return space.MayBuild(mappedBytes)
+				return space.MayBuild(mapEntryBytes)
 			}
 			return true
 		})
@@ -97,11 +99,11 @@ func unite(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 }
 
 func subtract(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
-	defer space.Frees(mappedBytes * sets[0].Len())
-	if !space.MayBuild(mappedBytes * sets[0].Len()) {
+	defer space.Frees(mapEntryBytes * sets[0].Len())
+	if !space.MayBuild(mapEntryBytes * sets[0].Len()) {
 		return nil
 	}
-	left := make(map[string]struct{}, roomFor(sets[0].Len()))
+	left := make(map[string]struct{}, initialCap(sets[0].Len()))
 	for _, m := range membersOf(sets[0]) {
 		left[string(m)] = struct{}{}
 	}
@@ -128,7 +130,8 @@ func runSInterCard(c *Call) {
 		return
 	}
 	end := 2 + int(n)
-	limit, found := c.limit(end), int64(0)
+	limit := c.limit(end)
+	found := int64(0)
 	eachCommon(c.sets(2, end), func([]byte) bool {
 		found++
 		return found != limit
@@ -136,7 +139,7 @@ func runSInterCard(c *Call) {
 	c.answerInt(int(found))
 }
 
-// limit parses LIMIT from argument i on, 0 if it is not given.
+// limit parses the LIMIT option, starting at argument i. It returns 0 if there is none.
 func (c *Call) limit(i int) (limit int64) {
 	for ; i < len(c.args); i += 2 {
 		if !c.is(i, "limit") || i+1 == len(c.args) {

@@ -23,7 +23,7 @@ func setFamily() family {
 }
 
 func membersOf(s *keyspace.Set) [][]byte {
-	members := make([][]byte, 0, roomFor(s.Len()))
+	members := make([][]byte, 0, initialCap(s.Len()))
 	s.Each(func(m []byte) bool {
 		members = append(members, m)
 		return true
@@ -40,7 +40,7 @@ func (c *Call) sample(s *keyspace.Set, n int) (members [][]byte) {
 func runSAdd(c *Call) { c.answerInt(c.count(c.set(1).Add)) }
 func runSRem(c *Call) { c.answerInt(c.count(c.set(1).Remove)) }
 
-// count calls do with each argument behind the key, and returns how often it was true.
+// count calls do for each argument after the key, and returns the number of true results.
 func (c *Call) count(do func(arg []byte) bool) (n int) {
 	for i := 2; i < len(c.args) && !c.Space.Stopped(); i++ {
 		if do(c.arg(i)) {
@@ -59,13 +59,14 @@ func runSMIsMember(c *Call) {
 
 func runSCard(c *Call) { c.answerInt(c.set(1).Len()) }
 func runSMembers(c *Call) {
-	if s := c.set(1); !c.mustRunApart(s.Len()) {
+	if s := c.set(1); !c.mustRunAlone(s.Len()) {
 		c.answer(reply.BulkSet(membersOf(s)))
 	}
 }
 
 func runSPop(c *Call) {
-	n, counted := int64(1), len(c.args) > 2
+	n := int64(1)
+	counted := len(c.args) > 2
 	if len(c.args) > 3 {
 		c.fail(errSyntax)
 		return
@@ -81,7 +82,7 @@ func runSPop(c *Call) {
 	}
 }
 
-// firstOf replies the first member, or null if there is none.
+// firstOf returns the first member as a reply, or null if there is none.
 func firstOf(members [][]byte) reply.Reply {
 	if len(members) == 0 {
 		return reply.Null()
@@ -104,7 +105,8 @@ func runSRandMember(c *Call) {
 		c.answer(reply.Bulks(c.sample(s, n)))
 		return
 	}
-	all, picked := membersOf(s), [][]byte(nil)
+	all := membersOf(s)
+	var picked [][]byte
 	c.repeat(n, len(all), func() (bytes int) {
 		member := all[c.Random.IntN(len(all))]
 		picked = append(picked, member)
@@ -116,7 +118,8 @@ func runSRandMember(c *Call) {
 func runSMove(c *Call) {
 	c.answerBool(false)
 	from := c.set(1)
-	if from.Len() == 0 { // Redis does not look at the other set
+	// Redis does not check the destination's type if the source is empty.
+	if from.Len() == 0 {
 		return
 	}
 	to := c.set(2)

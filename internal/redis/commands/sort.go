@@ -21,12 +21,16 @@ func sortFamily() family {
 // sortOptions are the options of SORT.
 type sortOptions struct {
 	desc, alpha bool
-	by          []byte // nil to compare the elements themselves
-	asItIs      bool   // BY names no keys: do not sort
-	get         [][]byte
-	offset      int64
-	count       int64 // negative for no limit
-	store       int   // the argument with the key for the result; 0 to reply it
+	// by is the pattern of BY, or nil to compare the elements themselves.
+	by []byte
+	// noSort is true if a BY pattern has no *, which disables sorting.
+	noSort bool
+	get    [][]byte
+	offset int64
+	// count is the count of LIMIT. A negative value means unlimited.
+	count int64
+	// store is the index of the argument with the destination key, or 0 if there is none.
+	store int
 }
 
 func (o *sortOptions) parse(c *Call) {
@@ -41,7 +45,8 @@ func (o *sortOptions) parse(c *Call) {
 		case c.is(i, "alpha"):
 			o.alpha = true
 		case c.is(i, "limit") && left >= 2:
-			o.offset, o.count = c.int(i+1), c.int(i+2)
+			o.offset = c.int(i + 1)
+			o.count = c.int(i + 2)
 			i += 2
 		case c.is(i, "store") && left >= 1 && !c.command.Reads():
 			i++
@@ -49,7 +54,7 @@ func (o *sortOptions) parse(c *Call) {
 		case c.is(i, "by") && left >= 1:
 			i++
 			o.by = c.arg(i)
-			o.asItIs = o.asItIs || !bytes.Contains(o.by, []byte("*"))
+			o.noSort = o.noSort || !bytes.Contains(o.by, []byte("*"))
 		case c.is(i, "get") && left >= 1:
 			i++
 			o.get = append(o.get, c.arg(i))
@@ -63,11 +68,14 @@ func runSort(c *Call) {
 	var o sortOptions
 	o.parse(c)
 	elements := c.sortable(c.key(1))
-	if o.asItIs && c.key(1).Kind() == keyspace.KindSet { // it has no order: give the same result each time
-		o.asItIs, o.alpha, o.by = false, true, nil
+	// A set has no order, so sort it anyway to make the result deterministic.
+	if o.noSort && c.key(1).Kind() == keyspace.KindSet {
+		o.noSort = false
+		o.alpha = true
+		o.by = nil
 	}
 	switch {
-	case !o.asItIs:
+	case !o.noSort:
 		c.sort(elements, &o)
 	case o.desc:
 		slices.Reverse(elements)
@@ -90,7 +98,10 @@ func runSort(c *Call) {
 
 // sortable returns the elements of a list, a set or a sorted set, none if the key does not exist.
 func (c *Call) sortable(k *keyspace.Key) (elements [][]byte) {
-	add := func(element []byte) bool { elements = append(elements, element); return true }
+	add := func(element []byte) bool {
+		elements = append(elements, element)
+		return true
+	}
 	switch {
 	case !k.Exists():
 	case k.Kind() == keyspace.KindList:
@@ -105,23 +116,25 @@ func (c *Call) sortable(k *keyspace.Key) (elements [][]byte) {
 	return elements
 }
 
-// weighted is an element with what it is compared by.
+// weighted is an element with its sort key.
 type weighted struct {
 	element []byte
 	score   float64
-	text    []byte // nil if BY names a key that does not exist
+	// text is nil if BY names a key that does not exist.
+	text []byte
 }
 
-// weightedBytes is the size of a weighted.
+// weightedBytes is the size of the struct weighted.
 const weightedBytes = 56
 
-// sort sorts the elements. It fails if one should be a number and is none.
+// sort sorts the elements. Without ALPHA, the call fails if a sort key is not a number.
 func (c *Call) sort(elements [][]byte, o *sortOptions) {
 	c.Space.Work(weightedBytes * len(elements))
 	if c.Space.Stopped() {
 		return
 	}
-	all, valid := make([]weighted, len(elements)), true
+	all := make([]weighted, len(elements))
+	valid := true
 	for i, e := range elements {
 		w := weighted{element: e, text: e}
 		if o.by != nil {
@@ -170,8 +183,8 @@ func (o *sortOptions) limit(elements [][]byte) [][]byte {
 	return elements
 }
 
-// sortResult is what the GET patterns read for the elements, nil for a key that does not exist. Without
-// patterns it is the elements.
+// sortResult applies the GET patterns to the elements. An absent key yields nil. If there are no patterns, it returns
+// the elements themselves.
 func (c *Call) sortResult(elements [][]byte, o *sortOptions) [][]byte {
 	if o.get == nil {
 		return elements
@@ -188,8 +201,9 @@ func (c *Call) sortResult(elements [][]byte, o *sortOptions) [][]byte {
 	return result
 }
 
-// lookup reads the key that a BY or GET pattern names for an element: the element replaces the first star. After
-// -> follows a field of a hash. "#" is the element itself. lookup returns nil if there is no such string or field.
+// lookup evaluates a BY or GET pattern for an element. The element replaces the first * to form a key name, and a
+// suffix "->field" selects a hash field. The pattern "#" yields the element itself. lookup returns nil if there is no
+// such string or field.
 func (c *Call) lookup(pattern, element []byte) (value []byte) {
 	if c.Space.Stopped() {
 		return nil

@@ -1,12 +1,12 @@
 package commands
 
-// indexRange is a range of indexes as clients give it: both ends count, and negative ones count from the end.
+// indexRange is an inclusive range of indexes, as clients specify it. Negative indexes count from the end.
 type indexRange struct{ first, last int64 }
 
 // span parses arguments i and i+1 as a range.
 func (c *Call) span(i int) indexRange { return indexRange{c.int(i), c.int(i + 1)} }
 
-// of returns what the range selects of n elements: those from index from up to and without index to.
+// of resolves the range for a sequence of n elements, and returns it as [from, to).
 func (s indexRange) of(n int) (from, to int) {
 	length := int64(n)
 	if s.first < 0 {

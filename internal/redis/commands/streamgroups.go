@@ -8,13 +8,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// groupRead is what XREADGROUP reads of one stream.
+// groupRead describes the part of an XREADGROUP that reads one stream.
 type groupRead struct {
 	key    int
 	stream *keyspace.Stream
 	group  *keyspace.Group
-	fresh  bool             // the ID is >
-	after  keyspace.EntryID // otherwise
+	// onlyNew is true if the ID is ">", which asks for entries that were never delivered.
+	onlyNew bool
+	// after is the ID after which pending entries are read if onlyNew is false.
+	after keyspace.EntryID
 }
 
 func runXReadGroup(c *Call) {
@@ -32,12 +34,13 @@ func runXReadGroup(c *Call) {
 	}
 	var streams []reply.Reply
 	for _, r := range reads {
-		if r.fresh && r.stream.TopID().Compare(r.group.LastID) <= 0 {
-			continue // nothing changes, so that clients may ask often, and wait
+		if r.onlyNew && r.stream.TopID().Compare(r.group.LastID) <= 0 {
+			// Leave the stream unchanged, so that polling and blocked clients cause no writes.
+			continue
 		}
 		consumer := r.group.AddConsumer(o.Consumer)
-		read := c.readAgain
-		if r.fresh {
+		read := c.readPending
+		if r.onlyNew {
 			read = c.deliver
 		}
 		streams = append(streams, reply.Bulk(c.arg(r.key)), read(&r, consumer, &o))
@@ -46,7 +49,8 @@ func runXReadGroup(c *Call) {
 }
 
 func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
-	r.key, r.stream = key, c.stream(key)
+	r.key = key
+	r.stream = c.stream(key)
 	r.group = r.stream.Group(o.Group)
 	if r.group == nil {
 		c.fail("NOGROUP No such key '" + string(c.arg(key)) + "' or consumer group '" + string(o.Group) +
@@ -58,10 +62,11 @@ func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
 			"this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would " +
 			"just return an empty result set.")
 	case ">":
-		r.fresh = true
+		r.onlyNew = true
 	default:
 		r.after = c.entryID(id)
-		r.fresh = r.after == keyspace.MaxEntryID // so it is in Redis
+		// Redis treats the maximum ID like ">".
+		r.onlyNew = r.after == keyspace.MaxEntryID
 	}
 }
 
@@ -74,8 +79,9 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	from, _ := last.Next()
 	s.Each(from, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
 		ids = append(ids, e.ID)
-		last, read = e.ID, readAfter(s, e.ID, read)
-		return entries.add(replyEntry(e)) && entries.lacks(o.Count)
+		last = e.ID
+		read = readAfter(s, e.ID, read)
+		return entries.add(replyEntry(e)) && entries.wantsMore(o.Count)
 	})
 	g.Move(last, read)
 	if !o.NoAck {
@@ -86,8 +92,8 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	return entries.array()
 }
 
-// readAgain replies what is pending for a consumer.
-func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
+// readPending redelivers the entries that are pending for a consumer.
+func (c *Call) readPending(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	r.group.See(consumer)
 	var pending []keyspace.Pending
 	from, _ := r.after.Next()
@@ -97,8 +103,8 @@ func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *syntax.St
 	})
 	entries := c.replies()
 	for _, p := range pending {
-		e, there := r.stream.Get(p.ID)
-		if !there {
+		e, exists := r.stream.Get(p.ID)
+		if !exists {
 			entries.add(reply.Array(reply.Text(p.ID.String()), reply.NullArray()))
 			continue
 		}
@@ -108,10 +114,10 @@ func (c *Call) readAgain(r *groupRead, consumer *keyspace.Consumer, o *syntax.St
 	return entries.array()
 }
 
-// unknownRead says that it is not known how many entries a group has read.
+// unknownRead is the value of a group's entries-read counter if the count is unknown.
 const unknownRead = -1
 
-// readAfter is how many entries a group has read when it gets the next one. before is how many it had read.
+// readAfter returns a group's entries-read counter after the entry id is delivered. before is its previous value.
 func readAfter(s *keyspace.Stream, id keyspace.EntryID, before int64) int64 {
 	if before != unknownRead && !deletedSince(s, id) {
 		return before + 1
@@ -119,18 +125,19 @@ func readAfter(s *keyspace.Stream, id keyspace.EntryID, before int64) int64 {
 	return readUntil(s, id)
 }
 
-// deletedSince reports whether the stream has a gap at or behind an ID, so that counters do not tell how many
+// deletedSince reports whether an entry at or after id may have been deleted. If so, the counters cannot tell how many
 // entries follow.
 func deletedSince(s *keyspace.Stream, id keyspace.EntryID) bool {
 	return hasGaps(s) && id.Compare(s.DeletedID) <= 0
 }
 
-// hasGaps reports whether entries may have been deleted between others.
+// hasGaps reports whether entries may have been deleted from the middle of the stream.
 func hasGaps(s *keyspace.Stream) bool { return s.Len() > 0 && s.DeletedID.Compare(s.FirstID()) >= 0 }
 
-// readUntil is how many entries were ever added up to an ID, unknownRead if that is not known.
+// readUntil returns how many entries were ever added up to and including id, or unknownRead.
 func readUntil(s *keyspace.Stream, id keyspace.EntryID) int64 {
-	added, first := int64(min(s.Added, math.MaxInt64)), s.FirstID()
+	added := int64(min(s.Added, math.MaxInt64))
+	first := s.FirstID()
 	switch toLast := id.Compare(s.LastID); {
 	case added == 0, toLast == 0, toLast < 0 && s.Len() == 0:
 		return added
@@ -203,7 +210,7 @@ func (c *Call) groupStream(mayCreate bool) (*keyspace.Stream, *keyspace.Group) {
 	return s, s.Group(c.arg(3))
 }
 
-// existingGroup is like groupStream. The group must exist: it is nil only if the call has failed.
+// existingGroup is like groupStream, but fails the call if the group does not exist.
 func (c *Call) existingGroup() (*keyspace.Stream, *keyspace.Group) {
 	s, g := c.groupStream(false)
 	if g == nil {
@@ -212,7 +219,7 @@ func (c *Call) existingGroup() (*keyspace.Stream, *keyspace.Group) {
 	return s, g
 }
 
-// failNoGroup fails because the stream that argument 2 names does not have the group of argument 3.
+// failNoGroup fails the call with NOGROUP. Argument 2 is the stream, and argument 3 is the missing group.
 func (c *Call) failNoGroup() {
 	c.fail("NOGROUP No such consumer group '" + string(c.arg(3)) + "' for key name '" + string(c.arg(2)) + "'")
 }
@@ -267,7 +274,8 @@ func runXGroupDelConsumer(c *Call) {
 
 func runXAck(c *Call) {
 	g := c.stream(1).Group(c.arg(2))
-	if g == nil { // the IDs do not matter then
+	// Redis does not validate the IDs if the group does not exist.
+	if g == nil {
 		c.answerInt(0)
 		return
 	}

@@ -9,8 +9,7 @@ import (
 
 const errStreamID = "ERR Invalid stream ID specified as stream command argument"
 
-// parseID parses an entry's ID, such as 1700000000000-1. The part behind the dash may be missing: then it is
-// number.
+// parseID parses an entry ID such as 1700000000000-1. number is the default for a missing sequence number.
 func parseID(arg []byte, number uint64) (id keyspace.EntryID, ok bool) {
 	time, rest, both := bytes.Cut(arg, []byte("-"))
 	id.Number = number
@@ -32,7 +31,7 @@ func parseUint(b []byte) (uint64, bool) {
 	return n, err == nil
 }
 
-// toID is parseID. If it is no ID, the call fails.
+// toID is like parseID, but fails the call if arg is invalid.
 func (c *Call) toID(arg []byte, number uint64) keyspace.EntryID {
 	id, ok := parseID(arg, number)
 	if !ok {
@@ -53,7 +52,7 @@ func (c *Call) entryIDs(i int) []keyspace.EntryID {
 	return ids
 }
 
-// firstID parses argument i as the lowest ID of a range. A bracket before it excludes it.
+// firstID parses argument i as the lowest ID of a range. A leading "(" makes the bound exclusive.
 func (c *Call) firstID(i int) keyspace.EntryID {
 	return c.edgeID(i, 0, keyspace.EntryID.Next, "ERR invalid start ID for the interval")
 }
@@ -63,8 +62,8 @@ func (c *Call) finalID(i int) keyspace.EntryID {
 	return c.edgeID(i, keyspace.MaxEntryID.Number, keyspace.EntryID.Previous, "ERR invalid end ID for the interval")
 }
 
-// edgeID parses argument i as an end of a range. inside returns the ID beside one that is excluded. If there is none,
-// the call fails with that error.
+// edgeID parses argument i as one end of a range. If the bound is exclusive, it calls inside to get the adjacent ID
+// within the range, and fails the call with err if there is none.
 func (c *Call) edgeID(i int, number uint64, inside func(keyspace.EntryID) (keyspace.EntryID, bool), err string) keyspace.EntryID {
 	arg := c.arg(i)
 	if len(arg) < 2 || arg[0] != '(' {

@@ -47,8 +47,8 @@ func runXInfoStream(c *Call) {
 	)...))
 }
 
-// describeStream is what both forms of XINFO STREAM begin with. A radix tree with one key for each block is
-// what Redis has.
+// describeStream returns the fields that both forms of XINFO STREAM begin with. The radix tree figures imitate Redis,
+// whose tree has one key for each block.
 func describeStream(s *keyspace.Stream) []reply.Reply {
 	return []reply.Reply{
 		reply.Text("length"), reply.Int(int64(s.Len())),
@@ -62,13 +62,13 @@ func describeStream(s *keyspace.Stream) []reply.Reply {
 }
 
 func edgeEntry(s *keyspace.Stream, id keyspace.EntryID) reply.Reply {
-	if e, there := s.Get(id); there {
+	if e, exists := s.Get(id); exists {
 		return replyEntry(e)
 	}
 	return reply.Null()
 }
 
-// fullCount is how many entries XINFO STREAM FULL shows of each list.
+// fullCount is the default COUNT of XINFO STREAM FULL.
 const fullCount = 10
 
 func runXInfoFull(c *Call) {
@@ -83,7 +83,8 @@ func runXInfoFull(c *Call) {
 			count = fullCount
 		}
 	}
-	s, groups := c.existingStream(), []reply.Reply(nil)
+	s := c.existingStream()
+	var groups []reply.Reply
 	for _, g := range s.Groups() {
 		groups = append(groups, c.describeGroup(s, g, count))
 	}
@@ -93,26 +94,30 @@ func runXInfoFull(c *Call) {
 	)...))
 }
 
-// describeGroup is a group. At most count pending entries are shown, and as many of each consumer; all if
-// count is 0.
+// describeGroup describes a group for XINFO STREAM FULL. It lists at most count pending entries for the group and for
+// each consumer, or all of them if count is 0.
 func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Reply {
-	pending, pendingOf := c.replies(), make(map[*keyspace.Consumer]*replies)
+	pending := c.replies()
+	pendingOf := make(map[*keyspace.Consumer]*replies)
 	if count == 0 {
 		count = math.MaxInt64
 	}
-	left := int64(0) // the first ones of each consumer, among which are the first ones of all
+	// left is how many entries the consumers' lists still need. Once they are complete, so is the group's list.
+	left := int64(0)
 	for _, m := range g.Consumers {
 		left += min(int64(m.Pending), count)
 		pendingOf[m] = c.replies()
 	}
 	g.Each(nil, keyspace.EntryID{}, func(p keyspace.Pending) bool {
 		own := pendingOf[p.Consumer]
-		if own == nil || !own.lacks(count) {
+		if own == nil || !own.wantsMore(count) {
 			return true
 		}
-		id, delivered, deliveries := reply.Text(p.ID.String()), reply.Int(p.Delivered), reply.Int(int64(p.Deliveries))
+		id := reply.Text(p.ID.String())
+		delivered := reply.Int(p.Delivered)
+		deliveries := reply.Int(int64(p.Deliveries))
 		own.add(reply.Array(id, delivered, deliveries))
-		if pending.lacks(count) {
+		if pending.wantsMore(count) {
 			pending.add(reply.Array(id, reply.Bulk(p.Consumer.Name), delivered, deliveries))
 		}
 		left--
@@ -145,7 +150,7 @@ func replyRead(n int64) reply.Reply {
 	return reply.Int(n)
 }
 
-// replyLag is how many entries a group has still to get, null if that is unknown.
+// replyLag returns the number of entries that have not been delivered to a group, or null if that is unknown.
 func replyLag(s *keyspace.Stream, g *keyspace.Group) reply.Reply {
 	read := g.Read
 	switch {
@@ -161,7 +166,8 @@ func replyLag(s *keyspace.Stream, g *keyspace.Group) reply.Reply {
 }
 
 func runXInfoGroups(c *Call) {
-	s, groups := c.existingStream(), []reply.Reply(nil)
+	s := c.existingStream()
+	var groups []reply.Reply
 	for _, g := range s.Groups() {
 		groups = append(groups, reply.Map(
 			reply.Text("name"), reply.Bulk(g.Name),

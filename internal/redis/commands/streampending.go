@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// groupOf returns the stream and the group that arguments 1 and 2 name. They must exist: the group is nil only if the
-// call has failed.
+// groupOf returns the stream and the group that arguments 1 and 2 name. If the group does not exist, it is nil and the
+// call fails.
 func (c *Call) groupOf() (*keyspace.Stream, *keyspace.Group) {
 	s := c.stream(1)
 	g := s.Group(c.arg(2))
@@ -19,12 +19,14 @@ func (c *Call) groupOf() (*keyspace.Stream, *keyspace.Group) {
 	return s, g
 }
 
-// pendingRange is what XPENDING asks for, if not for a summary.
+// pendingRange holds the arguments of the extended form of XPENDING.
 type pendingRange struct {
-	idle     int64 // shortest time since the last delivery, in ms
+	// idle is the minimum time since the last delivery, in ms.
+	idle     int64
 	from, to keyspace.EntryID
 	count    int64
-	consumer []byte // nil for all
+	// consumer is nil to list the entries of all consumers.
+	consumer []byte
 }
 
 func runXPending(c *Call) {
@@ -56,7 +58,9 @@ func (c *Call) parsePending(r *pendingRange) {
 			return
 		}
 	}
-	r.count, r.from, r.to = c.int(i+2), c.firstID(i), c.finalID(i+1)
+	r.count = c.int(i + 2)
+	r.from = c.firstID(i)
+	r.to = c.finalID(i + 1)
 	if len(c.args) > i+3 {
 		r.consumer = c.arg(i + 3)
 	}
@@ -101,13 +105,15 @@ func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
 
 // claimOptions are the options of XCLAIM.
 type claimOptions struct {
-	minIdle   int64
-	ids       []keyspace.EntryID
-	delivered int64 // when the entries shall have been delivered, in unix ms
-	retries   int64 // how often, -1 for once more than so far
-	force     bool
-	justID    bool
-	lastID    keyspace.EntryID
+	minIdle int64
+	ids     []keyspace.EntryID
+	// delivered is the delivery time to record, in unix ms.
+	delivered int64
+	// retries is the delivery count to record, or -1 if RETRYCOUNT was not given.
+	retries int64
+	force   bool
+	justID  bool
+	lastID  keyspace.EntryID
 }
 
 func runXClaim(c *Call) {
@@ -119,17 +125,17 @@ func runXClaim(c *Call) {
 	if o.lastID.Compare(g.LastID) > 0 {
 		g.Move(o.lastID, g.Read)
 	}
-	var there, gone []keyspace.EntryID
+	var present, gone []keyspace.EntryID
 	for _, id := range o.ids {
 		if s.Has(id) {
-			there = append(there, id)
+			present = append(present, id)
 		} else {
 			gone = append(gone, id)
 		}
 	}
 	g.Remove(gone)
 	claimed := c.replies()
-	for _, id := range there {
+	for _, id := range present {
 		p, pending := g.Find(id)
 		switch {
 		case pending && o.minIdle > 0 && c.Space.Now()-p.Delivered < o.minIdle, !pending && !o.force:
@@ -143,7 +149,7 @@ func runXClaim(c *Call) {
 	c.answer(claimed.array())
 }
 
-// deliveries is how often a claimed entry was delivered.
+// deliveries returns the delivery count that p has after it is claimed.
 func (o *claimOptions) deliveries(p *keyspace.Pending) uint64 {
 	switch {
 	case o.retries >= 0:
@@ -173,7 +179,8 @@ func (c *Call) claimOptions() (o claimOptions) {
 		o.ids = append(o.ids, id)
 	}
 	now := c.Space.Now()
-	o.delivered, o.retries = now, -1
+	o.delivered = now
+	o.retries = -1
 	for ; i < len(c.args); i++ {
 		more := i+1 < len(c.args)
 		switch {
@@ -200,7 +207,7 @@ func (c *Call) claimOptions() (o claimOptions) {
 	return o
 }
 
-// claimNumber parses the argument of the option at i, and moves i to it.
+// claimNumber advances *i from an option to its argument, and parses that as an integer.
 func (c *Call) claimNumber(i *int, option string) int64 {
 	*i++
 	return c.toInt(c.arg(*i), "ERR Invalid "+option+" option argument for XCLAIM")
@@ -216,7 +223,7 @@ type autoClaimOptions struct {
 
 const errClaimCount = "ERR COUNT must be > 0"
 
-// Limits of XAUTOCLAIM. It looks at ten times as many entries as it may claim.
+// The default and the maximum COUNT of XAUTOCLAIM. It examines up to autoClaimAttempts times COUNT entries.
 const (
 	autoClaimCount    = 100
 	autoClaimCountMax = math.MaxInt64 / 16
@@ -225,7 +232,8 @@ const (
 
 func (c *Call) autoClaimOptions() (o autoClaimOptions) {
 	o.minIdle = c.toInt(c.arg(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")
-	o.from, o.count = c.firstID(5), autoClaimCount
+	o.from = c.firstID(5)
+	o.count = autoClaimCount
 	for i := 6; i < len(c.args); i++ {
 		switch {
 		case c.is(i, "count") && i+1 < len(c.args):
@@ -262,7 +270,7 @@ func runXAutoClaim(c *Call) {
 	c.answer(reply.Array(reply.Text(next.String()), claimed.array(), c.replyIDs(gone)))
 }
 
-// find returns the pending entries to claim, those that the stream no longer has, and where the next command goes on.
+// find returns the pending entries to claim, the pending IDs that were deleted from the stream, and the next cursor.
 func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64) (idle []keyspace.Pending, gone []keyspace.EntryID, next keyspace.EntryID) {
 	attempts := o.count * autoClaimAttempts
 	g.Each(nil, o.from, func(p keyspace.Pending) bool {

@@ -9,9 +9,11 @@ import (
 func runXRange(c *Call)    { c.streamRange(2, 3, false) }
 func runXRevRange(c *Call) { c.streamRange(3, 2, true) }
 
-// streamRange replies the entries between the IDs that two arguments name.
+// streamRange replies with the entries between the IDs in the arguments at the indexes first and final.
 func (c *Call) streamRange(first, final int, backwards bool) {
-	from, to, count := c.firstID(first), c.finalID(final), int64(-1)
+	from := c.firstID(first)
+	to := c.finalID(final)
+	count := int64(-1)
 	for i := 4; i < len(c.args); i += 2 {
 		if !c.is(i, "count") || i+1 == len(c.args) {
 			c.fail(errSyntax)
@@ -26,16 +28,16 @@ func (c *Call) streamRange(first, final int, backwards bool) {
 	}
 }
 
-// entriesBetween is the reply with at most count entries, all if count is not positive.
+// entriesBetween returns up to count entries in the ID range [from, to]. A count of 0 or less means unlimited.
 func (c *Call) entriesBetween(s *keyspace.Stream, from, to keyspace.EntryID, backwards bool, count int64) reply.Reply {
 	entries := c.replies()
 	s.Each(from, to, backwards, func(e keyspace.Entry) bool {
-		return entries.add(replyEntry(e)) && entries.lacks(count)
+		return entries.add(replyEntry(e)) && entries.wantsMore(count)
 	})
 	return entries.array()
 }
 
-// BlocksStreams returns the error of a script that reads streams with BLOCK, "" if this is no such call.
+// BlocksStreams returns the error for a script that calls XREAD or XREADGROUP with BLOCK, and "" for any other call.
 func BlocksStreams(args [][]byte) (fault string) {
 	if !syntax.IsWord(args[0], "xread") && !syntax.IsWord(args[0], "xreadgroup") {
 		return ""
@@ -82,7 +84,7 @@ func runXRead(c *Call) {
 	c.answerStreams(streams)
 }
 
-// answerStreams replies names of streams and their entries in turn, or null if there are none.
+// answerStreams replies with streams, which alternates between names and lists of entries, or with null if it is empty.
 func (c *Call) answerStreams(streams []reply.Reply) {
 	c.answer(reply.NullArray())
 	if len(streams) > 0 {

@@ -7,17 +7,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// references says what happens if groups still need an entry that is deleted or trimmed.
+// references says how deleting or trimming treats an entry that consumer groups still need.
 type references uint8
 
 const (
-	unsaid           references = iota // like keepReferences
-	keepReferences                     // KEEPREF: it goes, and stays pending
-	deleteReferences                   // DELREF: it goes, and is no longer pending
-	onlyAcknowledged                   // ACKED: it stays
+	// unspecified means that no option was given. It behaves like keepReferences.
+	unspecified references = iota
+	// keepReferences (KEEPREF) deletes the entry, but leaves it in the pending lists.
+	keepReferences
+	// deleteReferences (DELREF) deletes the entry, and removes it from the pending lists.
+	deleteReferences
+	// onlyAcknowledged (ACKED) keeps the entry.
+	onlyAcknowledged
 )
 
-// references returns what argument i says, if it is one of these options.
+// references parses argument i as KEEPREF, DELREF or ACKED. It returns unspecified for any other argument.
 func (c *Call) references(i int) references {
 	switch {
 	case c.is(i, "keepref"):
@@ -27,10 +31,10 @@ func (c *Call) references(i int) references {
 	case c.is(i, "acked"):
 		return onlyAcknowledged
 	}
-	return unsaid
+	return unspecified
 }
 
-// isNeeded reports whether a group has not got an entry yet, or has not acknowledged it.
+// isNeeded reports whether any group has yet to receive or acknowledge an entry.
 func isNeeded(s *keyspace.Stream, id keyspace.EntryID) bool {
 	return slices.ContainsFunc(s.Groups(), func(g *keyspace.Group) bool {
 		_, pending := g.Find(id)
@@ -38,7 +42,7 @@ func isNeeded(s *keyspace.Stream, id keyspace.EntryID) bool {
 	})
 }
 
-// deliveredToAll is the highest ID that all groups have got.
+// deliveredToAll returns the highest ID that has been delivered to all groups.
 func deliveredToAll(s *keyspace.Stream) keyspace.EntryID {
 	last := keyspace.MaxEntryID
 	for _, g := range s.Groups() {
@@ -49,14 +53,14 @@ func deliveredToAll(s *keyspace.Stream) keyspace.EntryID {
 	return last
 }
 
-// forget makes entries no longer pending in any group.
-func forget(s *keyspace.Stream, ids []keyspace.EntryID) {
+// removePending removes entries from the pending lists of all groups.
+func removePending(s *keyspace.Stream, ids []keyspace.EntryID) {
 	for _, g := range s.Groups() {
 		g.Remove(ids)
 	}
 }
 
-// What XDELEX and XACKDEL reply for an ID.
+// The result codes of XDELEX and XACKDEL for each ID.
 const (
 	entryUnknown = -1
 	entryDeleted = 1
@@ -80,7 +84,8 @@ func runXAckDel(c *Call) {
 		case refs.delete(s, id) == entryNeeded:
 			return entryNeeded
 		}
-		return entryDeleted // also if it was gone before
+		// An entry that was pending counts as deleted, even if it had been deleted before.
+		return entryDeleted
 	})
 }
 
@@ -89,7 +94,7 @@ func (r references) delete(s *keyspace.Stream, id keyspace.EntryID) (outcome int
 	case r == onlyAcknowledged && isNeeded(s, id):
 		return entryNeeded
 	case r == deleteReferences:
-		forget(s, []keyspace.EntryID{id})
+		removePending(s, []keyspace.EntryID{id})
 	}
 	if s.Delete(id) {
 		return entryDeleted
@@ -97,16 +102,17 @@ func (r references) delete(s *keyspace.Stream, id keyspace.EntryID) (outcome int
 	return entryUnknown
 }
 
-// answerDeleted replies what do returns for each ID. If the stream or group is not there, the IDs do not matter.
-func (c *Call) answerDeleted(args [][]byte, there bool, do func(keyspace.EntryID) int64) {
+// answerDeleted replies with the result of do for each ID. If the stream or group does not exist, it reports every ID
+// as unknown without parsing it.
+func (c *Call) answerDeleted(args [][]byte, exists bool, do func(keyspace.EntryID) int64) {
 	ids := make([]keyspace.EntryID, len(args))
-	for i := 0; i < len(args) && there; i++ {
+	for i := 0; i < len(args) && exists; i++ {
 		ids[i] = c.toID(args[i], 0)
 	}
 	outcomes := c.replies()
 	for i := 0; i < len(ids) && !c.failed(); i++ {
 		outcome := int64(entryUnknown)
-		if there {
+		if exists {
 			outcome = do(ids[i])
 		}
 		outcomes.add(reply.Int(outcome))
@@ -114,12 +120,12 @@ func (c *Call) answerDeleted(args [][]byte, there bool, do func(keyspace.EntryID
 	c.answer(outcomes.array())
 }
 
-// deleteOptions parses the arguments of XDELEX and XACKDEL from i on.
+// deleteOptions parses the arguments of XDELEX and XACKDEL, starting at argument i.
 func (c *Call) deleteOptions(i int) (refs references, ids [][]byte) {
 	const errNumber = "ERR Number of IDs must be a positive integer"
 	for ; i < len(c.args) && !c.failed(); i++ {
 		switch r := c.references(i); {
-		case r != unsaid && refs == unsaid:
+		case r != unspecified && refs == unspecified:
 			refs = r
 		case !c.is(i, "ids") || i+1 == len(c.args):
 			c.fail(errSyntax)

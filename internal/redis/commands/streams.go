@@ -27,7 +27,7 @@ func streamFamily() family {
 	}
 }
 
-// replyEntry is an entry as clients get it.
+// replyEntry formats a stream entry as a reply.
 func replyEntry(e keyspace.Entry) reply.Reply {
 	return reply.Array(reply.Text(e.ID.String()), reply.Bulks(e.Fields()))
 }
@@ -59,7 +59,7 @@ func runXAdd(c *Call) {
 	c.answer(reply.Text(id.String()))
 }
 
-// newID is the ID of the new entry of a stream, or the error.
+// newID returns the ID for a new entry, given the stream's last ID and the current time.
 func (o *addOptions) newID(last keyspace.EntryID, now uint64) (id keyspace.EntryID, fault string) {
 	id = o.id
 	switch {
@@ -70,7 +70,8 @@ func (o *addOptions) newID(last keyspace.EntryID, now uint64) (id keyspace.Entry
 	case o.newTime:
 		id, _ = last.Next()
 	case o.newNumber && id.Time == last.Time && last.Number == math.MaxUint64:
-		return id, "ERR Elements are too large to be stored" // so says Redis
+		// The message is misleading, but matches Redis.
+		return id, "ERR Elements are too large to be stored"
 	case o.newNumber && id.Time == last.Time:
 		id.Number = last.Number + 1
 	}
@@ -83,8 +84,10 @@ func (o *addOptions) newID(last keyspace.EntryID, now uint64) (id keyspace.Entry
 func runXLen(c *Call) { c.answerInt(c.stream(1).Len()) }
 
 func runXDel(c *Call) {
-	s, n := c.stream(1), 0
-	if !c.key(1).Exists() { // the IDs do not matter then
+	s := c.stream(1)
+	n := 0
+	// Redis does not validate the IDs if the key is absent.
+	if !c.key(1).Exists() {
 		c.answerInt(0)
 		return
 	}
@@ -106,7 +109,9 @@ func runXTrim(c *Call) {
 }
 
 func runXSetID(c *Call) {
-	id, added, deleted := c.entryID(2), int64(-1), keyspace.EntryID{}
+	id := c.entryID(2)
+	added := int64(-1)
+	deleted := keyspace.EntryID{}
 	for i := 3; i < len(c.args); i += 2 {
 		more := i+1 < len(c.args)
 		switch {

@@ -7,13 +7,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// trimming is how XADD and XTRIM shorten a stream.
+// trimming holds the trim options of XADD and XTRIM.
 type trimming struct {
-	kind  trimKind
-	keep  int64            // how many entries stay
-	minID keyspace.EntryID // older entries go
-	whole bool             // only whole blocks go
-	limit int64            // how many entries may go, 0 for any number
+	kind trimKind
+	// keep is the number of entries to keep (MAXLEN).
+	keep int64
+	// minID is the lowest ID to keep (MINID).
+	minID keyspace.EntryID
+	// whole is true for approximate trimming (~), which removes only whole blocks.
+	whole bool
+	// limit is the maximum number of entries to remove. 0 means unlimited.
+	limit int64
 	refs  references
 }
 
@@ -25,7 +29,7 @@ const (
 	trimID
 )
 
-// trimLimit is the limit of approximate trimming, unless the client names another one.
+// trimLimit is the default LIMIT of approximate trimming.
 const trimLimit = 10_000
 
 // run trims a stream and returns how many entries it has removed.
@@ -38,7 +42,7 @@ func (t *trimming) run(s *keyspace.Stream) int {
 		excess = s.Before(t.minID)
 	}
 	limit := int(min(t.limit, math.MaxInt32))
-	if t.refs == keepReferences || t.refs == unsaid || len(s.Groups()) == 0 {
+	if t.refs == keepReferences || t.refs == unspecified || len(s.Groups()) == 0 {
 		return s.Trim(excess, t.whole, limit)
 	}
 	if limit > 0 {
@@ -46,7 +50,7 @@ func (t *trimming) run(s *keyspace.Stream) int {
 	}
 	ids := t.oldest(s, excess)
 	if t.refs == deleteReferences {
-		forget(s, ids)
+		removePending(s, ids)
 		return s.Trim(len(ids), false, 0)
 	}
 	counters := s.StreamCounters
@@ -54,12 +58,13 @@ func (t *trimming) run(s *keyspace.Stream) int {
 		s.Delete(id)
 	}
 	if len(ids) > 0 {
-		s.SetCounters(counters) // trimming does not count as deleting
+		// Delete has advanced DeletedID, which trimming must not do.
+		s.SetCounters(counters)
 	}
 	return len(ids)
 }
 
-// oldest returns the IDs of up to n entries that may go.
+// oldest returns the IDs of up to n of the oldest entries that may be trimmed.
 func (t *trimming) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID) {
 	if n <= 0 {
 		return nil
@@ -85,9 +90,12 @@ type addOptions struct {
 	trimming
 	mustExist bool
 	id        keyspace.EntryID
-	newTime   bool // the ID is *
-	newNumber bool // the ID is like 5-*
-	next      int  // the first field
+	// newTime is true if the ID is *, so that all of it is generated.
+	newTime bool
+	// newNumber is true for an ID such as 5-*, whose sequence number is generated.
+	newNumber bool
+	// next is the index of the argument with the first field.
+	next int
 }
 
 func (c *Call) addOptions() (o addOptions) {
@@ -144,12 +152,12 @@ func (c *Call) trimOptions() (t trimming) {
 	return t
 }
 
-// trimOption parses the option at argument i. It returns how many arguments that are, 0 if it is none of
-// those of trimming.
+// trimOption parses the option at argument i. It returns the number of arguments that it consumed, or 0 if this is not
+// a trim option.
 func (c *Call) trimOption(i int, t *trimming, limited *bool) (used int) {
 	last := len(c.args) - 1
 	switch refs := c.references(i); {
-	case refs != unsaid && t.refs == unsaid:
+	case refs != unspecified && t.refs == unspecified:
 		t.refs = refs
 		return 1
 	case i == last:
@@ -184,7 +192,7 @@ func (c *Call) trimOption(i int, t *trimming, limited *bool) (used int) {
 	return value + 1 - i
 }
 
-// checkLimit checks how LIMIT goes with the other options. limited says that it was given.
+// checkLimit validates LIMIT against the other options, and applies its default. limited is true if LIMIT was given.
 func (c *Call) checkLimit(t *trimming, limited bool) {
 	switch {
 	case t.limit > 0 && t.kind == noTrim:

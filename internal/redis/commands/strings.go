@@ -37,10 +37,10 @@ func stringFamily() family {
 	}
 }
 
-// text returns the string that argument i names.
+// text returns the key that argument i names, which must be a string or absent.
 func (c *Call) text(i int) *keyspace.Key { return c.typed(i, keyspace.String) }
 
-// answerValue answers with a string, or with null if it is nil.
+// answerValue replies with value, or with null if it is nil.
 func (c *Call) answerValue(value []byte) {
 	if value == nil {
 		c.answer(reply.Null())
@@ -49,7 +49,7 @@ func (c *Call) answerValue(value []byte) {
 	c.answer(reply.Bulk(value))
 }
 
-// write makes a key a string. If the value is too long, or the call has failed before, it changes nothing.
+// write sets a key to a string. It changes nothing if the value is too long or the call has already failed.
 func (c *Call) write(k *keyspace.Key, value []byte, expires int64) {
 	c.checkSize(k, len(value))
 	if !c.failed() {
@@ -57,15 +57,15 @@ func (c *Call) write(k *keyspace.Key, value []byte, expires int64) {
 	}
 }
 
-// checkSize fails if a key cannot have a string of that size.
+// checkSize fails the call if k cannot hold a string of the given size.
 func (c *Call) checkSize(k *keyspace.Key, size int) {
 	if size > k.BytesMax() {
 		c.fail(fmt.Sprintf("%sthe string would have more than %d MiB", reply.Unsupported, k.BytesMax()>>20))
 	}
 }
 
-// overwrite writes a part of a string, from a position on. If the string would be too long, or the call has failed before,
-// it changes nothing.
+// overwrite writes part at an offset of a string. It changes nothing if the string would become too long or the call
+// has already failed.
 func (c *Call) overwrite(k *keyspace.Key, at int, part []byte) {
 	c.checkSize(k, at+len(part))
 	if !c.failed() {
@@ -80,7 +80,8 @@ func runMGet(c *Call) {
 	for i := range values {
 		if k := c.key(1 + i); k.Is(keyspace.String) {
 			values[i] = k.Bytes()
-			c.Space.Work(len(values[i])) // the same key may come again and again
+			// Charge for each argument, because the same key may be named many times.
+			c.Space.Work(len(values[i]))
 		}
 	}
 	c.answer(reply.Bulks(values))
@@ -88,7 +89,7 @@ func runMGet(c *Call) {
 
 func runStrlen(c *Call) { c.answerInt(c.text(1).Size()) }
 
-// runSet does not look at the key unless an option needs it. Then the write has no condition.
+// runSet reads the key only if an option requires it. A write without a read cannot conflict with other writes.
 func runSet(c *Call) {
 	o := c.valueOptions(3, syntax.OfSet)
 	expires := int64(0)
@@ -125,7 +126,7 @@ func allows(o *syntax.ValueOptions, k *keyspace.Key) bool {
 	return !(o.Absent && k.Exists()) && !(o.Present && !k.Exists())
 }
 
-// valueOptions parses the options from argument i on.
+// valueOptions parses the options that start at argument i.
 func (c *Call) valueOptions(i int, of syntax.OptionsOf) syntax.ValueOptions {
 	o, fault := syntax.ParseValueOptions(c.args, i, of)
 	c.failIf(fault)
@@ -165,7 +166,8 @@ func runGetEx(c *Call) {
 	switch {
 	case o.Persist:
 		expires = 0
-	case o.Time != 0 && k.Exists(): // Redis does not check the time if the key is absent
+	case o.Time != 0 && k.Exists():
+		// Redis validates the time only if the key exists.
 		expires = c.expiry(o.Time, o.Timing)
 	}
 	if !c.failed() {
@@ -204,7 +206,9 @@ func runMSetEx(c *Call) {
 		return
 	}
 	end := 2 + 2*int(n)
-	o, expires, allowed := c.valueOptions(end, syntax.OfMSetEx), int64(0), true
+	o := c.valueOptions(end, syntax.OfMSetEx)
+	expires := int64(0)
+	allowed := true
 	if o.Time != 0 {
 		expires = c.expiry(o.Time, o.Timing)
 	}
@@ -245,7 +249,8 @@ func runAppend(c *Call) {
 }
 
 func runSetRange(c *Call) {
-	offset, part := c.int(2), c.arg(3)
+	offset := c.int(2)
+	part := c.arg(3)
 	if offset < 0 {
 		c.fail("ERR offset is out of range")
 		return
@@ -262,12 +267,13 @@ func runSetRange(c *Call) {
 }
 
 func runGetRange(c *Call) {
-	s, k := c.span(2), c.text(1)
+	s := c.span(2)
+	k := c.text(1)
 	from, to := s.ofBytes(k.Size())
 	c.answer(reply.Bulk(k.Part(from, to)))
 }
 
-// ofBytes is like of, for GETRANGE and BITCOUNT: a last index before the first byte selects the first byte.
+// ofBytes is like indexRange.of, but clamps an end before the start of the string to 0, as GETRANGE and BITCOUNT do.
 func (s indexRange) ofBytes(n int) (from, to int) {
 	if s.first < 0 && s.last < 0 && s.first > s.last {
 		return 0, 0

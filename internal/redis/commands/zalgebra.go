@@ -22,7 +22,7 @@ func zalgebraFamily() family {
 	}
 }
 
-// runZAlgebra is ZUNION, ZINTER, ZDIFF, ZINTERCARD, and the commands that store what they return.
+// runZAlgebra implements ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD.
 func runZAlgebra(c *Call) {
 	name, store := strings.CutSuffix(c.command.Name, "store")
 	counted := 1
@@ -34,7 +34,8 @@ func runZAlgebra(c *Call) {
 	if c.failed() {
 		return
 	}
-	if name != "zdiff" { // in this order Redis adds scores, which matters for infinities
+	// Redis adds the scores from the smallest input first. The order matters if scores are infinite.
+	if name != "zdiff" {
 		slices.SortStableFunc(inputs, func(a, b zinput) int { return cmp.Compare(a.len(), b.len()) })
 	}
 	var members *zmembers
@@ -59,7 +60,7 @@ func runZAlgebra(c *Call) {
 	}
 }
 
-// zinput is an input: a sorted set, or a set whose members have the score 1.
+// zinput is an operand of runZAlgebra: a sorted set, or a set whose members all count as having the score 1.
 type zinput struct {
 	zset   *keyspace.ZSet
 	set    *keyspace.Set
@@ -80,8 +81,8 @@ func (in *zinput) score(member []byte) (float64, bool) {
 	return in.zset.Score(member)
 }
 
-// each visits all members until visit returns false. It counts as work, because a key may be an input many
-// times.
+// each visits all members until visit returns false. It charges work for each member, because the same key may be named
+// many times.
 func (in *zinput) each(space *keyspace.Space, visit func(member []byte, score float64) bool) {
 	counting := func(member []byte, score float64) bool {
 		space.Work(16 + len(member))
@@ -120,11 +121,12 @@ func (c *Call) zinputs(i int) []zinput {
 	return inputs
 }
 
-// zalgebraOptions are the options of ZUNION and its relatives. The weights are those of the inputs.
+// zalgebraOptions holds the options of ZUNION and related commands. WEIGHTS is stored in zinput.weight.
 type zalgebraOptions struct {
 	aggregate  func(a, b float64) float64
 	withScores bool
-	limit      int64 // 0 for none
+	// limit is the LIMIT of ZINTERCARD. 0 means unlimited.
+	limit int64
 }
 
 func (c *Call) zalgebraOptions(i int, inputs []zinput) (o zalgebraOptions) {
@@ -182,7 +184,7 @@ func aggregateOf(name []byte) func(a, b float64) float64 {
 
 func sumScores(a, b float64) float64 { return orZero(a + b) }
 
-// orZero is 0 for NaN, which is what infinity minus infinity, and 0 times infinity, are in sorted sets.
+// orZero replaces NaN with 0. Redis does this for the results of inf - inf and 0 * inf.
 func orZero(score float64) float64 {
 	if math.IsNaN(score) {
 		return 0
@@ -196,7 +198,7 @@ func zunion(space *keyspace.Space, inputs []zinput, aggregate func(a, b float64)
 	for _, in := range inputs {
 		in.each(space, func(member []byte, score float64) bool {
 			score = orZero(in.weight * score)
-			if at, there := places[string(member)]; there {
+			if at, exists := places[string(member)]; exists {
 				union.scores[at] = aggregate(union.scores[at], score)
 				return true
 			}
@@ -213,8 +215,8 @@ func zinter(space *keyspace.Space, inputs []zinput, o zalgebraOptions) *zmembers
 	inputs[0].each(space, func(member []byte, score float64) bool {
 		score = orZero(inputs[0].weight * score)
 		for _, in := range inputs[1:] {
-			other, there := in.score(member)
-			if !there {
+			other, exists := in.score(member)
+			if !exists {
 				return true
 			}
 			score = o.aggregate(score, in.weight*other)
@@ -231,7 +233,7 @@ func zdiff(space *keyspace.Space, inputs []zinput) *zmembers {
 	inputs[0].each(space, func(member []byte, score float64) bool {
 		for _, in := range inputs[1:] {
 			space.Work(16)
-			if _, there := in.score(member); there {
+			if _, exists := in.score(member); exists {
 				return true
 			}
 		}

@@ -14,7 +14,8 @@ type zmembers struct {
 }
 
 func (m *zmembers) add(name []byte, score float64) {
-	m.names, m.scores = append(m.names, name), append(m.scores, score)
+	m.names = append(m.names, name)
+	m.scores = append(m.scores, score)
 }
 
 func (c *Call) answerMembers(m *zmembers, withScores bool) {
@@ -25,7 +26,7 @@ func (c *Call) answerMembers(m *zmembers, withScores bool) {
 	}
 }
 
-// flat is a list of names and scores in turn, behind some other elements.
+// flat returns a list of the given leading elements, followed by alternating names and scores.
 func (c *Call) flat(m *zmembers, before ...reply.Reply) *replies {
 	flat := c.replies()
 	flat.add(before...)
@@ -34,7 +35,7 @@ func (c *Call) flat(m *zmembers, before ...reply.Reply) *replies {
 	return flat
 }
 
-// nested is a list of pairs also in RESP 2.
+// nested returns an array of [name, score] pairs, which stays nested even in RESP 2.
 func (c *Call) nested(m *zmembers) reply.Reply {
 	pairs := c.replies()
 	for i := 0; i < len(m.names) && pairs.add(reply.Array(reply.Bulk(m.names[i]), reply.Double(m.scores[i]))); i++ {
@@ -42,8 +43,8 @@ func (c *Call) nested(m *zmembers) reply.Reply {
 	return pairs.array()
 }
 
-// store replaces the key that argument i names by a sorted set of these members, and answers how many there
-// are. None may be there twice.
+// store replaces the key that argument i names with a sorted set of the members, and replies with their number. The
+// members must be distinct.
 func (c *Call) store(i int, m *zmembers) {
 	c.key(i).Delete()
 	z := c.key(i).ZSet()

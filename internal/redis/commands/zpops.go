@@ -30,7 +30,8 @@ func (c *Call) popEnd(z *keyspace.ZSet, n int, highest bool) *zmembers {
 	}
 	first, from := 0, 0
 	if highest {
-		first, from = z.Len()-1, z.Len()-n
+		first = z.Len() - 1
+		from = z.Len() - n
 	}
 	z.Each(first, highest, func(name []byte, score float64) bool {
 		members.add(name, score)
@@ -45,7 +46,8 @@ func runZPop(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	n, counted := 1, len(c.args) == 3
+	n := 1
+	counted := len(c.args) == 3
 	if counted {
 		n = int(c.notNegative(2, errNotPositive))
 	}
@@ -57,16 +59,16 @@ func runZPop(c *Call) {
 	c.answer(c.flat(members).array())
 }
 
-// runBZPop is BZPOPMIN and BZPOPMAX.
+// runBZPop implements BZPOPMIN and BZPOPMAX.
 func runBZPop(c *Call) {
 	keys, _, _ := c.command.Blocks(c.args)
 	c.answer(reply.NullArray())
-	if z, key, any := firstFilled(c, keys, (*Call).zset); any {
+	if z, key, ok := firstNonEmpty(c, keys, (*Call).zset); ok {
 		c.answer(c.flat(c.popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
 	}
 }
 
-// runZMPop is ZMPOP and BZMPOP.
+// runZMPop implements ZMPOP and BZMPOP.
 func runZMPop(c *Call) {
 	counted := 1
 	if c.command.Name == "bzmpop" {
@@ -78,10 +80,10 @@ func runZMPop(c *Call) {
 		return
 	}
 	c.answer(reply.NullArray())
-	if z, key, any := firstFilled(c, p.Keys, (*Call).zset); any {
+	if z, key, ok := firstNonEmpty(c, p.Keys, (*Call).zset); ok {
 		c.answer(reply.Array(reply.Bulk(key), c.nested(c.popEnd(z, p.Count, p.Last))))
 	}
 }
 
-// poppedBytes is what a member needs while it is removed, besides its element: it is in a second tree, too.
+// poppedBytes estimates the extra memory for removing a member, which must also be removed from the set's second tree.
 const poppedBytes = 96

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// Errors of ranges.
+// The errors for invalid ranges.
 const (
 	errNotScore      = "ERR min or max is not a float"
 	errNotLex        = "ERR min or max not valid string range item"
@@ -14,7 +14,7 @@ const (
 	errScoresOfNames = "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
 )
 
-// order is what the ends of a range refer to.
+// order says whether the bounds of a range are ranks, scores or names.
 type order int
 
 const (
@@ -23,11 +23,10 @@ const (
 	byLex
 )
 
-// zrange finds a range in a sorted set: the members from one rank up to another, which does not belong to it.
-// The range is empty if to is not behind from.
+// zrange resolves a parsed range to the ranks [from, to) of a sorted set. The range is empty if to <= from.
 type zrange func(z *keyspace.ZSet) (from, to int)
 
-// zrange parses a range. Its lower and its upper end are the arguments min and max.
+// zrange parses a range. min and max are the indexes of the arguments with its bounds.
 func (c *Call) zrange(by order, min, max int) zrange {
 	switch by {
 	case byScore:
@@ -52,10 +51,11 @@ func (c *Call) scoreRange(min, max []byte) zrange {
 	}
 }
 
-// parseScoreEnd parses the end of a range of scores. open means that the score itself does not belong to it.
+// parseScoreEnd parses one bound of a score range. open is true if the bound is exclusive.
 func parseScoreEnd(b []byte) (score float64, open, ok bool) {
 	if len(b) > 0 && b[0] == '(' {
-		b, open = b[1:], true
+		b = b[1:]
+		open = true
 	}
 	score, ok = parseBound(b)
 	return score, open, ok
@@ -74,11 +74,13 @@ func (c *Call) lexRange(min, max []byte) zrange {
 	}
 }
 
-// lexEnd is the end of a range of names.
+// lexEnd is one bound of a lexicographic range.
 type lexEnd struct {
-	side int // -1 is before all names, 1 behind them
+	// side is -1 for "-", which sorts before all names, 1 for "+", which sorts after them, and 0 for a name.
+	side int
 	name []byte
-	open bool // name itself does not belong to the range
+	// open is true if the bound is exclusive.
+	open bool
 }
 
 func parseLexEnd(b []byte) (end lexEnd, ok bool) {
@@ -88,7 +90,8 @@ func parseLexEnd(b []byte) (end lexEnd, ok bool) {
 	case b[0] == '[', b[0] == '(':
 		return lexEnd{name: b[1:], open: b[0] == '('}, true
 	case b[0] == '-':
-		return lexEnd{side: -1}, len(b) == 1 || b[1] == 0 // Redis reads up to a zero
+		// Redis ignores everything after a zero byte.
+		return lexEnd{side: -1}, len(b) == 1 || b[1] == 0
 	case b[0] == '+':
 		return lexEnd{side: 1}, len(b) == 1 || b[1] == 0
 	}

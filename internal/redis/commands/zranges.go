@@ -19,13 +19,13 @@ func zrangeFamily() family {
 	}
 }
 
-// zorders are the orders of commands whose name says it.
+// zorders maps commands to the order that their name implies. The default is byRank.
 var zorders = map[string]order{
 	"zrangebyscore": byScore, "zrevrangebyscore": byScore, "zcount": byScore, "zremrangebyscore": byScore,
 	"zrangebylex": byLex, "zrevrangebylex": byLex, "zlexcount": byLex, "zremrangebylex": byLex,
 }
 
-// zrangeOptions are the options of ZRANGE and its relatives.
+// zrangeOptions holds the options of ZRANGE and its variants.
 type zrangeOptions struct {
 	by            order
 	reverse       bool
@@ -40,7 +40,8 @@ func runZRange(c *Call) {
 
 func runZRangeStore(c *Call) { c.store(1, c.zrangeMembers(2, c.zrangeOptions(5))) }
 
-// zrangeOptions parses the options from argument i on. The names of older commands say a part of them.
+// zrangeOptions parses the options that start at argument i. Older commands such as ZREVRANGEBYSCORE imply some options
+// by their name.
 func (c *Call) zrangeOptions(i int) zrangeOptions {
 	name := c.command.Name
 	o := zrangeOptions{by: zorders[name], reverse: strings.HasPrefix(name, "zrev"), limit: -1}
@@ -51,7 +52,8 @@ func (c *Call) zrangeOptions(i int) zrangeOptions {
 		case !store && c.is(i, "withscores"):
 			o.withScores = true
 		case c.is(i, "limit") && i+2 < len(c.args):
-			o.offset, o.limit = c.int(i+1), c.int(i+2)
+			o.offset = c.int(i + 1)
+			o.limit = c.int(i + 2)
 			i += 2
 		case free && !o.reverse && c.is(i, "rev"):
 			o.reverse = true
@@ -69,18 +71,20 @@ func (c *Call) zrangeOptions(i int) zrangeOptions {
 	case o.by == byLex && o.withScores:
 		c.fail(errScoresOfNames)
 	case o.by == byRank:
-		o.offset = 0 // LIMIT with -1 is no error here, and has no effect
+		// For ranks, a LIMIT with the count -1 is accepted but ignored.
+		o.offset = 0
 	}
 	return o
 }
 
-// zrangeMembers returns the members in the range that the arguments behind key say.
+// zrangeMembers returns the members in a range. key is the index of the key argument, which the two bounds follow.
 func (c *Call) zrangeMembers(key int, o zrangeOptions) *zmembers {
 	low, high := key+1, key+2
 	if o.reverse && o.by != byRank {
 		low, high = high, low
 	}
-	find, z := c.zrange(o.by, low, high), c.zset(key)
+	find := c.zrange(o.by, low, high)
+	z := c.zset(key)
 	from, to := find(z)
 	if o.reverse && o.by == byRank {
 		from, to = z.Len()-to, z.Len()-from
@@ -106,7 +110,7 @@ func (c *Call) zrangeMembers(key int, o zrangeOptions) *zmembers {
 	return members
 }
 
-// runZCount is ZCOUNT and ZLEXCOUNT.
+// runZCount implements ZCOUNT and ZLEXCOUNT.
 func runZCount(c *Call) {
 	find := c.zrange(zorders[c.command.Name], 2, 3)
 	from, to := find(c.zset(1))
@@ -114,7 +118,8 @@ func runZCount(c *Call) {
 }
 
 func runZRemRange(c *Call) {
-	find, z := c.zrange(zorders[c.command.Name], 2, 3), c.zset(1)
+	find := c.zrange(zorders[c.command.Name], 2, 3)
+	z := c.zset(1)
 	from, to := find(z)
 	n := max(to-from, 0)
 	z.RemoveSpan(from, n)

@@ -29,7 +29,7 @@ func zsetFamily() family {
 // zaddOptions are the options of ZADD.
 type zaddOptions struct{ nx, xx, gt, lt, ch, incr bool }
 
-// parse reads an option. It returns false if the argument is none.
+// parse sets the option that arg names. It returns false if arg is not an option.
 func (o *zaddOptions) parse(arg []byte) bool {
 	switch {
 	case syntax.IsWord(arg, "nx"):
@@ -50,7 +50,7 @@ func (o *zaddOptions) parse(arg []byte) bool {
 	return true
 }
 
-// conflict is the error if options do not go together.
+// conflict returns the error for incompatible options, or "" if there is none.
 func (o *zaddOptions) conflict(pairs int) string {
 	switch {
 	case o.nx && o.xx:
@@ -63,16 +63,18 @@ func (o *zaddOptions) conflict(pairs int) string {
 	return ""
 }
 
-// skips reports whether the options forbid to give a member that score.
-func (o *zaddOptions) skips(there bool, old, score float64) bool {
-	if !there {
+// skips reports whether the options prevent setting a member's score.
+func (o *zaddOptions) skips(exists bool, old, score float64) bool {
+	if !exists {
 		return o.xx
 	}
 	return o.nx || o.gt && score <= old || o.lt && score >= old
 }
 
-func runZAdd(c *Call)    { c.zadd(zaddOptions{}) }
-func runZIncrBy(c *Call) { c.zadd(zaddOptions{incr: true}) } // it takes options too, but has no arguments left for them
+func runZAdd(c *Call) { c.zadd(zaddOptions{}) }
+
+// runZIncrBy is ZADD with INCR. It parses options too, but its arity leaves no room for any.
+func runZIncrBy(c *Call) { c.zadd(zaddOptions{incr: true}) }
 
 func (c *Call) zadd(o zaddOptions) {
 	first := 2
@@ -100,15 +102,15 @@ func (c *Call) zadd(o zaddOptions) {
 }
 
 func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, by float64) {
-	old, there := z.Score(member)
+	old, exists := z.Score(member)
 	score := by
-	if there {
+	if exists {
 		score += old
 	}
 	switch {
 	case math.IsNaN(score) && !o.nx:
 		c.fail(errNaN)
-	case o.skips(there, old, score):
+	case o.skips(exists, old, score):
 		c.answer(reply.Null())
 	default:
 		z.Put(member, score)
@@ -116,12 +118,12 @@ func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, by float64)
 	}
 }
 
-// put gives members their scores. It returns how many are new, with CH how many have changed.
+// put sets the members' scores. It returns the number of new members, plus the number of changed ones if CH is set.
 func (o *zaddOptions) put(space *keyspace.Space, z *keyspace.ZSet, members *zmembers) (n int) {
 	for i := 0; i < len(members.names) && !space.Stopped(); i++ {
 		member, score := members.names[i], members.scores[i]
-		old, there := z.Score(member)
-		if o.skips(there, old, score) {
+		old, exists := z.Score(member)
+		if o.skips(exists, old, score) {
 			continue
 		}
 		if z.Put(member, score) || o.ch && old != score {
@@ -141,7 +143,7 @@ func runZMScore(c *Call) {
 }
 
 func scoreOf(z *keyspace.ZSet, member []byte) reply.Reply {
-	if score, there := z.Score(member); there {
+	if score, exists := z.Score(member); exists {
 		return reply.Double(score)
 	}
 	return reply.Null()
@@ -149,9 +151,9 @@ func scoreOf(z *keyspace.ZSet, member []byte) reply.Reply {
 
 func runZRank(c *Call) {
 	z := c.zset(1)
-	rank, there := z.Rank(c.arg(2))
+	rank, exists := z.Rank(c.arg(2))
 	switch {
-	case !there:
+	case !exists:
 		c.answer(reply.Null())
 	case c.command.Name == "zrevrank":
 		c.answerInt(z.Len() - 1 - rank)
@@ -187,7 +189,7 @@ func runZScan(c *Call) {
 	})
 }
 
-// appendScore appends a score as ZSCAN writes it: large integers in full.
+// appendScore formats a score for ZSCAN, which writes large integers without an exponent.
 func appendScore(to []byte, score float64) []byte {
 	if math.Abs(score) < 1<<62 && score == math.Trunc(score) {
 		return strconv.AppendInt(to, int64(score), 10)
