@@ -1,4 +1,4 @@
-// Package hashslot finds the slots of keys in Redis Cluster.
+// Package hashslot computes the Redis Cluster hash slot of a key.
 package hashslot
 
 import "bytes"
@@ -20,7 +20,7 @@ func Of(key []byte) int {
 	return int(crc % Count)
 }
 
-// Tag returns what a key has between its first braces.
+// Tag returns the bytes between the first "{" of a key and the next "}", or nil if either is missing.
 func Tag(key []byte) []byte {
 	_, rest, _ := bytes.Cut(key, []byte("{"))
 	if tag, _, closed := bytes.Cut(rest, []byte("}")); closed {
