@@ -16,14 +16,16 @@ import (
 )
 
 const (
-	askTime   = time.Second // limits a question to all nodes
-	quietTime = askTime     // how long a node is asked nothing that has not answered a question in time
+	// askTime is the timeout of a query to other nodes.
+	askTime = time.Second
+	// quietTime is how long a node is excluded from queries after one has timed out.
+	quietTime = askTime
 )
 
-// Count returns the number of subscribers of each name at all nodes that answer.
+// Count returns the number of subscribers of each name, summed over all responsive nodes.
 func (h *Hub) Count(space Space, names [][]byte) []uint64 { return h.count(h.peers(), space, names) }
 
-// CountHere is Count for this node alone.
+// CountHere is like Count, but considers only this node.
 func (h *Hub) CountHere(space Space, names [][]byte) []uint64 { return h.count(nil, space, names) }
 
 func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
@@ -42,11 +44,11 @@ func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
 	return counts
 }
 
-// List returns the names that match a pattern and have subscribers at the nodes that answer, in order. Each
-// node lists up to 8 MiB.
+// List returns the sorted names that match a pattern and have subscribers at any responsive node. Each node contributes
+// up to 8 MiB.
 func (h *Hub) List(space Space, pattern []byte) [][]byte { return h.list(h.peers(), space, pattern) }
 
-// ListHere is List for this node alone.
+// ListHere is like List, but considers only this node.
 func (h *Hub) ListHere(space Space, pattern []byte) [][]byte { return h.list(nil, space, pattern) }
 
 func (h *Hub) list(peers []*peer, space Space, pattern []byte) [][]byte {
@@ -76,7 +78,8 @@ func (h *Hub) Receivers(messages []keyspace.Message) []int {
 	receivers := make([]int, len(messages))
 	for i, m := range messages {
 		space := spaceOf(&m)
-		receivers[i], counts[space] = int(counts[space][0]), counts[space][1:]
+		receivers[i] = int(counts[space][0])
+		counts[space] = counts[space][1:]
 		for j, pattern := range names[Patterns] {
 			if space == Channels && glob.Match(pattern, m.Channel) {
 				receivers[i] += int(counts[Patterns][j])
@@ -88,7 +91,8 @@ func (h *Hub) Receivers(messages []keyspace.Message) []int {
 
 // interested returns the other nodes that may have subscribers for one of the messages.
 func (h *Hub) interested(messages []keyspace.Message) []*peer {
-	now, all := time.Now(), make([]outgoing, len(messages))
+	now := time.Now()
+	all := make([]outgoing, len(messages))
 	for i, m := range messages {
 		all[i] = newOutgoing(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(spaceOf(&m)), Channel: m.Channel})
 	}
@@ -106,7 +110,7 @@ func spaceOf(m *keyspace.Message) Space {
 	return Channels
 }
 
-// ask puts a question to this node and some others, except those that are known to be silent.
+// ask queries this node and the given peers, skipping silent ones.
 func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
 	q.ClusterId, _ = h.options.Identity()
 	all := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
@@ -130,8 +134,8 @@ func (h *Hub) Script(sha1 string) (source []byte) {
 	return source
 }
 
-// askOthers puts a question to other nodes, except those that are known to be silent. It passes the answers on
-// until one is enough. That of a node that does not answer is nil.
+// askOthers sends a query to all peers that are not silent. It calls answered for each response until that returns
+// true. If a peer fails or times out, its response is nil.
 func askOthers[C, Q, R any](
 	h *Hub, peers []*peer, service func(grpc.ClientConnInterface) C,
 	ask func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, answered func(*R) (enough bool),
@@ -150,8 +154,9 @@ func askOthers[C, Q, R any](
 			r, err := ask(service(conn), ctx, q)
 			if err != nil {
 				r = nil
-				if status.Code(err) == codes.DeadlineExceeded { // ctx may end a moment later
-					p.leaveAlone()
+				// Check the status instead of ctx, which may expire slightly later than the call.
+				if status.Code(err) == codes.DeadlineExceeded {
+					p.pauseQueries()
 				}
 			}
 			answers <- r
@@ -167,12 +172,12 @@ func askOthers[C, Q, R any](
 func (p *peer) isSilent() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.silent || time.Now().Before(p.quiet)
+	return p.silent || time.Now().Before(p.quietUntil)
 }
 
-// leaveAlone makes further questions leave the node out for a while.
-func (p *peer) leaveAlone() {
+// pauseQueries excludes the node from queries for quietTime.
+func (p *peer) pauseQueries() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.quiet = time.Now().Add(quietTime)
+	p.quietUntil = time.Now().Add(quietTime)
 }

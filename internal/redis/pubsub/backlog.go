@@ -12,11 +12,14 @@ import (
 )
 
 const (
-	// listenerBytesMax limits the messages that wait for one listener, unless there is only one.
+	// listenerBytesMax limits the size of the messages that are queued for one listener. A single message may exceed
+	// it.
 	listenerBytesMax = 32 << 20
 
-	messageOverheadBytes = 256     // the memory of a message for each listener, without its bytes
-	responseBytes        = 1 << 20 // at which a response is full
+	// messageOverheadBytes estimates the memory of a queued message for each listener, excluding its content.
+	messageOverheadBytes = 256
+	// responseBytes is the size at which a response is full.
+	responseBytes = 1 << 20
 )
 
 // The numbers of the fields of flotillav1.SubscribeResponse and flotillav1.ChannelMessage.
@@ -28,11 +31,14 @@ const (
 	fieldPattern = 3
 )
 
-// body is the channel and the payload of a publication. All listeners of a node share it, also while they send it.
+// body is the channel and the payload of a publication. All listeners of a node share one copy, even while sending it.
 type body struct {
-	encoded []byte // as a flotillav1.ChannelMessage
-	number  uint64 // later ones have higher numbers
-	holders int    // it counts in backlogs.bytes while it has any
+	// encoded is a marshaled flotillav1.ChannelMessage.
+	encoded []byte
+	// number orders the bodies from oldest to newest.
+	number uint64
+	// refs counts the queued messages that use the body. The body counts in backlogs.bytes while refs is positive.
+	refs int
 }
 
 func bodySize(m *Message) int {
@@ -63,28 +69,36 @@ func (q queued) appendTo(response wire.Encoded) wire.Encoded {
 	return response.Append(head).Append(q.body.encoded)
 }
 
-// backlogs keep the messages of a node's listeners within the limits.
+// backlogs enforces the memory limit for the queued messages of all listeners of a node.
 type backlogs struct {
-	// bytesMax limits the messages of all listeners, also those that are being sent. To stay within it, the listeners
-	// that are furthest behind are ended.
+	// bytesMax limits the messages of all listeners, including those in flight. If it is exceeded, the listeners that
+	// are furthest behind are evicted.
 	bytesMax int
-	slow     atomic.Uint64 // listeners that were ended because they read too slowly
+	// slow counts the listeners that were evicted because they read too slowly.
+	slow atomic.Uint64
 
-	mu     sync.Mutex // guards what follows, each backlog, and the holders of each body
-	all    map[*backlog]struct{}
-	bytes  int    // of messages
-	bodies uint64 // the last number
+	// mu guards the fields below, every backlog, and body.refs.
+	mu  sync.Mutex
+	all map[*backlog]struct{}
+	// bytes is the memory of all queued messages.
+	bytes int
+	// bodies is the last body.number that was assigned.
+	bodies uint64
 }
 
-// backlog is what one listener has not got yet.
+// backlog is the queue of messages for one listener.
 type backlog struct {
-	of   *backlogs
-	wake chan struct{} // has an element if there may be something to do
+	owner *backlogs
+	// wake is signaled when a message is added or the backlog ends.
+	wake chan struct{}
 
-	queue        []queued
-	sending      int  // so many at the front of queue are on their way
-	waitingBytes int  // the size of the others
-	ended        bool // it takes no more messages
+	queue []queued
+	// sending is the number of messages at the front of queue that are in flight.
+	sending int
+	// waitingBytes is the size of the messages that are not in flight yet.
+	waitingBytes int
+	// ended is true if the backlog accepts no more messages.
+	ended bool
 }
 
 // open returns the backlog of a new listener.
@@ -94,12 +108,12 @@ func (s *backlogs) open() *backlog {
 	if s.all == nil {
 		s.all = make(map[*backlog]struct{})
 	}
-	b := &backlog{of: s, wake: make(chan struct{}, 1)}
+	b := &backlog{owner: s, wake: make(chan struct{}, 1)}
 	s.all[b] = struct{}{}
 	return b
 }
 
-// trimLocked ends the listeners with the oldest messages, until the others are within bytesMax.
+// trimLocked evicts the listeners with the oldest messages until the total is within bytesMax.
 func (s *backlogs) trimLocked() {
 	fits := func() bool { return s.bytes <= s.bytesMax }
 	if fits() {
@@ -114,20 +128,23 @@ func (s *backlogs) trimLocked() {
 	oldest := func(b *backlog) uint64 { return b.queue[0].body.number }
 	slices.SortFunc(behind, func(a, b *backlog) int { return cmp.Compare(oldest(a), oldest(b)) })
 	for _, b := range behind {
-		if b.giveUpLocked(); fits() {
+		b.evictLocked()
+		if fits() {
 			return
 		}
 	}
 }
 
-// add queues a message, and reports whether the listener goes on.
+// add queues a message. It returns false if the listener has ended or is evicted.
 func (b *backlog) add(m *Message) bool {
-	s, q, shared := b.of, queued{pattern: m.Pattern}, bodySize(m)
+	s := b.owner
+	q := queued{pattern: m.Pattern}
+	shared := bodySize(m)
 	size := q.ownSize() + shared
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if b.ended || b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax || size > s.bytesMax {
-		b.giveUpLocked()
+		b.evictLocked()
 		return false
 	}
 	if m.body == nil {
@@ -136,11 +153,13 @@ func (b *backlog) add(m *Message) bool {
 		m.body = &body{encoded: appendField(encoded, fieldPayload, m.Payload), number: s.bodies}
 	}
 	q.body = m.body
-	if q.body.holders++; q.body.holders == 1 {
+	q.body.refs++
+	if q.body.refs == 1 {
 		s.bytes += shared
 	}
 	s.bytes += q.ownSize()
-	b.queue, b.waitingBytes = append(b.queue, q), b.waitingBytes+size
+	b.queue = append(b.queue, q)
+	b.waitingBytes += size
 	s.trimLocked()
 	b.signal()
 	return !b.ended
@@ -153,10 +172,10 @@ func (b *backlog) signal() {
 	}
 }
 
-// take returns the oldest messages, as many as fit into a response. They count until the next call.
+// take returns the oldest messages, enough to fill a response. Their memory stays charged until the next call.
 func (b *backlog) take() []queued {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
+	b.owner.mu.Lock()
+	defer b.owner.mu.Unlock()
 	b.releaseLocked(b.sending)
 	size := 0
 	for ; b.sending < len(b.queue) && size < responseBytes; b.sending++ {
@@ -166,54 +185,58 @@ func (b *backlog) take() []queued {
 	return slices.Clone(b.queue[:b.sending])
 }
 
-// releaseLocked removes the n oldest messages, which include those on their way.
+// releaseLocked removes the n oldest messages, which must include all that are in flight.
 func (b *backlog) releaseLocked(n int) {
 	for _, q := range b.queue[:n] {
-		if q.body.holders--; q.body.holders == 0 {
-			b.of.bytes -= len(q.body.encoded)
+		q.body.refs--
+		if q.body.refs == 0 {
+			b.owner.bytes -= len(q.body.encoded)
 		}
-		b.of.bytes -= q.ownSize()
+		b.owner.bytes -= q.ownSize()
 	}
 	clear(b.queue[:n])
-	if b.queue, b.sending = b.queue[n:], 0; len(b.queue) == 0 {
+	b.queue = b.queue[n:]
+	b.sending = 0
+	if len(b.queue) == 0 {
 		b.queue = nil
 	}
 }
 
-// giveUp ends a listener that is too slow.
-func (b *backlog) giveUp() {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
-	b.giveUpLocked()
+// evict ends a listener that is too slow.
+func (b *backlog) evict() {
+	b.owner.mu.Lock()
+	defer b.owner.mu.Unlock()
+	b.evictLocked()
 }
 
-func (b *backlog) giveUpLocked() {
+func (b *backlog) evictLocked() {
 	if !b.ended {
-		b.of.slow.Add(1)
+		b.owner.slow.Add(1)
 		b.endLocked()
 	}
 }
 
 func (b *backlog) endLocked() {
 	b.releaseLocked(len(b.queue))
-	b.waitingBytes, b.ended = 0, true
+	b.waitingBytes = 0
+	b.ended = true
 	b.signal()
 }
 
-// err returns errTooSlow after the listener was given up.
+// err returns errTooSlow if the listener has been evicted.
 func (b *backlog) err() error {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
+	b.owner.mu.Lock()
+	defer b.owner.mu.Unlock()
 	if b.ended {
 		return errTooSlow
 	}
 	return nil
 }
 
-// close gives back all room.
+// close ends the backlog and releases its memory.
 func (b *backlog) close() {
-	b.of.mu.Lock()
-	defer b.of.mu.Unlock()
+	b.owner.mu.Lock()
+	defer b.owner.mu.Unlock()
 	b.endLocked()
-	delete(b.of.all, b)
+	delete(b.owner.all, b)
 }

@@ -8,17 +8,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// HandleCursors sets the function that finds the SCAN cursors of this node for others; see Cursor. It returns nil for
-// one that it does not have. HandleCursors must be called before the node serves.
+// HandleCursors sets the function that looks up this node's SCAN cursors for other nodes; see Cursor. The function
+// returns nil for an unknown cursor. HandleCursors must be called before the node starts serving.
 func (h *Hub) HandleCursors(find func(id uint64) *flotillav1.Cursor) { h.cursors = find }
 
-// Self returns this node, 0 before it belongs to a cluster.
+// Self returns this node's ID, or 0 if it has not joined a cluster yet.
 func (h *Hub) Self() raft.NodeID {
 	_, self := h.options.Identity()
 	return self
 }
 
-// Cursor asks the nodes that may have a cursor for it. It returns nil if none answers that it has.
+// Cursor fetches a SCAN cursor from the nodes for which mayHave returns true. It returns nil if none of them provides
+// it.
 func (h *Hub) Cursor(id uint64, mayHave func(raft.NodeID) bool) (found *flotillav1.Cursor) {
 	q := &flotillav1.GetCursorRequest{Id: id}
 	q.ClusterId, _ = h.options.Identity()

@@ -1,46 +1,46 @@
 // Package pubsub passes messages from publishers to subscribers at all nodes of a cluster, as PUBLISH and
 // SUBSCRIBE do at a single Redis server.
 //
-// Each node has a [Hub], which knows the subscriptions of the node's own clients. A message goes to the
-// nodes that may have subscribers, over one ordered stream for each pair of nodes. Each node answers how many
-// of its clients have got the message.
+// Each node has a [Hub], which knows the subscriptions of the node's own clients. A message goes to the nodes that may
+// have subscribers, over one ordered stream for each pair of nodes. Each node responds with the number of its clients
+// that received the message.
 //
-// Subscribers are connections of the Redis port, and calls at the gRPC port: see [Listener].
+// A subscriber is either a connection to the Redis port, or a streaming call at the gRPC port (see [Listener]).
 //
 // # Guarantees
 //
 //   - A subscriber gets a message at most once. Messages that one client publishes on one channel arrive in
 //     order.
-//   - When Publish reports the result, all nodes that answer have passed the message on. So what is published
+//   - When Publish reports its result, all responsive nodes have delivered the message. So a message that is published
 //     after that, at any node, arrives later.
 //   - All subscribers at one node get messages in the same order. At different nodes, messages of different
 //     publishers may arrive in different orders.
 //
 // # Which nodes get a message
 //
-// The interest of a node is a set of bits, with one for each channel and pattern that has subscribers there. A node
-// that publishes asks the others for theirs, and gets a lease with it:
+// A node's interest is a bitmap that summarizes the channels and patterns with subscribers at that node. A publishing
+// node requests the interest of each other node, and receives it with a lease:
 //
-//   - For a second from its ask, the publisher leaves out messages that the interest does not want. After that, such
-//     messages wait for the answer to another ask. So a node that publishes nothing sends nothing.
-//   - A subscription counts only when [Hub.Announce] has returned. That tells new bits to the nodes with a lease, and
-//     waits until each has confirmed them or its lease is over. In its first second a process also waits for the
-//     leases of its predecessor.
+//   - For one second after its request, the publisher skips messages that do not match the interest. After that, such
+//     messages wait until the lease is renewed. A node that publishes nothing renews no leases.
+//   - A subscription is in effect once [Hub.Announce] has returned. Announce sends new bits to the leaseholders, and
+//     waits until each has confirmed them or its lease has expired. In the first second after a restart, it also waits
+//     for any leases that the previous process granted.
 //
-// So a message is never left out for a subscription that was confirmed before it, even if a node stands still or a
-// link is cut. This relies on monotonic clocks whose rates differ by less than an eighth. Nodes of release 0.3.0 tell no
-// interest and get all messages. They ask for none, and send all.
+// So a message is never skipped for a subscription that was confirmed before it was published, even if a node is paused
+// or partitioned. This relies on monotonic clocks whose rates differ by less than an eighth. Nodes of release 0.3.0
+// neither report nor request interests, so they receive and send all messages.
 //
-// # If a node does not answer
+// # If a node does not respond
 //
-// The queue to a node is limited in messages and bytes. While the node answers, publishers wait for room.
-// If it has not answered for half a second, publishers do not wait for it until it answers again. Messages wait
-// for it for a short time, so a node that restarts does not miss what is published once it serves again. All
-// others are dropped and counted.
+// The queue to each node is limited in messages and bytes. While the node responds, publishers wait for room in the
+// queue. After half a second without a response, the node counts as silent, and publishers stop waiting for it until it
+// responds again. Messages for a silent node are kept for a short time, so that a restarted node does not miss those
+// published just after it came back. Messages that expire or do not fit are dropped and counted.
 //
 // # Control messages
 //
 // [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees.
 //
-// [Hub.Script] and [Hub.Cursor] fetch from other nodes what a client has left there before it changed nodes.
+// [Hub.Script] and [Hub.Cursor] fetch a script or a SCAN cursor from other nodes, for a client that has switched nodes.
 package pubsub

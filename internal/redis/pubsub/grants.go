@@ -9,45 +9,58 @@ import (
 )
 
 const (
-	// leaseTime is how long a node relies on another's interest, from when it has asked for it.
+	// leaseTime is how long a publisher relies on another node's interest, measured from when it sent the request.
 	leaseTime = time.Second
-	// grantTime is how long the other node reckons with that, from when it was asked. The rest is for clocks that
-	// run at different rates.
+	// grantTime is how long the granting node honors a lease, measured from when it received the request. The margin
+	// allows for clocks that run at different rates.
 	grantTime = leaseTime + leaseTime/8
 )
 
-// grants has the interest of this node, and the leases on it that other nodes hold.
+// grants tracks this node's interest, and the leases that other nodes hold on it.
 type grants struct {
-	mu       sync.Mutex // guards what follows, and all grants
-	own      interest
-	topics   map[uint32]int // how many channels and patterns have each bit
-	number   uint64         // counts the changes of own
-	grown    uint64         // the last number that has set a bit
-	all      map[*grant]struct{}
-	started  time.Time     // an earlier process of this node may have granted leases until then
-	progress chan struct{} // closed when a node confirms a number; nil if nobody waits
+	// mu guards the fields below and every grant.
+	mu  sync.Mutex
+	own interest
+	// topics counts the subscribed channels and patterns that map to each bit.
+	topics map[uint32]int
+	// number is the version of this node's interest. Every change increments it.
+	number uint64
+	// grown is the latest version that set a bit.
+	grown uint64
+	all   map[*grant]struct{}
+	// started is when this process started. Leases that were granted before then may still be valid.
+	started time.Time
+	// progress is closed when a node confirms a version. It is created on demand.
+	progress chan struct{}
 }
 
-// grant is what was told in the stream from a node. It outlives the stream, because the node may not have noticed its end.
+// grant is the lease of one inbound stream. It outlives the stream, because the other node may not have noticed that
+// the stream has ended.
 type grant struct {
-	told      *interest // nil until the node asks, and when the stream has ended
-	number    uint64    // of told
+	// sent is the interest as last sent to the node. It is nil before the first request and after the stream ends.
+	sent *interest
+	// number is the version that was last sent, and confirmed is the highest version that the node has confirmed.
+	number    uint64
 	confirmed uint64
 	until     time.Time
-	wake      chan struct{} // has an element if the node should be told the interest
+	// wake is signaled when the node should be sent the current interest.
+	wake chan struct{}
 }
 
 func newGrant() *grant { return &grant{wake: make(chan struct{}, 1)} }
 
 func (s *grants) start(now time.Time) {
-	s.topics, s.all, s.started = make(map[uint32]int), make(map[*grant]struct{}), now
+	s.topics = make(map[uint32]int)
+	s.all = make(map[*grant]struct{})
+	s.started = now
 }
 
-// add counts a channel or pattern that has got its first subscriber.
+// add records that a channel or pattern has gained its first subscriber.
 func (s *grants) add(bit uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.topics[bit]++; s.topics[bit] == 1 {
+	s.topics[bit]++
+	if s.topics[bit] == 1 {
 		s.own.flip(bit)
 		s.number++
 		s.grown = s.number
@@ -58,14 +71,16 @@ func (s *grants) add(bit uint32) {
 func (s *grants) remove(bit uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.topics[bit]--; s.topics[bit] == 0 {
+	s.topics[bit]--
+	if s.topics[bit] == 0 {
 		delete(s.topics, bit)
 		s.own.flip(bit)
 		s.number++
 	}
 }
 
-// answer takes what a batch says of the interest, and returns the interest for the reply, if it needs one.
+// answer processes the confirmation and the lease request in a batch. It returns the interest to include in the
+// response, or nil if none was requested.
 func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time) *flotillav1.Interest {
 	if !batch.Ask && batch.Confirmed == 0 {
 		return nil
@@ -80,44 +95,46 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 	if !batch.Ask {
 		return nil
 	}
-	if g.told == nil {
-		g.told, s.all[g] = new(interest), struct{}{}
+	if g.sent == nil {
+		g.sent = new(interest)
+		s.all[g] = struct{}{}
 	}
 	g.until = now.Add(grantTime)
-	told := s.tell(g)
-	told.Lease = true
-	return told
+	update := s.update(g)
+	update.Lease = true
+	return update
 }
 
-// untold returns the interest for a node that was woken, nil if it was told already.
-func (s *grants) untold(g *grant) *flotillav1.Interest {
+// pendingUpdate returns the update to send after g.wake, or nil if the node has already been sent all new bits.
+func (s *grants) pendingUpdate(g *grant) *flotillav1.Interest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if g.number >= s.grown {
 		return nil
 	}
-	return s.tell(g)
+	return s.update(g)
 }
 
-func (s *grants) tell(g *grant) *flotillav1.Interest {
-	told := &flotillav1.Interest{Number: s.number}
+func (s *grants) update(g *grant) *flotillav1.Interest {
+	update := &flotillav1.Interest{Number: s.number}
 	if g.number != s.number {
-		g.number, told.Flipped = s.number, g.told.follow(&s.own)
+		g.number = s.number
+		update.Flipped = g.sent.follow(&s.own)
 	}
-	return told
+	return update
 }
 
-// end must be called when a stream has ended. It forgets the grants of ended streams that have run out.
+// end must be called when a stream has ended. It also removes the expired grants of all ended streams.
 func (s *grants) end(g *grant, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.told = nil
-	maps.DeleteFunc(s.all, func(g *grant, _ struct{}) bool { return g.told == nil && !now.Before(g.until) })
+	g.sent = nil
+	maps.DeleteFunc(s.all, func(g *grant, _ struct{}) bool { return g.sent == nil && !now.Before(g.until) })
 }
 
-// unaware wakes the streams of nodes that rely on an interest before a number. It returns when the last of their
-// leases ends, and a channel that is closed when that may have changed.
-func (s *grants) unaware(number uint64, now time.Time) (until time.Time, progress <-chan struct{}) {
+// wakeOutdated wakes the streams of all leaseholders that have not confirmed the given version. It returns the time at
+// which the last of their leases expires, and a channel that is closed at the next confirmation.
+func (s *grants) wakeOutdated(number uint64, now time.Time) (until time.Time, progress <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for g := range s.all {
@@ -138,9 +155,9 @@ func (s *grants) unaware(number uint64, now time.Time) (until time.Time, progres
 	return until, s.progress
 }
 
-// Announce returns when what is published at any node from then on reaches the subscriptions that were made before the
-// call, or when gone is closed. That takes no time if no other node publishes, a round trip if they answer, and
-// otherwise up to grantTime.
+// Announce waits until all existing subscriptions are certain to receive new messages from every node, or until gone is
+// closed. It returns at once if no other node is publishing, after one round trip if the publishers respond, and
+// otherwise after at most grantTime.
 func (h *Hub) Announce(gone <-chan struct{}) {
 	s := &h.grants
 	s.mu.Lock()
@@ -150,11 +167,12 @@ func (h *Hub) Announce(gone <-chan struct{}) {
 	if m := h.options.Map(); m != nil && len(m.Nodes) > 1 {
 		earliest = s.started.Add(grantTime)
 	}
-	latest := time.NewTimer(grantTime) // later leases come with the subscriptions
+	// Leases that are granted from now on include the subscriptions, so there is no need to wait longer than this.
+	latest := time.NewTimer(grantTime)
 	defer latest.Stop()
 	for {
 		now := time.Now()
-		until, progress := s.unaware(number, now)
+		until, progress := s.wakeOutdated(number, now)
 		wait := max(until.Sub(now), earliest.Sub(now))
 		if wait <= 0 {
 			return

@@ -23,7 +23,7 @@ const (
 	keepTime = 2 * time.Second
 )
 
-// Options connect a Hub with the rest of its node. Without them, it reaches only the clients of its own node.
+// Options connects a Hub to the rest of its node. With zero Options, the hub reaches only the clients of its own node.
 type Options struct {
 	// Identity returns the cluster and this node, or zeros before the node belongs to a cluster.
 	Identity func() (cluster string, self raft.NodeID)
@@ -31,9 +31,10 @@ type Options struct {
 	Map func() *shardmap.Map
 	// Dial returns the connection to a gRPC address.
 	Dial func(addr string) (grpc.ClientConnInterface, error)
-	// Refusal, if not nil, returns why clients belong at another cluster, or "" if they may stay. It must not block.
+	// Refusal, if set, returns the reason why clients should use another cluster, or "" if they may use this one. It
+	// must not block.
 	Refusal func() string
-	// Admission sizes the memory for the messages that wait for listeners. It may be nil.
+	// Admission determines how much memory the listeners' queues may use. It may be nil.
 	Admission *admit.Gate
 }
 
@@ -54,7 +55,8 @@ type Hub struct {
 
 	published, delivered, dropped atomic.Uint64
 
-	ctx     context.Context // done when Close is called
+	// ctx is canceled by Close.
+	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
@@ -69,49 +71,50 @@ func New(o Options) *Hub {
 	}
 	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
-	h.backlogs.bytesMax = max(o.Admission.Share(8), limits.RequestBytesMax) // The largest message must fit.
+	// The largest possible message must fit.
+	h.backlogs.bytesMax = max(o.Admission.Share(8), limits.RequestBytesMax)
 	h.local.makeTopics()
 	h.grants.start(time.Now())
 	h.senders.streams = make(map[uint64]*inbound)
 	return h
 }
 
-// Close ends the streams to other nodes. What is published later reaches only this node.
+// Close ends the streams to other nodes. Later messages reach only this node.
 func (h *Hub) Close() {
 	h.nodes.close()
 	h.stop()
 	h.running.Wait()
 }
 
-// Publish sends a message to the subscribers of a channel, and to those of matching patterns. It calls done
-// once, perhaps before it returns, with the number of subscriptions that have got the message as far as it is
-// known: nodes that do not answer in time are not counted. It keeps both slices. It may block while other
-// nodes are busy.
+// Publish sends a message to the subscribers of a channel and of matching patterns. It calls done exactly once,
+// possibly before it returns, with the number of subscriptions that received the message. Nodes that do not respond in
+// time are not counted. Publish retains both slices, and may block while other nodes are busy.
 func (h *Hub) Publish(space Space, channel, payload []byte, done func(receivers int)) {
 	h.published.Add(1)
 	h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(space), Channel: channel, Payload: payload}, done)
 }
 
-// Filter says whether a subscriber gets a message. name is the channel or pattern of its subscription. It must not use the hub.
+// Filter decides whether a subscriber gets a message. name is the subscribed channel or pattern. A Filter must not use
+// the hub.
 type Filter func(who Subscriber, name []byte) bool
 
-// PublishHere passes a message of the node itself to some of its own subscribers.
+// PublishHere delivers a message that the node itself has generated to the local subscribers that the filter accepts.
 func (h *Hub) PublishHere(channel, payload []byte, to Filter) {
 	h.delivered.Add(uint64(h.local.deliver(Channels, channel, payload, to)))
 }
 
-// Handle sets the function that runs for the control messages on a topic. It must be called before the node serves.
-// The function gets the messages of one node in order, but those of several nodes at the same time. It must be
-// quick, and must not use the hub.
+// Handle sets the handler for the control messages on a topic. It must be called before the node starts serving. The
+// handler gets the messages of each node in order, but runs concurrently for different nodes. It must be quick, and
+// must not use the hub.
 func (h *Hub) Handle(topic string, run func(payload []byte)) { h.handlers[topic] = run }
 
-// HandleScripts sets the function that finds the scripts of this node for others; see Script. It must be called before
-// the node serves.
+// HandleScripts sets the function that looks up this node's scripts for other nodes; see Script. It must be called
+// before the node starts serving.
 func (h *Hub) HandleScripts(find func(sha1 string) (source []byte)) { h.scripts = find }
 
-// Broadcast has the topic's function run at all nodes, this one included. It returns when they have run it, or
-// when those that have not answer no more. missed is the number of those: they are down, slow or of a release
-// that does not know the topic. They do not get it later.
+// Broadcast runs the topic's handler at all nodes, including this one. It returns when each node has either responded
+// or become silent. missed counts the nodes that did not confirm the message, because they are down, slow, or too old
+// to know the topic. Broadcast does not retry them.
 func (h *Hub) Broadcast(topic string, payload []byte) (missed int) {
 	reached := make(chan int, 1)
 	nodes := h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace_CONTROL, Channel: []byte(topic), Payload: payload},
@@ -119,8 +122,8 @@ func (h *Hub) Broadcast(topic string, payload []byte) (missed int) {
 	return nodes - <-reached
 }
 
-// send passes a message to the other nodes, and then to this one. In this order, no subscriber here can answer a
-// message before it is on its way to the others. It returns the number of nodes.
+// send queues a message for the other nodes, and then delivers it locally. This order ensures that a local subscriber's
+// reaction cannot overtake the message. It returns the number of nodes.
 func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes int) {
 	peers := h.peers()
 	t := &tally{done: done}
@@ -133,7 +136,7 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes i
 	return len(peers) + 1
 }
 
-// receive passes a message on at this node, and returns how many have got it.
+// receive delivers a message at this node, and returns the number of receivers.
 func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
 	switch m.Space {
 	case flotillav1.SubscriptionSpace_CHANNELS, flotillav1.SubscriptionSpace_SHARD_CHANNELS:
@@ -150,7 +153,8 @@ func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
 
 // tally adds up the receivers of a message.
 type tally struct {
-	left      atomic.Int32 // nodes that have not answered
+	// left is the number of nodes that have not responded yet.
+	left      atomic.Int32
 	receivers atomic.Int64
 	done      func(receivers int)
 }
@@ -163,21 +167,28 @@ func (t *tally) add(receivers int) {
 	}
 }
 
-// Stats are the subscriptions of the node's clients, and counters since its start.
+// Stats describes the subscriptions at a node, and its activity since it started.
 type Stats struct {
-	Channels, Patterns, ShardChannels int // with subscribers
+	// Channels, Patterns and ShardChannels count the names that have subscribers.
+	Channels, Patterns, ShardChannels int
 
-	Published uint64 // messages that clients of this node have published
-	Delivered uint64 // messages passed to clients of this node, counted for each subscription
-	Dropped   uint64 // messages that other nodes have missed, counted for each node
+	// Published counts the messages that clients of this node have published.
+	Published uint64
+	// Delivered counts the messages delivered to clients of this node, once for each subscription.
+	Delivered uint64
+	// Dropped counts the messages that other nodes have missed, once for each node.
+	Dropped uint64
 
-	SlowListeners uint64 // listeners that were ended because they read too slowly
+	// SlowListeners counts the listeners that were evicted because they read too slowly.
+	SlowListeners uint64
 }
 
-// Stats returns the numbers of this node.
+// Stats returns the statistics of this node.
 func (h *Hub) Stats() Stats {
 	s := Stats{Published: h.published.Load(), Delivered: h.delivered.Load(), Dropped: h.dropped.Load()}
 	s.SlowListeners = h.backlogs.slow.Load()
-	s.Channels, s.Patterns, s.ShardChannels = h.local.size(Channels), h.local.size(Patterns), h.local.size(ShardChannels)
+	s.Channels = h.local.size(Channels)
+	s.Patterns = h.local.size(Patterns)
+	s.ShardChannels = h.local.size(ShardChannels)
 	return s
 }

@@ -9,17 +9,20 @@ import (
 
 // The layout of an interest. It is a part of the protocol between nodes, and so are the hashes below.
 const (
-	channelBitsLog = 16 // the first bits are for channels and shard channels
-	patternBitsLog = 14 // the others are for patterns
+	// The first 2^channelBitsLog bits are for channels and shard channels, and the other 2^patternBitsLog for patterns.
+	channelBitsLog = 16
+	patternBitsLog = 14
 	interestBits   = 1<<channelBitsLog + 1<<patternBitsLog
-	prefixBytesMax = 32 // of a pattern, that decide its bit
+	// prefixBytesMax is how many bytes of a pattern's literal prefix determine its bit.
+	prefixBytesMax = 32
 )
 
-// interest says which messages a node may have subscribers for. A channel sets the bit of its name, and a pattern that
-// of its text before the first wildcard. Names may share a bit, so a node may get a message that nobody wants.
+// interest is a bitmap of the messages that a node may have subscribers for. A channel is hashed by its name, and a
+// pattern by its literal prefix. Hashes can collide, so a node may receive a message that has no subscriber.
 type interest struct {
-	words    [interestBits / 64]uint64
-	patterns int // bits of patterns that are set
+	words [interestBits / 64]uint64
+	// patterns counts the pattern bits that are set.
+	patterns int
 }
 
 // hash is FNV-1a, which yields the hashes of all prefixes of a name in one pass.
@@ -29,7 +32,7 @@ func newHash(space Space) hash { return hash(14695981039346656037).add(byte(spac
 
 func (h hash) add(b byte) hash { return (h ^ hash(b)) * 1099511628211 }
 
-// top mixes the hash, and returns so many of its bits.
+// top mixes the hash, and returns its highest n bits.
 func (h hash) top(n int) uint32 { return uint32((h ^ h>>32) * 0x9e3779b97f4a7c15 >> (64 - n)) }
 
 func (h hash) patternBit() uint32 { return 1<<channelBitsLog + h.top(patternBitsLog) }

@@ -7,29 +7,35 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// renewBefore is how long before the end of a lease a message renews it, so that steady messages never wait for one.
+// A message triggers a renewal if the lease expires within renewBefore, so that steady traffic never waits for a lease.
 const renewBefore = leaseTime / 4
 
-// lease is what this node knows of another's interest, from the present stream to it. The zero value knows nothing,
-// and lets all messages go. It stays so for a node of release 0.3.0.
+// lease is this node's copy of another node's interest, as received on the current stream. The zero value allows all
+// messages. The lease for a node of release 0.3.0 never gets an interest.
 type lease struct {
-	interest  *interest
-	until     time.Time // what is published before that may be left out if the interest does not want it
-	asked     time.Time // when the ask was sent that has no answer yet; zero: there is none
-	due       bool      // an ask is to be sent
-	number    uint64    // of the interest
-	confirmed uint64    // the last number that was sent
+	interest *interest
+	// until is when the lease expires. Earlier messages may be skipped if they do not match the interest.
+	until time.Time
+	// asked is when the outstanding lease request was sent, or zero if there is none.
+	asked time.Time
+	// due is true if the next batch must request a new lease.
+	due bool
+	// number is the version of interest.
+	number uint64
+	// confirmed is the last version that this node has confirmed.
+	confirmed uint64
 }
 
-// rulesOut reports whether the node has no subscriber for a message that was published at some time.
+// rulesOut reports whether the lease proves that the node had no subscriber for m when it was published.
 func (l *lease) rulesOut(m outgoing, published time.Time) bool {
 	return published.Before(l.until) && !l.interest.wants(m)
 }
 
-// lets reports whether a message is to be sent. If it is not ruled out either, it must wait for a new lease.
-func (l *lease) lets(m outgoing) bool { return l.interest == nil || l.interest.wants(m) }
+// allows reports whether m should be sent. A message that is neither allowed nor ruled out must wait for a new lease.
+func (l *lease) allows(m outgoing) bool { return l.interest == nil || l.interest.wants(m) }
 
-// renew reports whether an ask has become due, because the lease ends soon after a message.
+// renew schedules a lease request if the lease is about to expire and no request is pending. It reports whether it has
+// scheduled one.
 func (l *lease) renew(published time.Time) bool {
 	if l.due || !l.asked.IsZero() || l.until.Sub(published) > renewBefore {
 		return false
@@ -38,32 +44,36 @@ func (l *lease) renew(published time.Time) bool {
 	return true
 }
 
-// fill adds what there is to tell to a batch, and reports whether there was anything.
+// fill adds any pending lease request and confirmation to a batch. It reports whether it added anything.
 func (l *lease) fill(batch *flotillav1.PublishBatch, now time.Time) bool {
 	if l.due {
-		batch.Ask, l.due, l.asked = true, false, now
+		batch.Ask = true
+		l.due = false
+		l.asked = now
 	}
 	if l.confirmed != l.number {
-		batch.Confirmed, l.confirmed = l.number, l.number
+		batch.Confirmed = l.number
+		l.confirmed = l.number
 	}
 	return batch.Ask || batch.Confirmed != 0
 }
 
-// apply takes the interest in a reply. It returns false if that cannot be right.
-func (l *lease) apply(told *flotillav1.Interest) bool {
-	unasked := told.Lease && l.asked.IsZero()
-	if unasked || slices.ContainsFunc(told.Flipped, func(bit uint32) bool { return bit >= interestBits }) {
+// apply applies the interest update from a response. It returns false if the update is invalid.
+func (l *lease) apply(update *flotillav1.Interest) bool {
+	unasked := update.Lease && l.asked.IsZero()
+	if unasked || slices.ContainsFunc(update.Flipped, func(bit uint32) bool { return bit >= interestBits }) {
 		return false
 	}
 	if l.interest == nil {
 		l.interest = new(interest)
 	}
-	for _, bit := range told.Flipped {
+	for _, bit := range update.Flipped {
 		l.interest.flip(bit)
 	}
-	l.number = told.Number
-	if told.Lease {
-		l.until, l.asked = l.asked.Add(leaseTime), time.Time{}
+	l.number = update.Number
+	if update.Lease {
+		l.until = l.asked.Add(leaseTime)
+		l.asked = time.Time{}
 	}
 	return true
 }

@@ -17,16 +17,20 @@ import (
 )
 
 const (
-	// Limits of one call of Channels.Subscribe. Beyond them it is invalid.
+	// A call of Channels.Subscribe is rejected if it exceeds this number of names, or this total size.
 	listenerNamesMax     = 64 << 10
 	listenerNameBytesMax = 1 << 20
-	nameOverheadBytes    = 256 // the memory of a subscription, without its name
-	// listenerOverheadBytes is the memory of a call, with the stacks of its two goroutines.
+	// nameOverheadBytes estimates the memory of a subscription, excluding its name.
+	nameOverheadBytes = 256
+	// listenerOverheadBytes estimates the memory of a call, including the stacks of its two goroutines.
 	listenerOverheadBytes = 16 << 10
 
-	listenerBeat   = time.Second // between responses at most, so that both ends notice a failure
-	sendTimeMax    = time.Minute // for one response. Then the listener is too slow
-	sendAheadBytes = 64 << 10    // what gRPC takes for a stream before it makes the next Send wait
+	// listenerHeartbeat is the longest interval between responses, so that both ends notice a failure.
+	listenerHeartbeat = time.Second
+	// sendTimeMax is how long sending one response may take before the listener is evicted.
+	sendTimeMax = time.Minute
+	// sendAheadBytes is how much gRPC buffers for a stream before the next Send blocks.
+	sendAheadBytes = 64 << 10
 )
 
 var (
@@ -35,13 +39,14 @@ var (
 	errNotReady = status.Error(codes.Unavailable, "the node has not joined a cluster yet, or is stopping")
 )
 
-// HandleListeners sets a function that gets the channels and patterns of each new Listener. It may wait until gone is
-// closed. end is called when the listener has ended. HandleListeners must be called before the node serves.
+// HandleListeners sets a function that is called with the channels and patterns of each new Listener. The function may
+// block, but must return when gone is closed. Its result is called when the listener ends. HandleListeners must be
+// called before the node starts serving.
 func (h *Hub) HandleListeners(begin func(names [][]byte, gone <-chan struct{}) (end func())) {
 	h.onListener = begin
 }
 
-// channelService is what clients of the gRPC port call.
+// channelService implements flotillav1.ChannelsServer for clients of the gRPC port.
 type channelService struct {
 	flotillav1.UnimplementedChannelsServer
 	hub *Hub
@@ -49,7 +54,8 @@ type channelService struct {
 
 // Subscribe serves a Listener; see flotillav1.Channels.
 func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotillav1.Channels_SubscribeServer) error {
-	h, gone := s.hub, stream.Context().Done()
+	h := s.hub
+	gone := stream.Context().Done()
 	l := &Listener{hub: h, caller: access.CallerOf(stream.Context())}
 	switch cluster, self := h.options.Identity(); {
 	case self == 0 || h.options.Map() == nil:
@@ -58,7 +64,8 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 		return status.Error(codes.FailedPrecondition, "the node belongs to another cluster")
 	}
 	memory, err := l.setNames(q)
-	if err = cmp.Or(err, l.permit(), h.refusal()); err != nil {
+	err = cmp.Or(err, l.permit(), h.refusal())
+	if err != nil {
 		return err
 	}
 	owner := admit.OwnerOf(stream.Context())
@@ -77,7 +84,7 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 	return l.serve(stream)
 }
 
-// refusal returns an error if a listener would wait for messages that are published at another cluster.
+// refusal returns an error if clients should use another cluster, so that a listener here would miss their messages.
 func (h *Hub) refusal() error {
 	if h.options.Refusal == nil {
 		return nil
@@ -90,16 +97,18 @@ func (h *Hub) refusal() error {
 
 // Listener is a subscriber at the gRPC port.
 type Listener struct {
-	hub       *Hub
-	caller    access.Caller
-	names     [Spaces][][]byte
-	permitted *access.User // whose rules were last found to allow the names
+	hub    *Hub
+	caller access.Caller
+	names  [Spaces][][]byte
+	// permitted is the version of the user that last passed the check in permit.
+	permitted *access.User
 	backlog   *backlog
 }
 
-// setNames takes the names of a request, each once, and returns the memory of the listener.
+// setNames validates and deduplicates the names in a request. It returns the memory that the listener needs.
 func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err error) {
-	count, size := len(q.Channels)+len(q.Patterns), 0
+	count := len(q.Channels) + len(q.Patterns)
+	size := 0
 	for _, name := range slices.Concat(q.Channels, q.Patterns) {
 		size += len(name)
 	}
@@ -121,7 +130,7 @@ func (l *Listener) each(do func(Space, string, Subscriber)) {
 	}
 }
 
-// permit returns an error unless the caller's present rules allow all subscriptions.
+// permit returns an error unless the caller's current rules allow all subscriptions.
 func (l *Listener) permit() error {
 	u := l.caller.User()
 	if u == nil || u == l.permitted {
@@ -161,32 +170,35 @@ func (l *Listener) Sees(db int, key []byte) bool {
 // Deliver implements Subscriber.
 func (l *Listener) Deliver(m *Message) bool { return l.backlog.add(m) }
 
-// serve has responses sent until the call ends. It checks the rights after it has taken messages, so none is sent that
-// was published after the node had learned of a revocation.
+// serve sends responses until the call ends. It checks rights after dequeuing messages, so it never sends a message
+// that was published after the node learned of a revocation.
 func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
-	responses, sent := make(chan []queued, 1), make(chan error, 1)
+	responses := make(chan []queued, 1)
+	sent := make(chan error, 1)
 	defer close(responses)
-	// Send may block until the stream ends, and that happens only when Subscribe returns.
+	// Send from another goroutine, because Send may block until the stream ends, which requires Subscribe to return.
 	go func() {
 		for messages := range responses {
 			sent <- respond(stream, messages)
 		}
 	}()
-	beat := time.NewTicker(listenerBeat)
+	beat := time.NewTicker(listenerHeartbeat)
 	defer beat.Stop()
-	var sendingSince time.Time // zero if no response is on its way
+	// sendingSince is zero if no response is in flight.
+	var sendingSince time.Time
 	for due := true; ; {
 		var messages []queued
 		if sendingSince.IsZero() {
 			messages = l.backlog.take()
 		} else if time.Since(sendingSince) >= sendTimeMax {
-			l.backlog.giveUp()
+			l.backlog.evict()
 		}
 		if err := cmp.Or(l.permit(), l.backlog.err()); err != nil {
 			return err
 		}
 		if sendingSince.IsZero() && (due || len(messages) > 0) {
-			sendingSince, due = time.Now(), false
+			sendingSince = time.Now()
+			due = false
 			responses <- messages
 		}
 		select {
@@ -209,12 +221,14 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 	}
 }
 
-// respond sends a response, and returns when little of it is left at this node. gRPC queues a response of any size at
-// once, so an empty one follows a large one, and waits for it.
+// respond sends a response, and returns when most of it has left this node. gRPC buffers a message of any size without
+// blocking. So after a large response, respond sends an empty one, which blocks until the buffer has drained.
 func respond(stream flotillav1.Channels_SubscribeServer, messages []queued) error {
-	response, size := make(wire.Encoded, 0, 2*len(messages)), 0
+	response := make(wire.Encoded, 0, 2*len(messages))
+	size := 0
 	for _, m := range messages {
-		response, size = m.appendTo(response), size+m.size()
+		response = m.appendTo(response)
+		size += m.size()
 	}
 	if err := stream.SendMsg(response); err != nil || size < sendAheadBytes {
 		return err

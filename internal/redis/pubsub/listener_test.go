@@ -171,7 +171,7 @@ func TestAStalledListenerEnds(t *testing.T) {
 				t.Fatal(l.err)
 			}
 			c.cause(h, users)
-			time.Sleep(listenerBeat)
+			time.Sleep(listenerHeartbeat)
 			if synctest.Wait(); status.Code(l.err) != c.want {
 				t.Errorf("%s: got %v, want %v", name, l.err, c.want)
 			}

@@ -9,19 +9,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// nodes are the other nodes that the shard map names.
+// nodes tracks a peer for each other node in the shard map.
 type nodes struct {
 	current atomic.Pointer[peerSet]
 
-	mu     sync.Mutex // guards the change to another map
+	// mu guards the fields below, and serializes updates of current.
+	mu     sync.Mutex
 	byID   map[raft.NodeID]*peer
 	closed bool
 }
 
-// peerSet has the peers of a map.
+// peerSet holds the peers for one version of the shard map.
 type peerSet struct {
-	of    *shardmap.Map
-	peers []*peer
+	shardMap *shardmap.Map
+	peers    []*peer
 }
 
 // peers returns the other nodes.
@@ -30,25 +31,26 @@ func (h *Hub) peers() []*peer {
 	if m == nil {
 		return nil
 	}
-	if set := h.nodes.current.Load(); set != nil && set.of == m {
+	if set := h.nodes.current.Load(); set != nil && set.shardMap == m {
 		return set.peers
 	}
 	return h.follow(m)
 }
 
-// follow changes to a new map: it begins with nodes that are new, and ends with those that are gone.
+// follow switches to a new shard map. It starts peers for new nodes, and stops the peers of removed nodes.
 func (h *Hub) follow(m *shardmap.Map) []*peer {
 	n := &h.nodes
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if set := n.current.Load(); n.closed || set != nil && set.of.Revision > m.Revision {
+	if set := n.current.Load(); n.closed || set != nil && set.shardMap.Revision > m.Revision {
 		return set.list()
 	}
 	_, self := h.options.Identity()
 	if self == 0 {
 		return nil
 	}
-	set, before := &peerSet{of: m}, n.byID
+	set := &peerSet{shardMap: m}
+	before := n.byID
 	n.byID = make(map[raft.NodeID]*peer, len(m.Nodes))
 	for _, node := range m.Nodes {
 		if node.ID == self || node.State == shardmap.NodeRemoved {
@@ -84,7 +86,7 @@ func (h *Hub) startPeer(id raft.NodeID) *peer {
 	return p
 }
 
-// close ends all peers, and lets no others begin.
+// close stops all peers, and prevents new ones from starting.
 func (n *nodes) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

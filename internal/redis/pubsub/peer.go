@@ -8,40 +8,53 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Limits of the queue to a node, which has the messages that the node has not answered. One message always
-// fits.
+// The limits of a peer's queue of unacknowledged messages. An empty queue accepts a message of any size.
 const (
 	queueMax      = 64 << 10
 	queueBytesMax = 32 << 20
-	entryBytes    = 64 // of an entry, without its message
+	// entryBytes estimates the memory of an entry, excluding its message.
+	entryBytes = 64
 )
 
-// peer is another node.
+// peer queues and sends the messages for one other node.
 type peer struct {
 	hub  *Hub
 	node raft.NodeID
-	end  context.CancelFunc // ends run
-	work chan struct{}      // has an element if run should look at the queue
+	// end stops the peer's goroutine.
+	end context.CancelFunc
+	// work is signaled when there may be something to send.
+	work chan struct{}
 
-	mu     sync.Mutex // guards what follows
-	room   sync.Cond  // publishers wait for room in the queue
-	queue  []entry    // in the order of their arrival
-	sent   int        // the first ones, which the stream has taken
-	bytes  int
-	lease  lease
-	alive  time.Time   // when it last answered or, if later, when the queue began
-	silent bool        // it does not answer, so publishers do not wait for it
-	quiet  time.Time   // it is asked nothing before that, because it has not answered a question
-	old    bool        // its release does not know the service
-	closed bool        // run has ended
-	late   *time.Timer // calls judge; armed while there is a queue and the node is not silent
+	// mu guards the fields below.
+	mu sync.Mutex
+	// room wakes the publishers that wait for room in the queue.
+	room sync.Cond
+	// queue holds the unacknowledged messages, oldest first.
+	queue []entry
+	// sent is the number of messages at the front of queue that are in flight.
+	sent  int
+	bytes int
+	lease lease
+	// lastProgress is when the node last responded, or when the queue became non-empty, whichever is later.
+	lastProgress time.Time
+	// silent is true if the node is not responding, so that publishers do not wait for it.
+	silent bool
+	// quietUntil is when queries to the node resume after a timeout.
+	quietUntil time.Time
+	// unsupported is true if the node's release does not have the PubSub service.
+	unsupported bool
+	// closed is true once the peer's goroutine has stopped.
+	closed bool
+	// progressTimer calls checkProgress. It is armed while messages are queued and the node is not silent.
+	progressTimer *time.Timer
 }
 
 // entry is a message in a queue.
 type entry struct {
 	message outgoing
 	at      time.Time
-	tally   *tally // nil if its publisher does not wait any more
+	// tally is nil if the publisher no longer waits for this node.
+	tally *tally
 }
 
 func (e *entry) bytes() int { return entryBytes + len(e.message.Channel) + len(e.message.Payload) }
@@ -49,16 +62,17 @@ func (e *entry) bytes() int { return entryBytes + len(e.message.Channel) + len(e
 func newPeer(h *Hub, id raft.NodeID, end context.CancelFunc) *peer {
 	p := &peer{hub: h, node: id, end: end, work: make(chan struct{}, 1)}
 	p.room.L = &p.mu
-	p.late = time.AfterFunc(time.Hour, p.judge)
-	p.late.Stop()
+	p.progressTimer = time.AfterFunc(time.Hour, p.checkProgress)
+	p.progressTimer.Stop()
 	return p
 }
 
-// push adds a message to the queue, unless the node has no subscriber for it. If the queue is full, it waits
-// as long as the node answers, and drops the message otherwise. The node's receivers are added to the tally, or 0 if
-// publishers do not wait for the node.
+// push queues a message, unless the node has no subscriber for it. If the queue is full, push waits as long as the node
+// is responsive, and otherwise drops the message. The entry's tally eventually gets the node's number of receivers, or
+// 0 if the node is skipped or silent.
 func (p *peer) push(e entry) {
-	t, size := e.tally, e.bytes()
+	t := e.tally
+	size := e.bytes()
 	p.mu.Lock()
 	for !p.lease.rulesOut(e.message, e.at) && p.full(size) && !p.silent && !p.closed {
 		p.room.Wait()
@@ -83,8 +97,8 @@ func (p *peer) push(e entry) {
 		if !waits {
 			e.tally = nil
 		} else if len(p.queue) == 0 {
-			p.alive = time.Now()
-			p.late.Reset(answerTime)
+			p.lastProgress = time.Now()
+			p.progressTimer.Reset(answerTime)
 		}
 		p.queue = append(p.queue, e)
 		p.bytes += size
@@ -107,7 +121,7 @@ func (p *peer) wake() {
 	}
 }
 
-// expire drops messages that have waited for too long, unless their publishers wait with them.
+// expire drops unsent messages that are older than keepTime, unless their publishers are still waiting.
 func (p *peer) expire(now time.Time) {
 	n := p.sent
 	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].at) > keepTime {
@@ -116,8 +130,9 @@ func (p *peer) expire(now time.Time) {
 	p.drop(p.sent, n)
 }
 
-// leaveOut removes the unsent messages that the lease rules out. It returns their tallies, like fallSilent.
-func (p *peer) leaveOut() (waiting []*tally) {
+// removeUnwanted removes the unsent messages that the lease rules out. The caller must pass the returned tallies to
+// addZero after releasing p.mu.
+func (p *peer) removeUnwanted() (waiting []*tally) {
 	kept := p.queue[:p.sent]
 	for _, e := range p.queue[p.sent:] {
 		if !p.lease.rulesOut(e.message, e.at) {
@@ -135,9 +150,9 @@ func (p *peer) leaveOut() (waiting []*tally) {
 	return waiting
 }
 
-// drop removes entries whose publishers do not wait, without an answer.
+// drop discards queue[from:to] without an acknowledgement. No publisher may be waiting for these entries.
 func (p *peer) drop(from, to int) {
-	if !p.old {
+	if !p.unsupported {
 		p.hub.dropped.Add(uint64(to - from))
 	}
 	p.remove(from, to)
@@ -153,24 +168,24 @@ func (p *peer) remove(from, to int) {
 	p.room.Broadcast()
 }
 
-// judge decides that the node is silent if it has made no progress for answerTime.
-func (p *peer) judge() {
+// checkProgress marks the node as silent if it has made no progress for answerTime.
+func (p *peer) checkProgress() {
 	p.mu.Lock()
 	var waiting []*tally
-	if left := answerTime - time.Since(p.alive); len(p.queue) > 0 && !p.silent {
+	if left := answerTime - time.Since(p.lastProgress); len(p.queue) > 0 && !p.silent {
 		if left > 0 {
-			p.late.Reset(left)
+			p.progressTimer.Reset(left)
 		} else {
-			waiting = p.fallSilent()
+			waiting = p.markSilent()
 		}
 	}
 	p.mu.Unlock()
-	addNone(waiting)
+	addZero(waiting)
 }
 
-// fallSilent ends all waits for the node. It returns the tallies that have waited, to which the
-// caller must add nothing after it has released the lock.
-func (p *peer) fallSilent() (waiting []*tally) {
+// markSilent stops all publishers from waiting for the node. The caller must pass the returned tallies to addZero after
+// releasing p.mu.
+func (p *peer) markSilent() (waiting []*tally) {
 	p.silent = true
 	for i := range p.queue {
 		if e := &p.queue[i]; e.tally != nil {
@@ -182,7 +197,7 @@ func (p *peer) fallSilent() (waiting []*tally) {
 	return waiting
 }
 
-func addNone(waiting []*tally) {
+func addZero(waiting []*tally) {
 	for _, t := range waiting {
 		t.add(0)
 	}

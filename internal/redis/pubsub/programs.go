@@ -7,12 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// publications has the messages of programs that were committed, until a goroutine publishes them. Their clients wait
-// for that, so the limit of requests in progress limits them too.
+// publications queues the messages of committed programs until a goroutine publishes them. Each program's client waits
+// for that, so the node's limit on requests in flight also bounds this queue.
 type publications struct {
 	mu      sync.Mutex
 	waiting []publication
-	running bool // the goroutine
+	// running is true while the publishing goroutine exists.
+	running bool
 }
 
 type publication struct {
@@ -20,9 +21,9 @@ type publication struct {
 	done     func(receivers []int)
 }
 
-// PublishAll publishes the messages of a program that was committed, after those of earlier calls. It does not
-// block. When all nodes that answer have the messages, it calls done with the number of receivers of each. The
-// program's client must not get its reply earlier. Otherwise, what it publishes next could arrive first.
+// PublishAll publishes the messages of a committed program, after those of earlier calls. It does not block. When all
+// responsive nodes have the messages, it calls done with the number of receivers of each. The program's client must not
+// get its reply before then, or its next message could overtake these.
 func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)) {
 	p := &h.programs
 	p.mu.Lock()
@@ -34,7 +35,7 @@ func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)
 	}
 }
 
-// publishPrograms publishes all that waits, and ends.
+// publishPrograms publishes queued messages until the queue is empty.
 func (h *Hub) publishPrograms() {
 	for {
 		p := &h.programs

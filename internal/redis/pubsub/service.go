@@ -14,7 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// service is what other nodes call.
+// service implements flotillav1.PubSubServer for other nodes.
 type service struct {
 	flotillav1.UnimplementedPubSubServer
 	hub *Hub
@@ -23,14 +23,15 @@ type service struct {
 // Register adds the hub's services to a gRPC server.
 func (h *Hub) Register(server *grpc.Server) { h.RegisterWith(server) }
 
-// RegisterWith is Register for any registrar. The signature of Register is released through resp.Options.
+// RegisterWith is like Register, but accepts any registrar. The signature of Register cannot change, because
+// resp.Options makes it public API.
 func (h *Hub) RegisterWith(server grpc.ServiceRegistrar) {
 	flotillav1.RegisterPubSubServer(server, service{hub: h})
 	flotillav1.RegisterCursorsServer(server, cursorService{hub: h})
 	flotillav1.RegisterChannelsServer(server, channelService{hub: h})
 }
 
-// senders has the current stream from each node.
+// senders tracks the current inbound stream from each node.
 type senders struct {
 	mu      sync.Mutex
 	streams map[uint64]*inbound
@@ -38,8 +39,10 @@ type senders struct {
 
 // inbound is a stream from a node.
 type inbound struct {
-	mu       sync.Mutex // held while a batch is passed on
-	replaced bool       // by a newer stream, so the rest of this one must not overtake its messages
+	// mu is held while a batch is delivered.
+	mu sync.Mutex
+	// replaced is true once the node has opened a newer stream. This one must then stop delivering, to preserve order.
+	replaced bool
 }
 
 var (
@@ -94,12 +97,13 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 		first = nil
 		select {
 		case batch := <-batches:
-			if answer, err = s.hub.receiveAll(in, batch.GetMessages()); err != nil {
+			answer, err = s.hub.receiveAll(in, batch.GetMessages())
+			if err != nil {
 				return err
 			}
 			answer.Interest = s.hub.grants.answer(g, batch, time.Now())
 		case <-g.wake:
-			answer = &flotillav1.PublishReply{Interest: s.hub.grants.untold(g)}
+			answer = &flotillav1.PublishReply{Interest: s.hub.grants.pendingUpdate(g)}
 		case err := <-failed:
 			if errors.Is(err, io.EOF) {
 				return nil
@@ -109,9 +113,10 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 	}
 }
 
-// receiveBatches receives in a goroutine of its own, which ends with the stream.
+// receiveBatches starts a goroutine that receives batches until the stream ends.
 func receiveBatches(stream flotillav1.PubSub_PublishServer) (<-chan *flotillav1.PublishBatch, <-chan error) {
-	batches, failed := make(chan *flotillav1.PublishBatch), make(chan error, 1)
+	batches := make(chan *flotillav1.PublishBatch)
+	failed := make(chan error, 1)
 	go func() {
 		for {
 			batch, err := stream.Recv()
@@ -143,7 +148,7 @@ func (h *Hub) receiveAll(in *inbound, messages []*flotillav1.Publication) (*flot
 	return answer, nil
 }
 
-// GetSubscriptions tells about this node's clients; see flotillav1.PubSub.
+// GetSubscriptions reports the subscriptions of this node's clients; see flotillav1.PubSub.
 func (s service) GetSubscriptions(_ context.Context, q *flotillav1.GetSubscriptionsRequest) (*flotillav1.GetSubscriptionsResponse, error) {
 	if cluster, _ := s.hub.options.Identity(); q.GetClusterId() != cluster {
 		return nil, errNotForUs

@@ -14,11 +14,15 @@ import (
 )
 
 const (
-	openTime   = 2 * time.Second       // for opening a stream
-	openPause  = 50 * time.Millisecond // between two attempts
-	openPauses = time.Second           // the same, to a node whose release does not know the service
+	// openTime is the timeout for opening a stream.
+	openTime = 2 * time.Second
+	// openPause is the delay between attempts to open a stream.
+	openPause = 50 * time.Millisecond
+	// openPauseUnsupported replaces openPause if the node's release does not have the service.
+	openPauseUnsupported = time.Second
 
-	batchBytesMax = 256 << 10 // a larger message is a batch of its own
+	// batchBytesMax limits the size of a batch. A larger message is sent by itself.
+	batchBytesMax = 256 << 10
 )
 
 var (
@@ -26,22 +30,23 @@ var (
 	errReply     = errors.New("pubsub: the node's reply does not fit what was sent")
 )
 
-// run keeps a stream to the node open while there is something to send. While the node is silent, it tries to
-// reach it, so that publishers wait for its answers again.
+// run keeps a stream to the node open while there is something to send. It also keeps reconnecting to a silent node, to
+// find out when it is responsive again.
 func (p *peer) run(ctx context.Context) {
 	for p.wait(ctx) {
 		err := p.exchange(ctx)
 		pause := openPause
 		if p.broken(err) {
-			pause = openPauses
+			pause = openPauseUnsupported
 		}
 		_ = tick.Sleep(ctx, pause)
-		p.hub.peers() // ends this one if the node is gone
+		// Refresh the peers, which stops this one if its node has been removed.
+		p.hub.peers()
 	}
 	p.close()
 }
 
-// wait returns when there is a reason to open a stream, or false at the end.
+// wait blocks until a stream is needed. It returns false if ctx is done.
 func (p *peer) wait(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		p.mu.Lock()
@@ -82,7 +87,7 @@ func (p *peer) exchange(ctx context.Context) error {
 	return <-ended
 }
 
-// open returns a stream, and the answer to its first batch.
+// open opens a stream, and returns it with the response to its first batch.
 func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flotillav1.PublishReply, error) {
 	conn, err := p.dial()
 	if err != nil {
@@ -98,7 +103,8 @@ func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flot
 	p.lease = lease{asked: time.Now()}
 	p.mu.Unlock()
 	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true})
-	first, err := stream.Recv() // also has the error of Send
+	// If Send has failed, Recv returns the error.
+	first, err := stream.Recv()
 	return stream, first, err
 }
 
@@ -133,11 +139,12 @@ func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient)
 func (p *peer) next() *flotillav1.PublishBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, batch := time.Now(), new(flotillav1.PublishBatch)
+	now := time.Now()
+	batch := new(flotillav1.PublishBatch)
 	p.expire(now)
 	for size := 0; p.sent < len(p.queue); p.sent++ {
 		e := &p.queue[p.sent]
-		if !p.lease.lets(e.message) {
+		if !p.lease.allows(e.message) {
 			p.lease.renew(now)
 			break
 		}
@@ -153,7 +160,7 @@ func (p *peer) next() *flotillav1.PublishBatch {
 	return batch
 }
 
-// listen takes the node's answers until the stream breaks.
+// listen processes the node's responses until the stream breaks.
 func (p *peer) listen(stream flotillav1.PubSub_PublishClient) error {
 	for {
 		r, err := stream.Recv()
@@ -166,7 +173,7 @@ func (p *peer) listen(stream flotillav1.PubSub_PublishClient) error {
 	}
 }
 
-// answered takes a reply. It returns false if that cannot be right.
+// answered processes a response. It returns false if the response is invalid.
 func (p *peer) answered(r *flotillav1.PublishReply) bool {
 	receivers := r.Receivers
 	p.mu.Lock()
@@ -182,13 +189,14 @@ func (p *peer) answered(r *flotillav1.PublishReply) bool {
 	p.remove(0, len(receivers))
 	var unwanted []*tally
 	if r.Interest != nil {
-		unwanted = p.leaveOut()
+		unwanted = p.removeUnwanted()
 		p.wake()
 	}
-	p.alive = time.Now()
+	p.lastProgress = time.Now()
 	if p.silent {
-		p.silent, p.old = false, false
-		p.late.Reset(answerTime)
+		p.silent = false
+		p.unsupported = false
+		p.progressTimer.Reset(answerTime)
 	}
 	p.mu.Unlock()
 	for i, t := range tallies {
@@ -196,19 +204,20 @@ func (p *peer) answered(r *flotillav1.PublishReply) bool {
 			t.add(int(receivers[i]))
 		}
 	}
-	addNone(unwanted)
+	addZero(unwanted)
 	return true
 }
 
-// broken drops the messages that were sent, because the node may have got them. It reports whether the node's
-// release does not know the service.
+// broken cleans up after a stream has failed. It drops the messages in flight, because resending could deliver them
+// twice. It returns true if the node's release does not have the service.
 func (p *peer) broken(err error) (old bool) {
 	old = status.Code(err) == codes.Unimplemented
 	p.mu.Lock()
-	p.old, p.lease = old, lease{}
+	p.unsupported = old
+	p.lease = lease{}
 	var waiting []*tally
 	if len(p.queue) > 0 {
-		waiting = p.fallSilent()
+		waiting = p.markSilent()
 	}
 	gone := p.sent
 	if old {
@@ -218,18 +227,18 @@ func (p *peer) broken(err error) (old bool) {
 	p.drop(0, gone)
 	p.expire(time.Now())
 	p.mu.Unlock()
-	addNone(waiting)
+	addZero(waiting)
 	return old
 }
 
-// close drops the queue and ends all waits.
+// close drops the queue, and releases all waiting publishers.
 func (p *peer) close() {
 	p.mu.Lock()
 	p.closed = true
-	waiting := p.fallSilent()
-	p.late.Stop()
+	waiting := p.markSilent()
+	p.progressTimer.Stop()
 	p.sent = 0
 	p.drop(0, len(p.queue))
 	p.mu.Unlock()
-	addNone(waiting)
+	addZero(waiting)
 }

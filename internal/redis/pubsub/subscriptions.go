@@ -11,29 +11,35 @@ type Space uint8
 
 // The namespaces.
 const (
-	Channels      Space = iota
-	Patterns            // of names in Channels
-	ShardChannels       // of SSUBSCRIBE and SPUBLISH
-	Spaces              // how many there are
+	Channels Space = iota
+	// Patterns holds glob patterns that match names in Channels.
+	Patterns
+	// ShardChannels is used by SSUBSCRIBE and SPUBLISH.
+	ShardChannels
+	// Spaces is the number of namespaces.
+	Spaces
 )
 
 // Subscriber gets messages. It must be comparable.
 type Subscriber interface {
-	// Deliver takes a message, or returns false. It must not block or use the hub.
+	// Deliver reports whether the subscriber has accepted the message. It must not block or use the hub.
 	Deliver(m *Message) (taken bool)
 }
 
-// Message is a message to subscribers. All subscribers of a channel get the same one, one after another.
+// Message is a message that is being delivered. The same Message is passed to each subscriber of a channel in turn.
 type Message struct {
-	Space            Space
-	Pattern          []byte // only in Patterns: the one that matches
+	Space Space
+	// Pattern is the matching pattern if Space is Patterns.
+	Pattern          []byte
 	Channel, Payload []byte
-	Own              bool // the node itself sends it, with PublishHere
+	// Own is true if the node itself has sent the message with PublishHere.
+	Own bool
 
-	// Encoded is for subscribers. The first may keep something here that the others can use.
+	// Encoded lets the first subscriber cache its encoding of the message for the others.
 	Encoded any
 
-	body *body // for listeners. The messages of one publication share it
+	// body caches the encoding for listeners. All messages of one publication share it.
+	body *body
 }
 
 // topic is a channel or a pattern with subscribers.
@@ -42,7 +48,7 @@ type topic struct {
 	subscribers map[Subscriber]struct{}
 }
 
-// subscriptions are those of a node's clients. Its lock is held while a message is delivered, so that all
+// subscriptions holds the subscriptions of a node's clients. Its lock is held while a message is delivered, so that all
 // subscribers get messages in the same order.
 type subscriptions struct {
 	mu     sync.Mutex
@@ -55,7 +61,8 @@ func (s *subscriptions) makeTopics() {
 	}
 }
 
-// Subscribe adds a subscription, which must not exist. Messages from other nodes may miss it until Announce has returned.
+// Subscribe adds a subscription, which must not exist yet. It may miss messages from other nodes until Announce has
+// returned.
 func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
 	s := &h.local
 	s.mu.Lock()
@@ -85,7 +92,7 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 	}
 }
 
-// deliver passes a message to its subscribers, and returns their number. to is nil for a message of a client.
+// deliver passes a message to its subscribers, and returns their number. The filter is nil if a client published it.
 func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
