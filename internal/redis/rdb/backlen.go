@@ -6,7 +6,7 @@ import (
 	"math/bits"
 )
 
-// Backlen is a way to write the size that follows each element of a listpack, with 7 bits in each byte.
+// Backlen selects the encoding of the size that follows each element of a listpack. Both forms use 7 bits per byte.
 //
 // Servers disagree about the sizes 2^14-1, 2^21-1 and 2^28-1. A server reads only its own form, and may crash on the
 // other one. The version of a payload does not tell them apart, and a string of such a size has no other encoding.
@@ -20,7 +20,7 @@ const (
 	ShortBacklen
 )
 
-// longStringHeaderBytes is what precedes a string of 4 KiB or more in a listpack.
+// longStringHeaderBytes is the header size of a listpack string of 4 KiB or more.
 const longStringHeaderBytes = 5
 
 func formsDiffer(size int) bool { return size == 1<<14-1 || size == 1<<21-1 || size == 1<<28-1 }

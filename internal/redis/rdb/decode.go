@@ -10,24 +10,25 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Errors that RESTORE replies.
+// The error replies of RESTORE.
 const (
 	errChecksum = "ERR DUMP payload version or checksum are wrong"
 	errFormat   = "ERR Bad data format"
 	errTooLarge = reply.Unsupported + "the value in the payload is too large"
 )
 
-// Limits limit what a payload may become.
+// Limits bounds the memory that decoding a payload may use.
 type Limits struct {
-	Bytes int // of all strings that are compressed
-	// MayBuild is asked before memory is allocated that the payload does not have already. It may be nil.
+	// Bytes limits the total decompressed size of compressed strings.
+	Bytes int
+	// MayBuild is called before each allocation, and can refuse it. It may be nil.
 	MayBuild func(bytes int) bool
 }
 
-// Decode returns the value in a payload. It may share memory with the payload. If that is damaged, or the value is
-// beyond the limits, fault is the error that RESTORE replies.
+// Decode returns the value in a payload, which may share memory with it. If the payload is damaged or exceeds the
+// limits, fault is the error reply for RESTORE.
 //
-// It takes payloads of all versions. A type never changes its format, because later servers must still read it.
+// Decode accepts payloads of any version. The format of a type never changes, because later servers must still read it.
 func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	end := len(payload) - footerBytes
 	if end < 0 || binary.LittleEndian.Uint64(payload[end+2:]) != checksum(payload[:end+2]) {
@@ -47,10 +48,10 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	return v, d.fault
 }
 
-// checkedValue reads a value of a type. It may be empty.
+// checkedValue reads and validates a value with the given type number. The value may be empty.
 func (d *decoder) checkedValue(number byte) Value {
 	v := d.value(number)
-	if d.fault == "" && repeats(v) {
+	if d.fault == "" && hasDuplicates(v) {
 		d.fail(errFormat)
 	}
 	if !v.hasExpiries() {
@@ -73,14 +74,14 @@ type decoder struct {
 	rest  []byte
 	left  Limits
 	fault string
-	// refusal says why a value cannot be stored although it is well-formed. Reading goes on.
+	// refusal says why a well-formed value cannot be stored. Unlike a fault, it does not stop decoding.
 	refusal string
 }
 
-// itemBytes is the memory of an element besides its bytes.
+// itemBytes estimates the memory of an element, excluding its content.
 const itemBytes = 32
 
-// mayBuild fails if there is no memory for so many bytes.
+// mayBuild reports whether the given number of bytes may be allocated. If not, decoding fails.
 func (d *decoder) mayBuild(bytes int) bool {
 	if d.left.MayBuild != nil && !d.left.MayBuild(bytes) {
 		d.fail(errTooLarge)
@@ -88,7 +89,7 @@ func (d *decoder) mayBuild(bytes int) bool {
 	return d.fault == ""
 }
 
-// expand is mayBuild for bytes that the payload has only in a shorter form.
+// expand is like mayBuild for decompressed data, which also counts against Limits.Bytes.
 func (d *decoder) expand(bytes uint64) bool {
 	if bytes > uint64(d.left.Bytes) {
 		d.fail(errTooLarge)
@@ -150,8 +151,8 @@ func (d *decoder) value(number byte) Value {
 	return Value{}
 }
 
-// repeats reports whether a name stands twice in a hash, a set or a sorted set.
-func repeats(v Value) bool {
+// hasDuplicates reports whether a name occurs twice in a hash, a set or a sorted set.
+func hasDuplicates(v Value) bool {
 	step := 1
 	switch v.Kind {
 	case keyspace.String, keyspace.KindList, keyspace.KindStream:
@@ -183,7 +184,7 @@ func (d *decoder) byte() byte {
 	return 0
 }
 
-// length reads a length, or the number of a special string.
+// length reads a length. If isSpecial is true, n instead identifies a special string encoding.
 func (d *decoder) length() (n uint64, isSpecial bool) {
 	first := d.byte()
 	low := uint64(first & 0x3f)
@@ -233,10 +234,10 @@ func (d *decoder) string() []byte {
 	return s
 }
 
-// decimal is the text of a little-endian integer.
+// decimal formats a little-endian integer as decimal text.
 func decimal(b []byte) []byte { return strconv.AppendInt(nil, signed(b), 10) }
 
-// each reads a length and calls read that often. The length is not trusted: read fails at the end.
+// each reads a count, and calls read that many times. A false count is harmless, because reading past the end fails.
 func (d *decoder) each(read func()) {
 	n, _ := d.length()
 	for ; n > 0 && d.fault == ""; n-- {
@@ -244,7 +245,7 @@ func (d *decoder) each(read func()) {
 	}
 }
 
-// strings reads a number of elements, which have so many strings each.
+// strings reads a count, and then that many elements. parts is the number of strings in each element.
 func (d *decoder) strings(parts int) (items [][]byte) {
 	d.each(func() {
 		for range parts {
@@ -257,7 +258,8 @@ func (d *decoder) strings(parts int) (items [][]byte) {
 func (d *decoder) zset(score func() float64) Value {
 	v := Value{Kind: keyspace.KindZSet}
 	d.each(func() {
-		v.Items, v.Scores = append(v.Items, d.string()), append(v.Scores, score())
+		v.Items = append(v.Items, d.string())
+		v.Scores = append(v.Scores, score())
 		if math.IsNaN(v.Scores[len(v.Scores)-1]) {
 			d.fail(errFormat)
 		}
@@ -294,7 +296,7 @@ func (d *decoder) pairs(v Value) Value {
 	return v
 }
 
-// scored returns the sorted set whose members and scores come in turn.
+// scored builds a sorted set from alternating members and scores.
 func (d *decoder) scored(items [][]byte) Value {
 	v := Value{Kind: keyspace.KindZSet}
 	if len(items)%2 != 0 {
@@ -302,7 +304,8 @@ func (d *decoder) scored(items [][]byte) Value {
 		return v
 	}
 	for i := 0; i < len(items); i += 2 {
-		v.Items, v.Scores = append(v.Items, items[i]), append(v.Scores, d.parseScore(items[i+1]))
+		v.Items = append(v.Items, items[i])
+		v.Scores = append(v.Scores, d.parseScore(items[i+1]))
 	}
 	return v
 }
@@ -326,21 +329,24 @@ func (d *decoder) node() [][]byte {
 	return nil
 }
 
-// packed reads a string that contains elements.
+// packed reads a string, and decodes it with unpack as a listpack, ziplist or intset.
 func (d *decoder) packed(unpack func(b []byte, add func(item []byte) bool) bool) (items [][]byte) {
-	if !unpack(d.string(), func(item []byte) bool { items = append(items, item); return d.mayBuild(itemBytes) }) {
+	if !unpack(d.string(), func(item []byte) bool {
+		items = append(items, item)
+		return d.mayBuild(itemBytes)
+	}) {
 		d.fail(errFormat)
 		return nil
 	}
 	return items
 }
 
-// lzfGrowthMax is how many bytes one compressed byte can stand for.
+// lzfGrowthMax is the highest compression ratio that LZF can reach.
 const lzfGrowthMax = 88
 
-// decompress decompresses a string with LZF. A byte below 32 stands before so many literal bytes and one more.
-// Otherwise its upper 3 bits are a length, and its lower 5 bits with the next byte say how far back the same
-// bytes stand.
+// decompress decompresses an LZF string. A control byte n below 32 is followed by n+1 literal bytes. Any other control
+// byte starts a back reference: its upper 3 bits encode the length, and its lower 5 bits and a further byte encode the
+// distance.
 func decompress(in []byte, size int) (out []byte, ok bool) {
 	d := decoder{rest: in}
 	out = make([]byte, 0, size)
@@ -358,7 +364,8 @@ func decompress(in []byte, size int) (out []byte, ok bool) {
 				d.fail(errFormat)
 				break
 			}
-			for i := range n + 2 { // may reach into what it appends
+			// Copy byte by byte, because the source may overlap the bytes that are being appended.
+			for i := range n + 2 {
 				out = append(out, out[from+i])
 			}
 		}

@@ -12,12 +12,16 @@ import (
 
 // Value is a value in a payload.
 type Value struct {
-	Kind   keyspace.Kind
-	Items  [][]byte  // the string, or the elements; of a hash, fields and values in turn
-	Scores []float64 // of the elements of a sorted set
-	Stream *Stream   // of a stream, which has no items
+	Kind keyspace.Kind
+	// Items holds the string, or the elements of a collection. For a hash, it holds alternating fields and values.
+	Items [][]byte
+	// Scores holds the score of each item of a sorted set.
+	Scores []float64
+	// Stream is set instead of Items for a stream.
+	Stream *Stream
 
-	Expiries []int64 // of the fields of a hash, in unix ms, 0 for never; nil if none expires
+	// Expiries holds the expiry of each hash field in unix ms, or 0 for never. It is nil if no field expires.
+	Expiries []int64
 }
 
 // version is the version of the format that Redis 7.0 writes.
@@ -26,12 +30,13 @@ const version = 10
 // footerBytes is the size of the version and the checksum.
 const footerBytes = 10
 
-// Types of values.
+// The type numbers of values. typeZSetText stores scores as text. Redis wrote typeStream before 7.0, and introduced
+// typeStream3 in 7.2, typeStream4 in 8.6, and typeStream5 in 8.8. Valkey writes typeStream3.
 const (
 	typeString          = 0
 	typeList            = 1
 	typeSet             = 2
-	typeZSetText        = 3 // scores as text
+	typeZSetText        = 3
 	typeHash            = 4
 	typeZSet            = 5
 	typeListZiplist     = 10
@@ -39,15 +44,15 @@ const (
 	typeZSetZiplist     = 12
 	typeHashZiplist     = 13
 	typeListOfZiplists  = 14
-	typeStream          = 15 // before Redis 7.0
+	typeStream          = 15
 	typeHashListpack    = 16
 	typeZSetListpack    = 17
 	typeListOfListpacks = 18
 	typeStream2         = 19
 	typeSetListpack     = 20
-	typeStream3         = 21 // Redis 7.2, Valkey
-	typeStream4         = 26 // Redis 8.6
-	typeStream5         = 27 // Redis 8.8
+	typeStream3         = 21
+	typeStream4         = 26
+	typeStream5         = 27
 )
 
 var types = map[keyspace.Kind]byte{
@@ -59,15 +64,16 @@ var types = map[keyspace.Kind]byte{
 	keyspace.KindStream: typeStream2,
 }
 
-// The first two bits of a length.
+// The markers in the first byte of a length.
 const (
 	length14 = 0x40
 	length32 = 0x80
 	length64 = 0x81
-	special  = 0xc0 // not a length, but how the string is encoded
+	// special means that the low 6 bits identify a string encoding instead of a length.
+	special = 0xc0
 )
 
-// Special strings.
+// The special string encodings.
 const (
 	specialInt8 = iota
 	specialInt16
@@ -128,13 +134,14 @@ func appendString(b, s []byte) []byte {
 	}
 	code, size := specialInt8, 1
 	for n != signed(binary.LittleEndian.AppendUint64(nil, uint64(n))[:size]) {
-		code, size = code+1, 2*size
+		code++
+		size *= 2
 	}
 	b = append(b, special|byte(code))
 	return append(b, binary.LittleEndian.AppendUint64(nil, uint64(n))[:size]...)
 }
 
-// signed is the little-endian integer in up to 8 bytes.
+// signed decodes a signed little-endian integer of up to 8 bytes.
 func signed(b []byte) int64 {
 	n := uint64(0)
 	for i, c := range b {

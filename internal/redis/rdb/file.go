@@ -10,38 +10,51 @@ import (
 	"strconv"
 )
 
-// What stands in a file in the place of a type, if no key follows.
+// The opcodes that a file can have in place of a value type.
 const (
-	opSlotInfo    = 244 // three numbers
-	opFunction    = 245 // the source of a library
-	opModuleData  = 247 // the module's ID, and what it has written
-	opIdle        = 248 // of the next key: a number
-	opFrequency   = 249 // of the next key: one byte
-	opField       = 250 // a name and a value that describe the file
-	opSizes       = 251 // two numbers
-	opExpiry      = 252 // of the next key: 8 bytes, unix ms
-	opExpirySecs  = 253 // of the next key: 4 bytes, unix seconds
-	opDatabase    = 254 // a number
-	opEnd         = 255
-	typeModuleKey = 7 // the ID of the module's type, and what the module has written
+	// opSlotInfo is followed by three numbers.
+	opSlotInfo = 244
+	// opFunction is followed by the source of a function library.
+	opFunction = 245
+	// opModuleData is followed by a module's ID and its data.
+	opModuleData = 247
+	// opIdle is followed by the idle time of the next key, as a number.
+	opIdle = 248
+	// opFrequency is followed by the access frequency of the next key, in one byte.
+	opFrequency = 249
+	// opField is followed by the name and the value of a metadata field.
+	opField = 250
+	// opSizes is followed by two numbers.
+	opSizes = 251
+	// opExpiry is followed by the expiry of the next key: 8 bytes, in unix ms.
+	opExpiry = 252
+	// opExpirySecs is followed by the expiry of the next key: 4 bytes, in unix seconds.
+	opExpirySecs = 253
+	// opDatabase is followed by the database number of the following keys.
+	opDatabase = 254
+	opEnd      = 255
+	// typeModuleKey is the type of a module's value, which consists of a type ID and the module's data.
+	typeModuleKey = 7
 )
 
 const (
-	headerBytes    = 9
-	checksumBytes  = 8
-	fileVersionMin = 5 // the first with a checksum
+	headerBytes   = 9
+	checksumBytes = 8
+	// fileVersionMin is the first version of the format that has a checksum.
+	fileVersionMin = 5
 )
 
-// ErrDamaged means that a file is not as a server has written it.
+// ErrDamaged means that a file is corrupt or truncated.
 var ErrDamaged = errors.New("damaged or cut off")
 
 // File is an RDB file: all keys of a server.
 type File struct {
-	body    []byte // between the header and the checksum
+	// body holds the bytes between the header and the checksum.
+	body    []byte
 	version uint16
 }
 
-// OpenFile checks the header and the checksum of a file. It keeps data.
+// OpenFile verifies the header and the checksum of a file. It retains data.
 func OpenFile(data []byte) (*File, error) {
 	version, err := readHeader(data)
 	if err != nil {
@@ -52,7 +65,8 @@ func OpenFile(data []byte) (*File, error) {
 	if sum := binary.LittleEndian.Uint64(data[end:]); sum != 0 && sum != checksum(data[:end]) {
 		return nil, fmt.Errorf("%w: its checksum is wrong", ErrDamaged)
 	}
-	if data[end-1] != opEnd { // a crash may leave zeros at the end, which look like no checksum
+	// A crash may leave zeros at the end of the file, which look like a disabled checksum. So check the end mark too.
+	if data[end-1] != opEnd {
 		return nil, fmt.Errorf("%w: it has no end mark", ErrDamaged)
 	}
 	return &File{body: data[headerBytes:end], version: version}, nil
@@ -81,17 +95,23 @@ func readHeader(data []byte) (uint16, error) {
 type Key struct {
 	Database uint64
 	Name     []byte
-	Expires  int64 // unix ms, 0 for never
-	Value    Value
-	Refusal  string // if it is not empty, there is no Value, and this says why
-	End      int64  // how many bytes of the file have been read with it
+	// Expires is the expiry in unix ms, or 0 if there is none.
+	Expires int64
+	Value   Value
+	// Refusal says why the value cannot be stored. If it is set, Value is empty.
+	Refusal string
+	// End is the file offset of the byte after the key's entry.
+	End int64
 }
 
-// Extras are what a file has besides keys.
+// Extras describes the contents of a file other than keys.
 type Extras struct {
-	Libraries []string // the first line of each library of functions
-	Modules   []string // that have stored something outside of keys, such as the definition of an index
-	Database  uint64   // that is selected where the master's stream continues
+	// Libraries holds the first line of each function library.
+	Libraries []string
+	// Modules names the modules that have stored data outside of keys, such as index definitions.
+	Modules []string
+	// Database is the database that is selected when the master's replication stream continues after this file.
+	Database uint64
 
 	// HasSlots is true if the file says that it is from a node of a Redis Cluster. Files before Redis 7.4 never do.
 	HasSlots bool
@@ -125,7 +145,8 @@ func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
 		case opSlotInfo, opFunction, opModuleData, opIdle, opFrequency, opField, opSizes:
 			err = d.extra(op, &x)
 		default:
-			if err = f.key(&d, op, &k); err == nil && d.fault == "" && (k.Refusal != "" || !k.Value.isEmpty()) {
+			err = f.key(&d, op, &k)
+			if err == nil && d.fault == "" && (k.Refusal != "" || !k.Value.isEmpty()) {
 				err = visit(&k)
 			}
 			k = Key{Database: k.Database}
@@ -143,7 +164,8 @@ func (f *File) offset(d *decoder) int64 { return int64(headerBytes + len(f.body)
 
 // key reads the name and the value of a key.
 func (f *File) key(d *decoder, number byte, k *Key) error {
-	k.Name, d.refusal = d.string(), ""
+	k.Name = d.string()
+	d.refusal = ""
 	switch {
 	case d.fault != "":
 	case number == typeModuleKey:
@@ -165,7 +187,7 @@ func (f *File) key(d *decoder, number byte, k *Key) error {
 	return nil
 }
 
-// extra reads what is not a key.
+// extra reads the operands of a metadata opcode.
 func (d *decoder) extra(op byte, x *Extras) (err error) {
 	switch op {
 	case opFunction:
@@ -180,7 +202,8 @@ func (d *decoder) extra(op byte, x *Extras) (err error) {
 		case d.fault != "":
 		case string(name) == "repl-stream-db":
 			x.Database, err = streamDatabase(string(value))
-		case string(name) == "slot-info": // Valkey writes this instead of opSlotInfo.
+		case string(name) == "slot-info":
+			// Valkey writes this instead of opSlotInfo.
 			x.HasSlots = true
 		}
 	case opFrequency:
@@ -197,8 +220,8 @@ func (d *decoder) extra(op byte, x *Extras) (err error) {
 	return err
 }
 
-// streamDatabase reads the database that is selected in a master's stream. A server writes a C int in its shortest
-// form. -1 means none, so that the stream begins with a SELECT.
+// streamDatabase parses the field repl-stream-db, the selected database of a master's replication stream. It is a C int
+// in canonical decimal form. -1 means that none is selected, so that the stream begins with a SELECT.
 func streamDatabase(text string) (uint64, error) {
 	n, err := strconv.ParseInt(text, 10, 32)
 	if err != nil || n < -1 || strconv.FormatInt(n, 10) != text {
@@ -207,19 +230,22 @@ func streamDatabase(text string) (uint64, error) {
 	return uint64(max(n, 0)), nil
 }
 
-// skipModule reads what a module has written, and returns the name of its type. The ID has nine letters of 6 bits
-// and a version of 10 bits. Each value that follows stands behind a number that says what it is.
+// skipModule skips a module's data, and returns the name of its type. The data begins with an ID, which consists of
+// nine 6-bit letters and a 10-bit version. Each value after that is preceded by a type tag.
 func (d *decoder) skipModule() string {
 	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-	id, name := d.number(), make([]byte, 9)
+	id := d.number()
+	name := make([]byte, 9)
 	for i := range name {
 		name[i] = letters[id>>(58-6*i)&63]
 	}
 	for {
 		switch d.number() {
-		case 0: // the end, or an error
+		case 0:
+			// This is the end tag. The decoder also returns 0 after an error.
 			return string(name)
-		case 1, 2: // integers
+		case 1, 2:
+			// Both tags mark integers.
 			d.number()
 		case 3:
 			d.take(4)

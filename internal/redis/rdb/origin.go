@@ -54,8 +54,8 @@ func TrimMark(data []byte) []byte {
 	return data
 }
 
-// PreambleSize returns the size of the RDB file with which data begins. It has to read all keys for that, and stops if
-// visit returns an error. It does not verify the checksum.
+// PreambleSize returns the size of the RDB file at the start of data. It has to visit all keys to find the end, and
+// stops if visit returns an error. It does not verify the checksum.
 func PreambleSize(data []byte, visit func(*Key) error) (int, error) {
 	version, err := readHeader(data)
 	if err != nil {

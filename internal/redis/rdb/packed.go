@@ -2,20 +2,21 @@ package rdb
 
 import "encoding/binary"
 
-// Redis stores small collections in one piece of memory, and dumps it as a string. These functions pass the
-// elements to add. They return false if it does, or if the string is damaged.
-// Integers are little-endian.
+// Redis stores a small collection in one block of memory, and dumps that block as a string. The functions below decode
+// such strings, and pass each element to add. They return false if add does, or if the string is damaged. Integers are
+// little-endian.
 
 // intset reads a set of integers:
 //
-//	width     4   of an element: 2, 4 or 8
-//	elements  4   their number
+//	element width   4 bytes: 2, 4 or 8
+//	element count   4 bytes
 //	element ...
 func intset(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 8 {
 		return false
 	}
-	width, n := uint64(binary.LittleEndian.Uint32(b)), uint64(binary.LittleEndian.Uint32(b[4:]))
+	width := uint64(binary.LittleEndian.Uint32(b))
+	n := uint64(binary.LittleEndian.Uint32(b[4:]))
 	if width != 2 && width != 4 && width != 8 || uint64(len(b)-8) != n*width {
 		return false
 	}
@@ -27,12 +28,12 @@ func intset(b []byte, add func(item []byte) bool) bool {
 	return true
 }
 
-// listpack reads:
+// listpack reads a listpack:
 //
-//	size      4   of all
-//	elements  2   their number, 65535 if there are more
-//	element ...   encoding, content, and the size of both; see backlen.go
-//	end       1   255
+//	total size      4 bytes
+//	element count   2 bytes; 65535 means that many or more
+//	element ...     encoding, content, and the size of both; see backlen.go
+//	end             1 byte: 255
 func listpack(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 7 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
 		return false
@@ -57,7 +58,8 @@ func (d *decoder) listpackItem() []byte {
 		return decimal([]byte{first, 0})
 	case first < 0xc0:
 		return d.take(uint64(first & 0x3f))
-	case first < 0xe0: // 13 bits, of which the highest is the sign
+	case first < 0xe0:
+		// This is a signed 13-bit integer.
 		n := uint16(first)<<8 | uint16(d.byte())
 		return decimal(binary.LittleEndian.AppendUint16(nil, uint16(int16(n<<3)>>3)))
 	case first < 0xf0:
@@ -73,13 +75,13 @@ func (d *decoder) listpackItem() []byte {
 	return nil
 }
 
-// ziplist reads:
+// ziplist reads a ziplist:
 //
-//	size      4   of all
-//	last      4   where the last element begins
-//	elements  2   their number, 65535 if there are more
-//	element ...   the size of the element before (1 byte, or 254 and 4 bytes), encoding, content
-//	end       1   255
+//	total size      4 bytes
+//	tail offset     4 bytes
+//	element count   2 bytes; 65535 means that many or more
+//	element ...     the size of the previous element (1 byte, or 254 and 4 bytes), encoding, content
+//	end             1 byte: 255
 func ziplist(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 11 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
 		return false
@@ -111,7 +113,8 @@ func (d *decoder) ziplistItem() []byte {
 			return nil
 		}
 		return d.take(uint64(binary.BigEndian.Uint32(size)))
-	case first > 0xf0 && first < 0xfe: // the integer itself, from 0 to 12
+	case first > 0xf0 && first < 0xfe:
+		// The encoding byte itself holds an integer from 0 to 12.
 		return decimal([]byte{first - 0xf1})
 	}
 	size := map[byte]uint64{0xfe: 1, 0xc0: 2, 0xf0: 3, 0xd0: 4, 0xe0: 8}[first]

@@ -11,40 +11,42 @@ import (
 
 // Stream is the value of a stream. In a payload it is:
 //
-//	nodes          each: the ID of the node (16 bytes) and a listpack with entries, both strings
-//	entries        their number
-//	last ID        IDs are a time and a number, unless 16 bytes are mentioned
-//	first ID       not in typeStream, like the next two
-//	highest deleted ID
-//	entries added
-//	groups         each: name, last ID, entries read (not in typeStream), pending entries, consumers
+//	nodes                for each, two strings: the node's raw ID, and a listpack with its entries
+//	entry count
+//	last ID
+//	first ID             not in typeStream
+//	highest deleted ID   not in typeStream
+//	entries added        not in typeStream
+//	groups               for each: name, last ID, entries read (not in typeStream), pending entries, consumers
 //
-// A pending entry is its ID (16 bytes), the time of the last delivery (8 bytes, little-endian), and the number
-// of deliveries. A consumer is its name, when it was seen (8 bytes), and the IDs of its pending entries (16 bytes
-// each). Before all lists stands their length. Numbers are written like lengths.
+// Numbers are encoded like lengths, and every list is preceded by its length. An ID is two numbers, and a raw ID is 16
+// bytes. A pending entry is its raw ID, the time of the last delivery (8 bytes, little-endian), and the delivery count.
+// A consumer is its name, the time when it was last seen (8 bytes), and the raw IDs of its pending entries.
 //
-// Later types have more, which is read and dropped:
+// Later types add fields, which the decoder skips:
 //
-//	typeStream3    of each consumer: when it last got an entry (8 bytes), behind when it was seen
-//	typeStream4    at the end, what XADD IDMP remembers: two settings; producers, each with a name and a list of a
-//	               string and an ID; two counters
-//	typeStream5    behind the consumers of a group: the IDs (16 bytes) that XNACK has left pending without a consumer
+//	typeStream3    after each consumer's seen time: when it last received an entry (8 bytes)
+//	typeStream4    at the end, the state of XADD IDMP: two settings, the producers, and two counters;
+//	               a producer is a name and a list of (string, ID) pairs
+//	typeStream5    after a group's consumers: the raw IDs that XNACK has left pending without a consumer
 //
-// The listpack of a node has the number of its entries, of deleted entries among them, and of common fields;
-// these fields; and 0. Then of each entry: flags; its time and its number minus those of the node's ID; the
-// number of fields; fields and values in turn; how many elements that were. With the flag sameFields there are
-// only the values of the common fields.
+// The listpack of a node begins with the counts of entries, deleted entries and common fields, then the names of the
+// common fields, and a 0. Each entry consists of flags, its time and sequence number relative to the node's ID, the
+// field count, alternating fields and values, and the number of listpack elements that it used. An entry with the flag
+// sameFields omits the field count and the names, and has one value for each common field.
 type Stream struct {
 	keyspace.StreamCounters
-	Entries   []Entry
-	Groups    []*keyspace.GroupValue
-	Uncounted bool // by Redis 6 or earlier, which did not count what groups have read
+	Entries []Entry
+	Groups  []*keyspace.GroupValue
+	// Uncounted is true if the stream comes from Redis 6 or earlier, whose groups have no entries-read counter.
+	Uncounted bool
 }
 
 // Entry is an entry of a stream.
 type Entry struct {
-	ID     keyspace.EntryID
-	Fields [][]byte // names and values in turn
+	ID keyspace.EntryID
+	// Fields holds alternating names and values.
+	Fields [][]byte
 }
 
 // Flags of entries.
@@ -53,7 +55,7 @@ const (
 	sameFields   = 2
 )
 
-// nodeEntries is how many entries a node has that we write.
+// nodeEntries is how many entries the encoder puts in one node.
 const nodeEntries = 100
 
 func appendStream(b []byte, s *Stream, form Backlen) []byte {
@@ -79,16 +81,16 @@ func appendStream(b []byte, s *Stream, form Backlen) []byte {
 func appendGroup(b []byte, g *keyspace.GroupValue) []byte {
 	b = appendNumber(appendID(appendString(b, g.Name), g.LastID), uint64(g.Read))
 	b = appendLength(b, len(g.Pending))
-	of := make(map[*keyspace.Consumer][]byte)
+	pendingIDs := make(map[*keyspace.Consumer][]byte)
 	for _, p := range g.Pending {
 		b = binary.LittleEndian.AppendUint64(appendRawID(b, p.ID), uint64(p.Delivered))
 		b = appendNumber(b, p.Deliveries)
-		of[p.Consumer] = appendRawID(of[p.Consumer], p.ID)
+		pendingIDs[p.Consumer] = appendRawID(pendingIDs[p.Consumer], p.ID)
 	}
 	b = appendLength(b, len(g.Consumers))
 	for _, c := range g.Consumers {
 		b = binary.LittleEndian.AppendUint64(appendString(b, c.Name), uint64(c.Seen))
-		b = append(appendLength(b, c.Pending), of[c]...)
+		b = append(appendLength(b, c.Pending), pendingIDs[c]...)
 	}
 	return b
 }
@@ -127,21 +129,24 @@ func packEntries(entries []Entry, form Backlen) []byte {
 
 const noConsumer = "the stream has pending entries without a consumer: claim or acknowledge them"
 
-// stream reads a stream of one of the types.
-func (d *decoder) stream(of byte) *Stream {
-	s := &Stream{Uncounted: of == typeStream}
+// stream reads a stream with the given type number.
+func (d *decoder) stream(valueType byte) *Stream {
+	s := &Stream{Uncounted: valueType == typeStream}
 	d.each(func() {
 		id := decoder{rest: d.string()}
 		d.entries(id.rawID(), d.packed(listpack), s)
 	})
 	n := d.number()
-	s.LastID, s.Added = d.id(), n
-	if of >= typeStream2 {
-		d.id() // the first one, which is known
-		s.DeletedID, s.Added = d.id(), d.number()
+	s.LastID = d.id()
+	s.Added = n
+	if valueType >= typeStream2 {
+		// Skip the first ID, which the entries already provide.
+		d.id()
+		s.DeletedID = d.id()
+		s.Added = d.number()
 	}
-	d.each(func() { s.Groups = append(s.Groups, d.group(of)) })
-	if of >= typeStream4 {
+	d.each(func() { s.Groups = append(s.Groups, d.group(valueType)) })
+	if valueType >= typeStream4 {
 		d.skipProducers()
 	}
 	if n != uint64(len(s.Entries)) || !ascending(s.Groups, func(a, b *keyspace.GroupValue) int { return bytes.Compare(a.Name, b.Name) }) ||
@@ -157,13 +162,16 @@ func (d *decoder) skipProducers() {
 	d.number()
 	d.each(func() {
 		d.string()
-		d.each(func() { d.string(); d.id() })
+		d.each(func() {
+			d.string()
+			d.id()
+		})
 	})
 	d.number()
 	d.number()
 }
 
-// ascending reports whether a list is sorted, and has nothing twice.
+// ascending reports whether a list is strictly increasing.
 func ascending[T any](list []T, compare func(a, b T) int) bool {
 	for i := 1; i < len(list); i++ {
 		if compare(list[i-1], list[i]) >= 0 {
@@ -194,9 +202,9 @@ func (d *decoder) number() uint64 {
 	return n
 }
 
-func (d *decoder) group(of byte) *keyspace.GroupValue {
+func (d *decoder) group(valueType byte) *keyspace.GroupValue {
 	g := &keyspace.GroupValue{Name: d.string(), LastID: d.id(), Read: -1}
-	if of >= typeStream2 {
+	if valueType >= typeStream2 {
 		g.Read = int64(d.number())
 	}
 	d.each(func() {
@@ -205,9 +213,12 @@ func (d *decoder) group(of byte) *keyspace.GroupValue {
 	if g.Read < -1 || !ascending(g.Pending, func(a, b keyspace.Pending) int { return a.ID.Compare(b.ID) }) {
 		d.fail(errFormat)
 	}
-	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g, of)) })
-	if of >= typeStream5 {
-		d.each(func() { d.rawID(); d.refusal = noConsumer })
+	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g, valueType)) })
+	if valueType >= typeStream5 {
+		d.each(func() {
+			d.rawID()
+			d.refusal = noConsumer
+		})
 	}
 	if !ascending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
 		d.refusal == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
@@ -216,14 +227,14 @@ func (d *decoder) group(of byte) *keyspace.GroupValue {
 	return g
 }
 
-func (d *decoder) consumer(g *keyspace.GroupValue, of byte) *keyspace.Consumer {
+func (d *decoder) consumer(g *keyspace.GroupValue, valueType byte) *keyspace.Consumer {
 	c := &keyspace.Consumer{Name: d.string(), Seen: signed(d.take(8))}
-	if of >= typeStream3 {
+	if valueType >= typeStream3 {
 		d.take(8)
 	}
 	d.each(func() {
-		i, there := slices.BinarySearchFunc(g.Pending, d.rawID(), func(p keyspace.Pending, id keyspace.EntryID) int { return p.ID.Compare(id) })
-		if !there || g.Pending[i].Consumer != nil {
+		i, found := slices.BinarySearchFunc(g.Pending, d.rawID(), func(p keyspace.Pending, id keyspace.EntryID) int { return p.ID.Compare(id) })
+		if !found || g.Pending[i].Consumer != nil {
 			d.fail(errFormat)
 			return
 		}
@@ -233,11 +244,12 @@ func (d *decoder) consumer(g *keyspace.GroupValue, of byte) *keyspace.Consumer {
 	return c
 }
 
-// entries adds the entries of a node, whose listpack has these elements.
+// entries decodes the elements of a node's listpack, and appends the entries to s.
 func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
 	e := elementReader{d, elements}
-	e.int() // entries
-	e.int() // deleted ones
+	// Skip the counts of entries and deleted entries.
+	e.int()
+	e.int()
 	common := e.take(e.int())
 	e.int()
 	for len(e.rest) > 0 {
@@ -252,7 +264,8 @@ func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
 				d.expand(uint64(len(name)))
 			}
 		}
-		e.int() // how many elements these were
+		// Skip the entry's element count.
+		e.int()
 		if len(fields) == 0 {
 			d.fail(errFormat)
 		}
@@ -265,7 +278,7 @@ func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
 	}
 }
 
-// elementReader reads the elements of a listpack. At the end it fails.
+// elementReader reads the elements of a listpack. Reading past the end fails the decoder.
 type elementReader struct {
 	d    *decoder
 	rest [][]byte

@@ -9,29 +9,37 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// Types of hashes with fields that expire. Times are unix ms; those of 8 bytes are little-endian.
+// The types of hashes with expiring fields. Times are in unix ms, and 8-byte times are little-endian.
 const (
-	typeHashTimedValkey   = 22 // count, and for each field: name, value, expiry (8 bytes, -1 for never)
-	typeHashTimed         = 24 // earliest expiry (8 bytes), count, and for each field: 1 + how much later it expires (0 for never), name, value
-	typeHashTimedListpack = 25 // earliest expiry (8 bytes), and a listpack with name, value and expiry (0 for never) of each field
+	// typeHashTimedValkey has a count, and then each field's name, value and expiry (8 bytes, -1 for never).
+	typeHashTimedValkey = 22
+	// typeHashTimed has the earliest expiry (8 bytes), a count, and then each field's expiry, name and value. A field's
+	// expiry is stored as its offset from the earliest one plus 1, or as 0 for never.
+	typeHashTimed = 24
+	// typeHashTimedListpack has the earliest expiry (8 bytes), and then a listpack with each field's name, value and
+	// expiry (0 for never).
+	typeHashTimedListpack = 25
 )
 
 // Versions of the format.
 const (
-	versionTimed  = 12 // Redis 7.4
-	versionValkey = 80 // Valkey 9; those of Redis are lower
+	// versionTimed is written by Redis 7.4.
+	versionTimed = 12
+	// versionValkey is written by Valkey 9. All versions of Redis are lower.
+	versionValkey = 80
 )
 
-// sameType reports whether a number means the same in a version as here. From 22 on, Redis and Valkey give them out
-// on their own.
-func sameType(number byte, of uint16) bool {
-	if of >= versionValkey {
+// sameType reports whether a type number has the same meaning in the given format version as in this package. Redis and
+// Valkey assign the numbers from 22 up independently.
+func sameType(number byte, formatVersion uint16) bool {
+	if formatVersion >= versionValkey {
 		return number <= typeHashTimedValkey
 	}
-	return number != typeHashTimedValkey || of < versionTimed // candidates for Redis 7.4 had another such type
+	// Release candidates of Redis 7.4 used the number 22 for a different format.
+	return number != typeHashTimedValkey || formatVersion < versionTimed
 }
 
-// expiryMax is the latest expiry in a payload.
+// expiryMax is the latest field expiry that a payload may have.
 const expiryMax = 1<<48 - 1
 
 func (v *Value) hasExpiries() bool {
@@ -62,7 +70,9 @@ func (d *decoder) addField(v *Value, name, value []byte, expires int64) {
 	if expires < 0 || expires > expiryMax {
 		d.fail(errFormat)
 	}
-	v.Kind, v.Items, v.Expiries = keyspace.KindHash, append(v.Items, name, value), append(v.Expiries, expires)
+	v.Kind = keyspace.KindHash
+	v.Items = append(v.Items, name, value)
+	v.Expiries = append(v.Expiries, expires)
 }
 
 func (d *decoder) time() int64 { return signed(d.take(8)) }
@@ -97,7 +107,9 @@ func (d *decoder) timedListpack() (v Value) {
 
 func (d *decoder) valkeyHash() (v Value) {
 	for n, _ := d.length(); n > 0 && d.fault == ""; n-- {
-		name, value, expires := d.string(), d.string(), d.time()
+		name := d.string()
+		value := d.string()
+		expires := d.time()
 		if expires == -1 {
 			expires = 0
 		}
