@@ -21,12 +21,13 @@ import (
 // Server is a redis-server that the test has started, with one connection to it.
 type Server struct {
 	Addr string
-	log  string // path
-	nc   net.Conn
-	in   *bufio.Reader
+	// log is the path of the server's log file.
+	log string
+	nc  net.Conn
+	in  *bufio.Reader
 }
 
-// Start starts a redis-server with these further options. If none is installed, it skips the test.
+// Start starts a redis-server with additional command-line options. It skips the test if none is installed.
 func Start(t testing.TB, options ...string) *Server {
 	t.Helper()
 	path, err := exec.LookPath("redis-server")
@@ -39,7 +40,8 @@ func Start(t testing.TB, options ...string) *Server {
 			t.Fatalf("redis-server does not start:\n%s", s.printed())
 		}
 	}
-	if s.nc, err = net.Dial("tcp", s.Addr); err != nil {
+	s.nc, err = net.Dial("tcp", s.Addr)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.nc.Close() })
@@ -50,10 +52,10 @@ func Start(t testing.TB, options ...string) *Server {
 // launchTries is how many ports Start tries.
 const launchTries = 5
 
-// launch starts the process and waits until it says that it listens. It returns false if the process ends instead.
+// launch starts the process, and waits until it logs that it is ready. It returns false if the process exits instead.
 //
-// Tests of other packages run at the same time, and one may take the port first. So a connection that succeeds proves
-// nothing: it may lead to the server of that test, which ends with it.
+// A successful connection would not prove readiness. A test of another package may have taken the port first, and the
+// connection would then go to that test's server.
 func (s *Server) launch(t testing.TB, path string, options []string) bool {
 	t.Helper()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
@@ -93,11 +95,12 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 
 // printed returns the log of the server.
 func (s *Server) printed() string {
-	log, _ := os.ReadFile(s.log) // it may not exist yet
+	// Ignore errors, because the file may not exist yet.
+	log, _ := os.ReadFile(s.log)
 	return string(log)
 }
 
-// Do sends a command and returns the reply as it came, line ends included.
+// Do sends a command and returns the raw reply, including line ends.
 func (s *Server) Do(t testing.TB, args ...string) string {
 	t.Helper()
 	request := fmt.Appendf(nil, "*%d\r\n", len(args))
@@ -147,7 +150,7 @@ func (s *Server) read(to []byte) ([]byte, error) {
 	return to, nil
 }
 
-// Written is a reply of ours as a client gets it.
+// Written returns the bytes that a client would receive for r.
 func Written(r reply.Reply, resp3 bool) string {
 	var out writes
 	w := reply.Writer{Out: &out}

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Same reports whether two servers have replied the same to a command, in a comparison that began at
-// the given time.
+// Same reports whether a and b, the replies of two servers to a command, are equivalent. began is when the comparison
+// of the servers started.
 //
-// Replies must be equal byte for byte, except those that count time. The servers get each command one
-// after the other, so these may differ by the time that has passed, and by one unit for rounding.
+// Replies must be equal byte for byte, except for TTLs and idle times. The servers run each command at slightly
+// different times, so those may differ by the time since began, plus one unit for rounding.
 func Same(args []string, a, b string, began time.Time) bool {
 	if a == b {
 		return true
@@ -28,7 +28,7 @@ func Same(args []string, a, b string, began time.Time) bool {
 	return x >= 0 && y >= 0 && max(x, y)-min(x, y) <= int64(time.Since(began)/unit)+1
 }
 
-// count returns the number of an integer reply, or -1.
+// count returns the value of an integer reply, or -1 for any other reply.
 func count(reply string) int64 {
 	text, isInteger := strings.CutPrefix(strings.TrimSpace(reply), ":")
 	n, err := strconv.ParseInt(text, 10, 64)
