@@ -18,8 +18,8 @@ func appendHeader(to []byte, mark byte, n int) []byte {
 	return append(strconv.AppendInt(append(to, mark), int64(n), 10), "\r\n"...)
 }
 
-// ParseCommand reads the first command of a master's stream, and returns how many bytes it has. That is 0 if only a
-// part of it is there. The arguments share memory with b.
+// ParseCommand parses the first command of a replication stream, and returns its arguments and its encoded size. The
+// size is 0 if the command is incomplete. The arguments share memory with b.
 func ParseCommand(b []byte) (args [][]byte, size int, err error) {
 	count, at, err := parseHeader(b, '*')
 	switch {
@@ -38,15 +38,16 @@ func ParseCommand(b []byte) (args [][]byte, size int, err error) {
 		if string(b[at+n:at+n+2]) != "\r\n" {
 			return nil, 0, malformed(b[at+n:])
 		}
-		args, at = append(args, b[at:at+n:at+n]), at+n+2
+		args = append(args, b[at:at+n:at+n])
+		at += n + 2
 	}
 	return args, at, nil
 }
 
-// headerBytesMax is the size of a mark, ten digits and a line end.
+// headerBytesMax is the size of a type byte, ten digits and a line end.
 const headerBytesMax = 13
 
-// parseHeader reads a mark and a number. used is 0 if the line is not complete, or malformed.
+// parseHeader parses a line with the type byte mark and a number. used is 0 if the line is incomplete or malformed.
 func parseHeader(b []byte, mark byte) (n, used int, err error) {
 	line, _, complete := bytes.Cut(b[:min(len(b), headerBytesMax)], []byte("\r\n"))
 	if len(b) > 0 && b[0] != mark || !complete && len(b) >= headerBytesMax {

@@ -15,24 +15,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Limits of replies. A server that exceeds one gets ErrProtocol.
+// The limits of a reply. Exceeding one results in ErrProtocol.
 const (
-	lineBytesMax  = 64 << 10
-	replyBytesMax = 64 << 20 // in memory
-	elementBytes  = 128      // that an element of an array takes there
-	depthMax      = 8
+	lineBytesMax = 64 << 10
+	// replyBytesMax limits the memory of a decoded reply.
+	replyBytesMax = 64 << 20
+	// elementBytes estimates the memory of an array element, excluding its content.
+	elementBytes = 128
+	depthMax     = 8
 )
 
 // replyTimeout is how long a server may be silent while a reply is due.
 const replyTimeout = 15 * time.Second
 
-// ErrProtocol means that the server has sent something that is not the protocol of Redis.
+// ErrProtocol means that the server has violated the Redis protocol.
 var ErrProtocol = errors.New("malformed data")
 
-// ErrClosed means that the server has closed the connection. In messages it follows the server's address.
+// ErrClosed means that the server has closed the connection. Its text is meant to follow the server's address.
 var ErrClosed = errors.New("has closed the connection")
 
-// Error is an error that a server has replied.
+// Error is an error reply from a server.
 type Error struct{ Addr, Command, Text string }
 
 // Error names the server and the command.
@@ -44,32 +46,32 @@ func (e *Error) Code() string {
 	return code
 }
 
-// Conn is a connection. It must not be used concurrently, except for Close. After an error that is no *Error, it can
-// only be closed.
+// Conn is a connection to a server. Only Close may be called concurrently with other methods. After any error other
+// than an *Error, the connection is unusable and must be closed.
 type Conn struct {
-	addr     string
-	nc       net.Conn
-	in       *bufio.Reader
-	patience time.Duration // for each read
+	addr        string
+	nc          net.Conn
+	in          *bufio.Reader
+	readTimeout time.Duration
 
-	// lacksCertificate is true if the server has asked for a client certificate in vain, and has not replied since.
+	// lacksCertificate is true if the server asked for a client certificate, got none, and has not replied since.
 	lacksCertificate bool
 }
 
-// patientReader reads from a connection, and fails if that is silent for too long.
-type patientReader struct{ c *Conn }
+// deadlineReader applies Conn.readTimeout to each read.
+type deadlineReader struct{ c *Conn }
 
-func (r patientReader) Read(p []byte) (int, error) {
-	if err := r.c.nc.SetReadDeadline(time.Now().Add(r.c.patience)); err != nil {
+func (r deadlineReader) Read(p []byte) (int, error) {
+	if err := r.c.nc.SetReadDeadline(time.Now().Add(r.c.readTimeout)); err != nil {
 		return 0, err
 	}
 	return r.c.nc.Read(p)
 }
 
-// Close closes the connection. Calls that wait for it fail.
+// Close closes the connection. Calls in progress fail.
 func (c *Conn) Close() { c.nc.Close() }
 
-// Do runs a command. If it replies an error, that is an *Error.
+// Do runs a command. An error reply is returned as an *Error.
 func (c *Conn) Do(ctx context.Context, args ...string) (reply.Reply, error) {
 	command := make([][]byte, len(args))
 	for i, arg := range args {
@@ -106,7 +108,7 @@ func (c *Conn) Pipeline(ctx context.Context, commands ...[][]byte) (replies []re
 	return replies, nil
 }
 
-// failed is the error of a connection that cannot be used any more.
+// failed converts an error that has broken the connection into the error to return.
 func (c *Conn) failed(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
@@ -134,14 +136,15 @@ func (c *Conn) write(b []byte) error {
 	return nil
 }
 
-// line reads a line that is not empty. A master sends empty ones while it prepares a copy.
+// line reads the next non-empty line. A master sends empty lines as keepalives while it prepares a copy.
 func (c *Conn) line() (string, error) {
 	for {
 		line, err := c.in.ReadSlice('\n')
 		if errors.Is(err, bufio.ErrBufferFull) {
 			return "", malformed(line)
 		}
-		if line = bytes.TrimRight(line, "\r\n"); err != nil || len(line) > 0 {
+		line = bytes.TrimRight(line, "\r\n")
+		if err != nil || len(line) > 0 {
 			return string(line), err
 		}
 	}
@@ -151,7 +154,7 @@ func malformed[T string | []byte](at T) error {
 	return fmt.Errorf("%w: %q", ErrProtocol, at[:min(len(at), 40)])
 }
 
-// read reads a reply. room is how much memory it may still take.
+// read reads a reply, and subtracts its memory from the budget *room.
 func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
 	line, err := c.line()
 	if err != nil {
@@ -188,16 +191,16 @@ func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
 	return reply.Reply{}, malformed(line)
 }
 
-// Info has the fields of INFO.
+// Info holds the fields of a reply to INFO.
 type Info map[string]string
 
-// Int returns a field as a number, 0 if it is none.
+// Int returns a field as a number, or 0 if it is missing or not a number.
 func (i Info) Int(name string) int64 {
 	n, _ := strconv.ParseInt(i[name], 10, 64)
 	return n
 }
 
-// Info runs INFO for some sections, or for the usual ones.
+// Info runs INFO for the given sections, or for the default sections if there are none.
 func (c *Conn) Info(ctx context.Context, sections ...string) (Info, error) {
 	r, err := c.Do(ctx, append([]string{"INFO"}, sections...)...)
 	info := make(Info)

@@ -12,39 +12,47 @@ import (
 // linkTimeout is how long a master may be silent. By default it pings every 10 seconds, and replicas wait for 60.
 const linkTimeout = 60 * time.Second
 
-// idBytes is the size of a replication ID, and of the mark around a copy.
+// idBytes is the length of a replication ID, and of the marks that enclose a diskless RDB transfer.
 const idBytes = 40
 
-// Point is a place in the stream of a master.
+// Point is a position in a master's replication stream.
 type Point struct {
-	ID     string // the replication ID. It changes in a failover
-	Offset int64  // how many bytes come before
+	// ID is the replication ID. It changes in a failover.
+	ID string
+	// Offset is the number of bytes before the position.
+	Offset int64
 }
 
 // Link is the connection of a replica to its master. One goroutine may read from it while another calls Ack.
 type Link struct {
-	Point      // at which the stream begins
-	Full  bool // a copy of the data as of that point comes first; see ReadCopy
-	conn  *Conn
+	// Point is where the stream begins.
+	Point
+	// Full is true if a copy of the data as of Point precedes the stream; see ReadCopy.
+	Full bool
+	conn *Conn
 }
 
-// Sync asks a master for its stream after a point, or for a copy if that is zero. The connection belongs to the link
-// then. It announces no port, so Sentinel cannot promote the caller.
+// Sync asks a master for its replication stream after a point, or for a full copy if the point is zero. The returned
+// link owns the connection. Sync announces no listening port, so Sentinel cannot promote the caller.
 //
-// Valkey 9 sends its own format only to replicas that claim to know it. Redis refuses such a claim.
+// If isValkey is true, Sync also announces version 9, because Valkey 9 sends its own RDB format only to replicas that
+// do. Redis rejects this announcement.
 func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, error) {
 	_, err := c.Do(ctx, "REPLCONF", "capa", "eof", "capa", "psync2")
-	if err == nil && isValkey { // Valkey 7 refuses, and has no format of its own
+	// Ignore an error reply. Valkey 7 rejects the command, but also has no format of its own.
+	if err == nil && isValkey {
 		_, err = c.Pipeline(ctx, bytes.Fields([]byte("REPLCONF version 9.0.0")))
 	}
 	if err != nil {
 		return nil, err
 	}
-	id, next := after.ID, after.Offset+1
+	id := after.ID
+	next := after.Offset + 1
 	if id == "" {
-		id, next = "?", -1
+		id = "?"
+		next = -1
 	}
-	c.patience = linkTimeout
+	c.readTimeout = linkTimeout
 	r, err := c.Do(ctx, "PSYNC", id, strconv.FormatInt(next, 10))
 	if err != nil {
 		return nil, err
@@ -63,12 +71,13 @@ func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, err
 // Close ends the link.
 func (l *Link) Close() { l.conn.Close() }
 
-// Ack tells the master how much of its stream is applied. After a copy, the stream may begin only with the first Ack.
+// Ack tells the master how much of its stream has been applied. After a copy, the master may wait for the first Ack
+// before it starts the stream.
 func (l *Link) Ack(offset int64) error {
 	return l.conn.write(AppendCommand(nil, "REPLCONF", "ACK", strconv.FormatInt(offset, 10)))
 }
 
-// ReadStream passes on the master's commands until the link fails, or ctx ends.
+// ReadStream copies the replication stream to a writer until the link fails or ctx is done.
 func (l *Link) ReadStream(ctx context.Context, to io.Writer) error {
 	defer context.AfterFunc(ctx, l.Close)()
 	_, err := io.Copy(to, l.conn.in)
@@ -78,7 +87,8 @@ func (l *Link) ReadStream(ctx context.Context, to io.Writer) error {
 	return l.conn.failed(ctx, err)
 }
 
-// ReadCopy passes on the copy of a link that is Full. It calls sized if the master tells the size beforehand.
+// ReadCopy writes the master's RDB file to a writer. The link must be Full. It calls sized if the master announces the
+// size in advance.
 func (l *Link) ReadCopy(ctx context.Context, to io.Writer, sized func(bytes int64)) error {
 	defer context.AfterFunc(ctx, l.Close)()
 	line, err := l.conn.line()
@@ -103,7 +113,7 @@ func (l *Link) ReadCopy(ctx context.Context, to io.Writer, sized func(bytes int6
 	return nil
 }
 
-// copyUntil passes on what comes before a mark. It reads nothing behind it.
+// copyUntil copies the bytes before mark to a writer. It consumes the mark, but nothing after it.
 func (l *Link) copyUntil(mark []byte, to io.Writer) error {
 	for in := l.conn.in; ; {
 		if _, err := in.Peek(len(mark)); err != nil {
@@ -112,7 +122,8 @@ func (l *Link) copyUntil(mark []byte, to io.Writer) error {
 		b, _ := in.Peek(in.Buffered())
 		data, _, found := bytes.Cut(b, mark)
 		used := len(data) + len(mark)
-		if !found { // the end may be the beginning of the mark
+		// Hold back the last bytes, which may be the start of the mark.
+		if !found {
 			data = b[:len(b)-len(mark)+1]
 			used = len(data)
 		}

@@ -14,23 +14,26 @@ import (
 	"time"
 )
 
-// dialTimeout limits how long it takes to connect, with TLS.
+// dialTimeout is the timeout for connecting, including the TLS handshake.
 const dialTimeout = 10 * time.Second
 
 // Server says how to reach a server.
 type Server struct {
-	Addr           string      // HOST:PORT
-	TLS            *tls.Config // nil: no TLS
-	User, Password string      // both empty: no AUTH
+	// Addr has the form HOST:PORT.
+	Addr string
+	// TLS is nil for a plaintext connection.
+	TLS *tls.Config
+	// User and Password are sent with AUTH, unless both are empty.
+	User, Password string
 	// Connect opens connections. nil means TCP.
 	Connect func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-// IsURL reports whether a text is meant as a URL, and not as the name of a file.
+// IsURL reports whether text looks like a URL rather than a file name.
 func IsURL(text string) bool { return strings.Contains(text, "://") }
 
-// ParseURL reads redis://HOST[:PORT], or rediss://HOST[:PORT] for TLS. Its errors do not repeat the text, which may
-// have a password.
+// ParseURL parses redis://HOST[:PORT], or rediss://HOST[:PORT] for TLS. Its errors do not quote the URL, which may
+// contain a password.
 func ParseURL(text string) (Server, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "redis" && u.Scheme != "rediss" || u.Hostname() == "" {
@@ -60,12 +63,13 @@ func (s Server) At(addr string) Server {
 
 // Dial connects and logs in.
 func (s Server) Dial(ctx context.Context) (*Conn, error) {
-	c := &Conn{addr: s.Addr, patience: replyTimeout}
+	c := &Conn{addr: s.Addr, readTimeout: replyTimeout}
 	var err error
-	if c.nc, err = s.connect(ctx, func() { c.lacksCertificate = true }); err != nil {
+	c.nc, err = s.connect(ctx, func() { c.lacksCertificate = true })
+	if err != nil {
 		return nil, c.withCertificateHint(err)
 	}
-	c.in = bufio.NewReaderSize(patientReader{c}, lineBytesMax)
+	c.in = bufio.NewReaderSize(deadlineReader{c}, lineBytesMax)
 	switch {
 	case s.User != "":
 		_, err = c.Do(ctx, "AUTH", s.User, s.Password)
@@ -79,7 +83,7 @@ func (s Server) Dial(ctx context.Context) (*Conn, error) {
 	return c, nil
 }
 
-// ErrNoCertificate is part of the error of a connection that has failed after the server asked for a certificate.
+// ErrNoCertificate is added to the error if a connection fails after the server asked for a missing certificate.
 var ErrNoCertificate = errors.New("the server asks for a client certificate: use --redis-cert and --redis-key")
 
 // withCertificateHint adds the likely reason to the failure of a new connection. With TLS 1.3, a server that wants a
@@ -91,7 +95,7 @@ func (c *Conn) withCertificateHint(err error) error {
 	return err
 }
 
-// connect calls onNoCertificate if the server asks for a client certificate, and there is none.
+// connect opens a connection. It calls onNoCertificate if the server asks for a client certificate and none is set.
 func (s Server) connect(ctx context.Context, onNoCertificate func()) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
