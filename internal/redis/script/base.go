@@ -8,7 +8,7 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// openBase adds Lua's basic functions that Redis has, and coroutines.
+// openBase adds the functions of Lua's base library that Redis provides, and the coroutine library.
 func (in *interpreter) openBase() {
 	for name, f := range baseLibrary {
 		in.globals.RawSetString(name, in.function(name, f))
@@ -95,7 +95,7 @@ func baseNext(c call) int {
 	return 2
 }
 
-// next returns the entry of a table behind a key. The array may have become shorter since it returned that.
+// next returns the table entry after key. It tolerates an array part that has shrunk since key was returned.
 func next(t *lua.LTable, key lua.LValue) (lua.LValue, lua.LValue) {
 	if n, ok := key.(lua.LNumber); ok && n >= 1 && n < arrayMax && n == lua.LNumber(int(n)) {
 		if length := len(arrayOf(t)); int(n) > length {
@@ -131,7 +131,8 @@ func baseRawGet(c call) int {
 }
 
 func baseRawSet(c call) int {
-	t, key := c.writable(1), c.any(2)
+	t := c.writable(1)
+	key := c.any(2)
 	if n, ok := key.(lua.LNumber); key == lua.LNil || ok && math.IsNaN(float64(n)) {
 		c.fail("table index is nil or NaN")
 	}
@@ -196,7 +197,8 @@ func baseToNumber(c call) int {
 
 func baseUnpack(c call) int {
 	t := c.table(1)
-	from, to := c.optional(2, 1), c.optional(3, length(t))
+	from := c.optional(2, 1)
+	to := c.optional(3, length(t))
 	if from > to {
 		return 0
 	}
@@ -210,7 +212,7 @@ func baseUnpack(c call) int {
 	return n
 }
 
-// basePCall is Redis' pcall: of an error that is a table it returns the text.
+// basePCall implements Redis's version of pcall, which unwraps an error table to its message.
 func basePCall(c call) int {
 	c.any(1)
 	if fault := c.uncallable(c.Get(1)); fault != "" {
@@ -252,7 +254,7 @@ func baseXPCall(c call) int {
 	return c.GetTop()
 }
 
-// protect calls the function below the last nargs values. See the function protect.
+// protect wraps the package-level function protect, and limits how deeply protected calls are nested.
 func (c call) protect(nargs int, failed func(lua.LValue) lua.LValue) error {
 	if c.in.protected == protectedMax {
 		c.Error(lua.LString("C stack overflow"), 0)
@@ -269,7 +271,8 @@ func (c call) uncallable(v lua.LValue) (fault string) {
 	return "attempt to call a " + v.Type().String() + " value"
 }
 
-// failed returns false and an error, unless a limit has ended the script.
+// failed returns the results of a failed pcall: false and the error. If a limit has stopped the script, it raises that
+// error again instead, so that pcall cannot catch it.
 func (c call) failed(err lua.LValue) int {
 	c.work(1)
 	return c.results(lua.LFalse, err)
@@ -315,10 +318,10 @@ func baseLoad(c call) int {
 	}
 }
 
-// chunkBytesMax limits code that scripts compile.
+// chunkBytesMax limits the source that a script may compile with load or loadstring.
 const chunkBytesMax = 64 << 10
 
-// load returns a function, or nil and an error.
+// load compiles source, and returns to the script either the function, or nil and an error.
 func (c call) load(source, name string) int {
 	if len(source) > chunkBytesMax {
 		c.in.stop(c.LState, "a chunk is longer than 64 KiB")
@@ -332,7 +335,7 @@ func (c call) load(source, name string) int {
 	return c.results(c.NewFunctionFromProto(proto))
 }
 
-// chunkName is how errors call a piece of code.
+// chunkName formats the name of a chunk for error messages.
 func chunkName(name string) string {
 	if name != "" && (name[0] == '=' || name[0] == '@') {
 		return name[1:min(len(name), 60)]

@@ -7,7 +7,7 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// bitLibrary works on numbers of 32 bits.
+// bitLibrary implements bitwise operations on 32-bit integers.
 var bitLibrary = library{
 	"tobit": func(c call) int { return c.bits(c.bitArg(1)) },
 	"bnot":  func(c call) int { return c.bits(^c.bitArg(1)) },
@@ -24,7 +24,8 @@ var bitLibrary = library{
 	"tohex":   bitToHex,
 }
 
-// bitArg returns the lower 32 bits of a number that is rounded. The sum has them at the end of its mantissa.
+// bitArg rounds argument i to an integer, and returns its low 32 bits. Adding 2^52 + 2^51 moves them to the low bits of
+// the mantissa.
 func (c call) bitArg(i int) uint32 { return uint32(math.Float64bits(c.number(i) + (1<<52 + 1<<51))) }
 
 func (c call) bits(b uint32) int {
@@ -46,12 +47,15 @@ func bitShift(op func(a uint32, n int) uint32) function {
 }
 
 func bitToHex(c call) int {
-	b, n, digits := c.bitArg(1), int32(8), "0123456789abcdef"
+	b := c.bitArg(1)
+	n := int32(8)
+	digits := "0123456789abcdef"
 	if c.GetTop() > 1 {
 		n = int32(c.bitArg(2))
 	}
 	if n < 0 {
-		n, digits = -n, "0123456789ABCDEF"
+		n = -n
+		digits = "0123456789ABCDEF"
 	}
 	if n > 8 || n < 0 {
 		n = 8

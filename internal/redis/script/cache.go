@@ -6,33 +6,35 @@ import (
 	"sync"
 )
 
-// CacheShare is the divisor of a node's memory that gives the size of its Cache.
+// A node's Cache gets 1/CacheShare of the node's memory.
 const CacheShare = 64
 
-// CacheBytes is the size of a Cache outside a node.
+// CacheBytes is the size of a Cache that is not part of a node.
 const CacheBytes = 64 << 20
 
-// Cache keeps scripts by the SHA1 of their source. When it is full, it forgets those that were not used for longest:
-// first those that were only run, because programs may rely on scripts that they have loaded. It may be used
-// concurrently.
+// Cache is an LRU cache of compiled scripts, keyed by the SHA1 of their source. Scripts from SCRIPT LOAD are evicted
+// last, because applications may rely on them. It is safe for concurrent use.
 type Cache struct {
-	compiling sync.Mutex // is held while a long source is compiled, which takes a hundred times its size
+	// compiling serializes the compilation of long sources, which takes a hundred times their size in memory.
+	compiling sync.Mutex
 
-	mu       sync.Mutex // guards what follows
-	scripts  map[string]*cached
-	run      list.List // of *Script, the one used last in front
-	loaded   list.List // likewise: by SCRIPT LOAD
+	// mu guards the fields below.
+	mu      sync.Mutex
+	scripts map[string]*cached
+	// run and loaded are lists of *Script, most recently used first. Get adds to run, and Load adds to loaded.
+	run      list.List
+	loaded   list.List
 	bytes    int
 	bytesMax int
 }
 
-// cached is the place of a script in one of the lists.
+// cached locates a script in one of the LRU lists.
 type cached struct {
 	in *list.List
 	at *list.Element
 }
 
-// overheadBytes is what a script takes beside its source and its code.
+// overheadBytes estimates the memory of a cached script, excluding its source and code.
 const overheadBytes = 512
 
 func (s *Script) cacheBytes() int { return s.bytes + overheadBytes }
@@ -42,10 +44,10 @@ func NewCache(bytesMax int) *Cache {
 	return &Cache{scripts: make(map[string]*cached), bytesMax: bytesMax}
 }
 
-// Get returns the script with a source, and compiles it unless it is there. fault is that of Compile.
+// Get returns the script for a source, compiling it if it is not cached. fault is as for Compile.
 func (c *Cache) Get(source []byte) (s *Script, fault string) { return c.get(source, &c.run) }
 
-// Load is like Get, for SCRIPT LOAD.
+// Load is like Get, for SCRIPT LOAD. It makes the script less likely to be evicted.
 func (c *Cache) Load(source []byte) (s *Script, fault string) { return c.get(source, &c.loaded) }
 
 func (c *Cache) get(source []byte, in *list.List) (s *Script, fault string) {
@@ -59,7 +61,7 @@ func (c *Cache) get(source []byte, in *list.List) (s *Script, fault string) {
 	return s, fault
 }
 
-// longSourceBytes is the size from which on sources are compiled one at a time.
+// Sources of at least longSourceBytes are compiled one at a time.
 const longSourceBytes = 64 << 10
 
 func (c *Cache) compile(source []byte) (s *Script, fault string) {
@@ -70,7 +72,7 @@ func (c *Cache) compile(source []byte) (s *Script, fault string) {
 	return Compile(string(source[:min(len(source), sourceBytesMax+1)]))
 }
 
-// Find returns the script with a SHA1 in hex, nil if it is not there.
+// Find returns the script with the given hexadecimal SHA1, or nil if it is not cached.
 func (c *Cache) Find(sha string) *Script {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,7 +94,7 @@ func (c *Cache) Flush() {
 	c.bytes = 0
 }
 
-// add adds a script to a list. A loaded one stays in its list.
+// add adds a script to a list, and evicts others if the cache is full. It never moves a script out of c.loaded.
 func (c *Cache) add(s *Script, in *list.List) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

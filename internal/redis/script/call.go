@@ -15,17 +15,18 @@ type call struct {
 	name string
 }
 
-// fail raises an error that names the script and the line, if a script has called the function.
+// fail raises an error. If the caller is Lua code, the message begins with its source name and line.
 func (c call) fail(text string) { c.failAt(1, text) }
 
-// failAt names the place where a function was called: at level 1 this one, at level 2 its caller.
+// failAt is like fail, but level selects the location as in Lua's error function: 1 is the caller of this library
+// function, 2 is that function's caller, and so on.
 func (c call) failAt(level int, text string) {
 	f := frameOf(c.LState)
 	for ; f != nil && level > 0; level-- {
 		f = f.Parent
 	}
 	if f != nil && !f.Fn.IsG {
-		text = placeOf(f) + ": " + text
+		text = locationOf(f) + ": " + text
 	}
 	c.Error(lua.LString(text), 0)
 }
@@ -62,7 +63,7 @@ func (c call) text(i int) string {
 	return ""
 }
 
-// number returns a number argument. Strings that are numbers become numbers.
+// number returns a number argument. Numeric strings are converted.
 func (c call) number(i int) float64 {
 	n, ok := toNumber(c.Get(i))
 	if !ok {
@@ -97,7 +98,7 @@ func (c call) function(i int) *lua.LFunction {
 	return f
 }
 
-// any returns an argument that must be there, but may be nil.
+// any returns a required argument of any type, including nil.
 func (c call) any(i int) lua.LValue {
 	if i > c.GetTop() {
 		c.failArg(i, "value expected")
@@ -114,14 +115,14 @@ func (c call) writable(i int) *lua.LTable {
 	return t
 }
 
-// put sets a key of a table, which must not be nil or no number.
+// put sets an entry of a table, and charges for it. The key must not be nil or NaN.
 func (c call) put(t *lua.LTable, key, value lua.LValue) {
 	c.in.chargeEntry(t, key)
 	c.work(1)
 	t.RawSet(key, value)
 }
 
-// results returns values.
+// results pushes the function's return values, and returns their number.
 func (c call) results(values ...lua.LValue) int {
 	for _, v := range values {
 		c.Push(v)
@@ -129,7 +130,7 @@ func (c call) results(values ...lua.LValue) int {
 	return len(values)
 }
 
-// result returns a string. Its size must have been checked.
+// result pushes a string as a return value. The caller must have checked its length.
 func (c call) result(s string) int {
 	c.allocate(len(s))
 	return c.results(lua.LString(s))
@@ -147,7 +148,7 @@ func (c call) checkLength(bytes int) {
 	}
 }
 
-// toInt converts like C on a 64-bit machine: what does not fit becomes the smallest number.
+// toInt converts like C on a 64-bit machine: a value that is out of range becomes math.MinInt64.
 func toInt(n float64) int {
 	if n >= -1<<63 && n < 1<<63 {
 		return int(n)
@@ -155,7 +156,7 @@ func toInt(n float64) int {
 	return math.MinInt64
 }
 
-// toNumber converts a number, or a string that is one.
+// toNumber converts a number or a numeric string.
 func toNumber(v lua.LValue) (lua.LNumber, bool) {
 	switch v := v.(type) {
 	case lua.LNumber:
@@ -180,7 +181,8 @@ func parseNumber(s string) (float64, bool) {
 		return 0, false
 	}
 	if len(digits) > 1 && digits[0] == '0' && digits[1]|0x20 == 'x' && !strings.ContainsAny(digits, "pP") {
-		s += "p0" // Go wants an exponent
+		// Go requires an exponent in hexadecimal floats.
+		s += "p0"
 	}
 	n, err := strconv.ParseFloat(s, 64)
 	if err != nil && !math.IsInf(n, 0) {

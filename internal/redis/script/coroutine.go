@@ -4,10 +4,10 @@ import lua "github.com/yuin/gopher-lua"
 
 const errYield = "attempt to yield across metamethod/C-call boundary"
 
-// coroutineBytes is what a coroutine takes when it begins.
+// coroutineBytes estimates the memory of a new coroutine.
 const coroutineBytes = 32 << 10
 
-// openCoroutine takes the interpreter's coroutines, and has new ones watched.
+// openCoroutine opens gopher-lua's coroutine library, and wraps it so that each new coroutine gets a hook.
 func (in *interpreter) openCoroutine() {
 	l := in.state
 	l.Push(l.NewFunction(lua.OpenCoroutine))
@@ -16,11 +16,11 @@ func (in *interpreter) openCoroutine() {
 	l.Pop(1)
 	create, wrap := t.RawGetString("create"), t.RawGetString("wrap")
 	t.RawSetString("create", in.function("create", func(c call) int {
-		in.watch(c.newCoroutine(create).(*lua.LState))
+		in.installHook(c.newCoroutine(create).(*lua.LState))
 		return 1
 	}))
 	t.RawSetString("wrap", in.function("wrap", func(c call) int {
-		in.watch(c.newCoroutine(wrap).(*lua.LFunction).Upvalues[0].Value().(*lua.LState))
+		in.installHook(c.newCoroutine(wrap).(*lua.LFunction).Upvalues[0].Value().(*lua.LState))
 		return 1
 	}))
 	yield := t.RawGetString("yield").(*lua.LFunction).GFunction

@@ -7,17 +7,19 @@ import (
 	"strings"
 )
 
-// directive is a part of a format, such as %-5.2f.
+// directive is a conversion specification of string.format, such as %-5.2f.
 type directive struct {
-	flags     string
-	width     int
-	precision int // -1 if there is none
+	flags string
+	width int
+	// precision is -1 if none was given.
+	precision int
 	verb      byte
 }
 
 func stringFormat(c call) int {
 	format := c.text(1)
-	b, arg := []byte(nil), 1
+	var b []byte
+	arg := 1
 	for i := 0; i < len(format); i++ {
 		if format[i] != '%' {
 			b = append(b, format[i])
@@ -41,7 +43,7 @@ func stringFormat(c call) int {
 	return c.result(string(b))
 }
 
-// parseDirective parses what follows a "%" at i. It returns where the directive ends.
+// parseDirective parses the directive at format[i], just after its "%". It also returns the index of the verb.
 func parseDirective(c call, format string, i int) (directive, int) {
 	d := directive{precision: -1}
 	from := i
@@ -103,7 +105,7 @@ func (d directive) append(b []byte, c call, arg int) []byte {
 	return b
 }
 
-// goFormat is the directive for package fmt, which means the same for numbers.
+// goFormat returns the equivalent directive for package fmt. It is valid only for numbers.
 func (d directive) goFormat(verb byte) string {
 	f := "%" + d.flags
 	if d.width > 0 {
@@ -132,7 +134,7 @@ func (d directive) appendFloat(b []byte, n float64) []byte {
 	return fmt.Appendf(b, d.goFormat(d.verb), n)
 }
 
-// pad appends a text with the width of the directive.
+// pad appends s, padded with spaces to the directive's width.
 func (d directive) pad(b []byte, s string) []byte {
 	space := strings.Repeat(" ", max(d.width-len(s), 0))
 	if strings.Contains(d.flags, "-") {
@@ -141,7 +143,7 @@ func (d directive) pad(b []byte, s string) []byte {
 	return append(append(b, space...), s...)
 }
 
-// toUint converts like C on a 64-bit machine. Negative numbers become large ones.
+// toUint converts like C on a 64-bit machine. Negative numbers wrap around.
 func toUint(n float64) uint64 {
 	if n >= 1<<63 && n < 1<<64 {
 		return uint64(n)
@@ -149,7 +151,7 @@ func toUint(n float64) uint64 {
 	return uint64(toInt(n))
 }
 
-// appendQuoted appends a string that Lua can read.
+// appendQuoted appends s as a Lua string literal.
 func appendQuoted(b []byte, s string) []byte {
 	b = append(b, '"')
 	for i := range len(s) {

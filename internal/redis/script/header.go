@@ -2,13 +2,14 @@ package script
 
 import "strings"
 
-// header is what the first line of a script declares: "#!lua flags=no-writes,allow-stale".
+// header is the parsed shebang line of a script, such as "#!lua flags=no-writes,allow-stale".
 type header struct {
-	declared bool // there is such a line, so the script may write unless it says that it does not
+	// declared is true if the script has a shebang. It is then assumed to write unless it has the flag no-writes.
+	declared bool
 	noWrites bool
 }
 
-// cutHeader returns the code behind the header, with the same line numbers.
+// cutHeader splits source into its header and its code, preserving line numbers.
 func cutHeader(source string) (h header, code, fault string) {
 	if !strings.HasPrefix(source, "#!") {
 		return h, source, ""
@@ -42,7 +43,8 @@ func (h *header) add(flags string) (fault string) {
 		switch flag {
 		case "no-writes":
 			h.noWrites = true
-		case "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys": // nothing to allow here
+		case "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys":
+			// These flags are accepted, but have no effect in Flotilla.
 		default:
 			return "Unexpected flag in script shebang: " + flag
 		}

@@ -10,24 +10,29 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// interpreter runs one script after another. All that a script can reach and that outlives it is locked, so
-// that it leaves no trace.
+// interpreter runs scripts, one at a time. All tables that outlive a script are locked (read-only), so that a script
+// cannot affect later ones.
 type interpreter struct {
-	state      *lua.LState
-	globals    *lua.LTable
-	globalMeta *lua.LTable    // raises the error about unknown globals; also marks globals as locked
-	locked     *lua.LTable    // the metatable of locked tables
-	ipairs     *lua.LFunction // the iterator of ipairs
+	state   *lua.LState
+	globals *lua.LTable
+	// globalMeta is the metatable of globals. It raises the error for undefined globals, and marks the table as locked.
+	globalMeta *lua.LTable
+	// locked is the metatable that marks other tables as locked.
+	locked *lua.LTable
+	// ipairs is the iterator function that Lua's ipairs returns.
+	ipairs *lua.LFunction
 
-	// Of the script that runs:
+	// The remaining fields are reset for each script.
 	limits
-	threads []*watch // of all coroutines that it has made
+	// threads holds the hooks of the main thread and of all coroutines that the script has created.
+	threads []*hook
 	env     *commands.Env
 	options Options
 	random  random48
 	resp3   bool
 	json    jsonOptions
-	clean   bool // the interpreter can be used again
+	// clean is true if the interpreter can be reused.
+	clean bool
 }
 
 const errReadonly = "Attempt to modify a readonly table"
@@ -42,16 +47,18 @@ func newInterpreter() *interpreter {
 	in := &interpreter{state: lua.NewState(lua.Options{
 		SkipOpenLibs:        true,
 		MinimizeStackMemory: true,
-		CallStackSize:       callsMax + 1000, // calls that the watch does not see, such as pcall(pcall, f)
-		RegistrySize:        512,
-		RegistryGrowStep:    1024,
-		RegistryMaxSize:     registersMax,
+		// Leave room for calls that the hook does not see, such as pcall(pcall, f).
+		CallStackSize:    callsMax + 1000,
+		RegistrySize:     512,
+		RegistryGrowStep: 1024,
+		RegistryMaxSize:  registersMax,
 	})}
 	l := in.state
 	in.globals = l.G.Global
-	in.locked, in.globalMeta = l.NewTable(), l.NewTable()
+	in.locked = l.NewTable()
+	in.globalMeta = l.NewTable()
 	in.ipairs = in.function("?", ipairsNext)
-	in.watch(l)
+	in.installHook(l)
 
 	in.openBase()
 	in.openString()
@@ -72,7 +79,7 @@ func newInterpreter() *interpreter {
 	return in
 }
 
-// open makes a library a global that scripts cannot change.
+// open registers a library as a read-only global table.
 func (in *interpreter) open(name string, functions library) *lua.LTable {
 	t := in.state.CreateTable(0, len(functions))
 	for name, f := range functions {
@@ -83,7 +90,7 @@ func (in *interpreter) open(name string, functions library) *lua.LTable {
 	return t
 }
 
-// function makes a Lua function of ours.
+// function wraps a library function as a Lua function.
 func (in *interpreter) function(name string, f function) *lua.LFunction {
 	return in.state.NewFunction(func(l *lua.LState) int { return f(call{l, in, name}) })
 }
@@ -93,16 +100,21 @@ func (in *interpreter) isLocked(t *lua.LTable) bool {
 	return t.Metatable == in.locked || t.Metatable == in.globalMeta
 }
 
-// watch has the instructions of a coroutine watched.
-func (in *interpreter) watch(l *lua.LState) {
-	w := &watch{Context: context.Background(), in: in, state: l}
+// installHook makes a coroutine call a hook before each instruction.
+func (in *interpreter) installHook(l *lua.LState) {
+	w := &hook{Context: context.Background(), in: in, state: l}
 	in.threads = append(in.threads, w)
 	l.SetContext(w)
 }
 
 func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o Options) reply.Reply {
-	in.env, in.options, in.limits = env, o, newLimits(o.Time)
-	in.random, in.resp3, in.clean, in.json = random48{}, false, false, defaultJSON
+	in.env = env
+	in.options = o
+	in.limits = newLimits(o.Time)
+	in.random = random48{}
+	in.resp3 = false
+	in.clean = false
+	in.json = defaultJSON
 	in.random.seed(env.Random.Uint32())
 	in.threads = in.threads[:1]
 	in.globals.RawSetString("KEYS", in.strings(keys))
@@ -146,22 +158,22 @@ func (in *interpreter) strings(list [][]byte) *lua.LTable {
 	return t
 }
 
-// whereFailed is the source and the line of the Lua function that runs, or has called the one that runs.
+// whereFailed returns the source name and line of the innermost Lua function on the call stack.
 func (in *interpreter) whereFailed() string {
 	for f := frameOf(in.state); f != nil; f = f.Parent {
 		if !f.Fn.IsG && f.Pc > 0 {
-			return placeOf(f)
+			return locationOf(f)
 		}
 	}
 	return ""
 }
 
-// placeOf is the source and the line of the instruction that a Lua function runs.
-func placeOf(f *frame) string {
+// locationOf returns the source name and line of a frame's current instruction.
+func locationOf(f *frame) string {
 	return f.Fn.Proto.SourceName + ":" + strconv.Itoa(f.Fn.Proto.DbgSourcePositions[max(f.Pc-1, 0)])
 }
 
-// errorText is the reply for what a script has raised: a text, or a table with a text in the field "err".
+// errorText returns the error reply for a value that a script has raised: a string, or a table with the field "err".
 func errorText(err error) string {
 	e, ok := err.(*lua.ApiError)
 	if !ok {

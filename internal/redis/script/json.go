@@ -10,17 +10,21 @@ import (
 // null is cjson.null, which stands for null in tables.
 var null = &lua.LUserData{Metatable: lua.LNil}
 
-// jsonOptions are the settings of cjson. They hold until the script ends.
+// jsonOptions holds the settings of cjson. They last until the script ends.
 type jsonOptions struct {
-	sparseConvert bool // excessively sparse arrays become objects; otherwise they are errors
+	// sparseConvert encodes excessively sparse arrays as objects, instead of raising an error.
+	sparseConvert bool
 	sparseRatio   int
 	sparseSafe    int
 	encodeDepth   int
 	decodeDepth   int
 	precision     int
-	keepBuffer    bool // has no effect
-	encodeInvalid int  // infinity and NaN: 0 is an error, 1 writes them, 2 writes null
-	decodeInvalid bool // hexadecimal numbers, infinity and NaN are numbers
+	// keepBuffer can be set, but has no effect.
+	keepBuffer bool
+	// encodeInvalid says how infinity and NaN are encoded: 0 raises an error, 1 writes them, and 2 writes null.
+	encodeInvalid int
+	// decodeInvalid makes the decoder accept hexadecimal numbers, infinity and NaN.
+	decodeInvalid bool
 }
 
 var defaultJSON = jsonOptions{sparseRatio: 2, sparseSafe: 10, encodeDepth: 1000, decodeDepth: 1000, precision: 14,
@@ -47,7 +51,7 @@ func (in *interpreter) openJSON() {
 	t.RawSetString("_VERSION", lua.LString("2.1.0"))
 }
 
-// jsonNew returns the library. All its copies have the same settings.
+// jsonNew implements cjson.new by returning the library itself, so all instances share their settings.
 func jsonNew(c call) int {
 	return c.results(c.in.globals.RawGetString("cjson"))
 }
@@ -88,7 +92,7 @@ func jsonSwitch(setting func(*jsonOptions) *bool) function {
 	}
 }
 
-// jsonOption returns which of some words an argument is. true is the second one.
+// jsonOption returns the index of argument i in options. It also accepts false for 0 and true for 1.
 func (c call) jsonOption(i int, options ...string) int {
 	if b, ok := c.Get(i).(lua.LBool); ok {
 		return toBit(bool(b))
@@ -243,7 +247,8 @@ const hexDigits = "0123456789abcdef"
 
 var jsonEscapes = [256]byte{'\b': 'b', '\t': 't', '\n': 'n', '\f': 'f', '\r': 'r', '"': '"', '/': '/', '\\': '\\'}
 
-// arrayLength is the highest index of a table that is an array, 0 if it is none. An empty table is an object.
+// arrayLength returns the highest index of t if it should be encoded as an array, or 0 for an object. An empty table is
+// an object.
 func (w *jsonWriter) arrayLength(t *lua.LTable) int {
 	most, items := lua.LNumber(0), 0
 	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
@@ -252,7 +257,8 @@ func (w *jsonWriter) arrayLength(t *lua.LTable) int {
 		if !ok || n < 1 || n != lua.LNumber(math.Floor(float64(n))) {
 			return 0
 		}
-		most, items = max(most, n), items+1
+		most = max(most, n)
+		items++
 	}
 	if w.sparseRatio > 0 && most > lua.LNumber(items)*lua.LNumber(w.sparseRatio) && most > lua.LNumber(w.sparseSafe) {
 		if !w.sparseConvert {
@@ -260,7 +266,8 @@ func (w *jsonWriter) arrayLength(t *lua.LTable) int {
 		}
 		return 0
 	}
-	return int(min(most, stringBytesMax)) // more elements do not fit in a string
+	// A longer array would exceed the string limit anyway.
+	return int(min(most, stringBytesMax))
 }
 
 func (w *jsonWriter) array(t *lua.LTable, n, depth int) {

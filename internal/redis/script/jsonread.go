@@ -8,7 +8,7 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// jsonReader decodes a value. Its errors are those of cjson, with its names for tokens.
+// jsonReader decodes JSON. Its error messages and token names match those of cjson.
 type jsonReader struct {
 	call
 	*jsonOptions
@@ -19,12 +19,14 @@ type jsonReader struct {
 }
 
 type jsonToken struct {
-	kind  string // as errors call it
-	at    int    // where it begins, or where it is wrong
+	// kind is the token's name in error messages. For an invalid token, it describes the problem.
+	kind string
+	// at is the offset of the token, or of the error within it.
+	at    int
 	value lua.LValue
 }
 
-// Kinds of tokens that are values, beside true, false and null.
+// The token kinds for strings, numbers and the end of the input.
 const (
 	jsonString = "T_STRING"
 	jsonNumber = "T_NUMBER"
@@ -52,7 +54,7 @@ func jsonDecode(c call) int {
 	return c.results(v)
 }
 
-// expected fails because of the current token.
+// expected raises an error about an unexpected token.
 func (r *jsonReader) expected(what string) {
 	r.fail("Expected " + what + " but found " + r.token.kind + " at character " + strconv.Itoa(r.token.at+1))
 }
@@ -97,14 +99,18 @@ func (r *jsonReader) next() {
 }
 
 func (r *jsonReader) word(kind string, length int, v lua.LValue) {
-	r.token.kind, r.token.value = kind, v
+	r.token.kind = kind
+	r.token.value = v
 	r.at += length
 }
 
-// wrong makes the token an error at the current position.
-func (r *jsonReader) wrong(problem string) { r.token.kind, r.token.at = problem, r.at }
+// invalid marks the token as invalid at the current position.
+func (r *jsonReader) invalid(problem string) {
+	r.token.kind = problem
+	r.token.at = r.at
+}
 
-// isInvalidNumber reports whether a number is none in JSON.
+// isInvalidNumber reports whether s begins with a form of number that JSON does not allow.
 func isInvalidNumber(s string) bool {
 	if s[0] == '+' {
 		return true
@@ -118,19 +124,20 @@ func isInvalidNumber(s string) bool {
 
 func (r *jsonReader) number(rest string) {
 	if !r.decodeInvalid && isInvalidNumber(rest) {
-		r.wrong("invalid number")
+		r.invalid("invalid number")
 		return
 	}
-	for end := numberEnd(rest); end > 0; end-- { // the longest beginning that is a number
+	// Find the longest prefix that is a number.
+	for end := numberEnd(rest); end > 0; end-- {
 		if n, ok := parseNumber(rest[:end]); ok {
 			r.word(jsonNumber, end, lua.LNumber(n))
 			return
 		}
 	}
-	r.wrong("invalid number")
+	r.invalid("invalid number")
 }
 
-// numberEnd is how many bytes may belong to a number. Longer ones than 400 bytes are cut.
+// numberEnd returns the length of the prefix of s that could belong to a number, at most 400 bytes.
 func numberEnd(s string) int {
 	for i := range min(len(s), 400) {
 		if b := s[i]; !inClass(b, 'w') && b != '.' && b != '+' && b != '-' {
@@ -151,13 +158,13 @@ func (r *jsonReader) string() {
 	for r.at = plain; r.peek(0) != '"'; {
 		switch b := r.peek(0); b {
 		case 0:
-			r.wrong("unexpected end of string")
+			r.invalid("unexpected end of string")
 			return
 		case '\\':
 			problem := ""
 			out, problem = r.escape(out)
 			if problem != "" {
-				r.wrong(problem)
+				r.invalid(problem)
 				return
 			}
 		default:
@@ -170,7 +177,8 @@ func (r *jsonReader) string() {
 	}
 	r.at++
 	r.call.in.grow(len(out))
-	r.token.kind, r.token.value = jsonString, lua.LString(out)
+	r.token.kind = jsonString
+	r.token.value = lua.LString(out)
 }
 
 var jsonUnescapes = map[byte]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 't': '\t', 'n': '\n', 'f': '\f', 'r': '\r'}
@@ -193,7 +201,7 @@ func (r *jsonReader) escape(out []byte) (_ []byte, problem string) {
 	return append(out, b), ""
 }
 
-// unicode reads \uXXXX, or two of them that are one character. length is 0 if they are wrong.
+// unicode decodes \uXXXX or a surrogate pair. length is 0 if the escape is invalid.
 func (r *jsonReader) unicode() (code rune, length int) {
 	first, ok := r.hex4(2)
 	switch {
@@ -219,7 +227,7 @@ func (r *jsonReader) hex4(i int) (rune, bool) {
 
 func appendUTF8(out []byte, code rune) []byte { return utf8.AppendRune(out, code) }
 
-// value converts the current token, and what belongs to it.
+// value decodes the value that begins with the current token.
 func (r *jsonReader) value() lua.LValue {
 	switch r.token.kind {
 	case "T_OBJ_BEGIN":

@@ -8,55 +8,71 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// Limits of a script. Beyond the first five it is ended, and nothing of it stays. Lua has the others too, so they are
-// ordinary errors.
+// The limits of a script. If it exceeds one of the first five, it is stopped and its changes are dropped. Standard Lua
+// also limits results, nesting and stack size, so exceeding those limits raises an ordinary error.
 const (
-	runTimeMax     = 30 * time.Second
-	stepsMax       = 200_000_000
-	memoryBytesMax = 64 << 20 // what a script holds
+	runTimeMax = 30 * time.Second
+	stepsMax   = 200_000_000
+	// memoryBytesMax limits the live memory of a script.
+	memoryBytesMax = 64 << 20
 	stringBytesMax = 16 << 20
-	arrayMax       = 1 << 20 // elements of a table from 1 on; larger indexes are kept like names
+	// arrayMax limits the array part of a table. Larger indexes are stored in its hash part.
+	arrayMax = 1 << 20
 
-	unpackMax     = 7999 // values that a function returns
-	callsMax      = 4000 // nested calls
-	coroutinesMax = 190  // nested coroutines; as in Lua
-	protectedMax  = 190  // nested pcalls; as in Lua. An error takes long to leave many
-	registersMax  = 256 << 10
+	// unpackMax limits the number of values that a function returns.
+	unpackMax = 7999
+	// callsMax limits the call depth.
+	callsMax = 4000
+	// coroutinesMax limits the nesting of coroutines, as in Lua.
+	coroutinesMax = 190
+	// protectedMax limits the nesting of pcalls, as in Lua. Unwinding many of them is slow.
+	protectedMax = 190
+	registersMax = 256 << 10
 
-	reviewSteps = 4096     // how often time and memory are looked at
-	growthMax   = 32 << 20 // bytes allocated between two measurements of memory
+	// checkSteps is the number of steps between calls of checkLimits.
+	checkSteps = 4096
+	// growthMax is how many bytes a script may allocate before its live memory is measured again.
+	growthMax = 32 << 20
 )
 
-// memoryMax, stringMax and replyMax grow with the largest value that the script has been given. It may hold the value,
-// a decoded form and an encoded one, and reply two of them.
+// memoryMax, stringMax and replyMax grow with the largest value that the script has been given. They leave room for the
+// value, a decoded form and an encoded form, and for returning two of these.
 func (in *interpreter) memoryMax() int { return memoryBytesMax + 4*in.env.Space.Largest() }
 func (in *interpreter) stringMax() int { return stringBytesMax + in.env.Space.Largest() }
 func (in *interpreter) replyMax() int  { return replyBytesMax + 2*in.env.Space.Largest() }
 
 func init() {
-	// The interpreter fills an array up to a new index. Its own limit is 1 GiB of memory for one assignment.
+	// gopher-lua pads an array up to a newly assigned index. With its default limit, one assignment could take 1 GiB.
 	lua.MaxArrayIndex = arrayMax
 }
 
-// limits are what a script has used.
+// limits tracks the resources that a script has used.
 type limits struct {
-	steps  int // until the next review
-	left   int // steps that it may still run
-	held   int // bytes when memory was measured
-	growth int // bytes allocated since memory was measured, at most
+	// steps counts down to the next call of checkLimits.
+	steps int
+	// left is the number of steps that the script may still run.
+	left int
+	// held is the live memory at the last measurement.
+	held int
+	// growth is an upper bound on the bytes allocated since the last measurement.
+	growth int
 	end    time.Time
 
-	calls     int    // commands that it has run before a key was missing
-	guesses   int    // commands that it has run since then
-	protected int    // pcalls that run
-	ended     string // why the script must end; "" if it may go on
+	// calls counts the commands that ran before any key was missing.
+	calls int
+	// guesses counts the commands that ran speculatively after that; see guessesMin.
+	guesses int
+	// protected is the number of active pcalls.
+	protected int
+	// ended is the reason why the script must stop, or "" if it may continue.
+	ended string
 }
 
 func newLimits(t time.Duration) limits {
-	return limits{steps: reviewSteps, left: stepsMax, end: time.Now().Add(cmp.Or(t, runTimeMax))}
+	return limits{steps: checkSteps, left: stepsMax, end: time.Now().Add(cmp.Or(t, runTimeMax))}
 }
 
-// stop ends the script. It does not return to it.
+// stop ends the script by raising a Lua error. It does not return.
 func (in *interpreter) stop(l *lua.LState, why string) {
 	if in.ended == "" {
 		in.ended = why
@@ -68,7 +84,7 @@ func (in *interpreter) stop(l *lua.LState, why string) {
 func (in *interpreter) work(l *lua.LState, steps int) {
 	in.steps -= steps
 	if in.steps < 0 {
-		in.review()
+		in.checkLimits()
 	}
 	if in.ended != "" {
 		in.stop(l, "")
@@ -89,44 +105,47 @@ func (in *interpreter) grow(bytes int) {
 	if in.growth > growthMax {
 		in.measure()
 	}
-	if in.env.Space.Holds(in.held + in.growth); in.env.Space.Short() && in.ended == "" {
-		in.ended = errVoid
+	in.env.Space.Holds(in.held + in.growth)
+	if in.env.Space.Short() && in.ended == "" {
+		in.ended = errAbandoned
 	}
 }
 
-// review is called every few thousand steps.
-func (in *interpreter) review() {
-	in.left -= reviewSteps - in.steps
-	in.steps = reviewSteps
+// checkLimits runs every checkSteps steps. It ends the script if it has run for too long or should be abandoned.
+func (in *interpreter) checkLimits() {
+	in.left -= checkSteps - in.steps
+	in.steps = checkSteps
 	in.env.Space.TakesLong()
 	if in.env.Space.Guesses() {
-		in.guesses += reviewGuesses
+		in.guesses += checkGuesses
 	}
 	switch {
 	case in.ended != "":
 	case in.left < 0 || time.Now().After(in.end):
 		in.ended = "the script has run for too long"
-	case in.isVoid():
-		in.ended = errVoid
+	case in.shouldAbandon():
+		in.ended = errAbandoned
 	}
 }
 
 const errLongString = "a string would be too long"
 
-// errVoid ends a script that need not go on. It is never shown.
-const errVoid = "the script has no result"
+// errAbandoned ends a script whose results will be discarded. Clients never see it.
+const errAbandoned = "the script has no result"
 
-// A script goes on after a key was missing, which then seems to be absent. Often it is, and the caller learns at once
-// which keys the script needs besides. It may run as many further commands as it has run before, so that a script
-// that finds many keys in data gets to its end after a few runs, and all runs together take about twice as long as
-// the last one.
+// If a key has not been loaded yet, the script continues speculatively as if the key were absent. That is often true,
+// and it lets the caller discover further missing keys in the same run. The script may run as many speculative commands
+// as it ran before the first miss. So a script that reads many key names from data finishes after a few runs, and all
+// runs together take about twice as long as the last one.
 const (
-	guessesMin    = 1000 // commands that any script may run after a key was missing
-	reviewGuesses = 10   // a review counts like so many commands
+	// guessesMin is the number of speculative commands that every script may run.
+	guessesMin = 1000
+	// checkGuesses is how many speculative commands each call of checkLimits counts as.
+	checkGuesses = 10
 )
 
-// isVoid reports whether the script should end, because its results do not count, whatever it does from now on.
-func (in *interpreter) isVoid() bool {
+// shouldAbandon reports whether the script should stop because its results will be discarded anyway.
+func (in *interpreter) shouldAbandon() bool {
 	return in.env.Space.Stopped() || in.guesses > max(guessesMin, in.calls)
 }
 
@@ -151,17 +170,18 @@ func (in *interpreter) measure() {
 	}
 	m.add(in.globals)
 	m.run()
-	in.held, in.growth = m.bytes, 0
+	in.held = m.bytes
+	in.growth = 0
 	in.steps -= len(m.seen)
 	if m.bytes > in.memoryMax() && in.ended == "" {
 		in.ended = "not enough memory"
 	}
 }
 
-// threadBytes is what a coroutine takes beside its registers.
+// threadBytes estimates the memory of a coroutine, excluding its registers.
 const threadBytes = 2 << 10
 
-// measurement counts the bytes of values, and of what they refer to, once.
+// measurement sums the memory that is reachable from a set of values, counting shared objects once.
 type measurement struct {
 	bytes int
 	seen  map[unsafe.Pointer]struct{}
@@ -200,7 +220,10 @@ func (m *measurement) run() {
 		switch v := next.(type) {
 		case *lua.LTable:
 			m.bytes += 128 + 16*cap(arrayOf(v)) + entryBytes*cap(keysOf(v))
-			v.ForEach(func(key, value lua.LValue) { m.add(key); m.add(value) })
+			v.ForEach(func(key, value lua.LValue) {
+				m.add(key)
+				m.add(value)
+			})
 			m.add(v.Metatable)
 		case *lua.LFunction:
 			m.bytes += 64 + 64*len(v.Upvalues)
@@ -211,5 +234,5 @@ func (m *measurement) run() {
 	}
 }
 
-// entryBytes is what an entry of a table takes that is not in its array.
+// entryBytes estimates the memory of an entry in the hash part of a table.
 const entryBytes = 128

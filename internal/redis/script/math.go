@@ -17,7 +17,7 @@ var mathLibrary = library{
 	"atan2": math2(math.Atan2), "ceil": math1(math.Ceil), "cos": math1(math.Cos), "cosh": math1(math.Cosh),
 	"deg": math1(func(n float64) float64 { return n / (math.Pi / 180) }), "exp": math1(math.Exp), "floor": math1(math.Floor),
 	"fmod": math2(math.Mod), "frexp": mathFrexp, "ldexp": mathLdexp, "log": math1(math.Log), "log10": math1(math.Log10),
-	"max": mathMost(func(a, b float64) bool { return a > b }), "min": mathMost(func(a, b float64) bool { return a < b }),
+	"max": mathExtreme(func(a, b float64) bool { return a > b }), "min": mathExtreme(func(a, b float64) bool { return a < b }),
 	"mod": math2(math.Mod), "modf": mathModf, "pow": math2(math.Pow),
 	"rad":    math1(func(n float64) float64 { return n * (math.Pi / 180) }),
 	"random": mathRandom, "randomseed": mathRandomSeed, "sin": math1(math.Sin), "sinh": math1(math.Sinh),
@@ -36,7 +36,7 @@ func math2(f func(a, b float64) float64) function {
 	}
 }
 
-// calculate does what an instruction does with numbers.
+// calculate applies the arithmetic opcode op to a and b.
 func calculate(op int, a, b float64) float64 {
 	switch op {
 	case lua.OP_ADD:
@@ -53,7 +53,7 @@ func calculate(op int, a, b float64) float64 {
 	return math.Pow(a, b)
 }
 
-func mathMost(better func(a, b float64) bool) function {
+func mathExtreme(better func(a, b float64) bool) function {
 	return func(c call) int {
 		most := c.number(1)
 		for i := 2; i <= c.GetTop(); i++ {
@@ -90,7 +90,7 @@ type random48 struct{ state uint64 }
 
 func (r *random48) seed(n uint32) { r.state = uint64(n)<<16 | 0x330e }
 
-// next returns a number from 0 to 1, without 1.
+// next returns a number in [0, 1).
 func (r *random48) next() float64 {
 	r.state = (r.state*0x5deece66d + 0xb) & (1<<48 - 1)
 	return float64(int32(r.state>>17)%math.MaxInt32) / math.MaxInt32

@@ -22,8 +22,10 @@ func (in *interpreter) openMsgpack() {
 }
 
 const (
-	packDepthMax   = 16   // tables that are nested more deeply are packed as nil
-	unpackDepthMax = 1000 // of arrays and maps
+	// Tables that are nested more deeply than packDepthMax are packed as nil.
+	packDepthMax = 16
+	// unpackDepthMax limits the nesting of decoded arrays and maps.
+	unpackDepthMax = 1000
 )
 
 type packer struct {
@@ -66,8 +68,9 @@ func (p *packer) value(v lua.LValue, depth int) {
 	}
 }
 
-// length appends the length of a string, array or map. Lengths below short are part of the mark fix. mark8 is
-// 0 if there is no form with one byte; that with four bytes follows mark16.
+// length appends the header of a string, array or map of length n. If n < short, it is ORed into the type byte fix.
+// Otherwise the type byte is mark8, mark16 or mark16+1, for a length of 1, 2 or 4 bytes. mark8 is 0 if the type has no
+// 1-byte form.
 func (p *packer) length(n int, fix byte, short int, mark8, mark16 byte) {
 	switch {
 	case n < short:
@@ -116,9 +119,10 @@ func (p *packer) integer(i int64) {
 	}
 }
 
-// table packs a table as array if its keys are 1 to n, else as map.
+// table packs a table as an array if its keys are 1 to n, and otherwise as a map.
 func (p *packer) table(t *lua.LTable, depth int) {
-	entries, array := 0, true
+	entries := 0
+	array := true
 	most := lua.LNumber(0)
 	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
 		p.work(1)
@@ -150,8 +154,8 @@ func msgpackUnpack(c call) int      { return unpack(c, math.MaxInt32, 0, true) }
 func msgpackUnpackOne(c call) int   { return unpack(c, 1, c.optional(2, 0), false) }
 func msgpackUnpackLimit(c call) int { return unpack(c, c.integer(2), c.optional(3, 0), false) }
 
-// unpack returns up to limit values from an offset on. Unless all are wanted, it returns the offset behind them
-// first, -1 at the end.
+// unpack decodes up to limit values, starting at offset. If all is false, the first result is the offset after these
+// values, or -1 at the end of the input.
 func unpack(c call, limit, offset int, all bool) int {
 	data := c.text(1)
 	if offset < 0 || limit < 0 {
@@ -161,7 +165,8 @@ func unpack(c call, limit, offset int, all bool) int {
 		c.fail("Start offset " + strconv.Itoa(offset) + " greater than input length " + strconv.Itoa(len(data)) + ".")
 	}
 	if limit == 0 && offset == 0 {
-		limit, all = math.MaxInt32, true
+		limit = math.MaxInt32
+		all = true
 	}
 	u := unpacker{call: c, in: data[offset:]}
 	var values []lua.LValue
@@ -253,7 +258,7 @@ func (u *unpacker) string(n int) lua.LValue {
 	return lua.LString(s)
 }
 
-// table reads an array or a map with n entries. Memory grows with the input, whatever n says.
+// table reads an array or a map with n entries. It does not preallocate, because n is untrusted.
 func (u *unpacker) table(n int, isMap bool, depth int) lua.LValue {
 	if depth == unpackDepthMax {
 		u.fail("Found too many nested data structures")

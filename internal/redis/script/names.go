@@ -2,11 +2,11 @@ package script
 
 import lua "github.com/yuin/gopher-lua"
 
-// wrongType sets Lua's error about a value in a register or constant.
-func (w *watch) wrongType(f *frame, operation string, part int, v lua.LValue) {
+// wrongType records Lua's error for an operand of the wrong type.
+func (w *hook) wrongType(f *frame, operation string, operand int, v lua.LValue) {
 	name := ""
-	if part&isConstant == 0 {
-		if kind, variable := nameOf(f, part, f.Pc-1); kind != "" {
+	if operand&isConstant == 0 {
+		if kind, variable := nameOf(f, operand, f.Pc-1); kind != "" {
 			name = kind + " '" + variable + "' "
 		}
 	}
@@ -17,18 +17,19 @@ func (w *watch) wrongType(f *frame, operation string, part int, v lua.LValue) {
 	w.fault = "attempt to " + operation + " " + name + value
 }
 
-// nameOf finds out how the source calls the value that a register has before the instruction pc: as local
-// variable, global, field, method or upvalue.
+// nameOf returns the source-level name of the value that a register holds before instruction pc. kind is "local",
+// "global", "field", "method" or "upvalue", or "" if the name is unknown.
 func nameOf(f *frame, register, pc int) (kind, name string) {
 	p := f.Fn.Proto
 	if name := localName(p, register, pc); name != "" {
 		return "local", name
 	}
-	for pc--; pc >= 0; pc-- { // the instruction that has set it
+	// Search backwards for the instruction that set the register.
+	for pc--; pc >= 0; pc-- {
 		code := p.Code[pc]
-		a := partA(code)
+		a := operandA(code)
 		if opcode(code) == lua.OP_SELF && (a == register || a+1 == register) {
-			return "method", keyName(p, partC(code))
+			return "method", keyName(p, operandC(code))
 		}
 		if a != register {
 			continue
@@ -37,25 +38,26 @@ func nameOf(f *frame, register, pc int) (kind, name string) {
 		case lua.OP_GETGLOBAL:
 			return "global", constantName(p, int(code&0x3ffff))
 		case lua.OP_GETTABLE, lua.OP_GETTABLEKS:
-			return "field", keyName(p, partC(code))
+			return "field", keyName(p, operandC(code))
 		case lua.OP_GETUPVAL:
-			if b := partB(code); b < len(p.DbgUpvalues) {
+			if b := operandB(code); b < len(p.DbgUpvalues) {
 				return "upvalue", p.DbgUpvalues[b]
 			}
 		case lua.OP_MOVE, lua.OP_MOVEN:
-			if b := partB(code); b < a {
+			if b := operandB(code); b < a {
 				return nameOf(f, b, pc)
 			}
 		case lua.OP_EQ, lua.OP_LT, lua.OP_LE, lua.OP_JMP, lua.OP_TEST, lua.OP_SETTABLE, lua.OP_SETTABLEKS, lua.OP_SETGLOBAL,
 			lua.OP_SETUPVAL, lua.OP_RETURN, lua.OP_SETLIST, lua.OP_CLOSE, lua.OP_NOP:
-			continue // does not set the register
+			// These instructions do not write to register A.
+			continue
 		}
 		return "", ""
 	}
 	return "", ""
 }
 
-// localName is the local variable that a register is at an instruction.
+// localName returns the name of the local variable that a register holds at instruction pc, or "".
 func localName(p *lua.FunctionProto, register, pc int) string {
 	for _, v := range p.DbgLocals {
 		if v.StartPc <= pc && pc <= v.EndPc {
@@ -68,11 +70,11 @@ func localName(p *lua.FunctionProto, register, pc int) string {
 	return ""
 }
 
-func keyName(p *lua.FunctionProto, part int) string {
-	if part&isConstant == 0 {
+func keyName(p *lua.FunctionProto, operand int) string {
+	if operand&isConstant == 0 {
 		return "?"
 	}
-	return constantName(p, part&^isConstant)
+	return constantName(p, operand&^isConstant)
 }
 
 func constantName(p *lua.FunctionProto, i int) string {
@@ -84,7 +86,7 @@ func constantName(p *lua.FunctionProto, i int) string {
 	return "?"
 }
 
-// calledAs is how the source calls the function that runs, a library's one.
+// calledAs returns the name by which the script has called the running library function.
 func calledAs(l *lua.LState) (kind, name string) {
 	f := frameOf(l)
 	if f == nil || f.Parent == nil || f.Parent.Fn.IsG {
@@ -94,7 +96,7 @@ func calledAs(l *lua.LState) (kind, name string) {
 	code := caller.Fn.Proto.Code[caller.Pc-1]
 	switch opcode(code) {
 	case lua.OP_CALL, lua.OP_TAILCALL, lua.OP_TFORLOOP:
-		kind, name = nameOf(caller, partA(code), caller.Pc-1)
+		kind, name = nameOf(caller, operandA(code), caller.Pc-1)
 		if kind != "" {
 			return kind, name
 		}

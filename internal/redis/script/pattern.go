@@ -6,8 +6,8 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// matcher finds Lua patterns in a string. It calls itself for items of the pattern, never for bytes of the
-// string, and charges steps, so neither can hurt.
+// matcher matches Lua patterns. Its recursion depth depends only on the pattern, not on the subject, and it charges
+// steps for its work. So no input can overflow the stack or run forever.
 type matcher struct {
 	call
 	subject  string
@@ -17,7 +17,7 @@ type matcher struct {
 	steps    int
 }
 
-// capture is a part of the subject. Its length may also be one of these:
+// capture is a captured part of the subject. Its length may also be captureOpen or capturePosition.
 type capture struct{ start, length int }
 
 const (
@@ -28,7 +28,7 @@ const (
 	patternDepthMax = 200
 )
 
-// search finds the first match from a position on. end is -1 if there is none.
+// search finds the first match at or after from. end is -1 if there is none.
 func (m *matcher) search(from int) (start, end int) {
 	if strings.HasPrefix(m.pattern, "^") {
 		return from, m.at(from, 1)
@@ -41,15 +41,14 @@ func (m *matcher) search(from int) (start, end int) {
 	return 0, -1
 }
 
-// at matches the pattern from its byte p on against the subject from s on. It returns the end of the match, or
-// -1.
+// at matches pattern[p:] at offset s of the subject. It returns the end of the match, or -1.
 func (m *matcher) at(s, p int) int {
 	m.captures = m.captures[:0]
 	m.depth = 0
 	return m.match(s, p)
 }
 
-// count charges steps, many at a time.
+// count counts one step. Steps are charged in batches.
 func (m *matcher) count() {
 	m.steps++
 	if m.steps == 64 {
@@ -122,7 +121,8 @@ func (m *matcher) match(s, p int) int {
 	return s
 }
 
-// special matches %b, %f and %1 at p. special is false if there is none of them.
+// special matches %b, %f or a back reference such as %1 at pattern[p]. It returns the next offset in the subject (-1
+// for a mismatch) and in the pattern, or false if the item is none of these.
 func (m *matcher) special(s, p int) (next, end int, special bool) {
 	if p+1 >= len(m.pattern) {
 		return 0, 0, false
@@ -174,7 +174,9 @@ func (m *matcher) balanced(s, p int) int {
 	if s >= len(m.subject) || m.subject[s] != m.pattern[p] {
 		return -1
 	}
-	open, shut, level := m.pattern[p], m.pattern[p+1], 1
+	open := m.pattern[p]
+	shut := m.pattern[p+1]
+	level := 1
 	for s++; s < len(m.subject); s++ {
 		m.count()
 		switch m.subject[s] {
@@ -244,7 +246,7 @@ func (m *matcher) close(s, p int) int {
 	return e
 }
 
-// itemEnd is where the item at p ends: a byte, a class such as %a, or a set in brackets.
+// itemEnd returns the end of the pattern item at p, which is a byte, a class such as %a, or a set in brackets.
 func (m *matcher) itemEnd(p int) int {
 	switch m.pattern[p] {
 	case '%':
@@ -265,7 +267,8 @@ func (m *matcher) itemEnd(p int) int {
 			case b == ']' && !first:
 				return p + 1
 			case b == '%':
-				p++ // the next byte stands for itself
+				// Skip the escaped byte.
+				p++
 			}
 			p++
 		}
@@ -273,7 +276,7 @@ func (m *matcher) itemEnd(p int) int {
 	return p + 1
 }
 
-// single reports whether the byte at s matches the item from p to end.
+// single reports whether subject[s] matches the item pattern[p:end].
 func (m *matcher) single(s, p, end int) bool {
 	m.count()
 	if s >= len(m.subject) {
@@ -291,7 +294,7 @@ func (m *matcher) single(s, p, end int) bool {
 	return b == m.pattern[p]
 }
 
-// inSet reports whether a byte is in the set from its "[" at p to its "]" at last.
+// inSet reports whether b is in the set whose brackets are at pattern[p] and pattern[last].
 func (m *matcher) inSet(b byte, p, last int) bool {
 	in := true
 	p++
@@ -319,7 +322,7 @@ func (m *matcher) inSet(b byte, p, last int) bool {
 	return !in
 }
 
-// inClass reports whether a byte is in a class such as %a. An upper-case letter stands for all others.
+// inClass reports whether b is in a class such as %a. An upper-case letter negates the class.
 func inClass(b, class byte) bool {
 	letter := b|0x20 >= 'a' && b|0x20 <= 'z'
 	digit := b >= '0' && b <= '9'
@@ -351,7 +354,7 @@ func inClass(b, class byte) bool {
 	return in == (class&0x20 != 0)
 }
 
-// captured returns capture i. If the pattern has none, the first one is the whole match.
+// captured returns capture i. If the pattern has no captures, capture 0 is the whole match.
 func (m *matcher) captured(i, start, end int) lua.LValue {
 	if i >= len(m.captures) {
 		if i > 0 {
@@ -369,7 +372,8 @@ func (m *matcher) captured(i, start, end int) lua.LValue {
 	return lua.LString(m.subject[c.start : c.start+c.length])
 }
 
-// pushCaptures returns all captures to the script; if there are none, the whole match if that is wanted.
+// pushCaptures pushes all captures, and returns their number. If there are none and whole is true, it pushes the whole
+// match.
 func (m *matcher) pushCaptures(start, end int, whole bool) int {
 	n := len(m.captures)
 	if n == 0 && whole {

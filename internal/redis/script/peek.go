@@ -7,26 +7,30 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// frame is a function that runs. It is the beginning of the interpreter's callFrame.
+// frame is a call frame. It mirrors the leading fields of gopher-lua's callFrame.
 type frame struct {
-	Idx       int // how many frames are below
-	Fn        *lua.LFunction
-	Parent    *frame
-	Pc        int // of the next instruction
-	Base      int
-	LocalBase int // register 0
+	// Idx is the number of frames below this one.
+	Idx    int
+	Fn     *lua.LFunction
+	Parent *frame
+	// Pc is the index of the next instruction.
+	Pc   int
+	Base int
+	// LocalBase is the index of the frame's register 0 in the registry.
+	LocalBase int
 
 	ReturnBase, NArgs int
-	NRet              int // values that the caller uses
+	// NRet is the number of results that the caller expects.
+	NRet int
 }
 
-// registers is the beginning of the interpreter's registry: the registers of all frames.
+// registers mirrors the leading fields of gopher-lua's registry, which holds the registers of all frames.
 type registers struct {
 	array []lua.LValue
 	top   int
 }
 
-// Where private fields are.
+// The offsets of private fields in gopher-lua's structs.
 var (
 	frameAt      = offsetOf[lua.LState]("currentFrame", reflect.TypeFor[*frame]())
 	registersAt  = offsetOf[lua.LState]("reg", reflect.TypeFor[*registers]())
@@ -38,20 +42,21 @@ var (
 	indexAt      = offsetOf[lua.Upvalue]("index", reflect.TypeFor[int]())
 )
 
-// offsetOf finds a field of T. It panics if the field is not like want.
+// offsetOf returns the offset of a field of T. It panics if the field is missing, or if want is not nil and does not
+// match the field's layout.
 func offsetOf[T any](name string, want reflect.Type) uintptr {
 	f, ok := reflect.TypeFor[T]().FieldByName(name)
 	if !ok || want != nil && f.Type.Kind() != want.Kind() {
 		panic("script: gopher-lua has changed its field " + name)
 	}
 	if want != nil && want.Kind() == reflect.Pointer {
-		mustBegin(f.Type.Elem(), want.Elem())
+		checkLayout(f.Type.Elem(), want.Elem())
 	}
 	return f.Offset
 }
 
-// mustBegin panics if a struct of the interpreter does not begin like ours.
-func mustBegin(theirs, ours reflect.Type) {
+// checkLayout panics unless our mirror struct matches the leading fields of gopher-lua's struct.
+func checkLayout(theirs, ours reflect.Type) {
 	for i := range ours.NumField() {
 		a, b := theirs.Field(i), ours.Field(i)
 		if a.Name != b.Name || a.Offset != b.Offset || a.Type.Kind() != b.Type.Kind() {
@@ -67,8 +72,8 @@ func registersOf(l *lua.LState) *registers { return *field[*registers](l, regist
 func arrayOf(t *lua.LTable) []lua.LValue   { return *field[[]lua.LValue](t, tableArrayAt) }
 func keysOf(t *lua.LTable) []lua.LValue    { return *field[[]lua.LValue](t, tableKeysAt) }
 
-// closeUpvalues lets closures keep the values of registers from index on, which are about to go. Until then
-// closures use the registers themselves. The interpreter has a list of these, in ascending order.
+// closeUpvalues closes the open upvalues of the registers at or above index, which are about to be popped. An open
+// upvalue points to a register, and closing it copies the value. gopher-lua lists them in ascending order.
 func closeUpvalues(l *lua.LState, index int) {
 	link := field[*lua.Upvalue](l, upvaluesAt)
 	for *link != nil && *field[int](*link, indexAt) < index {
@@ -83,11 +88,11 @@ func closeUpvalues(l *lua.LState, index int) {
 	}
 }
 
-// protect calls the function below the last nargs values, and catches its errors. failed may be nil. Like
-// closeUpvalues it is called while the frames that have failed are still there.
+// protect calls the function that is below the top nargs values on the stack, and catches its errors. After an error,
+// and before the stack is unwound, it calls failed (which may be nil) and closes the upvalues of the failed frames.
 //
-// The interpreter's own PCall detaches the variables that closures of all functions share when an error
-// occurs, also of those that go on.
+// A plain PCall is not enough. After an error, gopher-lua closes the upvalues of all frames, including those that keep
+// running, so that their closures no longer share variables with them.
 func protect(l *lua.LState, nargs, nret int, failed func(err lua.LValue) lua.LValue) error {
 	base := registersOf(l).top - nargs - 1
 	keepsOpen := field[bool](l, keepsOpenAt)

@@ -10,15 +10,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// redisLibrary is the global "redis". Its own errors are tables, as those of commands.
+// redisLibrary is the global table "redis". It raises its own errors as tables, like the errors of commands.
 var redisLibrary = library{
 	"call": redisCall, "pcall": redisPCall, "error_reply": redisErrorReply, "status_reply": redisStatusReply,
 	"sha1hex": redisSHA1Hex, "log": redisLog, "setresp": redisSetResp, "set_repl": redisSetRepl,
 	"acl_check_cmd": redisACLCheck,
 
-	"replicate_commands": func(c call) int { c.Push(lua.LTrue); return 1 },
-	"breakpoint":         func(c call) int { c.Push(lua.LFalse); return 1 },
-	"debug":              func(c call) int { return 0 },
+	"replicate_commands": func(c call) int {
+		c.Push(lua.LTrue)
+		return 1
+	},
+	"breakpoint": func(c call) int {
+		c.Push(lua.LFalse)
+		return 1
+	},
+	"debug": func(c call) int { return 0 },
 }
 
 func (in *interpreter) openRedis() {
@@ -59,8 +65,8 @@ func (c call) run() (v lua.LValue, failed bool) {
 	c.in.env.ReplyUnused = frameOf(c.LState).NRet == 0
 	r := commands.Run(c.in.env, args)
 	c.in.countCall()
-	if c.in.isVoid() {
-		c.in.stop(c.LState, errVoid)
+	if c.in.shouldAbandon() {
+		c.in.stop(c.LState, errAbandoned)
 	}
 	if r.IsError() {
 		return c.errorTable(r.Text), true
@@ -106,13 +112,13 @@ func (c call) forbidden(command *catalog.Entry, args [][]byte) (fault string) {
 	return commands.BlocksStreams(args)
 }
 
-// writes reports whether a command is refused in scripts that only read. PUBLISH is, though it changes no key.
+// writes reports whether a command is forbidden in read-only scripts. This includes PUBLISH, although it changes no
+// key.
 func writes(c *catalog.Entry) bool {
 	return c.Has("write") || c.Name == "publish" || c.Name == "spublish"
 }
 
-// isForClients reports whether Redis has a command that scripts cannot use here: it is about connections, the
-// server.
+// isForClients reports whether name is a connection or server command, which scripts cannot call.
 func isForClients(name lua.LValue) bool {
 	return strings.Contains(clientCommands, " "+strings.ToLower(textOf(name))+" ")
 }
@@ -122,7 +128,8 @@ const clientCommands = " acl asking auth bgrewriteaof bgsave client cluster comm
 	"psubscribe psync pubsub punsubscribe quit readonly readwrite replconf replicaof reset role save shutdown " +
 	"slaveof slowlog ssubscribe subscribe sunsubscribe swapdb sync unsubscribe unwatch wait watch "
 
-// errorTable is what scripts see of an error. Its text begins with a code.
+// errorTable returns the table {err = text}, which represents an error in Lua. If text is a single word, it adds the
+// code ERR.
 func (c call) errorTable(text string) *lua.LTable {
 	if !strings.Contains(text, " ") {
 		text = "ERR " + text
@@ -187,7 +194,8 @@ func redisLog(c call) int {
 		if isText(c.Get(i)) {
 			s := c.text(i)
 			s = s[:min(len(s), logBytesMax-bytes)]
-			words, bytes = append(words, s), bytes+len(s)+1
+			words = append(words, s)
+			bytes += len(s) + 1
 		}
 	}
 	c.work(1000)
@@ -195,7 +203,7 @@ func redisLog(c call) int {
 	return 0
 }
 
-// logBytesMax is how much of a message is logged; Redis' limit, too.
+// logBytesMax is the length to which log messages are truncated, as in Redis.
 const logBytesMax = 1024
 
 func redisSetResp(c call) int {
@@ -232,7 +240,7 @@ func redisACLCheck(c call) int {
 	return c.results(lua.LBool(env.Rights == nil || env.Rights.Allows(env.Space.Database(), args)))
 }
 
-// toLua converts a reply to what scripts see of it in the version of RESP that they have chosen.
+// toLua converts a reply to a Lua value, following the RESP version that the script has selected.
 func (c call) toLua(r *reply.Reply) lua.LValue {
 	resp3 := c.in.resp3
 	switch r.Kind {
@@ -310,7 +318,7 @@ func (c call) null() lua.LValue {
 	return lua.LFalse
 }
 
-// listTable returns a list, or ends the script if the interpreter cannot have such a long one.
+// listTable returns t, or stops the script if length is too large for the array part of a table.
 func (c call) listTable(t *lua.LTable, length int) lua.LValue {
 	if length >= arrayMax {
 		c.in.stop(c.LState, "not enough memory")
@@ -325,7 +333,8 @@ func (c call) tagged(name string, v lua.LValue) *lua.LTable {
 }
 
 func (c call) aggregateToLua(r *reply.Reply) lua.LValue {
-	resp3, elems := c.in.resp3, r.Elements()
+	resp3 := c.in.resp3
+	elems := r.Elements()
 	if resp3 && (r.Kind == reply.KindMap || r.Kind == reply.KindPairMap) {
 		t := c.NewTable()
 		for i := 0; i+1 < len(elems); i += 2 {

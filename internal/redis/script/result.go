@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	replyDepthMax = 60 // stored replies are not nested more deeply
+	// replyDepthMax keeps the nesting of a reply within what package reply can decode.
+	replyDepthMax = 60
 	replyBytesMax = 32 << 20
 )
 
@@ -22,7 +23,7 @@ type result struct {
 	fault string
 }
 
-// toReply converts what a script returns. It fails if that is nested too deeply, or too large.
+// toReply converts a script's return value to a reply. It fails if the value is too large or too deeply nested.
 func (in *interpreter) toReply(v lua.LValue) (r reply.Reply, fault string) {
 	c := result{in: in}
 	r = c.convert(v, 0)
@@ -61,7 +62,8 @@ func (c *result) convert(v lua.LValue, depth int) reply.Reply {
 func (c *result) charge(bytes int) {
 	c.bytes += bytes
 	if c.bytes > c.in.replyMax() {
-		c.fault, c.in.ended = errLargeReply, errLargeReply
+		c.fault = errLargeReply
+		c.in.ended = errLargeReply
 	}
 }
 
@@ -115,7 +117,7 @@ func (c *result) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 	return r, false
 }
 
-// entries returns the keys of a table, and their values if they are wanted.
+// entries converts the keys of a table. If values is true, each key is followed by its value.
 func (c *result) entries(t *lua.LTable, depth int, values bool) []reply.Reply {
 	var list []reply.Reply
 	for key, value := next(t, lua.LNil); key != lua.LNil && c.fault == ""; key, value = next(t, key) {

@@ -23,31 +23,40 @@ const NoScript = "NOSCRIPT No matching script. Please use EVAL."
 
 const (
 	sourceBytesMax = 1 << 20
-	nestingMax     = 3000 // of the parsed source; the compiler calls itself for each level
+	// nestingMax limits the depth of the syntax tree, because the compiler is recursive.
+	nestingMax = 3000
 )
 
 // Script is a compiled script. It may be run concurrently.
 type Script struct {
-	SHA      string // of the source, 40 hex digits
-	Source   []byte // must not be changed
-	code     *lua.FunctionProto
-	header   header
-	bytes    int          // about the memory of Source and code
-	slowRuns atomic.Int32 // see IsQuick
-	apart    atomic.Int32 // so many further calls are not put into frames
+	// SHA is the SHA1 of the source, as 40 hex digits.
+	SHA string
+	// Source must not be modified.
+	Source []byte
+	code   *lua.FunctionProto
+	header header
+	// bytes estimates the memory of Source and code.
+	bytes int
+	// slowRuns is how many more quick runs are needed before IsQuick returns true.
+	slowRuns atomic.Int32
+	// unframedCalls is how many more calls must be sent by themselves; see MayShare.
+	unframedCalls atomic.Int32
 }
 
 // Options say how a script runs.
 type Options struct {
-	Time     time.Duration                // after which the script is ended; 0 means 30 s
-	ReadOnly bool                         // as for EVAL_RO: commands that write are errors
-	Log      func(level int, text string) // takes what the script logs, from debug (0) to warning (3); may be nil
+	// Time is the limit on the running time. 0 means 30 seconds.
+	Time time.Duration
+	// ReadOnly makes write commands fail, as for EVAL_RO.
+	ReadOnly bool
+	// Log, if set, receives the script's log messages. Levels range from debug (0) to warning (3).
+	Log func(level int, text string)
 }
 
 // SHA1Bytes is the length of what SHA1 returns.
 const SHA1Bytes = 2 * sha1.Size
 
-// SHA1 returns the name of a source: 40 hex digits.
+// SHA1 returns the digest that identifies a script, as 40 hex digits.
 func SHA1(source []byte) string {
 	sum := sha1.Sum(source)
 	return hex.EncodeToString(sum[:])
@@ -68,16 +77,18 @@ func Compile(source string) (s *Script, fault string) {
 	}
 	text := []byte(source)
 	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h}
-	s.bytes = 2*len(source) + shrink(proto) // The code has copies of the names and strings in the source.
-	s.slowRuns.Store(1)                     // nothing is known yet
+	// The source counts twice, because the code has copies of its names and strings.
+	s.bytes = 2*len(source) + shrink(proto)
+	// A new script counts as slow until its first quick run.
+	s.slowRuns.Store(1)
 	return s, ""
 }
 
 // ReadOnly reports whether the script has declared that it writes nothing.
 func (s *Script) ReadOnly() bool { return s.header.noWrites }
 
-// quickAfter is how many runs in a row must be quick after one that was not, and quickCallsMax how many commands
-// such a run may call.
+// After a slow run, a script needs quickAfter consecutive quick runs to count as quick again. A quick run calls at most
+// quickCallsMax commands.
 const (
 	quickAfter    = 1000
 	quickCallsMax = 32
@@ -86,13 +97,14 @@ const (
 // IsQuick reports whether the latest runs of the script have taken only a few thousand steps, and found all their keys.
 func (s *Script) IsQuick() bool { return s.slowRuns.Load() <= 0 }
 
-// WasRefused notes that a call of the script was refused in a frame. The next calls had better travel by themselves.
-func (s *Script) WasRefused() { s.apart.Store(quickAfter) }
+// WasRefused records that a group has refused to run the script as part of a frame. The next quickAfter calls are then
+// sent by themselves.
+func (s *Script) WasRefused() { s.unframedCalls.Store(quickAfter) }
 
-// MayShare reports whether the next call should be in a frame.
-func (s *Script) MayShare() bool { return s.apart.Load() <= 0 || s.apart.Add(-1) < 0 }
+// MayShare reports whether the next call may share a frame, which is a request with the small commands of many callers.
+func (s *Script) MayShare() bool { return s.unframedCalls.Load() <= 0 || s.unframedCalls.Add(-1) < 0 }
 
-// noteRun notes whether a run was quick.
+// noteRun records whether a run was quick.
 func (s *Script) noteRun(quick bool) {
 	if !quick {
 		s.slowRuns.Store(quickAfter)
@@ -101,11 +113,12 @@ func (s *Script) noteRun(quick bool) {
 	}
 }
 
-// compile compiles Lua code. The fault begins with the name and the line.
+// compile compiles Lua code. fault is an error message that begins with the chunk name and, if known, the line.
 func compile(code, name string) (proto *lua.FunctionProto, fault string) {
 	defer func() {
 		if e := recover(); e != nil {
-			proto, fault = nil, name+": the compiler cannot cope with this script"
+			proto = nil
+			fault = name + ": the compiler cannot cope with this script"
 		}
 	}()
 	chunk, err := parse.Parse(strings.NewReader(code), name)
@@ -125,7 +138,7 @@ func compile(code, name string) (proto *lua.FunctionProto, fault string) {
 	return proto, ""
 }
 
-// parseFault words a syntax error as Lua does.
+// parseFault formats a syntax error with Lua's wording.
 func parseFault(err error, code, name string) string {
 	e := (*parse.Error)(nil)
 	if !errors.As(err, &e) {
@@ -133,7 +146,8 @@ func parseFault(err error, code, name string) string {
 	}
 	line, near := e.Pos.Line, e.Token
 	if line < 1 || near == "" {
-		line, near = 1+strings.Count(strings.TrimRight(code, "\n"), "\n"), "<eof>"
+		line = 1 + strings.Count(strings.TrimRight(code, "\n"), "\n")
+		near = "<eof>"
 	}
 	message := "unexpected symbol"
 	switch e.Message {
@@ -173,15 +187,14 @@ func nested(v reflect.Value, levels int) bool {
 	return false
 }
 
-// idle are interpreters that run no script. Scripts cannot change what the next one sees.
+// idle is a pool of interpreters. Reusing them is safe, because a script cannot change what the next one sees.
 var idle = sync.Pool{New: func() any { return newInterpreter() }}
 
-// Run runs the script. It keeps args and keys no longer than commands do. undo says that a limit has ended
-// the script: nothing of it must stay, so the caller drops its changes. After another error the changes stay,
-// as in Redis.
+// Run runs the script. It retains keys and args no longer than a command would. If undo is true, a limit has stopped
+// the script, and the caller must drop its changes. After any other error the changes stay, as in Redis.
 //
-// If keys are missing or the space has stopped, Run ends soon. The caller finds that out from the space, as for
-// every program.
+// Run returns early if keys are missing or the space has stopped. As with any program, the caller must check the space
+// for these conditions.
 func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply.Reply, undo bool) {
 	if o.ReadOnly && s.header.declared && !s.header.noWrites {
 		return reply.Error("ERR Can not execute a script with write flag using *_ro command."), false
@@ -190,9 +203,10 @@ func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply
 	o.ReadOnly = o.ReadOnly || s.header.noWrites
 	r = in.run(s, env, keys, args, o)
 	s.noteRun(in.left == stepsMax && in.calls <= quickCallsMax && in.guesses == 0 && !env.Space.Stopped())
-	undo = in.ended != "" && in.ended != errVoid
+	undo = in.ended != "" && in.ended != errAbandoned
 	if in.clean {
-		in.env, in.options = nil, Options{}
+		in.env = nil
+		in.options = Options{}
 		idle.Put(in)
 	}
 	return r, undo

@@ -2,16 +2,16 @@ package script
 
 import lua "github.com/yuin/gopher-lua"
 
-// These are estimates of the memory that the parts of compiled code take.
+// Estimates of the memory that the parts of compiled code take.
 const (
 	functionBytes    = 832
 	instructionBytes = 16
-	// namedBytes is for a constant, a variable or a call, without the text of its name or value.
+	// namedBytes is the memory of a constant, a variable or a call, excluding the text of its name or value.
 	namedBytes = 80
 )
 
-// shrink frees the spare capacity of a compiled function and of those within it, and returns about the memory that
-// remains. The compiler reserves 16 KiB for each function, however short it is.
+// shrink frees the spare capacity of a compiled function and its nested functions, and returns an estimate of the
+// remaining memory. The compiler reserves 16 KiB for each function, however short it is.
 func shrink(f *lua.FunctionProto) (bytes int) {
 	f.Code = exactCopy(f.Code)
 	f.Constants = exactCopy(f.Constants)

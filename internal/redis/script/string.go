@@ -13,8 +13,8 @@ var stringLibrary = library{
 	"match": stringMatch, "rep": stringRep, "reverse": stringReverse, "sub": stringSub, "upper": stringUpper,
 }
 
-// openString adds the library, which is also what strings have as methods, and arithmetic on strings. The
-// interpreter's own takes "010" for an octal number.
+// openString adds the string library, which also provides the methods of strings. It overrides arithmetic on strings,
+// because gopher-lua would parse "010" as octal.
 func (in *interpreter) openString() {
 	l := in.state
 	methods := l.CreateTable(0, 8)
@@ -34,7 +34,8 @@ var arithmetics = map[int]string{
 }
 
 func stringArithmetic(c call, op int, event string) int {
-	for i := 1; i <= 2; i++ { // the other value may be a table that can do it
+	// If the other operand is a table, use its metamethod.
+	for i := 1; i <= 2; i++ {
 		if t, ok := c.Get(i).(*lua.LTable); ok {
 			c.Push(c.GetMetaField(t, event))
 			c.Push(c.Get(1))
@@ -46,8 +47,8 @@ func stringArithmetic(c call, op int, event string) int {
 	return c.results(lua.LNumber(calculate(op, c.number(1), c.number(2))))
 }
 
-// interval turns two positions in a string, which count from 1 or from the end if they are negative, into
-// those of a slice.
+// interval converts an inclusive Lua string range to slice bounds. Lua positions count from 1, or from the end if they
+// are negative.
 func interval(from, to, length int) (int, int) {
 	if from < 0 {
 		from += length + 1
@@ -55,7 +56,8 @@ func interval(from, to, length int) (int, int) {
 	if to < 0 {
 		to += length + 1
 	}
-	from, to = max(from, 1)-1, min(to, length)
+	from = max(from, 1) - 1
+	to = min(to, length)
 	if from >= to {
 		return 0, 0
 	}
@@ -102,7 +104,8 @@ func stringDump(c call) int {
 func stringLen(c call) int { return c.resultInt(len(c.text(1))) }
 
 func stringRep(c call) int {
-	s, n := c.text(1), max(c.integer(2), 0)
+	s := c.text(1)
+	n := max(c.integer(2), 0)
 	if n > 0 && len(s) > c.in.stringMax()/n {
 		c.checkLength(c.in.stringMax() + 1)
 	}
@@ -123,7 +126,7 @@ func stringReverse(c call) int {
 func stringLower(c call) int { return c.mapBytes('A', 'Z') }
 func stringUpper(c call) int { return c.mapBytes('a', 'z') }
 
-// mapBytes changes the case of the letters in a range. Others, such as those of UTF-8, stay.
+// mapBytes flips the case of the ASCII letters in [from, to]. All other bytes are unchanged.
 func (c call) mapBytes(from, to byte) int {
 	s := c.text(1)
 	c.allocate(len(s))
@@ -139,9 +142,11 @@ func (c call) mapBytes(from, to byte) int {
 func stringFind(c call) int  { return find(c, true) }
 func stringMatch(c call) int { return find(c, false) }
 
-// find is string.find, which also returns positions, and string.match.
+// find implements string.find if positions is true, and otherwise string.match.
 func find(c call, positions bool) int {
-	s, pattern, from := c.text(1), c.text(2), c.optional(3, 1)
+	s := c.text(1)
+	pattern := c.text(2)
+	from := c.optional(3, 1)
 	if from < 0 {
 		from = max(from+len(s)+1, 1)
 	}
@@ -178,7 +183,8 @@ func stringGMatch(c call) int {
 				start := at
 				at = end
 				if end == start {
-					at++ // go on at least one byte
+					// Advance by one byte after an empty match.
+					at++
 				}
 				return m.pushCaptures(start, end, true)
 			}
@@ -256,7 +262,8 @@ func (r *replacement) add(start, end int) {
 	}
 	switch {
 	case !lua.LVAsBool(v):
-		r.out.WriteString(r.subject[start:end]) // stays
+		// For false or nil, keep the original text.
+		r.out.WriteString(r.subject[start:end])
 	case isText(v):
 		r.out.WriteString(textOf(v))
 	default:

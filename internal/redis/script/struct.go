@@ -10,19 +10,21 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// structLibrary packs values as C structs do.
+// structLibrary converts values to and from the binary layout of C structs.
 var structLibrary = library{"pack": structPack, "unpack": structUnpack, "size": structSize}
 
 const (
-	structIntegerMax = 32 // bytes
+	// structIntegerMax is the maximum size of an integer, in bytes.
+	structIntegerMax = 32
 	structAlign      = 8
 )
 
-// layout walks through a format.
+// layout parses a format string, one option at a time.
 type layout struct {
 	call
-	rest  string
-	big   bool // big-endian
+	rest string
+	// big is true if the byte order is big-endian.
+	big   bool
 	align int
 }
 
@@ -43,10 +45,11 @@ func (f *layout) number(otherwise int) int {
 	return int(n)
 }
 
-// next returns the next option, its size, and how many bytes must come before it at a position.
+// next returns the next option, its size, and the padding that aligns it at the given offset.
 func (f *layout) next(at int) (option byte, size, padding int) {
 	f.work(1)
-	option, f.rest = f.rest[0], f.rest[1:]
+	option = f.rest[0]
+	f.rest = f.rest[1:]
 	switch option {
 	case 'b', 'B', 'x':
 		size = 1
@@ -71,7 +74,7 @@ func (f *layout) next(at int) (option byte, size, padding int) {
 	return option, size, padding
 }
 
-// control obeys an option that is no value.
+// control applies an option that sets the byte order or the alignment.
 func (f *layout) control(option byte) {
 	switch option {
 	case ' ':
@@ -90,7 +93,7 @@ func (f *layout) control(option byte) {
 	}
 }
 
-// order turns bytes from little-endian to what the format wants, and back.
+// order converts b in place between little-endian and the selected byte order.
 func (f *layout) order(b []byte) []byte {
 	if f.big {
 		slices.Reverse(b)
@@ -98,7 +101,7 @@ func (f *layout) order(b []byte) []byte {
 	return b
 }
 
-// cFormat is a format up to a zero byte, where C strings end.
+// cFormat truncates a format at its first zero byte, like a C string.
 func cFormat(s string) string {
 	s, _, _ = strings.Cut(s, "\x00")
 	return s
@@ -107,7 +110,8 @@ func cFormat(s string) string {
 func structPack(c call) int {
 	f := layout{call: c, rest: cFormat(c.text(1)), align: 1}
 	arg := 2
-	c.Push(lua.LNil) // a missing argument is nil
+	// Push a nil, so that errors describe a missing argument as nil.
+	c.Push(lua.LNil)
 	var out []byte
 	for f.rest != "" {
 		option, size, padding := f.next(len(out))
@@ -149,7 +153,8 @@ func structPack(c call) int {
 
 func structUnpack(c call) int {
 	f := layout{call: c, rest: cFormat(c.text(1)), align: 1}
-	data, at := c.text(2), c.optional(3, 1)
+	data := c.text(2)
+	at := c.optional(3, 1)
 	if at < 1 {
 		c.failArg(3, "offset must be 1 or greater")
 	}
@@ -192,7 +197,8 @@ func structUnpack(c call) int {
 			if length < 0 {
 				c.fail("unfinished string in data")
 			}
-			v, size = lua.LString(data[at:at+length]), length+1
+			v = lua.LString(data[at : at+length])
+			size = length + 1
 		case 'x':
 		default:
 			f.control(option)
@@ -207,7 +213,7 @@ func structUnpack(c call) int {
 	return n + 1
 }
 
-// integer reads an integer of any size. Only its lower 64 bits count.
+// integer decodes an integer of any size, using only its low 64 bits.
 func (f *layout) integer(data string, signed bool) float64 {
 	b := f.order([]byte(data))
 	var n uint64

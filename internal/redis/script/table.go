@@ -13,8 +13,7 @@ var tableLibrary = library{
 	"maxn": tableMaxN, "remove": tableRemove, "setn": tableSetN, "sort": tableSort,
 }
 
-// length is the number of elements of a table from 1 on. It cuts off the nils behind them, so that it need not
-// skip them again.
+// length returns the length of a table's array part. It trims trailing nils, so that later calls need not skip them.
 func length(t *lua.LTable) int {
 	array := field[[]lua.LValue](t, tableArrayAt)
 	n := len(*array)
@@ -45,11 +44,13 @@ func tableMaxN(c call) int {
 }
 
 func tableConcat(c call) int {
-	t, separator := c.table(1), ""
+	t := c.table(1)
+	separator := ""
 	if c.Get(2) != lua.LNil {
 		separator = c.text(2)
 	}
-	from, to := c.optional(3, 1), c.optional(4, length(t))
+	from := c.optional(3, 1)
+	to := c.optional(4, length(t))
 	var b strings.Builder
 	for i := from; i <= to; i++ {
 		v := t.RawGet(lua.LNumber(i))
@@ -103,7 +104,8 @@ func tableRemove(c call) int {
 }
 
 func tableForeach(c call) int {
-	t, visit := c.table(1), c.function(2)
+	t := c.table(1)
+	visit := c.function(2)
 	for key, value := next(t, lua.LNil); key != lua.LNil; key, value = next(t, key) {
 		if c.visit(visit, key, value) {
 			return 1
@@ -113,7 +115,8 @@ func tableForeach(c call) int {
 }
 
 func tableForeachI(c call) int {
-	t, visit := c.table(1), c.function(2)
+	t := c.table(1)
+	visit := c.function(2)
 	for i := 1; i <= length(t); i++ {
 		if c.visit(visit, lua.LNumber(i), t.RawGetInt(i)) {
 			return 1
@@ -122,7 +125,7 @@ func tableForeachI(c call) int {
 	return 0
 }
 
-// visit calls a function. If it returns something, that is left as result.
+// visit calls f(key, value). If the result is not nil, it leaves it on the stack and returns true.
 func (c call) visit(f *lua.LFunction, key, value lua.LValue) bool {
 	c.Push(f)
 	c.Push(key)
@@ -155,7 +158,7 @@ func tableSort(c call) int {
 	return 0
 }
 
-// sorter sorts as Lua 5.1 does, so that equal elements come in the same order.
+// sorter uses the sort algorithm of Lua 5.1, so that equal elements end up in the same order as in Redis.
 type sorter struct {
 	call
 	items []lua.LValue
@@ -186,14 +189,15 @@ func (s *sorter) swapIfLess(i, j int) {
 	}
 }
 
-// sort sorts the items from low to high.
+// sort sorts the items in the index range [low, high].
 func (s *sorter) sort(low, high int) {
 	for low < high {
 		s.swapIfLess(low, high)
 		if high-low == 1 {
 			return
 		}
-		middle := (low+high+2)/2 - 1 // indexes of Lua begin with 1
+		// Pick the same middle item as Lua, whose indexes start at 1.
+		middle := (low+high+2)/2 - 1
 		if s.less(s.items[middle], s.items[low]) {
 			s.items[middle], s.items[low] = s.items[low], s.items[middle]
 		} else {
@@ -203,7 +207,8 @@ func (s *sorter) sort(low, high int) {
 			return
 		}
 		pivot := s.partition(low, high, middle)
-		if pivot-low < high-pivot { // the smaller part first, so that calls are not nested deeply
+		// Recurse into the smaller part, to bound the stack depth.
+		if pivot-low < high-pivot {
 			s.sort(low, pivot-1)
 			low = pivot + 1
 		} else {
@@ -213,7 +218,7 @@ func (s *sorter) sort(low, high int) {
 	}
 }
 
-// partition moves the items that are less than the middle one before it, and returns its place.
+// partition partitions the items around the pivot items[middle], and returns the pivot's new index.
 func (s *sorter) partition(low, high, middle int) int {
 	pivot := s.items[middle]
 	s.items[middle], s.items[high-1] = s.items[high-1], pivot

@@ -9,30 +9,36 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// watch is asked before each instruction of a coroutine. The interpreter takes it for a context that may
-// have been cancelled.
-type watch struct {
+// hook runs before each instruction of a coroutine. It poses as a context, because gopher-lua calls Done before each
+// instruction to check for cancellation.
+type hook struct {
 	context.Context
 	in    *interpreter
 	state *lua.LState
-	fault string // the error that Done has found
+	// fault is the error that Done has found.
+	fault string
 }
 
-var cancelled = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
+var cancelled = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
 
-// Done looks at the next instruction. It returns a closed channel if that would be an error, which Err says
-// then. Otherwise the interpreter runs the instruction.
-func (w *watch) Done() <-chan struct{} {
+// Done inspects the next instruction. If it must fail, Done returns a closed channel, and Err returns the error.
+// Otherwise the interpreter runs the instruction.
+func (w *hook) Done() <-chan struct{} {
 	f := frameOf(w.state)
-	if f == nil || f.Fn.IsG { // a coroutine is being created
+	// There is no Lua instruction to inspect while a coroutine is being created.
+	if f == nil || f.Fn.IsG {
 		return nil
 	}
 	in := w.in
 	in.steps--
 	if in.steps < 0 {
-		in.review()
+		in.checkLimits()
 	}
-	w.look(f)
+	w.inspect(f)
 	if in.ended == "" && w.fault == "" {
 		return nil
 	}
@@ -40,7 +46,7 @@ func (w *watch) Done() <-chan struct{} {
 }
 
 // Err returns the error that Done has found.
-func (w *watch) Err() error {
+func (w *hook) Err() error {
 	fault := w.fault
 	w.fault = ""
 	if w.in.ended != "" {
@@ -49,37 +55,37 @@ func (w *watch) Err() error {
 	return errors.New(fault)
 }
 
-// Parts of an instruction.
-func opcode(code uint32) int { return int(code >> 26) }
-func partA(code uint32) int  { return int(code>>18) & 0xff }
-func partB(code uint32) int  { return int(code & 0x1ff) }
-func partC(code uint32) int  { return int(code>>9) & 0x1ff }
+// The following functions decode an instruction.
+func opcode(code uint32) int   { return int(code >> 26) }
+func operandA(code uint32) int { return int(code>>18) & 0xff }
+func operandB(code uint32) int { return int(code & 0x1ff) }
+func operandC(code uint32) int { return int(code>>9) & 0x1ff }
 
-// isConstant says that part B or C is not a register, but a constant.
+// isConstant is set in operand B or C if it refers to a constant instead of a register.
 const isConstant = 1 << 8
 
-// value returns what part B or C stands for.
-func (w *watch) value(f *frame, part int) lua.LValue {
-	if part&isConstant != 0 {
-		return f.Fn.Proto.Constants[part&^isConstant]
+// value returns the value of an operand.
+func (w *hook) value(f *frame, operand int) lua.LValue {
+	if operand&isConstant != 0 {
+		return f.Fn.Proto.Constants[operand&^isConstant]
 	}
-	return registersOf(w.state).array[f.LocalBase+part]
+	return registersOf(w.state).array[f.LocalBase+operand]
 }
 
-// look finds errors in the next instruction, charges memory, and mends what is different in Lua 5.1.
-func (w *watch) look(f *frame) {
+// inspect checks the next instruction for errors, charges its memory, and corrects deviations from Lua 5.1.
+func (w *hook) inspect(f *frame) {
 	code := f.Fn.Proto.Code[f.Pc-1]
 	if f.Pc == 1 {
 		w.enter(f)
 	}
 	switch opcode(code) {
 	case lua.OP_GETTABLE, lua.OP_GETTABLEKS, lua.OP_SELF:
-		w.read(w.value(f, partC(code)))
-		if v := w.value(f, partB(code)); !w.hasIndex(v) {
-			w.wrongType(f, "index", partB(code), v)
+		w.chargeRead(w.value(f, operandC(code)))
+		if v := w.value(f, operandB(code)); !w.hasIndex(v) {
+			w.wrongType(f, "index", operandB(code), v)
 		}
 	case lua.OP_EQ:
-		w.read(w.value(f, partB(code)))
+		w.chargeRead(w.value(f, operandB(code)))
 	case lua.OP_SETTABLE, lua.OP_SETTABLEKS:
 		w.assign(f, code)
 	case lua.OP_SETGLOBAL:
@@ -87,7 +93,7 @@ func (w *watch) look(f *frame) {
 			w.fault = errReadonly
 		}
 	case lua.OP_NEWTABLE:
-		w.in.grow(128 + 16*partB(code) + entryBytes*partC(code))
+		w.in.grow(128 + 16*operandB(code) + entryBytes*operandC(code))
 	case lua.OP_CLOSURE:
 		w.in.grow(1024)
 	case lua.OP_SETLIST:
@@ -95,26 +101,26 @@ func (w *watch) look(f *frame) {
 	case lua.OP_ADD, lua.OP_SUB, lua.OP_MUL, lua.OP_DIV, lua.OP_MOD, lua.OP_POW:
 		w.arithmetic(f, code)
 	case lua.OP_UNM:
-		if v := w.value(f, partB(code)); !w.isNumber(v) && !w.has(v, "__unm") {
-			w.wrongType(f, "perform arithmetic on", partB(code), v)
+		if v := w.value(f, operandB(code)); !w.isNumber(v) && !w.has(v, "__unm") {
+			w.wrongType(f, "perform arithmetic on", operandB(code), v)
 		}
 	case lua.OP_LEN:
-		v := w.value(f, partB(code))
+		v := w.value(f, operandB(code))
 		if t, ok := v.(*lua.LTable); ok {
 			length(t)
 		} else if v.Type() != lua.LTString && !w.has(v, "__len") {
-			w.wrongType(f, "get length of", partB(code), v)
+			w.wrongType(f, "get length of", operandB(code), v)
 		}
 	case lua.OP_CONCAT:
 		w.concat(f, code)
 	case lua.OP_LT, lua.OP_LE:
 		w.compare(f, code)
 	case lua.OP_CALL, lua.OP_TAILCALL:
-		if v := w.value(f, partA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
-			w.wrongType(f, "call", partA(code), v)
+		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
+			w.wrongType(f, "call", operandA(code), v)
 		}
 	case lua.OP_TFORLOOP:
-		if v := w.value(f, partA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
+		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
 			w.fault = "attempt to call a " + v.Type().String() + " value"
 		}
 	case lua.OP_FORPREP:
@@ -122,15 +128,15 @@ func (w *watch) look(f *frame) {
 	}
 }
 
-// read charges steps if an instruction may read a long string.
-func (w *watch) read(v lua.LValue) {
+// chargeRead charges steps for an instruction that may read all of a long string.
+func (w *hook) chargeRead(v lua.LValue) {
 	if s, ok := v.(lua.LString); ok {
 		w.in.steps -= len(s) / 256
 	}
 }
 
 // enter is called before the first instruction of a function.
-func (w *watch) enter(f *frame) {
+func (w *hook) enter(f *frame) {
 	r := registersOf(w.state)
 	switch {
 	case f.Idx > callsMax || r.top > registersMax/2:
@@ -142,8 +148,8 @@ func (w *watch) enter(f *frame) {
 	}
 }
 
-// nested is how many coroutines wait for this one.
-func (w *watch) nested() (n int) {
+// nested returns the number of coroutines that are waiting for this one.
+func (w *hook) nested() (n int) {
 	for l := w.state.Parent; l != nil; l = l.Parent {
 		n++
 	}
@@ -151,11 +157,11 @@ func (w *watch) nested() (n int) {
 }
 
 // has reports whether a value has a metamethod.
-func (w *watch) has(v lua.LValue, event string) bool {
+func (w *hook) has(v lua.LValue, event string) bool {
 	return w.state.GetMetaField(v, event) != lua.LNil
 }
 
-func (w *watch) hasIndex(v lua.LValue) bool {
+func (w *hook) hasIndex(v lua.LValue) bool {
 	switch v.(type) {
 	case *lua.LTable, lua.LString:
 		return true
@@ -163,7 +169,7 @@ func (w *watch) hasIndex(v lua.LValue) bool {
 	return w.has(v, "__index")
 }
 
-func (w *watch) isNumber(v lua.LValue) bool {
+func (w *hook) isNumber(v lua.LValue) bool {
 	if _, ok := v.(lua.LNumber); ok {
 		return true
 	}
@@ -171,24 +177,24 @@ func (w *watch) isNumber(v lua.LValue) bool {
 	return ok
 }
 
-// assign looks at an assignment to a table.
-func (w *watch) assign(f *frame, code uint32) {
-	v := w.value(f, partA(code))
+// assign inspects an assignment to a table.
+func (w *hook) assign(f *frame, code uint32) {
+	v := w.value(f, operandA(code))
 	t, ok := v.(*lua.LTable)
 	switch {
 	case !ok && !w.has(v, "__newindex"):
-		w.wrongType(f, "index", partA(code), v)
+		w.wrongType(f, "index", operandA(code), v)
 	case !ok:
 	case w.in.isLocked(t):
 		w.fault = errReadonly
 	default:
-		key := w.value(f, partB(code))
-		w.read(key)
+		key := w.value(f, operandB(code))
+		w.chargeRead(key)
 		w.in.chargeEntry(t, key)
 	}
 }
 
-// chargeEntry charges what a new key of a table needs. It ends the script if the array is too long.
+// chargeEntry charges the memory for a new entry of a table. It ends the script if the array part would be too long.
 func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	n, ok := key.(lua.LNumber)
 	if !ok || n < 1 || n > arrayMax || n != lua.LNumber(int(n)) {
@@ -198,13 +204,16 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	array := field[[]lua.LValue](t, tableArrayAt)
 	gap := int(n) - 1 - len(*array)
 	if n == arrayMax {
-		if gap == 0 { // the length of a table would be wrong from here on
+		// The array part is full, so the table's length would be wrong after this append.
+		if gap == 0 {
 			in.ended = cmp.Or(in.ended, "a table would have too many elements")
 		}
-		return // this index is no longer kept in the array
+		// This index is stored in the hash part.
+		return
 	}
 	in.grow(40 * max(gap+1, 0))
-	if gap > 0 { // the interpreter would fill the gap slowly
+	// Fill the gap here, because gopher-lua would do it slowly.
+	if gap > 0 {
 		in.steps -= gap / 16
 		*array = slices.Grow(*array, gap+1)
 		for range gap {
@@ -213,8 +222,8 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	}
 }
 
-func (w *watch) arithmetic(f *frame, code uint32) {
-	a, b := w.value(f, partB(code)), w.value(f, partC(code))
+func (w *hook) arithmetic(f *frame, code uint32) {
+	a, b := w.value(f, operandB(code)), w.value(f, operandC(code))
 	_, okA := a.(lua.LNumber)
 	_, okB := b.(lua.LNumber)
 	switch {
@@ -222,17 +231,17 @@ func (w *watch) arithmetic(f *frame, code uint32) {
 	case w.isNumber(a) && w.isNumber(b):
 	case w.has(a, arithmetics[opcode(code)]) && a.Type() != lua.LTString, w.has(b, arithmetics[opcode(code)]) && b.Type() != lua.LTString:
 	case w.isNumber(a):
-		w.wrongType(f, "perform arithmetic on", partC(code), b)
+		w.wrongType(f, "perform arithmetic on", operandC(code), b)
 	default:
-		w.wrongType(f, "perform arithmetic on", partB(code), a)
+		w.wrongType(f, "perform arithmetic on", operandB(code), a)
 	}
 }
 
-// concat makes strings of numbers, as Lua does, and charges the result.
-func (w *watch) concat(f *frame, code uint32) {
+// concat converts the numeric operands of a concatenation to strings as Lua does, and charges for the result.
+func (w *hook) concat(f *frame, code uint32) {
 	r := registersOf(w.state).array[f.LocalBase:]
 	bytes := 0
-	for i := partC(code); i >= partB(code); i-- {
+	for i := operandC(code); i >= operandB(code); i-- {
 		switch v := r[i].(type) {
 		case lua.LNumber:
 			s := formatNumber(float64(v))
@@ -241,8 +250,9 @@ func (w *watch) concat(f *frame, code uint32) {
 		case lua.LString:
 			bytes += len(v)
 		default:
-			if !w.concats(r, i, partB(code), partC(code)) {
-				if i > partB(code) && i == partC(code) && !isText(r[i-1]) { // Lua blames the left one of the two
+			if !w.concats(r, i, operandB(code), operandC(code)) {
+				// If both operands are invalid, Lua reports the left one.
+				if i > operandB(code) && i == operandC(code) && !isText(r[i-1]) {
 					i--
 				}
 				w.wrongType(f, "concatenate", i, r[i])
@@ -257,14 +267,14 @@ func (w *watch) concat(f *frame, code uint32) {
 	w.in.grow(bytes)
 }
 
-// concats reports whether register i or the one beside it has a metamethod for "..".
-func (w *watch) concats(r []lua.LValue, i, from, to int) bool {
+// concats reports whether register i or an adjacent operand has a __concat metamethod.
+func (w *hook) concats(r []lua.LValue, i, from, to int) bool {
 	return w.has(r[i], "__concat") || i < to && w.has(r[i+1], "__concat") || i > from && w.has(r[i-1], "__concat")
 }
 
-func (w *watch) compare(f *frame, code uint32) {
-	a, b := w.value(f, partB(code)), w.value(f, partC(code))
-	w.read(a)
+func (w *hook) compare(f *frame, code uint32) {
+	a, b := w.value(f, operandB(code)), w.value(f, operandC(code))
+	w.chargeRead(a)
 	event := "__lt"
 	if opcode(code) == lua.OP_LE && w.has(a, "__le") {
 		event = "__le"
@@ -272,7 +282,7 @@ func (w *watch) compare(f *frame, code uint32) {
 	w.fault = compareFault(w.state, event, a, b)
 }
 
-// compareFault returns Lua's error if two values have no order.
+// compareFault returns Lua's error if a and b cannot be ordered, and otherwise "".
 func compareFault(l *lua.LState, event string, a, b lua.LValue) string {
 	switch t := a.Type(); {
 	case t != b.Type():
@@ -287,10 +297,10 @@ func compareFault(l *lua.LState, event string, a, b lua.LValue) string {
 	}
 }
 
-// prepareLoop makes numbers of the strings in "for i = 1, ARGV[1]". The interpreter has them in registers
-// that only the loop uses.
-func (w *watch) prepareLoop(f *frame, code uint32) {
-	r := registersOf(w.state).array[f.LocalBase+partA(code):]
+// prepareLoop converts the string bounds of a loop such as "for i = 1, ARGV[1]" to numbers. It can overwrite their
+// registers, because only the loop uses them.
+func (w *hook) prepareLoop(f *frame, code uint32) {
+	r := registersOf(w.state).array[f.LocalBase+operandA(code):]
 	for i, name := range []string{"initial value", "limit", "step"} {
 		if _, ok := r[i].(lua.LNumber); ok {
 			continue
