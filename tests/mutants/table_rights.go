@@ -175,7 +175,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-operation-without-command",
 			breaks:  "an operation needs the command that it counts as",
-			changes: in(keys, "case as != nil && !s.commands.allowed.has(as):", "case false:"),
+			changes: in(keys, "case command != nil && !s.commands.allowed.has(command):", "case false:"),
 			killers: rules,
 		},
 		{
@@ -427,7 +427,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-skips-readable",
 			breaks:  "a scan goes on at the first prefix that may be read",
-			changes: in(keys, "(!any || bytes.Compare(p.prefix, next) < 0)", "true"),
+			changes: in(keys, "(!found || bytes.Compare(p.prefix, next) < 0)", "true"),
 			killers: by("./shardkv", "TestAScanPassesManyUnreadableKeys"),
 		},
 		{
