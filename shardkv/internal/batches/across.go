@@ -7,26 +7,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A batch whose programs use keys of several groups begins with what this node knows of them: what its batches have
-// left there last, and what its replicas of these groups have applied. It fetches the others. The transaction that
-// commits the batch compares all keys that the programs have read. If one of them has changed, the programs run again,
-// and then read all keys first.
+// A batch that uses keys of other groups runs optimistically on the values that this node has: those cached from
+// earlier batches, and those in its own replicas of these groups. It fetches the remaining keys. The transaction that
+// commits the batch checks all keys that were read. If one has changed, the programs run again on freshly fetched keys.
 
-// Across is what a batch knows of keys in other groups.
+// Across is the state of a batch that uses keys of other groups.
 type Across struct {
-	Fetched map[string]keyspace.Stored // nil if no program uses such keys
-	Fetches int                        // how often it has fetched them
-	Exact   bool                       // it must read all keys that programs name at the same time
-	Again   bool                       // it has begun anew for that; see RestartExactly
-	Mixed   bool                       // not all keys were read at the same time
-	Current map[shardmap.ShardID]bool  // during an import: this node's replica has caught up, so nothing is fetched
-	left    []keyspace.Change          // what its programs leave
+	// Fetched holds the fetched and the cached keys. It is nil if no program uses keys of other groups.
+	Fetched map[string]keyspace.Stored
+	// Fetches counts the rounds of fetching.
+	Fetches int
+	// Exact is true if all declared keys must be read from one consistent snapshot.
+	Exact bool
+	// Again is true if the batch was restarted by RestartExactly.
+	Again bool
+	// Mixed is true if the keys do not all come from the same snapshot.
+	Mixed bool
+	// Current is used during an import. It has the shards whose local replica has caught up, so that they need no
+	// fetch.
+	Current map[shardmap.ShardID]bool
+	// changes are the net changes of the batch's programs.
+	changes []keyspace.Change
 }
 
 // AcrossTimeoutMs bounds the read and the transaction of a batch in other groups.
 const AcrossTimeoutMs = 2_000
 
-// fetchesMax is how often a batch fetches further keys while it has programs that could be committed without them.
+// fetchesMax limits the rounds of fetching for a batch in which some programs are already waiting to be committed.
 const fetchesMax = 4
 
 // Crosses reports whether a program of the batch uses keys of several groups.
@@ -34,52 +41,57 @@ func (b *Batch) Crosses() bool {
 	return slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.Crosses })
 }
 
-// disturbed reports whether a guess of the batch's keys is likely to be wrong. A client compares keys because others
-// write them, but an import does so in each transaction.
-func (b *Batch) disturbed() bool {
+// expectsConflicts reports whether cached keys are likely to be stale: a program has had a conflict, or its client
+// watches keys. The compares of an import are ignored, because an import sends them with every transaction.
+func (b *Batch) expectsConflicts() bool {
 	return slices.ContainsFunc(b.Programs, func(p *Program) bool {
 		return p.Tries > 0 || len(p.Compares) > 0 && !b.Replays
 	})
 }
 
-// MayGuess reports whether the batch may begin with what this node knows. A batch that changes nothing, or whose
-// programs have failed before, reads all keys at the same time. Then it needs no transaction if nothing changes.
+// MayGuess reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a
+// consistent snapshot instead. It then needs no transaction if it changes nothing.
 func (b *Batch) MayGuess() bool {
-	return !b.Exact && !b.disturbed() && slices.ContainsFunc(b.Programs, (*Program).MayChange)
+	return !b.Exact && !b.expectsConflicts() && slices.ContainsFunc(b.Programs, (*Program).MayChange)
 }
 
 // PrepareFetch prepares the batch for keys of other groups.
 func (b *Batch) PrepareFetch() {
-	if b.Fetched != nil { // it needs a transaction anyway, so it can use copies of the further keys
-		b.Mixed, b.Exact = true, b.Exact && b.disturbed()
+	if b.Fetched != nil {
+		// After a second fetch the batch needs a transaction anyway, so it can use cached values for the additional
+		// keys.
+		b.Mixed = true
+		b.Exact = b.Exact && b.expectsConflicts()
 		return
 	}
 	b.Exact = !b.MayGuess()
-	b.Fetched, b.Mixed = make(map[string]keyspace.Stored), !b.Exact
+	b.Fetched = make(map[string]keyspace.Stored)
+	b.Mixed = !b.Exact
 }
 
-// RestartExactly makes programs run again from the beginning, after all keys were read at the same time.
+// RestartExactly resets the batch, so that the given programs run again on a consistent snapshot.
 func (b *Batch) RestartExactly(programs []*Program) {
-	b.Programs, b.Across = programs, Across{Exact: true, Again: true}
+	b.Programs = programs
+	b.Across = Across{Exact: true, Again: true}
 }
 
-// Lacks reports whether the batch has to read a key before it runs. It reads the others from this group's replica when a
-// program uses them.
+// Lacks reports whether a key must be fetched before the batch runs. Keys that need no fetch are read from a local
+// replica on demand.
 func (b *Batch) Lacks(key []byte, keys Keys) bool {
-	if _, there := b.Fetched[string(key)]; there || !b.Mixed {
-		return !there
+	if _, exists := b.Fetched[string(key)]; exists || !b.Mixed {
+		return !exists
 	}
 	shard := keys.Shard(key)
 	return !b.Current[shard] && !keys.Serves(shard)
 }
 
-// CanGoOn decides whether a batch that lacks keys fetches them and goes on with the same programs. Otherwise those that
-// have run are committed without the others. lock locks a key for the batch, if it can have it.
+// CanGoOn reports whether a batch with missing keys should fetch them and rerun the same programs. If not, the finished
+// programs are committed without the others. lock tries to lock a key for the batch.
 func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key []byte) bool) bool {
 	if !r.LacksKeys || b.Fetched == nil || len(r.Done) > 0 && b.Fetches >= fetchesMax {
 		return false
 	}
-	// Programs that only read need all keys as they were at one time.
+	// Read-only programs need a consistent snapshot, which an additional fetch would break.
 	if !slices.ContainsFunc(programs, (*Program).MayChange) || len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.Alone }) {
 		return false
 	}

@@ -12,17 +12,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A batch with more changes or more memory than this takes no further program.
+// A batch runs no further program once its changes or its memory exceed these sizes.
 const (
 	changesFull = 6 << 20
 	memoryFull  = 32 << 20
 )
 
-// changesMax limits what a program or a batch writes together with its replies. They become one command in the log
-// of the group.
+// changesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
+// command.
 func changesMax(level uint32) int { return limits.OfCommand(level) - commandHead }
 
-// Sizes in the encoding of a command, at most.
+// Upper bounds on the encoding overhead of a log command, and of each change in it.
 const (
 	commandHead = 64 << 10
 	changeHead  = 64
@@ -30,15 +30,20 @@ const (
 
 // Batch is a set of programs that take effect together.
 type Batch struct {
-	Programs   []*Program
-	LeadsSince int64       // see Env
-	Replays    bool        // see Env. A program that may write is refused if one of its commands replies an error
-	Memory     admit.Claim // its owner releases it when the batch has ended
-	Across                 // if a program uses keys of other groups
-	Frames     *Frames     // if its programs are frames, and they run
+	Programs []*Program
+	// LeadsSince and Replays are copied to Env.
+	LeadsSince int64
+	// If Replays is true, a program that may write is refused as soon as one of its commands returns an error.
+	Replays bool
+	// Memory is the batch's memory reservation. The caller releases it when the batch has ended.
+	Memory admit.Claim
+	// Across is used only if a program uses keys of other groups.
+	Across
+	// Frames is set when a batch of frames runs.
+	Frames *Frames
 }
 
-// Keys are what a batch has to know of keys, and of the group that runs it.
+// Keys gives a batch access to stored keys, and to the state of its group.
 type Keys interface {
 	// Read returns a key as the node knows it. This may be out of date: the state machine checks it when the batch
 	// is applied.
@@ -52,33 +57,41 @@ type Keys interface {
 	Level() uint32
 }
 
-// Origin says where a key was read.
+// Origin is the outcome of Keys.Read.
 type Origin byte
 
 // The origins of a key.
 const (
-	Unread Origin = iota // the node does not know it: the batch has to fetch it
-	Busy                 // another batch uses it
+	// Unread means that the node does not have the key, so the batch must fetch it.
+	Unread Origin = iota
+	// Busy means that another batch holds the key.
+	Busy
 	Read
 )
 
-// Result is what a run of a batch has led to.
+// Result is the outcome of running a batch.
 type Result struct {
-	Done       []*Program            // they take effect with Entry, or were refused
-	Entry      *machine.ProgramBatch // what Done have read, changed and replied
+	// Done lists the programs that were refused, or that take effect with Entry.
+	Done []*Program
+	// Entry has the reads, changes and replies of the programs in Done.
+	Entry      *machine.ProgramBatch
 	Unfinished []Unfinished
 	// LacksKeys means that the run has ended early, because a program uses keys that the batch does not have.
 	LacksKeys bool
 }
 
-// Unfinished is a program that this batch cannot commit. Why says what has to happen to it.
+// Unfinished is a program that this batch cannot commit.
 type Unfinished struct {
 	*Program
-	Why         Reason
-	Err         error              // if Why is ReadFailed
-	Prefix      []byte             // if Why is NeedsListing
-	Messages    []keyspace.Message // if Why is NeedsReceivers
-	AnswerBytes int                // if Why is NeedsRoom
+	Why Reason
+	// Err is set for ReadFailed.
+	Err error
+	// Prefix is set for NeedsListing.
+	Prefix []byte
+	// Messages is set for NeedsReceivers.
+	Messages []keyspace.Message
+	// AnswerBytes is set for NeedsRoom.
+	AnswerBytes int
 }
 
 // Reason is why a batch cannot commit a program.
@@ -86,16 +99,24 @@ type Reason byte
 
 // The reasons.
 const (
-	NextBatch       Reason = iota // it runs again in the next batch
-	UsesOtherGroups               // the same, if this group can be the home of its transaction
-	ShardAway                     // its group does not serve its shard any more
-	NeedsListing                  // it runs again when the names of keys are listed
-	NeedsReceivers                // it runs again when the subscribers of messages are counted
-	NeedsRoom                     // it runs again when there is memory for its answer
-	ReadFailed                    // the store cannot be read; it is answered
+	// NextBatch means that the program runs again in the next batch.
+	NextBatch Reason = iota
+	// UsesOtherGroups means that the program runs again as a transaction, provided that this group can be its home.
+	UsesOtherGroups
+	// ShardAway means that the group no longer serves the program's shard.
+	ShardAway
+	// NeedsListing means that the program runs again once the keys with Prefix are listed.
+	NeedsListing
+	// NeedsReceivers means that the program runs again once the subscribers for Messages are counted.
+	NeedsReceivers
+	// NeedsRoom means that the program runs again once there is memory for its answer.
+	NeedsRoom
+	// ReadFailed means that the store could not be read. The program fails with Err.
+	ReadFailed
 )
 
-// Run runs the programs of a batch, each on what those before it leave. It leaves out those whose time is up.
+// Run runs the programs of a batch in order. Each sees the changes of the earlier ones. Programs that have timed out
+// are skipped.
 func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 	if len(b.Programs) > 0 && b.Programs[0].IsFrame() {
 		return b.runFrames(x, keys, now)
@@ -103,45 +124,49 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 	source := &source{batch: b, keys: keys}
 	env := x.Env(source, now, &b.Memory)
 	b.prepare(env, keys)
-	defer func() { b.Mixed = b.Mixed || source.here }()
+	defer func() { b.Mixed = b.Mixed || source.readLocally }()
 	size := 0
 	for i, p := range b.Programs {
 		if size > changesFull || env.Space.Memory() > memoryFull {
-			r.leave(b.Programs[i:])
+			r.postpone(b.Programs[i:])
 			break
 		}
 		if !p.Begin() {
 			continue
 		}
 		source.program = p
-		counts := x.Run(p, env)
-		if !counts && env.Space.Short() {
-			if len(r.Done) == 0 { // otherwise it may be enough that the next batch begins with it
+		valid := x.Run(p, env)
+		if !valid && env.Space.Short() {
+			// Wait for more memory only if the program ran first. Otherwise it may fit at the start of the next batch.
+			if len(r.Done) == 0 {
 				p.LacksMemory = b.Memory.Lacks()
 			}
 			env.Space.Undo()
-			r.leave(b.Programs[i:])
+			r.postpone(b.Programs[i:])
 			break
 		}
-		if !counts {
-			r.Unfinished, r.LacksKeys = append(r.Unfinished, source.missing(p, env.Space)), true
+		if !valid {
+			r.Unfinished = append(r.Unfinished, source.unfinished(p, env.Space))
+			r.LacksKeys = true
 			env.Space.Undo()
 			r.Entry = b.entry(env.Space, r.Done, keys)
 			r.lookAhead(x, env, source, b.Programs[i:])
 			return r
 		}
 		switch {
-		case b.strays(p, keys):
+		case b.writesOtherGroups(p, keys):
 			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: UsesOtherGroups})
 		case len(r.Done) > 0 && size+p.size() > changesMax(env.Level):
 			env.Space.Undo()
-			r.leave(b.Programs[i:])
+			r.postpone(b.Programs[i:])
 			r.Entry = b.entry(env.Space, r.Done, keys)
 			return r
 		case p.Room != nil && !p.Room.FitsAnswer(p.answerBytes()):
 			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: NeedsRoom, AnswerBytes: p.answerBytes()})
-			size += p.size() // The work counts, so that the batch ends soon.
-			p.Answer, p.changes = nil, nil
+			// Count the discarded work too, so that the batch ends soon.
+			size += p.size()
+			p.Answer = nil
+			p.changes = nil
 		default:
 			r.Done = append(r.Done, p)
 			size += p.size()
@@ -156,9 +181,11 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 	return r
 }
 
-// prepare tells commands what they may know of the group.
+// prepare configures env for the group and the batch.
 func (b *Batch) prepare(env *Env, keys Keys) {
-	env.Level, env.LeadsSince, env.Replays = keys.Level(), b.LeadsSince, b.Replays
+	env.Level = keys.Level()
+	env.LeadsSince = b.LeadsSince
+	env.Replays = b.Replays
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
@@ -167,16 +194,16 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	}
 }
 
-// leave leaves programs to the next batch.
-func (r *Result) leave(programs []*Program) {
+// postpone defers programs to the next batch.
+func (r *Result) postpone(programs []*Program) {
 	for _, p := range programs {
 		r.Unfinished = append(r.Unfinished, Unfinished{Program: p})
 	}
 }
 
-// lookAhead finds out which keys the programs behind the first one need, which has used keys that the batch does not
-// have. Each program runs on what those before it would leave. Workers that take jobs from one queue need different
-// keys then, as they will when they run again. Nothing that happens here counts.
+// lookAhead does a dry run of the remaining programs after programs[0] has missed keys, to discover which keys they
+// need. Each program sees the changes of the earlier ones. So workers that pop jobs from one queue discover different
+// keys, as they will in the real run. All results are discarded.
 func (r *Result) lookAhead(x *Interpreter, env *Env, source *source, programs []*Program) {
 	if len(programs) == 1 {
 		return
@@ -185,21 +212,21 @@ func (r *Result) lookAhead(x *Interpreter, env *Env, source *source, programs []
 	env.Space.Take()
 	for i, p := range programs[1:] {
 		if env.Space.Short() || env.Space.Memory() > memoryFull {
-			r.leave(programs[1+i:])
+			r.postpone(programs[1+i:])
 			return
 		}
 		u := Unfinished{Program: p}
 		if !x.Run(p, env) {
-			u = source.missing(p, env.Space)
+			u = source.unfinished(p, env.Space)
 		}
 		r.Unfinished = append(r.Unfinished, u)
 		env.Space.Take()
 	}
 }
 
-// strays reports whether a program has written keys that this batch cannot commit, without reading them. They
-// count as named from now on.
-func (b *Batch) strays(p *Program, keys Keys) (any bool) {
+// writesOtherGroups reports whether a program has blindly written keys of other groups that this batch cannot commit.
+// It adds all written keys of other groups to p.Keys.
+func (b *Batch) writesOtherGroups(p *Program, keys Keys) (found bool) {
 	for i := range p.changes {
 		key := p.changes[i].Key
 		shard := keys.Shard(key)
@@ -208,28 +235,31 @@ func (b *Batch) strays(p *Program, keys Keys) (any bool) {
 		}
 		p.Use(key)
 		if b.Fetched == nil || keys.IsHigher(shard) {
-			p.Crosses, any = true, true
+			p.Crosses = true
+			found = true
 		}
 	}
-	return any
+	return found
 }
 
-// source reads the keys of a batch for the program that runs.
+// source is the keyspace.Source from which the running program of a batch reads.
 type source struct {
 	batch   *Batch
 	keys    Keys
 	program *Program
-	busy    map[string]struct{} // keys that another batch uses
-	here    bool                // some keys were not fetched
+	// busy is the set of keys that could not be read because another batch holds them.
+	busy map[string]struct{}
+	// readLocally is true if any key was not taken from Batch.Fetched.
+	readLocally bool
 }
 
 // Load implements keyspace.Source.
 func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
-	if stored, there := x.batch.Fetched[string(name)]; there || !IsKey(name) {
+	if stored, exists := x.batch.Fetched[string(name)]; exists || !IsKey(name) {
 		return stored, true, nil
 	}
 	stored, from, err := x.keys.Read(name)
-	x.here = true
+	x.readLocally = true
 	if from == Busy {
 		if x.busy == nil {
 			x.busy = make(map[string]struct{})
@@ -248,16 +278,17 @@ func (x *source) List(prefix []byte) (names [][]byte, known bool) {
 // Receivers implements keyspace.Audience.
 func (x *source) Receivers(m *keyspace.Message) (n int, known bool) {
 	n, known = x.program.Counted[channelOf(m)]
-	return n, known || x.program.counts >= countsMax
+	return n, known || x.program.countRounds >= countRoundsMax
 }
 
-// tornMax is how often a program runs again because a page in its own group was gone. Writes of its keys wait for it
-// after a few tries, so by then the page is lost, and the program fails.
+// tornMax limits the retries of a program that finds a page missing in its own group. The usual cause is a concurrent
+// write, but a fence rules that out after a few retries. If the page is still missing, it is lost, and the program
+// fails.
 const tornMax = 16
 
 var errPageLost = errors.New("a value is damaged: one of its pages is missing")
 
-// useOwnersOfLostPages makes sure that those keys count as named, so that their writes wait for the program.
+// useOwnersOfLostPages adds the keys with missing pages to p.Keys, so that a fence covers them.
 func (p *Program) useOwnersOfLostPages(space *keyspace.Space) {
 	for _, r := range space.Reads() {
 		if r.Page && r.Version == 0 {
@@ -266,20 +297,20 @@ func (p *Program) useOwnersOfLostPages(space *keyspace.Space) {
 	}
 }
 
-// missing says why the results of a program do not count. Keys that it uses without naming them count as named
-// from now on.
-func (x *source) missing(p *Program, space *keyspace.Space) Unfinished {
+// unfinished determines why a program could not finish. It adds the undeclared keys that the program needs to p.Keys.
+func (x *source) unfinished(p *Program, space *keyspace.Space) Unfinished {
 	if err := space.Err(); err != nil {
 		return Unfinished{Program: p, Why: ReadFailed, Err: err}
 	}
-	if prefix, any := space.Unlisted(); any {
+	if prefix, found := space.Unlisted(); found {
 		return Unfinished{Program: p, Why: NeedsListing, Prefix: prefix}
 	}
 	if messages := space.Uncounted(); len(messages) > 0 && len(space.Missing()) == 0 {
 		return Unfinished{Program: p, Why: NeedsReceivers, Messages: messages}
 	}
 	if space.Torn() {
-		p.Tries++ // the next batch reads all keys at the same time
+		// Counting a conflict makes the next batch read a consistent snapshot.
+		p.Tries++
 		if x.batch.Fetched == nil {
 			p.torn++
 			p.useOwnersOfLostPages(space)

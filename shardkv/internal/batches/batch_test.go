@@ -195,7 +195,7 @@ func TestEndlessChannels(t *testing.T) {
 	x := &store{stored: make(map[string]keyspace.Stored)}
 	code := "return redis.call('PUBLISH', tostring(math.random(1e9)), 'message') + 1"
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(code), []byte("0")}}}}
-	for range 2 * countsMax {
+	for range 2 * countRoundsMax {
 		p.Rewind()
 		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1)
 		if len(r.Done) == 1 {

@@ -12,29 +12,34 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// In a frame, each command is a program of its own. It is refused if it does anything but use a few pages of its own
-// shard for a few microseconds.
+// Each command of a frame runs as a separate program. It must stay within its own shard, read only a few pages, and
+// finish within microseconds. Otherwise it is refused.
 
 const (
 	// framePagesMax is how many pages of collections a command of a frame may read.
 	framePagesMax = 64
-	// framePagesAfterExcess replaces it once a command has needed more, because all its work was in vain.
+	// framePagesAfterExcess is the lower limit that applies once a command has exceeded framePagesMax. It bounds the
+	// work that is wasted on refused commands.
 	framePagesAfterExcess = 4
 )
 
-// Frames runs frames of programs in one space.
+// Frames runs frames of programs in one keyspace.Space.
 type Frames struct {
 	Env     *Env
 	source  keyspace.Source
 	shardOf func(name []byte) shardmap.ShardID
 
-	part    *leader.Part // that runs
-	one     Program      // likewise; its memory is reused
-	pages   int          // that it has read
-	changes int          // the size of what all commands have changed
+	// part is the running command.
+	part *leader.Part
+	// current wraps the running command as a program. It is reused for each command.
+	current Program
+	// pages counts the pages that the running command has read.
+	pages int
+	// changes is the total size of the changes of all commands so far.
+	changes int
 	x       *Interpreter
-	// large has the keys of the commands that have needed too many pages. Later commands on these keys are refused at
-	// once. The space keeps the pages, so each of them would get further, and take longer.
+	// large has the keys of the commands that have exceeded the page limit. Later commands on these keys are refused at
+	// once. Otherwise each of them would run longer than the last, because cached pages do not count against the limit.
 	large map[string]bool
 }
 
@@ -42,7 +47,7 @@ type Frames struct {
 func (x *Interpreter) NewFrames(from keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
 	c *admit.Claim) *Frames {
 	f := &Frames{source: from, shardOf: shardOf, x: x}
-	f.one.reuses = true
+	f.current.reuseBuffers = true
 	f.Env = x.Env(f, now, c)
 	f.Env.Space.Confine(f.allows)
 	return f
@@ -79,7 +84,7 @@ func (f *Frames) allows(name []byte) bool {
 	return f.Names(name) || f.shardOf(name) == shardmap.ShardID(f.part.Shard)
 }
 
-// Names reports whether the command that runs names a key. f may be nil.
+// Names reports whether the running command has declared key. f may be nil.
 func (f *Frames) Names(key []byte) bool {
 	for i := 0; f != nil && i < len(f.part.Keys); i++ {
 		if string(f.part.Keys[i]) == string(key) {
@@ -98,29 +103,32 @@ func (f *Frames) Run(p *Program) {
 	answers := make([]byte, 0, 16*len(p.Parts))
 	var order frame.Order
 	for i := range p.Parts {
-		f.part, f.pages = &p.Parts[i], 0
-		f.one.Commands, f.one.Reads = p.Commands[i:i+1], p.Reads
+		f.part = &p.Parts[i]
+		f.pages = 0
+		f.current.Commands = p.Commands[i : i+1]
+		f.current.Reads = p.Reads
 		if !order.Allows(f.part.Head) || f.part.Skipped || len(answers) >= room || !f.runOne() {
 			answers = order.Refuse(f.part.Head, answers)
 			continue
 		}
-		result := frame.Result{Value: f.one.Answer.Results[0].Value}
+		result := frame.Result{Value: f.current.Answer.Results[0].Value}
 		answers = frame.EndAnswer(result.Append(frame.BeginAnswer(answers)), len(answers))
 	}
 	p.Answer = &machine.Answer{Compared: true, Results: []machine.Result{{Value: answers}}}
 }
 
-// runOne runs a command, and keeps its changes. If it returns false, nothing is left of it.
+// runOne runs the current command and keeps its changes. If it returns false, the command has had no effect.
 func (f *Frames) runOne() bool {
-	space, p := f.Env.Space, &f.one
+	space := f.Env.Space
+	p := &f.current
 	if f.changes > changesFull || space.Memory() > memoryFull || f.large != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
-	counts := f.x.Run(p, f.Env) && !p.Refused() && space.Published() == 0
+	valid := f.x.Run(p, f.Env) && !p.Refused() && space.Published() == 0
 	if f.hasReadTooMuch() {
 		f.noteLarge()
 	}
-	if !counts || p.size() > changesFull || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
+	if !valid || p.size() > changesFull || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
 		space.Undo()
 		return false
 	}
@@ -136,7 +144,7 @@ func (b *Batch) runFrames(x *Interpreter, keys Keys, now int64) (r Result) {
 	b.Frames.Env.Space.Expect(len(b.Programs[0].Parts))
 	for i, p := range b.Programs {
 		if b.Frames.changes > changesFull/2 {
-			r.leave(b.Programs[i:])
+			r.postpone(b.Programs[i:])
 			break
 		}
 		if p.Begin() {
@@ -146,7 +154,8 @@ func (b *Batch) runFrames(x *Interpreter, keys Keys, now int64) (r Result) {
 	}
 	r.Entry = b.entry(b.Frames.Env.Space, r.Done, keys)
 	r.Entry.OfFrames = true
-	for i, p := range r.Done { // each has a number
+	// Every frame of writes has a sequence number, so r.Entry.Programs is parallel to r.Done.
+	for i, p := range r.Done {
 		shards := make([]shardmap.ShardID, len(p.Parts))
 		for j := range p.Parts {
 			shards[j] = shardmap.ShardID(p.Parts[j].Shard)

@@ -10,16 +10,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// Scripts may ask which keys there are: KEYS, SCAN. The leader then lists the keys of all shards, and runs
-// the script again. Shards are listed at different times, but all of them after the script was sent.
+// If a script calls KEYS or SCAN, the leader lists the keys of all shards, and runs the script again. Shards are listed
+// at different times, but all of them after the script was sent.
 
 const (
-	listedKeysMax = limits.RequestOpsMax / 2 // keys in a listing; a script that deletes them compares and changes each
-	ListingsMax   = 16                       // listings of one program
-	listedAtOnce  = 64                       // shards
+	// listedKeysMax limits the keys in a listing. A script that deletes them needs a compare and an operation for each.
+	listedKeysMax = limits.RequestOpsMax / 2
+	// ListingsMax limits the listings of one program.
+	ListingsMax = 16
+	// listedAtOnce is the number of shards that are scanned concurrently.
+	listedAtOnce = 64
 )
 
-// Send has the node's client carry out a request, on whatever node.
+// Send sends a request through the node's client, which routes it to the right node.
 type Send = func(*flotillav1.Request, func(*flotillav1.Response, error))
 
 // listing collects the names of all keys with a prefix.
@@ -27,26 +30,29 @@ type listing struct {
 	send   Send
 	shards int
 	prefix []byte
-	asked  atomic.Int64 // how many shards have not answered
-	done   func(names [][]byte, why *flotillav1.Response)
+	// inFlight counts the scans that have not finished.
+	inFlight atomic.Int64
+	done     func(names [][]byte, why *flotillav1.Response)
 
-	mu     sync.Mutex // guards what follows
-	next   int        // the first shard that was not asked
+	// mu guards the fields below.
+	mu sync.Mutex
+	// next is the next shard to scan.
+	next   int
 	names  [][]byte
 	failed *flotillav1.Response
 }
 
-// List asks all shards for their keys with a prefix. It calls done once, with the reason if that fails.
+// List scans all shards for the keys with a prefix. It calls done exactly once. why is nil on success.
 func List(send Send, shards int, prefix []byte, done func(names [][]byte, why *flotillav1.Response)) {
 	first := min(shards, listedAtOnce)
 	l := &listing{send: send, shards: shards, prefix: prefix, next: first, done: done}
-	l.asked.Store(int64(first))
+	l.inFlight.Store(int64(first))
 	for shard := range first {
 		l.ask(shard, nil)
 	}
 }
 
-// ask asks a shard for a page, and then goes on with the next page or shard.
+// ask scans one page of a shard, and then continues with the next page or shard.
 func (l *listing) ask(shard int, start []byte) {
 	scan := &flotillav1.Scan{Start: start, Prefix: l.prefix, KeysOnly: true}
 	q := &flotillav1.Request{Shard: uint64(shard), TimeoutMs: AcrossTimeoutMs, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
@@ -55,7 +61,7 @@ func (l *listing) ask(shard int, start []byte) {
 		switch {
 		case more:
 			l.ask(next, start)
-		case l.asked.Add(-1) == 0:
+		case l.inFlight.Add(-1) == 0:
 			l.done(l.names, l.failed)
 		}
 	})

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Once makes a command take effect at most once, whoever sends it; see flotillav1.Once. Its receipt is one of the changes of the
-// program. So both take effect together, and whatever keeps or moves keys does the same with receipts.
+// Once makes a command take effect at most once, even if different clients send it; see flotillav1.Once. The reply is
+// stored in a receipt, which is written like a key as part of the program's changes. So the receipt is atomic with the
+// command, and is replicated, moved and backed up like any key.
 type Once struct {
 	Key, ID, Digest []byte
 	KeepMs          int64
@@ -32,7 +33,8 @@ func (x *Interpreter) commandOrOnce(env *Env, c *Command) (r reply.Reply, undo b
 	if env.Level < protocol.Level3 {
 		return reply.Error(errOnceLevel), false
 	}
-	receipt, digest := env.Space.Receipt(c.Once.Key, c.Once.ID), digestOf(c)
+	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
+	digest := digestOf(c)
 	if body := receipt.Body(); body != nil {
 		encoded, same := bytes.CutPrefix(body, digest)
 		kept, err := reply.Decode(encoded)

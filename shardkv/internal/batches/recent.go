@@ -7,37 +7,43 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// Recent remembers keys of other groups as the batches of this node have left them, so that the next batch can begin
-// without reading them. It may be out of date, if others write the same keys.
+// Recent caches the keys of other groups that this node's batches have read or written, so that the next batch can
+// start without fetching them. Entries become stale if other clients write the same keys.
 type Recent struct {
 	// BytesMax limits the size of all keys. It must be set before the first use.
 	BytesMax int
 
-	mu    sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu    sync.Mutex
 	young map[string]recentKey
-	old   map[string]recentKey // is dropped when young is full
-	bytes int                  // of young
+	// old is the previous generation of entries. When young is full, it replaces old.
+	old map[string]recentKey
+	// bytes is the size of young.
+	bytes int
 }
 
 type recentKey struct {
 	keyspace.Stored
-	stale   bool  // a batch that has used it has failed
-	foreign int64 // unix ms: until then others are expected to write it
+	// stale is true if a batch that used the entry has failed.
+	stale bool
+	// contendedUntil is the time in Unix milliseconds until which the key is not cached, because other clients write
+	// it.
+	contendedUntil int64
 }
 
-// ForeignMs is how long a key is not remembered after another client has written it.
+// ForeignMs is how long a key is not cached after another client has written it.
 const ForeignMs = 1_000
 
 // versionUnknown is the version of a key that a batch has written in another group.
 const versionUnknown = ^uint64(0)
 
-// Get returns a key as it is at a time, if that is known.
+// Get returns the cached state of a key. A key that has expired by now is returned as missing.
 func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k, known := x.find(name)
 	switch {
-	case !known || k.stale || k.foreign != 0:
+	case !known || k.stale || k.contendedUntil != 0:
 		return keyspace.Stored{}, false
 	case k.Expires != 0 && k.Expires <= now:
 		return keyspace.Stored{}, true
@@ -45,20 +51,21 @@ func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool
 	return k.Stored, true
 }
 
-// put remembers a key that a batch has read or written. If the batch had to read it again because it was stale, and another
-// client has written it, the key is not remembered for a while.
+// put caches a key that a batch has read or written. If a stale entry turns out to have been changed by another client,
+// the key is not cached for ForeignMs.
 func (x *Recent) put(name string, stored keyspace.Stored, now int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k, _ := x.find(name)
 	switch {
-	case now < k.foreign:
+	case now < k.contendedUntil:
 		return
 	case k.stale && !sameContent(k.Stored, stored):
-		x.add(name, recentKey{foreign: now + ForeignMs})
+		x.add(name, recentKey{contendedUntil: now + ForeignMs})
 		return
 	}
-	stored.Body = bytes.Clone(stored.Body) // it may share memory with a message
+	// The body may share memory with a network message.
+	stored.Body = bytes.Clone(stored.Body)
 	x.add(name, recentKey{Stored: stored})
 }
 
@@ -76,20 +83,24 @@ func (x *Recent) invalidate(name string) {
 	}
 }
 
-// Note notes what a batch has left in other groups. If it was not committed, others have written some of its keys.
+// Note updates the cache after a batch has ended. If the batch was not committed, all keys that it fetched are
+// invalidated. elsewhere reports whether a key belongs to another group.
 func (x *Recent) Note(b *Batch, committed bool, elsewhere func(key []byte) bool, now int64) {
 	for key, stored := range b.Fetched {
 		switch {
 		case !committed:
 			x.invalidate(key)
-		case stored.Version != versionUnknown && elsewhere([]byte(key)): // the others come from there
+		// Keys with versionUnknown came from this cache, and need not be added again.
+		case stored.Version != versionUnknown && elsewhere([]byte(key)):
 			if stored.Version != 0 {
-				stored.Version = versionUnknown // versions come again if the group is recovered from an earlier state
+				// Compare cached keys by content, because a group that is recovered from an earlier state reuses
+				// versions.
+				stored.Version = versionUnknown
 			}
 			x.put(key, stored, now)
 		}
 	}
-	for _, c := range b.left {
+	for _, c := range b.changes {
 		if !committed || !elsewhere(c.Key) {
 			continue
 		}
@@ -101,7 +112,7 @@ func (x *Recent) Note(b *Batch, committed bool, elsewhere func(key []byte) bool,
 	}
 }
 
-// find returns what is known of a key, and keeps it young.
+// find looks up a key, and promotes it to the young generation.
 func (x *Recent) find(name string) (k recentKey, known bool) {
 	k, known = x.young[name]
 	if known {
@@ -120,10 +131,12 @@ func (x *Recent) add(name string, k recentKey) {
 	}
 	x.bytes += k.size(name)
 	if x.young == nil || x.bytes > x.BytesMax/2 {
-		x.old, x.young, x.bytes = x.young, make(map[string]recentKey), k.size(name)
+		x.old = x.young
+		x.young = make(map[string]recentKey)
+		x.bytes = k.size(name)
 	}
 	x.young[name] = k
 }
 
-// size is about the memory that a key takes.
+// size estimates the memory of an entry.
 func (k recentKey) size(name string) int { return 128 + len(name) + len(k.Body) }

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// commandAs runs a command with the rights that its user has now. It adds what is refused to refused.
+// commandAs runs a command with the current rights of its user. It appends any denied accesses to *refused.
 func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused) (r reply.Reply, undo bool) {
 	if c.User == "" {
 		return x.commandOrOnce(env, c)
@@ -22,7 +22,8 @@ func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused)
 		env.Space.Guard(nil)
 		*refused = append(*refused, rights.Refused...)
 	}()
-	if c.Once != nil || c.isScript() { // commands.Run checks all others
+	// commands.Run checks the rights for all other commands.
+	if c.Once != nil || c.isScript() {
 		if fault := rights.Begin(c.Database, c.Args); fault != "" {
 			return reply.Error(fault), false
 		}
@@ -31,7 +32,8 @@ func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused)
 	return x.commandOrOnce(env, c)
 }
 
-// digestOf is what a receipt keeps of its command. A reply may tell of keys that the command does not name, so it is only for the same user.
+// digestOf returns the digest that identifies a command in its ONCE receipt. It includes the user, because the stored
+// reply may reveal keys that another user must not read.
 func digestOf(c *Command) []byte {
 	if c.User == "" {
 		return c.Once.Digest
