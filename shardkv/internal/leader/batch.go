@@ -12,41 +12,53 @@ import (
 
 // Programs run in batches. A batch is one log command.
 //
-// Programs that name the same keys run in one batch, one after another, in the order of arrival. Later ones wait until
-// the batch is committed, and then run together. So a key that all programs use costs one log write for all that wait,
-// and programs on other keys do not wait for it.
+// Programs that declare the same keys run in one batch, one after another, in the order of arrival. Later ones wait
+// until the batch is committed, and then run together. So all programs that wait for a hot key share one log write, and
+// programs on other keys are not delayed.
 //
-// A batch holds its keys in a lock table that has no other holders. A program may use keys that it does not name. If
-// another batch holds one of them, the program waits for that batch and runs again. No program waits while its own
-// batch runs, so there is no deadlock.
+// Batches lock their keys in a separate lock table. A program may use keys that it has not declared. If another batch
+// holds such a key, the program waits for that batch and runs again. No program waits while its own batch runs, so
+// there is no deadlock.
 
 // Limits of a batch.
 const (
-	programsAtOnce     = limits.EntryProgramsMax
-	programBytesAtOnce = 1 << 20 // a single program may have more
+	programsAtOnce = limits.EntryProgramsMax
+	// programBytesAtOnce may be exceeded by a batch with a single program.
+	programBytesAtOnce = 1 << 20
 )
 
-// programs are those of a group that run or wait for their turn.
+// programs tracks the running and queued programs of a group.
 type programs struct {
-	keys    table
-	homes   shardmap.Homes // of programs that other groups run on keys of this one
-	lengthy int            // how many batches are
+	keys table
+	// homes remembers which other groups have recently run programs on this group's keys.
+	homes shardmap.Homes
+	// lengthy is the number of batches in flight that have Batch.lengthy set.
+	lengthy int
 	// lengthyMayWait is true from when a lengthy program enters a queue until all queues are empty.
 	lengthyMayWait bool
 }
 
-// Batch is a set of programs that take effect together. While it runs, its lists belong to the caller.
+// Batch is a set of programs that take effect together. While it runs, the caller owns its slices.
 type Batch struct {
-	Caller   any        // for the caller
-	Programs []*Program // in their order
-	Done     []*Program // they take effect with the entry, or were refused; set by the caller
-	Again    []*Program // they run again in a later batch
+	// Caller is opaque data for the caller.
+	Caller any
+	// Programs lists the programs in the order in which they run.
+	Programs []*Program
+	// Done lists the programs that were refused, or that take effect with the batch's entry. The caller sets it.
+	Done []*Program
+	// Again lists the programs that must run again in a later batch.
+	Again []*Program
 
-	holder    holder
-	lengthy   bool                  // one of its programs is, or uses other groups
-	entry     *machine.ProgramBatch // after Ran
-	ifFull    []byte                // its command, if that may be proposed again for lack of disk space
-	inquiries int                   // under way
+	holder holder
+	// lengthy is true if one of the programs is slow or uses keys of other groups.
+	lengthy bool
+	// entry is the result of running the batch. It is set by the input Ran.
+	entry *machine.ProgramBatch
+	// urgentRetry is the command to propose again as urgent if it is refused for lack of disk space. It is nil if that
+	// is not allowed.
+	urgentRetry []byte
+	// checksInFlight counts the batch's unfinished duplicateChecks.
+	checksInFlight int
 }
 
 func newBatch() *Batch {
@@ -55,7 +67,7 @@ func newBatch() *Batch {
 	return b
 }
 
-// add makes a program part of a batch that has not begun. The first one starts it.
+// add adds a program to a batch that has not begun. Adding the first program schedules the batch to run.
 func (g *Group) add(b *Batch, r *Request) {
 	r.state = running
 	p := r.Program
@@ -64,7 +76,8 @@ func (g *Group) add(b *Batch, r *Request) {
 		b.lengthy = true
 		g.programs.lengthy++
 	}
-	if b.Programs = append(b.Programs, p); len(b.Programs) == 1 {
+	b.Programs = append(b.Programs, p)
+	if len(b.Programs) == 1 {
 		g.out.Runs = append(g.out.Runs, b)
 	}
 }
@@ -72,10 +85,11 @@ func (g *Group) add(b *Batch, r *Request) {
 // ofFrames keeps frames and other programs in different batches, because they take effect in different ways.
 const ofFrames locks.Class = 1
 
-// queue lets a program lock the keys that it names, for a batch of its own or for one that can take it. A program that
-// runs again keeps its position, and is not refused for lack of room.
+// queue requests the locks on a program's declared keys. The program gets a new batch, or joins one that has room. If
+// again is true, the program is a retry: it keeps its position in the queue, and is accepted even if the queue is full.
 func (g *Group) queue(r *Request, again bool) {
-	p, b := r.Program, newBatch()
+	p := r.Program
+	b := newBatch()
 	if p.waiter == nil {
 		p.waiter = newWaiter(r, locks.Lock)
 	}
@@ -86,13 +100,17 @@ func (g *Group) queue(r *Request, again bool) {
 		g.skipParts(p)
 	}
 	w := p.waiter
-	w.Locks, w.Alone, w.Keys = &b.holder, p.Alone, locks.Once(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
+	w.Locks = &b.holder
+	w.Alone = p.Alone
+	w.Keys = locks.Once(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
 	if p.IsFrame() {
-		w.Class, b.holder.Class = ofFrames, ofFrames
+		w.Class = ofFrames
+		b.holder.Class = ofFrames
 	}
 	if !p.Alone {
-		b.holder.Vacancies, b.holder.VacantBytes = programsAtOnce-1, programBytesAtOnce-r.Bytes
+		b.holder.Vacancies = programsAtOnce - 1
+		b.holder.VacantBytes = programBytesAtOnce - r.Bytes
 	}
 	switch outcome, _ := g.programs.keys.Enter(&w.queued, again || hasRoom(&g.programs.keys, w)); outcome {
 	case locks.Admitted:
@@ -120,8 +138,8 @@ func (g *Group) startBatches(admitted []*queued) {
 	}
 }
 
-// Extend gives a running batch another key. It returns false if another batch has it. A batch that has the key of a
-// collection may also use its pages.
+// Extend locks another key for a running batch. It returns false if another batch holds the key. Pages need no lock,
+// because the lock on their collection's key covers them.
 func (g *Group) Extend(b *Batch, key []byte) bool {
 	return keyname.IsPage(key) || g.programs.keys.Extend(&b.holder, locks.Key{Name: string(key)})
 }
@@ -137,10 +155,14 @@ type Interruption byte
 
 // The interruptions.
 const (
-	NextBatch       Interruption = iota // it has to run again
-	UsesOtherGroups                     // the same, if this group can be the home of its transaction
-	ShardAway                           // the group does not seem to serve its shard
-	Suspended                           // the caller gets something for it, and then steps Resumed or Ended
+	// NextBatch means that the program must run again.
+	NextBatch Interruption = iota
+	// UsesOtherGroups means that the program must run again as a transaction, provided that this group can be its home.
+	UsesOtherGroups
+	// ShardAway means that the group does not seem to serve the program's shard.
+	ShardAway
+	// Suspended means that the caller is fetching something that the program needs. Resumed or Ended follows.
+	Suspended
 )
 
 func (g *Group) interrupted(b *Batch, all []Unfinished) {
@@ -157,7 +179,7 @@ func (g *Group) interrupted(b *Batch, all []Unfinished) {
 	}
 }
 
-// ran commits a batch that has run, or ends it.
+// ran proposes the entry of a batch that has run, or ends the batch if there is nothing to propose.
 func (g *Group) ran(in Ran) {
 	b := in.Batch
 	b.entry = in.Entry
@@ -166,16 +188,17 @@ func (g *Group) ran(in Ran) {
 	}
 	switch {
 	case in.Permanent && len(b.Done) > 1:
-		g.repeatApart(b)
+		g.retrySeparately(b)
 	case in.Err != nil || len(b.Done) == 0:
 		g.failBatch(b, in.Err)
 	case in.Conflict:
-		g.conflictElsewhere(b)
-	case in.Command != nil && g.closed != nil: // the node may have another replica by now, which has read nothing
+		g.onRemoteConflict(b)
+	case in.Command != nil && g.closed != nil:
+		// Do not propose. The node may have a new replica by now, and the batch has read from the old one.
 		g.failBatch(b, g.closed)
 	case in.Command != nil:
 		if in.Urgent {
-			b.ifFull = in.Command
+			b.urgentRetry = in.Command
 		}
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: in.Command, Subject: b})
 	default:
@@ -183,46 +206,50 @@ func (g *Group) ran(in Ran) {
 	}
 }
 
-// applied takes the result of the batch's entry.
+// applied handles the result of the batch's entry.
 func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	if err != nil {
 		g.failBatch(b, err)
 		return
 	}
-	refused, first := a.Refused != machine.CodeOK || a.Replayed, b.Done[0].Request
+	refused := a.Refused != machine.CodeOK || a.Replayed
+	first := b.Done[0].Request
 	conflict := !refused && !a.Compared
 	switch several := len(b.Done) > 1; {
 	case a.Locked:
-		keys := new(waiter).needs(b.entry.Parts).Keys
+		keys := new(waiter).addKeys(b.entry.Parts).Keys
 		for _, p := range b.Done {
 			p.Request.waiter = newWaiter(p.Request, locks.Read)
 			p.Request.waiter.Keys = keys
 			g.onHeld(p.Request, nil)
 		}
 		g.endBatch(b)
-	case a.NoSpace && b.ifFull != nil:
-		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.ifFull, Urgent: true, Subject: b})
-		b.ifFull = nil
-	case a.Split || refused && several: // what is said of one does not hold for the others
-		g.repeatApart(b)
-	case a.Refused == machine.CodeMoved && a.Shard != first.Shard: // a key has gone to another group
-		g.repeat(b)
+	case a.NoSpace && b.urgentRetry != nil:
+		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
+		b.urgentRetry = nil
+	case a.Split || refused && several:
+		// The refusal may concern only one of the programs.
+		g.retrySeparately(b)
+	case a.Refused == machine.CodeMoved && a.Shard != first.Shard:
+		// One of the keys has moved to another group.
+		g.retry(b)
 	case refused:
 		g.answer(Answer{Request: first, Result: a})
 		g.endBatch(b)
 	case conflict:
 		b.noteConflict()
-		g.repeat(b)
+		g.retry(b)
 	default:
-		for i := 0; b.entry.OfFrames && i < len(b.Done); i++ { // the state machine may have refused further commands
+		// Use the state machine's results for frames, because it may have refused more of their commands.
+		for i := 0; b.entry.OfFrames && i < len(b.Done); i++ {
 			b.Done[i].Answer.Results[0] = a.Results[i]
 		}
 		g.succeeded(b)
 	}
 }
 
-// noteConflict notes that others have written keys of a batch. From now on its programs name all of them, so that
-// writes of these keys can wait for them.
+// noteConflict records that a concurrent write has changed a key that the batch read. It adds the keys that were read
+// to each program's declared keys, so that a fence can protect them.
 func (b *Batch) noteConflict() {
 	for _, p := range b.Done {
 		p.Tries++
@@ -231,14 +258,17 @@ func (b *Batch) noteConflict() {
 	}
 }
 
-// conflictElsewhere follows a transaction of several groups that was refused. Another client has written one of its
-// keys, or one of its programs was answered before. Such a program gets its recorded answer, and the others run again.
-func (g *Group) conflictElsewhere(b *Batch) {
+// onRemoteConflict handles a batch whose transaction across groups was refused. Either another client has written one
+// of its keys, or one of its programs is a duplicate. Duplicates get their recorded answers, and the other programs run
+// again.
+func (g *Group) onRemoteConflict(b *Batch) {
 	b.noteConflict()
-	b.inquiries = len(b.Done)
+	b.checksInFlight = len(b.Done)
 	for _, p := range b.Done {
-		p.Alone = p.Alone || p.Tries > triesMax // if a client has repeated a program, both can never commit together
-		g.inquire(&inquiry{request: p.Request, batch: b})
+		// Isolate a program that keeps failing. The batch may contain both it and its retry, which can never commit
+		// together.
+		p.Alone = p.Alone || p.Tries > triesMax
+		g.checkDuplicate(&duplicateCheck{request: p.Request, batch: b})
 	}
 }
 
@@ -247,15 +277,17 @@ func (g *Group) succeeded(b *Batch) {
 	publishes := false
 	for _, p := range b.Done {
 		switch r := p.Request; {
-		case p.Refused(): // an earlier attempt may have taken effect
-			g.inquire(&inquiry{request: r, otherwise: Answer{Request: r, Result: p.Answer, Ran: true}})
+		case p.Refused():
+			// Before refusing the program, check whether an earlier attempt has taken effect.
+			g.checkDuplicate(&duplicateCheck{request: r, otherwise: Answer{Request: r, Result: p.Answer, Ran: true}})
 		case p.Publishes:
 			publishes = true
 		default:
 			g.answerRun(r)
 		}
 	}
-	if publishes { // it keeps its keys until Sent, so that messages about a key stay in order
+	if publishes {
+		// The batch keeps its locks until the input Sent, so that messages about a key stay in order.
 		g.out.Publish = append(g.out.Publish, b)
 		return
 	}
@@ -270,21 +302,22 @@ func (g *Group) failBatch(b *Batch, err error) {
 	g.endBatch(b)
 }
 
-// repeatApart is repeat with a batch of its own for each program that has run.
-func (g *Group) repeatApart(b *Batch) {
+// retrySeparately is like retry, but each program in b.Done runs in a batch of its own.
+func (g *Group) retrySeparately(b *Batch) {
 	for _, p := range b.Done {
 		p.Alone = true
 	}
-	g.repeat(b)
+	g.retry(b)
 }
 
-// repeat ends a batch that has had no effect. All its programs run again.
-func (g *Group) repeat(b *Batch) {
+// retry ends a batch that has had no effect. All its programs run again.
+func (g *Group) retry(b *Batch) {
 	b.Again = slices.Concat(b.Done, b.Again)
 	g.endBatch(b)
 }
 
-// endBatch releases the keys of a batch. Programs that run again get into the line first.
+// endBatch releases the keys of a batch. It first queues the programs that must run again, so that they keep their
+// turn.
 func (g *Group) endBatch(b *Batch) {
 	for _, p := range b.Again {
 		if g.closed != nil {

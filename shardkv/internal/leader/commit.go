@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// decoded returns command, or the request's own if that is nil.
+// decoded returns command if it is not nil. Otherwise it decodes r.Command.
 func (r *Request) decoded(command machine.Command) machine.Command {
 	if command != nil {
 		return command
@@ -16,7 +16,7 @@ func (r *Request) decoded(command machine.Command) machine.Command {
 	return command
 }
 
-// partsOf returns what a command does in each shard. one is memory for that.
+// partsOf returns the per-shard parts of a command. one is a buffer for the single part of a Write.
 func partsOf(command machine.Command, one *[1]machine.TxnPart) []machine.TxnPart {
 	switch c := command.(type) {
 	case *machine.Write:
@@ -37,7 +37,7 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 	}
 	var one [1]machine.TxnPart
 	if parts := partsOf(r.decoded(command), &one); g.now.Leads && g.isAnyHeld(parts) {
-		r.waiter = newWaiter(r, r.mode).needs(parts)
+		r.waiter = newWaiter(r, r.mode).addKeys(parts)
 		g.enter(r)
 		return
 	}
@@ -51,9 +51,9 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 
 // commit proposes the command of a request, unless it is a write to a shard that is handed off.
 //
-// Such a write would only be refused, so it is refused without the log. This is safe while HandOff is being decided,
-// and later if the shard cannot have come back. A node that has led the group since HandOff knows that. A new leader
-// may not have applied everything yet, and confirms its index first.
+// The state machine would refuse such a write anyway, so it is refused without a log entry. This is safe while HandOff
+// is in flight, and afterwards as long as the shard has not come back. A node that has been the leader since HandOff
+// would know if it had. A new leader may not have applied all entries yet, so it first waits for a read index.
 func (g *Group) commit(r *Request) {
 	x, exporting := g.replica.Moves().Exporting(r.Shard)
 	handedOff := exporting && x.Record.State == machine.ShardHandedOff
@@ -74,19 +74,19 @@ func (g *Group) propose(r *Request) {
 	g.out.Proposals = append(g.out.Proposals, Proposal{Command: r.Command, Subject: r})
 }
 
-// proposeOwn proposes a command that the group has made.
+// proposeOwn encodes and proposes a command that does not come directly from a request.
 func (g *Group) proposeOwn(command machine.Command, urgent bool, subject Subject) {
 	p := Proposal{Command: machine.EncodeCommand(command), Urgent: urgent, Subject: subject}
 	g.out.Proposals = append(g.out.Proposals, p)
 }
 
-// confirm makes sure that a request's shard is not served here, before the request is sent away.
+// confirm asks the caller for a read index, so that a request is not redirected because of a stale shard state.
 func (g *Group) confirm(r *Request, lease bool) {
 	r.state = waiting
 	g.out.Confirmations = append(g.out.Confirmations, Confirmation{Request: r, Lease: lease})
 }
 
-// confirmed sends a request away, unless its shard has come back.
+// confirmed redirects a request, unless its shard has come back.
 func (g *Group) confirmed(r *Request, err error) {
 	state, peer := g.replica.State(r.Shard)
 	x, _ := g.replica.Moves().Exporting(r.Shard)
@@ -105,11 +105,11 @@ func (g *Group) confirmed(r *Request, err error) {
 	}
 }
 
-// applied takes the result of the request's own command.
+// applied handles the result of the request's own command.
 func (r *Request) applied(g *Group, a *machine.Answer, err error) {
 	if err == nil && !r.IsSettledBy(a) {
 		if r.waiter == nil {
-			r.waiter = newWaiter(r, r.mode).needs(partsOf(r.decoded(nil), new([1]machine.TxnPart)))
+			r.waiter = newWaiter(r, r.mode).addKeys(partsOf(r.decoded(nil), new([1]machine.TxnPart)))
 		}
 		g.onHeld(r, nil)
 		return
@@ -122,14 +122,15 @@ func (r *Request) applied(g *Group, a *machine.Answer, err error) {
 	g.answer(Answer{Request: r, Result: a, Err: err})
 }
 
-// closure closes the number of a request that is to be refused. Its client will send the operations again under other
-// numbers, so no other attempt may take effect later.
-type closure struct {
+// numberClosing is a proposal that closes the sequence number of a request before the request is refused. The client
+// will resend the operations under new numbers, so no attempt with the old number may take effect later.
+type numberClosing struct {
 	request *Request
 	why     *Refusal
 }
 
-// closeAndRefuse refuses a request for good. If another attempt has taken effect, it answers as that one did.
+// closeAndRefuse refuses a request permanently. If another attempt has taken effect, the request gets that attempt's
+// answer.
 func (g *Group) closeAndRefuse(r *Request, why *Refusal) {
 	number := r.number()
 	if number.Seq == 0 {
@@ -137,10 +138,10 @@ func (g *Group) closeAndRefuse(r *Request, why *Refusal) {
 		return
 	}
 	r.state = closing
-	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &closure{r, why})
+	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, why})
 }
 
-// number is that of a program or of a write to several shards. A read has none.
+// number returns the sequence number of a program or of a write to several shards. It is zero for other requests.
 func (r *Request) number() machine.Session {
 	switch r.Kind {
 	case Run:
@@ -153,7 +154,7 @@ func (r *Request) number() machine.Session {
 	return machine.Session{}
 }
 
-func (c *closure) applied(g *Group, a *machine.Answer, err error) {
+func (c *numberClosing) applied(g *Group, a *machine.Answer, err error) {
 	r := c.request
 	switch {
 	case err != nil:
@@ -162,10 +163,13 @@ func (c *closure) applied(g *Group, a *machine.Answer, err error) {
 		c.why.Closed = true
 		g.fail(r, c.why)
 	case a.Outcome == machine.OutcomeExpired && c.why.Reason == Apart:
-		g.fail(r, c.why) // the client knows whether an earlier attempt may have had an effect
-	case a.Outcome == machine.OutcomeExpired: // asked again, the group says when the next session may begin
-		g.inquire(&inquiry{request: r, otherwise: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
-	default: // an earlier attempt has taken effect, or the group refuses
+		// The client knows whether it has sent an earlier attempt that may have taken effect.
+		g.fail(r, c.why)
+	case a.Outcome == machine.OutcomeExpired:
+		// The refusal of a duplicate check tells the client a birth time for its next session.
+		g.checkDuplicate(&duplicateCheck{request: r, otherwise: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
+	default:
+		// An earlier attempt has taken effect, or the state machine has refused the command.
 		if c.why.Reason == Apart {
 			a.Replayed = a.Outcome == machine.OutcomeApplied
 		}
@@ -174,14 +178,17 @@ func (c *closure) applied(g *Group, a *machine.Answer, err error) {
 	}
 }
 
-// inquiry asks whether the number of a program was answered before. If so, the program gets that answer.
-type inquiry struct {
-	request   *Request
-	otherwise Answer // if batch is nil
-	batch     *Batch // in which it otherwise runs again
+// duplicateCheck is a proposal that checks whether a program's sequence number already has a recorded answer. If it
+// does, the program gets that answer. The proposal has a compare that always fails, so it changes nothing.
+type duplicateCheck struct {
+	request *Request
+	// otherwise is the answer if the program is not a duplicate and batch is nil.
+	otherwise Answer
+	// batch, if not nil, is retried when all its checks have finished.
+	batch *Batch
 }
 
-func (g *Group) inquire(q *inquiry) {
+func (g *Group) checkDuplicate(q *duplicateCheck) {
 	r := q.request
 	if r.Program.Session.Seq == 0 || r.state == answered {
 		q.applied(g, new(machine.Answer), nil)
@@ -192,7 +199,7 @@ func (g *Group) inquire(q *inquiry) {
 	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{never}}, false, q)
 }
 
-func (q *inquiry) applied(g *Group, a *machine.Answer, err error) {
+func (q *duplicateCheck) applied(g *Group, a *machine.Answer, err error) {
 	if err != nil || a.Replayed || a.Refused != machine.CodeOK {
 		g.answer(Answer{Request: q.request, Result: a, Err: err})
 	}
@@ -200,7 +207,8 @@ func (q *inquiry) applied(g *Group, a *machine.Answer, err error) {
 		g.answer(q.otherwise)
 		return
 	}
-	if q.batch.inquiries--; q.batch.inquiries == 0 {
-		g.repeat(q.batch)
+	q.batch.checksInFlight--
+	if q.batch.checksInFlight == 0 {
+		g.retry(q.batch)
 	}
 }

@@ -11,68 +11,85 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// The leader of a transaction's home sends the decision to the participants, and repeats that until all have confirmed
-// it. Then the home forgets the decision. A client that wants the participants' results gets them from the answers to
-// the same messages. If it asks again after the home has forgotten, the participants still have their recorded answers.
+// The leader of a transaction's home group sends the decision to the participants, and resends it until all have
+// confirmed it. Then the home deletes the decision. The confirmations carry the participants' results, for clients that
+// want them. If a client retries after the decision was deleted, the participants return their recorded answers.
 
 // Limits of the messages to participants, and of forgetting decisions.
 const (
-	resendMin   = 20 * time.Millisecond
-	ResendMax   = 2 * time.Second
-	forgetMax   = 512 // decisions in one entry
+	resendMin = 20 * time.Millisecond
+	ResendMax = 2 * time.Second
+	// forgetMax limits the decisions in one Forget command.
+	forgetMax   = 512
 	forgetEvery = 100 * time.Millisecond
 )
 
-// Message is for the group that serves the shard of a transaction's number. Its answer comes back as Replied.
+// Message is a message to the group that serves Number.Shard. The caller returns the response as the input Replied.
 type Message struct {
-	Number  machine.TxnNumber
-	Verdict machine.Verdict // for a participant; VerdictNone asks a home for its verdict
+	Number machine.TxnNumber
+	// Verdict is the decision for a participant. VerdictNone asks a home group for its decision instead.
+	Verdict machine.Verdict
 	Moment  int64
 
-	participant *participant // whom it tells
-	asker       *openTxn     // for whom it asks
+	// participant is the recipient if the message carries a decision.
+	participant *participant
+	// asker is the waiting transaction if the message asks for a decision.
+	asker *openTxn
 }
 
-// Reply is the answer to a Message.
+// Reply is the response to a Message.
 type Reply struct {
-	Verdict machine.Verdict // of a home
-	Results any             // of a participant; the group only passes them on
+	// Verdict is set in a reply from a home group.
+	Verdict machine.Verdict
+	// Results is set in a reply from a participant. It is opaque to this package.
+	Results any
 	Moment  int64
 }
 
-// decisions are those of a group that participants have to confirm.
+// decisions tracks the group's decisions until all participants have confirmed them.
 type decisions struct {
-	byHome    map[machine.TxnNumber]*decision
-	order     []*decision // the same, the oldest first
-	fresh     []*decision // this leader has not sent them to the participants
-	silent    silentShards
-	confirmed []machine.TxnNumber // by all participants, so they can be forgotten
-	moment    int64               // of the groups when they confirmed
-	forgetAt  time.Time           // no Forget before
+	byHome map[machine.TxnNumber]*decision
+	// order lists the decisions in byHome, oldest first.
+	order []*decision
+	// unsent lists the decisions that this leader has not sent yet.
+	unsent []*decision
+	silent silentShards
+	// confirmed lists the decisions that all participants have confirmed, and that can be deleted.
+	confirmed []machine.TxnNumber
+	// moment is the highest hybrid logical clock value in any confirmation.
+	moment int64
+	// forgetAt is when the next Forget is due, unless forgetMax decisions accumulate earlier.
+	forgetAt time.Time
 }
 
 // decision is a transaction that the group has decided.
 type decision struct {
 	*machine.Decision
-	since        time.Time // when this leader first sent it to the participants; zero if it has not
+	// since is when this leader first sent the decision, or zero if it has not.
+	since        time.Time
 	participants []participant
-	left         int        // participants that have not confirmed
-	recalled     bool       // the log has forgotten it: only results are wanted
-	collectors   []*Request // they wait for the results
+	// left is the number of participants that have not confirmed.
+	left int
+	// forgotten is true if the state machine no longer has the decision. It is kept here only to collect results.
+	forgotten bool
+	// collectors are the requests that wait for the participants' results.
+	collectors []*Request
 }
 
 // participant is a group that has to confirm a decision.
 type participant struct {
-	decision  *decision
-	index     int // among its participants
+	decision *decision
+	// index is the position in decision.participants.
+	index     int
 	confirmed bool
-	asked     bool // a message is under way
-	next      time.Time
-	failures  int
-	results   any
+	// inFlight is true while a message to the participant awaits its reply.
+	inFlight bool
+	next     time.Time
+	failures int
+	results  any
 }
 
-// note notes a decision.
+// note starts to track a decision, and schedules it to be sent.
 func (t *decisions) note(d *machine.Decision) *decision {
 	x := t.byHome[d.Home]
 	if x == nil {
@@ -83,35 +100,40 @@ func (t *decisions) note(d *machine.Decision) *decision {
 		t.byHome[d.Home] = x
 		t.order = append(t.order, x)
 	}
-	x.Decision, x.recalled = d, false
+	x.Decision = d
+	x.forgotten = false
 	t.resend(x)
 	return x
 }
 
 // resend sends a decision to all its participants, whether they have confirmed it or not.
 func (t *decisions) resend(x *decision) {
-	x.participants, x.left, x.since = make([]participant, len(x.Participants)), len(x.Participants), time.Time{}
+	x.participants = make([]participant, len(x.Participants))
+	x.left = len(x.Participants)
+	x.since = time.Time{}
 	for i := range x.participants {
 		x.participants[i] = participant{decision: x, index: i}
 	}
-	t.fresh = append(t.fresh, x)
+	t.unsent = append(t.unsent, x)
 }
 
 // resendAll sends all decisions to their participants, because the leader is new.
 func (t *decisions) resendAll() {
-	t.fresh, t.confirmed, t.silent = nil, nil, nil
+	t.unsent = nil
+	t.confirmed = nil
+	t.silent = nil
 	for _, x := range t.order {
 		t.resend(x)
 	}
 }
 
-// forgotten drops a decision that the log has forgotten, or whose shard was handed off.
+// forgotten handles a decision that the state machine has deleted, or whose shard was handed off.
 func (t *decisions) forgotten(home machine.TxnNumber) {
 	x := t.byHome[home]
 	switch {
 	case x == nil:
 	case len(x.collectors) > 0:
-		x.recalled = true
+		x.forgotten = true
 	default:
 		t.drop(x)
 	}
@@ -119,25 +141,28 @@ func (t *decisions) forgotten(home machine.TxnNumber) {
 
 func (t *decisions) drop(x *decision) {
 	delete(t.byHome, x.Home)
-	t.order, t.fresh = locks.Remove(t.order, x), locks.Remove(t.fresh, x)
+	t.order = locks.Remove(t.order, x)
+	t.unsent = locks.Remove(t.unsent, x)
 }
 
-// sendDecisions sends the messages to participants that are due. Unless all is set, it looks only at fresh decisions.
+// sendDecisions sends the messages to participants that are due. Unless all is true, it considers only unsent
+// decisions.
 func (g *Group) sendDecisions(all bool) {
-	t, now := &g.decisions, g.now.Time
-	due := t.fresh
+	t := &g.decisions
+	now := g.now.Time
+	due := t.unsent
 	if all {
 		due = t.order
 	}
-	t.fresh = nil
+	t.unsent = nil
 	for _, x := range due {
 		if x.since.IsZero() {
 			x.since = now
 		}
 		for i, to := range x.Participants {
 			p := &x.participants[i]
-			if !p.confirmed && !p.asked && !now.Before(p.next) && t.silent.mayAsk(to.Shard) {
-				p.asked = true
+			if !p.confirmed && !p.inFlight && !now.Before(p.next) && t.silent.mayAsk(to.Shard) {
+				p.inFlight = true
 				g.send(Message{Number: to, Verdict: x.Verdict, participant: p})
 			}
 		}
@@ -145,7 +170,8 @@ func (g *Group) sendDecisions(all bool) {
 }
 
 func (g *Group) send(m Message) {
-	m.Moment = g.replica.Moment() // it is not before that of any decision that is Committed
+	// The replica's clock is at least as late as that of any committed decision.
+	m.Moment = g.replica.Moment()
 	g.out.Messages = append(g.out.Messages, m)
 }
 
@@ -158,26 +184,32 @@ func (g *Group) replied(m Message, r *Reply) {
 	}
 }
 
-// participantReplied takes a confirmation. r is nil if there was none.
+// participantReplied handles a participant's confirmation. r is nil if the message has failed.
 func (g *Group) participantReplied(p *participant, r *Reply) {
-	t, x := &g.decisions, p.decision
-	p.asked = false
+	t := &g.decisions
+	x := p.decision
+	p.inFlight = false
 	if r == nil {
 		p.next = g.now.Time.Add(backoff.Backoff{First: resendMin, Most: ResendMax}.Wait(p.failures))
 		p.failures++
 		return
 	}
-	if t.byHome[x.Home] != x || p != &x.participants[p.index] { // the message was sent again since
+	if t.byHome[x.Home] != x || p != &x.participants[p.index] {
+		// The reply is stale: the decision was dropped or resent in the meantime.
 		return
 	}
-	p.confirmed, p.results, t.moment = true, r.Results, max(t.moment, r.Moment)
-	if x.left--; x.left > 0 {
+	p.confirmed = true
+	p.results = r.Results
+	t.moment = max(t.moment, r.Moment)
+	x.left--
+	if x.left > 0 {
 		return
 	}
-	for len(x.collectors) > 0 { // the last one to leave drops a decision that is recalled
+	// Each answer removes its request from x.collectors. Removing the last one also drops a forgotten decision.
+	for len(x.collectors) > 0 {
 		g.answerWithResults(x.collectors[0], x)
 	}
-	if !x.recalled {
+	if !x.forgotten {
 		t.confirmed = append(t.confirmed, x.Home)
 	} else if t.byHome[x.Home] == x {
 		t.drop(x)
@@ -186,17 +218,20 @@ func (g *Group) participantReplied(p *participant, r *Reply) {
 
 // collect answers a Decide that has taken effect, when all participants have sent their results.
 func (g *Group) collect(r *Request) {
-	t, o := &g.decisions, r.Txn
+	t := &g.decisions
+	o := r.Txn
 	x := t.byHome[o.home]
 	if x == nil {
 		x = t.note(&machine.Decision{Home: o.home, Verdict: o.result.Verdict, Participants: o.participants})
-		x.recalled = true
+		x.forgotten = true
 	}
 	if x.left == 0 {
 		g.answerWithResults(r, x)
 		return
 	}
-	r.state, o.decision, x.collectors = collecting, x, append(x.collectors, r)
+	r.state = collecting
+	o.decision = x
+	x.collectors = append(x.collectors, r)
 	g.needsTicks(AtOnce)
 }
 
@@ -204,7 +239,7 @@ func (g *Group) collect(r *Request) {
 func (t *decisions) stopCollecting(r *Request) {
 	x := r.Txn.decision
 	x.collectors = locks.Remove(x.collectors, r)
-	if len(x.collectors) == 0 && x.recalled && t.byHome[x.Home] == x {
+	if len(x.collectors) == 0 && x.forgotten && t.byHome[x.Home] == x {
 		t.drop(x)
 	}
 }
@@ -241,10 +276,10 @@ func (x *decision) missing() shardmap.ShardID {
 	return 0
 }
 
-// forgetting is a Forget that is proposed.
-type forgetting []machine.TxnNumber
+// forgetProposal lists the decisions of a Forget command in flight.
+type forgetProposal []machine.TxnNumber
 
-// forgetConfirmed drops decisions that all participants have confirmed from the log's state, if that is due.
+// forgetConfirmed proposes a Forget for the decisions that all participants have confirmed, if one is due.
 func (g *Group) forgetConfirmed() {
 	t := &g.decisions
 	n := min(len(t.confirmed), forgetMax)
@@ -252,12 +287,13 @@ func (g *Group) forgetConfirmed() {
 		return
 	}
 	homes := t.confirmed[:n:n]
-	t.confirmed, t.forgetAt = t.confirmed[n:], g.now.Time.Add(forgetEvery)
-	g.proposeOwn(&machine.Forget{Homes: homes, Moment: t.moment}, true, forgetting(homes))
+	t.confirmed = t.confirmed[n:]
+	t.forgetAt = g.now.Time.Add(forgetEvery)
+	g.proposeOwn(&machine.Forget{Homes: homes, Moment: t.moment}, true, forgetProposal(homes))
 }
 
-func (homes forgetting) applied(g *Group, _ *machine.Answer, err error) {
-	if err == nil || !g.txns.led {
+func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {
+	if err == nil || !g.txns.wasLeader {
 		return
 	}
 	for _, home := range homes {
@@ -267,11 +303,11 @@ func (homes forgetting) applied(g *Group, _ *machine.Answer, err error) {
 	}
 }
 
-// silentShards are those whose groups did not answer. Each of them gets one message at a time, however many
-// transactions wait for it. The value is true while one is under way.
+// silentShards is the set of shards whose groups have failed to reply. Each of them gets only one message at a time,
+// however many transactions wait for it. A value is true while that message is in flight.
 type silentShards map[shardmap.ShardID]bool
 
-// mayAsk reports whether a message may be sent, and notes that it is.
+// mayAsk reports whether a message may be sent to a shard. If it returns true, the caller must send one.
 func (s silentShards) mayAsk(to shardmap.ShardID) bool {
 	asked, silent := s[to]
 	if silent {
@@ -280,7 +316,7 @@ func (s silentShards) mayAsk(to shardmap.ShardID) bool {
 	return !asked
 }
 
-// note notes whether there was an answer.
+// note records whether a shard's group has replied.
 func (s *silentShards) note(from shardmap.ShardID, answered bool) {
 	if answered {
 		delete(*s, from)

@@ -1,9 +1,9 @@
-// Package leader decides what becomes of each request in a group: whether it waits, when it enters the log, and what
-// follows the answer of the state machine.
+// Package leader schedules the requests of a group. It decides whether a request waits, when it is proposed, and how
+// the state machine's answer is handled.
 //
-// It is pure. A [Group] is a value that its caller steps: an [Input] goes in, and an [Output] says what to propose,
-// run, send and answer. It has no clock, no goroutines and no wire types, and knows no language of commands. Every
-// replica has one, because followers track the locks of transactions and hold reads back too.
+// The package is pure. The caller passes an [Input] to [Group.Step], and gets an [Output] that says what to propose,
+// run, send and answer. The package has no clock, no goroutines and no wire types, and does not interpret Redis
+// commands. Every replica has a Group, because followers also track the locks of transactions and delay reads.
 //
 // # The life of a request
 //
@@ -17,36 +17,37 @@
 //	whether they wait        [Request.IfHeld]; Group.onHeld carries it out
 //	how the entry is made    it comes with the request, or a batch of programs makes it when it runs; see batch.go
 //
-// A read has no entry. The caller answers it from the store, and comes back only if it finds a locked key; see
-// reads.go. A frame is one request. Its commands that would have to wait are skipped; see frames.go.
+// A read has no log entry. The caller serves it from the store, and returns it to the group only if it finds a locked
+// key; see reads.go. A frame counts as one request. Its commands are skipped if they would have to wait; see frames.go.
 //
-// A group may be bypassed. If no shard moves and [Group.Busy] is false, the caller can propose a write without a step.
-// It steps [Applied] only if [Request.IsSettledBy] says so. That is safe because the tables here only order requests.
-// The state machine decides whether a key is locked, when it applies an entry.
+// There is a fast path for writes. If no shard moves and [Group.Busy] is false, the caller can propose a write without
+// calling Step. It must then pass in [Applied] only if [Request.IsSettledBy] returns false. This is safe because the
+// lock tables here only order requests. The state machine enforces the locks when it applies an entry.
 //
 // # Answers
 //
-// A request is in [Output.Answers] at most once. If its time is up while it waits, it is refused as [Busy]: it has had
-// no effect, and never will have. Once an entry may carry it, the answer is [Unknown].
+// A request appears in [Output.Answers] at most once. If it times out while it waits, it is refused as [Busy], and is
+// guaranteed to have no effect. If it times out after it may have been proposed, the answer is [Unknown].
 //
 // # If a batch fails
 //
-// It has had no effect, unless the outcome is not known.
+// A failed batch has had no effect, unless the outcome of its proposal is unknown. The next step depends on the cause:
 //
 //	a key has changed since it was read   its programs run again. After two failures, writes of their keys wait
-//	a key is locked                       as for any request
+//	a key is locked                       its programs are handled like any request that finds a lock
 //	a program was answered before,        each program runs again in a batch of its own
 //	or is refused
 //	a key has moved to another group      its programs run again
 //	the proposal has failed               its programs are answered with that error
 //
-// A batch of frames does not fail for a key. The state machine refuses the commands of that key's shard.
+// A changed or locked key does not fail a batch of frames. The state machine refuses only the commands on that key's
+// shard.
 //
 // # Transactions on several shards
 //
 //	txn.go        the steps that clients send, and the transactions that hold keys
 //	decisions.go  the home repeats its decision until all participants have confirmed it
-//	doubts.go     a participant asks the home if the client is silent
+//	in_doubt.go   a participant asks the home if the client is silent
 //
 // A request that waits for a locked key is proposed right behind the entry that releases it.
 package leader

@@ -10,14 +10,15 @@ import (
 )
 
 // A frame is one request with the commands of many callers. Its policy is Skip: a command that would have to wait is
-// refused, and the others go on. The state machine refuses those that meet a lock or a shard that has moved. The group
-// skips those that only it knows to be held up.
+// refused, and the others proceed. The state machine refuses commands on locked keys and on shards that have moved.
+// This file skips commands for reasons that only the leader knows, such as a pending lock or a throttled shard.
 
-// Part is a command of a frame of programs.
+// Part is one command in a frame of programs.
 type Part struct {
 	frame.Head
-	Keys    [][]byte
-	Skipped bool // it must not run
+	Keys [][]byte
+	// Skipped is true if the command must not run.
+	Skipped bool
 }
 
 // IsFrame reports whether a program is a frame.
@@ -30,7 +31,8 @@ func (g *Group) skipWrites(r *Request) {
 	}
 	isHeld := func(h *holder) bool { return !h.IsReleasing() }
 	var ops []machine.Op
-	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) { // in the memory of r.Command
+	// The decoded commands alias r.Command, so c.Skip modifies the command that will be proposed.
+	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) {
 		shard := shardmap.ShardID(c.Shard)
 		waits := g.isSlowed(shard)
 		ops, _ = machine.AppendOps(ops[:0], c)
@@ -45,12 +47,13 @@ func (g *Group) skipWrites(r *Request) {
 
 func (p *Program) isLengthy() bool { return p.Lengthy || p.Crosses }
 
-// skipParts skips the commands in a frame of programs whose keys a lengthy program has or waits for, or whose shard is
-// slowed down. The frame waits for other batches, because it would otherwise never get a key that all clients use.
+// skipParts skips a command in a frame of programs if its shard is throttled, or if a slow program holds or waits for
+// one of its keys. The frame does wait for ordinary batches, because it would otherwise never get a hot key.
 func (g *Group) skipParts(p *Program) {
 	isLengthy := func(key []byte) bool {
 		k := locks.Key{Name: string(key)}
-		holders, waiters := g.programs.keys.HoldersOf(k), g.programs.keys.WaitersOf(k)
+		holders := g.programs.keys.HoldersOf(k)
+		waiters := g.programs.keys.WaitersOf(k)
 		return len(holders) > 0 && holders[0].Owner.batch.lengthy ||
 			slices.ContainsFunc(waiters, func(w *queued) bool { return w.Owner.request.Program.isLengthy() })
 	}

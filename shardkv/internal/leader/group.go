@@ -10,37 +10,42 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Replica tells a group what its replica has committed, and what its node knows of the cluster. A step reads these when
-// it needs them, so it never sees an earlier state than the step before. No method waits.
+// Replica gives a Group access to the replica's committed state and to the node's shard map. Each step reads them on
+// demand, so it never sees an older state than the previous step. No method may block.
 type Replica interface {
 	Moves() *machine.Moves
 	Moment() int64
-	// State is the state of a shard here, and the group that it comes from or goes to.
+	// State returns the local state of a shard, and the other group of its last move.
 	State(shardmap.ShardID) (state machine.ShardState, peer raft.GroupID)
 	// IsLeaving reports whether the hand-off of a shard is proposed.
 	IsLeaving(shardmap.ShardID) bool
-	// Owner is the group of a shard by the node's map, 0 if not known.
+	// Owner returns the group that serves a shard according to the node's shard map, or 0 if unknown.
 	Owner(shardmap.ShardID) raft.GroupID
 	ShardOf(key []byte) shardmap.ShardID
 }
 
-// Group has the requests of one group that wait or are under way. It is not safe for concurrent use.
+// Group tracks the waiting and in-flight requests of one group. It is not safe for concurrent use.
 type Group struct {
 	id      raft.GroupID
 	replica Replica
 
-	keys      table      // held by transactions, fences, and shards that move
-	ready     []*Request // they have left it, and go on with this step or the next
-	postponed []*Request // reads that proceed with the next tick
-	closed    error      // the answer to requests that would wait; see Closed
+	// keys is the lock table for transactions, fences and moving shards.
+	keys table
+	// ready lists the requests that the lock table has admitted. They continue in this step or the next.
+	ready []*Request
+	// postponed lists the reads to retry at the next tick.
+	postponed []*Request
+	// closed is set by the input Closed. Requests that would have to wait then fail with this error.
+	closed error
 
 	txns      transactions
 	decisions decisions
 	programs  programs
 	moves     moves
 
-	now Now     // of the step under way
-	out *Output // likewise
+	// now and out are the arguments of the current call of Step.
+	now Now
+	out *Output
 }
 
 // New makes a group without requests.
@@ -51,27 +56,28 @@ func New(id raft.GroupID, replica Replica) *Group {
 	return g
 }
 
-// Closed says that the replica is removed, or its server stops. Requests that wait are answered with Err, and so are
-// later ones that would.
+// Closed reports that the replica was removed, or that its server is stopping. Waiting requests fail with Err, and so
+// do later requests that would have to wait.
 type Closed struct {
 	input
 	Err error
 }
 
-// Step takes an input, and appends to out what follows from it.
+// Step processes an input, and appends the resulting actions to out.
 func (g *Group) Step(now Now, in Input, out *Output) {
-	g.now, g.out = now, out
+	g.now = now
+	g.out = out
 	if c, is := in.(Committed); is {
 		g.committed(c.Changes)
 	} else {
 		g.continueReady()
-		g.take(in)
+		g.dispatch(in)
 		g.continueReady()
 	}
 	g.out = nil
 }
 
-func (g *Group) take(in Input) {
+func (g *Group) dispatch(in Input) {
 	switch in := in.(type) {
 	case Arrived:
 		g.arrived(in)
@@ -113,7 +119,8 @@ func (g *Group) take(in Input) {
 }
 
 func (g *Group) arrived(in Arrived) {
-	if in.Request.state == answered { // its time was up before it got here
+	if in.Request.state == answered {
+		// The request timed out before it reached the group.
 		return
 	}
 	if !g.waitsForShard(in.Request, in.Command, in.Others) {
@@ -121,7 +128,7 @@ func (g *Group) arrived(in Arrived) {
 	}
 }
 
-// begin carries out a request whose shard need not be waited for. command may be nil if it is not decoded.
+// begin starts a request that does not have to wait for a shard move. command is the decoded r.Command, or nil.
 func (g *Group) begin(r *Request, command machine.Command) {
 	switch r.Kind {
 	case Read:
@@ -143,7 +150,7 @@ func (g *Group) proceed(r *Request) {
 	g.out.Proceed = append(g.out.Proceed, r)
 }
 
-// answer answers a request, unless it is answered.
+// answer completes a request. It does nothing if the request is already answered.
 func (g *Group) answer(a Answer) {
 	if a.Request.state != answered {
 		g.out.Answers = append(g.out.Answers, a)
@@ -153,7 +160,8 @@ func (g *Group) answer(a Answer) {
 
 func (g *Group) fail(r *Request, err error) { g.answer(Answer{Request: r, Err: err}) }
 
-// end takes a request that is answered out of all tables. Keys that its entry or its batch holds stay held.
+// end marks a request as answered, and removes it from all queues. Locks held by its entry or its batch are not
+// released.
 func (g *Group) end(r *Request) {
 	was := r.state
 	r.state = answered
@@ -169,9 +177,10 @@ func (g *Group) end(r *Request) {
 	}
 }
 
-// expired answers a request whose time is up.
+// expired answers a request that has timed out.
 func (g *Group) expired(in Expired) {
-	r, text := in.Request, "no answer in time"
+	r := in.Request
+	text := "no answer in time"
 	if !in.HasQuorum {
 		text = fmt.Sprintf(NoQuorumText, g.id)
 	}
@@ -196,7 +205,8 @@ func (g *Group) expired(in Expired) {
 // close answers all requests that wait.
 func (g *Group) close(why error) {
 	g.closed = why
-	g.ready, g.postponed = append(g.ready, g.postponed...), nil
+	g.ready = append(g.ready, g.postponed...)
+	g.postponed = nil
 	g.refuseAll(append(g.keys.Waiters(), g.programs.keys.Waiters()...), why)
 	for _, r := range g.decisions.collectors() {
 		g.fail(r, resultsMissing("this node"))
@@ -205,7 +215,7 @@ func (g *Group) close(why error) {
 
 func (g *Group) needsTicks(u Urgency) { g.out.Ticks = max(g.out.Ticks, u) }
 
-// nameOfOwner names the group of a shard.
+// nameOfOwner describes the group that serves a shard, for error messages.
 func (g *Group) nameOfOwner(shard shardmap.ShardID) string {
 	if id := g.replica.Owner(shard); id != 0 {
 		return fmt.Sprintf("group %d", id)

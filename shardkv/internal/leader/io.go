@@ -8,41 +8,45 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Now is when a step happens.
+// Now is the time and the Raft status at which a step runs.
 type Now struct {
-	Time  time.Time
-	Term  raft.Term
-	Leads bool // this replica leads the group, as far as it knows
+	Time time.Time
+	Term raft.Term
+	// Leads is true if this replica believes that it is the leader.
+	Leads bool
 }
 
-// Input is what has happened: a value of one of the types below.
+// Input is an event for Group.Step: a value of one of the types below.
 type Input interface{ isInput() }
 
-// input marks the types of inputs. It is not empty, because one input that is a mere pointer would make the compiler
-// put all others on the heap.
+// input is embedded in every Input type. Its byte keeps each such type from consisting of a single pointer. One
+// pointer-shaped input would make escape analysis move all the others to the heap.
 type input struct{ _ byte }
 
 func (input) isInput() {}
 
 // Inputs about one request.
 type (
-	// Arrived brings a new request.
+	// Arrived submits a new request.
 	Arrived struct {
 		input
 		Request *Request
-		Command machine.Command    // Request.Command, decoded. The step keeps none of its keys and values
-		Others  []shardmap.ShardID // that the request uses besides its own; needed only while shards move
+		// Command is the decoded Request.Command. Step does not retain its keys and values.
+		Command machine.Command
+		// Others lists the request's shards besides Request.Shard. It is needed only while shards move.
+		Others []shardmap.ShardID
 	}
 
-	// Expired says that the time of a request is up.
+	// Expired reports that a request has timed out.
 	Expired struct {
 		input
 		Request   *Request
 		HasQuorum bool
-		HasGrace  bool // its client waits longer for a program that has begun, unless that waits for a lock
+		// HasGrace is true if the client waits longer for a program that has started and is not blocked on a lock.
+		HasGrace bool
 	}
 
-	// Ended says that the caller has answered a request that the group knows.
+	// Ended reports that the caller has answered a request itself, so that the group can drop it.
 	Ended struct {
 		input
 		Request *Request
@@ -52,9 +56,12 @@ type (
 	FoundLocked struct {
 		input
 		Request *Request
-		Lock    *machine.Intent   // see Group.LockOn; if it is nil, the read tries again soon
-		OneKey  bool              // the read needs no other key
-		Keys    []machine.TxnPart // all that it needs; nil if that is not known
+		// Lock is the result of Group.LockOn. If it is nil, the read is retried at the next tick.
+		Lock *machine.Intent
+		// OneKey is true if the read needs only the locked key.
+		OneKey bool
+		// Keys has all keys that the read needs. It is nil if they are unknown.
+		Keys []machine.TxnPart
 	}
 
 	// Confirmed answers a Confirmation.
@@ -71,12 +78,14 @@ type (
 	Applied struct {
 		input
 		Subject Subject
-		Result  *machine.Answer // nil if Err is set
-		Err     error
+		// Result is nil if Err is set.
+		Result *machine.Answer
+		Err    error
 	}
 
-	// Committed says what a commit has changed. It must come before the Applied of its entries, and before readers see
-	// it. Its output has only Ticks, so the state machine may step it.
+	// Committed reports the changes of a commit. It must be passed in before the Applied inputs of the same entries,
+	// and before readers can see the commit. It sets only Output.Ticks, so it is safe to pass in from the state
+	// machine's goroutine.
 	Committed struct {
 		input
 		Changes *machine.TxnChanges
@@ -86,49 +95,55 @@ type (
 	Replied struct {
 		input
 		Message Message
-		Reply   *Reply // nil if there was no answer, or a refusal
+		// Reply is nil if the message has failed or was refused.
+		Reply *Reply
 	}
 
-	// Tick lets time pass for transactions; see Output.Ticks.
+	// Tick drives the timers of transactions; see Output.Ticks.
 	Tick struct{ input }
 )
 
 // Inputs about programs.
 type (
-	// Interrupted names the programs of a running batch that have not got to their end. Those that stay with the
-	// batch are added to Batch.Again.
+	// Interrupted lists the programs of a running batch that could not finish. Step adds those that can simply run
+	// again to Batch.Again.
 	Interrupted struct {
 		input
 		Batch    *Batch
 		Programs []Unfinished
 	}
 
-	// Ran ends the run of a batch. If none of Command, Conflict and Err is set, Batch.Done have taken effect: in a
-	// transaction of several groups, or without any entry.
+	// Ran reports that a batch has run. If none of Command, Conflict and Err is set, the programs in Batch.Done have
+	// already taken effect: they were committed by a transaction across groups, or needed no log entry.
 	Ran struct {
 		input
-		Batch     *Batch
-		Entry     *machine.ProgramBatch // what Batch.Done have read, changed and replied
-		Command   []byte                // Entry, encoded, if it belongs into this group's log
-		Urgent    bool                  // Command must take effect even if the disks are full
-		Conflict  bool                  // a transaction of several groups has found that a key has changed
-		Err       error
-		Permanent bool // Err would come again, but perhaps only because of one of the programs
+		Batch *Batch
+		// Entry has the reads, changes and replies of the programs in Batch.Done.
+		Entry *machine.ProgramBatch
+		// Command is the encoded Entry. It is set if Entry is to be proposed in this group.
+		Command []byte
+		// Urgent is true if Command must take effect even when the disks are full.
+		Urgent bool
+		// Conflict is true if a transaction across groups has failed because a key had changed.
+		Conflict bool
+		Err      error
+		// Permanent is true if retrying the same batch would fail with Err again. A single program may be the cause.
+		Permanent bool
 	}
 
-	// Resumed brings a program back that has been Suspended, or a read that turns out to need other groups.
+	// Resumed resubmits a Suspended program, or a read that turned out to need keys of other groups.
 	Resumed struct {
 		input
 		Request *Request
 	}
 
-	// Sent says that the messages of a batch are on their way; see Output.Publish.
+	// Sent reports that the pub/sub messages of a batch have been sent; see Output.Publish.
 	Sent struct {
 		input
 		Batch *Batch
 	}
 
-	// Published says that the messages of a program are delivered.
+	// Published reports that the pub/sub messages of a program have been delivered.
 	Published struct {
 		input
 		Request *Request
@@ -137,17 +152,19 @@ type (
 
 // Inputs about shards that move.
 type (
-	// MovesChecked lets requests go on whose shard has arrived, or whose turn has come; see Group.NextMovesCheck.
+	// MovesChecked releases the requests whose shard has arrived, or whose throttling delay is over; see
+	// Group.NextMovesCheck.
 	MovesChecked struct{ input }
 
-	// Activation tells of the entry with which a shard arrives.
+	// Activation reports the progress of the Activate entry, with which the group starts to serve an imported shard.
 	Activation struct {
 		input
 		Shard shardmap.ShardID
 		Stage Stage
 	}
 
-	// Copied says that the target of a move has got a page with so many changes.
+	// Copied reports that the target of a move has pulled a page. Touches is the number of changes that the page
+	// covers.
 	Copied struct {
 		input
 		Shard    shardmap.ShardID
@@ -159,19 +176,24 @@ type (
 
 // Output is what the caller has to do after a step, in the order of the fields.
 type Output struct {
-	Proposals []Proposal // in their order
-	// Publish has batches that have taken effect. The caller sends the messages of Batch.Done, and steps Sent. It
-	// steps Published for each program that Publishes.
-	Publish       []*Batch
-	Answers       []Answer
-	Proceed       []*Request // reads and drains that the caller carries out now
+	// Proposals must be proposed in order.
+	Proposals []Proposal
+	// Publish lists committed batches with pub/sub messages. The caller sends the messages of Batch.Done, and passes in
+	// Sent. After delivery it passes in Published for each program that has Publishes set.
+	Publish []*Batch
+	Answers []Answer
+	// Proceed lists the reads and drains that the caller can carry out now.
+	Proceed       []*Request
 	Confirmations []Confirmation
 	Messages      []Message
-	Ended         []*Batch // the caller can free what it has kept for them
-	Runs          []*Batch // each ends with Ran
+	// Ended lists finished batches, whose resources the caller can free.
+	Ended []*Batch
+	// Runs lists the batches to run. The caller must pass in Ran for each.
+	Runs []*Batch
 
-	Ticks      Urgency
-	CheckMoves bool // NextMovesCheck has changed
+	Ticks Urgency
+	// CheckMoves is true if the result of NextMovesCheck may have changed.
+	CheckMoves bool
 	Counts     Counts
 }
 
@@ -192,11 +214,12 @@ func emptied[T any](all []T) []T {
 // Proposal is a command for the group's log. Its result comes back as Applied.
 type Proposal struct {
 	Command []byte
-	Urgent  bool // it must not be refused for load or for lack of disk space
+	// Urgent is true if the command must not be refused because of load or lack of disk space.
+	Urgent  bool
 	Subject Subject
 }
 
-// Subject is what a proposal is for: a *Request, a *Batch, or something of the group's own.
+// Subject receives the result of a proposal. It is a *Request, a *Batch, or a type that is private to this package.
 type Subject interface {
 	applied(g *Group, a *machine.Answer, err error)
 }
@@ -204,7 +227,8 @@ type Subject interface {
 // Confirmation asks the caller to wait until the replica has applied all that the group has committed.
 type Confirmation struct {
 	Request *Request
-	Lease   bool // the leader's lease is enough
+	// Lease is true if the leader may rely on its lease instead of contacting a majority.
+	Lease bool
 }
 
 // Urgency says when a group needs a Tick.
@@ -212,12 +236,14 @@ type Urgency byte
 
 // The urgencies.
 const (
-	AsBefore  Urgency = iota
-	Regularly         // every TickEvery, for as long as the group is Busy
-	AtOnce            // and then regularly
+	AsBefore Urgency = iota
+	// Regularly asks for a Tick at intervals of TickEvery, for as long as the group is Busy.
+	Regularly
+	// AtOnce asks for an immediate Tick, followed by regular ones.
+	AtOnce
 )
 
-// TickEvery is how often all transactions of a group are looked at.
+// TickEvery is the interval at which all transactions of a group are checked.
 const TickEvery = 50 * time.Millisecond
 
 // Counts are events for the metrics.

@@ -10,19 +10,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A request for a shard that takes part in a move may have to wait: at the target until the shard is served there,
-// which may be soon; at the source if clients write faster than the target copies. It waits for a holder in the table
-// of keys, an arrival or a pace.
+// A request for a moving shard may have to wait. At the target it waits until the shard is served there. At the source
+// it is throttled if clients write faster than the target copies. Both cases use the lock table: the request waits for
+// a holder that represents an arrival or a pace.
 
 const (
 	// ArrivalWaitMax is how long a request waits for a shard to arrive. Then the client asks the source again, which
 	// may still serve the shard.
 	ArrivalWaitMax = 500 * time.Millisecond
-	// movesCheck is how often waiting requests are looked at if nothing happens.
+	// movesCheck is the interval at which waiting requests are checked if no event triggers a check.
 	movesCheck = 100 * time.Millisecond
 )
 
-// moves are the shards that requests wait for, or may have to.
+// moves tracks the moving shards that can delay requests.
 type moves struct {
 	arrivals []*arrival
 	paces    []*pace
@@ -31,11 +31,12 @@ type moves struct {
 // arrival is a shard that is being imported.
 type arrival struct {
 	holder
-	shard      shardmap.ShardID
-	activating bool // Activate is being proposed
+	shard shardmap.ShardID
+	// activating is true while the Activate entry is being proposed.
+	activating bool
 }
 
-// arrivalOf returns the arrival of a shard, and notes it if it is new.
+// arrivalOf returns the arrival of a shard, and creates it if necessary.
 func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 	for _, a := range g.moves.arrivals {
 		if a.shard == shard {
@@ -43,7 +44,7 @@ func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 		}
 	}
 	a := &arrival{shard: shard}
-	a.Owner.other = fmt.Sprintf("shard %d is moving here, and is not served yet", shard)
+	a.Owner.refusalText = fmt.Sprintf("shard %d is moving here, and is not served yet", shard)
 	g.keys.Hold(&a.holder)
 	g.moves.arrivals = append(g.moves.arrivals, a)
 	return a
@@ -54,17 +55,21 @@ func (g *Group) isArriving(shard shardmap.ShardID) bool {
 	return importing && x.Record.State == machine.ShardImporting
 }
 
-// shardToWaitFor is the shard for whose move a request may have to wait: its own, another one that is moving here, or
-// with Split one that is moving away. With Split it waits for no other shard to arrive than its own, because the client
-// would take a refusal to be about that one.
+// shardToWaitFor returns the shard whose move may delay a request. The default is r.Shard, but a shard that is being
+// imported takes precedence.
+//
+// A request with the policy Split waits only for the import of r.Shard, because the client would attribute a refusal to
+// that shard. It can be throttled for any of its shards that is being exported.
 func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.ShardID {
-	moves, wait := g.replica.Moves(), r.Shard
+	moves := g.replica.Moves()
+	wait := r.Shard
 	for _, shard := range others {
 		if _, importing := moves.Importing(shard); importing && (r.IfHeld != Split || shard == r.Shard) {
 			return shard
 		}
 		if _, exporting := moves.Exporting(shard); exporting && r.IfHeld == Split {
-			wait = shard // it may be slowed down
+			// The shard may be throttled.
+			wait = shard
 		}
 	}
 	return wait
@@ -72,38 +77,50 @@ func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.S
 
 // waitsForShard makes a new request wait or refuses it, if its shard is being imported or is slowed down.
 //
-// A step that only helps to end a transaction never waits: those before it may wait for the transaction's locks.
+// Steps without parts, such as Resolve, never wait, because the requests ahead of them may be waiting for the locks
+// that they release.
 func (g *Group) waitsForShard(r *Request, command machine.Command, others []shardmap.ShardID) bool {
 	if r.Kind == Drain || g.closed != nil || r.Kind == Txn && len(partsOf(r.decoded(command), nil)) == 0 {
 		return false
 	}
-	shard, now := g.shardToWaitFor(r, others), g.now.Time
-	p, until := g.paceOf(shard), now
+	shard := g.shardToWaitFor(r, others)
+	now := g.now.Time
+	p := g.paceOf(shard)
+	until := now
 	var by *holder
 	switch {
 	case p != nil && p.slows(now) && r.IfHeld != Skip:
-		by, until = &p.holder, p.nextStart(now)
+		by = &p.holder
+		until = p.nextStart(now)
 		g.keys.Hold(by)
-	case r.IfHeld == Skip && !r.mayChange(): // it has no number, so it needs no shard
+	case r.IfHeld == Skip && !r.mayChange():
+		// A frame of reads records no answer, so it does not depend on r.Shard.
 		return false
 	case g.isArriving(shard) && (g.now.Leads || !r.mayChange()):
-		by, p = &g.arrivalOf(shard).holder, nil
+		by = &g.arrivalOf(shard).holder
+		p = nil
 	default:
 		return false
 	}
 	g.out.CheckMoves = true
 	w := newWaiter(r, locks.Write)
 	if !r.mayChange() {
-		w.Mode, w.anyReplica = locks.Read, true
+		w.Mode = locks.Read
+		w.anyReplica = true
 	}
-	w.Until, w.forShard, w.since, w.until = by, true, now, until
-	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && until.Sub(now) <= paceAhead); outcome {
-	case locks.Admitted: // a write that follows Activate in the log
+	w.Until = by
+	w.forShard = true
+	w.since = now
+	w.until = until
+	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && until.Sub(now) <= paceWaitMax); outcome {
+	case locks.Admitted:
+		// Activate is already proposed, so the write can follow it in the log.
 		return false
 	case locks.Refused:
 		g.fail(r, refusal(Busy, "shard %d is moving, and too many requests already wait for it", shard))
 	case locks.Waits:
-		r.state, r.waiter = waiting, w
+		r.state = waiting
+		r.waiter = w
 		if p != nil {
 			p.last = until
 		}
@@ -111,7 +128,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	return true
 }
 
-// checkMoves lets requests go on whose shard is served, or whose turn has come, in the order of arrival.
+// checkMoves releases the requests whose shard has arrived or whose throttling delay is over, in the order of arrival.
 func (g *Group) checkMoves() {
 	g.moves.arrivals = slices.DeleteFunc(g.moves.arrivals, func(a *arrival) bool {
 		if !g.isArriving(a.shard) {
@@ -146,10 +163,11 @@ func (g *Group) notYetServed(shard shardmap.ShardID) *machine.Answer {
 	return a
 }
 
-// HasMoves reports whether the group has to be stepped with MovesChecked when a move makes progress.
+// HasMoves reports whether the caller must pass in MovesChecked when a move makes progress.
 func (g *Group) HasMoves() bool { return len(g.moves.arrivals)+len(g.moves.paces) > 0 }
 
-// NextMovesCheck says when the group has to be stepped with MovesChecked anyway; 0 means never.
+// NextMovesCheck returns the delay after which the caller must pass in MovesChecked even without progress. 0 means
+// never.
 func (g *Group) NextMovesCheck() time.Duration {
 	switch waits, slows := g.waitingForShards() > 0, g.Slows(); {
 	case waits && slows:
@@ -171,23 +189,25 @@ func (g *Group) waitingForShards() (n int) {
 	return n
 }
 
-// Stage is how far Activate has come. ActivateDecided may come before ActivateProposed.
+// Stage is the progress of an Activate entry. ActivateDecided may be reported before ActivateProposed.
 type Stage byte
 
 // The stages of Activate.
 const (
-	ActivateBegins Stage = iota // it is about to be proposed
+	// ActivateBegins means that the entry is about to be proposed.
+	ActivateBegins Stage = iota
 	ActivateProposed
 	ActivateDecided
 )
 
-// activation lets writes follow Activate in the log. If it has no effect, they are refused when they are applied.
+// activation lets waiting writes be proposed right after Activate. If Activate fails, the state machine refuses them.
 func (g *Group) activation(shard shardmap.ShardID, stage Stage) {
 	if stage == ActivateBegins {
 		g.arrivalOf(shard).activating = true
 		return
 	}
-	for _, a := range g.moves.arrivals { // it may have arrived already
+	// Do not use arrivalOf, which would recreate the arrival of a shard that is already served.
+	for _, a := range g.moves.arrivals {
 		if a.shard == shard {
 			a.activating = a.activating && stage == ActivateProposed
 			g.markReady(g.keys.Releasing(&a.holder, a.activating))
@@ -198,16 +218,16 @@ func (g *Group) activation(shard shardmap.ShardID, stage Stage) {
 	}
 }
 
-// A shard is not handed off while transactions have locked its keys. So the hand-off waits for them, and new ones wait
-// for the hand-off, usually for milliseconds. If a transaction waits for a group that does not answer, the shard's
-// other transactions go on, and the move tries again later.
+// A shard cannot be handed off while transactions hold locks in it. So the hand-off first drains them, and new
+// transactions wait for the hand-off, usually for milliseconds. If a transaction is stuck on an unresponsive group, the
+// drain fails so that other transactions can proceed, and the move retries later.
 
-// drainOld is the age of a lock that a hand-off does not wait for.
-const drainOld = time.Second
+// drainLockAgeMax is the age above which a lock counts as stuck, and makes a drain fail at once.
+const drainLockAgeMax = time.Second
 
 func (g *Group) drain(r *Request) {
 	for _, x := range g.holding() {
-		old := !x.doubt.since.IsZero() && g.now.Time.Sub(x.doubt.since) > drainOld
+		old := !x.inDoubt.since.IsZero() && g.now.Time.Sub(x.inDoubt.since) > drainLockAgeMax
 		if old && slices.ContainsFunc(x.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
 			g.fail(r, g.blockedBy(&x.holder))
 			return

@@ -9,38 +9,56 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A move converges if the target copies changes faster than clients make them. If the target makes progress but falls
-// behind, the source slows the shard's requests down to half the target's pace. If the target asks for nothing, no
-// request waits for it.
+// A move converges only if the target copies changes faster than clients make them. If the target makes progress but
+// falls behind, the source throttles the shard's requests to half of the target's rate. Throttling ends if the target
+// stops pulling pages.
 
-// Limits of slowing requests down.
+// Parameters of throttling.
 const (
-	paceAfter   = 300 * time.Millisecond // how long the target must have fallen behind
-	paceEvery   = 200 * time.Millisecond // how often the target's pace is measured
-	paceMax     = 2 * time.Second        // between two requests: a slow target may need that for a value of 4 MiB
-	paceMin     = 20 * time.Microsecond  // shorter waits are left out
-	paceForgets = time.Second            // after the target's last question, at least; see pace.isStale
-	paceKept    = 30 * time.Second       // the longest time between two questions that is measured
-	paceAhead   = 500 * time.Millisecond // how long a request may wait; beyond this it is refused
+	// paceAfter is how long the target must be behind before throttling starts.
+	paceAfter = 300 * time.Millisecond
+	// paceEvery is how often the target's rate is measured.
+	paceEvery = 200 * time.Millisecond
+	// paceMax is the longest interval between two requests. A slow target may need that long for a 4 MiB value.
+	paceMax = 2 * time.Second
+	// paceMin is the interval below which throttling is switched off.
+	paceMin = 20 * time.Microsecond
+	// paceIdleMin is the minimum time without a pull after which throttling ends; see pace.isStale.
+	paceIdleMin = time.Second
+	// paceGapMax caps the measured time between two pulls.
+	paceGapMax = 30 * time.Second
+	// paceWaitMax is the longest delay of a request. A request that would wait longer is refused.
+	paceWaitMax = 500 * time.Millisecond
+	// paceRelease is how often throttled requests are checked for release.
 	paceRelease = 2 * time.Millisecond
-	paceAtLeast = 8 // pages that the target must be behind
-	// paceTouches is 2 for the key and the answer that a request may touch, times 2 so that the target catches up.
+	// pacePagesMin is how many pages the target must pull without catching up before throttling starts.
+	pacePagesMin = 8
+	// paceTouches is how many changes the target must copy for each admitted request. A request changes a key and a
+	// recorded answer, and a second factor of 2 lets the target catch up.
 	paceTouches = 2 * 2
 )
 
-// pace is how the requests for a shard are slowed down. They wait for it as for a lock.
+// pace throttles the requests for one shard. They wait for its holder as they would for a lock.
 type pace struct {
 	holder
-	shard    shardmap.ShardID
-	move     machine.MigrationID
-	behind   time.Time     // when the target fell behind; zero if it has caught up
-	pages    int           // that the target has copied since then
-	measured time.Time     // when counting touches began
-	touches  int           // that the target has copied since then
-	asked    time.Time     // when the target last asked
-	gap      time.Duration // between its last two questions
-	interval time.Duration // between two requests; 0 if they need not wait
-	last     time.Time     // until when the last of them waits
+	shard shardmap.ShardID
+	move  machine.MigrationID
+	// behindSince is when the target fell behind. It is zero if the target has caught up.
+	behindSince time.Time
+	// pages counts the pages that the target has copied since behindSince.
+	pages int
+	// windowStart is when the current measurement of the target's rate began.
+	windowStart time.Time
+	// touches counts the changes that the target has copied since windowStart.
+	touches int
+	// lastPull is when the target last pulled a page.
+	lastPull time.Time
+	// gap is the time between the last two pulls.
+	gap time.Duration
+	// interval is the enforced time between two requests, or 0 if they are not throttled.
+	interval time.Duration
+	// last is the release time of the most recently delayed request.
+	last time.Time
 }
 
 // paceOf returns the pace of a shard, nil if there is none.
@@ -53,7 +71,7 @@ func (g *Group) paceOf(shard shardmap.ShardID) *pace {
 	return nil
 }
 
-// Slows reports whether the requests for some shard are slowed down. Then none may bypass the group.
+// Slows reports whether any shard is throttled. If so, all requests must go through Step.
 func (g *Group) Slows() bool {
 	return slices.ContainsFunc(g.moves.paces, func(p *pace) bool { return p.interval > 0 || p.IsWaitedFor() })
 }
@@ -62,44 +80,52 @@ func (g *Group) copied(in Copied) {
 	p := g.paceOf(in.Shard)
 	if p == nil {
 		p = &pace{shard: in.Shard}
-		p.Owner.other = fmt.Sprintf("shard %d is moving, and other requests for it come first", in.Shard)
+		p.Owner.refusalText = fmt.Sprintf("shard %d is moving, and other requests for it come first", in.Shard)
 		g.moves.paces = append(g.moves.paces, p)
 	}
 	if p.move != in.Move {
-		p.move, p.behind, p.interval = in.Move, time.Time{}, 0
+		p.move = in.Move
+		p.behindSince = time.Time{}
+		p.interval = 0
 	}
 	p.measure(g.now.Time, in.Touches, in.CaughtUp)
-	g.out.CheckMoves = g.out.CheckMoves || g.Slows() // checks also end the slowing down
+	// The periodic checks are also needed to end throttling.
+	g.out.CheckMoves = g.out.CheckMoves || g.Slows()
 }
 
 // measure counts a page that the target has copied.
 func (p *pace) measure(now time.Time, touches int, caughtUp bool) {
-	if !p.asked.IsZero() {
-		p.gap = min(now.Sub(p.asked), paceKept)
+	if !p.lastPull.IsZero() {
+		p.gap = min(now.Sub(p.lastPull), paceGapMax)
 	}
-	p.asked = now
+	p.lastPull = now
 	if caughtUp {
-		p.behind = time.Time{}
+		p.behindSince = time.Time{}
 		p.interval /= 2
 		if p.interval < paceMin {
 			p.interval = 0
 		}
 		return
 	}
-	if p.behind.IsZero() {
-		p.behind, p.pages, p.measured, p.touches = now, 0, now, 0
+	if p.behindSince.IsZero() {
+		p.behindSince = now
+		p.pages = 0
+		p.windowStart = now
+		p.touches = 0
 	}
 	p.pages++
 	p.touches += touches
-	since := now.Sub(p.measured)
-	if p.pages >= paceAtLeast && now.Sub(p.behind) >= paceAfter && since >= paceEvery {
+	since := now.Sub(p.windowStart)
+	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= paceAfter && since >= paceEvery {
 		p.interval = min(since*paceTouches/time.Duration(max(1, p.touches)), paceMax)
-		p.measured, p.touches = now, 0
+		p.windowStart = now
+		p.touches = 0
 	}
 }
 
-// isStale reports whether the target has stopped asking. On a slow link a page takes longer than paceForgets.
-func (p *pace) isStale(now time.Time) bool { return now.Sub(p.asked) > max(paceForgets, 2*p.gap) }
+// isStale reports whether the target has stopped pulling. The timeout adapts to slow links, on which a page can take
+// longer than paceIdleMin.
+func (p *pace) isStale(now time.Time) bool { return now.Sub(p.lastPull) > max(paceIdleMin, 2*p.gap) }
 
 // slows reports whether a request has to wait.
 func (p *pace) slows(now time.Time) bool {
@@ -109,7 +135,7 @@ func (p *pace) slows(now time.Time) bool {
 	return p.interval > 0 || p.IsWaitedFor()
 }
 
-// nextStart is when the next request may go on. Requests stay in order.
+// nextStart returns the release time for a new request. Requests stay in order.
 func (p *pace) nextStart(now time.Time) time.Time {
 	if next := p.last.Add(p.interval); next.After(now) {
 		return next
@@ -117,8 +143,8 @@ func (p *pace) nextStart(now time.Time) time.Time {
 	return now
 }
 
-// isOver reports whether the target does not ask any more, and no request waits.
+// isOver reports whether the pace can be dropped, because the target has stopped pulling and no request waits.
 func (p *pace) isOver(now time.Time) bool {
-	behind := !p.behind.IsZero() && now.Sub(p.asked) <= paceKept
+	behind := !p.behindSince.IsZero() && now.Sub(p.lastPull) <= paceGapMax
 	return !p.slows(now) && !behind && p.isStale(now)
 }

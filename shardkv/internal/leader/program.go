@@ -9,49 +9,63 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Program is what the group knows of a function on keys. The caller has the function and runs it. While its batch
-// runs or it is Suspended, the exported fields belong to the caller.
+// Program is the scheduling state of a program: commands or a script that the caller runs at the leader. The caller
+// owns the exported fields while the program's batch runs, and while the program is Suspended.
 type Program struct {
 	Request *Request
 	Session machine.Session
-	Keys    [][]byte // that it is known to use; each once, unless it is a frame
-	Parts   []Part   // of a frame; nil for other programs
-	Reads   bool     // it never changes anything
-	Lengthy bool     // it may take so long that no frame should wait for it
+	// Keys are the keys that the program is known to use. Only a frame may list a key twice.
+	Keys [][]byte
+	// Parts are the commands of a frame. It is nil for other programs.
+	Parts []Part
+	// Reads is true if the program is read-only.
+	Reads bool
+	// Lengthy is true if the program may take so long that frames should not wait for it.
+	Lengthy bool
 
-	Crosses bool                // it uses keys of other groups
-	Alone   bool                // it must not share a batch
-	Tries   int                 // how often it has failed because others have written its keys
-	Listed  map[string][][]byte // names of keys by their prefix; they hold until such a failure
+	// Crosses is true if the program uses keys of other groups.
+	Crosses bool
+	// Alone is true if the program must not share a batch.
+	Alone bool
+	// Tries counts the runs that have failed because of conflicting writes.
+	Tries int
+	// Listed caches key listings by prefix. A conflict clears it.
+	Listed map[string][][]byte
 
-	// Of the last run:
-	Answer    *machine.Answer
-	Publishes bool // it is answered when its messages are delivered
+	// Answer is the result of the last run.
+	Answer *machine.Answer
+	// Publishes is true if the last run has produced pub/sub messages. The answer then waits for their delivery.
+	Publishes bool
 
-	used   map[string]struct{} // Keys, if there are many
-	claim  atomic.Uint32       // the only field that a step and the run of a batch use at the same time
-	hasRun bool                // in an earlier batch
-	waiter *waiter             // in the table of programs
+	// used is Keys as a set. It is built only if there are many keys.
+	used map[string]struct{}
+	// claim decides the race between running and timing out. It is the only field that Step and a running batch access
+	// concurrently.
+	claim atomic.Uint32
+	// hasRun is true if the program has run in an earlier batch.
+	hasRun bool
+	// waiter is the program's entry in the lock table for programs.
+	waiter *waiter
 	fence  *holder
 }
 
-// The values of Program.claim while it is in a batch.
+// The values of Program.claim while the program is in a batch.
 const (
 	unclaimed = iota
 	begun
 	withdrawn
 )
 
-// Begin must be called before a program runs. It returns false if its time is up: then it must not run.
+// Begin must be called before a program runs. It returns false if the program has timed out, and must not run.
 func (p *Program) Begin() bool { return p.claim.CompareAndSwap(unclaimed, begun) }
 
-// Rewind undoes Begin, if nothing of the run counts.
+// Rewind undoes Begin after a run whose results are discarded.
 func (p *Program) Rewind() { p.claim.CompareAndSwap(begun, unclaimed) }
 
-// hasBegun reports whether the program runs or has run, perhaps in vain.
+// hasBegun reports whether the program is running or has run, even if that run was discarded.
 func (p *Program) hasBegun() bool { return p.hasRun || p.claim.Load() == begun }
 
-// withdraw keeps a program from ever having an effect. It returns false if it may have one.
+// withdraw cancels a program. It returns false if that is too late, because the program may take effect.
 func (r *Request) withdraw() bool {
 	if r.state == running {
 		return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)
@@ -59,10 +73,10 @@ func (r *Request) withdraw() bool {
 	return r.state == waiting || r.state == closing
 }
 
-// Refused reports whether the last run was refused, so that nothing of it may stay.
+// Refused reports whether the last run was refused, so that its changes must be discarded.
 func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
 
-// fewKeys is up to how many keys a program needs no map of them.
+// fewKeys is the number of keys up to which Use searches Program.Keys linearly.
 const fewKeys = 16
 
 // Use notes that the program uses a key.
@@ -85,10 +99,10 @@ func (p *Program) Use(key []byte) {
 	}
 }
 
-// learnedMax limits the keys of each shard that a program counts as named because its batch has read them.
+// learnedMax limits the keys per shard that Learn adds.
 const learnedMax = 64
 
-// Learn has a program name the keys that its batch has read.
+// Learn adds the keys that the program's batch has read to p.Keys.
 func (p *Program) Learn(entry *machine.ProgramBatch) {
 	for i := range entry.Parts {
 		for j := range min(len(entry.Parts[i].Compares), learnedMax) {
@@ -97,13 +111,13 @@ func (p *Program) Learn(entry *machine.ProgramBatch) {
 	}
 }
 
-// triesMax is how often a program may fail because others have written its keys. After that their writes wait for it.
+// triesMax is the number of conflicts after which a program gets a fence, which holds back other writes to its keys.
 const triesMax = 2
 
 // fence makes writes of a program's keys wait until the program is answered.
 func (g *Group) fence(p *Program) {
 	if p.fence == nil {
-		p.fence = &holder{Owner: owner{other: "commands on the same keys come first"}, Fence: true}
+		p.fence = &holder{Owner: owner{refusalText: "commands on the same keys come first"}, Fence: true}
 		g.keys.Hold(p.fence)
 	}
 	for _, key := range p.Keys {
@@ -113,7 +127,7 @@ func (g *Group) fence(p *Program) {
 	}
 }
 
-// endProgram takes a program that is answered out of the table of programs, and ends its fence.
+// endProgram removes an answered program from the lock table for programs, and releases its fence.
 func (g *Group) endProgram(p *Program) {
 	if p.waiter != nil {
 		g.startBatches(g.programs.keys.Leave(&p.waiter.queued))
@@ -124,7 +138,7 @@ func (g *Group) endProgram(p *Program) {
 	}
 }
 
-// schedule puts a program into a batch, or into the line for one, if this group can run it.
+// schedule adds a program to a batch or queues it, if this group can run it.
 func (g *Group) schedule(r *Request) {
 	r.state = waiting
 	state, _ := g.replica.State(r.Shard)
@@ -142,7 +156,8 @@ func (g *Group) schedule(r *Request) {
 
 func (g *Group) resumed(r *Request) {
 	if r.state != answered {
-		r.Kind, r.locksFound = Run, 0
+		r.Kind = Run
+		r.locksFound = 0
 		g.schedule(r)
 	}
 }
@@ -152,11 +167,12 @@ func (g *Group) answerRun(r *Request) {
 	g.answer(Answer{Request: r, Result: r.Program.Answer, Ran: true})
 }
 
-// A batch whose programs use keys of several groups is a transaction on several shards, which the caller carries out.
-// This group is the home: it decides, and records the replies with the decision. So it has to be the group with the
-// highest ID among those of the keys. If it is not, the client has to send the program to that one.
+// A batch that uses keys of several groups is committed by the caller as a transaction. This group is the transaction's
+// home: it decides, and records the replies with the decision. The home must have the highest ID of all groups
+// involved. If another group has a higher ID, the client must send the program there.
 
-// findsOtherGroups sets Crosses if the program names a key of another group. It reports whether that is new.
+// findsOtherGroups sets p.Crosses if one of p.Keys belongs to another group. It reports whether it has changed
+// p.Crosses.
 func (g *Group) findsOtherGroups(p *Program) bool {
 	if p.Crosses {
 		return false
@@ -171,24 +187,31 @@ func (g *Group) findsOtherGroups(p *Program) bool {
 // becomeHome reports whether this group can commit a program that uses keys of several groups. If not, it refuses the
 // program, and says which shard has to be the home.
 func (g *Group) becomeHome(r *Request) bool {
-	p, home, at := r.Program, g.id, r.Shard
+	p := r.Program
+	home := g.id
+	at := r.Shard
 	for _, key := range p.Keys {
 		shard := g.replica.ShardOf(key)
 		owner := g.replica.Owner(shard)
 		if state, peer := g.replica.State(shard); state == machine.ShardHandedOff {
-			owner = peer // the map may not say so yet
+			// The shard map may not show the move yet.
+			owner = peer
 		}
 		if owner > home {
-			home, at = owner, shard
+			home = owner
+			at = shard
 		}
-		// If two groups ran programs on one key, each would make those of the other run without effect.
+		// Prefer a higher group that has recently run programs on this key. If two groups did so, they would keep
+		// conflicting.
 		if last, known := g.programs.homes.Find(key, g.now.Time); known && !p.Reads && g.replica.Owner(last) > home {
-			home, at = g.replica.Owner(last), last
+			home = g.replica.Owner(last)
+			at = last
 		}
 	}
 	switch {
 	case home == g.id:
-	case p.Reads: // nothing is recorded, so any group can be the home, but only if no other program is with it
+	case p.Reads:
+		// A read-only program records nothing, so any group can be its home, as long as it runs alone.
 		p.Alone = true
 	default:
 		why := refusal(Elsewhere, "the program uses keys of a group with a higher ID")

@@ -10,8 +10,8 @@ import (
 // A read that finds a locked key cannot tell what its value is: the transaction may have been decided already, and only
 // its home knows. So the read waits until the lock ends, and reads again.
 
-// LockOn finds the transaction that has locked a key which is locked in a view of the store. applied is the index of
-// the view. It returns nil if that lock has ended since, or if the view is newer than what is Committed.
+// LockOn returns the intent behind a lock that a read has found in a view of the store. applied is the view's log
+// index. It returns nil if the lock has since been released, or if the view is newer than the last Committed input.
 func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent {
 	for _, h := range g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
 		if x := h.Owner.txn; x != nil && x.intent != nil && x.intent.Since <= applied {
@@ -21,7 +21,7 @@ func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *
 	return nil
 }
 
-// Intents returns the unresolved intents that were prepared at an index or later.
+// Intents returns the unresolved intents that were prepared at or after the index from.
 func (g *Group) Intents(from raft.Index) (intents []*machine.Intent) {
 	for _, h := range g.keys.Holders() {
 		if x := h.Owner.txn; x != nil && x.intent != nil && x.intent.Since >= from {
@@ -31,20 +31,22 @@ func (g *Group) Intents(from raft.Index) (intents []*machine.Intent) {
 	return intents
 }
 
-// Reading is what decides whether a read has to wait for a lock.
+// Reading has the properties of a read that decide whether it must wait for a lock.
 type Reading struct {
 	OneKey bool
-	Index  raft.Index // it sees at least the entries through here
-	// Since is the group's time from which on it may miss writes. It is 0 if it must see all.
+	// Index is the read index. The read must see all entries up to it.
+	Index raft.Index
+	// Since is set for a stale read, which may miss writes from this group time on. It is 0 if the read must see all
+	// writes.
 	Since int64
 }
 
-// Passes reports whether a read may take the value of a key from before its lock, and at which time of the group. now
-// is that of its view. lock may be nil.
+// Passes reports whether a read may ignore a lock and return the key's old value. time is the group time at which to
+// evaluate the read. now is the group time of the read's view. lock may be nil.
 //
-// If the transaction has locked the key after the read began, it was not decided then. So the value before the lock
-// was current at that time. This is enough only for a read of one key: several values must have been there at the same
-// time. It lets a key be read that is always locked.
+// If the key was locked after the read began, the transaction was still undecided at that point, so the old value was
+// current during the read. This is sufficient only for a single key, because several values must all have been current
+// at the same instant. The rule keeps a constantly locked key readable.
 func (r Reading) Passes(lock *machine.Intent, now int64) (time int64, passes bool) {
 	switch {
 	case lock == nil:
@@ -55,8 +57,8 @@ func (r Reading) Passes(lock *machine.Intent, now int64) (time int64, passes boo
 	return now, r.Since != 0 && lock.Time >= r.Since
 }
 
-// foundLocked makes a read wait until a lock has ended. At the leader, a read of several keys also holds up later
-// locks of them. Otherwise it might never find all of them free.
+// foundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
+// on these keys. Otherwise it might never find all of them unlocked.
 func (g *Group) foundLocked(in FoundLocked) {
 	r := in.Request
 	if r.state == answered {
@@ -74,15 +76,18 @@ func (g *Group) foundLocked(in FoundLocked) {
 	}
 	switch w := r.waiter; {
 	case in.OneKey || in.Keys == nil || !g.now.Leads:
-		w.anyReplica, w.Until = true, g.holderOf(in.Lock)
+		w.anyReplica = true
+		w.Until = g.holderOf(in.Lock)
 	case w.Mode != locks.Barrier:
-		w.Mode, w.anyReplica, w.Until = locks.Barrier, false, nil
-		w.needs(in.Keys)
+		w.Mode = locks.Barrier
+		w.anyReplica = false
+		w.Until = nil
+		w.addKeys(in.Keys)
 	}
 	g.onHeld(r, g.holderOf(in.Lock))
 }
 
-// postpone lets a read proceed with the next tick. At once, it would only find the same again.
+// postpone retries a read at the next tick. An immediate retry would find the same lock again.
 func (g *Group) postpone(r *Request) {
 	g.postponed = append(g.postponed, r)
 	g.needsTicks(AtOnce)

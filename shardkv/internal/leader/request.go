@@ -9,22 +9,30 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Request is what a client asks of a group. The caller sets the exported fields before the first step. Steps change
-// only Kind, if a read is Resumed as a program, and what a frame skips.
+// Request is a client's request to a group. The caller sets the exported fields before the first step. Step modifies
+// them in only two ways: it changes Kind if a read is Resumed as a program, and it marks the skipped commands of a
+// frame.
 type Request struct {
-	Caller  any // for the caller
-	Kind    Kind
-	IfHeld  Policy
-	Shard   shardmap.ShardID
-	Bytes   int         // memory that it takes while it waits
-	Command []byte      // encoded; of a Write or a Txn
-	Program *Program    // of a Run, and of a Read that runs one
-	Txn     *TxnOptions // of a Txn
+	// Caller is opaque data for the caller.
+	Caller any
+	Kind   Kind
+	IfHeld Policy
+	Shard  shardmap.ShardID
+	// Bytes is the memory that the request uses while it waits.
+	Bytes int
+	// Command is the encoded log command of a Write or a Txn.
+	Command []byte
+	// Program is set for a Run, and for a Read that runs a program.
+	Program *Program
+	// Txn is set if Kind is Txn.
+	Txn *TxnOptions
 
-	state      state
-	mode       locks.Mode
-	locksFound uint8   // by a read of several keys
-	waiter     *waiter // in the table of keys, if it waits there or did
+	state state
+	mode  locks.Mode
+	// locksFound counts how often a read of several keys has found a lock.
+	locksFound uint8
+	// waiter is the request's entry in Group.keys. It is nil until the request needs one.
+	waiter *waiter
 }
 
 // Kind is how a request is carried out.
@@ -32,35 +40,50 @@ type Kind byte
 
 // The kinds of requests.
 const (
-	Read  Kind = iota // the caller answers it from the store
-	Write             // one log command: operations, or the question for an outcome
-	Txn               // one log command: a step of a transaction on several shards
-	Run               // a program, whose batch makes the log command
-	Drain             // it proceeds when no key of its shard is locked, and keeps new locks out until it has Ended
+	// Read is served from the store by the caller.
+	Read Kind = iota
+	// Write is one log command that runs operations, or that asks for the outcome of an earlier write.
+	Write
+	// Txn is one log command with a step of a transaction on several shards.
+	Txn
+	// Run is a program. Its batch produces the log command.
+	Run
+	// Drain waits until no key of its shard is locked, and blocks new locks until the input Ended.
+	Drain
 )
 
-// Policy says what becomes of a request that needs a key which a transaction holds.
+// Policy determines how a request is handled if a transaction holds one of its keys.
 type Policy byte
 
 // The policies.
 const (
-	Wait      Policy = iota
-	Refuse           // it is refused as Locked
-	Split            // it is refused as Apart, also if one of its shards has moved
-	AskLeader        // it is refused as LeaderOnly
-	Skip             // it is a frame: only the commands that need the key are refused; see frames.go
+	Wait Policy = iota
+	// Refuse fails the request with the reason Locked.
+	Refuse
+	// Split fails the request with the reason Apart. It also does so if one of the request's shards has moved.
+	Split
+	// AskLeader fails the request with the reason LeaderOnly.
+	AskLeader
+	// Skip is for frames. It refuses only the commands that need the key; see frames.go.
+	Skip
 )
 
-// state is how far a request has come.
+// state is the progress of a request.
 type state byte
 
 const (
-	withCaller state = iota // it has bypassed the group, or is a read that the caller carries out
-	waiting                 // it has had no effect: it is in a table, or Suspended, or its shard is being confirmed
-	running                 // in a batch; see Program.Begin
-	proposed                // it may take effect
-	closing                 // it will be refused when its number is closed
-	collecting              // it has taken effect, and waits for the results of other groups
+	// withCaller means that the request has bypassed the group, or is a read that the caller is serving.
+	withCaller state = iota
+	// waiting means that the request is queued, Suspended, or waiting for a Confirmation. It has had no effect.
+	waiting
+	// running means that the request is in a batch; see Program.Begin.
+	running
+	// proposed means that the request may take effect.
+	proposed
+	// closing means that the request will be refused once its sequence number is closed.
+	closing
+	// collecting means that the request has taken effect, and waits for the results of other groups.
+	collecting
 	answered
 )
 
@@ -78,7 +101,8 @@ func (r *Request) mayChange() bool {
 	return r.Kind == Write || r.Kind == Txn || r.Kind == Run && !r.Program.Reads
 }
 
-// IsSettledBy reports whether the result of its command is the answer to a Write. It needs no lock.
+// IsSettledBy reports whether a is the final answer to a Write. If not, the caller must pass a to Step as Applied. It
+// needs no synchronization with Step.
 func (r *Request) IsSettledBy(a *machine.Answer) bool {
 	if a.Locked || r.IfHeld != Split {
 		return !a.Locked
@@ -87,57 +111,78 @@ func (r *Request) IsSettledBy(a *machine.Answer) bool {
 	return !otherShardMoved && a.Refused != machine.CodeUnavailable
 }
 
-// TxnOptions are what a step of a transaction says besides its command.
+// TxnOptions are the parameters of a transaction step that are not part of its log command.
 type TxnOptions struct {
-	Grace        time.Duration // of a Prepare: how much longer than usual the client may be silent
-	RunsPrograms bool          // of a Prepare: the home runs programs on its keys
-	Results      bool          // of a Decide: the answer has the participants' results
+	// Grace extends the time for which the client may be silent after a Prepare.
+	Grace time.Duration
+	// RunsPrograms is true for a Prepare whose home group runs programs on the prepared keys.
+	RunsPrograms bool
+	// Results is true if the answer to a Decide must include the participants' results.
+	Results bool
 
-	home         machine.TxnNumber // of a Decide
+	// home and participants are copied from a Decide command.
+	home         machine.TxnNumber
 	participants []machine.TxnNumber
-	result       *machine.Answer // while it is collecting
-	decision     *decision       // likewise
+	// result and decision are set while the request is in the state collecting.
+	result   *machine.Answer
+	decision *decision
 }
 
 // Answer ends a request.
 type Answer struct {
 	Request *Request
-	Result  *machine.Answer // nil if Err is set
-	Ran     bool            // Result is that of the last run of its program
-	Parts   []PartResults   // of a Decide with Results, ascending by shard
-	Err     error           // a *Refusal, or an error that an input has brought
+	// Result is nil if Err is set.
+	Result *machine.Answer
+	// Ran is true if Result comes from the last run of the request's program.
+	Ran bool
+	// Parts has the participants' results, sorted by shard, if TxnOptions.Results was set.
+	Parts []PartResults
+	// Err is a *Refusal, or an error that the caller has passed in with an input.
+	Err error
 }
 
 // PartResults are the results of a transaction at a participant.
 type PartResults struct {
-	Shard   shardmap.ShardID
-	Results any // as in Reply
+	Shard shardmap.ShardID
+	// Results is copied from Reply.Results.
+	Results any
 }
 
 // Refusal is an answer that does not come from the state machine.
 type Refusal struct {
 	Reason Reason
 	Text   string
-	Home   shardmap.ShardID // with Elsewhere
-	Closed bool             // the request's number is closed, so no other attempt can take effect either
+	// Home is set with Elsewhere. The client must send the program to the group of this shard.
+	Home shardmap.ShardID
+	// Closed is true if the request's sequence number is closed, so that no other attempt can take effect either.
+	Closed bool
 }
 
 func (r *Refusal) Error() string { return r.Text }
 
-// Reason says why a request is refused. Except with Unknown, this attempt has had no effect and never will have.
+// Reason says why a request is refused. All reasons except Unknown guarantee that this attempt never takes effect.
 type Reason byte
 
 // The reasons.
 const (
-	Busy        Reason = iota // try again
-	Locked                    // the same, because of a transaction
-	Apart                     // send the operations one by one
-	Elsewhere                 // send the program to the group of Refusal.Home
-	NotLeader                 // this replica does not lead
-	LeaderOnly                // no follower could answer this read now
-	Unavailable               // the time is up
-	NoQuorum                  // the same, and the group has no majority
-	Unknown                   // it may take effect, or has
+	// Busy means that the client should retry.
+	Busy Reason = iota
+	// Locked is like Busy, but the cause is a transaction's lock.
+	Locked
+	// Apart means that the client should send the operations separately.
+	Apart
+	// Elsewhere means that the client should send the program to the group of Refusal.Home.
+	Elsewhere
+	// NotLeader means that this replica is not the leader.
+	NotLeader
+	// LeaderOnly means that only the leader can serve this read now.
+	LeaderOnly
+	// Unavailable means that the request has timed out.
+	Unavailable
+	// NoQuorum means that the request has timed out while the group had no majority.
+	NoQuorum
+	// Unknown means that the request may have taken effect, or may still do so.
+	Unknown
 )
 
 func refusal(why Reason, format string, args ...any) *Refusal {

@@ -6,25 +6,27 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Busy reports whether keys are held or waited for, or a transaction is not over. Otherwise a write may bypass the
-// group, and the group needs no ticks.
+// Busy reports whether the group has locks, waiting requests or unfinished transactions. If it has none, writes may
+// bypass Step, and the group needs no ticks.
 func (g *Group) Busy() bool {
 	return !g.keys.Idle() || len(g.decisions.byHome)+len(g.decisions.confirmed)+len(g.ready)+len(g.postponed) > 0
 }
 
-// Status has the present numbers of a group.
+// Status is a snapshot of a group's gauges.
 type Status struct {
-	WaitingForShards, WaitingForLocks int // requests
-	// OpenTxns lock keys here, or have participants that have not confirmed. A follower counts none.
+	// WaitingForShards and WaitingForLocks count the requests that wait for a moving shard and for a lock.
+	WaitingForShards, WaitingForLocks int
+	// OpenTxns counts the transactions that lock keys here, or whose decision is not confirmed yet. It is 0 at a
+	// follower.
 	OpenTxns int
 }
 
-// Status returns the present numbers.
+// Status returns the current gauges.
 func (g *Group) Status() Status {
 	all, _ := g.keys.Size()
 	s := Status{WaitingForShards: g.waitingForShards()}
 	s.WaitingForLocks = all - s.WaitingForShards
-	if g.txns.led {
+	if g.txns.wasLeader {
 		s.OpenTxns = len(g.txns.open) + len(g.decisions.byHome)
 	}
 	return s
@@ -32,17 +34,20 @@ func (g *Group) Status() Status {
 
 // TxnWait is a transaction that waits for the group of a shard.
 type TxnWait struct {
-	Since   time.Time // zero if this leader has not looked at it yet
-	For     shardmap.ShardID
-	Decided bool // here; otherwise this group waits for the decision
-	Keys    int  // that it has locked here
+	// Since is when this leader began to wait. It is zero until the first tick.
+	Since time.Time
+	For   shardmap.ShardID
+	// Decided is true if this group has decided and waits for a confirmation. Otherwise it waits for the decision.
+	Decided bool
+	// Keys is the number of keys that the transaction has locked in this group.
+	Keys int
 }
 
 // TxnWaits lists the transactions that wait for other groups.
 func (g *Group) TxnWaits() (all []TxnWait) {
 	for _, x := range g.holding() {
 		if x.intent != nil {
-			all = append(all, TxnWait{Since: x.doubt.since, For: x.intent.Home.Shard, Keys: len(x.Keys)})
+			all = append(all, TxnWait{Since: x.inDoubt.since, For: x.intent.Home.Shard, Keys: len(x.Keys)})
 		}
 	}
 	for _, x := range g.decisions.order {

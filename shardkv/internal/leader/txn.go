@@ -9,28 +9,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// transactions are those on several shards that have locked keys of a group, or are about to.
+// transactions tracks the transactions that hold or request locks in a group.
 type transactions struct {
-	open   map[machine.TxnNumber]*openTxn
-	led    bool      // this replica led the group at the last tick
-	scanAt time.Time // when to look at all transactions again
+	open map[machine.TxnNumber]*openTxn
+	// wasLeader is true if this replica was the leader at the last tick.
+	wasLeader bool
+	// scanAt is when all transactions are checked next.
+	scanAt time.Time
 }
 
-// openTxn is one of them.
+// openTxn is a transaction that holds or requests locks in this group.
 type openTxn struct {
 	holder
-	number  machine.TxnNumber
-	intent  *machine.Intent // nil until this replica has committed its Prepare
-	prepare *Request        // nil if another leader has proposed that
-	doubt   doubt
+	number machine.TxnNumber
+	// intent is nil until this replica has committed the Prepare.
+	intent *machine.Intent
+	// prepare is the Prepare request. It is nil if another leader has proposed it.
+	prepare *Request
+	inDoubt inDoubt
 }
 
-// openTxn returns a transaction, and notes it if it is new.
+// openTxn returns the transaction with the given number, and creates it if necessary.
 func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
 	x := g.txns.open[number]
 	if x == nil {
 		x = &openTxn{number: number}
-		x.Owner.txn, x.Keys = x, keys
+		x.Owner.txn = x
+		x.Keys = keys
 		g.txns.open[number] = x
 	}
 	return x
@@ -60,12 +65,15 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	case *machine.Prepare:
 		g.prepare(r, c)
 	case *machine.Decide:
-		r.mode, r.Txn.home, r.Txn.participants = locks.Decide, numberIn(c.Shard, c.Session), c.Participants
+		r.mode = locks.Decide
+		r.Txn.home = numberIn(c.Shard, c.Session)
+		r.Txn.participants = c.Participants
 		g.commitWhenFree(r, c)
 	case *machine.Resolve:
 		g.resolve(c, r)
 	case *machine.AskVerdict:
-		if x := g.decisions.byHome[c.Home]; x != nil { // a decision never changes
+		if x := g.decisions.byHome[c.Home]; x != nil {
+			// A decision never changes, so it can be returned without a log entry.
 			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: x.Verdict, Moment: g.replica.Moment()}})
 			return
 		}
@@ -78,31 +86,35 @@ func numberIn(shard shardmap.ShardID, s machine.Session) machine.TxnNumber {
 	return machine.TxnNumber{Shard: shard, ID: s.ID, Seq: s.Seq}
 }
 
-// prepare locks a participant's keys. If the client repeats the request, it is answered from memory, and shows that
-// the client still works on the transaction. For that it needs no parts.
+// prepare locks a participant's keys. A repeated Prepare is a heartbeat from the client. It may omit the parts, and is
+// answered from memory.
 func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	for i := 0; r.Txn.RunsPrograms && i < len(c.Parts); i++ {
 		c.Parts[i].EachKey(func(key []byte) { g.programs.homes.Note(key, c.Home.Shard, g.now.Time) })
 	}
 	switch x := g.txns.open[numberIn(c.Shard, c.Session)]; {
 	case x != nil && x.intent != nil:
-		x.doubt.grace = r.Txn.Grace
-		x.doubt.postpone(g.now.Time)
+		x.inDoubt.grace = r.Txn.Grace
+		x.inDoubt.postpone(g.now.Time)
 		a := &machine.Answer{Verdict: x.intent.Verdict, ResultBytes: x.intent.ResultBytes, Moment: g.replica.Moment()}
 		g.answer(Answer{Request: r, Result: a})
 	case len(c.Parts) == 0:
 		g.fail(r, refusal(Locked, "the group has no locks of this transaction yet"))
-	case x != nil: // the first message keeps its position
+	case x != nil:
+		// Refuse the duplicate, so that the first Prepare keeps its position in the queue.
 		g.fail(r, refusal(Locked, "the transaction is waiting in line for its locks"))
 	default:
-		r.mode, r.waiter = locks.Lock, newWaiter(r, locks.Lock).needs(c.Parts)
+		r.mode = locks.Lock
+		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
 		x = g.openTxn(numberIn(c.Shard, c.Session), r.waiter.Keys)
-		x.prepare, x.doubt.grace, r.waiter.Locks = r, r.Txn.Grace, &x.holder
+		x.prepare = r
+		x.inDoubt.grace = r.Txn.Grace
+		r.waiter.Locks = &x.holder
 		g.enter(r)
 	}
 }
 
-// abandon releases the keys of a Prepare that will not be proposed again. If it has locked them, they stay held.
+// abandon releases the keys of a Prepare that will not be proposed again, unless the Prepare was committed.
 func (g *Group) abandon(r *Request) {
 	if r.mode == locks.Lock {
 		g.markReady(g.keys.Abandon(&r.waiter.queued))
@@ -121,7 +133,7 @@ func (g *Group) forgetPrepare(r *Request) {
 	}
 }
 
-// isWaiting reports whether the Prepare of a transaction is in line for its keys.
+// isWaiting reports whether the Prepare of a transaction is queued for its keys.
 func (g *Group) isWaiting(x *openTxn) bool {
 	return x != nil && x.prepare != nil && g.keys.Has(&x.prepare.waiter.queued)
 }
@@ -143,27 +155,30 @@ func (g *Group) decided(r *Request, a *machine.Answer) {
 	}
 }
 
-// resolution is a Resolve that is proposed.
+// resolution is a Resolve command in flight.
 type resolution struct {
-	number  machine.TxnNumber
-	request *Request // nil if the group has asked the home itself
+	number machine.TxnNumber
+	// request is nil if the group resolves the transaction on its own, after asking the home group.
+	request *Request
 }
 
-// resolve carries out what the home has decided. Requests that wait for the transaction's keys are proposed right
-// behind it, so that they need not wait until it is committed.
+// resolve proposes the home group's decision. Requests that wait for the transaction's keys are proposed right after
+// it, without waiting for its commit.
 func (g *Group) resolve(c *machine.Resolve, r *Request) {
 	if r != nil {
 		r.state = proposed
 	}
 	g.proposeOwn(c, true, &resolution{c.Number, r})
-	x, aborts := g.txns.open[c.Number], c.Verdict == machine.VerdictAborted
+	x := g.txns.open[c.Number]
+	aborts := c.Verdict == machine.VerdictAborted
 	if x != nil && x.intent != nil && !x.IsReleasing() {
 		g.markReady(g.keys.Releasing(&x.holder, true))
 		if aborts {
 			g.out.Counts.TxnsAborted++
 		}
 	}
-	if aborts && g.isWaiting(x) { // no request may wait behind it
+	if aborts && g.isWaiting(x) {
+		// Remove the aborted Prepare from the queue, so that it does not block other requests.
 		g.fail(x.prepare, refusal(Locked, "the client has given the transaction up"))
 	}
 }
@@ -177,7 +192,7 @@ func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
 	}
 }
 
-// committed follows what a commit has changed.
+// committed updates the locks and the decisions after a commit.
 func (g *Group) committed(n *machine.TxnChanges) {
 	if n.Anew {
 		g.dropAllBut(n)
@@ -188,12 +203,14 @@ func (g *Group) committed(n *machine.TxnChanges) {
 		}
 	}
 	for _, in := range n.Prepared {
-		x := g.txns.open[in.Number] // the leader has it already
+		// The leader that proposed the Prepare already tracks the transaction.
+		x := g.txns.open[in.Number]
 		if x == nil {
-			x = g.openTxn(in.Number, new(waiter).needs(in.Parts).Keys)
+			x = g.openTxn(in.Number, new(waiter).addKeys(in.Parts).Keys)
 		}
 		g.keys.Hold(&x.holder)
-		x.intent, x.Committed = in, true
+		x.intent = in
+		x.Committed = true
 	}
 	for _, home := range n.Forgotten {
 		g.decisions.forgotten(home)
@@ -202,7 +219,7 @@ func (g *Group) committed(n *machine.TxnChanges) {
 		g.decisions.note(d)
 	}
 	switch {
-	case len(g.ready) > 0 || g.txns.led && len(g.decisions.fresh) > 0:
+	case len(g.ready) > 0 || g.txns.wasLeader && len(g.decisions.unsent) > 0:
 		g.needsTicks(AtOnce)
 	case g.Busy():
 		g.needsTicks(Regularly)
@@ -212,14 +229,16 @@ func (g *Group) committed(n *machine.TxnChanges) {
 // endTxn releases the keys of a transaction that is over.
 func (g *Group) endTxn(x *openTxn) {
 	delete(g.txns.open, x.number)
-	if g.isWaiting(x) { // the client has repeated it at this leader
+	if g.isWaiting(x) {
+		// A retry of the Prepare is queued at this leader, and needs a new holder.
 		again := g.openTxn(x.number, x.Keys)
-		again.prepare, x.prepare.waiter.Locks = x.prepare, &again.holder
+		again.prepare = x.prepare
+		x.prepare.waiter.Locks = &again.holder
 	}
 	g.markReady(g.keys.Release(&x.holder))
 }
 
-// dropAllBut drops what a restored replica does not have.
+// dropAllBut drops the transactions and decisions that are not in n, after the replica's state was reloaded.
 func (g *Group) dropAllBut(n *machine.TxnChanges) {
 	for _, x := range g.holding() {
 		if !slices.ContainsFunc(n.Prepared, func(in *machine.Intent) bool { return in.Number == x.number }) {
@@ -233,18 +252,21 @@ func (g *Group) dropAllBut(n *machine.TxnChanges) {
 	}
 }
 
-// tick sends decisions to participants and questions to homes. A follower refuses what only a leader can answer.
+// tick sends decisions to participants, and asks home groups about transactions in doubt. At a follower it fails the
+// waiting requests that need a leader.
 func (g *Group) tick() {
-	g.ready, g.postponed = append(g.ready, g.postponed...), nil
-	if g.now.Leads && !g.txns.led {
+	g.ready = append(g.ready, g.postponed...)
+	g.postponed = nil
+	if g.now.Leads && !g.txns.wasLeader {
 		g.decisions.resendAll()
-		g.resetDoubts()
+		g.resetInDoubt()
 	}
-	g.txns.led = g.now.Leads
+	g.txns.wasLeader = g.now.Leads
 	if !g.now.Leads {
 		deposed := slices.DeleteFunc(g.keys.Waiters(), func(w *queued) bool { return w.Owner.anyReplica })
 		g.refuseAll(deposed, notLeader())
-		g.decisions.confirmed = nil // the next leader sends all decisions again
+		// The next leader resends all decisions.
+		g.decisions.confirmed = nil
 		return
 	}
 	all := !g.now.Time.Before(g.txns.scanAt)

@@ -23,32 +23,39 @@ type (
 	queued = locks.Waiter[owner, *waiter]
 )
 
-// owner is what a holder stands for. One field is set.
+// owner identifies who holds a lock. Exactly one field is set.
 type owner struct {
 	txn   *openTxn
 	batch *Batch
-	other string // of a fence or a shard that moves: what a request is told that has waited in vain
+	// refusalText is set for a fence or a moving shard. It is the message for a request that gives up waiting.
+	refusalText string
 }
 
-// waiter is the place of a request in a lock table.
+// waiter is a request's entry in a lock table.
 type waiter struct {
 	queued
 	request *Request
 
-	anyReplica bool      // a follower may answer it
-	forShard   bool      // it waits for a shard that moves, and has not begun
-	since      time.Time // when it began to wait for the shard
-	until      time.Time // when the pace of the shard lets it go on
+	// anyReplica is true if a follower may serve the request.
+	anyReplica bool
+	// forShard is true if the request has not begun, and waits for a moving shard.
+	forShard bool
+	// since is when the request began to wait for the shard.
+	since time.Time
+	// until is when a throttled request is released.
+	until time.Time
 }
 
 func newWaiter(r *Request, mode locks.Mode) *waiter {
 	w := &waiter{request: r}
-	w.Owner, w.Mode, w.Bytes = w, mode, r.Bytes
+	w.Owner = w
+	w.Mode = mode
+	w.Bytes = r.Bytes
 	return w
 }
 
-// needs notes the keys and ranges that parts name. It copies them.
-func (w *waiter) needs(parts []machine.TxnPart) *waiter {
+// addKeys adds copies of the keys and ranges in parts to the waiter.
+func (w *waiter) addKeys(parts []machine.TxnPart) *waiter {
 	for i := range parts {
 		shard := parts[i].Shard
 		eachName(&parts[i], func(key []byte, s *machine.Span) bool {
@@ -65,7 +72,7 @@ func (w *waiter) needs(parts []machine.TxnPart) *waiter {
 	return w
 }
 
-// eachName visits each key and each range of a part, until visit returns false. It reports whether it got to the end.
+// eachName visits each key and each range of a part. It stops and returns false as soon as visit returns false.
 func eachName(p *machine.TxnPart, visit func(key []byte, span *machine.Span) bool) bool {
 	for i := range p.Compares {
 		if !visit(p.Compares[i].Key, nil) {
@@ -82,7 +89,7 @@ func eachName(p *machine.TxnPart, visit func(key []byte, span *machine.Span) boo
 	return true
 }
 
-// isAnyHeld reports whether a key that the parts name has a holder. It allocates nothing.
+// isAnyHeld reports whether any key in parts has a holder. It does not allocate.
 func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 	for i := range parts {
 		shard := parts[i].Shard
@@ -98,7 +105,7 @@ func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 	return false
 }
 
-// enter lets a request go on if the keys of its waiter are free.
+// enter continues a request if the keys of its waiter are free, and calls onHeld otherwise.
 func (g *Group) enter(r *Request) {
 	if g.closed != nil {
 		g.fail(r, g.closed)
@@ -108,18 +115,18 @@ func (g *Group) enter(r *Request) {
 		g.onHeld(r, by)
 		return
 	}
-	g.goOn(r)
+	g.runAdmitted(r)
 }
 
-// followerLocksMax is how many locks a read of several keys may find at a follower, which cannot hold up later locks.
-// After that the leader has to answer it.
+// followerLocksMax is how often a read of several keys may find a lock at a follower before it is sent to the leader. A
+// follower cannot block new locks, so the read could starve there.
 const followerLocksMax = 3
 
-// onHeld decides what becomes of a request that needs a key which is held. It has had no effect. The table may have
-// said so, the state machine when it applied the request or its batch, or the store to a read.
+// onHeld applies r.IfHeld to a request that needs a locked key, and has had no effect so far. The lock may have been
+// found in the lock table, by the state machine, or by a read of the store.
 //
-// r.waiter has the keys. by is their holder, if that is known. A frame never gets here, because it leaves such commands
-// out. They come again as requests of their own.
+// r.waiter has the keys. by is their holder, or nil if unknown. Frames never get here: they skip the affected commands,
+// which the client then resends as separate requests.
 func (g *Group) onHeld(r *Request, by *holder) {
 	switch {
 	case r.state == answered:
@@ -135,8 +142,10 @@ func (g *Group) onHeld(r *Request, by *holder) {
 		g.fail(r, g.blockedBy(by))
 	default:
 		r.state = waiting
-		admitted := g.keys.Retry(&r.waiter.queued) // if it has waited before, it keeps its position
-		if g.markReady(admitted); !slices.Contains(admitted, &r.waiter.queued) {
+		// A request that has waited before keeps its position.
+		admitted := g.keys.Retry(&r.waiter.queued)
+		g.markReady(admitted)
+		if !slices.Contains(admitted, &r.waiter.queued) {
 			g.out.Counts.LockWaits++
 			g.needsTicks(Regularly)
 		}
@@ -152,28 +161,29 @@ func hasRoom(t *table, w *waiter) bool {
 	return fits || requests == 0 || t.Has(&w.queued)
 }
 
-// isInTable reports whether a request waits in the table of keys.
+// isInTable reports whether a request waits in the lock table g.keys.
 func (g *Group) isInTable(r *Request) bool {
 	return r.state == waiting && r.waiter != nil && g.keys.Has(&r.waiter.queued)
 }
 
-// markReady notes requests that the table of keys has admitted.
+// markReady schedules the requests that the lock table has admitted.
 func (g *Group) markReady(admitted []*queued) {
 	for _, w := range admitted {
 		g.ready = append(g.ready, w.Owner.request)
 	}
 }
 
-// continueReady carries out the requests that need not wait any more, in their order.
+// continueReady continues the requests in g.ready, in order.
 func (g *Group) continueReady() {
-	for i := 0; i < len(g.ready); i++ { // each may add others
-		g.goOn(g.ready[i])
+	// g.ready may grow during the loop.
+	for i := 0; i < len(g.ready); i++ {
+		g.runAdmitted(g.ready[i])
 	}
 	g.ready = emptied(g.ready)
 }
 
-// goOn carries out a request that the table of keys has admitted.
-func (g *Group) goOn(r *Request) {
+// runAdmitted continues a request that the lock table has admitted.
+func (g *Group) runAdmitted(r *Request) {
 	switch {
 	case r.state == answered:
 		g.abandon(r)
@@ -189,21 +199,22 @@ func (g *Group) goOn(r *Request) {
 	}
 }
 
-// refuseAll refuses requests that wait. None of them goes on because an earlier one has left.
+// refuseAll fails waiting requests. It marks all of them first, so that removing one cannot admit another.
 func (g *Group) refuseAll(all []*queued, why error) {
 	for _, w := range all {
-		g.keys.Refuse(w) // it only marks the request, so it does not matter in which table that is
+		// Refuse only marks the waiter, so it works for waiters of either lock table.
+		g.keys.Refuse(w)
 	}
 	for _, w := range all {
 		g.fail(w.Owner.request, why)
 	}
 }
 
-// blockedBy refuses a request because of what it waits for. h is nil if that is another request, or not known.
+// blockedBy returns the refusal for a request that h blocks. h is nil if the blocker is another request, or unknown.
 func (g *Group) blockedBy(h *holder) *Refusal {
 	switch {
-	case h != nil && h.Owner.other != "":
-		return &Refusal{Reason: Busy, Text: h.Owner.other}
+	case h != nil && h.Owner.refusalText != "":
+		return &Refusal{Reason: Busy, Text: h.Owner.refusalText}
 	case h != nil && h.Owner.txn != nil && h.Owner.txn.intent != nil:
 		const text = "a transaction on several shards has locked a key, and waits for %s"
 		return refusal(Locked, text, g.nameOfOwner(h.Owner.txn.intent.Home.Shard))

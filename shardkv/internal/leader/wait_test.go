@@ -115,13 +115,13 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 		}
 		w.now.Time = w.now.Time.Add(800 * time.Microsecond)
 	}
-	for range paceAhead/(800*time.Microsecond) + 2 {
+	for range paceWaitMax/(800*time.Microsecond) + 2 {
 		all = append(all, w.write("a"))
 	}
 	if why, refused := all[len(all)-1].reason(); !refused || why != Busy {
-		t.Error("a request may wait for longer than paceAhead")
+		t.Error("a request may wait for longer than paceWaitMax")
 	}
-	if w.pass(paceForgets + time.Millisecond); w.group.Slows() {
+	if w.pass(paceIdleMin + time.Millisecond); w.group.Slows() {
 		t.Error("they wait for a target that asks for nothing")
 	}
 }
@@ -129,14 +129,14 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 // On a slow link each page takes seconds. Requests must be slowed down all the time, or the move never ends.
 func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	w := newWorld(t, 1)
-	w.copies(2*paceAtLeast, 5*time.Second)
+	w.copies(2*pacePagesMin, 5*time.Second)
 	if w.pass(5 * time.Second); !w.group.Slows() {
 		t.Error("requests do not wait")
 	}
 	if w.pass(6 * time.Second); w.group.Slows() {
 		t.Error("they wait for a target that asks for nothing")
 	}
-	if w.pass(paceKept); w.group.HasMoves() {
+	if w.pass(paceGapMax); w.group.HasMoves() {
 		t.Error("it is not forgotten")
 	}
 }
