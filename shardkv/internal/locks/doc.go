@@ -1,5 +1,5 @@
-// Package locks is the lock manager of a group. It decides which requests may proceed, and what the others
-// wait for. It is pure: it has no clock and no goroutines, and carries nothing out.
+// Package locks is the lock manager of a group. It decides which requests may proceed, and what the others wait for. It
+// is pure: it has no clock, no goroutines and no I/O.
 //
 // A [Table] knows who holds keys ([Holder]) and which requests wait for them ([Waiter]). It only
 // orders requests at the group's leader. The state machine decides whether a key is locked, when it applies
@@ -14,10 +14,11 @@
 //	Barrier   until its release is committed        no, but later Locks wait until it has left
 //	Lock      until its release is proposed         yes, if they name one of its keys
 //
-// A request can also wait for a holder whose keys it does not name; see Waiter.Until. A Fence makes only
-// Writes wait that come after it. It is for commands that fail because others write the same keys.
+// A request can also wait for a holder regardless of keys; see Waiter.Until. A Fence blocks only the Writes that arrive
+// after it. It protects a command that keeps failing because of conflicting writes.
 //
-// No deadlock: a waiting request holds no keys of the group, and transactions lock keys in ascending order
-// of groups. No starvation: a Lock queues behind all earlier requests for its keys, except for Writes that
-// wait for a Fence: the fenced command may itself wait for that Lock's transaction.
+// There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending
+// order. There is no starvation, because a Lock queues behind all earlier requests for its keys. The exception is a
+// Write that waits for a Fence. A Lock overtakes it, because the fenced command may itself wait for that Lock's
+// transaction.
 package locks

@@ -28,32 +28,39 @@ func (s Span) has(k Key) bool { return s.Shard == k.Shard && s.Contains([]byte(k
 // blocker at a time.
 type blocker[H, W any] struct {
 	blocked []*Waiter[H, W]
-	holder  *Holder[H, W] // nil if it is a request
+	// holder is nil if the blocker is a request.
+	holder *Holder[H, W]
 }
 
-// Holder keeps requests off its keys. After Hold, the caller may change only Committed and Vacancies.
+// Holder holds the locks on a set of keys. After Hold, the caller may change only Committed and Vacancies.
 type Holder[H, W any] struct {
 	blocker[H, W]
-	Owner     H // for the caller
-	Keys      []Key
-	Fence     bool // only Writes wait for it
-	Committed bool // its lock is in the log
-	// Vacancies and VacantBytes are how many further Locks may share the holder with the first one, and the memory
-	// that they may take together. The caller sets Vacancies to 0 to end that.
+	// Owner is opaque data for the caller.
+	Owner H
+	Keys  []Key
+	// Fence is true if the holder blocks only Writes.
+	Fence bool
+	// Committed is true once the lock is committed to the log.
+	Committed bool
+	// Vacancies is the number of further Lock requests that may share the holder, and VacantBytes limits their total
+	// size. The caller sets Vacancies to 0 to stop further sharing.
 	Vacancies, VacantBytes int
-	Class                  Class // of the Locks that may share it
+	// Class must equal the Class of a Lock request that shares the holder.
+	Class Class
 
-	since     uint64 // the latest arrival when it began to hold keys
-	releasing bool   // its release is proposed, so Writes, Decides and Locks may follow it in the log
+	// since is the value of Table.arrivals when the holder was added.
+	since uint64
+	// releasing is true if the release is proposed, so that Writes, Decides and Locks may follow it in the log.
+	releasing bool
 }
 
-// Class divides Locks into those that may share a holder. The caller gives it its meaning.
+// Class is a label that the caller defines. Only Lock requests of the same class may share a holder.
 type Class byte
 
 // Mode is what a request does with its keys.
 type Mode byte
 
-// The modes of a request. See the package's table.
+// The modes of a request. The package comment shows what each of them waits for.
 const (
 	Write Mode = iota
 	Decide
@@ -62,43 +69,57 @@ const (
 	Lock
 )
 
-// Waiter is a request that waits, or did. Fields in capitals may change while it is not in the table.
+// Waiter is a request for keys. The caller may change the exported fields while the waiter is not in the table.
 type Waiter[H, W any] struct {
 	blocker[H, W]
-	Mode  Mode
-	Keys  []Key // each once
+	Mode Mode
+	// Keys must not contain duplicates.
+	Keys  []Key
 	Spans []Span
-	Until *Holder[H, W] // the request waits for this one too
-	Locks *Holder[H, W] // of a Lock: holds the keys once it is admitted; replaced if the Lock shares another
-	Alone bool          // the Lock must not share a holder
-	Class Class         // it shares only a holder of the same one
-	Bytes int           // memory that the request takes while it waits
-	Owner W             // for the caller
+	// Until is an optional holder that the request waits for, regardless of its keys.
+	Until *Holder[H, W]
+	// Locks is the holder that gets the keys when a Lock request is admitted. The table replaces it if the request
+	// shares an existing holder.
+	Locks *Holder[H, W]
+	// Alone is true if a Lock request must not share a holder.
+	Alone bool
+	// Class restricts sharing to holders of the same class.
+	Class Class
+	// Bytes is the memory that the request uses while it waits.
+	Bytes int
+	// Owner is opaque data for the caller.
+	Owner W
 
 	arrival uint64
-	behind  *blocker[H, W] // nil if it does not wait
-	state   state
+	// blockedBy is nil if the request is not waiting.
+	blockedBy *blocker[H, W]
+	state     state
 }
 
-// state is how far a request has come.
+// state is the progress of a request.
 type state byte
 
 const (
-	outside  state = iota
-	waiting        // it has had no effect
-	admitted       // it goes on, so it may take effect
-	over           // it is answered, or is being refused: it must not go on any more
+	outside state = iota
+	// A waiting request has had no effect.
+	waiting
+	// An admitted request may take effect.
+	admitted
+	// A finished request is answered or is being refused, and must not be admitted.
+	finished
 )
 
-// Over reports whether the request must not go on any more.
-func (w *Waiter[H, W]) Over() bool { return w.state == over }
+// Over reports whether the request is answered or is being refused.
+func (w *Waiter[H, W]) Over() bool { return w.state == finished }
 
 // Table orders the requests of one group. H and W are the types of the owners of holders and waiters. It is not safe
 // for concurrent use.
 type Table[H, W any] struct {
-	keys     map[Key]*queue[H, W]
-	holders  []*Holder[H, W] // the oldest first
-	spans    []*Waiter[H, W] // those in queues that name spans, in the order of arrival
+	keys map[Key]*queue[H, W]
+	// holders lists all holders, oldest first.
+	holders []*Holder[H, W]
+	// spans lists the queued requests that have Spans, in the order of arrival.
+	spans    []*Waiter[H, W]
 	queued   map[*Waiter[H, W]]struct{}
 	bytes    int
 	arrivals uint64
@@ -109,7 +130,8 @@ type Table[H, W any] struct {
 type queue[H, W any] struct {
 	holders []*Holder[H, W]
 	waiters []*Waiter[H, W]
-	only    [1]*Holder[H, W] // memory for holders; usually there is one
+	// holdersBuf backs holders in the usual case of a single holder.
+	holdersBuf [1]*Holder[H, W]
 }
 
 // NewTable makes an empty table.
@@ -145,14 +167,16 @@ type Outcome byte
 // The outcomes of Enter.
 const (
 	Admitted Outcome = iota
-	Waits            // the table returns the request later, when it can go on
-	Refused          // it would have to wait, but must not
+	// Waits means that the request is queued. A later call returns it when it is admitted.
+	Waits
+	// Refused means that the request is blocked, and was not allowed to wait.
+	Refused
 )
 
-// Enter admits a request, or makes it wait if it may. If the request was in the table before, it keeps its
-// position. by is what it would have to wait for, nil if that is another request.
+// Enter admits a request if nothing blocks it. Otherwise it queues the request if mayWait is true. A request that was
+// in the table before keeps its position. by is the blocking holder, or nil if the blocker is another request.
 func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (o Outcome, by *Holder[H, W]) {
-	t.number(w)
+	t.assignArrival(w)
 	b := t.blockerOf(w)
 	if b != nil && !mayWait {
 		return Refused, b.holder
@@ -168,25 +192,25 @@ func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (o Outcome, by *Holde
 	return Admitted, nil
 }
 
-// Retry makes an admitted request wait again, because it has found a key locked after all. It returns the
-// requests that can go on, perhaps this one among them.
-func (t *Table[H, W]) Retry(w *Waiter[H, W]) (going []*Waiter[H, W]) {
-	t.number(w)
-	t.enqueue(w) // before its own keys are released, so that requests behind it stay behind it
-	going = t.Abandon(w)
+// Retry queues an admitted request again, because it has found a key locked after all. It returns the requests that are
+// admitted as a result, which may include w.
+func (t *Table[H, W]) Retry(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
+	t.assignArrival(w)
+	// Enqueue w before its keys are released, so that later requests cannot overtake it.
+	t.enqueue(w)
+	ready = t.Abandon(w)
 	if o, _ := t.Enter(w, true); o != Admitted {
-		return going
+		return ready
 	}
-	going = append(going, w)
+	ready = append(ready, w)
 	if w.Mode == Barrier {
-		return going
+		return ready
 	}
-	return append(going, t.unblock(&w.blocker)...)
+	return append(ready, t.unblock(&w.blocker)...)
 }
 
-// Abandon releases the keys of an admitted Lock, unless the lock is in the log. It returns the requests that
-// can go on.
-func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (going []*Waiter[H, W]) {
+// Abandon releases the keys of an admitted Lock, unless the lock is committed. It returns the newly admitted requests.
+func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	if w.Mode != Lock || w.Locks.Committed {
 		return nil
 	}
@@ -195,19 +219,19 @@ func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (going []*Waiter[H, W]) {
 
 // WaitsFor is the holder that a request waits for, nil if it waits for another request.
 func (w *Waiter[H, W]) WaitsFor() *Holder[H, W] {
-	if w.behind == nil {
+	if w.blockedBy == nil {
 		return nil
 	}
-	return w.behind.holder
+	return w.blockedBy.holder
 }
 
-// Pass ends a request's wait for its Until. The request goes on unless something else blocks it. Pass returns
-// the requests that can go on.
-func (t *Table[H, W]) Pass(w *Waiter[H, W]) (going []*Waiter[H, W]) {
-	if w.state != waiting || w.Until == nil || w.behind != &w.Until.blocker {
+// Pass stops w from waiting for w.Until, and admits it unless something else blocks it. It returns the newly admitted
+// requests.
+func (t *Table[H, W]) Pass(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
+	if w.state != waiting || w.Until == nil || w.blockedBy != &w.Until.blocker {
 		return nil
 	}
-	w.behind.blocked = Remove(w.behind.blocked, w)
+	w.blockedBy.blocked = Remove(w.blockedBy.blocked, w)
 	passed := blocker[H, W]{blocked: []*Waiter[H, W]{w}}
 	w.Until = nil
 	return t.unblock(&passed)
@@ -220,31 +244,32 @@ func (t *Table[H, W]) WaitersFor(h *Holder[H, W]) []*Waiter[H, W] {
 	return waiting
 }
 
-// Refuse decides that a waiting request does not go on any more. It returns false if the request does not
-// wait. The request stays in the table until Leave.
+// Refuse marks a waiting request, so that it is never admitted. It returns false if the request is not waiting. The
+// request stays in the table until Leave.
 func (t *Table[H, W]) Refuse(w *Waiter[H, W]) bool {
 	if w.state != waiting {
 		return false
 	}
-	w.state = over
+	w.state = finished
 	return true
 }
 
-// Leave removes a request that is answered. It returns the requests that can go on.
-func (t *Table[H, W]) Leave(w *Waiter[H, W]) (going []*Waiter[H, W]) {
-	w.state = over
+// Leave removes an answered request. It returns the newly admitted requests.
+func (t *Table[H, W]) Leave(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
+	w.state = finished
 	if !t.dequeue(w) {
 		return nil
 	}
 	return t.unblock(&w.blocker)
 }
 
-// Hold adds a holder, unless it is there.
+// Hold adds a holder, unless it is already in the table.
 func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 	if h.holder != nil {
 		return
 	}
-	h.holder, h.since = h, t.arrivals
+	h.holder = h
+	h.since = t.arrivals
 	t.holders = append(t.holders, h)
 	for _, k := range h.Keys {
 		q := t.queueOf(k)
@@ -252,7 +277,7 @@ func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 	}
 }
 
-// Extend gives a holder another key, unless another holder has it. It says whether the holder has the key now.
+// Extend adds k to the keys of h, unless another holder has it. It reports whether h now holds k.
 func (t *Table[H, W]) Extend(h *Holder[H, W], k Key) bool {
 	if others := t.HoldersOf(k); len(others) > 0 {
 		return others[0] == h
@@ -270,9 +295,9 @@ func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
 	}
 }
 
-// Releasing notes that the release of a holder is proposed, or that this has failed. It returns the requests
-// that can go on.
-func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (going []*Waiter[H, W]) {
+// Releasing records that the release of a holder was proposed, or with proposed false that the proposal has failed. It
+// returns the newly admitted requests.
+func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (ready []*Waiter[H, W]) {
 	h.releasing = proposed
 	if !proposed {
 		return nil
@@ -283,17 +308,19 @@ func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (going []*Waiter
 // IsReleasing reports whether the release of a holder is proposed.
 func (h *Holder[H, W]) IsReleasing() bool { return h.releasing }
 
-// Release removes a holder, if it is there. It returns the requests that can go on.
-func (t *Table[H, W]) Release(h *Holder[H, W]) (going []*Waiter[H, W]) {
+// Release removes a holder if it is in the table. It returns the newly admitted requests.
+func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
 	if h.holder == nil {
 		return nil
 	}
-	h.holder, h.releasing, h.Committed = nil, false, false
+	h.holder = nil
+	h.releasing = false
+	h.Committed = false
 	t.holders = Remove(t.holders, h)
 	for _, k := range h.Keys {
 		q := t.keys[k]
 		q.holders = Remove(q.holders, h)
-		t.tidy(k, q)
+		t.dropIfEmpty(k, q)
 	}
 	return t.unblock(&h.blocker)
 }
@@ -326,8 +353,8 @@ func (t *Table[H, W]) IsHeldIn(s Span) bool {
 	return slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.has) })
 }
 
-// number gives a request its position in the order of arrival, unless it has one.
-func (t *Table[H, W]) number(w *Waiter[H, W]) {
+// assignArrival gives a request its position in the order of arrival, unless it has one.
+func (t *Table[H, W]) assignArrival(w *Waiter[H, W]) {
 	if w.arrival == 0 {
 		t.arrivals++
 		w.arrival = t.arrivals
@@ -335,11 +362,12 @@ func (t *Table[H, W]) number(w *Waiter[H, W]) {
 }
 
 func (w *Waiter[H, W]) waitFor(b *blocker[H, W]) {
-	w.behind, w.state = b, waiting
+	w.blockedBy = b
+	w.state = waiting
 	b.blocked = append(b.blocked, w)
 }
 
-// admit lets a request go on. Only a Barrier stays in the table until it is answered.
+// admit marks a request as admitted and dequeues it. Only a Barrier stays in the table until it is answered.
 func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	w.state = admitted
 	if w.Mode == Barrier {
@@ -361,7 +389,7 @@ func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	t.Hold(w.Locks)
 }
 
-// sharedBy is a holder of one of the keys, if the Lock can share it.
+// sharedBy returns a holder of one of w's keys that w can share, or nil.
 func (t *Table[H, W]) sharedBy(w *Waiter[H, W]) *Holder[H, W] {
 	for _, k := range w.Keys {
 		for _, h := range t.HoldersOf(k) {
@@ -378,8 +406,9 @@ func (h *Holder[H, W]) canShare(w *Waiter[H, W]) bool {
 	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && h.Class == w.Class && !w.Alone
 }
 
-// unblock returns the requests that can go on now that a blocker is gone, or blocks less than before.
-func (t *Table[H, W]) unblock(b *blocker[H, W]) (going []*Waiter[H, W]) {
+// unblock rechecks the requests that wait for b, after b was removed or began its release. It returns those that it
+// admits.
+func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
 	gone := []*blocker[H, W]{b}
 	for len(gone) > 0 {
 		blocked := gone[0].blocked
@@ -387,9 +416,10 @@ func (t *Table[H, W]) unblock(b *blocker[H, W]) (going []*Waiter[H, W]) {
 		gone = gone[1:]
 		slices.SortFunc(blocked, byArrival)
 		for _, w := range blocked {
-			w.behind = nil
-			if w.state == over {
-				continue // it is being refused, and then leaves
+			w.blockedBy = nil
+			if w.state == finished {
+				// The request is being refused. Leave will remove it.
+				continue
 			}
 			if next := t.blockerOf(w); next != nil {
 				w.waitFor(next)
@@ -399,13 +429,13 @@ func (t *Table[H, W]) unblock(b *blocker[H, W]) (going []*Waiter[H, W]) {
 				continue
 			}
 			t.admit(w)
-			going = append(going, w)
+			ready = append(ready, w)
 			if w.Mode != Barrier {
 				gone = append(gone, &w.blocker)
 			}
 		}
 	}
-	return going
+	return ready
 }
 
 // blockerOf finds something that the request has to wait for, nil if there is nothing.
@@ -454,11 +484,11 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 // isFenced reports whether a request waits for a fence. No Lock waits behind it: the fenced command may itself
 // wait for that Lock's transaction.
 func (w *Waiter[H, W]) isFenced() bool {
-	return w.behind != nil && w.behind.holder != nil && w.behind.holder.Fence
+	return w.blockedBy != nil && w.blockedBy.holder != nil && w.blockedBy.holder.Fence
 }
 
-// blocks reports whether a request for a holder's keys has to wait for it. A Lock does not wait for itself: an
-// earlier attempt may have been committed in the meantime.
+// blocks reports whether a request for h's keys must wait for h. A Lock does not wait for its own holder, which is in
+// the table if an earlier attempt was committed in the meantime.
 func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
 	case h.Fence:
@@ -471,7 +501,7 @@ func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 
 // enqueue puts a request into the queues of its keys, unless it is there.
 func (t *Table[H, W]) enqueue(w *Waiter[H, W]) {
-	if _, there := t.queued[w]; there {
+	if _, exists := t.queued[w]; exists {
 		return
 	}
 	t.queued[w] = struct{}{}
@@ -488,7 +518,7 @@ func (t *Table[H, W]) enqueue(w *Waiter[H, W]) {
 
 // dequeue undoes enqueue. It returns false if the request was not there.
 func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
-	if _, there := t.queued[w]; !there {
+	if _, exists := t.queued[w]; !exists {
 		return false
 	}
 	delete(t.queued, w)
@@ -497,19 +527,19 @@ func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 		q := t.keys[k]
 		at := q.earlier(w)
 		q.waiters = slices.Delete(q.waiters, at, at+1)
-		t.tidy(k, q)
+		t.dropIfEmpty(k, q)
 	}
 	if len(w.Spans) > 0 {
 		t.spans = Remove(t.spans, w)
 	}
-	if w.behind != nil {
-		w.behind.blocked = Remove(w.behind.blocked, w)
-		w.behind = nil
+	if w.blockedBy != nil {
+		w.blockedBy.blocked = Remove(w.blockedBy.blocked, w)
+		w.blockedBy = nil
 	}
 	return true
 }
 
-// earlier counts the requests that have arrived earlier.
+// earlier returns the number of requests in the queue that arrived before w.
 func (q *queue[H, W]) earlier(w *Waiter[H, W]) int {
 	at, _ := slices.BinarySearchFunc(q.waiters, w, byArrival)
 	return at
@@ -519,13 +549,13 @@ func (t *Table[H, W]) queueOf(k Key) *queue[H, W] {
 	q := t.keys[k]
 	if q == nil {
 		q = new(queue[H, W])
-		q.holders = q.only[:0]
+		q.holders = q.holdersBuf[:0]
 		t.keys[k] = q
 	}
 	return q
 }
 
-func (t *Table[H, W]) tidy(k Key, q *queue[H, W]) {
+func (t *Table[H, W]) dropIfEmpty(k Key, q *queue[H, W]) {
 	if len(q.holders)+len(q.waiters) == 0 {
 		delete(t.keys, k)
 	}
@@ -545,7 +575,7 @@ func Remove[T comparable](all []T, one T) []T {
 	return all
 }
 
-// Once sorts keys, and removes those that are there twice.
+// Once sorts keys and removes duplicates.
 func Once(keys []Key) []Key {
 	if len(keys) > 1 {
 		slices.SortFunc(keys, func(a, b Key) int {

@@ -130,7 +130,7 @@ func (r *run) check(seed uint64) {
 		if w.Mode == Barrier && w.state == admitted {
 			continue
 		}
-		if w.behind == nil || !slices.Contains(w.behind.blocked, w) || r.blockerOf(w) == nil {
+		if w.blockedBy == nil || !slices.Contains(w.blockedBy.blocked, w) || r.blockerOf(w) == nil {
 			r.Fatalf("seed %d: a request waits for nothing", seed)
 		}
 	}
