@@ -5,30 +5,46 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Answer is the answer to a command. Answers to numbered writes are recorded.
+// Answer is the state machine's response to a command. Answers to numbered writes are recorded for retries.
 type Answer struct {
 	// Refused says why the command did nothing. Unless it is CodeOK, nothing was recorded, and there are
 	// no results.
-	Refused  Code
-	Outcome  OutcomeState
-	Message  string
-	MovedTo  raft.GroupID     // with CodeMoved: the group that serves the shard, 0 if not known
-	Shard    shardmap.ShardID // with CodeMoved: the shard; a transaction may name several
+	Refused Code
+	Outcome OutcomeState
+	Message string
+	// MovedTo is set with CodeMoved. It is the group that serves the shard now, or 0 if that is unknown.
+	MovedTo raft.GroupID
+	// Shard is set with CodeMoved. It tells which of the command's shards has moved.
+	Shard shardmap.ShardID
+	// Compared is true if all compares of the command held.
 	Compared bool
-	Replayed bool // the answer was recorded by an earlier attempt
-	NoSpace  bool // refused because the group's nodes have no disk space for more data
-	Locked   bool // refused with CodeBusy because a transaction has locked a key
-	Split    bool // refused with CodeBusy because the programs of a batch have to come one by one
-	Restored bool // Close, Hold: all groups have their part of the backup, and some may be open
+	// Replayed is true if the answer was recorded by an earlier attempt.
+	Replayed bool
+	// NoSpace is true if the command was refused because the group's nodes are out of disk space.
+	NoSpace bool
+	// Locked is set with CodeBusy if a transaction has locked one of the keys.
+	Locked bool
+	// Split is set with CodeBusy if the programs of a batch must be proposed separately.
+	Split bool
+	// Restored is set for Close, Hold and Open if all groups have loaded their part of the backup. Some of them may
+	// already be open.
+	Restored bool
 	Results  []Result
-	Birth    int64 // with CodeSessionExpired: when a session may be born that is accepted now, 0 if not known
+	// Birth is set with CodeSessionExpired. It is a birth time that the group accepts for a new session, or 0 if
+	// unknown.
+	Birth int64
 
-	Round uint64 // Close for a follower: the first round that it may use
+	// Round is set for a Close with ForFollow. It is the first Load.Round that the caller may use.
+	Round uint64
 
-	// Of a step of a transaction:
-	Moment  int64   // see GroupRecord.Moment
-	Verdict Verdict // Prepare: whether the compares hold; Decide, Resolve, AskVerdict: what was decided
-	// ResultBytes is the most that the values in a participant's results can have together. The answer to Prepare has it.
+	// The remaining fields are set for the steps of a transaction.
+
+	// Moment is the group's hybrid logical clock; see GroupRecord.Moment.
+	Moment int64
+	// Verdict is the result of the compares for Prepare, and the decision for Decide, Resolve and AskVerdict.
+	Verdict Verdict
+	// ResultBytes is set for Prepare. It is an upper bound on the total size of the values in the participant's
+	// results.
 	ResultBytes uint64
 }
 
@@ -36,7 +52,8 @@ type Answer struct {
 type Result struct {
 	Status  Status
 	Existed bool
-	Type    byte // of the value, 0 for a string
+	// Type is the type of the value, or 0 for a string.
+	Type    byte
 	Value   []byte
 	Version uint64
 	Number  int64
@@ -44,10 +61,11 @@ type Result struct {
 	Count   uint64
 	Pairs   []Pair
 	Next    []byte
-	omitted bool // the value is too large to be recorded; see completeAnswer
+	// omitted is true if the value is too large to be recorded; see completeAnswer.
+	omitted bool
 }
 
-// size estimates how much a result takes in a message.
+// size estimates the size of the result in a message.
 func (r *Result) size() int {
 	size := len(r.Value)
 	for _, p := range r.Pairs {
@@ -70,17 +88,22 @@ func closed(message string) *Answer {
 // Flags of an encoded answer.
 const (
 	answerCompared = 1
-	answerClosed   = 2 // the number is closed: its write has no effect, now or later
-	resultExisted  = 1
-	resultOmitted  = 2 // the value that a refused condition found was too large to be recorded
-	resultTyped    = 4 // the type follows
+	// answerClosed marks a closed sequence number, whose write never takes effect.
+	answerClosed  = 2
+	resultExisted = 1
+	// resultOmitted marks the result of a failed condition whose value was too large to be recorded.
+	resultOmitted = 2
+	// resultTyped means that a type byte follows the flags.
+	resultTyped = 4
 )
 
-// answerHead stands before each recorded answer.
+// answerHead is the header of a recorded answer.
 type answerHead struct {
-	writes uint64 // the shard's write count at that time
+	// writes is the shard's write count when the answer was recorded.
+	writes uint64
 	seq    uint64
-	lowest uint64 // the session's lowest number at that time
+	// lowest is the session's lowest unacknowledged number when the answer was recorded.
+	lowest uint64
 }
 
 // encode appends the answer as it is recorded.
@@ -124,11 +147,12 @@ func (r *Result) encode(e *encoder) {
 	e.bytes(r.Next)
 }
 
-// decodeAnswerHead reads only the head. content is everything after seq. It is the same in
-// every copy of the shard, so the digest counts it.
+// decodeAnswerHead decodes only the header. content is everything after seq. That part is the same in every copy of the
+// shard, so it is the part that digests cover.
 func decodeAnswerHead(b []byte) (head answerHead, content []byte, err error) {
 	d := decoder{b: b}
-	head.writes, head.seq = d.uint(), d.uint()
+	head.writes = d.uint()
+	head.seq = d.uint()
 	content = d.b
 	head.lowest = d.uint()
 	return head, content, d.err
@@ -141,7 +165,8 @@ func decodeAnswer(b []byte) (a *Answer, head answerHead, err error) {
 	flags := d.byte()
 	a = &Answer{Compared: flags&answerCompared != 0}
 	if flags&answerClosed != 0 {
-		a.Outcome, a.Message = OutcomeNotApplied, string(d.bytes())
+		a.Outcome = OutcomeNotApplied
+		a.Message = string(d.bytes())
 		return a, head, d.checkEnd()
 	}
 	for range d.count() {

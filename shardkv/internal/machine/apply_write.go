@@ -7,14 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// applyWrite carries out a write. If its number was answered before, it returns that answer
-// instead.
+// applyWrite applies a write. If the write is a retry, it returns the recorded answer instead.
 func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	sh, refused := m.serving(w.Shard)
 	if refused != nil {
 		return refused, nil
 	}
-	if sh.meetsLock(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
+	if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
 		return refuseLocked(sh), nil
 	}
 	if m.ahead() && m.expiresAhead(w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
@@ -31,8 +30,8 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	if a := m.checkSession(sh, w.Session.ID); a != nil {
 		return a, nil
 	}
-	// A write must not acknowledge its own number: after a restart its answer would look like a
-	// leftover. The server refuses such writes; an entry with one must still apply.
+	// A write must not acknowledge its own sequence number, or its answer would be discarded after a restart. The
+	// server refuses such writes, but applying one must not fail.
 	n := number{shard: sh, id: w.Session.ID, seq: w.Session.Seq, lowest: min(w.Session.Lowest, w.Session.Seq)}
 	s, a, err := m.open(b, n)
 	if s == nil && err == nil && a.Replayed {
@@ -41,14 +40,15 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	if s == nil {
 		return a, err
 	}
-	a, err = m.effect(b, w, sh)
+	a, err = m.runWrite(b, w, sh)
 	if err != nil {
 		return nil, err
 	}
 	omitLargeValue(w, a)
 	kept := a
 	if a.Refused != CodeOK {
-		kept = closed(a.Message) // once refused, the number must never take effect
+		// Close the sequence number, so that a retry of the refused write cannot take effect.
+		kept = closed(a.Message)
 	}
 	return a, m.record(b, s, n, kept)
 }
@@ -64,29 +64,29 @@ func (m *Machine) clearsTooMuch(b *statestore.Batch, w *Write, sh *Shard) (bool,
 	return x.clearsTooMuch(w.Otherwise)
 }
 
-// applyPlain carries out a write without a number. No answer is recorded that could carry the
-// write count, so the shard's record stores it.
+// applyPlain applies a write that has no sequence number. The shard's write count is normally persisted with the
+// recorded answer. Such a write has none, so the shard's record is saved instead.
 func (m *Machine) applyPlain(b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
 	before := sh.Writes
-	a, err := m.effect(b, w, sh)
+	a, err := m.runWrite(b, w, sh)
 	if sh.Writes != before {
 		m.save(sh)
 	}
 	return a, err
 }
 
-// effect evaluates the compares and runs the branch that they select.
-func (m *Machine) effect(b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
+// runWrite evaluates the compares and runs the branch that they select.
+func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
 	x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 	x.asIs = w.asIs
-	defer func() { m.scratch.spent += x.looked }()
+	defer func() { m.scratch.spent += x.bytesRead }()
 	compared := true
 	for _, c := range w.Compares {
 		holds, _, err := x.holds(c)
 		if err != nil {
 			return nil, err
 		}
-		if why := excess(x.looked, 0, limits.EntryResultBytesMax); why != "" {
+		if why := exceededLimit(x.bytesRead, 0, limits.EntryResultBytesMax); why != "" {
 			return Refuse(CodeInvalid, why), nil
 		}
 		compared = compared && holds
@@ -95,7 +95,7 @@ func (m *Machine) effect(b *statestore.Batch, w *Write, sh *Shard) (*Answer, err
 	if !compared {
 		branch = w.Otherwise
 	}
-	why, err := x.overspent(branch)
+	why, err := x.checkBudget(branch)
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +113,7 @@ func (m *Machine) effect(b *statestore.Batch, w *Write, sh *Shard) (*Answer, err
 		m.scratch.spent += a.Results[i].size()
 	}
 	if x.soonest != 0 {
-		sh.expires(x.soonest)
+		sh.noteExpiry(x.soonest)
 		m.noteDue(sh)
 	}
 	return a, err

@@ -7,29 +7,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Whether a request would exceed a limit of its work or its results is decided before its first
-// operation runs, and in the same way at every replica.
+// These constants are used to estimate the cost of a request. The estimate is checked against the limits before the
+// first operation runs, and must be the same at every replica.
 const (
-	clearWork  = 64 << 10 // the cost of a range deletion to all later readers, expressed in bytes
-	appendWork = 16 << 10 // what an append to a large string reads and writes besides what it appends
-	intBytes   = 20       // the longest integer that Incr writes
+	// clearWork is the cost of a range deletion to all later readers, expressed in bytes.
+	clearWork = 64 << 10
+	// appendWork is the number of bytes that an append to a large string reads and writes besides the new data.
+	appendWork = 16 << 10
+	// intBytes is the length of the longest integer that OpIncr writes.
+	intBytes = 20
 )
 
-// budget estimates how much a list of operations will read, write and answer, before they run.
-// It never estimates too little.
+// budget computes upper bounds on the bytes that a list of operations will read, write and return, before they run.
 type budget struct {
-	view   *shardView
-	sizes  map[string]int  // the largest size that each key's value can have after the operations so far
-	large  map[string]bool // keys that have large strings then; nil if there are none
+	view *shardView
+	// sizes has an upper bound on the size of each key's value after the operations added so far.
+	sizes map[string]int
+	// large is the set of keys that hold large strings after those operations. It is nil until one is found.
+	large  map[string]bool
 	work   int
 	answer int
-	// written is how many bytes the operations so far may have put. removes says whether one
-	// of them may have removed keys; then nothing is known of the next page of a scan.
+	// written is an upper bound on the bytes written so far.
 	written int
+	// removes is true if an operation may have removed keys, which makes the result of a later scan unpredictable.
 	removes bool
 }
 
-// resultHead is the most that a result takes in a recorded answer besides its value. Answers move in log entries.
+// resultHead returns the overhead that the budget charges for each recorded result, in addition to its value. It
+// matters because a recorded answer must fit into a log entry when its shard moves.
 func (m *Machine) resultHead() int {
 	if m.state.Level < protocol.Level3 {
 		return 0
@@ -37,30 +42,30 @@ func (m *Machine) resultHead() int {
 	return 16
 }
 
-// overspent says why the operations are too much for one write. It returns "" if they are not.
-func (v *shardView) overspent(ops []Op) (string, error) {
+// checkBudget returns an error message if the operations exceed the limits of one write, and "" otherwise.
+func (v *shardView) checkBudget(ops []Op) (string, error) {
 	if !needsBudget(ops) {
 		return "", nil
 	}
-	b := budget{view: v, sizes: make(map[string]int), work: v.looked, answer: v.resultHead * len(ops)}
+	b := budget{view: v, sizes: make(map[string]int), work: v.bytesRead, answer: v.resultHead * len(ops)}
 	return b.addAll(ops)
 }
 
-// addAll adds operations until a limit is exceeded. It says which one, "" if none is.
+// addAll adds operations until a limit is exceeded. It returns a message about that limit, or "" if all operations fit.
 func (b *budget) addAll(ops []Op) (why string, err error) {
 	for i := range ops {
 		if err := b.add(&ops[i]); err != nil {
 			return "", err
 		}
-		if why := excess(b.work, b.answer, limits.EntryResultBytesMax); why != "" {
+		if why := exceededLimit(b.work, b.answer, limits.EntryResultBytesMax); why != "" {
 			return why, nil
 		}
 	}
 	return "", nil
 }
 
-// excess says which limit is exceeded, "" if none is.
-func excess(work, answer, answerMax int) string {
+// exceededLimit returns an error message if work or answer is over its limit, and "" otherwise.
+func exceededLimit(work, answer, answerMax int) string {
 	switch {
 	case answer > answerMax:
 		return fmt.Sprintf("the results pass %d bytes: ask for less at once", answerMax)
@@ -70,8 +75,8 @@ func excess(work, answer, answerMax int) string {
 	return ""
 }
 
-// needsBudget reports whether the operations need an estimate. A single operation is limited by
-// itself, and plain puts by the size of the request.
+// needsBudget reports whether the operations need an estimate. A single operation enforces its own limits, and the cost
+// of blind puts is bounded by the size of the request.
 func needsBudget(ops []Op) bool {
 	if len(ops) < 2 {
 		return false
@@ -117,7 +122,7 @@ func (b *budget) add(o *Op) error {
 		b.removes = true
 		return nil
 	case o.Kind == OpScan:
-		b.work += pageLookMax
+		b.work += pageReadBytesMax
 		if o.Span.CountOnly {
 			return nil
 		}
@@ -133,15 +138,16 @@ func (b *budget) add(o *Op) error {
 	if err != nil {
 		return err
 	}
-	most := b.view.stringMax(o.Key)
-	grown := o.growth(n, most)
+	limit := b.view.stringMax(o.Key)
+	grown := o.growth(n, limit)
 	switch large := b.large[string(o.Key)]; {
 	case large && o.Kind == OpAppend:
 		b.work += appendWork + 2*len(o.Value)
 		b.written += len(o.Value)
-	case large && !o.answersValue(): // it leaves the pages alone
-		b.work += o.growth(0, most)
-		b.written += o.growth(0, most)
+	case large && !o.answersValue():
+		// The operation neither reads nor writes the string's pages.
+		b.work += o.growth(0, limit)
+		b.written += o.growth(0, limit)
 	default:
 		b.work += n + grown
 		b.written += grown
@@ -157,8 +163,8 @@ func (b *budget) add(o *Op) error {
 	return nil
 }
 
-// addPage counts a page of a scan: what is there now, and what was put since. If keys may have
-// been removed, the page may contain others, so the largest page is counted.
+// addPage adds the cost of one page of a scan: the keys that are stored now, plus the bytes that earlier operations
+// write. If earlier operations may remove keys, the page is unpredictable, so the maximum page size is added.
 func (b *budget) addPage(s Span) error {
 	if b.removes {
 		b.answer += pageBytesMax
@@ -175,13 +181,14 @@ func (b *budget) addPage(s Span) error {
 	return nil
 }
 
-// growth is the most that the operation writes if the key's value has n bytes, and a string can have most.
-func (o *Op) growth(n, most int) int {
+// growth returns an upper bound on the bytes that the operation writes. n is the size of the key's current value, and
+// limit is the maximum size of a string.
+func (o *Op) growth(n, limit int) int {
 	switch o.Kind {
 	case OpPut:
 		return len(o.Value)
 	case OpAppend:
-		return min(n+len(o.Value), most)
+		return min(n+len(o.Value), limit)
 	case OpIncr:
 		return intBytes
 	case OpExpire:
@@ -192,7 +199,7 @@ func (o *Op) growth(n, most int) int {
 	return 0
 }
 
-// answersValue reports whether the result may contain the value that was there.
+// answersValue reports whether the result may contain the key's stored value.
 func (o *Op) answersValue() bool {
 	switch o.Kind {
 	case OpGet:

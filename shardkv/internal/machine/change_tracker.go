@@ -10,22 +10,26 @@ import (
 
 // changeTracker records changes of shards that take part in a move.
 //
-// At the source it records what was touched, and by how much the copy's digest has changed
-// since the view that a DigestScan reads. At the target it keeps the copy's digest and the keys
-// that were deleted, until the move is verified.
+// At the source it records a "touch" for each changed item, so that the target can copy the item again. It also tracks
+// how the copy's digest has changed since the DigestScan began. At the target it maintains the copy's digest and writes
+// tombstones for deleted keys, until the move is verified.
 type changeTracker struct {
-	index   raft.Index // of the entry that is being applied
-	ordinal uint32     // of the last touch in that entry
+	// index is the index of the entry that is being applied.
+	index raft.Index
+	// ordinal counts the touches of that entry.
+	ordinal uint32
 	imports []*Shard
 }
 
-// beginEntry prepares for an entry.
-func (t *changeTracker) beginEntry(index raft.Index) { t.index, t.ordinal = index, 0 }
+func (t *changeTracker) beginEntry(index raft.Index) {
+	t.index = index
+	t.ordinal = 0
+}
 
 // tracked reports whether changes of the shard must be recorded.
 func (sh *Shard) tracked() bool { return sh.State == ShardExporting || sh.Unverified }
 
-// runningDigest is the digest that must follow each change, nil if there is none.
+// runningDigest returns the digest to update with each change of the shard, or nil if there is none.
 func (sh *Shard) runningDigest() *CopyDigest {
 	switch {
 	case sh.Unverified:
@@ -45,7 +49,7 @@ func (t *changeTracker) touch(b *statestore.Batch, sh *Shard, kind byte, name []
 	b.SetJoined(append(appendSpace(nil, kindTouch, sh.ID, sh.Incarnation), TouchPosition(t.index, t.ordinal)...), []byte{kind}, name)
 }
 
-// TouchPosition is a position in the order of touches.
+// TouchPosition encodes the position of a touch. Positions sort in log order.
 func TouchPosition(index raft.Index, ordinal uint32) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, positionBytes), uint64(index))
 	return binary.BigEndian.AppendUint32(b, ordinal)
@@ -53,16 +57,16 @@ func TouchPosition(index raft.Index, ordinal uint32) []byte {
 
 const positionBytes = 8 + 4
 
-// follow has the import's record stored, because its digest has changed.
-func (t *changeTracker) follow(sh *Shard) {
+// markImportDirty adds the record of an unverified import to the current batch, because its digest has changed.
+func (t *changeTracker) markImportDirty(sh *Shard) {
 	if sh.Unverified && !sh.imported.dirty {
 		sh.imported.dirty = true
 		t.imports = append(t.imports, sh)
 	}
 }
 
-// key records that a key is about to change. at is where it is stored. record is the new
-// record, given in parts, or nothing if the key is deleted.
+// key records that a key is about to change. at is its key in the store. The slices in record form the new record when
+// concatenated. record is nil if the key is being deleted.
 func (t *changeTracker) key(b *statestore.Batch, sh *Shard, at, key []byte, record ...[]byte) error {
 	if d := sh.runningDigest(); d != nil {
 		old, ok, err := b.Get(at)
@@ -80,7 +84,7 @@ func (t *changeTracker) key(b *statestore.Batch, sh *Shard, at, key []byte, reco
 	if sh.Unverified && record == nil {
 		b.Set(append(appendSpace(nil, kindTombstone, sh.ID, sh.Incarnation), key...), nil)
 	}
-	t.follow(sh)
+	t.markImportDirty(sh)
 	return nil
 }
 
@@ -95,25 +99,24 @@ func (t *changeTracker) answer(b *statestore.Batch, sh *Shard, id SessionID, seq
 		d.Answers.add(kindAnswer, name, content)
 	}
 	t.touch(b, sh, kindAnswer, name)
-	t.follow(sh)
+	t.markImportDirty(sh)
 	return nil
 }
 
-// dropped records that the client no longer waits for some answers. They must still be in their
-// slots.
+// dropped removes acknowledged answers from the digest. It must be called before their slots are overwritten.
 func (t *changeTracker) dropped(b *statestore.Batch, sh *Shard, id SessionID, answers []keptAnswer) error {
 	d := sh.runningDigest()
 	if d == nil {
 		return nil
 	}
 	for _, k := range answers {
-		content, err := answerContent(b, answerPlace{shard: sh.ID, inc: sh.Incarnation, id: id, slot: k.slot}.append(nil))
+		content, err := answerContent(b, answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: k.slot}.append(nil))
 		if err != nil {
 			return err
 		}
 		d.Answers.sub(kindAnswer, answerName(id, k.seq), content)
 	}
-	t.follow(sh)
+	t.markImportDirty(sh)
 	return nil
 }
 
@@ -121,12 +124,12 @@ func (t *changeTracker) dropped(b *statestore.Batch, sh *Shard, id SessionID, an
 // clears all keys.
 const clearsMax = 10_000
 
-// cleared records that a span is about to be cleared. stored is where the keys are.
+// cleared records that a span is about to be cleared. stored lists the span's ranges in the store.
 func (t *changeTracker) cleared(b *statestore.Batch, sh *Shard, s Span, stored []storedRange) error {
 	var e encoder
 	s.encode(&e)
 	t.touch(b, sh, itemSpan, e.b)
-	t.follow(sh)
+	t.markImportDirty(sh)
 	d := sh.runningDigest()
 	if s.whole() {
 		if d != nil {

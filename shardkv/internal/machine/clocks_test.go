@@ -68,7 +68,7 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 					t.Fatalf("seed %d: entry %d has stamp %d and sets the time to %d", seed, i, e.stamp, now)
 				}
 			}
-			if i > 0 && steady.changes > 10*(expiredAtOnce+expiredBeside) {
+			if i > 0 && steady.changes > 10*(expiredPerIdleEntry+expiredPerWriteEntry) {
 				t.Fatalf("seed %d: entry %d makes %d changes", seed, i, steady.changes)
 			}
 			seen := steady.present(t)
@@ -384,7 +384,7 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 				}
 				r.restart(t)
 			}
-			if refused == 0 || refused > 1000/expiredBeside {
+			if refused == 0 || refused > 1000/expiredPerWriteEntry {
 				t.Errorf("refused %d times", refused)
 			}
 			for range 100 {
@@ -420,7 +420,7 @@ func TestTheLevelStays(t *testing.T) {
 // TestNewerIsNotDamaged checks what an older build says to records and entries of a newer one.
 func TestNewerIsNotDamaged(t *testing.T) {
 	record := GroupRecord{Level: protocol.Highest + 1}.encode()
-	newer := append([]byte{storedLevelled + 1}, record[1:]...)
+	newer := append([]byte{storedVersionWithLevel + 1}, record[1:]...)
 	_, recordErr := decodeGroupRecord(record)
 	_, versionErr := decodeGroupRecord(newer)
 	_, levelErr := DecodeCommand(EncodeCommand(&RaiseLevel{Level: protocol.Highest + 1}), nil)

@@ -7,7 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A group is closed while its keys come from elsewhere, or must not change. Shards of a closed group do not move.
+// A group is closed to clients while it loads keys from elsewhere, or while its keys must not change. Shards of a
+// closed group do not move. In this file, a "follower" is the process that feeds a standby cluster, not a Raft
+// follower.
 //
 //	reason   keys at Close  clients           who writes            clock
 //	restore  none           are refused       Load                  runs
@@ -15,8 +17,10 @@ import (
 //	import   none           may read          Load, and the import  is held
 //	freeze   stay           are refused       nobody                runs
 //
-// The source of a follower or an import may renew a key just before it expires. If the clock was not held behind the
-// source's time, the key would expire here before the renewal arrives.
+// While a group follows or imports, its clock is held behind the time of the data source. The source may extend a key's
+// TTL just before it expires, and with a running clock the key would expire here before that update arrives.
+//
+// Rounds are fencing tokens. A writer numbers its commands with increasing rounds, and the group refuses old ones.
 
 // Reason says why a group is closed. The numbers are those of flotillav1.Closure_Reason.
 type Reason byte
@@ -29,78 +33,96 @@ const (
 	ForFreeze  Reason = 3
 )
 
-// holdsClock reports whether a group that is closed for this reason has a held clock.
+// holdsClock reports whether closing a group for this reason holds its clock back.
 func (r Reason) holdsClock() bool { return r == ForFollow || r == ForImport }
 
 // Closure says why a group is closed. It is the zero value if the group is open.
 type Closure struct {
-	For      string // names the backup, follower or import
-	Why      Reason
-	Until    int64  // the group's time does not pass this (unix ms); 0 if the clock is not held
-	Reached  int64  // the group has all that its source had then, by the group's clocks; 0 before the first Hold
-	Reported int64  // the stamp of the last Hold
-	Round    uint64 // the highest Load.Round so far, or what Close has granted
-	Opens    bool   // OpenSoon has come. It is kept only for ForImport
+	// For is the name of the backup, follower or import.
+	For string
+	Why Reason
+	// Until is the upper limit of the group's time in Unix milliseconds, or 0 if the clock is not held.
+	Until int64
+	// Reached is the time up to which the group has all data of its source, by the group's clocks. It is 0 before the
+	// first Hold.
+	Reached int64
+	// Reported is the timestamp of the last Hold.
+	Reported int64
+	// Round is the highest round that a Load has used or that Close has granted.
+	Round uint64
+	// Opens is true once OpenSoon has been applied. It is set only for ForImport.
+	Opens bool
 	// Standby is set only for ForFollow, from level 5 on.
 	Standby Standby
 }
 
-// roundsOfGrant is how many rounds a follower gets with Close. Package backup divides them further.
-const roundsOfGrant = 1 << 36
+// roundsPerGrant is the size of the range of rounds that Close grants to a follower. Package backup subdivides it.
+const roundsPerGrant = 1 << 36
 
-// holdRoundsBehind is by how many rounds the loads of a follower may overtake its Hold.
+// holdRoundsBehind is how far a Hold's round may lag behind the group's, because later loads can overtake the Hold.
 const holdRoundsBehind = 1 << 20
 
-// Close closes the group. Unless it freezes the group, the group must hold no keys. Repeated, it succeeds and changes
-// nothing, except that each Close for a follower raises the round, which shuts out earlier ones. It needs level 2.
-// From level 5 on it also renames a freeze; see protocol.Frozen.
+// Close closes the group. Except for a freeze, the group must be empty. Close is idempotent, except that each Close
+// with ForFollow raises the round, which fences off earlier followers. It needs level 2. From level 5 on it can also
+// rename a freeze; see protocol.Frozen.
 type Close struct {
-	For   string
-	Check bool // change nothing, only answer
+	For string
+	// Check makes the command a dry run.
+	Check bool
 	Why   Reason
-	Until int64 // see Closure; positive if the reason holds the clock
+	// Until is the initial Closure.Until. It must be positive if Why holds the clock, and 0 otherwise.
+	Until int64
 }
 
-// Hold lets a held clock go further, and reports how far the group is behind its source. It needs level 4.
+// Hold raises the limit of a held clock, and records how far the group lags behind its source. It needs level 4.
 type Hold struct {
-	For   string
-	Until int64 // it has no effect on the clock if the group has a later one
-	Lag   int64 // ms; below 0 if it is not known
-	// Round, unless it is 0, makes the group refuse if a later follower has begun.
+	For string
+	// Until is the new Closure.Until. It is ignored if the current limit is later.
+	Until int64
+	// Lag is in milliseconds. It is negative if the lag is unknown.
+	Lag int64
+	// If Round is not 0, the group refuses the command once a newer follower has taken over.
 	Round uint64
 	// Standby must be the zero value below level 5.
 	Standby StandbyReport
 }
 
-// Open ends what Close has begun. How says what becomes of the keys.
+// Open reopens a closed group. The field How determines what happens to its keys.
 type Open struct {
 	For string
 	How Opening
-	// Round, unless it is 0, makes the group refuse if it has seen a higher Load.Round. So a follower cannot declare
-	// complete what its successor is writing. It needs level 4.
+	// If Round is not 0, the group refuses the command once it has seen a higher Load.Round. This keeps a replaced
+	// follower from opening the group while its successor is still writing. It needs level 4.
 	//
 	// For an import, OpenSoon needs exactly the group's round, and OpenCleared must have a round. After OpenSoon the
 	// group deletes no keys. So an import cannot be both completed and abandoned.
 	Round uint64
 }
 
-// Opening says when Open opens a group.
+// Opening is the mode of an Open command.
 type Opening byte
 
 // The ways to open a group.
 const (
-	OpenEmpty    Opening = 0 // only if it has no keys, because the restore has not begun
-	OpenRestored Opening = 1 // the backup is complete
-	OpenCleared  Opening = 2 // the restore is given up: delete all keys
-	OpenSoon     Opening = 3 // not yet, but all groups have their part. They must know that before the first one opens
-	OpenThawed   Opening = 4 // the only way for a frozen group, and for no other. It needs level 4
+	// OpenEmpty cancels a restore that has not begun. It is refused if the group has keys.
+	OpenEmpty Opening = 0
+	// OpenRestored opens the group with the restored keys.
+	OpenRestored Opening = 1
+	// OpenCleared abandons the restore and deletes all keys.
+	OpenCleared Opening = 2
+	// OpenSoon leaves the group closed, and records that all groups have loaded their data. Every group must apply it
+	// before the first one opens.
+	OpenSoon Opening = 3
+	// OpenThawed ends a freeze. A frozen group accepts no other mode, and other groups refuse this one. It needs level
+	// 4.
+	OpenThawed Opening = 4
 )
 
 func (*Close) isCommand() {}
 func (*Hold) isCommand()  {}
 func (*Open) isCommand()  {}
 
-// Limit returns what the group's clock shows when the clocks of its nodes show a time.
+// Limit caps a time at Until if the clock is held.
 func (c *Closure) Limit(time int64) int64 {
 	if c.Until != 0 {
 		return min(time, c.Until)
@@ -124,13 +146,15 @@ func (c *Closure) String() string {
 	return fmt.Sprintf("backup %s is being restored", c.For)
 }
 
-// refusal is the answer to clients.
+// refusal returns the answer to a client's request while the group is closed.
 func (c *Closure) refusal() *Answer {
 	switch c.Why {
 	case ForFollow:
 		return Refuse(CodeUnavailable, c.String()+": it serves after flotilla take-over")
 	case ForImport:
-		if c.Opens { // after READONLY some clients repeat a whole pipeline, of which open groups have taken their part
+		if c.Opens {
+			// Avoid READONLY here. Some clients react to it by retrying a whole pipeline, and groups that are already
+			// open have applied part of that pipeline.
 			return Refuse(CodeBusy, c.String()+": the cluster takes writes in a moment")
 		}
 		return Refuse(CodeInvalid, protocol.ReadOnly+c.String()+": the cluster takes writes when that is finished")
@@ -140,13 +164,15 @@ func (c *Closure) refusal() *Answer {
 	return Refuse(CodeUnavailable, c.String()+": the cluster serves when that is complete")
 }
 
-// superseded is the answer to a command of an earlier round.
-func (c *Closure) superseded() *Answer {
+// refuseSuperseded returns the answer to a command with an outdated round.
+func (c *Closure) refuseSuperseded() *Answer {
 	return refused("another process has taken over writing for %s", c.For)
 }
 
-// complete is the answer to a command that would delete keys of an import or a restore after OpenSoon.
-func (c *Closure) complete() *Answer { return refused("%s is complete, and keeps its keys", c.For) }
+// refuseCompleted returns the answer to a command that would delete imported or restored keys after OpenSoon.
+func (c *Closure) refuseCompleted() *Answer {
+	return refused("%s is complete, and keeps its keys", c.For)
+}
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
 func (c *Closure) RefuseRead() *Answer {
@@ -156,7 +182,7 @@ func (c *Closure) RefuseRead() *Answer {
 	return c.refusal()
 }
 
-// RefuseWrite returns the refusal of a write in a session, nil if the group takes it.
+// RefuseWrite returns the refusal of a write in session s, or nil if the group accepts it.
 func (c *Closure) RefuseWrite(s Session) *Answer {
 	if c.For == "" || c.Why == ForImport && protocol.IsImportClient(c.For, s.ID.Client) {
 		return nil
@@ -164,7 +190,8 @@ func (c *Closure) RefuseWrite(s Session) *Answer {
 	return c.refusal()
 }
 
-// Refuse returns the refusal of a command, nil if the group takes it. Transactions that have locked keys always end.
+// Refuse returns the refusal of a command, or nil if the group accepts it. The commands that release a transaction's
+// locks are always accepted.
 func (c *Closure) Refuse(command Command) *Answer {
 	if c.For == "" {
 		return nil
@@ -179,8 +206,9 @@ func (c *Closure) Refuse(command Command) *Answer {
 	case *ProgramBatch:
 		return c.refusePrograms(command.Programs, Session{})
 	case *Prepare:
-		// A leader prepares for the import's commands in a session of its own. The home then refuses what is not the
-		// import's. The first Hold says that all groups are closed, so that this is true of every home.
+		// During an import, leaders send Prepare in their own sessions, so a participant cannot tell whether it belongs
+		// to the import. It relies on the transaction's home group to refuse other clients. That is safe after the
+		// first Hold, which shows that all groups are closed.
 		if c.Why != ForImport || c.Reached == 0 {
 			return c.refusal()
 		}
@@ -192,7 +220,7 @@ func (c *Closure) Refuse(command Command) *Answer {
 	return nil
 }
 
-// refusePrograms judges a command by the programs that it commits, or by its own session if there are none.
+// refusePrograms calls RefuseWrite for the session of each program, or for own if there are no programs.
 func (c *Closure) refusePrograms(programs []ProgramAnswer, own Session) *Answer {
 	if len(programs) == 0 {
 		return c.RefuseWrite(own)
@@ -222,7 +250,8 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	case now.For != "":
 		return refused("%v", now), nil
 	case renames && (c.For == protocol.Thawing || c.For == protocol.Exported):
-		return new(Answer), nil // A delayed copy of a rename must not freeze a group that serves again.
+		// A delayed copy of a rename must not freeze a group that serves again.
+		return new(Answer), nil
 	case c.Why != ForFreeze:
 		if a, err := m.refuseUnlessEmpty(b, c); a != nil || err != nil {
 			return a, err
@@ -238,18 +267,19 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	return &Answer{Round: now.grant(c)}, nil
 }
 
-// grant gives a follower rounds that no other has got from this group, and returns the first. Others get 0.
+// grant reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run, and
+// for reasons other than ForFollow.
 func (c *Closure) grant(to *Close) uint64 {
 	if to.Why != ForFollow || to.Check {
 		return 0
 	}
-	c.Round = (c.Round/roundsOfGrant + 1) * roundsOfGrant
+	c.Round = (c.Round/roundsPerGrant + 1) * roundsPerGrant
 	return c.Round
 }
 
 // refuseUnlessEmpty returns a refusal if the group has keys, or may get some from a transaction.
 func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, error) {
-	full, err := m.withKeys(b)
+	full, err := m.nonEmptyShards(b)
 	switch {
 	case err != nil:
 		return nil, err
@@ -257,14 +287,15 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 		return refused("backup %s is already restored", c.For), nil
 	case len(full) > 0:
 		return refused("shard %d has keys", full[0].ID), nil
-	case len(m.txns.intents) > 0 && c.Why != ForRestore: // what a restore does cannot change any more
+	case len(m.txns.intents) > 0 && c.Why != ForRestore:
+		// ForRestore is exempt from this check, because its released behaviour must not change.
 		return Refuse(CodeBusy, "transactions are under way"), nil
 	}
 	return nil, nil
 }
 
-// withKeys are the shards that hold anything.
-func (m *Machine) withKeys(b *statestore.Batch) (full []*Shard, err error) {
+// nonEmptyShards returns the shards that store any keys or pages.
+func (m *Machine) nonEmptyShards(b *statestore.Batch) (full []*Shard, err error) {
 	for _, sh := range m.order {
 		if sh.State == ShardAbsent {
 			continue
@@ -284,13 +315,15 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 	now := &m.state.Closed
 	if now.For != c.For || !now.Why.holdsClock() {
 		a := refused("the group is not closed for %s", c.For)
-		a.Restored = c.For != "" && m.state.Restored == c.For // it was opened with everything, and not abandoned
+		// Tell the caller whether the load was completed rather than abandoned.
+		a.Restored = c.For != "" && m.state.Restored == c.For
 		return a
 	}
 	if c.Round != 0 && c.Round < now.Round && now.Round-c.Round > holdRoundsBehind {
-		return now.superseded()
+		return now.refuseSuperseded()
 	}
-	now.Until, now.Reported = max(now.Until, c.Until), m.stamp
+	now.Until = max(now.Until, c.Until)
+	now.Reported = m.stamp
 	if m.tracksStandby() {
 		now.Standby.update(c.Standby)
 	}
@@ -307,21 +340,23 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 	case now.For != c.For, m.state.Level >= protocol.Level4 && now.Frozen() != (c.How == OpenThawed):
 		return refused("%v", now), nil
 	case c.Round != 0 && c.Round < now.Round:
-		return now.superseded(), nil
+		return now.refuseSuperseded(), nil
 	case now.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
-		return now.complete(), nil
+		return now.refuseCompleted(), nil
 	case c.How == OpenCleared && now.Why == ForRestore && m.state.Restored == c.For && m.state.Level >= protocol.Level5:
-		a := now.complete()
+		a := now.refuseCompleted()
 		a.Restored = true
 		return a, nil
 	case now.Why == ForImport && (c.How == OpenSoon && c.Round > now.Round || c.How == OpenCleared && c.Round == 0):
-		return now.superseded(), nil // it was meant for an earlier import
+		// The command belongs to an earlier import.
+		return now.refuseSuperseded(), nil
 	case c.How == OpenSoon:
-		m.state.Restored, now.Opens = c.For, now.Why == ForImport
+		m.state.Restored = c.For
+		now.Opens = now.Why == ForImport
 		m.state.Followed = now.Standby.Source
 		return &Answer{Restored: c.Round != 0}, nil
 	case c.How != OpenRestored && !now.Frozen():
-		if a, err := m.empty(b, c); a != nil || err != nil {
+		if a, err := m.ensureEmpty(b, c); a != nil || err != nil {
 			return a, err
 		}
 	}
@@ -329,12 +364,13 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 	return new(Answer), nil
 }
 
-// empty makes sure that the group opens without keys. It returns a refusal if that cannot be done.
-func (m *Machine) empty(b *statestore.Batch, c *Open) (*Answer, error) {
-	if len(m.txns.intents) > 0 && m.state.Closed.Why == ForImport { // they would write after the keys are deleted
+// ensureEmpty deletes the group's keys, or for OpenEmpty checks that there are none. It returns a refusal if it fails.
+func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
+	if len(m.txns.intents) > 0 && m.state.Closed.Why == ForImport {
+		// Pending intents could write keys after the deletion.
 		return Refuse(CodeBusy, "transactions are under way"), nil
 	}
-	full, err := m.withKeys(b)
+	full, err := m.nonEmptyShards(b)
 	if err != nil {
 		return nil, err
 	}
@@ -349,7 +385,8 @@ func (m *Machine) empty(b *statestore.Batch, c *Open) (*Answer, error) {
 	return nil, nil
 }
 
-// clearShard deletes all keys of a shard. A command has room for one answer, and this is not the last.
+// clearShard deletes all keys of a shard. It must not use up the one answer that scratch has allocated for the command,
+// so it clears scratch.waited while it runs.
 func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
 	waited := m.scratch.waited
 	m.scratch.waited = false

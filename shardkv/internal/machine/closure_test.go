@@ -35,7 +35,7 @@ func (r *rig) stored(t *testing.T, key string) string {
 }
 
 func changes(round uint64, ops ...Op) *Load {
-	return &Load{For: "east", Changes: true, Round: roundsOfGrant + round, Write: *plain(0, ops...)}
+	return &Load{For: "east", Changes: true, Round: roundsPerGrant + round, Write: *plain(0, ops...)}
 }
 
 // TestAHeldClockKeepsKeysForTheirRenewal: a key that has expired by the clocks stays until the source has been there.
@@ -123,7 +123,7 @@ func TestOnlyTheImportWrites(t *testing.T) {
 
 // TestAnImportIsCompletedOrAbandoned, whichever comes first, and never both.
 func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
-	const copied, cleared = roundsOfGrant + 1, roundsOfGrant + 2
+	const copied, cleared = roundsPerGrant + 1, roundsPerGrant + 2
 	complete := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
 	r := levelled(t, 1)
 	r.answers(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
@@ -191,7 +191,7 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	if a, b := r.stored(t, "a"), r.stored(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q", a, b)
 	}
-	r.answers(t, &Open{For: "east", How: OpenSoon, Round: roundsOfGrant + 1}, CodeInvalid, "another process")
+	r.answers(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
 	r.answers(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
 	r.answers(t, &Open{For: "east"}, CodeOK, "") // only without keys
 }
@@ -257,8 +257,8 @@ func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
 		report StandbyReport
 		want   Standby
 	}{
-		{StandbyReport{Source: "/a", Cut: 7, WrittenRound: roundsOfGrant + 1}, Standby{Source: "/a", Cut: 7, ClearedRound: roundsOfGrant + 2}},
-		{StandbyReport{Cut: 9, WrittenRound: roundsOfGrant + 3, Finish: true}, Standby{Source: "/a", Cut: 9, Finishing: true}},
+		{StandbyReport{Source: "/a", Cut: 7, WrittenRound: roundsPerGrant + 1}, Standby{Source: "/a", Cut: 7, ClearedRound: roundsPerGrant + 2}},
+		{StandbyReport{Cut: 9, WrittenRound: roundsPerGrant + 3, Finish: true}, Standby{Source: "/a", Cut: 9, Finishing: true}},
 		{StandbyReport{Cut: 7}, Standby{Source: "/a", Cut: 9, Finishing: true}},
 	} {
 		r.answers(t, &Hold{For: "east", Standby: step.report}, CodeOK, "")

@@ -15,8 +15,12 @@ func (e *encoder) byte(v byte)    { e.b = append(e.b, v) }
 func (e *encoder) uint(v uint64)  { e.b = binary.AppendUvarint(e.b, v) }
 func (e *encoder) int(v int64)    { e.b = binary.AppendVarint(e.b, v) }
 func (e *encoder) fixed(v uint64) { e.b = binary.BigEndian.AppendUint64(e.b, v) }
-func (e *encoder) bytes(v []byte) { e.uint(uint64(len(v))); e.b = append(e.b, v...) }
-func (e *encoder) bool(v bool)    { e.b = append(e.b, flag(v, 1)) }
+func (e *encoder) bytes(v []byte) {
+	e.uint(uint64(len(v)))
+	e.b = append(e.b, v...)
+}
+
+func (e *encoder) bool(v bool) { e.b = append(e.b, flag(v, 1)) }
 func flag(v bool, bit byte) byte {
 	if v {
 		return bit
@@ -27,12 +31,16 @@ func flag(v bool, bit byte) byte {
 // decoder reads fields. After the first failure it returns zero values and keeps the error.
 // Byte slices share memory with the input.
 type decoder struct {
-	b     []byte
-	err   error
-	owned bool // nothing else uses b, so what is kept for long need not be copied
+	b   []byte
+	err error
+	// owned is true if the decoder has the only reference to b, so that decoded slices can be retained without a copy.
+	owned bool
 }
 
-func (d *decoder) fail() { d.b, d.err = nil, errMalformed }
+func (d *decoder) fail() {
+	d.b = nil
+	d.err = errMalformed
+}
 
 func (d *decoder) byte() byte {
 	if len(d.b) < 1 {

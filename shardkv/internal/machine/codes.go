@@ -20,7 +20,8 @@ type OutcomeState int32
 
 // What may have become of a numbered write.
 const (
-	OutcomeUnasked    OutcomeState = 0 // the command did not ask for an outcome
+	// OutcomeUnasked means that the command did not ask for an outcome.
+	OutcomeUnasked    OutcomeState = 0
 	OutcomeApplied    OutcomeState = 1
 	OutcomeExpired    OutcomeState = 2
 	OutcomeNotApplied OutcomeState = 3
@@ -45,8 +46,10 @@ type EventKind byte
 
 // The kinds of changes.
 const (
-	EventPut     EventKind = 0
-	EventDelete  EventKind = 1
-	EventExpired EventKind = 2 // removed because it expired
-	EventClear   EventKind = 3 // a span of keys was cleared
+	EventPut    EventKind = 0
+	EventDelete EventKind = 1
+	// EventExpired means that the key was removed because it had expired.
+	EventExpired EventKind = 2
+	// EventClear means that a span of keys was cleared.
+	EventClear EventKind = 3
 )

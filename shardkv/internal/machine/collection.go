@@ -18,20 +18,23 @@ import (
 //
 //   - scans and watches do not show them,
 //   - clearing a span clears the pages of the collections in it,
-//   - they have to go when their collection is deleted, overwritten or expires. That would take too long for one
-//     entry. So the key leaves a rest behind, and each later entry removes some of its pages.
+//   - they must be removed when their collection is deleted, overwritten or expires. That would take too long for one
+//     entry. So it stores a cleanup marker (named by keyname.Rest), and each later entry removes some of the pages.
 
 const (
-	typeLarge byte = 0x40 // set in the type of a collection with pages: its value begins with an ID (8 bytes)
-	typeRest  byte = 0x21 // of a rest: its value is the number of the first page that may be left (uvarint)
+	// typeLarge is set in the type of a collection with pages. The value of such a record begins with an 8-byte ID.
+	typeLarge byte = 0x40
+	// typeCleanup is the type of a cleanup marker. Its value is the lowest page number that may remain, as a uvarint.
+	typeCleanup byte = 0x21
 
-	// typeReceipt is that of what a command has left that must not run twice. It has the name of a page, so it is in the shard of
-	// its key, and is cleared with it. But it belongs to no collection, and stays until it expires.
+	// typeReceipt is the type of a receipt, which stores the reply of a command that must not run twice. A receipt is
+	// named like a page of the command's key, so it is in the same shard and is cleared with that key. But it belongs
+	// to no collection, and stays until it expires.
 	typeReceipt byte = 0x23
 )
 
-// pagesGone is how many pages of deleted collections one entry removes.
-const pagesGone = 64
+// cleanupPagesMax is how many pages of deleted collections one entry removes.
+const cleanupPagesMax = 64
 
 // collection returns the ID of a collection that has pages, 0 if the record is something else.
 func (r *Record) collection() uint64 {
@@ -41,14 +44,15 @@ func (r *Record) collection() uint64 {
 	return binary.BigEndian.Uint64(r.Value)
 }
 
-// leave must be called before a key is overwritten or deleted. Its pages go later, unless next has them.
-func (x *effects) leave(key []byte, next Record) error {
-	if !x.held.Paged || keyname.Hidden(key) || !x.held.paged.mayHave(key) {
+// releasePages schedules the removal of a key's pages, unless the new record next uses the same pages. It must be
+// called before a key is overwritten or deleted.
+func (x *effects) releasePages(key []byte, next Record) error {
+	if !x.target.Paged || keyname.Hidden(key) || !x.target.paged.mayHave(key) {
 		return nil
 	}
 	var old Record
-	stored, there, err := x.batch.Get(x.at(key))
-	if there {
+	stored, exists, err := x.batch.Get(x.storeKey(key))
+	if exists {
 		old, err = decodeRecord(stored)
 	}
 	id := old.collection()
@@ -56,72 +60,75 @@ func (x *effects) leave(key []byte, next Record) error {
 	case err != nil:
 		return err
 	case id == 0:
-		return x.readInVain()
+		return x.noteWastedRead()
 	case id == next.collection():
 		return nil
 	}
-	if x.machine.state.Level >= protocol.Level4 { // other replicas may not have read the key; see paged_keys.go
+	if x.machine.state.Level >= protocol.Level4 {
+		// Store a marker only if a page exists. Otherwise replicas could diverge, because their filters may let them
+		// skip a key without pages; see paged_keys.go.
 		it := x.iter(x.pagesOf(key, id, 0))
 		found := it.First()
 		if err := it.Close(); err != nil || !found {
 			return err
 		}
 	}
-	x.machine.resting = true
-	return leaveRest(x.batch, x.held, x.tracker, keyname.Rest(key, id), 0)
+	x.machine.cleanupPending = true
+	return storeCleanup(x.batch, x.target, x.tracker, keyname.Rest(key, id), 0)
 }
 
-// pagesOf returns where the pages of a collection are stored, from a number on.
+// pagesOf returns the store range of a collection's pages, starting at page number from.
 func (v *shardView) pagesOf(owner []byte, id uint64, from uint32) (lo, hi []byte) {
 	return v.stored(keyname.Page(owner, id, from)), append(v.stored(keyname.Page(owner, id, math.MaxUint32)), 0)
 }
 
-// leaveRest stores from which number on a deleted collection may have pages.
-func leaveRest(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte, from uint64) (err error) {
-	r := Record{Version: sh.Writes + 1, Type: typeRest, Value: binary.AppendUvarint(nil, from)}
-	at, head := valueKey(sh.ID, sh.Incarnation, name), r.appendHead(nil)
+// storeCleanup stores the cleanup marker of a deleted collection. from is the lowest page number that may remain.
+func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte, from uint64) (err error) {
+	r := Record{Version: sh.Writes + 1, Type: typeCleanup, Value: binary.AppendUvarint(nil, from)}
+	at := valueKey(sh.ID, sh.Incarnation, name)
+	head := r.appendHead(nil)
 	if sh.tracked() {
 		err = t.key(b, sh, at, name, head, r.Value)
 	}
 	b.SetJoined(at, head, r.Value)
-	sh.rests.add(string(name))
+	sh.cleanups.add(string(name))
 	return err
 }
 
-// rests are the names of what deleted collections have left in a shard, in order. Some may be gone.
-type rests []string
+// cleanups is the sorted list of the names of a shard's cleanup markers. It may include markers that no longer exist.
+type cleanups []string
 
-func (r *rests) add(name string) {
-	if at, there := slices.BinarySearch(*r, name); !there {
+func (r *cleanups) add(name string) {
+	if at, exists := slices.BinarySearch(*r, name); !exists {
 		*r = slices.Insert(*r, at, name)
 	}
 }
 
-// removeRests removes some pages of deleted collections.
-func (m *Machine) removeRests(b *statestore.Batch) error {
-	if !m.resting {
+// runCleanups removes some pages of deleted collections.
+func (m *Machine) runCleanups(b *statestore.Batch) error {
+	if !m.cleanupPending {
 		return nil
 	}
-	room := pagesGone
+	room := cleanupPagesMax
 	for _, sh := range m.order {
-		for sh.State.Serves() && len(sh.rests) > 0 {
+		for sh.State.Serves() && len(sh.cleanups) > 0 {
 			if room == 0 {
 				return nil
 			}
-			if err := m.removeRest(b, sh, []byte(sh.rests[0]), &room); err != nil {
+			if err := m.runCleanup(b, sh, []byte(sh.cleanups[0]), &room); err != nil {
 				return err
 			}
 		}
 	}
-	m.resting = false
+	m.cleanupPending = false
 	return nil
 }
 
-// removeRest removes up to room pages that one collection has left.
-func (m *Machine) removeRest(b *statestore.Batch, sh *Shard, name []byte, room *int) error {
-	stored, there, err := b.Get(valueKey(sh.ID, sh.Incarnation, name))
-	if err != nil || !there {
-		sh.rests = sh.rests[1:]
+// runCleanup removes up to *room pages of one deleted collection, and subtracts their number from *room.
+func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, room *int) error {
+	stored, exists, err := b.Get(valueKey(sh.ID, sh.Incarnation, name))
+	if err != nil || !exists {
+		sh.cleanups = sh.cleanups[1:]
 		return err
 	}
 	r, err := decodeRecord(stored)
@@ -142,14 +149,14 @@ func (m *Machine) removeRest(b *statestore.Batch, sh *Shard, name []byte, room *
 	}
 	*room -= len(pages)
 	if *room == 0 && err == nil {
-		return leaveRest(b, sh, &m.tracker, name, uint64(keyname.Number(pages[len(pages)-1]))+1)
+		return storeCleanup(b, sh, &m.tracker, name, uint64(keyname.Number(pages[len(pages)-1]))+1)
 	}
-	sh.rests = sh.rests[1:]
+	sh.cleanups = sh.cleanups[1:]
 	return errors.Join(err, m.removeHidden(b, sh, name))
 }
 
-// restoreRests finds what deleted collections have left.
-func (m *Machine) restoreRests(view *statestore.View) error {
+// restoreCleanups loads the names of all cleanup markers from the store.
+func (m *Machine) restoreCleanups(view *statestore.View) error {
 	from, to := keyname.Rests()
 	for _, sh := range m.order {
 		if !sh.Paged {
@@ -157,8 +164,8 @@ func (m *Machine) restoreRests(view *statestore.View) error {
 		}
 		it := view.NewIter(valueKey(sh.ID, sh.Incarnation, from), valueKey(sh.ID, sh.Incarnation, to))
 		for ok := it.First(); ok; ok = it.Next() {
-			sh.rests = append(sh.rests, string(it.Key()[spaceBytes:]))
-			m.resting = true
+			sh.cleanups = append(sh.cleanups, string(it.Key()[spaceBytes:]))
+			m.cleanupPending = true
 		}
 		if err := it.Close(); err != nil {
 			return err
@@ -167,16 +174,17 @@ func (m *Machine) restoreRests(view *statestore.View) error {
 	return nil
 }
 
-var errResting = errors.New("pages of deleted keys are still being removed")
+var errCleanupPending = errors.New("pages of deleted keys are still being removed")
 
-// noRests returns errResting if deleted keys with a prefix have left anything.
-func noRests(view *statestore.View, shard shardmap.ShardID, inc Incarnation, prefix []byte) (err error) {
+// checkNoCleanups returns errCleanupPending if a deleted key with the given prefix still has a cleanup marker.
+func checkNoCleanups(view *statestore.View, shard shardmap.ShardID, inc Incarnation, prefix []byte) (err error) {
 	from, to := keyname.Rests()
 	it := view.NewIter(valueKey(shard, inc, from), valueKey(shard, inc, to))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		owner, _, _ := keyname.SplitRest(it.Key()[spaceBytes:])
-		if bytes.HasPrefix(owner, prefix) && keyname.Reserved(owner) == keyname.Reserved(prefix) { // of the same database
-			err = errResting
+		// The second condition keeps a prefix in database 0 from matching the keys of other databases.
+		if bytes.HasPrefix(owner, prefix) && keyname.Reserved(owner) == keyname.Reserved(prefix) {
+			err = errCleanupPending
 		}
 	}
 	return errors.Join(err, it.Close())
@@ -195,16 +203,16 @@ func (m *Machine) removeHidden(b *statestore.Batch, sh *Shard, name []byte) (err
 // storedRange is a range of stored keys, hi excluded.
 type storedRange struct{ lo, hi []byte }
 
-// shown returns where the keys of a span are stored, without those that clients cannot name, unless the span is
+// visibleRanges returns the store ranges of the keys in a span. It excludes the reserved names, unless the span starts
 // among them.
-func (v *shardView) shown(s Span) []storedRange {
+func (v *shardView) visibleRanges(s Span) []storedRange {
 	lo, hi := v.bounds(s)
 	from, to := keyname.Span()
 	from, to = v.stored(from), v.stored(to)
 	switch {
 	case string(lo) >= string(hi):
 		return nil
-	case v.first, string(hi) <= string(from), string(lo) >= string(from):
+	case v.belowLevel2, string(hi) <= string(from), string(lo) >= string(from):
 		return []storedRange{{lo, hi}}
 	case string(hi) <= string(to):
 		return []storedRange{{lo, from}}
@@ -212,13 +220,13 @@ func (v *shardView) shown(s Span) []storedRange {
 	return []storedRange{{lo, from}, {to, hi}}
 }
 
-// cleared returns what clearing a span deletes: its keys, and the pages of their collections.
-func (v *shardView) cleared(s Span, paged bool) []storedRange {
+// rangesToClear returns the store ranges that clearing a span deletes: its keys, and the pages of their collections.
+func (v *shardView) rangesToClear(s Span, paged bool) []storedRange {
 	if s.whole() {
 		lo, hi := v.bounds(s)
 		return []storedRange{{lo, hi}}
 	}
-	spans := v.shown(s)
+	spans := v.visibleRanges(s)
 	if !paged {
 		return spans
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Contents visits what a shard's copy holds at a time, in order of names: the pages of large collections and receipts, or
-// everything else. It leaves out what has expired or was deleted, whether it is still stored or not. visit must not keep its
-// arguments.
+// Contents visits the records of a shard's copy that are live at the given time, in name order. If pages is true, it
+// visits the pages of large collections and the receipts. Otherwise it visits the keys. Expired and deleted data is
+// skipped even if it is still stored. visit must not retain its arguments.
 func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, pages bool, visit func(name []byte, r Record) error) error {
 	c := contents{view: view, shard: shard, inc: inc, time: time, visit: visit}
 	from, to := keyname.Pages()
@@ -25,8 +25,7 @@ func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, ti
 	return c.read(to, nil, c.key)
 }
 
-// ContentsSum is a digest of all that a shard's copy holds at a time. Two copies with equal keys have the same, whatever the
-// versions of the keys are.
+// ContentsSum returns a digest of the records of a shard's copy that are live at the given time. It ignores versions.
 func ContentsSum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (s Sum, err error) {
 	add := func(name []byte, r Record) error {
 		s.AddContent(name, r)
@@ -39,7 +38,7 @@ func ContentsSum(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 	return s, err
 }
 
-// SumShard is ContentsSum of a shard as it is now. served is false if the group does not serve it.
+// SumShard returns the ContentsSum of a shard's current copy. served is false if the group does not serve the shard.
 func SumShard(r *statestore.Replica, shard shardmap.ShardID, time int64) (s Sum, served bool, err error) {
 	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		s, err = ContentsSum(view, shard, inc, time)
@@ -48,7 +47,7 @@ func SumShard(r *statestore.Replica, shard shardmap.ShardID, time int64) (s Sum,
 	return s, served, err
 }
 
-// KeySum is a digest of one key, with the pages that it has.
+// KeySum returns a digest of one key and its pages.
 func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte, r Record) (s Sum, err error) {
 	s.AddContent(name, r)
 	if id := r.collection(); id != 0 {
@@ -63,21 +62,27 @@ func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name
 
 // Limits of ListShard.
 const (
-	listKeysMax  = 4096
-	listNamesMax = 8 << 20  // bytes, because callers accept messages of 16 MiB
-	listLookMax  = 32 << 20 // bytes of names and values
+	listKeysMax = 4096
+	// listNamesMax limits the bytes returned, because callers accept messages of up to 16 MiB.
+	listNamesMax = 8 << 20
+	// listReadBytesMax limits the bytes of names and values that are read.
+	listReadBytesMax = 32 << 20
 )
 
-// ListShard visits keys that begin with a prefix and are later than after, with their digests. more says whether there are later ones. The
-// visitor may keep what it gets. It fails while such keys that were deleted still have pages: if a backup restored one of them now, it would lose its pages.
+// ListShard visits the keys that begin with prefix and sort after the key after, with their digests. more is true if a
+// limit cut the list short. visit may retain its arguments.
+//
+// ListShard fails while the pages of a deleted key with that prefix are still being removed. If such a key were
+// restored from a backup now, the cleanup would delete its restored pages.
 func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, after []byte, visit func(name []byte, s Sum, expires int64)) (more, served bool, err error) {
 	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
-		if err := noRests(view, shard, inc, prefix); err != nil {
+		if err := checkNoCleanups(view, shard, inc, prefix); err != nil {
 			return err
 		}
-		named, looked := 0, uint64(0)
+		named := 0
+		looked := uint64(0)
 		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, after, func(name []byte, r Record) error {
-			if named > listNamesMax || looked > listLookMax {
+			if named > listNamesMax || looked > listReadBytesMax {
 				return errFull
 			}
 			s, err := KeySum(view, shard, inc, name, r)
@@ -111,7 +116,7 @@ func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, after []
 	return more, served, err
 }
 
-// listKeys visits up to listKeysMax keys, or fewer if visit returns errFull. more says whether there are later ones.
+// listKeys visits up to listKeysMax keys, or fewer if visit returns errFull. more is true if keys remain.
 func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit func(name []byte, r Record) error) (more bool, err error) {
 	group, err := ReadGroup(view)
 	if err != nil {
@@ -122,7 +127,7 @@ func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit fu
 		span.Start = append(bytes.Clone(after), 0)
 	}
 	keys := 0
-	for _, part := range v.shown(span) {
+	for _, part := range v.visibleRanges(span) {
 		err := eachKeyIn(view, part, group.Time, func(name []byte, r Record) error {
 			if keys == listKeysMax {
 				return errFull
@@ -142,7 +147,8 @@ func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit fu
 
 var errFull = errors.New("there are more")
 
-// viewShard calls do with the copy of a shard that the group serves. served is false if it does not serve it.
+// viewShard calls do with a view and the shard's current incarnation. served is false if the group does not serve the
+// shard.
 func viewShard(r *statestore.Replica, shard shardmap.ShardID, do func(*statestore.View, Incarnation) error) (served bool, err error) {
 	view, err := r.View()
 	if err != nil {
@@ -169,11 +175,13 @@ type contents struct {
 	time  int64
 	visit func([]byte, Record) error
 
-	owner   []byte // of the last page
-	present uint64 // the collection that the owner has, 0 if none
+	// owner is the key to which the last visited page belongs.
+	owner []byte
+	// ownerCollection is the ID of the live collection stored under owner, or 0 if there is none.
+	ownerCollection uint64
 }
 
-// read visits the records with names from one on and before another. nil means no bound.
+// read visits the records with names in [from, to). A nil bound is unlimited.
 func (c *contents) read(from, to []byte, visit func([]byte, Record) error) error {
 	lo, hi := valueKey(c.shard, c.inc, from), valueKey(c.shard, c.inc, to)
 	if to == nil {
@@ -208,22 +216,23 @@ func (c *contents) page(name []byte, r Record) error {
 		return c.visit(name, r)
 	}
 	if owner := keyname.Owner(name); c.owner == nil || !bytes.Equal(owner, c.owner) {
-		c.owner, c.present = bytes.Clone(owner), 0
-		stored, there, err := c.view.Get(valueKey(c.shard, c.inc, owner))
+		c.owner = bytes.Clone(owner)
+		c.ownerCollection = 0
+		stored, exists, err := c.view.Get(valueKey(c.shard, c.inc, owner))
 		if err != nil {
 			return err
 		}
-		if there {
+		if exists {
 			has, err := decodeRecord(stored)
 			if err != nil {
 				return err
 			}
 			if has.liveAt(c.time) {
-				c.present = has.collection()
+				c.ownerCollection = has.collection()
 			}
 		}
 	}
-	if keyname.Collection(name) != c.present {
+	if keyname.Collection(name) != c.ownerCollection {
 		return nil
 	}
 	return c.visit(name, r)
@@ -232,6 +241,6 @@ func (c *contents) page(name []byte, r Record) error {
 // isEmpty reports whether a shard's copy holds nothing at all.
 func (sh *Shard) isEmpty(b *statestore.Batch) (bool, error) {
 	it := b.Iter(spaceOf(kindValue, sh))
-	there := it.First()
-	return !there, it.Close()
+	exists := it.First()
+	return !exists, it.Close()
 }

@@ -44,13 +44,13 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	r := levelled(t, 1)
 	key := string(keyname.In(3, []byte("a")))
-	r.one(t, epoch, plain(0, largeSet(key, 7, 2*pagesGone)...))
+	r.one(t, epoch, plain(0, largeSet(key, 7, 2*cleanupPagesMax)...))
 	r.one(t, epoch, plain(0, del(key)))
 	list := func(prefix []byte) error {
 		_, _, err := ListShard(r.replica, 0, prefix, nil, func([]byte, Sum, int64) {})
 		return err
 	}
-	if err := list(keyname.In(3, nil)); !errors.Is(err, errResting) {
+	if err := list(keyname.In(3, nil)); !errors.Is(err, errCleanupPending) {
 		t.Errorf("the keys are listed: %v", err)
 	}
 	for _, other := range [][]byte{nil, []byte("a"), keyname.In(3, []byte("b")), keyname.In(4, nil)} {

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Difference compares a page of the source's frozen copy with what is stored here. It names the
-// first item that differs although it was not changed since Activate, "" if there is none.
+// Difference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
+// that differs although it was not changed since Activate, or "" if there is none.
 func Difference(view *statestore.View, x *ImportStatus, items []MoveItem) (differing string, err error) {
 	state, err := ReadGroup(view)
 	if err != nil {
@@ -38,19 +38,20 @@ func Difference(view *statestore.View, x *ImportStatus, items []MoveItem) (diffe
 // comparison compares items that were handed off with the stored copy.
 type comparison struct {
 	*copyReader
-	x    *ImportStatus
-	time int64 // the group's time
+	x *ImportStatus
+	// time is the group's time.
+	time int64
 }
 
-// key reports whether the stored key is the same, or was written or deleted since.
+// key reports whether the stored key equals the item, or was written or deleted after Activate.
 func (c *comparison) key(item *MoveItem) (bool, error) {
-	stored, there, err := c.view.Get(valueKey(c.shard, c.inc, item.Name))
+	stored, exists, err := c.view.Get(valueKey(c.shard, c.inc, item.Name))
 	switch {
 	case err != nil:
 		return false, err
-	case there && bytes.Equal(stored, item.Stored):
+	case exists && bytes.Equal(stored, item.Stored):
 		return true, nil
-	case there:
+	case exists:
 		r, err := decodeRecord(stored)
 		return r.Version > c.x.Import.writes, err
 	case c.x.Import.cleared:
@@ -60,8 +61,7 @@ func (c *comparison) key(item *MoveItem) (bool, error) {
 	return deleted, err
 }
 
-// answer reports whether the stored answer is the same, or is not waited for, or its session has
-// ended.
+// answer reports whether the stored answer equals the item, was acknowledged, or belongs to a session that has ended.
 func (c *comparison) answer(item *MoveItem) (bool, error) {
 	id, seq, ok := splitAnswerName(item.Name)
 	if !ok {
@@ -87,7 +87,7 @@ func DigestCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, 
 	if err := it.Close(); err != nil || ended() {
 		return d, err
 	}
-	_, err := eachWaited(view, shard, inc, func(id SessionID, head answerHead, content []byte) {
+	_, err := eachUnacknowledged(view, shard, inc, func(id SessionID, head answerHead, content []byte) {
 		d.Answers.add(kindAnswer, answerName(id, head.seq), content)
 	})
 	return d, err

@@ -5,8 +5,7 @@ import (
 	"math/bits"
 )
 
-// Sum is a sum of hashes modulo 2^128, with how many were added and how many bytes they
-// covered.
+// Sum is a sum of hashes modulo 2^128. Count is the number of hashed items, and Bytes is their total size.
 type Sum struct{ High, Low, Count, Bytes uint64 }
 
 func (s *Sum) add(kind byte, name []byte, stored ...[]byte) {
@@ -46,7 +45,7 @@ func (s Sum) plus(o Sum) Sum {
 // sums for keys and answers, because all keys can be cleared at once.
 type CopyDigest struct{ Keys, Answers Sum }
 
-// String is part of the answer to Activate, which all releases have to give alike.
+// String formats the digest. The text appears in the answer to Activate, so it must be the same in all releases.
 func (d CopyDigest) String() string {
 	return fmt.Sprintf("{keys:%v answers:%v}", d.Keys, d.Answers)
 }

@@ -10,17 +10,20 @@ import (
 
 // The target of a move copies the shard in pages. The source reads each page from one view.
 
-// pageLooked limits how many records are examined for one page, so that a page comes soon even
-// if few of them belong into it.
-const pageLooked = 65_536
+// pageExaminedMax limits how many records are examined for one page. It bounds the time to build a page if most records
+// are skipped.
+const pageExaminedMax = 65_536
 
 // CopyPage is a page of items. To is where the next page continues.
 type CopyPage struct {
 	Items []MoveItem
 	To    []byte
-	Done  bool // the view has nothing after this page
+	// Done is true if this is the last page in the view.
+	Done bool
 
-	room   int // bytes that still fit
+	// room is the number of bytes that still fit.
+	room int
+	// Looked is the number of answers and touches that were examined.
 	Looked int
 }
 
@@ -30,23 +33,25 @@ func (p *CopyPage) add(i MoveItem) {
 }
 
 // full reports whether the page takes no more items.
-func (p *CopyPage) full() bool { return p.room <= 0 || p.Looked >= pageLooked }
+func (p *CopyPage) full() bool { return p.room <= 0 || p.Looked >= pageExaminedMax }
 
 // copyReader reads a shard's copy from a view. It uses one iterator for all answers, because
 // creating an iterator is expensive: it examines everything in its range that the store still
 // has in memory.
 type copyReader struct {
-	view    *statestore.View
-	shard   shardmap.ShardID
-	inc     Incarnation
-	answers *statestore.Iter // created when first needed
+	view  *statestore.View
+	shard shardmap.ShardID
+	inc   Incarnation
+	// answers is created on first use.
+	answers *statestore.Iter
 	indexes map[SessionID]*answerIndex
 }
 
-// answerIndex has the slots in which the answers of a session lie.
+// answerIndex locates the stored answers of one session.
 type answerIndex struct {
 	lowest uint64
-	slots  map[uint64]slot // by number, including leftovers below lowest
+	// slots maps sequence numbers to slots. It includes acknowledged answers, whose numbers are below lowest.
+	slots map[uint64]slot
 }
 
 func newCopyReader(view *statestore.View, shard shardmap.ShardID, inc Incarnation) *copyReader {
@@ -78,9 +83,9 @@ func (r *copyReader) index(id SessionID) (*answerIndex, error) {
 	lo, hi := sessionSpan(r.shard, r.inc, id)
 	it := r.iter()
 	for ok := it.SeekGE(lo); ok && bytes.Compare(it.Key(), hi) < 0; ok = it.Next() {
-		place, good := splitAnswerKey(it.Key())
+		place, valid := splitAnswerKey(it.Key())
 		head, _, err := decodeAnswerHead(it.Value())
-		if !good || err != nil {
+		if !valid || err != nil {
 			return nil, errors.Join(errMalformed, err)
 		}
 		x.lowest = max(x.lowest, head.lowest)
@@ -90,18 +95,18 @@ func (r *copyReader) index(id SessionID) (*answerIndex, error) {
 	return x, it.Error()
 }
 
-// content is an answer's content, nil if the client no longer waits for the answer.
+// content returns the content of an answer, or nil if the answer is missing or acknowledged.
 func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 	x, err := r.index(id)
 	if err != nil {
 		return nil, err
 	}
-	at, there := x.slots[seq]
-	if !there || seq < x.lowest {
+	at, exists := x.slots[seq]
+	if !exists || seq < x.lowest {
 		return nil, nil
 	}
-	stored, there, err := r.view.Get(answerPlace{shard: r.shard, inc: r.inc, id: id, slot: at}.append(nil))
-	if err != nil || !there {
+	stored, exists, err := r.view.Get(answerLocation{shard: r.shard, inc: r.inc, id: id, slot: at}.append(nil))
+	if err != nil || !exists {
 		return nil, errors.Join(errMalformed, err)
 	}
 	_, content, err := decodeAnswerHead(stored)
@@ -122,7 +127,8 @@ func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, fr
 		if err := p.scanKeys(r, from); err != nil || !p.Done {
 			return p, err
 		}
-		from, p.Done = nil, false
+		from = nil
+		p.Done = false
 	}
 	return p, p.scanAnswers(r, from)
 }
@@ -157,8 +163,8 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 		if p.full() {
 			return it.Error()
 		}
-		place, good := splitAnswerKey(it.Key())
-		if !good {
+		place, valid := splitAnswerKey(it.Key())
+		if !valid {
 			return errMalformed
 		}
 		if x == nil || place.id != session {
@@ -168,7 +174,8 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 			if err != nil {
 				return err
 			}
-			delete(r.indexes, place.id) // each session comes once
+			// The scan visits each session once, so its index need not be cached.
+			delete(r.indexes, place.id)
 			session = place.id
 			it.SeekGE(at)
 		}
@@ -192,11 +199,10 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 	return it.Error()
 }
 
-// touchedAhead is how many touches are read at once, to find those that are repeated among
-// them.
-const touchedAhead = 4096
+// touchesPerRead is how many touches are read and deduplicated at a time.
+const touchesPerRead = 4096
 
-// touched is one touch: its position, and the kind and name of what was touched.
+// touched is one change that changeTracker has recorded. at is its position, and what is the kind and name of the item.
 type touched struct{ at, what string }
 
 // TouchedSince reads the current state of everything that was touched after a position, in the
@@ -215,7 +221,7 @@ func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 	for left := 0; left == 0; {
 		var next []touched
 		last := make(map[string]int)
-		for ; ok && len(next) < touchedAhead; ok = it.Next() {
+		for ; ok && len(next) < touchesPerRead; ok = it.Next() {
 			if len(it.Key()) != spaceBytes+positionBytes || len(it.Value()) == 0 {
 				return p, errMalformed
 			}
@@ -247,20 +253,19 @@ func (p *CopyPage) takeTouched(r *copyReader, next []touched, last map[string]in
 		if last[t.what] != n {
 			continue
 		}
-		i, there, err := r.presentState(t.what[0], []byte(t.what[1:]))
+		i, exists, err := r.presentState(t.what[0], []byte(t.what[1:]))
 		if err != nil {
 			return 0, err
 		}
-		if there {
+		if exists {
 			p.add(i)
 		}
 	}
 	return 0, nil
 }
 
-// presentState is the current state of something that was touched. It returns false if the
-// target need not know it.
-func (r *copyReader) presentState(kind byte, name []byte) (i MoveItem, there bool, err error) {
+// presentState returns the current state of a touched item. It returns false if the target does not need the item.
+func (r *copyReader) presentState(kind byte, name []byte) (i MoveItem, exists bool, err error) {
 	i = MoveItem{Kind: kind, Name: name}
 	switch kind {
 	case kindValue:
@@ -282,9 +287,11 @@ func (r *copyReader) presentState(kind byte, name []byte) (i MoveItem, there boo
 			return i, false, errMalformed
 		}
 		x, err := r.index(sessionOf(name))
-		return i, err == nil && len(x.slots) == 0, err // only the end of a session matters
+		// The target needs the item only if the session has ended.
+		return i, err == nil && len(x.slots) == 0, err
 	case itemSpan:
-		i.Name, i.Stored = nil, name
+		i.Name = nil
+		i.Stored = name
 		return i, true, nil
 	}
 	return i, false, errMalformed

@@ -13,16 +13,16 @@ import (
 // expiringSampleMin is how many expiring keys a sample of shards needs for an error of about 10%.
 const expiringSampleMin = 100
 
-// The budget of CountKeys is divided by these to limit the entries of the expiry index that are read, and those of
-// them whose keys are looked up.
+// recountExpiring reads up to budget/entriesDivisor entries of the expiry index, and looks up the keys of up to
+// budget/lookupsDivisor of them.
 const (
 	entriesDivisor = 8
 	lookupsDivisor = 128
 )
 
-// recountExpiring corrects c.Expiring with the expiry index, which finds a few expiring keys among any number of
-// others. Entries of the index can be outdated, so it checks them against their keys: all if they are few, and otherwise
-// an even sample.
+// recountExpiring corrects c.Expiring from the expiry index, which is accurate even if only a tiny share of the keys
+// expire. Index entries can be stale, so they are checked against their keys. If there are many entries, only an evenly
+// spaced sample is checked.
 func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.View, served []Copy, budget int) error {
 	entries, factor, err := c.readExpiryIndex(replica, view, budget/entriesDivisor)
 	if err != nil {
@@ -33,7 +33,8 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 		serves[of] = true
 	}
 	var found, estimate KeyCount
-	lookups, done := min(len(entries), max(budget/lookupsDivisor, 1)), 0
+	lookups := min(len(entries), max(budget/lookupsDivisor, 1))
+	done := 0
 	for end := c.Cost + budget/2; done < lookups && c.Cost <= end; done++ {
 		entry := entries[done*len(entries)/lookups]
 		at, key, ok := splitExpiryKey(entry)
@@ -41,18 +42,19 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 			continue
 		}
 		of := copyOfKey(entry)
-		r, there, err := ReadKey(view, of.Shard, of.Incarnation, key)
+		r, exists, err := ReadKey(view, of.Shard, of.Incarnation, key)
 		if err != nil {
 			return err
 		}
 		c.Cost += ReadCost(1, len(r.Value))
-		if db, _ := keyname.Split(key); there && r.Expires == at {
+		if db, _ := keyname.Split(key); exists && r.Expires == at {
 			found[db]++
 		}
 	}
 	estimate.add(&found, factor*float64(len(entries))/float64(max(done, 1)))
 	for db, n := range estimate {
-		if done < len(entries) { // outdated entries may have crowded out the others
+		if done < len(entries) {
+			// Stale entries may dominate a sample, so a sample never lowers the count.
 			n = max(n, c.Expiring[db])
 		}
 		c.Expiring[db] = min(n, c.Keys[db])
@@ -60,7 +62,8 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 	return nil
 }
 
-// readExpiryIndex returns the first entries of the expiry index, and about how many times as large the whole index is.
+// readExpiryIndex returns the first entries of the expiry index, and the estimated ratio of the size of the whole index
+// to their size.
 func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.View, budget int) ([][]byte, float64, error) {
 	lo, hi := []byte{kindExpiry}, []byte{kindExpiry + 1}
 	it := view.NewIter(lo, hi)
@@ -78,7 +81,7 @@ func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.V
 	return entries, sizeRatio(whole, part), errors.Join(err, wholeErr, it.Close())
 }
 
-// copyOfKey reads what appendSpace wrote.
+// copyOfKey returns the shard and the incarnation from the prefix of a store key.
 func copyOfKey(stored []byte) Copy {
 	shard := shardmap.ShardID(binary.BigEndian.Uint32(stored[kindBytes:]))
 	return Copy{shard, Incarnation(binary.BigEndian.Uint64(stored[kindBytes+shardBytes:]))}

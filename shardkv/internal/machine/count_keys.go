@@ -30,7 +30,7 @@ func (c *KeyCount) sum() (all int64) {
 // Census is the result of CountKeys.
 type Census struct {
 	Keys KeyCount
-	// Expiring counts those of the keys that have an expiry time.
+	// Expiring counts the keys that have an expiry time.
 	Expiring KeyCount
 	// Cost is how much of the budget the count has used.
 	Cost int
@@ -42,7 +42,8 @@ func (c *Census) add(other *Census, factor float64) {
 	c.Expiring.add(&other.Expiring, factor)
 }
 
-// The smallest sample has sampleShardsMin shards and sampleKeysMin keys, and costs the budget divided by sampleDivisor.
+// A sample must cover at least sampleShardsMin shards and sampleKeysMin keys, and use at least 1/sampleDivisor of the
+// budget.
 const (
 	sampleShardsMin = 3
 	sampleKeysMin   = 256
@@ -50,10 +51,11 @@ const (
 )
 
 // CountKeys returns how many keys the served shards have, including expired ones that are not removed yet. It reads
-// little more than budget keys; see [ReadCost]. With up to half as many in the group, the result is exact.
+// roughly budget keys at most; see [ReadCost]. The result is exact if the group has at most budget/2 keys.
 //
-// Otherwise the first shards stand for all, because a hash spreads the keys. If they are alike, a small sample is
-// enough. Of one shard it reads half of the budget at most, and estimates the rest by its size in the store.
+// Otherwise it extrapolates from the first shards, because hashing spreads keys evenly. If those shards have similar
+// sizes, a small sample is enough. It spends at most half of the budget on one shard, and estimates the rest of that
+// shard from its size in the store.
 func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (Census, error) {
 	var copies []Copy
 	err := EachShard(view, func(shard shardmap.ShardID, record ShardRecord) {
@@ -68,11 +70,12 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	c.keys.First()
 	unread := copies
 	for len(unread) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
-		err, unread = c.shard(unread[0], budget/2), unread[1:]
+		err = c.shard(unread[0], budget/2)
+		unread = unread[1:]
 	}
 	total := c.total(len(unread))
 	total.Cost = c.read
-	// The start of a large shard is no fair sample, because the name of a key often decides whether it expires.
+	// The first keys of a large shard are a biased sample, because keys that expire often share a prefix.
 	unsure := c.large.shards > 0 || len(unread) > 0 && c.small.keys.Expiring.sum() < expiringSampleMin
 	if err == nil && unsure {
 		err = total.recountExpiring(replica, view, copies, budget)
@@ -80,8 +83,8 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	return total, errors.Join(err, c.keys.Close())
 }
 
-// hasEnough reports whether the count should stop. It does if the budget is used up, or if the shards so far are alike
-// and show that the group has too many keys for an exact count.
+// hasEnough reports whether the count should stop: either the budget is used up, or the shards read so far have similar
+// sizes and show that the group has too many keys for an exact count.
 func (c *keyCounter) hasEnough(budget, shards int) bool {
 	if c.read >= budget {
 		return true
@@ -90,40 +93,43 @@ func (c *keyCounter) hasEnough(budget, shards int) bool {
 		c.small.keys.Keys.sum() < sampleKeysMin {
 		return false
 	}
-	const chance = 16 // keys by which tiny shards differ
+	// Tiny shards may differ by this many keys and still count as similar.
+	const chance = 16
 	mean := c.read / c.small.shards
 	alike := c.costMin >= mean/2-chance && c.costMax <= mean*3/2+chance
 	// The margin above half of the budget covers the error of the sample.
 	return alike && c.read*shards/c.small.shards > budget*9/16
 }
 
-// keyCounter counts the keys of shards, in their order.
+// keyCounter counts the keys of shards in ascending shard order.
 type keyCounter struct {
 	replica *statestore.Replica
 	keys    *statestore.Iter
 	read    int
-	space   []byte // scratch memory
+	// space is the store prefix of the current shard's keys.
+	space []byte
 
-	small, large shardSample // shards that were read to their end, and the others
-	// costMin and costMax are the extremes among the costs of the small shards.
+	// small covers the shards that were read completely, and large covers those that were read in part.
+	small, large shardSample
+	// costMin and costMax are the lowest and the highest cost of reading a small shard.
 	costMin, costMax int
 }
 
-// shardSample is the sum of some shards.
+// shardSample is the total key count of a number of shards.
 type shardSample struct {
 	shards int
 	keys   Census
 }
 
-// shard counts the keys of a copy. It reads at most so many.
-func (c *keyCounter) shard(of Copy, most int) error {
+// shard counts the keys of a shard's copy. It reads at most limit keys.
+func (c *keyCounter) shard(of Copy, limit int) error {
 	c.space = appendSpace(c.space[:0], kindValue, of.Shard, of.Incarnation)
 	if c.keys.Valid() && bytes.Compare(c.keys.Key(), c.space) < 0 {
 		c.keys.SeekGE(c.space)
 	}
 	var found Census
 	began := c.read
-	for end := c.read + most; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); {
+	for end := c.read + limit; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); {
 		name := c.keys.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); keyname.Hidden(name) {
 			c.read++
@@ -140,14 +146,15 @@ func (c *keyCounter) shard(of Copy, most int) error {
 		}
 	}
 	c.small.shards++
-	c.costMin, c.costMax = min(c.costMin, c.read-began), max(c.costMax, c.read-began)
+	c.costMin = min(c.costMin, c.read-began)
+	c.costMax = max(c.costMax, c.read-began)
 	if found != (Census{}) {
 		c.small.keys.add(&found, 1)
 	}
 	return nil
 }
 
-// skipHidden moves on from a name that is no key. It passes all pages of the copy in one step.
+// skipHidden advances the iterator past an internal record. It skips all pages of the copy with one seek.
 func (c *keyCounter) skipHidden(of Copy, name []byte) {
 	if hidden := hiddenIn(of); bytes.Compare(name, hidden.lo[spaceBytes:]) >= 0 {
 		c.keys.SeekGE(hidden.hi)
@@ -156,14 +163,14 @@ func (c *keyCounter) skipHidden(of Copy, name []byte) {
 	}
 }
 
-// hiddenIn is where the pages of a copy are stored, and what deleted collections have left.
+// hiddenIn returns the store range of a copy's pages and cleanup markers.
 func hiddenIn(of Copy) storedRange {
 	from, _ := keyname.Pages()
 	_, to := keyname.Span()
 	return storedRange{valueKey(of.Shard, of.Incarnation, from), valueKey(of.Shard, of.Incarnation, to)}
 }
 
-// addLarge adds a copy of which only the keys before next were read. The others count as keys of the same databases.
+// addLarge adds a copy that was read only up to the store key next. It scales found to the size of the whole copy.
 func (c *keyCounter) addLarge(of Copy, found *Census, next []byte) error {
 	part, err := c.bytesBefore(of, next)
 	whole, wholeErr := c.bytesBefore(of, successor(c.space))
@@ -172,8 +179,8 @@ func (c *keyCounter) addLarge(of Copy, found *Census, next []byte) error {
 	return errors.Join(err, wholeErr)
 }
 
-// sizeRatio returns how many times as large a range of the store is as a part of it. Keys that are still in memory
-// have no size.
+// sizeRatio returns whole/part, but at least 1. part can be 0, because size estimates omit keys that are not flushed
+// yet.
 func sizeRatio(whole, part int64) float64 {
 	if part <= 0 {
 		return 1
@@ -181,7 +188,7 @@ func sizeRatio(whole, part int64) float64 {
 	return max(1, float64(whole)/float64(part))
 }
 
-// bytesBefore estimates the size of a copy's keys before a place in the store, without pages.
+// bytesBefore estimates the size of a copy's keys before the store key end, excluding pages.
 func (c *keyCounter) bytesBefore(of Copy, end []byte) (int64, error) {
 	hidden := hiddenIn(of)
 	if bytes.Compare(end, hidden.lo) <= 0 {
@@ -192,10 +199,12 @@ func (c *keyCounter) bytesBefore(of Copy, end []byte) (int64, error) {
 	return before + after, errors.Join(err, afterErr)
 }
 
-// total adds so many shards that were not read. They count like the kind that most of the others were, so that a
-// single shard with a popular tag does not stand for them.
+// total returns the count of all shards, including an estimate for the unread ones. The estimate is the average of the
+// small shards or of the large shards, whichever were more common. So one shard with a popular hash tag does not skew
+// it.
 func (c *keyCounter) total(unread int) Census {
-	total, usual := c.small.keys, &c.small
+	total := c.small.keys
+	usual := &c.small
 	total.add(&c.large.keys, 1)
 	if c.large.shards > c.small.shards {
 		usual = &c.large

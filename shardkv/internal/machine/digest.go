@@ -12,12 +12,15 @@ import (
 // ShardDigest says whether two copies of a shard are equal. It is the sum modulo 2^128 of a
 // strong hash of each key, with value, version and expiry, and of each recorded answer.
 //
-// The order of additions does not matter, so the digest can follow a copy write by write. It
-// does not depend on group, replica or incarnation.
+// The order of additions does not matter, so the digest can be updated with each write. It does not depend on group,
+// replica or incarnation.
 type ShardDigest struct {
-	High, Low     uint64 // the sum
-	Keys, Answers uint64 // how many were added
-	Writes        uint64 // the shard's write count
+	// High and Low are the two halves of the sum.
+	High, Low uint64
+	// Keys and Answers count the hashed items.
+	Keys, Answers uint64
+	// Writes is the shard's write count.
+	Writes uint64
 }
 
 // Digest reads a shard's copy and computes its digest. Replicas that have applied the same
@@ -45,27 +48,28 @@ func Digest(r *statestore.Replica, shard shardmap.ShardID) (ShardDigest, error) 
 	if err := it.Close(); err != nil {
 		return ShardDigest{}, err
 	}
-	writes, err := eachWaited(view, shard, record.Incarnation, func(id SessionID, head answerHead, content []byte) {
-		d.add(kindAnswer, answerName(id, head.seq), content) // the slot does not count
+	writes, err := eachUnacknowledged(view, shard, record.Incarnation, func(id SessionID, head answerHead, content []byte) {
+		// The slot is left out, because it may differ between copies.
+		d.add(kindAnswer, answerName(id, head.seq), content)
 	})
 	d.Writes = max(d.Writes, writes)
 	return d, err
 }
 
-// eachWaited visits the answers that clients still wait for. It also returns the largest write
-// count that the slots carry.
-func eachWaited(view *statestore.View, shard shardmap.ShardID, inc Incarnation, visit func(id SessionID, head answerHead, content []byte)) (writes uint64, err error) {
+// eachUnacknowledged visits the answers that clients still wait for. It also returns the highest write count in any
+// stored answer.
+func eachUnacknowledged(view *statestore.View, shard shardmap.ShardID, inc Incarnation, visit func(id SessionID, head answerHead, content []byte)) (writes uint64, err error) {
 	lo := appendSpace(nil, kindAnswer, shard, inc)
 	hi := successor(lo)
 	lowest := make(map[SessionID]uint64)
-	err = eachAnswer(view, lo, hi, func(p answerPlace, head answerHead, _ []byte, _ int) {
+	err = eachAnswer(view, lo, hi, func(p answerLocation, head answerHead, _ []byte, _ int) {
 		writes = max(writes, head.writes)
 		lowest[p.id] = max(lowest[p.id], head.lowest)
 	})
 	if err != nil {
 		return 0, err
 	}
-	return writes, eachAnswer(view, lo, hi, func(p answerPlace, head answerHead, content []byte, _ int) {
+	return writes, eachAnswer(view, lo, hi, func(p answerLocation, head answerHead, content []byte, _ int) {
 		if head.seq >= lowest[p.id] {
 			visit(p.id, head, content)
 		}

@@ -2,11 +2,10 @@
 // shards, the sessions of the clients that write them, and the moves of shards between
 // groups.
 //
-// [Machine.Apply] is a pure step. It takes a log entry, writes to a batch of the state store,
-// and returns the answers. The same entries produce the same bytes at every replica, no
-// matter how entries were batched or when a replica was restarted. Replicas of different
-// releases run in one group, so what an entry stores and answers must not change by a byte,
-// not even in the text of a refusal. TestReleasedBytes guards this.
+// [Machine.Apply] is a pure step. It takes a log entry, writes to a batch of the state store, and returns an [Answer]
+// for each command. The same entries produce the same bytes at every replica, no matter how entries were batched or
+// when a replica was restarted. Replicas of different releases run in one group, so the records and answers that an
+// entry produces must not change by a byte, not even in the text of a refusal. TestReleasedBytes guards this.
 //
 // The package therefore has no clock, no goroutines, no network and no wire types. Package
 // shardkv supplies them: it feeds entries in, and publishes what [Machine.Committed] returns.
@@ -27,15 +26,15 @@
 //	expiry.go, fields.go                                        removal of expired keys, and of expired fields of hashes
 //	collection.go, large_string.go                              pages of large collections and strings
 //	move_apply.go, move_export.go, move_import.go, settle.go    moves
-//	change_tracker.go, export_digest.go                         what a move needs to know about changes
+//	change_tracker.go, export_digest.go                         tracks the changes of a moving shard
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
-//	closure.go, standby.go                                      how a group is closed to clients, and its held clock
+//	closure.go, standby.go                                      closing a group to clients, and holding its clock back
 //	digest.go, copy_digest.go                                   digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
-//	count_keys.go, count_expiring.go                            about how many keys a group has
+//	count_keys.go, count_expiring.go                            estimates of the number of keys
 //	restore.go                                                  rebuilds the memory after a start or a snapshot
 //
 // # Feature levels
@@ -55,8 +54,8 @@
 // so versions only grow, and no two writes of a shard share a version. Everything that
 // changes a key is a write, the removal of an expired key too.
 //
-// Stored keys carry an incarnation. The group takes a new one for each copy of a shard that
-// it begins, so that a late entry for one copy cannot touch another.
+// Stored keys carry an incarnation number. The group assigns a new one to each copy of a shard that it creates, so that
+// a late entry for one copy cannot touch another.
 //
 // # Time
 //
@@ -64,35 +63,34 @@
 // stamp that was applied. A key exists until the group's time reaches its expiry. From then on it is absent for
 // every reader, and a later entry removes it. One entry removes a bounded number of keys.
 //
-// From level 2 on the time steps back if clocks were ahead: an entry whose stamp is more than a
-// second lower sets the time to that stamp. It does so only if no served shard has a key left
-// that has expired by the old time. So no key reappears to any reader. Until then each entry
-// removes more of these keys, and new keys get their expiry from the old time. After that, only
-// keys that were written while the time was ahead expire late, by no more than that.
+// From level 2 on, the time steps back if clocks were ahead: an entry whose stamp is more than a second lower sets the
+// time to that stamp. To keep expired keys from reappearing, the step waits until the served shards have removed all
+// keys that had expired by the old time. Until then each entry removes more of these keys, and new keys get their
+// expiry from the old time. After the step, keys that were written while the time was ahead expire late, by at most the
+// size of the step. Other keys are not affected.
 //
-// The leader commits an entry only for its time stamp in two cases: it would answer a read
-// with a key that has expired by its clock, or something is due (see [Machine.NextDue]). A
-// group without expiries and sessions does nothing while idle.
+// In two cases the leader commits an entry just to advance the time: a read would otherwise return a key that has
+// expired by the leader's clock, or background work is due (see [Machine.NextDue]). A group without expiries and
+// sessions does nothing while idle.
 //
-// Time does not affect a copy that is not served: its keys do not expire, and its sessions do
-// not end. At level 1 a group that begins to serve a copy takes over the time at which the copy was
-// handed off, if that is later. From level 2 on HandOff first removes all keys that have expired,
-// so the time stays where it is. A group whose time has to step back serves another copy only after
-// that, because the copy's keys have not expired. Until then it answers BUSY.
+// Time does not affect a copy that is not served: its keys do not expire, and its sessions do not end. At level 1, a
+// group that begins to serve a copy raises its time to the time of the hand-off. From level 2 on this is unnecessary,
+// because HandOff first removes all expired keys. A group whose time is ahead answers BUSY instead of serving a new
+// copy until its time has stepped back. Otherwise it would expire the copy's keys too early.
 //
 // # Sessions
 //
-// Sessions apply a numbered write at most once (RIFL). The group records the answer in the
-// shard, under client, birth and number. It records every answer that depends on the state: a
-// result, a condition that was not met, or a refusal because the request does too much. A
-// retry gets exactly the answer of the first attempt, previous values included.
+// Sessions apply a numbered write at most once (RIFL). The group records the answer in the shard, under the session ID
+// and the sequence number. It records every answer that depends on the state: a result, a condition that was not met,
+// or a refusal because the request exceeds a limit. A retry gets exactly the answer of the first attempt, previous
+// values included.
 //
-// Each write carries the lowest number whose answer the client still waits for. Answers below
-// it are dropped, and writes with lower numbers are refused.
+// Each write carries the lowest number whose answer the client still waits for, and so acknowledges all lower numbers.
+// Acknowledged answers are dropped, and writes with acknowledged numbers are refused.
 //
-// A session's ID has its time of birth, by the client's clock. Writes of an ended session are
-// answered SESSION_EXPIRED. The answer has a birth with which a new session is accepted, so the
-// client's clock may be wrong.
+// A session's ID contains its birth: the time at which the client created it, by the client's clock. Writes of an ended
+// session are answered SESSION_EXPIRED. That answer includes a birth that the group accepts for a new session, so a
+// client can proceed even if its clock is wrong.
 //
 // At level 1 a session ends one hour after its birth, by the group's time. One whose birth is more
 // than a minute ahead of that time is refused.
@@ -109,9 +107,9 @@
 //     been forgotten when the group gets level 2, and when it begins to serve a copy that was handed
 //     off at level 1.
 //
-// Sessions then end by the command EndSessions. The leader proposes it for those that have been an
-// hour old for ten minutes without interruption, by its clock. An unknown session may be born up to
-// a day ahead, but such sessions take at most half of the room, because they last until then.
+// At these levels the command EndSessions ends sessions. The leader proposes it once its clock has shown for ten
+// consecutive minutes that a session is over an hour old. The birth of a new session may be up to a day in the future.
+// Such sessions live longer, so they may use at most half of the group's session limit.
 //
 // The Outcome command asks what became of a number. If the number was not applied, the command
 // closes it, so that it never will be.
@@ -121,44 +119,43 @@
 //	one session in one shard  16,384 answers or 64 MiB
 //	all sessions of a group   2^20 answers or 1 GiB
 //	sessions of a group       2^18, counted once for each shard that knows them
-//	folded sessions           2^14
+//	compacted sessions        2^14
 //
-// At a group's limits the oldest sessions end early, but none within five minutes of its birth.
-// After that, the shard treats an unknown session as ended if it is not younger than those. If
-// that does not make enough room, or if the limit is that of one session, new numbers are
-// answered BUSY.
+// When a group reaches its limits, the oldest sessions end early, but none within five minutes of its birth. From then
+// on the shard treats every unknown session of the same age or older as ended. If that does not make enough room, or if
+// a single session has reached its own limit, new numbers are answered BUSY.
 //
-// A numbered write costs two changes of the store: the key and its answer. Answers lie in
-// slots, numbered from 0 for each session and shard. An answer that the client no longer waits for
-// is not deleted; the next answer overwrites it, because a new answer takes the lowest free slot.
-// Only answers over 256 bytes are deleted. So a session leaves at most 4 MiB behind, which is
-// deleted when the session ends.
+// A numbered write costs two changes of the store: the key and its answer. Answers are stored in slots, numbered from 0
+// for each session and shard. An acknowledged answer is deleted only if it is larger than 256 bytes. Otherwise it stays
+// in its slot as a leftover until a new answer overwrites it; a new answer takes the lowest free slot. So a session has
+// at most 4 MiB of leftovers, which are deleted when the session ends.
 //
-// A leftover needs no mark, because its number is below the session's lowest. That lowest is
-// the largest one stored in the session's answers. The answer that holds it is never a
-// leftover: the client waits for it until another answer stores a larger one. For the same
-// reason answers also carry the shard's write count. The shard's own record is written only if
-// no answer carries the count, or if slots are deleted that may have carried it.
+// Leftovers need no marker. Each answer stores the session's lowest unacknowledged number at the time of its write. The
+// maximum over all slots is the current value, and any answer with a number below it is a leftover. The answer that
+// stores the maximum is never overwritten, because only a later write with a higher value can acknowledge it. Answers
+// carry the shard's write count in the same way. The shard's own record is written only if no answer carries the count,
+// or if slots that may have carried it are deleted.
 //
-// # Folded sessions
+// # Compacted sessions
 //
-// A client that writes to all shards has a session in each. From level 4 on, a group with half of its limit of
-// sessions folds them, so that they do not grow with shards times clients. A client numbers its writes to all shards
-// in one series, and sends a watermark: a number that it never gives, and below which it waits for none. The leader
-// proposes it in the command Fold. The group stores it once, and deletes the session in each shard that has no answer
-// above it and no intent of it.
+// A client that writes to all shards has a session in each, so the number of sessions grows with shards times clients.
+// From level 4 on, a group that has reached half of its session limit compacts them. A client numbers its writes to all
+// shards in one series, and sends a watermark: a number that it never assigns to a write, and below which it waits for
+// no answer. The leader proposes the watermark in the command Fold. The group stores it once, and deletes the session
+// from each shard in which it has neither an answer above the watermark nor an intent.
 //
-// A shard that does not know a folded session behaves as if the client had closed the watermark there with an Outcome.
-// The client could have done that, so writes and transactions need no rules of their own:
+// A shard that does not know a compacted session behaves as if the client had closed the watermark's number there with
+// an Outcome. A client is allowed to do that, so writes and transactions need no additional rules:
 //
 //   - The shard refuses numbers up to the watermark. Before it takes a higher one, it records the watermark as a
 //     closed number. So a shard that knows a session never needs the group's watermark.
-//   - BeginExport records all watermarks in the shard, and they move like any answer. Nothing is folded in a shard that
-//     takes part in a move. After the move, the group that serves the shard folds these records again.
-//   - A watermark ends like a session: when it is over, or early if there are too many. Ended then rises in all served
-//     shards.
+//   - BeginExport records all watermarks in the shard, and they move like any answer. Nothing is compacted in a shard that
+//     takes part in a move. After the move, the group that serves the shard compacts these records again.
+//   - A watermark ends like a session: when its lifetime is over, or early if there are too many. Ended then rises
+//     in all served shards.
 //
-// A write whose outcome the client does not know holds its watermark back. Clients up to release 0.3.0 send none.
+// A client does not advance its watermark past a write with an unknown outcome. Clients up to release 0.3.0 send no
+// watermark.
 //
 // # Transactions on several shards
 //
@@ -170,8 +167,8 @@
 //	participant  ─Prepare─▶ intent: keys locked, operations kept ─Resolve─▶ operations run or dropped
 //	home         ─Decide─▶ own operations run, decision kept ─Forget─▶ only the recorded answer left
 //
-// The highest shard of a step leads it. There the step has a number, in the same session as writes.
-// The number of the Decide names the transaction.
+// Each step has a sequence number from the client's session, like a write. Its answer is recorded in the highest shard
+// of the step. The number of the Decide identifies the transaction.
 //
 // Prepare evaluates the compares, and checks the limits of both branches. Nothing can change the
 // keys before Resolve, so what it found still holds then. Resolve runs the operations at the
@@ -184,14 +181,14 @@
 // While a key is locked,
 //
 //   - writes and steps that name it are answered BUSY with Locked, and are not recorded. So are
-//     scans and clears of a span that it is in. A recorded answer is returned all the same.
-//   - readers find a marker in their view. What they would read may be older than the transaction.
+//     scans and clears of a span that contains it. A retry still gets its recorded answer.
+//   - readers find a lock marker in their view, which tells them that the stored value may be stale.
 //   - the key does not expire. Prepare has removed the keys that had expired, so none of them
 //     reappears if the time steps back.
-//   - the session that has numbered the intent does not end.
+//   - the session of the intent's Prepare does not end.
 //   - the shard is not handed off.
 //
-// These rules keep a transaction whole if messages are late, repeated or overtake each other:
+// These rules keep a transaction atomic if messages are delayed, duplicated or reordered:
 //
 //   - AskVerdict answers from the decision, else from the recorded answer. If there is neither, it
 //     closes the number, so that a late Decide has no effect.
@@ -203,17 +200,16 @@
 //   - Decisions move with the shard of their number. Activate brings them, and the source keeps its
 //     own until it deletes its copy.
 //
-// After a group was recovered from an earlier state, another group may serve some of its shards and
-// know other decisions. So the group answers steps UNAVAILABLE until it has adopted the shard
-// table, which the command Settled records. It names the floor of the group's membership, which
-// rises with each recovery. If a shard is dropped then, its locks go with it, and other parts of
-// its intents stay. If the home's shard had to be created again without keys, it knows no
-// decisions, and answers that they are aborted. So no lock stays for ever, but such transactions
-// may be torn.
+// After a group was recovered from an earlier state, another group may serve some of its shards and know other
+// decisions. So the group answers steps UNAVAILABLE until it has reconciled its shards with the shard table, which the
+// command Settled records. Settled includes the floor of the group's membership, a number that rises with each
+// recovery. If reconciling drops a shard, the shard's locks are dropped too, but the intents keep their parts in other
+// shards. If the home's shard had to be recreated empty, it has no decisions, and reports its transactions as aborted.
+// So no lock stays forever, but such transactions may be applied only in part.
 //
-// The group's moment is its hybrid logical clock: the largest time that it has seen, of its own and of
-// those in steps of transactions and moves. Answers carry it to other groups. It never falls, even if the
-// group's time steps back. So what follows from an entry in another group never has an earlier moment.
+// The group's moment is its hybrid logical clock: the maximum of its own time and of the moments that it has received
+// in steps of transactions and moves. Answers carry it to other groups. It never decreases, even if the group's time
+// steps back. So an effect never has an earlier moment than its cause in another group.
 //
 // Limits of a group. Beyond them, Prepare or Decide is answered BUSY:
 //
@@ -358,7 +354,7 @@
 //	                                                  | (from level 2 on the first byte of the version is the type of the value)
 //	'e' shard 4 | incarnation 8 | expiry 8 | key      (empty) check that key when the group's time gets there
 //	'a' shard 4 | incarnation 8 | client 8 | birth 8 | slot 2   an answer, or a leftover
-//	'w' client 8 | birth 8                            the watermark of a folded session: uv
+//	'w' client 8 | birth 8                            the watermark of a compacted session: uv
 //	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1
 //	                                                  | time of prepare v | lowest uv | parts
 //	'l' shard 4 | incarnation 8 | key                 (empty) an intent has locked that key
@@ -376,6 +372,6 @@
 //	         | expiry v | count uv | pairs uv, each key bytes | value bytes | version uv
 //	         | expiry v | next bytes
 //
-// [Digest] says whether two copies of a shard are equal. It does not depend on the slots in
-// which answers lie, nor on leftovers.
+// [Digest] tells whether two copies of a shard are equal. It depends neither on the slots in which answers are stored,
+// nor on leftovers.
 package machine

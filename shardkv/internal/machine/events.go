@@ -14,10 +14,13 @@ type Event struct {
 	Shard   shardmap.ShardID
 	Version uint64
 	Expires int64
-	Large   bool // the value was too large to keep and is left out
-	Type    byte // of the value, 0 for a string. Other values are left out
-	Key     []byte
-	Value   []byte // EventClear: the encoded span
+	// Large is true if the value was too large to keep and is omitted.
+	Large bool
+	// Type is the type of the value, or 0 for a string. Values of other types are omitted.
+	Type byte
+	Key  []byte
+	// Value is the new value, or for EventClear the encoded span.
+	Value []byte
 }
 
 // Layout of an encoded event: its size 4 | kind 1 (plus 16 times the type, plus 128 if large) | shard 4 | version 8 |
@@ -28,20 +31,21 @@ const (
 	eventType  = 0x70
 )
 
-// put stages that a key was written.
+// put stages the event for a key that was written.
 func (h *History) put(sh *Shard, key []byte, r Record) {
 	switch r.Type {
 	case 0:
 		h.add(sh, EventPut, key, r.Value, r.Expires)
 		return
-	case typeLargeString: // a string whose value is not kept
+	case typeLargeString:
+		// The history does not keep the value of a large string.
 		h.add(sh, EventPut|eventLarge, key, nil, r.Expires)
 		return
 	}
 	h.add(sh, EventPut|EventKind(r.Type<<4)&eventType, key, nil, r.Expires)
 }
 
-// add stages the shard's last write.
+// add stages an event. Its version is the shard's current write count.
 func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int64) {
 	k := byte(kind)
 	if h.staged == nil {
@@ -55,9 +59,11 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 		h.strip()
 	}
 	if len(value) > historyValueMax || h.stripped && len(value) > 0 {
-		k, value = k|eventLarge, nil
+		k |= eventLarge
+		value = nil
 	}
-	from, size := len(*h.staged), eventHead+len(key)+len(value)
+	from := len(*h.staged)
+	size := eventHead + len(key) + len(value)
 	h.tooLarge = h.tooLarge || from+size > historyBytesMax
 	if h.tooLarge {
 		return
@@ -74,7 +80,7 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 	copy(b[eventHead+len(key):], value)
 }
 
-// strip removes the values from what is staged.
+// strip removes the values from the staged events.
 func (h *History) strip() {
 	h.stripped = true
 	kept := (*h.staged)[:0]
@@ -87,7 +93,8 @@ func (h *History) strip() {
 			binary.BigEndian.PutUint32(e, uint32(bare))
 			e[4] |= eventLarge
 		}
-		kept = append(kept, e...) // writes never overtake reads
+		// Compacting in place is safe, because kept never grows into rest.
+		kept = append(kept, e...)
 	}
 	*h.staged = kept
 }
@@ -95,7 +102,7 @@ func (h *History) strip() {
 // stagedMemory is reused by the batches of all groups.
 var stagedMemory = sync.Pool{New: func() any { return new([]byte) }}
 
-// unstage drops what is staged.
+// unstage drops the staged events.
 func (h *History) unstage() {
 	if h.staged != nil {
 		*h.staged = (*h.staged)[:0]
@@ -105,7 +112,10 @@ func (h *History) unstage() {
 		sh.changed = false
 	}
 	clear(h.touched)
-	h.staged, h.stripped, h.tooLarge, h.touched = nil, false, false, h.touched[:0]
+	h.staged = nil
+	h.stripped = false
+	h.tooLarge = false
+	h.touched = h.touched[:0]
 }
 
 // CutEvent decodes the first event in b. The event shares memory with b. It returns false if

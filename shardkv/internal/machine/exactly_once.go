@@ -10,20 +10,21 @@ import (
 
 // number identifies a numbered write in one shard.
 type number struct {
-	shard  *Shard
-	id     SessionID
-	seq    uint64
-	lowest uint64 // the lowest number that the client waits for, at most seq
+	shard *Shard
+	id    SessionID
+	seq   uint64
+	// lowest is the lowest sequence number whose answer the client still waits for. It is at most seq.
+	lowest uint64
 }
 
 // answerKey is where the answer in a slot is stored. The result is valid until the next call.
 func (m *Machine) answerKey(n number, s slot) []byte {
-	m.scratch.key = answerPlace{shard: n.shard.ID, inc: n.shard.Incarnation, id: n.id, slot: s}.append(m.scratch.key[:0])
+	m.scratch.key = answerLocation{shard: n.shard.ID, inc: n.shard.Incarnation, id: n.id, slot: s}.append(m.scratch.key[:0])
 	return m.scratch.key
 }
 
-// open returns the session of a number that has no answer yet, and creates the session if it is
-// new. If it returns no session, the answer says why: it is the recorded one, or a refusal.
+// open returns the session in which to record a new write, and creates the session if necessary. If the write must not
+// be applied, it returns an answer instead: the recorded answer of an earlier attempt, or a refusal.
 func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, error) {
 	table := n.shard.sessions
 	s := table.get(n.id)
@@ -40,7 +41,8 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		}
 	}
 	if s == nil && m.state.Level >= protocol.Level2 {
-		if mark := m.watermarks[n.id]; mark != 0 && n.seq <= mark { // first: closeStep may overrule checkBirth
+		// Check the watermark before the birth, because closeStep may override a refusal from checkBirth.
+		if mark := m.watermarks[n.id]; mark != 0 && n.seq <= mark {
 			return nil, n.refuseAcknowledged(), nil
 		}
 		if a := m.checkBirth(n.shard, n.id); a != nil {
@@ -53,7 +55,8 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		if err != nil {
 			return nil, nil, err
 		}
-		s = table.get(n.id) // the session itself may have ended
+		// endEarly may have ended this very session.
+		s = table.get(n.id)
 		why = table.full(s, n.seq, n.lowest, m.Limits)
 	}
 	if why != "" {
@@ -104,22 +107,22 @@ func (m *Machine) recorded(b *statestore.Batch, n number, k keptAnswer) (*Answer
 	return a, nil
 }
 
-// foundMax limits the value that is recorded if a condition is refused over it. Without a limit
-// every refusal would write the value at each replica.
-const foundMax = 1024
+// recordedValueMax limits the size of the value in the recorded result of a failed condition. Without a limit, every
+// failed condition would write a copy of the value at each replica.
+const recordedValueMax = 1024
 
-// omitLargeValue omits a large value from the record of a refused condition. It does so only if
-// the write has a single operation: what a transaction saw belongs together.
+// omitLargeValue keeps a large value out of the recorded result of a failed condition. It does so only if the write has
+// a single operation, because the results of a transaction must all come from the same state.
 func omitLargeValue(w *Write, a *Answer) {
 	if len(a.Results) == 1 && len(w.Compares) == 0 {
 		r := &a.Results[0]
-		r.omitted = r.Status == StatusConditionFailed && len(r.Value) > foundMax
+		r.omitted = r.Status == StatusConditionFailed && len(r.Value) > recordedValueMax
 	}
 }
 
-// completeAnswer fills in a value that omitLargeValue has left out of a recorded answer. The
-// caller has not received any answer yet, so the present value will do, if the condition is
-// refused over it as well. Otherwise the caller learns that the value is not known any more.
+// completeAnswer fills in a value that omitLargeValue has left out of a recorded answer. The client has not seen the
+// original answer, so it may get the current value if the condition still fails. Otherwise the answer says that the
+// value is no longer known.
 func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *Answer) (*Answer, error) {
 	if len(a.Results) != 1 || !a.Results[0].omitted {
 		return a, nil
@@ -127,12 +130,12 @@ func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *An
 	refused := false
 	if len(w.Ops) == 1 {
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
-		old, there, err := x.before(&w.Ops[0])
-		m.scratch.spent += x.looked
+		old, exists, err := x.readOld(&w.Ops[0])
+		m.scratch.spent += x.bytesRead
 		if err != nil {
 			return nil, err
 		}
-		a.Results[0], refused = w.Ops[0].refused(old, there)
+		a.Results[0], refused = w.Ops[0].refused(old, exists)
 	}
 	if !refused {
 		return Refuse(CodeSessionExpired, "the condition was refused, and what was there is forgotten"), nil
@@ -155,8 +158,8 @@ func (m *Machine) checkSession(sh *Shard, id SessionID) *Answer {
 
 // checkBirth refuses a session that the shard does not know, if the shard may have forgotten it.
 //
-// It also refuses births in the distant future, because such sessions last until then. Births
-// that are up to a day ahead may fill only half of the room for sessions.
+// It also refuses births in the distant future, because such sessions would live too long. A birth of up to a day ahead
+// is accepted while the group is below half of its session limit.
 func (m *Machine) checkBirth(sh *Shard, id SessionID) *Answer {
 	now := m.acceptedBirth(sh)
 	switch {
@@ -169,7 +172,7 @@ func (m *Machine) checkBirth(sh *Shard, id SessionID) *Answer {
 	return nil
 }
 
-// acceptedBirth is a birth with which the shard accepts a new session.
+// acceptedBirth returns a birth time that the shard accepts for a new session.
 func (m *Machine) acceptedBirth(sh *Shard) int64 {
 	if m.state.Level < protocol.Level2 {
 		return max(m.state.Time, sh.Ended)
@@ -177,16 +180,16 @@ func (m *Machine) acceptedBirth(sh *Shard) int64 {
 	return max(m.stamp, sh.Ended)
 }
 
-// refuseSession says in the answer when the client's next session may be born.
+// refuseSession returns a CodeSessionExpired answer that suggests a birth time for the client's next session.
 func (m *Machine) refuseSession(sh *Shard, message string) *Answer {
 	a := Refuse(CodeSessionExpired, message)
 	a.Birth = m.acceptedBirth(sh)
 	return a
 }
 
-// record stores the answer in the lowest free slot, together with the shard's write count. It
-// frees the slots of answers that the client no longer waits for. Small ones stay there until they are
-// overwritten, large ones are deleted. The new answer carries the write count, so none is lost.
+// record stores the answer in the lowest free slot, and frees the slots of acknowledged answers. Large acknowledged
+// answers are deleted, and small ones stay until they are overwritten. The new answer carries the shard's write count,
+// so deleting old answers does not lose the count.
 func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answer) error {
 	gone := n.shard.sessions.raise(s, n.lowest)
 	if n.shard.tracked() {
@@ -200,7 +203,7 @@ func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answ
 			b.Delete(m.answerKey(n, g.slot))
 		}
 	}
-	e := m.scratch.empty()
+	e := m.scratch.resetEncoder()
 	a.encode(e, answerHead{writes: n.shard.Writes, seq: n.seq, lowest: s.lowest})
 	n.shard.sessions.add(s, keptAnswer{seq: n.seq, size: len(e.b), slot: free})
 	b.Set(m.answerKey(n, free), e.b)
@@ -210,7 +213,7 @@ func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answ
 	return nil
 }
 
-// applyOutcome says what became of a number, and closes it.
+// applyOutcome reports whether a numbered write was applied. If it was not, it closes the number.
 func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error) {
 	sh, refused := m.serving(c.Shard)
 	if refused != nil {
@@ -233,7 +236,8 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 	case s == nil && a.Replayed && a.Refused != CodeOK:
 		return closed(a.Message), nil
 	case s == nil && a.Replayed:
-		a.Replayed, a.Outcome = false, OutcomeApplied
+		a.Replayed = false
+		a.Outcome = OutcomeApplied
 		return a, nil
 	case s == nil:
 		return a, nil
@@ -249,8 +253,8 @@ func (m *Machine) noteEnd(sh *Shard) {
 	}
 }
 
-// endSessions ends sessions that are over at a time, in the shards that the group serves. It
-// leaves other shards alone: only their move may change them.
+// endSessions ends the sessions whose lifetime has run out by the given time. It skips shards that the group does not
+// serve, because only a move may change those.
 func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 	m.ends = math.MaxInt64
 	m.endWatermarks(b, time-sessionLife.Milliseconds(), len(m.watermarks))
@@ -263,7 +267,7 @@ func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 			continue
 		}
 		for ; left > 0; left-- {
-			id, s := sh.sessions.over(time)
+			id, s := sh.sessions.firstExpired(time)
 			if s == nil {
 				break
 			}
@@ -296,20 +300,21 @@ func (m *Machine) endSession(b *statestore.Batch, sh *Shard, id SessionID, s *se
 	return nil
 }
 
-// endEarly ends the oldest sessions of the group until there is enough room, or until the
-// remaining ones are young.
+// endEarly ends the oldest sessions of the group until enough returns true, or until all remaining sessions are below
+// the minimum age.
 //
-// From then on the shard treats every unknown session that was born before them as ended. So a
-// write whose answer was deleted is never applied again. A client that gets this answer to the
-// first attempt of a write gives the write a new number.
+// From then on the shard treats every unknown session of the same age or older as ended. So a write whose answer was
+// deleted is never applied again. If the first attempt of a write is refused for this reason, the client retries it
+// under a new number.
 func (m *Machine) endEarly(b *statestore.Batch, enough func() bool) error {
-	old := m.state.Time - m.Limits.youngMs()
+	old := m.state.Time - m.Limits.sessionAgeMinMs()
 	for left := sessionEndsAtOnce; left > 0 && !enough(); left-- {
 		var at *Shard
 		first := SessionID{Birth: old}
 		for _, sh := range m.order {
 			if id, s := sh.sessions.oldest(); s != nil && sh.State.Serves() && id.Birth < first.Birth {
-				at, first = sh, id
+				at = sh
+				first = id
 			}
 		}
 		if at == nil {
@@ -323,30 +328,29 @@ func (m *Machine) endEarly(b *statestore.Batch, enough func() bool) error {
 	return nil
 }
 
-// endedThrough has the shard treat every unknown session as ended that was born at that time or
-// before.
+// endedThrough makes the shard refuse all unknown sessions that were born at or before birth.
 func (m *Machine) endedThrough(sh *Shard, birth int64) {
 	sh.Ended = max(sh.Ended, birth+1)
 	m.save(sh)
 }
 
-// endedByTime does the same for the sessions that level 1 has ended by a time.
+// endedByTime calls endedThrough for the sessions that a group at level 1 would have ended by the given time.
 func (m *Machine) endedByTime(sh *Shard, time int64) {
 	m.endedThrough(sh, time-sessionLife.Milliseconds())
 }
 
-// usedOneByOne is up to how many slots of a session are deleted individually. Most sessions
-// have used a few, and thousands that began together end together. Each range deletion would
-// slow down all readers until it is flushed.
-const usedOneByOne = 64
+// pointDeletesMax is the highest number of slots that are deleted individually rather than as a range. Most sessions
+// use few slots, and thousands of sessions may end together. Each range deletion would slow down all readers until it
+// is flushed.
+const pointDeletesMax = 64
 
 // deleteAnswers deletes everything in the slots that a session has used.
 func (sh *Shard) deleteAnswers(b *statestore.Batch, id SessionID, used int) {
-	if used > usedOneByOne {
+	if used > pointDeletesMax {
 		b.DeleteRange(sessionSpan(sh.ID, sh.Incarnation, id))
 		return
 	}
 	for s := range used {
-		b.Delete(answerPlace{shard: sh.ID, inc: sh.Incarnation, id: id, slot: slot(s)}.append(nil))
+		b.Delete(answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: slot(s)}.append(nil))
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// lookupsMax limits the keys that ExpectedResults reads. Further values count with the average size.
+// lookupsMax limits the keys that ExpectedResults reads. Further values are assumed to have the average size.
 const lookupsMax = 256
 
 // Lookup returns the encoded record of a key, or nil. The result is valid until the next call.
@@ -33,7 +33,8 @@ func ExpectedResults(command Command, lookup Lookup) int {
 }
 
 type resultEstimate struct {
-	// values is the number of operations that may return a value, and found is the size of those that were looked up.
+	// values is the number of operations that may return a value. found is the total size of the values that were
+	// looked up.
 	values, found int64
 	scans         int64
 }
@@ -59,8 +60,9 @@ func valueSize(encoded []byte) int {
 	}
 	record, err := decodeRecord(encoded)
 	if err != nil {
-		return 0 // Applying the command reports this.
+		// The error is reported when the command is applied.
+		return 0
 	}
-	view := shardView{third: true}
+	view := shardView{fromLevel3: true}
 	return view.size(&record)
 }

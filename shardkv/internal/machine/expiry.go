@@ -9,28 +9,29 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// How many expired keys one entry removes. The others are absent for readers too, and later
-// entries remove them.
+// These constants limit how many expired keys one entry removes. The remaining expired keys are invisible to readers,
+// and later entries remove them.
 //
-// An entry without writes removes expiredAtOnce. An entry with writes removes a few, and more
-// the larger it is. So writers hardly wait if many keys expire together, and keys are always
-// removed faster than they can be written.
+// An entry without writes removes expiredPerIdleEntry keys. An entry with writes removes expiredPerWriteEntry keys,
+// plus a number that grows with its size. So writers are barely delayed if many keys expire together, and keys are
+// always removed faster than they can be written.
 const (
-	expiredAtOnce  = 64
-	expiredBeside  = 32
-	expiredPerByte = 24 // every write takes more bytes than this
+	expiredPerIdleEntry  = 64
+	expiredPerWriteEntry = 32
+	// writeBytesMin is a lower bound on the size of an encoded write.
+	writeBytesMin = 24
 )
 
-// expiredWith is how many expired keys an entry with these commands removes.
-func expiredWith(commands [][]byte) int {
+// expiryQuota is how many expired keys an entry with these commands removes.
+func expiryQuota(commands [][]byte) int {
 	bytes := 0
 	for _, c := range commands {
 		bytes += len(c)
 	}
-	if bytes < expiredPerByte {
-		return expiredAtOnce
+	if bytes < writeBytesMin {
+		return expiredPerIdleEntry
 	}
-	return expiredBeside + min(bytes/expiredPerByte, expiredAtOnce*len(commands))
+	return expiredPerWriteEntry + min(bytes/writeBytesMin, expiredPerIdleEntry*len(commands))
 }
 
 // noteDue makes the machine check the shard's keys when the first one expires.
@@ -40,13 +41,13 @@ func (m *Machine) noteDue(sh *Shard) {
 	}
 }
 
-// expiryStep is the precision in ms with which expired keys are removed. Looking for them with
-// each entry would cost more than everything else. Readers check a key's own expiry.
+// expiryStep is the interval in milliseconds at which expired keys are removed. Looking for them in every entry would
+// dominate the cost of applying it. Readers are not affected, because they check each key's exact expiry.
 const expiryStep = 100
 
-// removeExpired removes keys that have expired, rounded down to expiryStep. It leaves shards
-// alone that the group does not serve: only their move may change them.
-func (m *Machine) removeExpired(b *statestore.Batch, most int) error {
+// removeExpired removes up to limit keys that have expired by the group's time, rounded down to expiryStep. It skips
+// shards that the group does not serve, because only a move may change those.
+func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
 	reached := m.state.Time - m.state.Time%expiryStep
 	if m.due > reached {
 		return nil
@@ -57,9 +58,9 @@ func (m *Machine) removeExpired(b *statestore.Batch, most int) error {
 		if !sh.State.Serves() {
 			continue
 		}
-		if sh.due <= reached && len(due) < most {
+		if sh.due <= reached && len(due) < limit {
 			var err error
-			due, err = sh.findExpired(b, reached, due, most)
+			due, err = sh.findExpired(b, reached, due, limit)
 			if err != nil {
 				return err
 			}
@@ -74,12 +75,11 @@ func (m *Machine) removeExpired(b *statestore.Batch, most int) error {
 	return nil
 }
 
-// expiredAtHandOff limits the expired keys that HandOff removes. The group removes those of the last
-// expiryStep at most, unless it has fallen behind.
+// expiredAtHandOff limits the expired keys that HandOff removes. Unless removal has fallen behind, only the keys that
+// expired in the last expiryStep are left at that point.
 const expiredAtHandOff = 4096
 
-// removeAllExpired removes the shard's keys that have expired by the group's time. left tells that
-// there may be more.
+// removeAllExpired removes the shard's keys that have expired by the group's time. left is true if more may remain.
 func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (left bool, err error) {
 	if sh.due > m.state.Time {
 		return false, nil
@@ -97,26 +97,30 @@ func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (left bool, e
 type dueKey struct {
 	shard *Shard
 	at    int64
-	index []byte // the entry's key in the store
+	// index is the store key of the index entry.
+	index []byte
 }
 
-// Due keys are looked up in advance, because creating an iterator is expensive: it examines
-// everything in its range that was written recently. Many keys may expire together, or all the
-// time.
+// Due keys are read ahead and cached in Shard.dueKeys, because creating an iterator is expensive: it examines all
+// recent writes in its range. This matters if many keys expire at once, or if keys expire continuously.
 const (
-	expiredAhead = 256 * expiredAtOnce // found at once, for this entry and the next ones
-	expiredOften = 16                  // if an entry finds so many, it does not look for the next due time but checks again soon
+	// dueKeysMax is how many due keys are read ahead.
+	dueKeysMax = 256 * expiredPerIdleEntry
+	// If an entry finds at least frequentExpiriesMin due keys, it does not search for the next expiry. The shard is
+	// simply checked again in the next expiryStep.
+	frequentExpiriesMin = 16
 )
 
-// findExpired adds the shard's keys that are due, up to most. It updates the time before which
-// no other key is due.
-func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, most int) ([]dueKey, error) {
+// findExpired appends the shard's due keys to due, until due has limit elements. It updates sh.due.
+func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, limit int) ([]dueKey, error) {
 	if n := len(sh.dueKeys); n > 0 && sh.dueKeys[n-1].at > reached {
-		sh.dueKeys = nil // found for a HandOff that was refused
+		// A refused HandOff has cached keys that are not due yet.
+		sh.dueKeys = nil
 	}
 	from := expiryKey(sh.ID, sh.Incarnation, sh.due, nil)
-	before, left := len(due), true
-	for len(due) < most && (left || len(sh.dueKeys) > 0) {
+	before := len(due)
+	left := true
+	for len(due) < limit && (left || len(sh.dueKeys) > 0) {
 		if len(sh.dueKeys) == 0 {
 			var err error
 			left, err = sh.lookAhead(b, from, reached)
@@ -124,16 +128,17 @@ func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, m
 				return due, err
 			}
 		}
-		n := min(len(sh.dueKeys), most-len(due))
-		due, sh.dueKeys = append(due, sh.dueKeys[:n]...), sh.dueKeys[n:]
+		n := min(len(sh.dueKeys), limit-len(due))
+		due = append(due, sh.dueKeys[:n]...)
+		sh.dueKeys = sh.dueKeys[n:]
 		if n > 0 {
 			from = append(bytes.Clone(due[len(due)-1].index), 0)
 		}
 	}
 	switch {
-	case len(due) == most:
+	case len(due) == limit:
 		sh.due = due[len(due)-1].at
-	case len(due)-before >= expiredOften:
+	case len(due)-before >= frequentExpiriesMin:
 		sh.due = reached + 1
 	default:
 		_, end := spaceOf(kindExpiry, sh)
@@ -147,26 +152,24 @@ func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, m
 	return due, nil
 }
 
-// lookAhead finds the shard's next due keys, beginning at a place in the expiry index. left
-// says whether there may be more.
+// lookAhead fills sh.dueKeys from the expiry index, starting at the store key from. left is true if more may be due.
 func (sh *Shard) lookAhead(b *statestore.Batch, from []byte, reached int64) (left bool, err error) {
 	it := b.Iter(from, expiryKey(sh.ID, sh.Incarnation, reached+1, nil))
 	sh.dueKeys = nil
 	for ok := it.First(); ok && !left; ok = it.Next() {
-		at, _, good := splitExpiryKey(it.Key())
-		if !good {
+		at, _, valid := splitExpiryKey(it.Key())
+		if !valid {
 			return false, errors.Join(errMalformed, it.Close())
 		}
 		sh.dueKeys = append(sh.dueKeys, dueKey{sh, at, bytes.Clone(it.Key())})
-		left = len(sh.dueKeys) == expiredAhead
+		left = len(sh.dueKeys) == dueKeysMax
 	}
 	return left, it.Close()
 }
 
-// expires notes that a key of the shard got an expiry. If it belongs among the keys that were
-// found in advance, they must be looked up again: every replica removes keys in the order of
-// the index.
-func (sh *Shard) expires(at int64) {
+// noteExpiry records that a key of the shard expires at the given time. If the key would sort among sh.dueKeys, that
+// cache is dropped, because every replica must remove keys in index order.
+func (sh *Shard) noteExpiry(at int64) {
 	sh.due = min(sh.due, at)
 	if n := len(sh.dueKeys); n > 0 && at <= sh.dueKeys[n-1].at {
 		sh.dueKeys = nil
@@ -192,11 +195,12 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	}
 	if d.shard.locked(key) {
 		d.shard.locks[string(key)] = true
-		return nil // unlockPart puts the entry back
+		// unlockPart restores the index entry.
+		return nil
 	}
 	if id := r.collection(); id != 0 {
-		m.resting = true
-		if err := leaveRest(b, d.shard, &m.tracker, keyname.Rest(key, id), 0); err != nil {
+		m.cleanupPending = true
+		if err := storeCleanup(b, d.shard, &m.tracker, keyname.Rest(key, id), 0); err != nil {
 			return err
 		}
 	}
@@ -206,7 +210,8 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	b.Delete(at)
 	m.writes.note(key)
 	d.shard.Writes++
-	m.save(d.shard) // no answer carries the write count
+	// No recorded answer carries the new write count, so the shard's record must.
+	m.save(d.shard)
 	m.History.add(d.shard, EventExpired, key, nil, 0)
 	return err
 }

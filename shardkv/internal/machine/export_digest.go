@@ -11,16 +11,18 @@ import (
 
 // Export is what a replica has in memory for a shard that is exporting or handed off.
 type Export struct {
-	base    *DigestScan // computes the digest as of BeginExport; nil if not begun
-	since   CopyDigest  // how the digest has changed since
-	cleared bool        // all keys were cleared since, so those in base do not count
+	// base computes the digest of the copy at the start of the export. It is nil until the scan is created.
+	base *DigestScan
+	// since is the change of the digest since base took its view.
+	since CopyDigest
+	// cleared is true if all keys were cleared after base took its view, so that its sum of keys is obsolete.
+	cleared bool
 	// HandedIn is the term in which HandOff was proposed. It is 0 if the replica was restored
 	// after HandOff.
 	HandedIn raft.Term
 }
 
-// Failed means that a DigestScan could not read the copy. The next entry of the move starts
-// another.
+// Failed reports whether the DigestScan could not read the copy. The next entry of the move starts a new scan.
 func (x *Export) Failed() bool { return x.base != nil && x.base.failed.Load() }
 
 // Distrust discards the digest, as if its DigestScan had failed.
@@ -54,8 +56,10 @@ type DigestScan struct {
 	Shard  shardmap.ShardID
 	inc    Incarnation
 	result atomic.Pointer[CopyDigest]
-	ended  atomic.Bool // stop early
-	failed atomic.Bool // the view could not be read
+	// ended asks Run to stop early.
+	ended atomic.Bool
+	// failed is true if the view could not be read, or if the result was discarded.
+	failed atomic.Bool
 }
 
 // newScans creates a DigestScan for each export that has none.

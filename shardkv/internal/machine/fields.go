@@ -7,16 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Fields of a hash may expire. Commands pass over them from then on, and the leader removes them with a command of its own. The
-// state machine only knows when the first one expires, and has that time in the expiry index. When it comes, Update.Sweeps names the
-// key. That happens again and again until the key has a later time, so it does not matter if the leader fails.
-// Virtual etcds use the same mechanism to end leases and to remove compacted history.
+// Fields of a hash can expire. Commands ignore expired fields, and the leader removes them with a separate command, a
+// sweep. The state machine only keeps the earliest expiry of a hash's fields in the expiry index. When that time is
+// reached, it lists the key in Update.Sweeps. It repeats this until the key has been swept, so a leader failure does no
+// harm. Virtual etcds use the same mechanism to end leases and to remove compacted history.
 
 // typeTimed is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8 bytes).
 const typeTimed byte = 0x10
 
-// sweepAgain is the least time in ms until a key is named again.
-const sweepAgain = 1000
+// sweepRetryMs is the minimum delay before a key is listed in Update.Sweeps again.
+const sweepRetryMs = 1000
 
 // FieldsDue is when the first field of a hash expires, 0 if none does or the record is something else.
 func (r *Record) FieldsDue() int64 {
@@ -26,7 +26,8 @@ func (r *Record) FieldsDue() int64 {
 	return max(int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-8:])), 0)
 }
 
-// fieldsDue is FieldsDue from level 3 on. Older releases know no typeTimed, and must store the same.
+// fieldsDue returns r.FieldsDue(), or 0 below level 3. Older releases do not know typeTimed, and all replicas must
+// store the same index entries.
 func (m *Machine) fieldsDue(r *Record) int64 {
 	if m.state.Level < protocol.Level3 {
 		return 0
@@ -34,8 +35,8 @@ func (m *Machine) fieldsDue(r *Record) int64 {
 	return r.FieldsDue()
 }
 
-// index adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
-func (m *Machine) index(b *statestore.Batch, sh *Shard, key []byte, r *Record) (soonest int64) {
+// indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
+func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (soonest int64) {
 	for _, at := range [...]int64{r.Expires, m.fieldsDue(r)} {
 		if at != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, at, key), nil)
@@ -53,17 +54,18 @@ func Sooner(a, b int64) int64 {
 	return a
 }
 
-// askForSweep names a key in the next Update if an entry of the expiry index is for its fields.
+// askForSweep lists a key in the next Update if one of its fields has expired by the time of the index entry d.
 //
-// It does so for a locked key too. If unlockPart had to put the entry back, replicas would differ: one that was restarted does not
-// know whether the entry was due before the lock or under it.
+// It does so even if the key is locked. Leaving the index entry for unlockPart to restore would make replicas diverge:
+// a restarted replica does not know whether the entry became due before or after the key was locked.
 func (m *Machine) askForSweep(b *statestore.Batch, d dueKey, key []byte, r *Record) {
 	if due := m.fieldsDue(r); due == 0 || due > d.at {
 		return
 	}
 	m.sweeps = append(m.sweeps, key)
-	again := m.state.Time - m.state.Time%sweepAgain + 2*sweepAgain // rounded, so that entries for the same key coincide
+	// Round the time, so that several retries for the same key share one index entry.
+	again := m.state.Time - m.state.Time%sweepRetryMs + 2*sweepRetryMs
 	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, again, key), nil)
-	d.shard.expires(again)
+	d.shard.noteExpiry(again)
 	m.noteDue(d.shard)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// From level 4 on, a clear that names no keys spares the virtual etcds. It is FLUSHALL, FLUSHDB or the like, with which
-// applications empty their caches.
+// From level 4 on, a clear of all keys or of database 0 keeps the virtual etcds. Such a clear comes from commands like
+// FLUSHALL and FLUSHDB, which applications use to empty their caches.
 
 // typeEtcd is the type of a virtual etcd, without typeLarge and typeTimed.
 const typeEtcd byte = 6
@@ -33,14 +33,17 @@ func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 	return spans, nil
 }
 
-// aroundEtcds returns spans with all keys of database 0 but the virtual etcds, or none if the shard has no such etcd.
+// aroundEtcds returns spans that cover database 0 except for its virtual etcds. It returns nil if the shard has none.
 func (x *effects) aroundEtcds() (spans []Span, err error) {
-	from, others := []byte{0}, true // others: there may be keys between from and the iterator
+	from := []byte{0}
+	// others is true if there may be ordinary keys between from and the iterator.
+	others := true
 	prefix := x.stored([]byte(keyname.Etcds))
 	it := x.iter(prefix, successor(prefix))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record
-		if r, err = decodeRecord(it.Value()); r.Type&^(typeLarge|typeTimed) != typeEtcd {
+		r, err = decodeRecord(it.Value())
+		if r.Type&^(typeLarge|typeTimed) != typeEtcd {
 			others = true
 			continue
 		}
@@ -48,7 +51,8 @@ func (x *effects) aroundEtcds() (spans []Span, err error) {
 		if others {
 			spans = append(spans, Span{Start: from, End: name})
 		}
-		from, others = slices.Concat(name, []byte{0}), false
+		from = slices.Concat(name, []byte{0})
+		others = false
 	}
 	if len(spans) > 0 {
 		spans = append(spans, Span{Start: from})

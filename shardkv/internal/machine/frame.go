@@ -12,12 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Frame has writes of many callers, as their client has sent them; see package frame. It needs level 4.
+// Frame is a batch of writes from many callers, in the client's encoding; see package frame. It needs level 4.
 //
-// Its answer has one result, whose value has the answers to the commands. That is recorded in the shard of its number,
-// and moves with that shard. So an attempt at another group finds it, wherever the shards of the commands are.
+// Its answer has a single result, whose value holds the encoded answers of all commands. The answer is recorded in
+// Shard, and moves with it. So a retry finds the answer even if the shards of the commands are in other groups by then.
 type Frame struct {
-	Shard    shardmap.ShardID // of its number
+	// Shard is the shard that records the frame's answer.
+	Shard    shardmap.ShardID
 	Session  Session
 	Commands []byte
 }
@@ -38,15 +39,24 @@ func decodeFrame(d *decoder) *Frame {
 func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 	var o frame.Op
 	for body, n := c.Body, 0; len(body) > 0; n++ {
-		if body, ok = o.Cut(body); !ok || !o.IsUsual() || n == frame.OpsMax {
+		body, ok = o.Cut(body)
+		if !ok || !o.IsUsual() || n == frame.OpsMax {
 			return ops, false
 		}
 		ops = append(ops, Op{})
 		to := &ops[len(ops)-1]
-		to.Kind, to.Key, to.Value, to.Version, to.Expected = frameOps[o.Kind], o.Key, o.Value, o.Version, o.Expected
-		to.TTL, to.ExpireAt, to.By = o.TTL, o.ExpireAt, o.By
-		to.NoValue, to.AnyType = o.Flags&frame.NoValue != 0, o.Flags&frame.AnyType != 0
-		to.KeepTTL, to.Previous = o.Flags&frame.KeepTTL != 0, o.Flags&frame.Previous != 0
+		to.Kind = frameOps[o.Kind]
+		to.Key = o.Key
+		to.Value = o.Value
+		to.Version = o.Version
+		to.Expected = o.Expected
+		to.TTL = o.TTL
+		to.ExpireAt = o.ExpireAt
+		to.By = o.By
+		to.NoValue = o.Flags&frame.NoValue != 0
+		to.AnyType = o.Flags&frame.AnyType != 0
+		to.KeepTTL = o.Flags&frame.KeepTTL != 0
+		to.Previous = o.Flags&frame.Previous != 0
 		if o.Kind == frame.Expire {
 			to.ExpireIf = ExpireIf(o.Condition)
 		} else {
@@ -65,14 +75,15 @@ var frameOps = [...]opKind{
 func (c *Frame) AddsData() bool {
 	var ops []Op
 	for _, one := range frame.All(c.Commands) {
-		if ops, _ = AppendOps(ops[:0], one); slices.ContainsFunc(ops, func(o Op) bool { return o.AddsData() }) {
+		ops, _ = AppendOps(ops[:0], one)
+		if slices.ContainsFunc(ops, func(o Op) bool { return o.AddsData() }) {
 			return true
 		}
 	}
 	return false
 }
 
-// appendTo appends the result to the answer to a frame's command.
+// appendTo appends the result to answers, in the encoding of package frame.
 func (r *Result) appendTo(answers []byte) []byte {
 	flat := frame.Result{
 		Status: byte(r.Status), Type: r.Type, Existed: r.Existed, Version: r.Version, Value: r.Value, Number: r.Number,
@@ -81,17 +92,18 @@ func (r *Result) appendTo(answers []byte) []byte {
 	return flat.Append(answers)
 }
 
-// frameMemory is what the commands of a frame use one after another. Groups share it, because a node has thousands.
+// frameMemory holds buffers that the commands of a frame reuse. It is pooled, because a node has thousands of groups.
 type frameMemory struct {
 	ops     [frame.OpsMax]Op
 	results [frame.OpsMax]Result
 	answers []byte
-	stored  []byte // a record that was read
+	// stored is a buffer for reading a record.
+	stored []byte
 }
 
 var frameMemories = sync.Pool{New: func() any { return new(frameMemory) }}
 
-// release drops references to the frame, and gives the memory to the next one.
+// release drops all references to the frame, and returns f to the pool.
 func (f *frameMemory) release() {
 	*f = frameMemory{answers: f.answers[:0], stored: f.stored}
 	frameMemories.Put(f)
@@ -118,9 +130,11 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	var order frame.Order
 	workMax := m.scratch.spent + frameWorkMax
 	for _, one := range frame.All(c.Commands) {
-		hasRoom, ran := m.scratch.spent < workMax && len(f.answers) < frame.WriteAnswersMax, false
+		hasRoom := m.scratch.spent < workMax && len(f.answers) < frame.WriteAnswersMax
+		ran := false
 		if order.Allows(one.Head) && !one.IsSkipped() && hasRoom {
-			if ran, err = m.applyFramed(b, one, f); err != nil {
+			ran, err = m.applyFramed(b, one, f)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -129,11 +143,12 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 		}
 	}
 	a = m.scratch.newAnswer(1)
-	a.Compared, a.Results[0] = true, Result{Value: bytes.Clone(f.answers)}
+	a.Compared = true
+	a.Results[0] = Result{Value: bytes.Clone(f.answers)}
 	return a, m.record(b, s, n, a)
 }
 
-// applyFramed carries out a command of a frame and appends its answer, or returns false.
+// applyFramed applies one command of a frame and appends its answer. It returns false if the command must be refused.
 func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, f *frameMemory) (ran bool, err error) {
 	sh := m.shards[shardmap.ShardID(c.Shard)]
 	ops, ok := AppendOps(f.ops[:0], c)
@@ -156,9 +171,9 @@ func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, f *frameMemo
 	return true, nil
 }
 
-// mayWrite reports whether nothing keeps a write off a shard. sh is nil if the group does not know it.
+// mayWrite reports whether a write can be applied to a shard now. sh is nil if the group does not know the shard.
 func (m *Machine) mayWrite(sh *Shard, compares []Compare, ops []Op) bool {
-	return sh != nil && sh.State.Serves() && !sh.meetsLock(compares, ops) && !(m.ahead() && m.expiresAhead(ops))
+	return sh != nil && sh.State.Serves() && !sh.touchesLockedKey(compares, ops) && !(m.ahead() && m.expiresAhead(ops))
 }
 
 // answersLargeValue reports whether the result of an operation may have a value that is too large for a frame.
@@ -168,8 +183,9 @@ func (m *Machine) answersLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (b
 			continue
 		}
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
-		r, there, err := x.get(ops[i].Key)
-		if m.scratch.spent += x.looked; err != nil || there && x.size(&r) > frame.CommandBytesMax {
+		r, exists, err := x.get(ops[i].Key)
+		m.scratch.spent += x.bytesRead
+		if err != nil || exists && x.size(&r) > frame.CommandBytesMax {
 			return true, err
 		}
 	}

@@ -11,11 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A batch of frames takes effect shard by shard. Each of their commands uses keys of only one shard, so the parts of
-// the batch do not depend on each other. If a key of a part was changed or is locked, only the commands of that shard
-// are refused. No frame runs again.
+// A batch of frames takes effect shard by shard. Each command of a frame uses the keys of only one shard, so the parts
+// of the batch are independent. If a key was changed or is locked, only the commands of its shard are refused. The
+// leader does not rerun the frames.
 
-// encodeFrames encodes what a batch of frames has besides.
+// encodeFrames encodes the shard of each command. Only batches of frames have this section.
 func encodeFrames(e *encoder, programs []ProgramAnswer) {
 	for i := range programs {
 		e.uint(uint64(len(programs[i].Commands)))
@@ -38,7 +38,8 @@ func decodeFrames(d *decoder, programs []ProgramAnswer) {
 	}
 }
 
-// partsMemory has the decoded parts of a batch of frames. They take several times its size, so groups reuse the memory.
+// partsMemory holds the decoded parts of a batch of frames. It is pooled, because the decoded form is several times as
+// large as the encoded one.
 type partsMemory struct {
 	parts    []TxnPart
 	compares []Compare
@@ -47,20 +48,23 @@ type partsMemory struct {
 
 var partsMemories = sync.Pool{New: func() any { return new(partsMemory) }}
 
-// decode is decodeTxnParts.
+// decode is like decodeTxnParts, but reuses the memory of p.
 func (p *partsMemory) decode(d *decoder) []TxnPart {
 	for n := d.count(); n > 0 && d.err == nil; n-- {
-		part, c, o := TxnPart{Shard: shardmap.ShardID(d.uint())}, len(p.compares), len(p.ops)
+		part := TxnPart{Shard: shardmap.ShardID(d.uint())}
+		c := len(p.compares)
+		o := len(p.ops)
 		p.compares, p.ops, part.Otherwise = decodeBranches(d, p.compares, p.ops, nil)
 		if d.err == nil {
-			part.Compares, part.Ops = slices.Clip(p.compares[c:]), slices.Clip(p.ops[o:])
+			part.Compares = slices.Clip(p.compares[c:])
+			part.Ops = slices.Clip(p.ops[o:])
 			p.parts = append(p.parts, part)
 		}
 	}
 	return p.parts
 }
 
-// release drops references to the batch, and gives the memory to the next one.
+// release drops all references to the batch, and returns p to the pool.
 func (p *partsMemory) release() {
 	clear(p.parts)
 	clear(p.compares)
@@ -69,7 +73,7 @@ func (p *partsMemory) release() {
 	partsMemories.Put(p)
 }
 
-// prefetchSpliced announces the values that the operations of a batch have to read.
+// prefetchSpliced prefetches the values that the batch's splices will read.
 func (m *Machine) prefetchSpliced(parts []TxnPart) {
 	keys := m.replica.NewPrefetcher()
 	for i := range parts {
@@ -86,7 +90,7 @@ func (m *Machine) prefetchSpliced(parts []TxnPart) {
 	keys.Flush()
 }
 
-// applyFrames commits a batch of frames. The answer has a result for each, with the answers to its commands.
+// applyFrames applies a batch of frames. The answer has one result per frame, which holds the answers to its commands.
 func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, error) {
 	defer c.memory.release()
 	if m.state.Level < protocol.Level4 {
@@ -98,7 +102,7 @@ func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, er
 	}
 	sessions, refused, err := m.openAll(b, numbers)
 	if refused != nil || err != nil {
-		return oneByOne(c, refused), err
+		return splitBatch(c, refused), err
 	}
 	m.prefetchSpliced(c.Parts)
 	var failed []shardmap.ShardID
@@ -114,31 +118,33 @@ func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, er
 	a.Compared = true
 	for i := range c.Programs {
 		p := &c.Programs[i]
-		p.Replies[0] = p.refusing(failed)
+		p.Replies[0] = p.withRefusals(failed)
 		a.Results[i] = Result{Value: p.Replies[0]}
 	}
 	return a, m.recordAll(b, c.Programs, numbers, sessions)
 }
 
-// applyPart carries out the one part that it gets, or returns false.
+// applyPart applies the single part in one. It returns false if the part must be refused.
 func (m *Machine) applyPart(b *statestore.Batch, one []TxnPart, basis Basis) (bool, error) {
-	part, sh := &one[0], m.shards[one[0].Shard]
+	part := &one[0]
+	sh := m.shards[one[0].Shard]
 	if !m.mayWrite(sh, part.Compares, part.Ops) || badKey(one) != "" {
 		return false, nil
 	}
-	if holds, err := m.holdSince(b, sh, part.Compares, basis); !holds || err != nil {
+	if holds, err := m.comparesHold(b, sh, part.Compares, basis); !holds || err != nil {
 		return false, err
 	}
 	return true, m.runIn(b, sh, m.state.Time, part.Ops, nil)
 }
 
-// refusing returns a copy of the answers to a frame, with refusals for the commands of some shards.
-func (p *ProgramAnswer) refusing(shards []shardmap.ShardID) []byte {
+// withRefusals returns a copy of a frame's answers in which the commands on the given shards are refused.
+func (p *ProgramAnswer) withRefusals(shards []shardmap.ShardID) []byte {
 	left := p.Replies[0]
 	answers := make([]byte, 0, len(left))
 	for _, shard := range p.Commands {
 		var one []byte
-		if one, left, _ = frame.CutAnswers(left, 1); slices.Contains(shards, shard) {
+		one, left, _ = frame.CutAnswers(left, 1)
+		if slices.Contains(shards, shard) {
 			answers = frame.BeginAnswer(answers)
 		} else {
 			answers = append(answers, one...)

@@ -10,10 +10,13 @@ import (
 
 // FrameRead answers the gets of a frame from one view.
 type FrameRead struct {
-	View  *statestore.View
-	Time  int64 // of the group, in the view
-	Clock int64 // of the group. A key that has expired only by this is refused: its leader has to commit the time first
-	// Shard returns a shard's record in the view. free means that it certainly has no locked keys.
+	View *statestore.View
+	// Time is the group's time in View.
+	Time int64
+	// Clock is the current time by the group's clocks. A get is refused if its key has expired by Clock but not by
+	// Time, because the leader must first commit the newer time.
+	Clock int64
+	// Shard returns a shard's record in View. free is true if the shard is known to have no locked keys.
 	Shard func(shardmap.ShardID) (record ShardRecord, free bool, err error)
 }
 
@@ -21,13 +24,15 @@ type FrameRead struct {
 func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 	f := frameMemories.Get().(*frameMemory)
 	defer f.release()
-	v := shardView{view: snapshotView{r.View}, time: r.Time, third: true}
+	v := shardView{view: snapshotView{r.View}, time: r.Time, fromLevel3: true}
 	var order frame.Order
 	for _, c := range frame.All(commands) {
-		from, answered := len(f.answers), false
+		from := len(f.answers)
+		answered := false
 		if order.Allows(c.Head) && !c.IsSkipped() && from < frame.ReadAnswersMax {
 			var err error
-			if answered, err = r.answer(&v, c, f); err != nil {
+			answered, err = r.answer(&v, c, f)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -38,14 +43,15 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 	return bytes.Clone(f.answers), nil
 }
 
-// answer appends the answer to a command. If it returns false, it may have appended a part of it.
+// answer appends a command's answer to f.answers. If it returns false, it may have appended an incomplete answer.
 func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool, error) {
 	record, free, err := r.Shard(shardmap.ShardID(c.Shard))
 	ops, ok := AppendOps(f.ops[:0], c)
 	if err != nil || !ok || !record.State.Serves() {
 		return false, err
 	}
-	v.shard, v.inc = shardmap.ShardID(c.Shard), record.Incarnation
+	v.shard = shardmap.ShardID(c.Shard)
+	v.inc = record.Incarnation
 	if !free {
 		q := Query{Ops: ops}
 		if _, locked, err := q.LockedKey(r.View, v.shard, v.inc); locked || err != nil {
@@ -55,18 +61,18 @@ func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool,
 	from := len(f.answers)
 	f.answers = frame.BeginAnswer(f.answers)
 	for i := range ops {
-		stored, there, err := r.View.GetInto(v.at(ops[i].Key), f.stored)
+		stored, exists, err := r.View.GetInto(v.storeKey(ops[i].Key), f.stored)
 		var found Record
-		if there {
+		if exists {
 			f.stored = stored
 			found, err = decodeRecord(stored)
 		}
-		there = there && found.liveAt(r.Time)
+		exists = exists && found.liveAt(r.Time)
 		hasPages := found.Type == typeLargeString && !ops[i].NoValue && !ops[i].AnyType
-		if err != nil || there && (hasPages || !found.liveAt(r.Clock)) {
+		if err != nil || exists && (hasPages || !found.liveAt(r.Clock)) {
 			return false, err
 		}
-		result, _ := v.found(&ops[i], found, there)
+		result, _ := v.getResult(&ops[i], found, exists)
 		f.answers = result.appendTo(f.answers)
 	}
 	frame.EndAnswer(f.answers, from)

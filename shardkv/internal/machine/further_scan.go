@@ -8,35 +8,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FurtherScan repeats a scan in further shards, in ascending order. They share one iterator, so a shard without keys
-// costs a comparison. All pages together are about as large as one page may be.
+// FurtherScan continues a scan in further shards, in ascending order. It uses one iterator for all of them, so an empty
+// shard costs only a key comparison. The size limits of one page apply, roughly, to all results together.
 type FurtherScan struct {
-	Soonest int64 // the earliest expiry among the keys that it has counted, 0 if none expires
+	// Soonest is the earliest expiry among the keys found so far, or 0 if none of them expires.
+	Soonest int64
 
-	view   shardView
-	span   Span
-	ranges []storedRange // of names; hi is nil for the end of the shard
+	view shardView
+	span Span
+	// ranges are the name ranges to scan in each shard, without the shard's prefix. A nil hi means the end of the
+	// shard.
+	ranges []storedRange
 	keys   *statestore.Iter
 	begun  bool
-	left   uint64 // keys
-	bytes  int
-	at     []byte // scratch memory
+	// left is the number of keys that may still be returned.
+	left  uint64
+	bytes int
+	// at is a reusable buffer for seek keys.
+	at []byte
 }
 
-// NewFurtherScan goes on from the result of a scan, in shards up to last. It ends when all results together have so
-// many keys; 0 means as many as a page may have. It must be closed.
+// NewFurtherScan continues the scan that returned first, in the shards [from, last]. keys limits the total number of
+// keys, including those in first; 0 means the maximum for a page. The caller must close the scan.
 func NewFurtherScan(
 	view *statestore.View, time int64, s Span, first *Result, keys uint64, from, last shardmap.ShardID,
 ) *FurtherScan {
-	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, third: true}, span: s, bytes: first.size()}
-	most := uint64(scanKeysMax)
+	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, fromLevel3: true}, span: s, bytes: first.size()}
+	limit := uint64(scanKeysMax)
 	if s.CountOnly {
-		most = countKeysMax
+		limit = countKeysMax
 	}
-	most = min(cmp.Or(keys, most), most)
-	f.left = most - min(first.Count, most)
+	limit = min(cmp.Or(keys, limit), limit)
+	f.left = limit - min(first.Count, limit)
 	space := appendSpace(nil, kindValue, 0, 0)
-	for _, keys := range f.view.shown(s) {
+	for _, keys := range f.view.visibleRanges(s) {
 		hi, within := bytes.CutPrefix(keys.hi, space)
 		if !within {
 			hi = nil
@@ -49,12 +54,13 @@ func NewFurtherScan(
 
 // Full reports whether no further shard may be scanned.
 func (f *FurtherScan) Full() bool {
-	return f.left == 0 || f.bytes >= scanBytesMax || f.view.looked >= pageLookMax
+	return f.left == 0 || f.bytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
 }
 
 // Scan reads a page of a copy.
 func (f *FurtherScan) Scan(of Copy) (Result, error) {
-	f.view.shard, f.view.inc = of.Shard, of.Incarnation
+	f.view.shard = of.Shard
+	f.view.inc = of.Incarnation
 	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.left)}
 	for _, names := range f.ranges {
 		f.at = AppendValueKey(f.at[:0], of.Shard, of.Incarnation, names.lo)
@@ -75,7 +81,9 @@ func (f *FurtherScan) Scan(of Copy) (Result, error) {
 			return Result{}, err
 		}
 	}
-	f.left, f.bytes, f.view.looked = f.left-p.Count, f.bytes+p.bytes+len(p.Next), f.view.looked+p.looked
+	f.left -= p.Count
+	f.bytes += p.bytes + len(p.Next)
+	f.view.bytesRead += p.bytesRead
 	if p.soonest != 0 && (f.Soonest == 0 || p.soonest < f.Soonest) {
 		f.Soonest = p.soonest
 	}

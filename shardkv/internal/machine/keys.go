@@ -7,28 +7,29 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Kinds of stored records; see the package comment.
+// The kinds of stored records, and the sizes of the fields in their keys. The package comment describes each record.
 const (
 	kindGroup     = 'g'
 	kindShard     = 's'
 	kindValue     = 'k'
 	kindExpiry    = 'e'
 	kindAnswer    = 'a'
-	kindImport    = 'i' // an import that is under way or not verified yet
+	kindImport    = 'i'
 	kindTouch     = 'u'
 	kindTombstone = 'd'
-	kindIntent    = 't' // an intent of a transaction on several shards
-	kindDecision  = 'q' // a decision of such a transaction
-	kindLock      = 'l' // marks a key that an intent has locked
-	kindPiece     = 'p' // a piece of a command that is not complete yet
-	kindWatermark = 'w' // of a folded session
+	kindIntent    = 't'
+	kindDecision  = 'q'
+	kindLock      = 'l'
+	kindPiece     = 'p'
+	kindWatermark = 'w'
 	kindBytes     = 1
 	shardBytes    = 4
 	incBytes      = 8
-	spaceBytes    = kindBytes + shardBytes + incBytes // prefix of all keys, or all answers, of one copy of a shard
-	timeBytes     = 8
-	clientBytes   = 16
-	slotBytes     = 2
+	// spaceBytes is the length of the prefix that appendSpace writes.
+	spaceBytes  = kindBytes + shardBytes + incBytes
+	timeBytes   = 8
+	clientBytes = 16
+	slotBytes   = 2
 )
 
 // Incarnation numbers the copies of shards that a group has had. A late entry for one copy
@@ -59,33 +60,33 @@ func valueKey(shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
 	return AppendValueKey(make([]byte, 0, spaceBytes+len(key)), shard, inc, key)
 }
 
-// AppendValueKey appends where a key of a shard's copy is stored.
+// AppendValueKey appends the store key for a key in a shard's copy.
 func AppendValueKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
 	return append(appendSpace(to, kindValue, shard, inc), key...)
 }
 
-// AppendLockKey appends where it is marked that a transaction has locked the key.
+// AppendLockKey appends the store key of the marker that shows that a transaction has locked key.
 func AppendLockKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
 	return append(appendSpace(to, kindLock, shard, inc), key...)
 }
 
-// answerPlace is where an answer is stored.
-type answerPlace struct {
+// answerLocation is where an answer is stored.
+type answerLocation struct {
 	shard shardmap.ShardID
 	inc   Incarnation
 	id    SessionID
 	slot  slot
 }
 
-func (p answerPlace) append(to []byte) []byte {
+func (p answerLocation) append(to []byte) []byte {
 	to = p.id.append(appendSpace(to, kindAnswer, p.shard, p.inc))
 	return binary.BigEndian.AppendUint16(to, uint16(p.slot))
 }
 
-// splitAnswerKey reads what answerPlace.append wrote.
-func splitAnswerKey(b []byte) (p answerPlace, ok bool) {
+// splitAnswerKey reads what answerLocation.append wrote.
+func splitAnswerKey(b []byte) (p answerLocation, ok bool) {
 	if len(b) != spaceBytes+clientBytes+slotBytes {
-		return answerPlace{}, false
+		return answerLocation{}, false
 	}
 	p.shard = shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:]))
 	p.inc = Incarnation(binary.BigEndian.Uint64(b[kindBytes+shardBytes:]))

@@ -11,17 +11,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// From level 3 on, a large string has pages, as a large collection does. But the state machine knows what is in them,
-// see package largestring. So all operations work on large strings too.
+// From level 3 on, a large string is split into pages, like a large collection. Unlike with collections, the state
+// machine understands these pages (see package largestring), so all string operations work on large strings too.
 
 const (
 	typeLargeString = largestring.Type
 	typeStringPage  = 0x22
 )
 
-// stringMax is how many bytes a string can have under a key.
+// stringMax returns the maximum length of a string that is stored under key.
 func (v *shardView) stringMax(key []byte) int {
-	if v.third && keyname.HasPages(key) {
+	if v.fromLevel3 && keyname.HasPages(key) {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax
@@ -29,13 +29,13 @@ func (v *shardView) stringMax(key []byte) int {
 
 // stringHead returns the head of a large string. It returns false if the record is something else.
 func (v *shardView) stringHead(r *Record) (h largestring.Head, large bool) {
-	if r.Type != typeLargeString || !v.third {
+	if r.Type != typeLargeString || !v.fromLevel3 {
 		return largestring.Head{}, false
 	}
 	return largestring.Decode(r.Value), true
 }
 
-// size is the length of the value: of a large string all of it.
+// size returns the length of the value. For a large string, that includes the data in its pages.
 func (v *shardView) size(r *Record) int {
 	if h, large := v.stringHead(r); large {
 		return h.Bytes
@@ -43,16 +43,18 @@ func (v *shardView) size(r *Record) int {
 	return len(r.Value)
 }
 
-// text returns the record with all of its string, if that is a large one. It returns others as they are.
-func (v *shardView) text(key []byte, r Record) (Record, error) {
+// loadString assembles a large string from its pages, and returns it as an ordinary string record. It returns other
+// records unchanged.
+func (v *shardView) loadString(key []byte, r Record) (Record, error) {
 	h, large := v.stringHead(&r)
 	if !large {
 		return r, nil
 	}
-	if v.room != nil && !v.room.MayAssemble(v.answered+h.Bytes) {
+	if v.room != nil && !v.room.MayAssemble(v.resultBytes+h.Bytes) {
 		return r, NoRoom(h.Bytes)
 	}
-	r.Type, r.Value = 0, make([]byte, h.Bytes)
+	r.Type = 0
+	r.Value = make([]byte, h.Bytes)
 	it := v.iter(v.stored(keyname.Page(key, h.ID, 0)), append(v.stored(keyname.Page(key, h.ID, math.MaxUint32)), 0))
 	for ok := it.First(); ok; ok = it.Next() {
 		page, err := decodeRecord(it.Value())
@@ -60,48 +62,50 @@ func (v *shardView) text(key []byte, r Record) (Record, error) {
 			it.Close()
 			return r, err
 		}
-		v.looked += len(page.Value)
+		v.bytesRead += len(page.Value)
 		h.Put(r.Value, keyname.Number(it.Key()), page.Value)
 	}
 	return r, it.Close()
 }
 
-// listed is text for scans and watches, which tell of many keys at once. They leave out a string of more than
-// ValueBytesMax, as they do the value of a collection.
-func (v *shardView) listed(key []byte, r Record) (Record, error) {
+// loadForListing is loadString for scans and watches, which return many keys at once. It does not load strings of more
+// than ValueBytesMax bytes, so their values are omitted like those of collections.
+func (v *shardView) loadForListing(key []byte, r Record) (Record, error) {
 	if v.size(&r) > limits.ValueBytesMax {
 		return r, nil
 	}
-	return v.text(key, r)
+	return v.loadString(key, r)
 }
 
-// ReadString reads a key as ReadKey does, with the string that a watch shows.
-func ReadString(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte) (r Record, there bool, err error) {
-	r, there, err = ReadKey(view, shard, inc, key)
-	if err == nil && there {
-		v := shardView{view: snapshotView{view}, shard: shard, inc: inc, third: true}
-		r, err = v.listed(key, r)
+// ReadString is like ReadKey, but also assembles large strings of up to ValueBytesMax bytes. Watches use it.
+func ReadString(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte) (r Record, exists bool, err error) {
+	r, exists, err = ReadKey(view, shard, inc, key)
+	if err == nil && exists {
+		v := shardView{view: snapshotView{view}, shard: shard, inc: inc, fromLevel3: true}
+		r, err = v.loadForListing(key, r)
 	}
-	return r, there, err
+	return r, exists, err
 }
 
-// before reads what an operation finds. If the result may have the value, that is all of a large string.
-func (x *effects) before(o *Op) (r Record, there bool, err error) {
-	r, there, err = x.get(o.Key)
-	if err == nil && there && o.answersValue() {
-		r, err = x.text(o.Key, r)
+// readOld reads the current record of the operation's key. It assembles a large string only if the result may include
+// the value.
+func (x *effects) readOld(o *Op) (r Record, exists bool, err error) {
+	r, exists, err = x.get(o.Key)
+	if err == nil && exists && o.answersValue() {
+		r, err = x.loadString(o.Key, r)
 	}
-	return r, there, err
+	return r, exists, err
 }
 
-// answerable returns a result, or StatusTooLarge if its value is more than an answer that is recorded can have. If a condition
-// was not met, it only leaves the value out, and the type says so.
-func answerable(r Result) Result {
+// limitResult replaces a result by StatusTooLarge if its value is too large for a recorded answer. The result of a
+// failed condition keeps its status. It loses only its value, which the type typeLargeString indicates.
+func limitResult(r Result) Result {
 	switch {
 	case len(r.Value) <= limits.EntryResultBytesMax:
 		return r
 	case r.Status == StatusConditionFailed:
-		r.Type, r.Value = typeLargeString, nil
+		r.Type = typeLargeString
+		r.Value = nil
 		return r
 	}
 	return Result{Status: StatusTooLarge, Existed: r.Existed, Version: r.Version}
@@ -114,7 +118,8 @@ func (x *effects) appendLarge(key []byte, old Record, more []byte) (version uint
 	h.Bytes += len(more)
 	version, err = x.store(key, Record{Type: typeLargeString, Expires: old.Expires, Value: h.Encode()})
 	for s := range h.Spans(at, h.Bytes) {
-		name, part := keyname.Page(key, h.ID, s.Page), more[:s.To-s.From]
+		name := keyname.Page(key, h.ID, s.Page)
+		part := more[:s.To-s.From]
 		var page Record
 		if err == nil && s.From > 0 {
 			page, _, err = x.get(name)
@@ -129,8 +134,10 @@ func (x *effects) appendLarge(key []byte, old Record, more []byte) (version uint
 
 // storeLarge stores a string with pages.
 func (x *effects) storeLarge(key []byte, r Record) (version uint64, err error) {
-	h, text := largestring.New(x.pagesID(key), len(r.Value)), r.Value
-	r.Type, r.Value = typeLargeString, h.Encode()
+	h := largestring.New(x.pagesID(key), len(r.Value))
+	text := r.Value
+	r.Type = typeLargeString
+	r.Value = h.Encode()
 	version, err = x.store(key, r)
 	for s := range h.Spans(0, h.Bytes) {
 		if err == nil {
@@ -141,7 +148,8 @@ func (x *effects) storeLarge(key []byte, r Record) (version uint64, err error) {
 	return version, err
 }
 
-// storePage stores a page. It need not exist if it has only zeros.
+// storePage stores a page of a large string. A page of zeros is passed as an empty slice, and is stored only if it
+// replaces data.
 func (x *effects) storePage(name, before, page []byte) (err error) {
 	if len(before)+len(page) > 0 {
 		_, err = x.store(name, Record{Type: typeStringPage, Value: page})
@@ -149,8 +157,8 @@ func (x *effects) storePage(name, before, page []byte) (err error) {
 	return err
 }
 
-// pagesID returns an ID that the pages of the key have never had. All replicas come to the same one.
+// pagesID returns a fresh ID for the pages of key. All replicas compute the same ID.
 func (x *effects) pagesID(key []byte) uint64 {
-	high, _ := digestOf(kindValue, key, binary.BigEndian.AppendUint64(nil, x.held.Writes), binary.BigEndian.AppendUint64(nil, uint64(x.time)))
+	high, _ := digestOf(kindValue, key, binary.BigEndian.AppendUint64(nil, x.target.Writes), binary.BigEndian.AppendUint64(nil, uint64(x.time)))
 	return high | 1
 }

@@ -10,21 +10,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// The compares of a batch of programs say what the leader has read. A replica that knows that a key was not written
-// since need not read it again. It reads whenever it is not sure, and the outcome is the same. So replicas may know
-// different things.
+// The compares of a program batch check that the keys that the leader read are unchanged. A replica can skip a compare
+// if it knows that the key has not been written since. When in doubt it reads the key, with the same outcome. So this
+// knowledge need not be the same at all replicas.
 
-// Basis says when the leader has read the keys of a batch. It needs level 4.
+// Basis describes the state from which the leader read the keys of a batch. It needs level 4.
 type Basis struct {
-	Applied raft.Index // was committed to its store before the first read; 0: there is no basis
-	// From this time of the group on, and before Until, the same keys are expired as for the leader.
+	// Applied is the leader's applied index before its first read. 0 means that the batch has no basis.
+	Applied raft.Index
+	// While the group's time is in [From, Until), exactly those keys are expired that the leader saw as expired.
 	From, Until int64
 }
 
 // NewBasis returns the basis of a batch that has not read anything yet.
 func NewBasis(applied raft.Index) Basis { return Basis{Applied: applied, Until: math.MaxInt64} }
 
-// Saw notes a record that the leader has read at a time.
+// Saw narrows [From, Until) for a record that the leader read at the given time.
 func (b *Basis) Saw(r *Record, time int64) {
 	switch {
 	case !r.liveAt(time):
@@ -34,19 +35,22 @@ func (b *Basis) Saw(r *Record, time int64) {
 	}
 }
 
-// lastWriteSlots is far above the number of keys that a group writes between a read and its entry.
+// lastWriteSlots is far more than the number of keys that a group writes while one batch is in flight.
 const lastWriteSlots = 1 << 13
 
-// lastWrites knows for each key an index after which it was not written. Keys share slots.
+// lastWrites keeps an upper bound on the log index of each key's last write. Keys are hashed to slots, and may collide.
 type lastWrites struct {
-	slots *[lastWriteSlots]raft.Index // nil until a basis is applied, so that other groups need no memory
-	floor raft.Index                  // counts for all keys
-	index raft.Index                  // of the entry that is being applied
+	// slots is allocated when the first batch with a basis is applied, so groups without programs do not pay for it.
+	slots *[lastWriteSlots]raft.Index
+	// floor is the index of the last entry that may have changed any key.
+	floor raft.Index
+	// index is the index of the entry that is being applied.
+	index raft.Index
 }
 
 func (w *lastWrites) slot(key []byte) *raft.Index { return &w.slots[xxhash.Sum64(key)%lastWriteSlots] }
 
-// note notes that the present entry changes a key.
+// note records that the current entry changes key.
 func (w *lastWrites) note(key []byte) {
 	if w.slots == nil {
 		w.noteAll()
@@ -55,10 +59,10 @@ func (w *lastWrites) note(key []byte) {
 	*w.slot(key) = w.index
 }
 
-// noteAll notes that the present entry may change any key.
+// noteAll records that the current entry may change any key.
 func (w *lastWrites) noteAll() { w.floor = w.index }
 
-// unchanged reports whether a key is known to be as it was at an index.
+// unchanged reports whether key is known not to have been written after the index since.
 func (w *lastWrites) unchanged(key []byte, since raft.Index) bool {
 	if w.slots == nil {
 		w.slots = new([lastWriteSlots]raft.Index)
@@ -66,19 +70,19 @@ func (w *lastWrites) unchanged(key []byte, since raft.Index) bool {
 	return max(w.floor, *w.slot(key)) <= since
 }
 
-// compareSince is compare for a batch with a basis.
+// compareSince is like compare, but skips the keys that are known to be unchanged since basis.
 func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 	for i, sh := range p.shards {
-		if holds, err := p.m.holdSince(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
+		if holds, err := p.m.comparesHold(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
 			return VerdictNotCompared, err
 		}
 	}
 	return VerdictCompared, nil
 }
 
-// holdSince reports whether the compares in a shard hold. What it reads counts for no limit, because that differs
-// between replicas. The leader has limited it.
-func (m *Machine) holdSince(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
+// comparesHold reports whether the compares in a shard hold. Its reads are not charged against any limit, because they
+// differ between replicas. The leader has already bounded them.
+func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
 	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
 	for _, c := range compares {
 		known := m.writes.unchanged(c.Key, basis.Applied) && sameExpiries

@@ -6,13 +6,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// raiseLevel raises the feature level of the group, which decides what applying an entry does. What a
-// level does never changes after its release. It does nothing if the group has the level.
+// raiseLevel raises the feature level of the group, which determines how entries are applied. It never lowers the
+// level. The behaviour of a released level must not change.
 func (m *Machine) raiseLevel(c *RaiseLevel) *Answer {
 	if m.state.Level < protocol.Level2 && c.Level >= protocol.Level2 {
-		// Sessions that are over were refused, and must not continue. The next entries end them.
+		// Level 1 refuses sessions that have outlived sessionLife, but level 2 would accept them again. So wait until
+		// later entries have deleted them.
 		for _, sh := range m.order {
-			if _, s := sh.sessions.over(m.state.Time); s != nil && sh.State.Serves() {
+			if _, s := sh.sessions.firstExpired(m.state.Time); s != nil && sh.State.Serves() {
 				return Refuse(CodeBusy, fmt.Sprintf("shard %d still ends sessions", sh.ID))
 			}
 		}
@@ -21,7 +22,8 @@ func (m *Machine) raiseLevel(c *RaiseLevel) *Answer {
 				m.endedByTime(sh, m.state.Time)
 			}
 		}
-		m.state.Settled = m.floor // at level 1 there were no transactions that a recovery could tear
+		// Earlier recoveries do not matter, because level 1 has no transactions on several shards.
+		m.state.Settled = m.floor
 	}
 	m.state.Level = max(m.state.Level, c.Level)
 	m.raiseMoment(m.state.Time)

@@ -44,7 +44,7 @@ func TestASetReadsNothingInAUsedShard(t *testing.T) {
 	}
 	r.one(t, epoch, plain(0, largeSet("huge", 8, 2*stepRecords)...))
 	r.restart(t)
-	for range readsForAStep {
+	for range wastedReadsPerStep {
 		r.one(t, epoch, plain(0, put("a", "value")))
 	}
 	r.forbidReading(t, "a")
@@ -61,7 +61,7 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 			restarted.one(t, epoch, plain(0, ops...))
 		}
 		waste := func(steps int) {
-			for range steps * readsForAStep {
+			for range steps * wastedReadsPerStep {
 				both(put("5", "value"))
 			}
 		}
@@ -74,7 +74,7 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 		}
 		late := largeSet("late pages", 7, 3)
 		both(largeSet("no page", 7, 3)[0], late[0])
-		both(largeSet("!", 7, 20*pagesGone)...)
+		both(largeSet("!", 7, 20*cleanupPagesMax)...)
 		restarted.restart(t)
 		waste(1)
 		both(largeSet("0 behind the scan", 7, 3)...)

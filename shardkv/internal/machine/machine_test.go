@@ -178,7 +178,7 @@ func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
 func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 	r := newRig(t)
 	r.born(t, epoch, 1)
-	n := 2*expiredAtOnce + 10
+	n := 2*expiredPerIdleEntry + 10
 	for i := range n {
 		r.one(t, epoch, plain(0, Op{Kind: OpPut, Key: fmt.Append(nil, i), TTL: 50}))
 	}

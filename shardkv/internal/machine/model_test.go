@@ -200,7 +200,7 @@ func (a *author) collection(t *rapid.T) (ops []Op) {
 		return []Op{o}
 	}
 	a.made++
-	o := largeSet(key, a.made, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, pagesGone + 1}).Draw(t, "pages"))
+	o := largeSet(key, a.made, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, cleanupPagesMax + 1}).Draw(t, "pages"))
 	a.drawExpiry(t, &o[0])
 	return o
 }
@@ -385,7 +385,7 @@ func (r *rig) compareKeys(t *rapid.T, s *spec) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := shardView{view: snapshotView{view}, shard: id, inc: record.Incarnation, time: s.time, third: true}
+		v := shardView{view: snapshotView{view}, shard: id, inc: record.Incarnation, time: s.time, fromLevel3: true}
 		got, _, err := v.scan(Span{})
 		view.Close()
 		if err != nil {

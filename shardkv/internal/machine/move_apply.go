@@ -23,24 +23,25 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	case MoveHandOff:
 		return m.handOff(b, c, sh)
 	case MoveCancelExport:
-		return m.cancelExport(b, c, sh), m.foldMoved(b, sh)
+		return m.cancelExport(b, c, sh), m.compactAfterMove(b, sh)
 	case MoveTakeBack:
-		return m.takeBack(b, c, sh), m.foldMoved(b, sh)
+		return m.takeBack(b, c, sh), m.compactAfterMove(b, sh)
 	case MoveDeleteCopy:
 		return m.deleteHandedOff(b, c, sh), nil
 	case MoveBeginImport:
 		return m.beginImport(b, c, sh), nil
 	case MoveVerified, MoveDiffers, MoveDone, MoveCompared:
-		return m.verified(b, c, sh), m.foldMoved(b, sh)
+		return m.applyVerification(b, c, sh), m.compactAfterMove(b, sh)
 	case MoveSettle:
 		return m.settleShard(b, c, sh)
 	}
 	if c.Kind == MoveCancelImport && sh.State == ShardAbsent && c.ID > sh.Migration {
-		sh.Migration = c.ID // the move has not begun, and now it cannot
+		// The import has not begun. Recording its ID makes a late MoveBeginImport fail.
+		sh.Migration = c.ID
 		m.save(sh)
 		return new(Answer), nil
 	}
-	if why := sh.importsAs(c); why != "" {
+	if why := sh.importMismatch(c); why != "" {
 		return refused("%s", why), nil
 	}
 	switch c.Kind {
@@ -53,7 +54,8 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	case MoveCancelImport:
 		sh.imported.Cancelled = true
 		m.saveImport(sh)
-	default: // MoveDropImport
+	default:
+		// The only remaining kind is MoveDropImport.
 		m.dropImport(b, sh)
 	}
 	return new(Answer), nil
@@ -63,7 +65,7 @@ func refused(format string, args ...any) *Answer {
 	return Refuse(CodeInvalid, fmt.Sprintf(format, args...))
 }
 
-// deleteCopy deletes everything that the shard's present copy holds.
+// deleteCopy deletes all records of the shard's current copy.
 func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	for _, kind := range [...]byte{kindValue, kindExpiry, kindAnswer, kindTouch, kindTombstone} {
 		b.DeleteRange(spaceOf(kind, sh))
@@ -73,21 +75,26 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	}
 	sh.sessions.leave()
 	sh.sessions = newSessions(new(tally))
-	sh.due, sh.dueKeys, sh.rests = math.MaxInt64, nil, nil
-	sh.Writes, sh.Paged, sh.paged = 0, false, pagedKeys{}
+	sh.due = math.MaxInt64
+	sh.dueKeys = nil
+	sh.cleanups = nil
+	sh.Writes = 0
+	sh.Paged = false
+	sh.paged = pagedKeys{}
 	m.save(sh)
 }
 
-// spaceOf is the range of all records of one kind in the shard's present copy.
+// spaceOf returns the store range of all records of one kind in the shard's current copy.
 func spaceOf(kind byte, sh *Shard) (lo, hi []byte) {
 	lo = appendSpace(nil, kind, sh.ID, sh.Incarnation)
 	return lo, successor(lo)
 }
 
-// serve begins to expire the copy's keys and to end its sessions. frozen is ShardRecord.HandedTime
-// of the copy. What had expired or ended by then must not come back, although the group's time may
-// be lower from level 2 on. If the group's time is ahead, the caller must refuse instead, because
-// keys of the copy would be removed that have not expired.
+// serve starts the background work for a copy that the group now serves: expiring keys and ending sessions. frozen is
+// the copy's ShardRecord.HandedTime. Keys and sessions that had expired by then must not come back, even if the group's
+// time is lower, as it can be from level 2 on.
+//
+// serve must not be called while the group's time is ahead, because the copy's keys would expire too early.
 func (m *Machine) serve(sh *Shard, frozen int64) {
 	m.state.Time = max(m.state.Time, frozen)
 	m.raiseMoment(m.state.Time)
@@ -98,7 +105,7 @@ func (m *Machine) serve(sh *Shard, frozen int64) {
 	sh.sessions.join(&m.kept)
 	m.noteDue(sh)
 	m.noteEnd(sh)
-	m.resting = m.resting || len(sh.rests) > 0
+	m.cleanupPending = m.cleanupPending || len(sh.cleanups) > 0
 }
 
 func (sh *Shard) describe() string {

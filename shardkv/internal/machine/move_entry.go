@@ -8,7 +8,7 @@ import (
 // MigrationID numbers the moves of shards. It grows with each move, over all groups.
 type MigrationID uint64
 
-// MoveKind is the kind of a move's log entry. The numbers are those of the commands.
+// MoveKind is the kind of a move's log entry. It is encoded as the command's kind byte.
 type MoveKind byte
 
 // The entries of a move. The package comment shows their order.
@@ -19,19 +19,26 @@ const (
 	MoveTakeBack     MoveKind = 8
 	MoveDeleteCopy   MoveKind = 9
 	MoveBeginImport  MoveKind = 10
-	MoveChunk        MoveKind = 11 // a page of the copy
-	MoveChanges      MoveKind = 12 // a page of what clients have changed since
+	// MoveChunk carries a page of the initial copy.
+	MoveChunk MoveKind = 11
+	// MoveChanges carries a page of the items that have changed since the export began.
+	MoveChanges      MoveKind = 12
 	MoveActivate     MoveKind = 13
 	MoveRefuse       MoveKind = 14
 	MoveDropImport   MoveKind = 15
 	MoveVerified     MoveKind = 16
 	MoveCancelImport MoveKind = 17
-	MoveDone         MoveKind = 18 // the source has deleted its copy
-	MoveDiffers      MoveKind = 19 // the stored copy differs from what was handed off
-	MoveCompared     MoveKind = 20 // how far the stored copy was compared
-	MoveSettle       MoveKind = 21 // the shard table decides who serves the shard, after a group was recovered
+	// MoveDone records that the source has deleted its copy.
+	MoveDone MoveKind = 18
+	// MoveDiffers records that the stored copy differs from the one that was handed off.
+	MoveDiffers MoveKind = 19
+	// MoveCompared records how far the stored copy has been compared with the source.
+	MoveCompared MoveKind = 20
+	// MoveSettle reconciles a shard with the shard table after a group was recovered.
+	MoveSettle MoveKind = 21
 
-	moveKindsEnd MoveKind = 22 // the first kind that this code does not know
+	// moveKindsEnd is one more than the highest MoveKind.
+	moveKindsEnd MoveKind = 22
 )
 
 // MoveEntry is an entry of a move. It names the shard, the migration and the state that it was
@@ -40,29 +47,36 @@ type MoveEntry struct {
 	Kind  MoveKind
 	Shard shardmap.ShardID
 	ID    MigrationID
-	// Generation is the one that the shard has at its source until HandOff. The target serves
-	// the next generation. If the source takes the shard back, it serves the one after that.
+	// Generation is the shard's generation at the source before HandOff. The target serves Generation+1. If the source
+	// takes the shard back, it serves Generation+2.
 	Generation uint64
-	Attempt    uint64       // of the import, counted from 1
-	Peer       raft.GroupID // the group at the other end of the move
+	// Attempt numbers the attempts to import the shard, starting at 1.
+	Attempt uint64
+	// Peer is the other group of the move.
+	Peer raft.GroupID
 
-	// From and To are where the import is before and after a page; Activate has only To. A chunk's
-	// position is a place in stored order, see ScanCopy. That of a page of changes is a TouchPosition.
+	// From and To are the positions of the import before and after a page. MoveChunk uses the positions of ScanCopy,
+	// and MoveChanges uses TouchPosition. MoveActivate has only To.
 	From, To []byte
-	Begun    []byte // chunk: where the changes begin
-	Done     bool   // chunk: the scan is complete; settle: begin the shard without keys
-	Items    []MoveItem
+	// Begun is set for MoveChunk. It is the position at which the first MoveChanges starts.
+	Begun []byte
+	// Done marks the last MoveChunk. For MoveSettle, it allows a lost shard to be recreated empty.
+	Done  bool
+	Items []MoveItem
 
-	// Activate: the shard as it was handed off.
+	// Time, Writes, Digest and Ended are set for MoveActivate. They describe the shard at the hand-off; see
+	// ShardRecord.
 	Time   int64
 	Writes uint64
 	Digest CopyDigest
-	Ended  int64 // see ShardRecord.Ended
-	Pause  int64 // activate, verified: microseconds since HandOff, 0 if not known
+	Ended  int64
+	// Pause is set for MoveActivate and MoveVerified. It is the time since HandOff in microseconds, or 0 if unknown.
+	Pause int64
 
-	// From level 2 on:
-	Moment    int64       // of the group at the other end, see GroupRecord.Moment
-	Decisions []*Decision // activate: of transactions whose home is the shard
+	// Moment is the other group's GroupRecord.Moment. It needs level 2.
+	Moment int64
+	// Decisions is set for MoveActivate. It has the transaction decisions of the shard, and needs level 2.
+	Decisions []*Decision
 }
 
 func (*MoveEntry) isCommand() {}
@@ -120,15 +134,21 @@ func decodeMove(d *decoder, kind MoveKind) *MoveEntry {
 	c := &MoveEntry{Kind: kind, Shard: shardmap.ShardID(d.uint()), ID: MigrationID(d.uint()), Generation: d.uint(), Attempt: d.uint(), Peer: raft.GroupID(d.uint())}
 	switch kind {
 	case MoveChunk, MoveChanges:
-		c.From, c.To, c.Begun, c.Done = d.bytes(), d.bytes(), d.bytes(), d.bool()
+		c.From = d.bytes()
+		c.To = d.bytes()
+		c.Begun = d.bytes()
+		c.Done = d.bool()
 		for range d.count() {
 			c.Items = append(c.Items, decodeItem(d))
 		}
 	case MoveActivate:
-		c.To, c.Time, c.Writes = d.bytes(), d.int(), d.uint()
+		c.To = d.bytes()
+		c.Time = d.int()
+		c.Writes = d.uint()
 		c.Digest = CopyDigest{Keys: decodeSum(d), Answers: decodeSum(d)}
 		c.Pause = d.int()
-		if len(d.b) > 0 { // absent in entries of releases that did not end sessions early
+		if len(d.b) > 0 {
+			// Releases that never ended sessions early did not write this field.
 			c.Ended = d.int()
 		}
 	case MoveVerified:
@@ -138,7 +158,8 @@ func decodeMove(d *decoder, kind MoveKind) *MoveEntry {
 	case MoveSettle:
 		c.Done = d.bool()
 	}
-	if len(d.b) > 0 { // absent at level 1
+	if len(d.b) > 0 {
+		// These fields are absent at level 1.
 		c.Moment = d.int()
 		for range d.count() {
 			if d.err != nil {

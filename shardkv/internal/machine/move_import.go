@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// beginImport begins a copy, and deletes that of an earlier attempt.
+// beginImport creates an empty copy of the shard. It deletes the copy of any earlier attempt.
 func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	again := sh.State == ShardImporting && sh.Migration == c.ID
 	switch {
@@ -27,7 +27,10 @@ func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Ans
 		return refused("shard %d has seen migration %d and generation %d", sh.ID, sh.Migration, sh.Generation)
 	}
 	m.state.lastIncarnation++
-	sh.State, sh.Migration, sh.Peer, sh.Incarnation = ShardImporting, c.ID, c.Peer, m.state.lastIncarnation
+	sh.State = ShardImporting
+	sh.Migration = c.ID
+	sh.Peer = c.Peer
+	sh.Incarnation = m.state.lastIncarnation
 	sh.sessions = newSessions(new(tally))
 	sh.imported = &Import{Generation: c.Generation, Attempt: c.Attempt}
 	m.save(sh)
@@ -35,8 +38,8 @@ func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Ans
 	return new(Answer)
 }
 
-// importsAs says why the entry does not belong to the current import, "" if it does.
-func (sh *Shard) importsAs(c *MoveEntry) string {
+// importMismatch returns an error message if the entry does not belong to the current import, and "" otherwise.
+func (sh *Shard) importMismatch(c *MoveEntry) string {
 	switch {
 	case sh.State != ShardImporting || sh.Migration != c.ID:
 		return fmt.Sprintf("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
@@ -49,19 +52,19 @@ func (sh *Shard) importsAs(c *MoveEntry) string {
 // applyPage adds a page to the copy, if it begins where the copy ends.
 func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	in := sh.imported
-	stands := &in.Scan
+	position := &in.Scan
 	if c.Kind == MoveChanges {
-		stands = &in.Position
+		position = &in.Position
 	}
-	if in.Refused || in.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*stands, c.From) {
+	if in.Refused || in.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
 		return refused("shard %d stands elsewhere", sh.ID), nil
 	}
 	for i := range c.Items {
-		if err := m.takeItem(b, sh, &c.Items[i]); err != nil {
+		if err := m.importItem(b, sh, &c.Items[i]); err != nil {
 			return nil, err
 		}
 	}
-	*stands = bytes.Clone(c.To)
+	*position = bytes.Clone(c.To)
 	if c.Kind == MoveChunk {
 		if len(c.From) == 0 {
 			in.Position = bytes.Clone(c.Begun)
@@ -72,13 +75,13 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	return new(Answer), nil
 }
 
-// takeItem gives one thing in the copy the state of the item.
-func (m *Machine) takeItem(b *statestore.Batch, sh *Shard, i *MoveItem) error {
+// importItem applies one item of a page to the copy.
+func (m *Machine) importItem(b *statestore.Batch, sh *Shard, i *MoveItem) error {
 	switch i.Kind {
 	case kindValue:
-		return m.takeKey(b, sh, i.Name, i.Stored)
+		return m.importKeyItem(b, sh, i.Name, i.Stored)
 	case kindAnswer:
-		return m.takeAnswer(b, sh, i.Name, i.Stored)
+		return m.importAnswer(b, sh, i.Name, i.Stored)
 	case itemSession:
 		if len(i.Name) != clientBytes {
 			return errMalformed
@@ -94,9 +97,10 @@ func (m *Machine) takeItem(b *statestore.Batch, sh *Shard, i *MoveItem) error {
 	return errMalformed
 }
 
-func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) error {
+func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
 	at := valueKey(sh.ID, sh.Incarnation, key)
-	if sh.imported.Scanned { // during the scan each key comes once
+	if sh.imported.Scanned {
+		// Only a page of changes can overwrite a key. The initial scan delivers each key once.
 		old, ok, err := b.Get(at)
 		if err != nil {
 			return err
@@ -113,8 +117,8 @@ func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) er
 	if err != nil {
 		return err
 	}
-	if r.Type == typeRest {
-		sh.rests.add(string(key))
+	if r.Type == typeCleanup {
+		sh.cleanups.add(string(key))
 	}
 	sh.paged = pagedKeys{}
 	if (r.Type&typeLarge != 0 || keyname.Hidden(key)) && !sh.Paged {
@@ -123,17 +127,17 @@ func (m *Machine) takeKey(b *statestore.Batch, sh *Shard, key, stored []byte) er
 	}
 	sh.imported.Digest.Keys.add(kindValue, key, stored)
 	b.Set(at, stored)
-	if at := m.index(b, sh, key, &r); at != 0 {
+	if at := m.indexExpiry(b, sh, key, &r); at != 0 {
 		sh.due = min(sh.due, at)
 	}
 	return nil
 }
 
-// importedAnswersMax limits the answers of one session while its shard is copied. Pages are
-// read at different times, so for a while there may be more than a session may have.
+// importedAnswersMax limits the answers of one session during an import. Pages are read at different times, so the copy
+// can temporarily exceed sessionAnswersMax.
 const importedAnswersMax = 3 * sessionAnswersMax
 
-func (m *Machine) takeAnswer(b *statestore.Batch, sh *Shard, name, content []byte) error {
+func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []byte) error {
 	id, seq, ok := splitAnswerName(name)
 	lowest, n := binary.Uvarint(content)
 	if !ok || n <= 0 || lowest > seq {
@@ -147,12 +151,14 @@ func (m *Machine) takeAnswer(b *statestore.Batch, sh *Shard, name, content []byt
 		return err
 	}
 	if len(s.answers()) >= importedAnswersMax {
-		sh.imported.Unequal = true // no source has that many
+		// An intact source cannot have that many answers.
+		sh.imported.Unequal = true
 		return nil
 	}
-	place := answerPlace{shard: sh.ID, inc: sh.Incarnation, id: id, slot: s.slots.lowestFree()}
+	place := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: s.slots.lowestFree()}
 	var e encoder
-	e.uint(0) // the shard's write count comes with Activate
+	// Leave the write count at 0. MoveActivate supplies it.
+	e.uint(0)
 	e.uint(seq)
 	e.b = append(e.b, content...)
 	sh.sessions.add(s, keptAnswer{seq: seq, size: len(e.b), slot: place.slot})
@@ -172,7 +178,7 @@ func (m *Machine) raiseImported(b *statestore.Batch, sh *Shard, id SessionID, s 
 }
 
 func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, g keptAnswer) error {
-	at := answerPlace{shard: sh.ID, inc: sh.Incarnation, id: id, slot: g.slot}.append(nil)
+	at := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: g.slot}.append(nil)
 	content, err := answerContent(b, at)
 	if err != nil {
 		return err
@@ -182,7 +188,7 @@ func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, g kep
 	return nil
 }
 
-// answerContent reads the part of a stored answer that the digest counts.
+// answerContent reads the part of a stored answer that the digest covers.
 func answerContent(b *statestore.Batch, at []byte) ([]byte, error) {
 	stored, ok, err := b.Get(at)
 	if err != nil {
@@ -219,8 +225,8 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 		sh.due = math.MaxInt64
 		return nil
 	}
-	v := shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, first: m.state.Level < protocol.Level2}
-	for _, keys := range v.cleared(s, sh.Paged) {
+	v := shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, belowLevel2: m.state.Level < protocol.Level2}
+	for _, keys := range v.rangesToClear(s, sh.Paged) {
 		it := b.Iter(keys.lo, keys.hi)
 		for ok := it.First(); ok; ok = it.Next() {
 			sh.imported.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
@@ -255,8 +261,13 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	for _, x := range c.Decisions {
 		m.storeDecision(b, x)
 	}
-	sh.Pause, sh.Copied, sh.Ended = c.Pause, c.Digest.Bytes(), max(sh.Ended, c.Ended)
-	sh.State, sh.Generation, sh.Writes, sh.Unverified = ShardOwned, c.Generation+1, c.Writes, true
+	sh.Pause = c.Pause
+	sh.Copied = c.Digest.Bytes()
+	sh.Ended = max(sh.Ended, c.Ended)
+	sh.State = ShardOwned
+	sh.Generation = c.Generation + 1
+	sh.Writes = c.Writes
+	sh.Unverified = true
 	sh.historyBegin = c.Writes
 	m.save(sh)
 	m.serve(sh, c.Time)
@@ -282,10 +293,12 @@ func (m *Machine) dropImport(b *statestore.Batch, sh *Shard) {
 	m.save(sh)
 }
 
-// verified ends the move at its target. After MoveVerified the source may delete its copy, and
-// MoveDone deletes the last record of the move. If the copies differ, both are kept. From level 5 on an
-// operator can overrule that, so the leader decides.
-func (m *Machine) verified(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
+// applyVerification applies the entries that finish a move at its target. After MoveVerified the source may delete its
+// copy, and MoveDone deletes the last record of the move.
+//
+// If the copies differ, both are kept. Below level 5 this function enforces that by refusing MoveVerified. From level 5
+// on the leader enforces it, because an operator can override the rule.
+func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	if sh.Migration != c.ID || sh.imported == nil || sh.State != ShardOwned && sh.State != ShardExporting {
 		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
 	}
@@ -300,14 +313,16 @@ func (m *Machine) verified(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 		if sh.imported.Unequal && m.state.Level < protocol.Level5 {
 			return refused("shard %d is stored otherwise than it was handed off", sh.ID)
 		}
-		sh.Unverified, sh.imported.Verified = false, true
+		sh.Unverified = false
+		sh.imported.Verified = true
 		if c.Pause != 0 {
 			sh.Pause = c.Pause
 		}
 		b.DeleteRange(spaceOf(kindTombstone, sh))
 		m.save(sh)
 		m.saveImport(sh)
-	default: // MoveDone
+	default:
+		// The only remaining kind is MoveDone.
 		if !sh.imported.Verified {
 			return refused("shard %d is not verified", sh.ID)
 		}
@@ -317,7 +332,7 @@ func (m *Machine) verified(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	return new(Answer)
 }
 
-// saveImport has the import's record stored with the current batch.
+// saveImport adds the import's record to the current batch.
 func (m *Machine) saveImport(sh *Shard) {
 	if !sh.imported.dirty {
 		sh.imported.dirty = true

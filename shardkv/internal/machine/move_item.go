@@ -6,43 +6,46 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// MoveItem is the current state of one thing in a shard that moves.
+// MoveItem is the unit in which a moving shard is copied: a key, a recorded answer, an ended session or a cleared span.
 type MoveItem struct {
-	Kind byte // kindValue, kindAnswer, itemSession or itemSpan
-	// Name is the key, the session and number of an answer, or the session.
+	// Kind is kindValue, kindAnswer, itemSession or itemSpan.
+	Kind byte
+	// Name is the key, the answerName or the encoded session ID, depending on Kind.
 	Name []byte
-	// Stored is the key's record, nil if the key is absent; the content of an answer; or the
-	// span that was cleared.
+	// Stored is the key's record, the answer's content or the encoded span, depending on Kind. It is nil for a deleted
+	// key.
 	Stored []byte
 }
 
 // Kinds of items besides keys and answers.
 const (
-	itemSession = 'S' // the session has ended
-	itemSpan    = 'C' // a span of keys was cleared
+	// itemSession reports that a session has ended.
+	itemSession = 'S'
+	// itemSpan reports that a span of keys was cleared.
+	itemSpan = 'C'
 )
 
-// WellFormed reports whether every replica can apply the item. there says that the item has
-// something stored, which may be empty.
-func (i *MoveItem) WellFormed(there bool) bool {
+// WellFormed reports whether every replica can apply the item. exists is true if Stored is present, even if it is
+// empty.
+func (i *MoveItem) WellFormed(exists bool) bool {
 	switch i.Kind {
 	case kindValue:
 		if len(i.Name) == 0 || len(i.Name) > limits.KeyBytesMax {
 			return false
 		}
 		_, err := decodeRecord(i.Stored)
-		return !there || err == nil
+		return !exists || err == nil
 	case kindAnswer:
 		_, seq, ok := splitAnswerName(i.Name)
 		e := encoder{b: []byte{0}}
 		e.uint(seq)
 		_, head, err := decodeAnswer(append(e.b, i.Stored...))
-		return ok && there && err == nil && head.lowest <= seq
+		return ok && exists && err == nil && head.lowest <= seq
 	case itemSession:
 		return len(i.Name) == clientBytes
 	case itemSpan:
 		_, err := DecodeSpan(i.Stored)
-		return there && err == nil
+		return exists && err == nil
 	}
 	return false
 }
@@ -66,7 +69,7 @@ func decodeItem(d *decoder) MoveItem {
 	return i
 }
 
-// answerName identifies an answer, no matter in which slot it lies.
+// answerName returns a name for an answer that does not depend on its slot.
 func answerName(id SessionID, seq uint64) []byte {
 	return binary.BigEndian.AppendUint64(id.append(make([]byte, 0, clientBytes+8)), seq)
 }

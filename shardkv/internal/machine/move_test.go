@@ -284,8 +284,8 @@ func (r *rig) endsAll(t fataler, stamp int64) {
 	r.view(t, func(view *statestore.View) error {
 		for _, kind := range []byte{kindIntent, kindLock} {
 			it := view.NewIter([]byte{kind}, []byte{kind + 1})
-			if it.First() || r.machine.txns.bytes != 0 {
-				t.Fatalf("%q is left, %d bytes are counted", it.Key(), r.machine.txns.bytes)
+			if it.First() || r.machine.txns.intentBytes != 0 {
+				t.Fatalf("%q is left, %d bytes are counted", it.Key(), r.machine.txns.intentBytes)
 			}
 			it.Close()
 		}

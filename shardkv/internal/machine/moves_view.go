@@ -5,29 +5,32 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Moves are the moves that the group takes part in, as committed. A Moves is immutable.
+// Moves is an immutable snapshot of the committed state of the group's moves.
 type Moves struct {
-	Applied raft.Index     // the index through which entries were applied
-	Exports []ExportStatus // ascending by shard
-	Imports []ImportStatus // ascending by shard
+	// Applied is the log index of the snapshot.
+	Applied raft.Index
+	// Exports and Imports are sorted by shard.
+	Exports []ExportStatus
+	Imports []ImportStatus
 }
 
 // ExportStatus is a shard that is exporting or handed off.
 type ExportStatus struct {
 	Shard  shardmap.ShardID
 	Record ShardRecord
-	Export Export // a copy
+	Export Export
 }
 
 // ImportStatus is a shard that is importing or not verified yet.
 type ImportStatus struct {
 	Shard  shardmap.ShardID
 	Record ShardRecord
-	Import Import // a copy; its slices never change
+	// Import is a shallow copy. That is safe, because the machine never modifies the contents of its slices.
+	Import Import
 }
 
-// mayMove returns the shards that may take part in a move. So only the entries of a move cost a look at all shards,
-// and not the writes between them.
+// mayMove returns the shards that may be moving. It returns all shards only if movesChanged is set, so ordinary writes
+// do not pay for a pass over all shards.
 func (m *Machine) mayMove() []*Shard {
 	if m.movesChanged {
 		return m.order
@@ -35,8 +38,8 @@ func (m *Machine) mayMove() []*Shard {
 	return m.moving
 }
 
-// showMoves builds Moves from the present state.
-func (m *Machine) showMoves(applied raft.Index) *Moves {
+// buildMoves returns a snapshot of the current moves, and updates m.moving.
+func (m *Machine) buildMoves(applied raft.Index) *Moves {
 	now := &Moves{Applied: applied}
 	var moving []*Shard
 	for _, sh := range m.mayMove() {
@@ -50,7 +53,8 @@ func (m *Machine) showMoves(applied raft.Index) *Moves {
 			now.Imports = append(now.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.imported})
 		}
 	}
-	m.movesChanged, m.moving = false, moving
+	m.movesChanged = false
+	m.moving = moving
 	return now
 }
 
@@ -74,7 +78,7 @@ func (v *Moves) Importing(shard shardmap.ShardID) (ImportStatus, bool) {
 	return ImportStatus{}, false
 }
 
-// Step is an entry of this import.
+// Step returns a log entry of the given kind for this import.
 func (x *ImportStatus) Step(kind MoveKind) *MoveEntry {
 	return &MoveEntry{Kind: kind, Shard: x.Shard, ID: x.Record.Migration, Generation: x.Import.Generation, Attempt: x.Import.Attempt, Peer: x.Record.Peer}
 }

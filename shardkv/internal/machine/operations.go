@@ -17,16 +17,21 @@ const (
 	OpExpire
 	OpScan
 	OpClear
-	opExpireIf // only in the encoding: an OpExpire with conditions
+	// opExpireIf is the encoding of an OpExpire with conditions. It never appears in Op.Kind.
+	opExpireIf
 	OpSplice
 )
 
 // operations says what each kind of operation does.
 var operations = [...]struct {
-	reads bool   // it changes nothing
-	spans bool   // it works on a span of keys, and names none
-	adds  bool   // it may add data
-	level uint32 // the feature level that it needs; 0 for the first
+	// reads is true if the operation changes nothing.
+	reads bool
+	// spans is true if the operation uses Op.Span instead of Op.Key.
+	spans bool
+	// adds is true if the operation may add data.
+	adds bool
+	// level is the feature level that the operation needs. 0 means any level.
+	level uint32
 }{
 	OpGet:    {reads: true},
 	OpPut:    {adds: true},

@@ -11,29 +11,33 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// A write must read the record that it replaces only if that has pages. Each shard has a filter in memory that says
-// which keys may have them. It decides only whether the record is read, so replicas may have different filters.
+// A write needs to read the record that it replaces only if that record has pages to release. Each shard has an
+// in-memory filter of the keys that may have pages. The filter only saves reads, so it may differ between replicas.
 //
-// After a start, and in a shard that has arrived, any key may have pages. Reads that find none then pay for a scan of
-// the shard's pages, in steps. It visits one page of each key and all receipts, so its cost does not depend on how much
-// else the shard has. It needs level 4, because below that a large value without a stored page must be read too.
+// After a restart or a move there is no filter, and every write reads the old record. The filter is rebuilt by an
+// incremental scan, which takes a step whenever enough of these reads have found no pages. The scan visits only the
+// receipts and one page of each large key, so its cost does not depend on the shard's other keys. It needs level 4,
+// because lower levels must also read a large value that has no stored page, and the scan would miss such a key.
 
-// Limits of a filter, and of a step of its scan.
+// The size of a filter, and the pace of the scan that rebuilds it.
 const (
-	filterBits    = 1 << 13
-	readsForAStep = 32
-	stepRecords   = 512
-	seekRecords   = 16 // as many records cost as much as skipping the pages of a key
+	filterBits         = 1 << 13
+	wastedReadsPerStep = 32
+	stepRecords        = 512
+	// seekRecords is the cost of seeking past a key's pages, expressed in records read.
+	seekRecords = 16
 )
 
-// keyFilter has a bit for each key. Keys may share one.
+// keyFilter is a Bloom filter with a single hash function.
 type keyFilter struct {
 	bits [filterBits / 64]uint64
-	set  int // how many
+	// set is the number of bits that are set.
+	set int
 }
 
 func (f *keyFilter) bit(key []byte) (word *uint64, mask uint64) {
-	n := xxhash.Sum64(key) % filterBits // the high bits choose the shard
+	// Use the low bits of the hash, because the high bits select the shard.
+	n := xxhash.Sum64(key) % filterBits
 	return &f.bits[n/64], 1 << (n % 64)
 }
 
@@ -48,14 +52,19 @@ func (f *keyFilter) add(key []byte) {
 	}
 }
 
-// pagedKeys are the keys of a shard's copy that may have pages. The zero value says that all may.
+// pagedKeys tracks which keys of a shard's copy may have pages. The zero value reports that any key may have pages.
 type pagedKeys struct {
-	filter  *keyFilter // nil: all
-	scanned int        // how many of its bits the last scan has set
-	wasted  int        // reads since the last step of a scan
+	// filter is nil if any key may have pages.
+	filter *keyFilter
+	// scanned is the number of bits that were set in filter when the last scan finished.
+	scanned int
+	// wasted counts the reads that found no pages since the last step of a scan.
+	wasted int
 
-	next *keyFilter // what the scan has found so far, and what got pages meanwhile; nil if none is under way
-	from []byte     // the name of the page at which it continues
+	// next is the filter that the current scan is building, or nil. Keys that get pages during the scan are added too.
+	next *keyFilter
+	// from is the name of the page at which the scan resumes.
+	from []byte
 }
 
 func (p *pagedKeys) add(key []byte) {
@@ -71,37 +80,42 @@ func (p *pagedKeys) mayHave(key []byte) bool {
 	return *word&mask != 0
 }
 
-// isPoor reports whether a scan may give a much better filter. Bits stay when their keys lose their pages.
+// isPoor reports whether the filter is worth rebuilding. It degrades because bits stay set when keys lose their pages.
 func (p *pagedKeys) isPoor() bool {
 	return p.filter == nil || p.filter.set > 2*p.scanned+filterBits/256
 }
 
 // notePages notes that a record with pages, or a receipt, is stored in the shard.
 func (sh *Shard) notePages(key []byte, r *Record) {
-	if !sh.Paged { // so no other key has any
-		sh.Paged, sh.paged = true, pagedKeys{filter: new(keyFilter)}
+	if !sh.Paged {
+		// No other key has pages yet, so an empty filter is accurate.
+		sh.Paged = true
+		sh.paged = pagedKeys{filter: new(keyFilter)}
 	}
 	if r.Type&typeLarge != 0 {
 		sh.paged.add(key)
 	}
 }
 
-// notePage notes that a page is stored. A restore stores it some time after its key.
+// notePage adds the owner of a page to the filter. This is needed because a restore stores keys and pages separately.
 func (sh *Shard) notePage(name []byte, r *Record) {
 	if sh.Paged && r.Type != typeReceipt && keyname.IsPage(name) {
 		sh.paged.add(keyname.Owner(name))
 	}
 }
 
-// readInVain notes that a record was read which had no pages, and may take a step of the scan.
-func (x *effects) readInVain() error {
-	p := &x.held.paged
-	if p.wasted++; p.wasted < readsForAStep || !p.isPoor() || x.machine.state.Level < protocol.Level4 {
+// noteWastedRead counts a read that found no pages, and advances the scan if a step is due.
+func (x *effects) noteWastedRead() error {
+	p := &x.target.paged
+	p.wasted++
+	if p.wasted < wastedReadsPerStep || !p.isPoor() || x.machine.state.Level < protocol.Level4 {
 		return nil
 	}
 	first, after := keyname.Pages()
-	if p.wasted = 0; p.next == nil {
-		p.next, p.from = new(keyFilter), first
+	p.wasted = 0
+	if p.next == nil {
+		p.next = new(keyFilter)
+		p.from = first
 	}
 	it := x.iter(x.stored(p.from), x.stored(after))
 	for ok, records := it.First(), 0; ok; {
@@ -114,12 +128,15 @@ func (x *effects) readInVain() error {
 		switch owner := keyname.Owner(name); {
 		case err != nil:
 			return errors.Join(err, it.Close())
-		case r.Type == typeReceipt || len(owner) == len(name): // the latter is no valid name of a page
-			ok, records = it.Next(), records+1
+		case r.Type == typeReceipt || len(owner) == len(name):
+			// The record is a receipt, or its name is not a valid page name.
+			ok = it.Next()
+			records++
 		default:
 			p.next.add(owner)
 			last := keyname.Page(owner, math.MaxUint64, math.MaxUint32)
-			ok, records = it.SeekGE(append(x.stored(last), 0)), records+seekRecords
+			ok = it.SeekGE(append(x.stored(last), 0))
+			records += seekRecords
 		}
 	}
 	err := it.Close()

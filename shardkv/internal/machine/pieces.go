@@ -15,14 +15,17 @@ import (
 // Piece is a part of a command that is too large for one log entry. The group keeps the pieces until the last one is applied.
 // That entry carries out the whole command in one step. Entries of other commands may come between the pieces.
 //
-// The group keeps the pieces of only one command at a time. Its leader proposes them in order, and the last one only when
-// all others are committed. A piece that does not continue what is kept has no effect. It needs level 3.
+// The group keeps the pieces of only one command at a time. The leader proposes them in order, and proposes the last
+// one only when all others are committed. A piece that is out of sequence has no effect. Pieces need level 3.
 type Piece struct {
-	Command uint64 // numbers the commands that a leader sends in pieces
-	At      uint64 // how many bytes of the command precede the piece; 0 begins a command
-	Last    bool
-	Adds    bool // the command adds data, so a full disk refuses it
-	Data    []byte
+	// Command identifies the command among those that the leader has split.
+	Command uint64
+	// At is the offset of Data in the command. A piece at offset 0 starts a new command.
+	At   uint64
+	Last bool
+	// Adds is true if the command adds data, and so must be refused when disks are full.
+	Adds bool
+	Data []byte
 }
 
 func (*Piece) isCommand() {}
@@ -36,7 +39,8 @@ const (
 func decodePiece(d *decoder) *Piece {
 	c := &Piece{Command: d.uint(), At: d.uint()}
 	flags := d.byte()
-	c.Last, c.Adds = flags&pieceIsLast != 0, flags&pieceAdds != 0
+	c.Last = flags&pieceIsLast != 0
+	c.Adds = flags&pieceAdds != 0
 	c.Data = d.bytes()
 	return c
 }
@@ -48,16 +52,21 @@ func (c *Piece) encode(e *encoder) {
 	e.bytes(c.Data)
 }
 
-// piecesLife is how long pieces are kept if no further one follows. A leader that has failed does not send the rest.
+// piecesLife is how long the group waits for the next piece before it drops an incomplete command. The remaining pieces
+// never arrive if the leader has failed.
 const piecesLife = time.Minute
 
-// pieces are what the group keeps of a command that is not complete.
+// pieces describes the stored pieces of an incomplete command.
 type pieces struct {
 	command uint64
-	term    raft.Term // of their entries. A leader of another term does not continue the command
-	at      []uint64  // where each begins
-	size    uint64    // of all
-	time    int64     // the group's time when the latest one was applied
+	// term is the term of the pieces' entries. A command cannot be continued in another term.
+	term raft.Term
+	// at has the offset of each piece.
+	at []uint64
+	// size is the total size of the pieces.
+	size uint64
+	// time is the group's time when the latest piece was applied.
+	time int64
 }
 
 // due is when the pieces are dropped, in the group's time; MaxInt64 if there are none.
@@ -76,7 +85,8 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d does not have the feature level for requests of this size", m.group)), nil
 	case c.At == 0:
 		m.dropPieces(b)
-		m.pieces.command, m.pieces.term = c.Command, m.term
+		m.pieces.command = c.Command
+		m.pieces.term = m.term
 	case c.Command != m.pieces.command || c.At != m.pieces.size:
 		return Refuse(CodeBusy, "the beginning of the request is not there any more"), nil
 	}
@@ -103,7 +113,7 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 }
 
 func (m *Machine) keepPiece(b *statestore.Batch, c *Piece) {
-	e := m.scratch.empty()
+	e := m.scratch.resetEncoder()
 	e.uint(c.Command)
 	e.uint(uint64(m.term))
 	e.int(m.state.Time)
@@ -120,7 +130,9 @@ func (p *pieces) add(at uint64, size int, time int64) {
 // splitPiece reads what keepPiece has stored. The data shares memory with b.
 func splitPiece(b []byte) (command uint64, term raft.Term, time int64, data []byte, err error) {
 	d := decoder{b: b}
-	command, term, time = d.uint(), raft.Term(d.uint()), d.int()
+	command = d.uint()
+	term = raft.Term(d.uint())
+	time = d.int()
 	return command, term, time, d.b, d.err
 }
 
@@ -128,9 +140,9 @@ func splitPiece(b []byte) (command uint64, term raft.Term, time int64, data []by
 func (m *Machine) join(b *statestore.Batch, last []byte) ([]byte, error) {
 	whole := make([]byte, 0, m.pieces.size+uint64(len(last)))
 	for _, at := range m.pieces.at {
-		stored, there, err := b.Get(pieceKey(at))
-		if err != nil || !there {
-			return nil, fmt.Errorf("piece at %d of a command: there: %t, %w", at, there, err)
+		stored, exists, err := b.Get(pieceKey(at))
+		if err != nil || !exists {
+			return nil, fmt.Errorf("piece at %d of a command: there: %t, %w", at, exists, err)
 		}
 		_, _, _, data, err := splitPiece(stored)
 		if err != nil {
@@ -164,7 +176,8 @@ func (m *Machine) restorePieces(view *statestore.View) error {
 			it.Close()
 			return errMalformed
 		}
-		m.pieces.command, m.pieces.term = command, term
+		m.pieces.command = command
+		m.pieces.term = term
 		m.pieces.add(binary.BigEndian.Uint64(it.Key()[kindBytes:]), len(data), time)
 	}
 	return it.Close()

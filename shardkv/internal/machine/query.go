@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Query is a read of one shard. It runs Ops if all Compares hold, and otherwise Otherwise.
+// Query is a read of one shard. If all Compares hold, Ops run. If not, Otherwise runs.
 type Query struct {
 	Compares  []Compare
 	Ops       []Op
@@ -26,7 +26,7 @@ type Room interface {
 	MayAssemble(bytes int) bool
 }
 
-// NoRoom is the error of a query whose results do not fit. It is their size.
+// NoRoom is the error of a query whose results do not fit. Its value is the number of bytes that they need.
 type NoRoom int
 
 func (NoRoom) Error() string { return "there is no memory for the results" }
@@ -34,7 +34,7 @@ func (NoRoom) Error() string { return "there is no memory for the results" }
 const (
 	// roomStep is by how much results may grow before a query asks for room again.
 	roomStep = 1 << 20
-	// resultHead is an upper bound of what a result takes in a response besides its value.
+	// resultHead is an upper bound on the size of a result in a response, excluding its value.
 	resultHead = 128
 )
 
@@ -43,14 +43,17 @@ const (
 func (q Query) Clone() Query {
 	for i := range q.Compares {
 		c := &q.Compares[i]
-		c.Key, c.Value = bytes.Clone(c.Key), bytes.Clone(c.Value)
+		c.Key = bytes.Clone(c.Key)
+		c.Value = bytes.Clone(c.Value)
 	}
 	for _, ops := range [][]Op{q.Ops, q.Otherwise} {
 		for i := range ops {
 			o := &ops[i]
 			o.Key = bytes.Clone(o.Key)
 			if o.HasSpan() {
-				o.Span.Start, o.Span.End, o.Span.Prefix = bytes.Clone(o.Span.Start), bytes.Clone(o.Span.End), bytes.Clone(o.Span.Prefix)
+				o.Span.Start = bytes.Clone(o.Span.Start)
+				o.Span.End = bytes.Clone(o.Span.End)
+				o.Span.Prefix = bytes.Clone(o.Span.Prefix)
 			}
 		}
 	}
@@ -74,9 +77,9 @@ type Copy struct {
 	Incarnation Incarnation
 }
 
-// RunIn is Run for operations in several shards. There is one copy for each operation, or one for all.
+// RunIn is like Run for operations in several shards. copies has one element per operation, or a single one for all.
 func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, soonest int64, err error) {
-	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, third: true}
+	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, fromLevel3: true}
 	note := func(expires int64) {
 		if expires != 0 && (soonest == 0 || expires < soonest) {
 			soonest = expires
@@ -89,7 +92,7 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		if err != nil {
 			return nil, 0, err
 		}
-		if why := excess(v.looked, 0, limits.RequestResultBytesMax); why != "" {
+		if why := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); why != "" {
 			return Refuse(CodeInvalid, why), 0, nil
 		}
 		note(found.Expires)
@@ -103,18 +106,22 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 	if len(ops) != len(a.Results) {
 		a.Results = make([]Result, len(ops))
 	}
-	size, asked, fits := 0, 0, true
+	size := 0
+	asked := 0
+	fits := true
 	for i := range ops {
 		if i < len(copies) {
-			v.shard, v.inc = copies[i].Shard, copies[i].Incarnation
+			v.shard = copies[i].Shard
+			v.inc = copies[i].Incarnation
 		}
-		v.room, v.answered = nil, size
+		v.room = nil
+		v.resultBytes = size
 		if ops[i].Kind == OpGet {
 			v.room = q.Room
 		}
 		var expires int64
 		a.Results[i], expires, err = v.read(&ops[i])
-		if length, lacks := errors.AsType[NoRoom](err); lacks {
+		if length, noRoom := errors.AsType[NoRoom](err); noRoom {
 			size += int(length)
 			fits = false
 		} else if err != nil {
@@ -122,14 +129,15 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		}
 		note(expires)
 		size += a.Results[i].size()
-		if why := excess(v.looked, size, limits.RequestResultBytesMax); why != "" {
+		if why := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); why != "" {
 			return Refuse(CodeInvalid, why), 0, nil
 		}
 		if fits && q.Room != nil && size-asked > roomStep {
 			asked = size
 			fits = q.Room.Fits(size)
 		}
-		if !fits { // The query goes on only to learn the size.
+		if !fits {
+			// Drop the result. The query continues only to compute the total size.
 			a.Results[i] = Result{}
 		}
 	}

@@ -42,12 +42,13 @@ func ShardWrites(view *statestore.View) (map[shardmap.ShardID]uint64, error) {
 	writes := make(map[shardmap.ShardID]uint64)
 	incs := make(map[shardmap.ShardID]Incarnation)
 	err := EachShard(view, func(shard shardmap.ShardID, record ShardRecord) {
-		writes[shard], incs[shard] = record.Writes, record.Incarnation
+		writes[shard] = record.Writes
+		incs[shard] = record.Incarnation
 	})
 	if err != nil {
 		return nil, err
 	}
-	return writes, eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerPlace, head answerHead, _ []byte, _ int) {
+	return writes, eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerLocation, head answerHead, _ []byte, _ int) {
 		if p.inc == incs[p.shard] {
 			writes[p.shard] = max(writes[p.shard], head.writes)
 		}
@@ -56,9 +57,12 @@ func ShardWrites(view *statestore.View) (map[shardmap.ShardID]uint64, error) {
 
 // Size is how much a shard has stored.
 type Size struct {
-	Keys    [keyname.Databases]int64 // of each database
-	Records int64                    // keys, and pages of large collections
-	Bytes   int64                    // of their names and values
+	// Keys is the number of keys in each database.
+	Keys [keyname.Databases]int64
+	// Records counts both keys and the pages of large collections.
+	Records int64
+	// Bytes is the total size of the records' names and values.
+	Bytes int64
 }
 
 // Measure measures a shard's copy. It includes expired keys that are not removed yet.
@@ -78,28 +82,28 @@ func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (n 
 
 // ReadKey reads a key of a shard's copy, expired or not. The value is valid until the view is
 // closed.
-func ReadKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte) (r Record, there bool, err error) {
-	b, there, err := view.Get(valueKey(shard, inc, key))
-	if err != nil || !there {
+func ReadKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte) (r Record, exists bool, err error) {
+	b, exists, err := view.Get(valueKey(shard, inc, key))
+	if err != nil || !exists {
 		return Record{}, false, err
 	}
 	r, err = decodeRecord(b)
 	return r, err == nil, err
 }
 
-// EachKey visits the keys of a shard's copy that are present at a group time. If key is empty,
-// it visits all keys with the prefix, and otherwise only that key. Strings are as in ReadString. The visitor
-// may keep what it gets.
+// EachKey visits the keys of a shard's copy that are live at the given group time. If key is empty, it visits all keys
+// with the prefix, and otherwise only that key. Large strings are assembled as in ReadString. visit may retain its
+// arguments.
 func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, key, prefix []byte, visit func(key []byte, r Record) error) error {
-	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, third: true}
-	spans := v.shown(Span{Prefix: prefix})
+	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, fromLevel3: true}
+	spans := v.visibleRanges(Span{Prefix: prefix})
 	if len(key) > 0 {
 		lo := valueKey(shard, inc, key)
 		spans = []storedRange{{lo, append(slices.Clone(lo), 0)}}
 	}
 	for _, keys := range spans {
 		if err := eachKeyIn(view, keys, time, func(key []byte, r Record) error {
-			r, err := v.listed(key, r)
+			r, err := v.loadForListing(key, r)
 			if err != nil {
 				return err
 			}

@@ -34,11 +34,12 @@ func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
 		sh.historyBegin = sh.Writes
 	}
 	m.History.restart(applied, m.order)
-	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: m.order, Scans: scans, Txns: m.showTxns()}), err
+	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: m.order, Scans: scans, Txns: m.allTxns()}), err
 }
 
 func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
-	m.replica, m.tracker = r, changeTracker{}
+	m.replica = r
+	m.tracker = changeTracker{}
 	m.state = GroupRecord{}
 	if b, ok, err := view.Get(groupKey()); err != nil {
 		return err
@@ -64,7 +65,7 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 	if err := m.restorePieces(view); err != nil {
 		return fmt.Errorf("group %d: pieces of a command: %w", m.group, err)
 	}
-	if err := m.restoreRests(view); err != nil {
+	if err := m.restoreCleanups(view); err != nil {
 		return fmt.Errorf("group %d: collections: %w", m.group, err)
 	}
 	if err := m.restoreExpiries(view); err != nil {
@@ -78,7 +79,10 @@ func (m *Machine) restoreShards(view *statestore.View) error {
 	for _, sh := range m.order {
 		sh.endScan()
 	}
-	m.order, m.dirty, m.saved, m.kept = nil, nil, nil, tally{}
+	m.order = nil
+	m.dirty = nil
+	m.saved = nil
+	m.kept = tally{}
 	if err := EachShard(view, func(id shardmap.ShardID, record ShardRecord) { m.addShard(id, record) }); err != nil {
 		return err
 	}
@@ -141,10 +145,9 @@ func EachShard(view *statestore.View, visit func(shardmap.ShardID, ShardRecord))
 	return it.Close()
 }
 
-// restoreSessions reads the answers in the slots of the present copies, and the write counts
-// that they carry.
+// restoreSessions rebuilds the sessions and write counts of all shards from their stored answers.
 func (m *Machine) restoreSessions(view *statestore.View) error {
-	err := eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerPlace, head answerHead, _ []byte, size int) {
+	err := eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerLocation, head answerHead, _ []byte, size int) {
 		sh := m.shards[p.shard]
 		if sh == nil || sh.Incarnation != p.inc {
 			return

@@ -3,8 +3,10 @@ package machine
 // ring is a queue of bytes. It consists of pieces of historyBytesMin bytes, so it can grow
 // without moving its content, and pieces freed at the front are reused at the end.
 type ring struct {
-	pieces     [][]byte // the first one holds the byte at start
-	start, end uint64   // offsets of the content, counted from the first byte ever
+	// pieces[0] holds the byte at offset start.
+	pieces [][]byte
+	// start and end delimit the content. Offsets count from the first byte ever written, and never wrap.
+	start, end uint64
 }
 
 func (r *ring) len() int  { return int(r.end - r.start) }
@@ -33,7 +35,7 @@ func (r *ring) get(from uint64, to []byte) {
 	}
 }
 
-// at is the rest of the piece that an offset lies in.
+// at returns the bytes from offset to the end of its piece.
 func (r *ring) at(offset uint64) []byte {
 	i := offset - r.start + r.start%historyBytesMin
 	return r.pieces[i/historyBytesMin][i%historyBytesMin:]

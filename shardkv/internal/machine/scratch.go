@@ -10,18 +10,21 @@ import (
 // scratch is memory that the machine reuses for each command, so that a write allocates next to
 // nothing.
 type scratch struct {
-	write   Write
-	shards  []*Shard // of a transaction
+	write Write
+	// shards backs partsRun.shards.
+	shards  []*Shard
 	effects effects
 	encoder encoder
 	key     []byte
-	spent   int // bytes of values that the commands of this entry have read, written and answered
+	// spent counts the bytes of values that the current entry has read, written and returned.
+	spent int
 
-	// Answers that a proposal waits for outlive the entry. Those of one entry are allocated
-	// together.
+	// waited is true if a proposer waits for the entry's answers. They then outlive the entry, so answers is allocated
+	// anew for each such entry.
 	waited  bool
 	answers []singleAnswer
-	own     Answer // used if no proposal waits
+	// own is reused for every answer if no proposer waits.
+	own Answer
 }
 
 // A group keeps no more scratch memory than this between entries, because a node has thousands
@@ -62,8 +65,8 @@ func (s *scratch) newAnswer(results int) *Answer {
 	return &a.Answer
 }
 
-// empty returns the encoder for one record.
-func (s *scratch) empty() *encoder {
+// resetEncoder empties the shared encoder and returns it.
+func (s *scratch) resetEncoder() *encoder {
 	s.encoder.b = s.encoder.b[:0]
 	return &s.encoder
 }
@@ -71,9 +74,9 @@ func (s *scratch) empty() *encoder {
 // effectsOn prepares effects for a write of the shard.
 func (s *scratch) effectsOn(b *statestore.Batch, sh *Shard, time int64, m *Machine) *effects {
 	s.effects = effects{
-		shardView: shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, first: m.state.Level < protocol.Level2, third: m.state.Level >= protocol.Level3, resultHead: m.resultHead(), key: s.effects.key},
+		shardView: shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, belowLevel2: m.state.Level < protocol.Level2, fromLevel3: m.state.Level >= protocol.Level3, resultHead: m.resultHead(), key: s.effects.key},
 		batch:     b,
-		held:      sh,
+		target:    sh,
 		spent:     &s.spent,
 		machine:   m,
 		tracker:   &m.tracker,
@@ -94,8 +97,8 @@ func (s *scratch) endEntry() {
 }
 
 // emptied clears a slice for reuse. It returns nil if the slice is too large to keep.
-func emptied[T any](s []T, most int) []T {
-	if cap(s) > most {
+func emptied[T any](s []T, limit int) []T {
+	if cap(s) > limit {
 		return nil
 	}
 	clear(s[:cap(s)])

@@ -9,9 +9,12 @@ import (
 
 // Selection says which keys a watch is about: one key, or all keys with a prefix.
 type Selection struct {
-	Key    []byte // if not empty, only this key
-	Prefix []byte // otherwise all keys that begin with this
-	All    bool   // the keys of all databases, unless there is a prefix. Every clear matches
+	// Key, if not empty, selects only this key.
+	Key []byte
+	// Prefix selects all keys that begin with it. It is used if Key is empty.
+	Prefix []byte
+	// All makes an empty Prefix select the keys of all databases. It also makes every clear event match.
+	All bool
 }
 
 // Match reports whether an event changes a selected key.
@@ -26,7 +29,7 @@ func (w *Selection) Match(e *Event) (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("a span of the history: %w", err)
 	}
-	return w.meets(&s), nil
+	return w.overlaps(&s), nil
 }
 
 // WrittenBy reports whether operations on single keys may change a selected key.
@@ -46,8 +49,8 @@ func (w *Selection) has(key []byte) bool {
 	return bytes.HasPrefix(key, w.Prefix) && keyname.Reserved(key) == keyname.Reserved(w.Prefix)
 }
 
-// meets reports whether a span may contain a selected key.
-func (w *Selection) meets(s *Span) bool {
+// overlaps reports whether a span may contain a selected key.
+func (w *Selection) overlaps(s *Span) bool {
 	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.whole() && reserved != s.reserved() {
 		return false
 	}

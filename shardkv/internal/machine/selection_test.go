@@ -17,11 +17,11 @@ func TestWhatASpanMeets(t *testing.T) {
 			keys = append(keys, string(w.Key))
 		}
 		for _, key := range keys {
-			if w.has([]byte(key)) && s.has(key) && !w.meets(&s) {
+			if w.has([]byte(key)) && s.has(key) && !w.overlaps(&s) {
 				t.Fatalf("%q is watched by %+v and in %+v, which do not meet", key, w, s)
 			}
 		}
-		if len(w.Key) > 0 && w.meets(&s) && !s.has(string(w.Key)) {
+		if len(w.Key) > 0 && w.overlaps(&s) && !s.has(string(w.Key)) {
 			t.Fatalf("%q meets %+v", w.Key, s)
 		}
 	})

@@ -9,13 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ServedName returns the shard and the name of a key or a page, from its key in the store. ok is false for other
-// records, and for copies of shards that the group does not serve. isRange says that stored is where a range begins.
+// ServedName extracts the shard and the name from the store key of a key or a page. ok is false for other records, and
+// for copies of shards that the group does not serve. isRange is true if stored is the start of a range.
 func (m *Machine) ServedName(stored []byte, isRange bool) (shard shardmap.ShardID, name []byte, ok bool) {
 	if len(stored) < spaceBytes || stored[0] != kindValue {
 		return 0, nil, false
 	}
-	shard, name = shardmap.ShardID(binary.BigEndian.Uint32(stored[kindBytes:])), stored[spaceBytes:]
+	shard = shardmap.ShardID(binary.BigEndian.Uint32(stored[kindBytes:]))
+	name = stored[spaceBytes:]
 	sh := m.shards[shard]
 	if sh == nil || !sh.State.Serves() || !isRange && keyname.Hidden(name) && !keyname.IsPage(name) {
 		return 0, nil, false
@@ -24,17 +25,17 @@ func (m *Machine) ServedName(stored []byte, isRange bool) (shard shardmap.ShardI
 	return shard, name, string(stored[:spaceBytes]) == string(appendSpace(space[:0], kindValue, shard, sh.Incarnation))
 }
 
-// ReadContent is ReadKey, but a page of a collection that was deleted is not there.
+// ReadContent is like ReadKey, but reports the pages of deleted collections as missing.
 func ReadContent(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte) (Record, bool, error) {
-	r, there, err := ReadKey(view, shard, inc, name)
-	if !there || !keyname.IsPage(name) || r.Type == typeReceipt {
-		return r, there, err
+	r, exists, err := ReadKey(view, shard, inc, name)
+	if !exists || !keyname.IsPage(name) || r.Type == typeReceipt {
+		return r, exists, err
 	}
 	_, deleted, err := view.Get(valueKey(shard, inc, keyname.Rest(keyname.Owner(name), keyname.Collection(name))))
 	return r, !deleted && err == nil, err
 }
 
-// decodeKind decodes a command if it is of one kind. Otherwise it returns nil, at almost no cost.
+// decodeKind decodes a command if it has the given kind. Otherwise it returns nil, at almost no cost.
 func decodeKind(command []byte, kind byte) Command {
 	if len(command) < 2 || command[1] != kind {
 		return nil
@@ -52,8 +53,8 @@ func IsThaw(command []byte) bool {
 	return is && open.How == OpenThawed
 }
 
-// EachLoadedKey visits the keys with pages that an encoded command restores from a backup. Earlier commands have
-// written these pages, which did not count until now.
+// EachLoadedKey visits the keys with pages that an encoded Load command restores. Earlier commands wrote their pages,
+// which become reachable only with this command.
 func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byte)) {
 	load, is := decodeKind(command, commandLoad).(*Load)
 	if !is {
@@ -69,11 +70,12 @@ func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byt
 // EachPageName visits the names of the pages that a key has. visit must not keep them.
 func EachPageName(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte,
 	visit func(name []byte)) error {
-	r, there, err := ReadKey(view, shard, inc, key)
-	if !there || r.collection() == 0 {
+	r, exists, err := ReadKey(view, shard, inc, key)
+	if !exists || r.collection() == 0 {
 		return err
 	}
-	c, id := contents{view: view, shard: shard, inc: inc}, r.collection()
+	c := contents{view: view, shard: shard, inc: inc}
+	id := r.collection()
 	end := append(keyname.Page(key, id, math.MaxUint32), 0)
 	return c.read(keyname.Page(key, id, 0), end, func(name []byte, _ Record) error {
 		visit(name)

@@ -17,36 +17,45 @@ const (
 	birthAheadMax = 24 * time.Hour
 )
 
-// Limits of what a group remembers of sessions. If folding them leaves no room, the oldest sessions end
-// early, see endEarly. If that does not help, new numbers are answered BUSY. No answer is
-// forgotten while its session goes on.
+// Limits on the sessions of a group. If compacting sessions does not make enough room, the oldest ones end early; see
+// endEarly. If that does not help either, new writes are answered BUSY. A live session never loses an unacknowledged
+// answer.
 const (
-	sessionsMax       = 1 << 18         // of a group, counted once for each shard that they write to; they take about 50 MB of memory
-	sessionYoung      = 5 * time.Minute // no session ends before this age, because no client retries a write for longer
-	answersMax        = 1 << 20         // of all sessions of a group
-	answersBytesMax   = 1 << 30         // of all sessions of a group, in the store
-	sessionAnswersMax = 16_384          // of one session in one shard
-	sessionBytesMax   = 64 << 20        // of one session in one shard, in the store
-	leftoverBytesMax  = 256             // a larger answer is deleted when the client no longer waits for it
-	sessionEndsAtOnce = 256             // sessions that one entry ends; the next entries end the others
+	// sessionsMax limits the sessions of a group to about 50 MB of memory. A session counts once for each shard that it
+	// writes to.
+	sessionsMax = 1 << 18
+	// sessionAgeMin is the age below which no session ends early. No client retries a write for longer.
+	sessionAgeMin = 5 * time.Minute
+	// answersMax and answersBytesMax limit the number and the stored size of the answers in a group.
+	answersMax      = 1 << 20
+	answersBytesMax = 1 << 30
+	// sessionAnswersMax and sessionBytesMax are the same limits for one session in one shard.
+	sessionAnswersMax = 16_384
+	sessionBytesMax   = 64 << 20
+	// leftoverBytesMax is the size above which an acknowledged answer is deleted, rather than left to be overwritten.
+	leftoverBytesMax = 256
+	// sessionEndsAtOnce limits the sessions that one entry ends. Later entries end the rest.
+	sessionEndsAtOnce = 256
 )
 
-// Limits are how much a group remembers of sessions. 0 means the usual limit. All replicas of a
-// group must have the same limits.
+// Limits overrides the limits on sessions. A zero field means the default. All replicas of a group must have the same
+// limits.
 type Limits struct {
-	Sessions     int
-	SessionYoung time.Duration // no session ends before this age
+	Sessions int
+	// SessionYoung is the age below which no session ends early.
+	SessionYoung time.Duration
 	AnswerBytes  int
 }
 
-func (l Limits) sessionsMax() int    { return cmp.Or(l.Sessions, sessionsMax) }
-func (l Limits) answerBytesMax() int { return cmp.Or(l.AnswerBytes, answersBytesMax) }
-func (l Limits) youngMs() int64      { return cmp.Or(l.SessionYoung, sessionYoung).Milliseconds() }
+func (l Limits) sessionsMax() int       { return cmp.Or(l.Sessions, sessionsMax) }
+func (l Limits) answerBytesMax() int    { return cmp.Or(l.AnswerBytes, answersBytesMax) }
+func (l Limits) sessionAgeMinMs() int64 { return cmp.Or(l.SessionYoung, sessionAgeMin).Milliseconds() }
 
 // SessionID identifies a session: a random number, and when it was chosen.
 type SessionID struct {
 	Client uint64
-	Birth  int64 // unix ms
+	// Birth is the creation time in Unix milliseconds.
+	Birth int64
 }
 
 func (id SessionID) append(to []byte) []byte {
@@ -66,35 +75,44 @@ func (id SessionID) Compare(other SessionID) int {
 	return cmp.Or(cmp.Compare(id.Birth, other.Birth), cmp.Compare(id.Client, other.Client))
 }
 
-// endsAt is when the session's life is over. At level 1 it ends when the group's time gets there.
+// endsAt returns the end of the session's lifetime. At level 1 the session ends as soon as the group's time reaches it.
 func (id SessionID) endsAt() int64 { return id.Birth + sessionLife.Milliseconds() }
 
 // keptAnswer is an answer that the client may still ask for. The answer itself is in the store.
 type keptAnswer struct {
-	seq  uint64
-	size int // in the store
+	seq uint64
+	// size is the stored size in bytes.
+	size int
 	slot slot
 }
 
-// sessionState mirrors what the store has of a session.
+// sessionState is the in-memory index of a session's stored answers.
 type sessionState struct {
-	lowest uint64       // writes with lower numbers are refused
-	queue  []keptAnswer // ascending by seq; elements before head are dropped
-	head   int
-	slots  slotSet // taken by the answers
-	used   int     // slots from this one on were never used
-	bytes  int     // of all answers, in the store
-	pins   int     // intents that the session has numbered; it does not end before they are resolved
-	aside  bool    // it is not in sessions.ends because of its pins
+	// lowest is the lowest unacknowledged sequence number. Writes with lower numbers are refused.
+	lowest uint64
+	// queue[head:] holds the unacknowledged answers, sorted by seq.
+	queue []keptAnswer
+	head  int
+	// slots is the set of slots that these answers occupy.
+	slots slotSet
+	// used is one more than the highest slot that was ever used.
+	used int
+	// bytes is the stored size of the unacknowledged answers.
+	bytes int
+	// pins counts the intents and running commands that use the session. A pinned session does not end.
+	pins int
+	// aside is true if the session was removed from sessions.ends because it is pinned.
+	aside bool
 }
 
-// answers are those that the client still waits for, in ascending order.
+// answers returns the unacknowledged answers in ascending order.
 func (s *sessionState) answers() []keptAnswer { return s.queue[s.head:] }
 
 // indexOf is where seq is among the answers, or would be inserted.
 func (s *sessionState) indexOf(seq uint64) (i int, found bool) {
 	answers := s.answers()
-	if n := len(answers); n == 0 || answers[n-1].seq < seq { // the usual case
+	if n := len(answers); n == 0 || answers[n-1].seq < seq {
+		// Fast path: sequence numbers usually arrive in order.
 		return n, false
 	}
 	return slices.BinarySearchFunc(answers, seq, func(k keptAnswer, seq uint64) int { return cmp.Compare(k.seq, seq) })
@@ -108,8 +126,8 @@ func (s *sessionState) find(seq uint64) (keptAnswer, bool) {
 	return s.answers()[i], true
 }
 
-// insert adds an answer in order. When half of the queue is dropped, the rest moves to the
-// front, so that an answer costs only a few copies.
+// insert adds an answer in order. It compacts the queue once half of it is unused, which keeps the amortized cost
+// constant.
 func (s *sessionState) insert(k keptAnswer) {
 	if s.head > 0 && s.head >= len(s.answers()) {
 		s.queue = s.queue[:copy(s.queue, s.answers())]
@@ -125,15 +143,18 @@ func (s *sessionState) insert(k keptAnswer) {
 // sessions are the sessions of one copy of a shard.
 type sessions struct {
 	byID map[SessionID]*sessionState
-	ends endHeap // all sessions, the first to end on top
-	all  *tally  // of the group
+	// ends is a heap with the session that ends first on top.
+	ends endHeap
+	// all points to the totals of the group.
+	all *tally
 }
 
 // tally counts what all sessions of a group hold together.
 type tally struct {
 	sessions int
 	answers  int
-	bytes    int // of answers, in the store
+	// bytes is the stored size of the answers.
+	bytes int
 }
 
 // answered reports whether the write has a number that was answered or acknowledged before. Such
@@ -153,33 +174,32 @@ func newSessions(all *tally) *sessions {
 
 func (t *sessions) get(id SessionID) *sessionState { return t.byID[id] }
 
-// What full returns.
+// The messages that sessions.full returns.
 const (
 	sessionFull = "the session has too many unacknowledged answers"
 	groupFull   = "the group keeps too many unacknowledged answers"
 )
 
-// full says why no answer may be added to s, "" if there is room. s is nil for a new session.
+// full returns an error message if a limit forbids adding an answer to s, and "" otherwise. s is nil for a new session.
 //
-// The lowest number that a session waits for always finds room in it. Otherwise answers to
-// later numbers could fill the session, and they are dropped only after the lowest one is
-// answered.
+// The lowest unacknowledged number is exempt from the session's own limits. Otherwise the session could deadlock:
+// answers to later numbers could fill it, and the client can acknowledge them only after it has the lowest one.
 func (t *sessions) full(s *sessionState, seq, lowest uint64, limits Limits) string {
 	if s == nil {
 		s = new(sessionState)
 	}
 	answers := s.answers()
-	goes, goesBytes := 0, 0
+	acked, ackedBytes := 0, 0
 	if len(answers) >= sessionAnswersMax || s.bytes >= sessionBytesMax || t.all.answers >= answersMax || t.all.bytes >= limits.answerBytesMax() {
-		for goes < len(answers) && answers[goes].seq < lowest {
-			goesBytes += answers[goes].size
-			goes++
+		for acked < len(answers) && answers[acked].seq < lowest {
+			ackedBytes += answers[acked].size
+			acked++
 		}
 	}
 	switch {
-	case seq != lowest && (len(answers)-goes >= sessionAnswersMax || s.bytes-goesBytes >= sessionBytesMax):
+	case seq != lowest && (len(answers)-acked >= sessionAnswersMax || s.bytes-ackedBytes >= sessionBytesMax):
 		return sessionFull
-	case t.all.answers-goes >= answersMax || t.all.bytes-goesBytes >= limits.answerBytesMax():
+	case t.all.answers-acked >= answersMax || t.all.bytes-ackedBytes >= limits.answerBytesMax():
 		return groupFull
 	}
 	return ""
@@ -207,8 +227,8 @@ func (t *sessions) add(s *sessionState, k keptAnswer) {
 	t.all.bytes += k.size
 }
 
-// raise sets a higher lowest number. It removes the answers below it from s, frees their slots
-// and returns them. They are valid until the next add.
+// raise acknowledges all numbers below lowest. It removes their answers from s, frees their slots and returns them. The
+// result is valid until the next add.
 func (t *sessions) raise(s *sessionState, lowest uint64) (gone []keptAnswer) {
 	if lowest <= s.lowest {
 		return nil
@@ -234,8 +254,8 @@ func (t *sessions) drop(s *sessionState, gone []keptAnswer) {
 	t.all.answers -= len(gone)
 }
 
-// rebuild restores a session from the answers that were found in the store. It skips leftovers
-// and sorts the rest. If a number was answered twice, the store is damaged.
+// rebuild restores a session from the answers that were found in the store. It skips acknowledged answers and sorts the
+// rest. If a number was answered twice, the store is damaged.
 func (t *sessions) rebuild(s *sessionState) error {
 	found := s.queue
 	s.queue = nil
@@ -262,7 +282,7 @@ func (t *sessions) nextEnd() (int64, bool) {
 	return t.ends[0].endsAt(), true
 }
 
-// setAside takes pinned sessions out of the way of those that may end.
+// setAside pops pinned sessions off the top of the heap. unpin puts them back.
 func (t *sessions) setAside() {
 	for len(t.ends) > 0 {
 		s := t.byID[t.ends[0]]
@@ -289,13 +309,14 @@ func (t *sessions) oldest() (SessionID, *sessionState) {
 		if s := t.byID[t.ends[0]]; s != nil {
 			return t.ends[0], s
 		}
-		heap.Pop(&t.ends) // removed before
+		// The session was already removed.
+		heap.Pop(&t.ends)
 	}
 	return SessionID{}, nil
 }
 
-// over is a session whose life is over at a time, nil if there is none.
-func (t *sessions) over(time int64) (SessionID, *sessionState) {
+// firstExpired returns the oldest unpinned session if its lifetime has run out by the given time, and nil otherwise.
+func (t *sessions) firstExpired(time int64) (SessionID, *sessionState) {
 	if id, s := t.oldest(); s != nil && id.endsAt() <= time {
 		return id, s
 	}
@@ -310,10 +331,10 @@ func (t *sessions) remove(id SessionID) {
 	t.all.sessions--
 }
 
-// leave stops counting these sessions in their group.
+// leave subtracts these sessions from the totals of their group.
 func (t *sessions) leave() { t.join(new(tally)) }
 
-// join counts these sessions in a group.
+// join moves the counts of these sessions from their current tally to all.
 func (t *sessions) join(all *tally) {
 	var own tally
 	for _, s := range t.byID {
@@ -321,9 +342,13 @@ func (t *sessions) join(all *tally) {
 		own.answers += len(s.answers())
 		own.bytes += s.bytes
 	}
-	t.all.sessions, t.all.answers, t.all.bytes = t.all.sessions-own.sessions, t.all.answers-own.answers, t.all.bytes-own.bytes
+	t.all.sessions -= own.sessions
+	t.all.answers -= own.answers
+	t.all.bytes -= own.bytes
 	t.all = all
-	t.all.sessions, t.all.answers, t.all.bytes = t.all.sessions+own.sessions, t.all.answers+own.answers, t.all.bytes+own.bytes
+	t.all.sessions += own.sessions
+	t.all.answers += own.answers
+	t.all.bytes += own.bytes
 }
 
 // endHeap orders sessions by their end, and then by client, so that all replicas end the same

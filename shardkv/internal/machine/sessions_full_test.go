@@ -24,7 +24,7 @@ func TestTheOldestSessionsMakeRoom(t *testing.T) {
 	if a := write(epoch+200, young); a.Refused != CodeBusy {
 		t.Errorf("while all are young a new one is answered %v %s", a.Refused, a.Message)
 	}
-	later := epoch + 2*sessionYoung.Milliseconds()
+	later := epoch + 2*sessionAgeMin.Milliseconds()
 	if a := write(later, SessionID{Client: 8888, Birth: later}); a.Refused != CodeOK {
 		t.Errorf("a new one is answered %v %s", a.Refused, a.Message)
 	}
@@ -39,7 +39,7 @@ func TestTheOldestSessionsMakeRoom(t *testing.T) {
 	if a := r.one(t, later, plain(0, get("k"))); a.Results[0].Value == nil || string(a.Results[0].Value) != "101" {
 		t.Errorf("the counter is %q, not 101", a.Results[0].Value)
 	}
-	if sh := r.machine.shards[0]; sh.Ended <= epoch || sh.Ended > later-sessionYoung.Milliseconds() {
+	if sh := r.machine.shards[0]; sh.Ended <= epoch || sh.Ended > later-sessionAgeMin.Milliseconds() {
 		t.Errorf("those born before %v are ended, at %v", time.UnixMilli(sh.Ended), time.UnixMilli(later))
 	}
 }
@@ -61,7 +61,7 @@ func TestTheOldestAnswersMakeRoom(t *testing.T) {
 			t.Fatal("there is no limit")
 		}
 	}
-	later := epoch + 2*sessionYoung.Milliseconds()
+	later := epoch + 2*sessionAgeMin.Milliseconds()
 	if code := r.one(t, later, numbered(0, SessionID{Client: full, Birth: later}, 1, 1, large)).Refused; code != CodeOK {
 		t.Errorf("later a new client is answered %v", code)
 	}

@@ -2,12 +2,12 @@ package machine
 
 import "github.com/flotilla-kv/flotilla/raft/statestore"
 
-// settleShard applies what the shard table says after a group was recovered from an earlier
-// state: who serves the shard, and since which generation.
+// settleShard reconciles a shard with the shard table after a group was recovered from an earlier state. According to
+// the table, group c.Peer serves the shard at generation c.Generation.
 //
-// If another group serves it, an older copy is dropped. If this group serves it but has lost
-// how the shard came back, the older copy is the best one left and is served. If there is no
-// copy at all, an operator may begin the shard without keys.
+// If that is another group, an older local copy is dropped. If it is this group, but the recovery has lost the move
+// that brought the shard back, the older copy is served, because no better one exists. If there is no copy at all, an
+// operator may recreate the shard empty.
 func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	copied := sh.Generation
 	if sh.State == ShardImporting {
@@ -23,10 +23,13 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 	case sh.State == ShardHandedOff && m.ahead():
 		return refuseAhead(), nil
 	case sh.State != ShardAbsent:
-		served, frozen := sh.State.Serves(), sh.HandedTime
-		m.endImport(b, sh) // the source's copy is gone, so there is nothing to compare with
+		served := sh.State.Serves()
+		frozen := sh.HandedTime
+		// The source's copy is gone, so the import cannot be verified.
+		m.endImport(b, sh)
 		m.endExport(b, sh, ShardOwned)
-		sh.Generation, sh.Migration = c.Generation, max(sh.Migration, c.ID)
+		sh.Generation = c.Generation
+		sh.Migration = max(sh.Migration, c.ID)
 		if !served {
 			m.serve(sh, frozen)
 		}
@@ -36,7 +39,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 	return new(Answer), nil
 }
 
-// endImport deletes what was kept of the move that brought the copy.
+// endImport deletes the shard's import record and its tombstones.
 func (m *Machine) endImport(b *statestore.Batch, sh *Shard) {
 	if sh.imported != nil {
 		b.Delete(importKey(sh.ID))
@@ -50,18 +53,22 @@ func (m *Machine) dropShard(b *statestore.Batch, c *MoveEntry, sh *Shard) {
 	m.endImport(b, sh)
 	m.endExport(b, sh, ShardAbsent)
 	m.deleteCopy(b, sh)
-	sh.Generation, sh.Migration, sh.Peer = max(sh.Generation, c.Generation), max(sh.Migration, c.ID), c.Peer
+	sh.Generation = max(sh.Generation, c.Generation)
+	sh.Migration = max(sh.Migration, c.ID)
+	sh.Peer = c.Peer
 }
 
-// remadeWrites is the distance between the write counts of generations when a shard begins
-// anew. It keeps versions above all those that the lost copies may have given, because clients
-// rely on growing versions.
+// remadeWrites is multiplied by the generation to get the initial write count of a recreated shard. This keeps new
+// versions above any that the lost copies may have assigned, because clients rely on increasing versions.
 const remadeWrites = 1 << 32
 
-// remakeShard begins a shard without keys.
+// remakeShard recreates a lost shard without keys.
 func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	m.state.lastIncarnation++
-	sh.State, sh.Generation, sh.Incarnation, sh.Migration = ShardOwned, c.Generation, m.state.lastIncarnation, max(sh.Migration, c.ID)
+	sh.State = ShardOwned
+	sh.Generation = c.Generation
+	sh.Incarnation = m.state.lastIncarnation
+	sh.Migration = max(sh.Migration, c.ID)
 	sh.sessions = newSessions(new(tally))
 	sh.Writes = m.versionBase() + c.Generation*remadeWrites
 	sh.historyBegin = sh.Writes

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// slot is the place of an answer among those of its session. A new answer overwrites one that
-// the client no longer waits for, so nothing has to be deleted.
+// slot numbers the storage locations of a session's answers. A new answer overwrites an acknowledged one, which saves a
+// delete.
 //
 // An answer takes the lowest free slot. This depends only on the answers that are kept, so it
 // is the same at every replica, restarted or not.
@@ -42,15 +42,15 @@ func (u *slotSet) occupy(s slot) {
 // free marks a slot as free.
 func (u slotSet) free(s slot) { u[s/64] &^= 1 << (s % 64) }
 
-// eachAnswer visits everything in the slots between lo and hi: answers and leftovers. An answer
-// whose number is below the largest lowest of its session is a leftover. content is valid until
+// eachAnswer visits all answers in the store range [lo, hi), including acknowledged ones that are not overwritten yet.
+// An answer is acknowledged if its seq is below the highest answerHead.lowest of its session. content is valid until
 // visit returns.
-func eachAnswer(view *statestore.View, lo, hi []byte, visit func(p answerPlace, head answerHead, content []byte, size int)) error {
+func eachAnswer(view *statestore.View, lo, hi []byte, visit func(p answerLocation, head answerHead, content []byte, size int)) error {
 	it := view.NewIter(lo, hi)
 	for ok := it.First(); ok; ok = it.Next() {
-		place, good := splitAnswerKey(it.Key())
+		place, valid := splitAnswerKey(it.Key())
 		head, content, err := decodeAnswerHead(it.Value())
-		if !good || err != nil {
+		if !valid || err != nil {
 			it.Close()
 			return errMalformed
 		}

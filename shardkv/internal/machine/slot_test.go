@@ -49,7 +49,7 @@ func (r *rig) slots(t *testing.T) string {
 	}
 	defer view.Close()
 	var all []string
-	err = eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerPlace, head answerHead, _ []byte, _ int) {
+	err = eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerLocation, head answerHead, _ []byte, _ int) {
 		text := fmt.Sprintf("%d:%d", p.slot, head.seq)
 		if head.seq < r.machine.shards[p.shard].sessions.get(p.id).lowest {
 			text += "x"
@@ -139,7 +139,7 @@ func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	}
 	// Another copy, without leftovers and with the answers in other slots.
 	b := r.replica.NewBatch()
-	at := func(s slot) []byte { return answerPlace{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
+	at := func(s slot) []byte { return answerLocation{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
 	for from, to := range map[slot]slot{3: 20, 4: 2, 0: 1} {
 		stored, ok, err := r.replica.Get(at(from))
 		if err != nil || !ok {
@@ -205,7 +205,7 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	for shard, inc := range map[shardmap.ShardID]Incarnation{0: 9, 3: 1} {
 		var e encoder
 		closed("").encode(&e, answerHead{writes: 100, seq: 50, lowest: 50})
-		b.Set(answerPlace{shard: shard, inc: inc, id: alice}.append(nil), e.b)
+		b.Set(answerLocation{shard: shard, inc: inc, id: alice}.append(nil), e.b)
 	}
 	r.index++
 	b.SetApplied(r.index, 1, raft.Membership{})
@@ -233,7 +233,7 @@ func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 	b := r.replica.NewBatch()
 	var e encoder
 	closed("").encode(&e, answerHead{writes: 1, seq: 1, lowest: 1})
-	b.Set(answerPlace{shard: 0, inc: r.machine.shards[0].Incarnation, id: alice, slot: 5}.append(nil), e.b)
+	b.Set(answerLocation{shard: 0, inc: r.machine.shards[0].Incarnation, id: alice, slot: 5}.append(nil), e.b)
 	r.index++
 	b.SetApplied(r.index, 1, raft.Membership{})
 	if err := b.Commit(); err != nil {

@@ -6,16 +6,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Standby is what a group of a standby knows about its copy. With it, the standby can take over after both the archive
-// and the follower are lost.
+// Standby is the replication progress of one group in a standby cluster. It lets the standby take over even if both the
+// archive and the process that follows the archive are lost.
 type Standby struct {
 	// Source is the location of the archive.
 	Source string
-	// Cut is the cut of the latest archive record that the standby has completely.
+	// Cut is the cut time of the latest archive record that the standby has fully applied.
 	Cut int64
 	// ClearedRound is the latest round in which a shard was cleared. It is 0 once the shard is complete again.
 	ClearedRound uint64
-	// Finishing is true if a take-over has asked the follower to finish without the archive.
+	// Finishing is true if a take-over has asked the following process to finish without the archive.
 	Finishing bool
 }
 

@@ -15,52 +15,69 @@ import (
 
 // Limits of the transactions that a group takes part in. Beyond them, new ones are answered BUSY.
 const (
-	intentsMax       = 16_384
-	intentBytesMax   = 64 << 20 // in the store; more from level 3 on, see Machine.intentBytesMax
-	decisionsMax     = 65_536
-	decisionBytesMax = 4 << 20 // in the store; those of a shard have to fit into one entry when it moves
+	intentsMax = 16_384
+	// intentBytesMax limits the stored size of all intents below level 3; see Machine.intentBytesMax.
+	intentBytesMax = 64 << 20
+	decisionsMax   = 65_536
+	// decisionBytesMax limits the stored size of all decisions. A shard's decisions must fit into one entry when it
+	// moves.
+	decisionBytesMax = 4 << 20
 )
 
-// Intent is what a participant keeps of a transaction from Prepare to Resolve. The keys that it
-// names are locked. An Intent is immutable.
+// Intent is a participant's record of a transaction between Prepare and Resolve. All keys in its parts are locked. An
+// Intent is immutable.
 type Intent struct {
-	Number  TxnNumber // of its Prepare
-	Home    TxnNumber
-	Verdict Verdict // whether the participant's compares hold
-	Time    int64   // the group's time at Prepare; the operations run at that time
-	Parts   []TxnPart
-	// ResultBytes is the most that the values in the results can have together.
+	// Number identifies the Prepare.
+	Number TxnNumber
+	// Home identifies the Decide at the home group.
+	Home TxnNumber
+	// Verdict tells whether the participant's compares hold.
+	Verdict Verdict
+	// Time is the group's time at Prepare. The operations run as of that time.
+	Time  int64
+	Parts []TxnPart
+	// ResultBytes is an upper bound on the total size of the values in the results.
 	ResultBytes uint64
-	Since       raft.Index // of the Prepare; 0 if the replica was restored since
-	lowest      uint64     // of the session at Prepare
-	size        int        // in the store
+	// Since is the log index of the Prepare. It is 0 if the intent was loaded from the store.
+	Since raft.Index
+	// lowest is the Session.Lowest of the Prepare.
+	lowest uint64
+	// size is the stored size in bytes.
+	size int
 }
 
-// Decision is what the home keeps until all participants have confirmed. A Decision is immutable.
+// Decision is the outcome of a transaction. The home group keeps it until all participants have confirmed it. A
+// Decision is immutable.
 type Decision struct {
 	Home         TxnNumber
 	Verdict      Verdict
 	Participants []TxnNumber
-	size         int // in the store
+	// size is the stored size in bytes.
+	size int
 }
 
-// TxnChanges is what a commit has changed in the transactions of a group. If a number is in two
-// lists, the later list counts.
+// TxnChanges describes how a commit has changed the transactions of a group. A number can be in two lists, so the lists
+// must be processed in field order.
 type TxnChanges struct {
-	Anew      bool        // the group was restored: Prepared and Decided are all that there are
-	Resolved  []TxnNumber // Intents that are gone
-	Prepared  []*Intent
-	Forgotten []TxnNumber // Decisions that are gone, or whose shard is served by another group
-	Decided   []*Decision // that this group has to send to the participants
+	// Anew is true if the state was reloaded. Prepared and Decided are then complete, and replace all earlier state.
+	Anew bool
+	// Resolved lists the intents that were removed.
+	Resolved []TxnNumber
+	Prepared []*Intent
+	// Forgotten lists the decisions that were removed, or whose shard was handed off.
+	Forgotten []TxnNumber
+	// Decided lists the decisions that this group must send to the participants.
+	Decided []*Decision
 }
 
 // txns are the transactions that a group takes part in.
 type txns struct {
 	intents   map[TxnNumber]*Intent
 	decisions map[TxnNumber]*Decision
-	bytes     int // of intents, in the store
-	decided   int // bytes of decisions, in the store
-	changes   TxnChanges
+	// intentBytes and decisionBytes are the total sizes in the store.
+	intentBytes   int
+	decisionBytes int
+	changes       TxnChanges
 }
 
 func (t *txns) reset() {
@@ -101,15 +118,15 @@ func (m *Machine) applyTxn(b *statestore.Batch, c Command) (a *Answer, err error
 	return a, err
 }
 
-// raiseMoment raises the group's moment to that of another group from which something has followed.
+// raiseMoment advances the group's hybrid logical clock to at least moment.
 func (m *Machine) raiseMoment(moment int64) {
 	if m.state.Level >= protocol.Level2 {
 		m.state.Moment = max(m.state.Moment, moment)
 	}
 }
 
-// beginStep checks whether a group can carry out a new step. If it returns an answer, that is the
-// recorded one, or a refusal.
+// beginStep checks whether the group can apply a new step. If not, it returns a refusal, or the recorded answer of an
+// earlier attempt.
 func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
 	p := partsRun{m: m, b: b, parts: parts}
 	lead, refused := m.serving(at.Shard)
@@ -117,11 +134,12 @@ func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, pa
 		return p, refused, nil
 	}
 	p.number = number{shard: lead, id: at.ID, seq: at.Seq, lowest: min(lowest, at.Seq)}
-	if lead.sessions.answered(Session{ID: at.ID, Seq: at.Seq}) { // whatever has become of the other shards
+	if lead.sessions.answered(Session{ID: at.ID, Seq: at.Seq}) {
+		// A retry gets its recorded answer even if the step's other shards have moved.
 		_, a, err := m.open(b, p.number)
-		return p, decided(a), err
+		return p, withVerdict(a), err
 	}
-	if why := unfit(at, parts, programs); why != "" {
+	if why := invalidParts(at, parts, programs); why != "" {
 		return p, Refuse(CodeInvalid, why), nil
 	}
 	refused = p.find()
@@ -129,7 +147,7 @@ func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, pa
 		return p, refused, nil
 	}
 	for i, sh := range p.shards {
-		if sh.meetsLock(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
+		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
 			return p, refuseLocked(sh), nil
 		}
 		if m.ahead() && m.expiresAhead(parts[i].Ops, parts[i].Otherwise) {
@@ -139,8 +157,8 @@ func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, pa
 	return p, nil, nil
 }
 
-// unfit says why a step cannot have these parts, "" if it can.
-func unfit(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
+// invalidParts returns an error message if the parts are not valid for a step, and "" otherwise.
+func invalidParts(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
 	if at.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != at.Shard {
 		return "a step of a transaction needs a number in the last of its shards"
 	}
@@ -164,7 +182,8 @@ func unfit(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
 	return ""
 }
 
-// intentBytesMax leaves room for other transactions beside a large one.
+// intentBytesMax returns the limit on the stored size of all intents. From level 3 on, it fits a command of the maximum
+// size and leaves room for other transactions.
 func (m *Machine) intentBytesMax() int {
 	if m.state.Level < protocol.Level3 {
 		return intentBytesMax
@@ -181,7 +200,7 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	if a != nil || err != nil {
 		return a, err
 	}
-	if len(m.txns.intents) >= intentsMax || m.txns.bytes >= m.intentBytesMax() {
+	if len(m.txns.intents) >= intentsMax || m.txns.intentBytes >= m.intentBytesMax() {
 		return Refuse(CodeBusy, "too many transactions of the group are waiting for other groups"), nil
 	}
 	verdict, why, err := p.compare()
@@ -189,7 +208,8 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	for _, branch := range [...]Verdict{VerdictCompared, VerdictNotCompared} {
 		if why == "" && err == nil {
 			var n int
-			n, why, err = p.overspent(branch) // locked keys do not change, so this holds at Resolve
+			// Locked keys do not change, so the estimate is still valid at Resolve.
+			n, why, err = p.checkBudget(branch)
 			resultBytes = max(resultBytes, n)
 		}
 	}
@@ -207,18 +227,19 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	}
 	s.pins++
 	in := &Intent{Number: at, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
-	m.keep(b, in, c.encoded)
+	m.storeIntent(b, in, c.encoded)
 	a = m.scratch.newAnswer(0)
-	a.Verdict, a.ResultBytes = verdict, in.ResultBytes
+	a.Verdict = verdict
+	a.ResultBytes = in.ResultBytes
 	return a, nil
 }
 
-// abandoned is recorded for a number whose transaction was given up. The client may try again under
-// new numbers.
+// abandoned is the message that is recorded for a step of an aborted transaction. The client may retry the transaction
+// under new sequence numbers.
 const abandoned = "the transaction was aborted"
 
-// decided adds the verdict to the answer of a step that came before.
-func decided(a *Answer) *Answer {
+// withVerdict fills in the verdict of a replayed answer.
+func withVerdict(a *Answer) *Answer {
 	switch {
 	case a == nil || !a.Replayed:
 	case a.Refused == CodeOK:
@@ -244,7 +265,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	if a != nil || err != nil {
 		return a, err
 	}
-	if len(c.Participants) > 0 && (len(m.txns.decisions) >= decisionsMax || m.txns.decided >= decisionBytesMax) {
+	if len(c.Participants) > 0 && (len(m.txns.decisions) >= decisionsMax || m.txns.decisionBytes >= decisionBytesMax) {
 		return Refuse(CodeBusy, "too many transactions of the group have not reached other groups yet"), nil
 	}
 	s, a, err := m.open(b, p.number)
@@ -255,7 +276,8 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	if c.Verdict != VerdictCompared {
 		verdict = VerdictNotCompared
 	}
-	s.pins++ // no session may end to make room for programs
+	// Pin the session, so that opening the sessions of the programs cannot evict it.
+	s.pins++
 	defer func() {
 		closeUnused([]number{p.number}, []*sessionState{s})
 		m.noteEnd(p.number.shard)
@@ -264,18 +286,20 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	switch {
 	case refused == nil:
 	case refused.Refused == CodeBusy && !refused.Split && failed == nil:
-		return refused, nil // there may be room later
+		// Record nothing, because a retry may find room for the sessions.
+		return refused, nil
 	default:
 		verdict = VerdictNotCompared
 	}
 	err = errors.Join(err, failed)
 	if why == "" && err == nil {
-		_, why, err = p.overspent(verdict)
+		_, why, err = p.checkBudget(verdict)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if why != "" { // once refused, the number must never take effect
+	if why != "" {
+		// Close the sequence number, so that a retry of the refused step cannot take effect.
 		closeUnused(numbers, opened)
 		a := Refuse(CodeInvalid, why)
 		a.Verdict = VerdictAborted
@@ -296,15 +320,15 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	return a, m.record(b, s, p.number, a)
 }
 
-// resolve runs or drops what a participant has kept. The answer is recorded under the number of the
-// Prepare. If that has not come yet, it is refused when it comes.
+// resolve commits or aborts an intent. The answer is recorded under the number of the Prepare. If an abort overtakes
+// its Prepare, the Prepare is refused when it arrives.
 func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if c.Verdict < VerdictAborted || c.Verdict > VerdictNotCompared {
 		return Refuse(CodeInvalid, "a transaction cannot be resolved before it is decided"), nil
 	}
 	in := m.txns.intents[c.Number]
 	if in == nil {
-		return m.resolved(b, c)
+		return m.resolveWithoutIntent(b, c)
 	}
 	if c.Verdict == VerdictAborted {
 		if err := m.unlock(b, in); err != nil {
@@ -314,7 +338,8 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	}
 	p := partsRun{m: m, b: b, parts: in.Parts}
 	if refused := p.find(); refused != nil {
-		return refused, nil // cannot be: a group serves shards as long as their keys are locked
+		// This cannot happen, because a shard with locked keys is not handed off.
+		return refused, nil
 	}
 	a, err := p.run(c.Verdict, in.Time)
 	if err != nil {
@@ -329,7 +354,8 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 // recordResolved records the answer, unless the client does not wait for it any more.
 func (m *Machine) recordResolved(b *statestore.Batch, in *Intent, a *Answer) error {
 	if !in.has(in.Number.Shard) {
-		return nil // the shard was lost, and its sessions with it
+		// The shard was lost, together with its sessions.
+		return nil
 	}
 	lead := m.shards[in.Number.Shard]
 	s := lead.sessions.get(in.Number.ID)
@@ -341,19 +367,21 @@ func (m *Machine) recordResolved(b *statestore.Batch, in *Intent, a *Answer) err
 	return m.record(b, s, number{shard: lead, id: in.Number.ID, seq: in.Number.Seq, lowest: in.lowest}, a)
 }
 
-// resolved answers a Resolve for which there is no intent: a repeated one, or one that has overtaken
-// its Prepare. The verdict is VerdictNone if it is no longer known what became of the number.
-func (m *Machine) resolved(b *statestore.Batch, c *Resolve) (*Answer, error) {
+// resolveWithoutIntent handles a Resolve that is a duplicate, or that has overtaken its Prepare. The verdict in the
+// answer is VerdictNone if the outcome is no longer known.
+func (m *Machine) resolveWithoutIntent(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	lead, refused := m.serving(c.Number.Shard)
 	if refused != nil {
 		return refused, nil
 	}
 	if s := lead.sessions.get(c.Number.ID); c.Verdict != VerdictAborted {
 		if s == nil {
-			return new(Answer), nil // the session has ended, or the group was recovered from an earlier state
+			// The session has ended, or the group was recovered from an earlier state.
+			return new(Answer), nil
 		}
 		if _, known := s.find(c.Number.Seq); !known {
-			return new(Answer), nil // the client has acknowledged the answer
+			// The client has acknowledged the answer.
+			return new(Answer), nil
 		}
 	}
 	return m.closeStep(b, lead, c.Number)
@@ -369,23 +397,27 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, at TxnNumber) (*Answ
 		return nil, err
 	case s != nil:
 	case a.Replayed:
-		a = decided(a)
+		a = withVerdict(a)
 		if a.Verdict == VerdictAborted {
 			a = &Answer{Verdict: VerdictAborted}
 		}
 		return a, nil
 	case a.Refused == CodeInvalid, at.ID.Birth < sh.Ended && sh.sessions.get(at.ID) == nil:
-		return &Answer{Verdict: VerdictAborted}, nil // no step with this number is accepted any more
-	case a.Refused == CodeSessionExpired: // born too far ahead for this group, but not for others
-		if s, err = m.openNew(b, sh, at.ID); err != nil {
+		// No step with this number can be accepted any more.
+		return &Answer{Verdict: VerdictAborted}, nil
+	case a.Refused == CodeSessionExpired:
+		// The session's birth is too far in the future for this group, but other groups may have accepted it.
+		s, err = m.openNew(b, sh, at.ID)
+		if err != nil {
 			return nil, err
 		}
 	default:
-		// There is no room for answers. A number that is not closed may keep keys locked in other
-		// groups, so a session that exists may have some more answers of this kind.
+		// A session limit is reached. Leaving the number open could keep keys locked in other groups, so an existing
+		// session may exceed its limit to close it.
 		s = sh.sessions.get(at.ID)
 		if s == nil {
-			m.endedThrough(sh, at.ID.Birth) // the session is unknown here, and stays so
+			// The shard does not know the session. Make sure that it never accepts it.
+			m.endedThrough(sh, at.ID.Birth)
 			return &Answer{Verdict: VerdictAborted}, nil
 		}
 		if len(s.answers()) >= 2*sessionAnswersMax {
@@ -395,7 +427,7 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, at TxnNumber) (*Answ
 	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closed(abandoned))
 }
 
-// verdict is what the home has decided. If it has not decided, the transaction is aborted for good.
+// verdict returns the home group's decision. If there is none yet, it aborts the transaction permanently.
 func (m *Machine) verdict(b *statestore.Batch, home TxnNumber) (*Answer, error) {
 	sh, refused := m.serving(home.Shard)
 	if refused != nil {

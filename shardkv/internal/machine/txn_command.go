@@ -17,16 +17,16 @@ const (
 	commandForget  byte = 28
 )
 
-// TxnNumber is the number of a step of a transaction in a client's session. The home's number names
-// the transaction.
+// TxnNumber identifies a step of a transaction by its sequence number in a client's session. The number of the Decide
+// step, at the home group, also identifies the whole transaction.
 type TxnNumber struct {
 	Shard shardmap.ShardID
 	ID    SessionID
 	Seq   uint64
 }
 
-// TxnPart is what a transaction does in one shard. It runs Ops if all compares of the transaction
-// hold, and otherwise Otherwise.
+// TxnPart is the part of a transaction in one shard. If all compares of the transaction hold, Ops run. If not,
+// Otherwise runs.
 type TxnPart struct {
 	Shard     shardmap.ShardID
 	Compares  []Compare
@@ -34,45 +34,58 @@ type TxnPart struct {
 	Otherwise []Op
 }
 
-// Verdict is what the home has decided, or what the client reports of the participants' compares. The
-// numbers are those of flotillav1.Txn_Verdict.
+// Verdict is the home group's decision, or the result of the participants' compares. The values match
+// flotillav1.Txn_Verdict.
 type Verdict byte
 
 // The verdicts.
 const (
-	VerdictNone        Verdict = 0
-	VerdictAborted     Verdict = 1 // the transaction never takes effect
-	VerdictCompared    Verdict = 2 // all compares hold: Ops run
-	VerdictNotCompared Verdict = 3 // a compare does not hold: Otherwise runs
+	VerdictNone Verdict = 0
+	// VerdictAborted means that the transaction never takes effect.
+	VerdictAborted Verdict = 1
+	// VerdictCompared means that all compares hold, so Ops run.
+	VerdictCompared Verdict = 2
+	// VerdictNotCompared means that a compare has failed, so Otherwise runs.
+	VerdictNotCompared Verdict = 3
 )
 
 // Prepare locks the keys of a participant's parts and keeps their operations.
 type Prepare struct {
-	Shard   shardmap.ShardID // the highest of Parts; numbers the step
+	// Shard is the highest shard in Parts. It records the step's answer.
+	Shard   shardmap.ShardID
 	Session Session
-	Home    TxnNumber
-	Moment  int64     // see GroupRecord.Moment
-	Parts   []TxnPart // ascending by shard
+	// Home identifies the Decide at the home group, which decides the transaction.
+	Home TxnNumber
+	// Moment is the sender's hybrid logical clock; see GroupRecord.Moment.
+	Moment int64
+	// Parts is sorted by shard.
+	Parts []TxnPart
 
-	encoded []byte // of Parts, if the command was decoded
+	// encoded is the encoding of Parts. It is set only in a decoded command.
+	encoded []byte
 }
 
 // Decide carries out the home's parts and decides the transaction.
 type Decide struct {
-	Shard        shardmap.ShardID // the highest of Parts; numbers the step, which names the transaction
-	Session      Session
-	Moment       int64
-	Verdict      Verdict     // whether the compares of all participants hold
-	Participants []TxnNumber // of their Prepares
-	Parts        []TxnPart   // ascending by shard
+	// Shard is the highest shard in Parts. It records the step's answer and the decision.
+	Shard   shardmap.ShardID
+	Session Session
+	Moment  int64
+	// Verdict tells whether the compares of all participants hold.
+	Verdict Verdict
+	// Participants has the number of each participant's Prepare.
+	Participants []TxnNumber
+	// Parts is sorted by shard.
+	Parts []TxnPart
 	// Programs are answers to record if all compares hold. If one of their numbers was answered before,
 	// that counts as a compare that does not hold.
 	Programs []ProgramAnswer
 }
 
-// Resolve carries out what was decided at a participant.
+// Resolve applies the home group's decision at a participant.
 type Resolve struct {
-	Number  TxnNumber // of its Prepare
+	// Number identifies the participant's Prepare.
+	Number  TxnNumber
 	Verdict Verdict
 	Moment  int64
 }
@@ -86,8 +99,9 @@ type AskVerdict struct {
 
 // Forget drops decisions that all participants have confirmed.
 type Forget struct {
-	Homes  []TxnNumber
-	Moment int64 // that of the participants when they had confirmed
+	Homes []TxnNumber
+	// Moment is the participants' hybrid logical clock at the time of their confirmations.
+	Moment int64
 }
 
 func (*Prepare) isCommand()    {}
@@ -160,8 +174,8 @@ func decodeTxnParts(d *decoder) (parts []TxnPart) {
 	return parts
 }
 
-// carve separates what was decoded into a slice from the room behind it, so that many short lists share one allocation.
-// If no room is left, it makes some for a number of further lists.
+// carve splits s into its elements and its spare capacity, so that many short lists can share one allocation. If there
+// is no spare capacity, it allocates more. further is the expected number of elements still to come.
 func carve[T any](s []T, further int) (used, room []T) {
 	if len(s) == 0 {
 		return nil, s
@@ -190,13 +204,14 @@ func (c *Prepare) encode(e *encoder) {
 	encodeTxnParts(e, c.Parts)
 }
 
-// decodePrepare returns a command in its own memory, because the group keeps the parts.
+// decodePrepare returns a command that does not share memory with the log, because the intent retains its parts.
 func decodePrepare(d *decoder) *Prepare {
 	if !d.owned {
 		d.b = bytes.Clone(d.b)
 	}
 	c := &Prepare{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Home: decodeTxnNumber(d), Moment: d.int()}
-	c.encoded = d.b // nothing follows them
+	// The parts are the last field of the command.
+	c.encoded = d.b
 	c.Parts = decodeTxnParts(d)
 	return c
 }

@@ -25,9 +25,9 @@ func (sh *Shard) locked(key []byte) bool {
 	return is
 }
 
-// meetsLock reports whether one of the keys that a write names is locked, or one in a span that it
-// reads or clears.
-func (sh *Shard) meetsLock(compares []Compare, branches ...[]Op) bool {
+// touchesLockedKey reports whether a write uses a locked key, either directly or through a span that it scans or
+// clears.
+func (sh *Shard) touchesLockedKey(compares []Compare, branches ...[]Op) bool {
 	if len(sh.locks) == 0 {
 		return false
 	}
@@ -72,14 +72,14 @@ func (p *TxnPart) EachKey(visit func(key []byte)) {
 	}
 }
 
-// keep stores an intent and locks its keys. The intent must not share memory with the log. parts is the encoding of
+// storeIntent stores an intent and locks its keys. The intent must not share memory with the log. parts is the encoding of
 // its parts, which may be large.
-func (m *Machine) keep(b *statestore.Batch, in *Intent, parts []byte) {
-	e := m.scratch.empty()
+func (m *Machine) storeIntent(b *statestore.Batch, in *Intent, parts []byte) {
+	e := m.scratch.resetEncoder()
 	in.encodeHead(e)
 	b.SetJoined(in.Number.key(kindIntent), e.b, parts)
 	in.size = len(e.b) + len(parts)
-	m.hold(in, false)
+	m.trackIntent(in, false)
 	for i := range in.Parts {
 		sh := m.shards[in.Parts[i].Shard]
 		in.Parts[i].EachKey(func(key []byte) { b.Set(m.lockKey(sh, key), nil) })
@@ -87,17 +87,17 @@ func (m *Machine) keep(b *statestore.Batch, in *Intent, parts []byte) {
 	m.txns.changes.Prepared = append(m.txns.changes.Prepared, in)
 }
 
-// hold adds an intent to the memory.
-func (m *Machine) hold(in *Intent, restored bool) {
+// trackIntent adds an intent and its locks to the in-memory state. restored is true if it was loaded from the store.
+func (m *Machine) trackIntent(in *Intent, restored bool) {
 	m.txns.intents[in.Number] = in
-	m.txns.bytes += in.size
+	m.txns.intentBytes += in.size
 	for i := range in.Parts {
 		sh := m.shards[in.Parts[i].Shard]
 		if sh.locks == nil {
 			sh.locks = make(map[string]bool)
 		}
 		if len(sh.locks) == 0 {
-			m.relocked = append(m.relocked, sh)
+			m.locksChanged = append(m.locksChanged, sh)
 		}
 		in.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
 	}
@@ -107,7 +107,7 @@ func (m *Machine) hold(in *Intent, restored bool) {
 func (m *Machine) unlock(b *statestore.Batch, in *Intent) error {
 	b.Delete(in.Number.key(kindIntent))
 	delete(m.txns.intents, in.Number)
-	m.txns.bytes -= in.size
+	m.txns.intentBytes -= in.size
 	m.txns.changes.Resolved = append(m.txns.changes.Resolved, in.Number)
 	for i := range in.Parts {
 		if err := m.unlockPart(b, &in.Parts[i]); err != nil {
@@ -138,12 +138,12 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
 		}
 		if r.Expires != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
-			sh.expires(r.Expires)
+			sh.noteExpiry(r.Expires)
 		}
 	})
 	m.noteDue(sh)
 	if len(sh.locks) == 0 {
-		m.relocked = append(m.relocked, sh)
+		m.locksChanged = append(m.locksChanged, sh)
 	}
 	return failed
 }
@@ -156,10 +156,12 @@ func (m *Machine) removeNamedExpired(b *statestore.Batch, sh *Shard, p *TxnPart)
 	}
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
-		r, there, err := v.get(key)
-		if err == nil && !there && r.Expires != 0 {
+		r, exists, err := v.get(key)
+		if err == nil && !exists && r.Expires != 0 {
 			err = m.removeIfExpired(b, dueKey{shard: sh, at: r.Expires, index: expiryKey(sh.ID, sh.Incarnation, r.Expires, key)})
-			sh.dueKeys = nil // they may have the removed entry, but those of a restarted replica do not
+			// The cache may contain the removed index entry. Drop it, so that this replica behaves like a restarted
+			// one.
+			sh.dueKeys = nil
 		}
 		if err != nil {
 			failed = err
@@ -168,8 +170,8 @@ func (m *Machine) removeNamedExpired(b *statestore.Batch, sh *Shard, p *TxnPart)
 	return failed
 }
 
-// dropLocks forgets what transactions keep in a shard whose copy is about to be deleted without a
-// hand-off. The other parts of their intents stay.
+// dropLocks removes a shard's parts from all intents, before its copy is deleted without a hand-off. The intents keep
+// their parts in other shards.
 func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 	if len(sh.locks) == 0 {
 		return nil
@@ -191,14 +193,14 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 		if len(rest.Parts) > 0 {
 			var parts encoder
 			encodeTxnParts(&parts, rest.Parts)
-			m.keep(b, &rest, parts.b)
+			m.storeIntent(b, &rest, parts.b)
 		}
 	}
 	return nil
 }
 
-// LockedKey finds a key of the query that a transaction has locked in the view. Its value there may
-// be older than a write that was acknowledged. The query has to be asked again when the key is free.
+// LockedKey returns a key of the query that is locked in the view, if there is one. The stored value of such a key may
+// be older than an acknowledged write, so the query must be retried when the key is unlocked.
 func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (key []byte, locked bool, err error) {
 	look := func(name []byte) bool {
 		if !locked && err == nil {
@@ -238,7 +240,8 @@ func lockedIn(view *statestore.View, shard shardmap.ShardID, inc Incarnation, s 
 	for ok := it.First(); ok && !locked; ok = it.Next() {
 		key = it.Key()[spaceBytes:]
 		if s.Contains(key) {
-			key, locked = bytes.Clone(key), true
+			key = bytes.Clone(key)
+			locked = true
 		}
 	}
 	return key, locked, it.Close()

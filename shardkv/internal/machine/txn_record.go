@@ -33,7 +33,7 @@ func appendLockKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byt
 	return append(appendSpace(to, kindLock, shard, inc), key...)
 }
 
-// lockKey is where a locked key of the shard is marked. The result is valid until the next call.
+// lockKey returns the store key of the lock marker for key. The result is valid until the next call.
 func (m *Machine) lockKey(sh *Shard, key []byte) []byte {
 	m.scratch.key = appendLockKey(m.scratch.key[:0], sh.ID, sh.Incarnation, key)
 	return m.scratch.key
@@ -51,7 +51,7 @@ func sortedDecisions(all map[TxnNumber]*Decision) []*Decision {
 	return slices.SortedFunc(maps.Values(all), func(a, b *Decision) int { return a.Home.compare(b.Home) })
 }
 
-// encodeHead encodes what stands before the parts.
+// encodeHead encodes the fields that precede the parts.
 func (in *Intent) encodeHead(e *encoder) {
 	in.Home.encode(e)
 	e.byte(byte(in.Verdict))
@@ -77,7 +77,7 @@ func decodeDecision(home TxnNumber, d *decoder) *Decision {
 }
 
 func (m *Machine) storeDecision(b *statestore.Batch, x *Decision) {
-	e := m.scratch.empty()
+	e := m.scratch.resetEncoder()
 	x.encode(e)
 	b.Set(x.Home.key(kindDecision), e.b)
 	x.size = len(e.b)
@@ -87,12 +87,12 @@ func (m *Machine) storeDecision(b *statestore.Batch, x *Decision) {
 func (t *txns) addDecision(x *Decision) {
 	t.dropDecision(x.Home)
 	t.decisions[x.Home] = x
-	t.decided += x.size
+	t.decisionBytes += x.size
 }
 
 func (t *txns) dropDecision(home TxnNumber) {
 	if x := t.decisions[home]; x != nil {
-		t.decided -= x.size
+		t.decisionBytes -= x.size
 		delete(t.decisions, home)
 	}
 }
@@ -106,7 +106,7 @@ func (m *Machine) forget(b *statestore.Batch, home TxnNumber) {
 	}
 }
 
-// decisionsOf are the decisions of a shard, in a fixed order.
+// decisionsOf returns the decisions of a shard in a deterministic order.
 func (m *Machine) decisionsOf(shard shardmap.ShardID) (all []*Decision) {
 	for _, x := range m.txns.decisions {
 		if x.Home.Shard == shard {
@@ -126,11 +126,11 @@ func ReadDecisions(view *statestore.View, shard shardmap.ShardID) (all []*Decisi
 func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) error {
 	it := view.NewIter(lo, hi)
 	for ok := it.First(); ok; ok = it.Next() {
-		home, good := splitTxnKey(it.Key())
+		home, valid := splitTxnKey(it.Key())
 		d := decoder{b: it.Value()}
 		x := decodeDecision(home, &d)
 		x.size = len(it.Value())
-		if err := d.checkEnd(); err != nil || !good {
+		if err := d.checkEnd(); err != nil || !valid {
 			it.Close()
 			return errMalformed
 		}
@@ -142,16 +142,17 @@ func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) e
 // restoreTxns reads the intents and decisions of the group.
 func (m *Machine) restoreTxns(view *statestore.View) error {
 	m.txns.reset()
-	defer func() { m.relocked = nil }() // readers get all shards
+	// The Update after a restore reports all shards anyway.
+	defer func() { m.locksChanged = nil }()
 	err := eachDecision(view, []byte{kindDecision}, []byte{kindDecision + 1}, m.txns.addDecision)
 	if err != nil {
 		return err
 	}
 	it := view.NewIter([]byte{kindIntent}, []byte{kindIntent + 1})
 	for ok := it.First(); ok; ok = it.Next() {
-		n, good := splitTxnKey(it.Key())
+		n, valid := splitTxnKey(it.Key())
 		in, err := decodeIntent(n, bytes.Clone(it.Value()))
-		if !good || err != nil {
+		if !valid || err != nil {
 			it.Close()
 			return errMalformed
 		}
@@ -161,7 +162,7 @@ func (m *Machine) restoreTxns(view *statestore.View) error {
 				return fmt.Errorf("%w: a transaction has locked keys of shard %d, which the group does not serve", errMalformed, in.Parts[i].Shard)
 			}
 		}
-		m.hold(in, true)
+		m.trackIntent(in, true)
 		if sh := m.shards[n.Shard]; sh != nil && in.has(n.Shard) {
 			sh.sessions.open(n.ID).pins++
 		}
@@ -173,8 +174,8 @@ func (in *Intent) has(shard shardmap.ShardID) bool {
 	return slices.ContainsFunc(in.Parts, func(p TxnPart) bool { return p.Shard == shard })
 }
 
-// takeTxnChanges returns what has changed since the last call. It leaves out what has ended again since
-// then.
+// takeTxnChanges returns the changes since the last call. It omits new intents and decisions that are already gone
+// again.
 func (m *Machine) takeTxnChanges() TxnChanges {
 	n := m.txns.changes
 	m.txns.changes = TxnChanges{}
@@ -183,8 +184,8 @@ func (m *Machine) takeTxnChanges() TxnChanges {
 	return n
 }
 
-// showTxns returns all transactions after a restore.
-func (m *Machine) showTxns() TxnChanges {
+// allTxns returns all transactions after a restore.
+func (m *Machine) allTxns() TxnChanges {
 	all := TxnChanges{Anew: true, Prepared: sortedIntents(m.txns.intents)}
 	for _, x := range sortedDecisions(m.txns.decisions) {
 		if m.serves(x.Home.Shard) {

@@ -115,20 +115,20 @@ func TestDecisionsMoveWithTheirShard(t *testing.T) {
 	x := aMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
 	x.to.raise(t, epoch)
 	x.must(x.from, t, MoveHandOff, nil)
-	if told := x.from.machine.showTxns().Decided; len(told) != 0 {
+	if told := x.from.machine.allTxns().Decided; len(told) != 0 {
 		t.Errorf("the source still tells %+v", told)
 	}
 	wantCode(t, x.from.one(t, epoch, &AskVerdict{Home: home}), CodeMoved)
 	for !x.pull(t, 1<<20) {
 	}
 	x.must(x.to, t, MoveActivate, x.handed(t))
-	if told := x.to.machine.showTxns().Decided; len(told) != 1 || told[0].Participants[0] != step(8, 1) {
+	if told := x.to.machine.allTxns().Decided; len(told) != 1 || told[0].Participants[0] != step(8, 1) {
 		t.Errorf("the target tells %+v", told)
 	}
 	x.to.restart(t)
 	wantVerdict(t, x.to.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 	x.finish(t)
-	if left := x.from.machine.txns; len(left.decisions) != 0 || left.decided != 0 {
+	if left := x.from.machine.txns; len(left.decisions) != 0 || left.decisionBytes != 0 {
 		t.Errorf("the source keeps %+v", left.decisions)
 	}
 
@@ -136,7 +136,7 @@ func TestDecisionsMoveWithTheirShard(t *testing.T) {
 	x.must(x.from, t, MoveHandOff, nil)
 	x.must(x.to, t, MoveRefuse, nil)
 	x.must(x.from, t, MoveTakeBack, nil)
-	if told := x.from.machine.showTxns().Decided; len(told) != 1 {
+	if told := x.from.machine.allTxns().Decided; len(told) != 1 {
 		t.Errorf("taken back, the source tells %+v", told)
 	}
 	wantVerdict(t, x.from.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
@@ -250,10 +250,10 @@ func TestLimitsOfTransactions(t *testing.T) {
 func TestAGroupIsFullOfTransactions(t *testing.T) {
 	r := levelled(t, 1)
 	r.one(t, epoch, prepared(1, step(9, 1), part(0, put("a", ""))))
-	r.machine.txns.bytes += r.machine.intentBytesMax()
+	r.machine.txns.intentBytes += r.machine.intentBytesMax()
 	wantCode(t, r.one(t, epoch, prepared(2, step(9, 2), part(0, put("b", "")))), CodeBusy)
 	wantVerdict(t, r.one(t, epoch, decideIn(3, part(0, put("b", "")))), VerdictCompared)
-	r.machine.txns.decided += decisionBytesMax
+	r.machine.txns.decisionBytes += decisionBytesMax
 	wantCode(t, r.one(t, epoch, decideIn(4, part(0, put("b", "")))), CodeBusy)
 	alone := decideIn(4, part(0, put("b", "")))
 	alone.Participants = nil

@@ -28,33 +28,41 @@ func (v snapshotView) iter(lo, hi []byte) *statestore.Iter { return v.NewIter(lo
 
 // shardView is one shard's copy in a view, at a group time.
 type shardView struct {
-	resultHead int // what a recorded result takes besides its value; 0 below level 3, where it does not count
+	// resultHead is the overhead that the budget charges for each result; see Machine.resultHead.
+	resultHead int
 	view
 	shard shardmap.ShardID
 	inc   Incarnation
 	time  int64
-	first bool // the group is at level 1, where no names are reserved
-	third bool // the group has level 3, so strings can be large
+	// belowLevel2 is true if the group is at feature level 1, which has no reserved key names.
+	belowLevel2 bool
+	// fromLevel3 is true if the group has at least feature level 3, which splits large strings into pages.
+	fromLevel3 bool
 
-	looked int    // bytes of values that were read
-	key    []byte // scratch memory
+	// bytesRead is the total size of the values that were read.
+	bytesRead int
+	// key is the buffer that storeKey reuses.
+	key []byte
 
-	// room, if not nil, is asked before a large string is read. answered is the size of the results so far.
-	room     Room
-	answered int
+	// room, if not nil, is asked before a large string is read.
+	room Room
+	// resultBytes is the size of the query's results so far.
+	resultBytes int
 }
 
-// at is where a key is stored. The result is valid until the next call.
-func (v *shardView) at(key []byte) []byte {
+// storeKey returns the store key for a key of the shard. The result is valid until the next call.
+func (v *shardView) storeKey(key []byte) []byte {
 	v.key = AppendValueKey(slices.Grow(v.key[:0], spaceBytes+len(key)), v.shard, v.inc, key)
 	return v.key
 }
 
 // get reads a key that is present at the group's time. If the key has expired, it returns false
 // with the record, so that the caller sees the expiry.
-func (v *shardView) get(key []byte) (r Record, ok bool, err error) { return v.decode(v.Get(v.at(key))) }
+func (v *shardView) get(key []byte) (r Record, ok bool, err error) {
+	return v.decode(v.Get(v.storeKey(key)))
+}
 
-// decode is get for what the store has returned.
+// decode converts the results of a store lookup into the results of get.
 func (v *shardView) decode(b []byte, ok bool, err error) (Record, bool, error) {
 	if err != nil || !ok {
 		return Record{}, false, err
@@ -63,19 +71,23 @@ func (v *shardView) decode(b []byte, ok bool, err error) (Record, bool, error) {
 	if err != nil {
 		return Record{}, false, err
 	}
-	v.looked += len(r.Value)
+	v.bytesRead += len(r.Value)
 	return r, r.liveAt(v.time), nil
 }
 
 // Limits of one page of a scan. The page ends at the first limit that is reached. It has at
-// least one key if there is one within pageLookMax.
+// least one key if there is one within pageReadBytesMax.
 const (
 	scanKeysDefault = 1_000
 	scanKeysMax     = 10_000
-	countKeysMax    = 50_000                                                     // a count returns no keys
-	scanBytesMax    = 1 << 20                                                    // of keys and values, unless the first pair is larger
-	pageBytesMax    = limits.ValueBytesMax + limits.KeyBytesMax + 64*scanKeysMax // the most memory that a page takes
-	pageLookMax     = 32 << 20                                                   // bytes of values that were examined, including expired ones
+	// countKeysMax can be higher than scanKeysMax, because a count does not return the keys.
+	countKeysMax = 50_000
+	// scanBytesMax limits the size of the keys and values. The first pair may exceed it.
+	scanBytesMax = 1 << 20
+	// pageBytesMax is an upper bound on the memory of a page.
+	pageBytesMax = limits.ValueBytesMax + limits.KeyBytesMax + 64*scanKeysMax
+	// pageReadBytesMax limits the size of the values that are examined, including expired ones.
+	pageReadBytesMax = 32 << 20
 )
 
 // bounds is the range in which the keys of a span are stored.
@@ -109,7 +121,7 @@ func (s *Span) pageKeys() uint64 {
 // expires.
 func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
 	p := page{view: v, span: s, limit: s.pageKeys()}
-	for _, keys := range v.shown(s) {
+	for _, keys := range v.visibleRanges(s) {
 		it := v.iter(keys.lo, keys.hi)
 		for ok := it.First(); ok && !p.full; ok = it.Next() {
 			if err := p.add(it.Key()[spaceBytes:], it.Value()); err != nil {
@@ -118,11 +130,11 @@ func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
 			}
 		}
 		if err := it.Close(); err != nil || p.full {
-			v.looked += p.looked
+			v.bytesRead += p.bytesRead
 			return p.Result, p.soonest, err
 		}
 	}
-	v.looked += p.looked
+	v.bytesRead += p.bytesRead
 	return p.Result, p.soonest, nil
 }
 
@@ -133,10 +145,13 @@ type page struct {
 	limit uint64
 
 	Result
-	soonest int64 // earliest expiry of a key in it, 0 if none expires
-	bytes   int   // of its keys and values
-	looked  int   // bytes of values examined
-	full    bool
+	// soonest is the earliest expiry among the page's keys, or 0 if none of them expires.
+	soonest int64
+	// bytes is the size of the page's keys and values.
+	bytes int
+	// bytesRead is the size of all values that were examined.
+	bytesRead int
+	full      bool
 }
 
 // add adds the next key. If the page is full, the key becomes the start of the next page.
@@ -150,12 +165,12 @@ func (p *page) add(key, stored []byte) error {
 	if !p.span.KeysOnly {
 		size += min(p.view.size(&r), limits.ValueBytesMax)
 	}
-	if p.looked >= pageLookMax || live && (p.Count == p.limit || len(p.Pairs) > 0 && p.bytes+size > scanBytesMax) {
+	if p.bytesRead >= pageReadBytesMax || live && (p.Count == p.limit || len(p.Pairs) > 0 && p.bytes+size > scanBytesMax) {
 		p.Next = append([]byte(nil), key...)
 		p.full = true
 		return nil
 	}
-	p.looked += len(r.Value)
+	p.bytesRead += len(r.Value)
 	if !live {
 		return nil
 	}
@@ -168,11 +183,12 @@ func (p *page) add(key, stored []byte) error {
 	}
 	found := Pair{Key: append([]byte(nil), key...), Record: Record{Version: r.Version, Type: r.Type, Expires: r.Expires}}
 	if !p.span.KeysOnly {
-		text, err := p.view.listed(key, r)
+		text, err := p.view.loadForListing(key, r)
 		if err != nil {
 			return err
 		}
-		found.Type, found.Value = text.Type, append([]byte(nil), text.Text()...)
+		found.Type = text.Type
+		found.Value = append([]byte(nil), text.Text()...)
 	}
 	p.bytes += size
 	p.Pairs = append(p.Pairs, found)
@@ -181,24 +197,24 @@ func (p *page) add(key, stored []byte) error {
 
 // holds evaluates a compare.
 func (v *shardView) holds(c Compare) (bool, Record, error) {
-	r, there, err := v.get(c.Key)
+	r, exists, err := v.get(c.Key)
 	if err != nil {
 		return false, Record{}, err
 	}
 	switch c.Target {
 	case compareExists:
-		return there, r, nil
+		return exists, r, nil
 	case compareAbsent:
-		return !there, r, nil
+		return !exists, r, nil
 	case compareVersion:
-		return (there && r.Version == c.Version) || (!there && c.Version == 0), r, nil
+		return (exists && r.Version == c.Version) || (!exists && c.Version == 0), r, nil
 	case compareContent:
-		return there && bytes.Equal(r.content(), c.Value), r, nil
+		return exists && bytes.Equal(r.content(), c.Value), r, nil
 	}
-	if there && v.size(&r) == len(c.Value) {
-		r, err = v.text(c.Key, r)
+	if exists && v.size(&r) == len(c.Value) {
+		r, err = v.loadString(c.Key, r)
 	}
-	return there && r.Type == 0 && string(r.Value) == string(c.Value), r, err
+	return exists && r.Type == 0 && string(r.Value) == string(c.Value), r, err
 }
 
 // read carries out an operation that does not write.
@@ -206,20 +222,20 @@ func (v *shardView) read(o *Op) (res Result, soonest int64, err error) {
 	if o.Kind == OpScan {
 		return v.scan(o.Span)
 	}
-	r, there, err := v.get(o.Key)
-	if err == nil && there && !o.NoValue && !o.AnyType {
-		r, err = v.text(o.Key, r)
+	r, exists, err := v.get(o.Key)
+	if err == nil && exists && !o.NoValue && !o.AnyType {
+		r, err = v.loadString(o.Key, r)
 	}
 	if err != nil {
 		return Result{}, 0, err
 	}
-	res, soonest = v.found(o, r, there)
+	res, soonest = v.getResult(o, r, exists)
 	return res, soonest, nil
 }
 
-// found is the result of a get. there says whether r was found.
-func (v *shardView) found(o *Op, r Record, there bool) (res Result, soonest int64) {
-	if !there {
+// getResult builds the result of a get. r is used only if exists is true.
+func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, soonest int64) {
+	if !exists {
 		return Result{Status: StatusAbsent}, 0
 	}
 	res = Result{Existed: true, Version: r.Version, Type: r.Type, Expires: r.Expires}

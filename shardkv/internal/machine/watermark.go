@@ -10,39 +10,46 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Fold replaces what the shards remember of a session by one watermark of the group. It needs level 4. The package
-// comment explains it.
+// Fold compacts a session: it replaces the session's records in the shards by a single watermark for the group. It
+// needs level 4. See "Compacted sessions" in the package comment.
 type Fold struct {
-	ID        SessionID
-	Watermark uint64 // the session never gives this number, and waits for no lower one in any shard
+	ID SessionID
+	// Watermark is a sequence number that the client never uses. It acknowledges all lower numbers in all shards.
+	Watermark uint64
 }
 
 func (*Fold) isCommand() {}
 
 const (
-	// foldAnswersMax limits what one Fold deletes; other shards keep the session until the next one. Slots must not
-	// count: a replica that has restarted may know fewer of them than the others.
+	// foldAnswersMax limits the answers that one Fold deletes. The remaining shards keep the session until the next
+	// Fold. The limit cannot count used slots instead, because a restarted replica may know of fewer slots than the
+	// others.
 	foldAnswersMax = 4096
-	// watermarkAnswer is recorded under a watermark. Stored answers are recognized by it, so it must not change.
+	// watermarkAnswer is the message that is recorded under a watermark's number. It identifies such records in the
+	// store, so it must not change.
 	watermarkAnswer = "the number is a watermark of the session"
-	answerHeadMax   = 3*binary.MaxVarintLen64 + 2 // of a closed number: all but its message
+	// answerHeadMax is the maximum size of the record of a closed number, excluding its message.
+	answerHeadMax = 3*binary.MaxVarintLen64 + 2
 )
 
-// WatermarksMax limits the folded sessions of a group. Each costs a recorded answer in a shard that moves.
+// WatermarksMax limits the compacted sessions of a group. Each of them adds a recorded answer to every shard that
+// moves.
 func (l Limits) WatermarksMax() int { return max(l.sessionsMax()/16, 2) }
 
-// Crowded reports whether the leader should fold sessions.
+// Crowded reports whether the group has so many sessions that the leader should compact them.
 func (m *Machine) Crowded() bool {
 	return m.state.Level >= protocol.Level4 && m.kept.sessions >= m.Limits.sessionsMax()/2
 }
 
 func watermarkKey(id SessionID) []byte { return id.append([]byte{kindWatermark}) }
 
-// folds reports whether sessions of the shard may be folded. Those of a copy that moves must stay in it.
-func (sh *Shard) folds() bool { return sh.State == ShardOwned && sh.imported == nil }
+// mayCompact reports whether the shard's sessions may be compacted. A moving shard must keep them, so that they move
+// with it.
+func (sh *Shard) mayCompact() bool { return sh.State == ShardOwned && sh.imported == nil }
 
-// within reports whether a watermark says all that has to be known of the session.
-func (s *sessionState) within(watermark uint64) bool {
+// coveredBy reports whether the watermark can replace the session: it is not pinned, and has no answer above the
+// watermark.
+func (s *sessionState) coveredBy(watermark uint64) bool {
 	answers := s.answers()
 	return s.pins == 0 && len(answers) > 0 && answers[len(answers)-1].seq <= watermark
 }
@@ -54,11 +61,13 @@ func (m *Machine) applyFold(b *statestore.Batch, c *Fold) (*Answer, error) {
 	var from []*Shard
 	answers := 0
 	for _, sh := range m.order {
-		if s := sh.sessions.get(c.ID); s != nil && sh.folds() && s.within(c.Watermark) && answers < foldAnswersMax {
-			from, answers = append(from, sh), answers+len(s.answers())
+		if s := sh.sessions.get(c.ID); s != nil && sh.mayCompact() && s.coveredBy(c.Watermark) && answers < foldAnswersMax {
+			from = append(from, sh)
+			answers += len(s.answers())
 		}
 	}
-	least := 2 // a new watermark takes room too
+	// A new watermark takes space too, so it must replace the session in at least two shards.
+	least := 2
 	if m.watermarks[c.ID] != 0 {
 		least = 1
 	}
@@ -66,15 +75,15 @@ func (m *Machine) applyFold(b *statestore.Batch, c *Fold) (*Answer, error) {
 		return new(Answer), nil
 	}
 	for _, sh := range from {
-		if err := m.fold(b, sh, c.ID); err != nil {
+		if err := m.compactSession(b, sh, c.ID); err != nil {
 			return nil, err
 		}
 	}
 	return new(Answer), nil
 }
 
-// fold deletes a session of a shard. The group must have a watermark that it is within.
-func (m *Machine) fold(b *statestore.Batch, sh *Shard, id SessionID) error {
+// compactSession deletes a session from a shard. The group must have a watermark that covers the session.
+func (m *Machine) compactSession(b *statestore.Batch, sh *Shard, id SessionID) error {
 	err := m.endSession(b, sh, id, sh.sessions.get(id))
 	sh.sessions.dropRemoved()
 	return err
@@ -97,10 +106,11 @@ func (t *sessions) dropRemoved() {
 // raiseWatermark stores a watermark, unless the session has a higher one. If there is no room, the oldest watermarks
 // end early. It returns false if all are too young for that.
 func (m *Machine) raiseWatermark(b *statestore.Batch, id SessionID, to uint64) bool {
-	was, most := m.watermarks[id], m.Limits.WatermarksMax()
-	if was == 0 && len(m.watermarks) >= most {
-		m.endWatermarks(b, m.state.Time-m.Limits.youngMs()-1, 1+most/16)
-		if len(m.watermarks) >= most {
+	was := m.watermarks[id]
+	limit := m.Limits.WatermarksMax()
+	if was == 0 && len(m.watermarks) >= limit {
+		m.endWatermarks(b, m.state.Time-m.Limits.sessionAgeMinMs()-1, 1+limit/16)
+		if len(m.watermarks) >= limit {
 			return false
 		}
 	}
@@ -112,9 +122,10 @@ func (m *Machine) raiseWatermark(b *statestore.Batch, id SessionID, to uint64) b
 	return true
 }
 
-// endWatermarks ends the oldest folded sessions that were born through a time, at most so many. Any served shard may
-// have had them. A shard that was handed off has taken them along.
-func (m *Machine) endWatermarks(b *statestore.Batch, born int64, most int) {
+// endWatermarks ends up to limit compacted sessions that were born at or before born, oldest first. It marks them as
+// ended in all served shards, because they may have written to any. Handed-off shards have their own copy of the
+// watermarks.
+func (m *Machine) endWatermarks(b *statestore.Batch, born int64, limit int) {
 	var over []SessionID
 	for id := range m.watermarks {
 		if id.Birth <= born {
@@ -125,7 +136,7 @@ func (m *Machine) endWatermarks(b *statestore.Batch, born int64, most int) {
 		return
 	}
 	slices.SortFunc(over, SessionID.Compare)
-	over = over[:min(len(over), most)]
+	over = over[:min(len(over), limit)]
 	for _, id := range over {
 		delete(m.watermarks, id)
 		b.Delete(watermarkKey(id))
@@ -138,8 +149,9 @@ func (m *Machine) endWatermarks(b *statestore.Batch, born int64, most int) {
 	}
 }
 
-// openNew opens a session that the shard does not know, and that has not ended there. If it was folded, the shard
-// records the watermark as a closed number, and takes only higher ones. It then needs the group's watermark no more.
+// openNew opens a session that the shard does not know, and that has not ended there. If the session was compacted, the
+// shard records the watermark as a closed number, and accepts only higher numbers. From then on the shard does not
+// depend on the group's watermark.
 func (m *Machine) openNew(b *statestore.Batch, sh *Shard, id SessionID) (*sessionState, error) {
 	s := sh.sessions.open(id)
 	m.noteEnd(sh)
@@ -149,8 +161,8 @@ func (m *Machine) openNew(b *statestore.Batch, sh *Shard, id SessionID) (*sessio
 	return s, nil
 }
 
-// unfoldAll puts the group's watermarks into a shard that begins to move.
-func (m *Machine) unfoldAll(b *statestore.Batch, sh *Shard) error {
+// recordWatermarks puts the group's watermarks into a shard that begins to move.
+func (m *Machine) recordWatermarks(b *statestore.Batch, sh *Shard) error {
 	for _, id := range slices.SortedFunc(maps.Keys(m.watermarks), SessionID.Compare) {
 		// A session that has ended here may have had answers above its watermark. It must stay unknown.
 		if sh.sessions.get(id) == nil && id.Birth >= sh.Ended {
@@ -162,10 +174,10 @@ func (m *Machine) unfoldAll(b *statestore.Batch, sh *Shard) error {
 	return nil
 }
 
-// foldMoved undoes unfoldAll after the move, in the group that serves the shard now. Otherwise each shard that arrives
-// would bring all clients that have gone.
-func (m *Machine) foldMoved(b *statestore.Batch, sh *Shard) error {
-	if m.state.Level < protocol.Level4 || !sh.folds() {
+// compactAfterMove undoes recordWatermarks after a move, in the group that now serves the shard. Otherwise every
+// imported shard would keep a session for each client of its old group, even for clients that are long gone.
+func (m *Machine) compactAfterMove(b *statestore.Batch, sh *Shard) error {
+	if m.state.Level < protocol.Level4 || !sh.mayCompact() {
 		return nil
 	}
 	room := true
@@ -179,7 +191,7 @@ func (m *Machine) foldMoved(b *statestore.Batch, sh *Shard) error {
 		}
 		if !m.raiseWatermark(b, id, mark) {
 			room = false
-		} else if err := m.fold(b, sh, id); err != nil {
+		} else if err := m.compactSession(b, sh, id); err != nil {
 			return err
 		}
 	}
@@ -191,7 +203,8 @@ func (m *Machine) foldMoved(b *statestore.Batch, sh *Shard) error {
 func (m *Machine) onlyWatermark(b *statestore.Batch, sh *Shard, id SessionID) (uint64, error) {
 	s := sh.sessions.get(id)
 	head := s.bytes - len(watermarkAnswer)
-	if len(s.answers()) != 1 || s.pins > 0 || head < 0 || head > answerHeadMax { // without reading
+	if len(s.answers()) != 1 || s.pins > 0 || head < 0 || head > answerHeadMax {
+		// The session cannot be just a watermark, so there is no need to read the store.
 		return 0, nil
 	}
 	k := s.answers()[0]
@@ -212,7 +225,8 @@ func (m *Machine) restoreWatermarks(view *statestore.View) error {
 			return errMalformed
 		}
 		id := sessionOf(it.Key()[kindBytes:])
-		m.watermarks[id], m.ends = mark, min(m.ends, id.endsAt())
+		m.watermarks[id] = mark
+		m.ends = min(m.ends, id.endsAt())
 	}
 	return it.Close()
 }

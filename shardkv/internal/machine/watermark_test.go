@@ -63,7 +63,7 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 func TestAWatermarkDoesNotReviveASession(t *testing.T) {
 	a, b, id := foldingRig(t, 0, 1, 2), foldingRig(t), SessionID{Client: 1, Birth: epoch}
 	a.one(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 1, 2)})
-	write, later := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionYoung.Milliseconds()
+	write, later := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionAgeMin.Milliseconds()
 	wantCode(t, a.one(t, epoch, write), CodeOK)
 	a.machine.Limits.Sessions = 1
 	a.incrEach(t, later, SessionID{Client: 2, Birth: later}, 1)
@@ -87,7 +87,7 @@ func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
 // TestReplicasFoldTheSameShards: if a fold is too large for one entry. A replica that has restarted does not know of
 // slots that were used and deleted.
 func TestReplicasFoldTheSameShards(t *testing.T) {
-	shards, id := make([]shardmap.ShardID, foldAnswersMax/usedOneByOne+10), SessionID{Client: 1, Birth: epoch}
+	shards, id := make([]shardmap.ShardID, foldAnswersMax/pointDeletesMax+10), SessionID{Client: 1, Birth: epoch}
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
 	}
@@ -96,7 +96,7 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 		r := foldingRig(t, shards...)
 		mark := r.incrEach(t, epoch, id, shards...)
 		for _, sh := range r.machine.order {
-			sh.sessions.get(id).used = max(1, i*usedOneByOne)
+			sh.sessions.get(id).used = max(1, i*pointDeletesMax)
 		}
 		r.one(t, epoch, &Fold{id, mark})
 		kept[i] = r.machine.kept
@@ -116,7 +116,7 @@ func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	fold(1, epoch)
 	fold(2, epoch+1)
 	fold(3, epoch+2) // the others are too young to end
-	later := epoch + 2*sessionYoung.Milliseconds()
+	later := epoch + 2*sessionAgeMin.Milliseconds()
 	fold(4, later)
 	if m := r.machine; len(m.watermarks) != 2 || m.kept.sessions != 2 {
 		t.Errorf("%+v is kept, and the watermarks %v", m.kept, m.watermarks)
