@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// occasion identifies one comparison of a moving shard among the replicas of a group. The result of another occasion
-// does not count.
-type occasion struct {
+// comparisonID identifies one comparison of a moving shard among the replicas of a group. Results are valid only for
+// the comparison that produced them.
+type comparisonID struct {
 	move  machine.MigrationID
 	state machine.ShardState
 	// round rises whenever the target has found a difference.
@@ -22,14 +22,15 @@ type occasion struct {
 
 // Agreement records how much of a replica's copy of a shard is known to equal that of a majority.
 type Agreement struct {
-	occasion occasion
+	id comparisonID
 
-	mu    sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu    sync.Mutex
 	left  []statestore.KeyRange
 	spent time.Duration
 }
 
-// Spent returns how long the comparisons of the move have taken, including those on earlier occasions.
+// Spent returns the total time of all comparisons for this move so far.
 func (a *Agreement) Spent() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -47,7 +48,7 @@ func (a *Agreement) Next() (statestore.KeyRange, bool) {
 }
 
 // Confirm records that a majority agrees on a range that Next has returned, up to the key end. A nil end stands for the
-// whole range. A late call confirms nothing.
+// whole range. A call for a range that is no longer the next one confirms nothing.
 func (a *Agreement) Confirm(keys statestore.KeyRange, end []byte, took time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -63,7 +64,8 @@ func (a *Agreement) Confirm(keys statestore.KeyRange, end []byte, took time.Dura
 
 // Agreements has the latest Agreement for each moving shard of one replica. It is safe for concurrent use.
 type Agreements struct {
-	mu      sync.Mutex // guards byShard
+	// mu guards byShard.
+	mu      sync.Mutex
 	byShard map[shardmap.ShardID]*Agreement
 }
 
@@ -71,16 +73,16 @@ type Agreements struct {
 func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := occasion{move: record.Migration, state: record.State, round: round}
+	now := comparisonID{move: record.Migration, state: record.State, round: round}
 	before := s.byShard[shard]
-	if before != nil && before.occasion == now {
+	if before != nil && before.id == now {
 		return before, false
 	}
 	if s.byShard == nil {
 		s.byShard = make(map[shardmap.ShardID]*Agreement)
 	}
-	a = &Agreement{occasion: now, left: machine.MovedRanges(shard, record)}
-	if before != nil && before.occasion.move == now.move {
+	a = &Agreement{id: now, left: machine.MovedRanges(shard, record)}
+	if before != nil && before.id.move == now.move {
 		a.spent = before.Spent()
 	}
 	s.byShard[shard] = a

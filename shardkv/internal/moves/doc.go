@@ -1,13 +1,13 @@
 // Package moves decides how a shard gets from one group to another.
 //
-// The leader of the target group drives the move, with one [Importer] for each import. [Importer.Next]
-// looks at the applied state and decides the next step: a question to the source, log entries, or a
-// comparison. Package shardkv carries the step out and returns the result to the Importer.
+// The leader of the target group drives the move, with one [Importer] for each import. [Importer.Next] looks at the
+// applied state and decides the next step: a request to the source, log entries, or a comparison. Package shardkv
+// carries the step out and returns the result to the Importer.
 //
-// Only the logs of the two groups count. Package machine describes their entries. An Importer may be
-// lost at any time, because that of the next leader continues from the applied state.
+// All durable state of a move is in the logs of the two groups. Package machine describes their entries. An Importer
+// may be lost at any time, because the next leader's Importer continues from the applied state.
 //
-//	question  the source                                               then the target proposes
+//	request   the source                                               then the target proposes
 //	SCAN      commits BeginExport, and sends a page of its copy        Chunk
 //	TOUCHED   sends what clients have changed since                    Changes
 //	HAND_OFF  commits HandOff if one page has everything that is left  Changes and Activate: now it serves the shard
@@ -17,16 +17,16 @@
 // # Replicas that differ
 //
 // From feature level 5 on, the source's leader sends no page until a majority of the voters has confirmed its copy of
-// the shard; see [Agreement]. A leader that differs is marked and replaced, so nothing is copied from it. The exception is
-// the rest of the changes after HandOff, because clients wait for it.
+// the shard; see [Agreement]. A leader that differs is marked and replaced, so nothing is copied from it. Only the last
+// changes after HandOff are sent without this check, because clients are waiting.
 //
-// The leader's digest is older than that comparison. If its store goes wrong later, Activate fails. The target then
-// discards its copy, and the source compares its replicas again.
+// The leader's digest is taken before that comparison. So if its store is corrupted afterwards, the copy does not match
+// the digest, and Activate fails. The target then discards its copy, and the source compares its replicas again.
 //
 // When the target serves the shard, the source compares its replicas a second time. It commits DeleteCopy only if a
 // majority agrees with its leader, and if the leader's digest is the one that the target has activated.
 //
-// # Where a move decides
+// # Where decisions are made
 //
 //	the next step                           Importer.Next
 //	who serves the shard                    HandOff in the source's log, which pullRequest.handOff in package shardkv proposes
@@ -37,7 +37,7 @@
 //
 // # Failures
 //
-//	no answer, or a damaged page                the target asks again after 10 ms to 1 s
+//	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
 //	clients write faster than it copies         the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
@@ -46,5 +46,5 @@
 //	an operator cancels the move                the source's log decides; after HandOff it is too late
 //	the source has lost its copy in a recovery  the target finishes without comparing the rest
 //
-// No timer ends a move.
+// A move never times out.
 package moves

@@ -10,14 +10,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// HandOffWait is how long a hand-off waits for requests to follow. It is a little longer than a
-// write takes on a busy machine.
+// HandOffWait is how long a hand-off waits for the next request to its shard. It is a little longer than a write takes
+// on a busy machine.
 const HandOffWait = 10 * time.Millisecond
 
-// HandOffs proposes hand-offs right after the next requests for their shards.
+// HandOffs proposes each hand-off right after the next requests for its shard. The responses to these requests can then
+// redirect their clients, which shortens the pause.
 type HandOffs struct {
 	waiting atomic.Int64
-	propose sync.Map // by requestShard: a func() that proposes the hand-off
+	// propose maps a requestShard to the func() that proposes its hand-off.
+	propose sync.Map
 }
 
 type requestShard struct{ group, shard uint64 }
@@ -26,7 +28,10 @@ type requestShard struct{ group, shard uint64 }
 // HandOffWait. It returns when the hand-off is proposed.
 func (h *HandOffs) ProposeAfterRequest(group raft.GroupID, shard shardmap.ShardID, propose func()) {
 	proposed := make(chan struct{})
-	once := sync.OnceFunc(func() { propose(); close(proposed) })
+	once := sync.OnceFunc(func() {
+		propose()
+		close(proposed)
+	})
 	h.propose.Store(requestShard{uint64(group), uint64(shard)}, once)
 	h.waiting.Add(1)
 	defer h.waiting.Add(-1)
@@ -38,7 +43,7 @@ func (h *HandOffs) ProposeAfterRequest(group raft.GroupID, shard shardmap.ShardI
 	}
 }
 
-// Waiting reports whether hand-offs wait.
+// Waiting reports whether any hand-off is waiting for a request.
 func (h *HandOffs) Waiting() bool { return h.waiting.Load() > 0 }
 
 // RequestsProposed proposes the hand-offs that wait for one of these requests.

@@ -12,37 +12,46 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// attemptsMax is how often a copy is made before the target refuses the shard, if each copy
-// differs from what was handed off.
+// attemptsMax is how many copies may fail the digest check before the target refuses the shard.
 const attemptsMax = 3
 
 // comparedPages is how many pages are compared before the progress is committed, unless the
 // server's limits say otherwise. A new leader continues from there.
 const comparedPages = 64
 
-// Waits after a failed question or entry.
+// Bounds of the backoff after a failed request or proposal.
 const (
 	retryMin = 10 * time.Millisecond
 	retryMax = time.Second
 )
 
-// phase is what an importer does now. In the first two phases the log says what to ask for: pages
-// of the copy, then what clients have changed since.
+// phase is the current activity of an importer.
 type phase int
 
 const (
-	copying    phase = iota
-	handingOff       // little is left to copy: the source is asked to hand the shard off
-	dropping         // the source says that the move is over, and the shard is not served here
-	refusing         // the shard was handed off, but the source cannot supply a confirmed copy
+	// copying pulls the initial copy, and then the later changes. The applied state determines the next page.
+	copying phase = iota
+	// handingOff asks the source to hand the shard off, because little is left to copy.
+	handingOff
+	// dropping deletes the import, because the source has ended the move.
+	dropping
+	// refusing rejects a handed-off shard for which the source cannot supply a confirmed copy.
+	refusing
 
-	// The shard is served here.
-	comparingPages  // its stored copy is compared with the source's
-	comparingDigest // all pages are equal: the digest of the stored copy is compared with the expected one
-	compared        // nothing is left to compare
-	rechecking      // something differs, so this group's replicas are compared before the next round
-	differing       // the stored copy differs
-	finishing       // the source has deleted its copy
+	// In the remaining phases the target already serves the shard.
+
+	// comparingPages compares the stored copy with the source's, page by page.
+	comparingPages
+	// comparingDigest checks the digest of the stored copy, after all pages have matched.
+	comparingDigest
+	// compared means that nothing is left to compare.
+	compared
+	// rechecking compares this group's replicas after a mismatch, before the pages are compared again.
+	rechecking
+	// differing means that the stored copy differs from the source's.
+	differing
+	// finishing means that the source has deleted its copy.
+	finishing
 )
 
 func (p phase) served() bool { return p >= comparingPages }
@@ -50,66 +59,90 @@ func (p phase) served() bool { return p >= comparingPages }
 // Importer decides the next step of one import, at the leader of the target group. It does no
 // I/O.
 //
-// Besides the applied state it knows only what the source has answered. If another node becomes
-// the leader, its importer asks again.
+// Its only inputs are the applied state and the source's responses. After a leader change, the new importer asks the
+// source again.
 type Importer struct {
-	phase   phase
-	page    *Page // from the source; not proposed or compared yet
-	pending int   // results to wait for: an answer, a comparison, or entries to be applied
-	failed  bool  // one of the entries proposed last had no effect
+	phase phase
+	// page is a page from the source that has not been proposed or compared yet.
+	page *Page
+	// pending counts the requests, comparisons and proposals in flight.
+	pending int
+	// failed is true if one of the most recently proposed entries had no effect.
+	failed bool
 
-	failures int       // in a row
-	retryAt  time.Time // do nothing before
+	// failures counts consecutive failures.
+	failures int
+	// retryAt is the earliest time of the next action.
+	retryAt time.Time
 
-	own    pace  // of this import alone
-	shared *pace // of all imports of the node; it counts instead if it has a rate. May be nil
+	// own limits the copy rate of this import.
+	own pace
+	// shared limits all imports of the node together. It replaces own if it is not nil and has a rate.
+	shared *pace
 
-	began time.Time // when the source answered first; zero if it has not
+	// began is when the first page arrived, or zero before that.
+	began time.Time
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
 	// is committed before the target has that level.
-	sourceLevel   uint32
-	sourceLost    bool // the source was recovered from an earlier state
-	cancelRefused bool // the source had handed the shard off before it was asked to cancel
-	doubts        doubts
+	sourceLevel uint32
+	// sourceLost is true if the source was recovered from an earlier state.
+	sourceLost bool
+	// cancelRefused is true if the source had handed the shard off before it was asked to cancel.
+	cancelRefused bool
+	mismatch      mismatchState
 
 	handOff struct {
-		at         time.Time     // when the source applied HandOff; zero if not known
-		activating bool          // Activate is proposed
-		pause      time.Duration // from HandOff to Activate, 0 if not known
+		// at is when the source applied HandOff, or zero if unknown.
+		at time.Time
+		// activating is true while Activate is in flight.
+		activating bool
+		// pause is the time from HandOff to Activate, or 0 if unknown.
+		pause time.Duration
 	}
-	comparison struct { // of the served copy with the source's
-		through  []byte
-		bytes    uint64
-		pages    int // since the progress was committed
-		pagesMax int // after which it is committed
+	// comparison is the progress of comparing the served copy with the source's.
+	comparison struct {
+		through []byte
+		bytes   uint64
+		// pages counts the pages since the progress was last committed. It is committed again at pagesMax.
+		pages    int
+		pagesMax int
 	}
-	report struct { // what only reports need
-		total        uint64 // size of the source's copy, 0 if not known
-		waitingFor   string // what holds the move up, "" if nothing does
+	// report is used only for status reports.
+	report struct {
+		// total is the size of the source's copy, or 0 if unknown.
+		total uint64
+		// waitingFor describes what delays the move, or is "".
+		waitingFor   string
 		waitingSince time.Time
-		// comparing is true if the source's last answer was a part of its comparison.
+		// comparing is true if the source last reported that it is still comparing its replicas.
 		comparing bool
 	}
 }
 
-// Action is what an importer wants done next. At most one field is set. If none is, the importer waits
-// for a result or for another state.
+// Action is the next step that the caller must carry out. At most one field is set. If none is, the importer waits for
+// a result or for a state change.
 type Action struct {
-	Wait        time.Duration // and then call Next again
-	Raise       uint32        // to this feature level
-	Ask         *flotillav1.PullRequest
-	Entries     []*machine.MoveEntry
-	Compare     *Page // with the stored copy
-	CheckDigest bool  // of the stored copy
-	// CompareReplicas asks for the next step of this round of comparing the target's own replicas.
+	// Wait is the delay after which to call Next again.
+	Wait time.Duration
+	// Raise is the feature level to which the target group must be raised.
+	Raise   uint32
+	Ask     *flotillav1.PullRequest
+	Entries []*machine.MoveEntry
+	// Compare is a page to compare with the stored copy.
+	Compare *Page
+	// CheckDigest asks to check the digest of the stored copy.
+	CheckDigest bool
+	// CompareReplicas asks for the next step in comparing the target's own replicas. Its value is the round number.
 	CompareReplicas uint64
 }
 
 // Target is the state of the target group, as this replica has applied it.
 type Target struct {
 	*machine.ImportStatus
-	Level uint32 // the group's feature level
-	Ahead bool   // the group's time has to step back before it can serve the shard
+	// Level is the group's feature level.
+	Level uint32
+	// Ahead is true if the group's time must step back before it can serve the shard.
+	Ahead bool
 }
 
 // Next decides what to do next.
@@ -145,7 +178,8 @@ func (v *Importer) Next(now time.Time, x Target) Action {
 		v.page = nil
 		if entries := page.entries(x.ImportStatus); entries != nil {
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
-				v.handOff.activating, c.Pause = true, v.pausedFor(now).Microseconds()
+				v.handOff.activating = true
+				c.Pause = v.pausedFor(now).Microseconds()
 			}
 			return v.propose(entries...)
 		}
@@ -166,22 +200,25 @@ func (v *Importer) Next(now time.Time, x Target) Action {
 func (v *Importer) nextServed(now time.Time, x Target) Action {
 	if !v.phase.served() {
 		v.succeeded()
-		v.phase, v.comparison.through = comparingPages, x.Import.Compared
-		v.page, v.own, v.cancelRefused = nil, pace{}, false
+		v.phase = comparingPages
+		v.comparison.through = x.Import.Compared
+		v.page = nil
+		v.own = pace{}
+		v.cancelRefused = false
 	}
 	page := v.page
 	v.page = nil
 	switch {
 	case v.phase == finishing:
 		return v.propose(x.Step(machine.MoveDone))
-	case v.doubts.forced && x.Import.Verified:
+	case v.mismatch.forced && x.Import.Verified:
 		return v.askToDelete(x)
-	case v.doubts.forced:
+	case v.mismatch.forced:
 		return v.propose(x.Step(machine.MoveVerified))
 	case x.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
-	case v.phase == differing && (x.Level < protocol.Level5 || v.doubts.rechecks == rechecksMax):
+	case v.phase == differing && (x.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
 		return v.propose(x.Step(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:
 		return v.recheck()
@@ -215,7 +252,7 @@ func (v *Importer) ask(x Target, want flotillav1.PullRequest_Want, from []byte) 
 	v.pending = 1
 	return Action{Ask: &flotillav1.PullRequest{
 		Group: uint64(x.Source()), Shard: uint64(x.Shard), Migration: uint64(x.Record.Migration),
-		Generation: x.Import.Generation, Want: want, From: from, Round: x.Import.Attempt - 1 + v.doubts.rechecks,
+		Generation: x.Import.Generation, Want: want, From: from, Round: x.Import.Attempt - 1 + v.mismatch.rechecks,
 	}}
 }
 
@@ -227,10 +264,11 @@ func (v *Importer) askForCopy(now time.Time, x Target, from []byte) Action {
 	return v.ask(x, flotillav1.PullRequest_WANT_SCAN, from)
 }
 
-// Answered handles the source's answer r to q. r is nil if there was none.
+// Answered handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.pending = 0
-	if !v.began.IsZero() { // Comparisons do not lengthen the rest after the move.
+	if !v.began.IsZero() {
+		// Exclude the time of comparisons from the move's duration, which determines the cooldown.
 		v.began = v.began.Add(time.Duration(r.GetComparedUs()) * time.Microsecond)
 	}
 	v.report.comparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
@@ -249,22 +287,26 @@ func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotill
 	case want == flotillav1.PullRequest_WANT_DELETE && (ok || r.GetEnded() && v.sourceLost):
 		v.phase = finishing
 	case want != flotillav1.PullRequest_WANT_DELETE && (ok || r.GetEnded()):
-		v.phase = dropping // cancelled or taken back
+		// The source has cancelled the move or taken the shard back.
+		v.phase = dropping
 	default:
 		v.refused(now, q, r)
 	}
 }
 
-// answeredPage handles an answer that should have a page.
+// answeredPage handles the response to a request for a page.
 func (v *Importer) answeredPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-	ok, served := r.GetCode() == flotillav1.Code_OK, v.phase.served()
+	ok := r.GetCode() == flotillav1.Code_OK
+	served := v.phase.served()
 	switch {
 	case ok && !wellFormed(r):
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
 	case served && v.sourceLost && (r.GetEnded() || ok && !r.GetFrozen()):
-		v.phase = compared // the source does not have the copy any more that it handed off
+		// The source has lost the copy that it handed off, so there is nothing to compare with.
+		v.phase = compared
 	case r.GetEnded() && !served:
-		v.phase = dropping // other refusals may only mean that the wrong replica was asked
+		// Only Ended is final. Other refusals may just mean that the wrong replica was asked.
+		v.phase = dropping
 	case !ok:
 		v.refused(now, q, r)
 	case served && !r.GetFrozen():
@@ -281,7 +323,8 @@ func (v *Importer) refused(now time.Time, q *flotillav1.PullRequest, r *flotilla
 func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.succeeded()
 	v.page = &Page{from: q.GetFrom(), want: q.GetWant(), PullResponse: r}
-	v.sourceLevel, v.report.total = r.GetLevel(), r.GetTotal()
+	v.sourceLevel = r.GetLevel()
+	v.report.total = r.GetTotal()
 	if v.began.IsZero() {
 		v.began = now
 	}
@@ -303,8 +346,8 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 }
 
-// Compared handles the result of a comparison with a page, or of computing the digest if page is
-// nil. differs names what differs. err means that the comparison must be repeated.
+// Compared handles the result of Action.Compare, or of Action.CheckDigest if page is nil. differs names the first
+// mismatch, or is "". If err is not nil, the comparison is retried.
 func (v *Importer) Compared(now time.Time, page *Page, differs string, err error) {
 	v.pending = 0
 	if err != nil {
@@ -327,16 +370,18 @@ func (v *Importer) Compared(now time.Time, page *Page, differs string, err error
 	}
 }
 
-// Applied records whether a proposed entry was applied and had an effect. If that completes
-// Activate, the shard is served now. pause is how long it was not served, 0 if not known.
+// Applied handles the result of a proposed entry. ok is true if the entry took effect. activated is true if the target
+// now serves the shard. pause is then the time for which no group served it, or 0 if unknown.
 func (v *Importer) Applied(now time.Time, ok bool) (pause time.Duration, activated bool) {
 	v.pending--
 	v.failed = v.failed || !ok
 	if v.pending > 0 {
 		return 0, false
 	}
-	failed, activated := v.failed, v.handOff.activating
-	v.failed, v.handOff.activating = false, false
+	failed := v.failed
+	activated = v.handOff.activating
+	v.failed = false
+	v.handOff.activating = false
 	if failed {
 		v.tryLater(now, "the group's log")
 		return 0, false
@@ -358,7 +403,7 @@ func (v *Importer) pausedFor(now time.Time) time.Duration {
 
 func (v *Importer) succeeded() {
 	v.failures = 0
-	v.doubts.unconfirmed = 0
+	v.mismatch.unconfirmed = 0
 	v.report.waitingFor = ""
 }
 
@@ -367,7 +412,8 @@ func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	v.waitFor(now, format, args...)
 	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Most: retryMax}.Wait(v.failures))
 	v.failures++
-	if v.phase == handingOff { // much may have changed by the next attempt
+	if v.phase == handingOff {
+		// Many changes may accumulate before the retry, so catch up first.
 		v.phase = copying
 	}
 }
@@ -375,6 +421,7 @@ func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 // waitFor notes what holds the move up.
 func (v *Importer) waitFor(now time.Time, format string, args ...any) {
 	if why := fmt.Sprintf(format, args...); why != v.report.waitingFor {
-		v.report.waitingFor, v.report.waitingSince = why, now
+		v.report.waitingFor = why
+		v.report.waitingSince = now
 	}
 }

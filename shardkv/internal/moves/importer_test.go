@@ -148,7 +148,7 @@ func TestCopiesAreThrottled(t *testing.T) {
 func TestAGroupRestsBetweenMoves(t *testing.T) {
 	now := time.Unix(1000, 0)
 	m := NewImporters()
-	rest := func(group raft.GroupID) time.Duration { return max(0, m.restUntil[group].Sub(now)) }
+	rest := func(group raft.GroupID) time.Duration { return max(0, m.cooldownUntil[group].Sub(now)) }
 	move := func(shard shardmap.ShardID, took time.Duration) (waited time.Duration) {
 		v := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
 		waited = max(0, v.retryAt.Sub(now))
@@ -164,19 +164,19 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		return waited
 	}
 	for i, c := range []struct{ took, waited time.Duration }{
-		{restAfter, 0},
-		{restAfter + 30*time.Millisecond, 0},
-		{time.Minute, restTimes * 30 * time.Millisecond},
-		{restAfter, restMax},
+		{cooldownThreshold, 0},
+		{cooldownThreshold + 30*time.Millisecond, 0},
+		{time.Minute, cooldownFactor * 30 * time.Millisecond},
+		{cooldownThreshold, cooldownMax},
 		{0, 0}, // the source never began
-		{restAfter, 0},
+		{cooldownThreshold, 0},
 	} {
 		if got := move(shardmap.ShardID(i), c.took); got != c.waited {
 			t.Errorf("move %d waited %v, not %v", i, got, c.waited)
 		}
 	}
-	m.RestAfterMove(2, now.Add(-restAfter-30*time.Millisecond), now)
-	if got := rest(2); got != restTimes*30*time.Millisecond {
+	m.RestAfterMove(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
+	if got := rest(2); got != cooldownFactor*30*time.Millisecond {
 		t.Errorf("a group that gave a shard away rests for %v", got)
 	}
 	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.Rests(3, now) {

@@ -9,13 +9,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// After a move both groups rest before they begin another. The rest is a multiple of the time that
-// the move took beyond restAfter. So a busy machine has most of its time for requests, and
-// an idle one finishes many moves quickly.
+// After a move, both groups have a cooldown before they begin another. It is cooldownFactor times the part of the
+// move's duration above cooldownThreshold. So a busy machine keeps most of its time for requests, and an idle one
+// finishes many moves quickly.
 const (
-	restTimes = 20
-	restAfter = 10 * time.Millisecond
-	restMax   = time.Second
+	cooldownFactor    = 20
+	cooldownThreshold = 10 * time.Millisecond
+	cooldownMax       = time.Second
 )
 
 // ImportID identifies an import on a node.
@@ -25,25 +25,24 @@ type ImportID struct {
 	Move  machine.MigrationID
 }
 
-// Importers are those of the groups that a node leads, and how long the node's groups rest between
-// moves.
+// Importers holds the importers of all groups that a node leads, and the cooldowns of the node's groups.
 type Importers struct {
-	byID      map[ImportID]*Importer
-	restUntil map[raft.GroupID]time.Time
-	pace      pace
+	byID          map[ImportID]*Importer
+	cooldownUntil map[raft.GroupID]time.Time
+	pace          pace
 }
 
-// NewImporters returns Importers without any.
+// NewImporters returns an empty set of importers.
 func NewImporters() *Importers {
-	return &Importers{byID: make(map[ImportID]*Importer), restUntil: make(map[raft.GroupID]time.Time)}
+	return &Importers{byID: make(map[ImportID]*Importer), cooldownUntil: make(map[raft.GroupID]time.Time)}
 }
 
-// Importer returns an import's importer, which begins when the group's rest is over. comparedPages
-// is after how many compared pages it commits its progress, 0 for the usual number.
+// Importer returns the importer for id. A new importer starts when its group's cooldown is over. comparedPages is the
+// number of compared pages after which it commits its progress; 0 means the default.
 func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	v := m.byID[id]
 	if v == nil {
-		v = &Importer{shared: &m.pace, retryAt: m.restUntil[id.Group]}
+		v = &Importer{shared: &m.pace, retryAt: m.cooldownUntil[id.Group]}
 		v.comparison.pagesMax = comparedPages
 		m.byID[id] = v
 	}
@@ -58,7 +57,7 @@ func (m *Importers) Keep(needed map[ImportID]bool, now time.Time) {
 			delete(m.byID, id)
 		}
 	}
-	maps.DeleteFunc(m.restUntil, func(_ raft.GroupID, until time.Time) bool { return !until.After(now) })
+	maps.DeleteFunc(m.cooldownUntil, func(_ raft.GroupID, until time.Time) bool { return !until.After(now) })
 }
 
 // SourceLost notes that the source of a move was recovered from an earlier state.
@@ -68,15 +67,15 @@ func (m *Importers) SourceLost(id ImportID) {
 	}
 }
 
-// RestAfterMove begins a group's rest after a move that began at a given time. If that is zero,
-// the move did not begin here, and there is no rest.
+// RestAfterMove starts a group's cooldown after a move. If began is zero, the move did not begin on this node, and
+// there is no cooldown.
 func (m *Importers) RestAfterMove(id raft.GroupID, began, now time.Time) {
-	if over := now.Sub(began) - restAfter; over > 0 && !began.IsZero() {
-		if until := now.Add(min(restTimes*over, restMax)); until.After(m.restUntil[id]) {
-			m.restUntil[id] = until
+	if over := now.Sub(began) - cooldownThreshold; over > 0 && !began.IsZero() {
+		if until := now.Add(min(cooldownFactor*over, cooldownMax)); until.After(m.cooldownUntil[id]) {
+			m.cooldownUntil[id] = until
 		}
 	}
 }
 
-// Rests reports whether a group still rests before it begins another move.
-func (m *Importers) Rests(id raft.GroupID, now time.Time) bool { return m.restUntil[id].After(now) }
+// Rests reports whether a group is still in its cooldown.
+func (m *Importers) Rests(id raft.GroupID, now time.Time) bool { return m.cooldownUntil[id].After(now) }

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// copyBytesPerSecond limits how fast a move copies a shard, and reads the copy back for
-// comparison, unless the node has a rate. It is a fraction of what disks and networks can do, so that
-// they can go on serving. Changes made during the copy are not limited, because the move must catch
-// up with them.
+// copyBytesPerSecond is the default rate at which a move copies a shard and reads it back for comparison. It leaves
+// most of the disk and network bandwidth to clients. Changes made during the copy are not limited, because the move
+// must catch up with them.
 const copyBytesPerSecond = 64 << 20
 
-// pace says when the next page of a copy may be asked for.
+// pace is a rate limiter for the pages of a copy.
 type pace struct {
-	rate int64 // bytes a second; 0: copyBytesPerSecond
+	// rate is in bytes per second. 0 means copyBytesPerSecond.
+	rate int64
 	next time.Time
 }
 
@@ -32,8 +32,7 @@ func (v *Importer) pace() *pace {
 	return &v.own
 }
 
-// SetRate limits the copies of all imports together, also of those under way. With 0, each import has
-// its own limit again.
+// SetRate limits the total copy rate of all imports, including running ones. 0 restores the default limit per import.
 func (m *Importers) SetRate(bytesPerSecond int64) {
 	if bytesPerSecond != m.pace.rate {
 		m.pace = pace{rate: bytesPerSecond}

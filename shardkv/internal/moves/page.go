@@ -25,7 +25,10 @@ func (p *Page) entries(x *machine.ImportStatus) (entries []*machine.MoveEntry) {
 	in := &x.Import
 	page := func(kind machine.MoveKind) *machine.MoveEntry {
 		c := x.Step(kind)
-		c.From, c.To, c.Begun, c.Items = p.from, p.GetTo(), p.GetBegun(), wireform.DecodeItems(p.GetItems())
+		c.From = p.from
+		c.To = p.GetTo()
+		c.Begun = p.GetBegun()
+		c.Items = wireform.DecodeItems(p.GetItems())
 		return c
 	}
 	if p.want == flotillav1.PullRequest_WANT_SCAN {
@@ -44,8 +47,12 @@ func (p *Page) entries(x *machine.ImportStatus) (entries []*machine.MoveEntry) {
 	}
 	if handed := p.GetHanded(); handed != nil && p.GetDone() {
 		c := x.Step(machine.MoveActivate)
-		c.To, c.Time, c.Writes, c.Ended = p.GetTo(), handed.GetTime(), handed.GetWrites(), handed.GetEnded()
-		c.Moment, c.Decisions = p.GetMoment(), wireform.DecodeDecisions(handed.GetDecisions())
+		c.To = p.GetTo()
+		c.Time = handed.GetTime()
+		c.Writes = handed.GetWrites()
+		c.Ended = handed.GetEnded()
+		c.Moment = p.GetMoment()
+		c.Decisions = wireform.DecodeDecisions(handed.GetDecisions())
 		c.Digest = DigestOf(handed)
 		entries = append(entries, c)
 	}
@@ -80,9 +87,8 @@ func wellFormed(r *flotillav1.PullResponse) bool {
 // ErrChanged means that the state changed while it was read.
 var ErrChanged = errors.New("the group's state changed while it was read: try again")
 
-// Compare compares a page of the source's copy with the stored copy. Without a page it compares the
-// digest of the stored copy with the expected one. It returns what differs, "" if nothing does.
-// moves are what was committed when the view already existed.
+// Compare compares a page of the source's copy with the stored copy. If page is nil, it checks the digest of the stored
+// copy instead. It returns the name of the first mismatch, or "". moves must have been read after view was created.
 func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (differing string, err error) {
 	applied, err := view.Index()
 	if err != nil {
@@ -92,7 +98,8 @@ func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, i
 	switch {
 	case !importing || x.Record.Migration != id.Move:
 		return "", ErrChanged
-	case applied > moves.Applied: // the view may show a clear that is not published yet, and keys would seem lost
+	case applied > moves.Applied:
+		// The view may include a clear that moves does not show yet, so that the cleared keys would look lost.
 		return "", ErrChanged
 	case page != nil:
 		return machine.Difference(view, &x, wireform.DecodeItems(page.GetItems()))

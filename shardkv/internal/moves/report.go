@@ -9,17 +9,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// ReportEnded returns the state of a move that is not under way. c names the move, and record is the
-// shard's at the target.
+// ReportEnded returns the status of a move that is no longer running. c identifies the move, and record is the shard's
+// record at the target.
 func ReportEnded(c *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1.MoveReport, error) {
 	r := &flotillav1.MoveReport{Id: uint64(c.ID), Shard: uint64(c.Shard), BytesTotal: -1}
 	switch {
 	case record.Migration > c.ID:
 		return nil, fmt.Errorf("shard %d has seen migration %d", c.Shard, record.Migration)
 	case record.State.Serves():
-		r.Phase, r.PauseUs, r.BytesDone, r.BytesTotal = "done", record.Pause, int64(record.Copied), int64(record.Copied)
+		r.Phase = "done"
+		r.PauseUs = record.Pause
+		r.BytesDone = int64(record.Copied)
+		r.BytesTotal = int64(record.Copied)
 	case record.State == machine.ShardImporting:
-		return nil, ErrChanged // the import has begun or ended since
+		// An import has begun or ended since the caller checked.
+		return nil, ErrChanged
 	case record.Generation > c.Generation:
 		r.Phase = "failed"
 	default:
@@ -28,15 +32,18 @@ func ReportEnded(c *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1
 	return r, nil
 }
 
-// Report returns the state of an import of a group that is under way. The node knows more of it if it
-// leads the group.
+// Report returns the status of a running import. It has more details if this node leads the group.
 func (m *Importers) Report(group raft.GroupID, x *machine.ImportStatus, now time.Time) *flotillav1.MoveReport {
 	r := &flotillav1.MoveReport{Id: uint64(x.Record.Migration), Shard: uint64(x.Shard), BytesDone: int64(x.Import.Digest.Bytes()), BytesTotal: -1, Attempt: x.Import.Attempt}
 	v := m.byID[ImportID{group, x.Shard, x.Record.Migration}]
 	switch {
 	case x.Record.State != machine.ShardImporting:
-		r.Phase, r.PauseUs, r.BytesDone, r.BytesTotal = "verifying", x.Record.Pause, int64(x.Record.Copied), int64(x.Record.Copied)
-		if v != nil { // what this leader has compared
+		r.Phase = "verifying"
+		r.PauseUs = x.Record.Pause
+		r.BytesDone = int64(x.Record.Copied)
+		r.BytesTotal = int64(x.Record.Copied)
+		if v != nil {
+			// Only the bytes that this leader has compared are known.
 			r.BytesDone = min(int64(v.comparison.bytes), r.BytesTotal)
 		}
 	case !x.Import.Scanned:

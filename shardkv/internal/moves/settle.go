@@ -11,31 +11,30 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Normally a group and the shard table agree on who serves a shard, because every move changes
-// both. They may disagree after a group or the config group has permanently lost its majority
-// and was recovered from an earlier state. Then the higher generation counts, whichever side
-// knows it.
+// Normally a group and the shard table agree on who serves a shard, because every move changes both. They may disagree
+// after a group or the config group has permanently lost its majority and was recovered from an earlier state. The side
+// with the higher generation then wins.
 
-// settledMax limits the shards that adopt the shard table at once. Repeating the order settles the
-// others.
+// settledMax limits the shards that one Settle order reconciles. The order must be repeated for the remaining ones.
 const settledMax = 256
 
 // Holdings are the shards that a group knows.
 type Holdings struct {
 	shards []holding
-	// recovered means that the group was recovered since it adopted the shard table. floor is that of
-	// its membership.
+	// recovered is true if the group was recovered since it last adopted the shard table.
 	recovered bool
-	floor     raft.ReplicaID
+	// floor is the floor of the group's membership, which rises with each recovery.
+	floor raft.ReplicaID
 }
 
 type holding struct {
 	shard shardmap.ShardID
 	machine.ShardRecord
-	imports uint64 // the source's generation, if the shard is importing
+	// sourceGeneration is set if the shard is importing.
+	sourceGeneration uint64
 }
 
-// ReadHoldings reads them from a view.
+// ReadHoldings reads a group's Holdings from a view.
 func ReadHoldings(view *statestore.View) (*Holdings, error) {
 	_, _, members, err := view.Applied()
 	if err != nil {
@@ -45,15 +44,15 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 	if err != nil {
 		return nil, err
 	}
-	has := &Holdings{recovered: group.Unsettled(members.Floor), floor: members.Floor}
+	hs := &Holdings{recovered: group.Unsettled(members.Floor), floor: members.Floor}
 	err = machine.EachShard(view, func(id shardmap.ShardID, record machine.ShardRecord) {
-		has.shards = append(has.shards, holding{shard: id, ShardRecord: record})
+		hs.shards = append(hs.shards, holding{shard: id, ShardRecord: record})
 	})
 	if err != nil {
 		return nil, err
 	}
-	for i := range has.shards {
-		h := &has.shards[i]
+	for i := range hs.shards {
+		h := &hs.shards[i]
 		if h.State != machine.ShardImporting {
 			continue
 		}
@@ -61,62 +60,63 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 		if err != nil || in == nil {
 			return nil, errors.Join(err, ErrChanged)
 		}
-		h.imports = in.Generation
+		h.sourceGeneration = in.Generation
 	}
-	return has, nil
+	return hs, nil
 }
 
-// copied is the generation in which the copy is served, was served, or will be served.
-func (h *holding) copied() uint64 {
+// servedGeneration is the generation in which the copy is served, was served, or will be served.
+func (h *holding) servedGeneration() uint64 {
 	if h.State == machine.ShardImporting {
-		return h.imports + 1
+		return h.sourceGeneration + 1
 	}
 	return h.Generation
 }
 
-// Statuses are the reports of the shards that are here.
-func (has *Holdings) Statuses(group raft.GroupID) []*flotillav1.ShardStatus {
+// Statuses returns the status of each shard of which the group has a copy.
+func (hs *Holdings) Statuses(group raft.GroupID) []*flotillav1.ShardStatus {
 	var statuses []*flotillav1.ShardStatus
-	for _, h := range has.shards {
+	for _, h := range hs.shards {
 		if h.State != machine.ShardAbsent {
-			statuses = append(statuses, &flotillav1.ShardStatus{Shard: uint64(h.shard), Group: uint64(group), Generation: h.copied(), State: h.State.String(), Keys: -1, Bytes: -1})
+			statuses = append(statuses, &flotillav1.ShardStatus{Shard: uint64(h.shard), Group: uint64(group), Generation: h.servedGeneration(), State: h.State.String(), Keys: -1, Bytes: -1})
 		}
 	}
 	return statuses
 }
 
-// AdoptTable returns the entries that make the group agree with the shard table, at most settledMax.
-// number is that of the order. If a recovered group agrees, an entry records that.
-func (has *Holdings) AdoptTable(group raft.GroupID, number machine.MigrationID, order *flotillav1.Settle) (entries []machine.Command) {
+// AdoptTable returns up to settledMax entries that make the group agree with the shard table. number is the ID of the
+// order. If a recovered group already agrees, it returns a Settled command.
+func (hs *Holdings) AdoptTable(group raft.GroupID, number machine.MigrationID, order *flotillav1.Settle) (entries []machine.Command) {
 	at := func(shard shardmap.ShardID) (owner raft.GroupID, generation uint64) {
 		if uint64(shard) >= uint64(min(len(order.GetGroups()), len(order.GetGenerations()), shardmap.ShardsMax)) {
 			return 0, 0
 		}
 		return raft.GroupID(order.GetGroups()[shard]), order.GetGenerations()[shard]
 	}
-	there := make(map[shardmap.ShardID]bool)
-	for _, h := range has.shards {
-		there[h.shard] = h.State != machine.ShardAbsent
+	present := make(map[shardmap.ShardID]bool)
+	for _, h := range hs.shards {
+		present[h.shard] = h.State != machine.ShardAbsent
 		owner, generation := at(h.shard)
 		// If the table does not know the move, the target will finish it by itself.
 		unknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
 		continues := unknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
-		if owner != 0 && there[h.shard] && !continues && h.copied() < generation && len(entries) < settledMax {
+		if owner != 0 && present[h.shard] && !continues && h.servedGeneration() < generation && len(entries) < settledMax {
 			c := &machine.MoveEntry{Kind: machine.MoveSettle, Shard: h.shard, ID: number, Generation: generation, Peer: owner}
 			if owner != group {
-				c.ID = h.Migration // the shard may be moving here by an earlier order
+				// Keep the old migration ID, so that an earlier order can still move the shard here.
+				c.ID = h.Migration
 			}
 			entries = append(entries, c)
 		}
 	}
 	for _, id := range order.GetAnew() {
 		shard := shardmap.ShardID(id)
-		if owner, generation := at(shard); owner == group && !there[shard] && len(entries) < settledMax {
+		if owner, generation := at(shard); owner == group && !present[shard] && len(entries) < settledMax {
 			entries = append(entries, &machine.MoveEntry{Kind: machine.MoveSettle, Shard: shard, ID: number, Generation: generation, Peer: owner, Done: true})
 		}
 	}
-	if len(entries) == 0 && has.recovered {
-		entries = append(entries, &machine.Settled{Floor: has.floor})
+	if len(entries) == 0 && hs.recovered {
+		entries = append(entries, &machine.Settled{Floor: hs.floor})
 	}
 	return entries
 }

@@ -17,7 +17,7 @@ func TestWhatIsSettled(t *testing.T) {
 		{shard: 1, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 		{shard: 2, ShardRecord: machine.ShardRecord{State: machine.ShardHandedOff, Generation: 3, Migration: 50}},
 		{shard: 3, ShardRecord: machine.ShardRecord{State: machine.ShardHandedOff, Generation: 3, Migration: 9}},
-		{shard: 4, ShardRecord: machine.ShardRecord{State: machine.ShardImporting, Migration: 50}, imports: 3},
+		{shard: 4, ShardRecord: machine.ShardRecord{State: machine.ShardImporting, Migration: 50}, sourceGeneration: 3},
 		{shard: 5, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 	}}
 	order := &flotillav1.Settle{LostAfter: 10, LostThrough: 90, Anew: []uint64{6, 0, 99, 1 << 63},

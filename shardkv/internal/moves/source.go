@@ -14,18 +14,20 @@ import (
 // Size of the pages that the target of a move asks for.
 const (
 	PageBytesDefault = 256 << 10
-	pageBytesMax     = 4 << 20 // the last item may exceed it
+	// pageBytesMax may be exceeded by the last item of a page.
+	pageBytesMax = 4 << 20
 )
 
-// Source is a view of the source group, and what its leader knows of the move besides.
+// Source is a view of the source group's store, together with the leader's in-memory state of the move.
 type Source struct {
 	*statestore.View
-	Export    *machine.ExportStatus // nil if the shard is not being exported
-	HandedAgo time.Duration         // since HandOff
+	// Export is nil if the shard is not being exported.
+	Export *machine.ExportStatus
+	// HandedAgo is the time since HandOff.
+	HandedAgo time.Duration
 }
 
-// ReadPage answers a question for the page that follows a position. touches is how many changes of
-// clients the page covers.
+// ReadPage returns the page that follows the position from. touches is the number of changes that the page covers.
 func (s *Source) ReadPage(q *flotillav1.PullRequest, from []byte) (r *flotillav1.PullResponse, touches int, err error) {
 	shard := shardmap.ShardID(q.GetShard())
 	record, err := machine.ReadShard(s.View, shard)
@@ -56,8 +58,8 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, from []byte) (r *flotillav1
 	return r, page.Looked, s.describeCopy(r)
 }
 
-// describeCopy adds what is known of the whole copy. After HandOff, and once the digest is known,
-// it also adds what was handed off.
+// describeCopy adds the size of the copy to r, once the digest is computed. After HandOff it also adds the final state
+// that the target needs for Activate.
 func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 	if s.Export == nil {
 		return nil
@@ -86,7 +88,7 @@ func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 	return err
 }
 
-// Join adds the items of the page before to a page.
+// Join prepends the items of the previous page to r.
 func Join(before, r *flotillav1.PullResponse) {
 	r.Items = append(before.GetItems(), r.GetItems()...)
 	r.Checksum = wireform.ItemsChecksum(r.GetItems())

@@ -13,15 +13,15 @@ import (
 const (
 	// rechecksMax is how often both groups compare their replicas before a difference between their leaders is final.
 	rechecksMax = 2
-	// unconfirmedMax is how many comparisons in a row may end without a majority before the move counts as held. That
-	// takes several seconds, in which a leader that differs is replaced.
+	// unconfirmedMax is how many comparisons in a row may fail to reach a majority before the move is reported as held
+	// up. They take several seconds, which is enough time to replace a leader that differs.
 	unconfirmedMax = 12
-	// heldRetry is the pause between the comparisons of a held move.
+	// heldRetry is the pause between comparisons while a move is held up.
 	heldRetry = 5 * time.Second
 )
 
-// doubts is what an importer knows about copies that disagree.
-type doubts struct {
+// mismatchState tracks an importer's handling of copies that differ.
+type mismatchState struct {
 	// rechecks counts the differences that were found while the shard was served here.
 	rechecks uint64
 	// unconfirmed counts the comparisons in a row that have ended without a majority.
@@ -30,17 +30,17 @@ type doubts struct {
 	forced bool
 }
 
-// askToDelete asks the source to delete its copy if that is the one which was activated.
+// askToDelete asks the source to delete its copy, provided that it has the digest of the activated copy.
 func (v *Importer) askToDelete(x Target) Action {
 	act := v.ask(x, flotillav1.PullRequest_WANT_DELETE, nil)
-	act.Ask.Forced = v.doubts.forced
+	act.Ask.Forced = v.mismatch.forced
 	if d := x.Import.Handed; d != nil {
 		act.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
 	}
 	return act
 }
 
-// answeredAgreement handles an answer that the source has given because of the comparison of its replicas.
+// answeredAgreement handles a response in which the source reports on the comparison of its replicas.
 func (v *Importer) answeredAgreement(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	switch agreement := r.GetAgreement(); {
 	case agreement == flotillav1.PullResponse_AGREEMENT_PARTIAL:
@@ -48,7 +48,7 @@ func (v *Importer) answeredAgreement(now time.Time, q *flotillav1.PullRequest, r
 		v.waitFor(now, "group %d to compare its replicas", q.GetGroup())
 	case agreement == flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY && v.phase.served():
 		v.phase = differing
-	case r.GetFrozen() && !v.phase.served() && v.doubts.unconfirmed+1 >= unconfirmedMax:
+	case r.GetFrozen() && !v.phase.served() && v.mismatch.unconfirmed+1 >= unconfirmedMax:
 		v.phase = refusing
 	default:
 		v.notConfirmed(now, r.GetMessage())
@@ -57,21 +57,21 @@ func (v *Importer) answeredAgreement(now time.Time, q *flotillav1.PullRequest, r
 
 func (v *Importer) notConfirmed(now time.Time, waitingFor string) {
 	v.tryLater(now, "%s", waitingFor)
-	v.doubts.unconfirmed++
-	if v.doubts.unconfirmed >= unconfirmedMax {
+	v.mismatch.unconfirmed++
+	if v.mismatch.unconfirmed >= unconfirmedMax {
 		v.retryAt = now.Add(heldRetry)
 	}
 }
 
-// recheck begins or continues a new round after the two leaders have differed. Either of them may be the only replica
-// of its group that is wrong. The source compares its replicas when it sees the number of the round.
+// recheck begins or continues a round of replica comparisons, after the copies of the two leaders have differed. Either
+// leader may be the only corrupt replica of its group. The new round number makes the source compare its replicas too.
 func (v *Importer) recheck() Action {
 	if v.phase == differing {
 		v.phase = rechecking
-		v.doubts.rechecks++
+		v.mismatch.rechecks++
 	}
 	v.pending = 1
-	return Action{CompareReplicas: v.doubts.rechecks}
+	return Action{CompareReplicas: v.mismatch.rechecks}
 }
 
 // ComparedReplicas handles the result of Action.CompareReplicas. If no majority has confirmed the step, waitingFor says
@@ -91,22 +91,22 @@ func (v *Importer) ComparedReplicas(now time.Time, complete bool, waitingFor str
 // Force notes that an operator wants the old copies of a served shard deleted without a comparison.
 func (m *Importers) Force(id ImportID) {
 	if v := m.byID[id]; v != nil {
-		v.doubts.forced = true
+		v.mismatch.forced = true
 	}
 }
 
-// Held tells an operator why copies that disagree hold up an import, and what to do. It returns "" if they do not, or if
-// this node does not drive the import.
+// Held returns advice for the operator if differing copies hold up an import. It returns "" if they do not, or if this
+// node does not drive the import.
 func (m *Importers) Held(group raft.GroupID, x *machine.ImportStatus) string {
 	id := x.Record.Migration
 	v := m.byID[ImportID{group, x.Shard, id}]
 	switch served := x.Record.State != machine.ShardImporting; {
-	case v == nil || v.doubts.forced:
+	case v == nil || v.mismatch.forced:
 		return ""
 	case served && x.Import.Unequal:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d in group %d, because group %d has received other data: "+
 			"see `flotilla move finish --help`", id, x.Shard, x.Source(), group)
-	case v.doubts.unconfirmed < unconfirmedMax:
+	case v.mismatch.unconfirmed < unconfirmedMax:
 		return ""
 	case served:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d, and waits for %s: "+
