@@ -5,8 +5,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// soleResponse is a response with room for one result, which is all that most responses have.
-type soleResponse struct {
+// singleResponse is a response with room for one result, which is all that most responses have.
+type singleResponse struct {
 	flotillav1.Response
 	result  flotillav1.Result
 	results [1]*flotillav1.Result
@@ -16,7 +16,7 @@ type soleResponse struct {
 func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	var r *flotillav1.Response
 	if len(a.Results) == 1 {
-		sole := new(soleResponse)
+		sole := new(singleResponse)
 		encodeResult(&a.Results[0], &sole.result)
 		sole.results[0] = &sole.result
 		r = &sole.Response
@@ -29,9 +29,18 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 			r.Results[i] = &wire[i]
 		}
 	}
-	r.Id, r.Code, r.Message, r.Compared, r.Outcome, r.Replayed = id, flotillav1.Code(a.Refused), a.Message, a.Compared, flotillav1.OutcomeState(a.Outcome), a.Replayed
-	r.Group, r.NoSpace, r.ClockMs = uint64(a.MovedTo), a.NoSpace, a.Birth
-	r.Locked, r.Verdict, r.Moment = a.Locked, flotillav1.Txn_Verdict(a.Verdict), a.Moment
+	r.Id = id
+	r.Code = flotillav1.Code(a.Refused)
+	r.Message = a.Message
+	r.Compared = a.Compared
+	r.Outcome = flotillav1.OutcomeState(a.Outcome)
+	r.Replayed = a.Replayed
+	r.Group = uint64(a.MovedTo)
+	r.NoSpace = a.NoSpace
+	r.ClockMs = a.Birth
+	r.Locked = a.Locked
+	r.Verdict = flotillav1.Txn_Verdict(a.Verdict)
+	r.Moment = a.Moment
 	r.ResultBytes = a.ResultBytes
 	return r
 }

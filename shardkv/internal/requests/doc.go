@@ -1,3 +1,3 @@
-// Package requests checks and decodes what clients ask of a group, and encodes the answers. Nothing that it
-// refuses reaches the log.
+// Package requests validates and decodes client requests, and encodes the responses. Invalid requests never reach the
+// log.
 package requests

@@ -16,12 +16,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Frame is a validated frame. Commands that are wrong, or that their user may not run, are skipped. Their callers get
-// the error when they send them again.
+// Frame is a validated frame. Commands that are invalid or not permitted are marked as skipped. The client resends
+// skipped commands individually, and gets the actual error then.
 type Frame struct {
-	Kind     frame.Kind
-	Commands []byte         // has its own memory, unless it is in Write
-	Write    *machine.Frame // nil unless it has operations that write
+	Kind frame.Kind
+	// Commands holds the encoded commands. It is a copy, except that it may alias the request if Write is set.
+	Commands []byte
+	// Write is the log command for a frame of write operations, and nil for other frames.
+	Write *machine.Frame
 }
 
 // decodeFrame validates a request with a frame. u is the caller's user, nil if the caller is a node.
@@ -39,50 +41,55 @@ func decodeFrame(q *flotillav1.Request, r Request, shards int, u *access.User) (
 	var session machine.Session
 	if kind&frame.Writes != 0 {
 		var err error
-		if session, err = decodeSession(q.Session); err != nil {
+		session, err = decodeSession(q.Session)
+		if err != nil {
 			return Request{}, err
 		}
 	}
 	f := &Frame{Kind: kind, Commands: q.Frame}
-	r.Frame, r.Bytes = f, len(q.Frame)
+	r.Frame = f
+	r.Bytes = len(q.Frame)
 	if kind != frame.Writes {
 		f.Commands = bytes.Clone(q.Frame)
 	}
 	if kind&frame.Programs != 0 {
 		r.Program = f.program(n, shards, u)
-		r.Program.Shard, r.Program.Session = r.Shard, session
+		r.Program.Shard = r.Shard
+		r.Program.Session = session
 		return r, nil
 	}
-	f.skipUnfit(shards, u)
+	f.skipInvalid(shards, u)
 	if kind == frame.Writes {
 		f.Write = &machine.Frame{Shard: r.Shard, Session: session, Commands: f.Commands}
 	}
 	return r, nil
 }
 
-// skipUnfit checks the commands of a frame of operations.
-func (f *Frame) skipUnfit(shards int, u *access.User) {
-	var unfit []int
+// skipInvalid marks the invalid and forbidden commands in a frame of operations as skipped.
+func (f *Frame) skipInvalid(shards int, u *access.User) {
+	var invalid []int
 	ops := make([]machine.Op, 0, 1)
 	for i, c := range frame.All(f.Commands) {
 		var ok bool
-		if ops, ok = machine.AppendOps(ops[:0], c); !ok || !fits(c, ops, shards) || !permits(u, c) {
-			unfit = append(unfit, i)
+		ops, ok = machine.AppendOps(ops[:0], c)
+		if !ok || !matchesHead(c, ops, shards) || !permits(u, c) {
+			invalid = append(invalid, i)
 		}
 	}
-	if unfit == nil {
+	if invalid == nil {
 		return
 	}
-	f.Commands = bytes.Clone(f.Commands) // the sender may send it again
+	// Modify a copy, because the sender may reuse the frame for a retry.
+	f.Commands = bytes.Clone(f.Commands)
 	for i, c := range frame.All(f.Commands) {
-		if _, is := slices.BinarySearch(unfit, i); is {
+		if _, is := slices.BinarySearch(invalid, i); is {
 			c.Skip()
 		}
 	}
 }
 
-// fits reports whether a command's operations are those of its head.
-func fits(c frame.Command, ops []machine.Op, shards int) bool {
+// matchesHead reports whether a command's operations agree with the shard and the kind in its header.
+func matchesHead(c frame.Command, ops []machine.Op, shards int) bool {
 	for i := range ops {
 		if o := &ops[i]; !isKeyIn(o.Key, c.Shard, shards) || c.Kind&frame.Writes == 0 && !o.Reads() {
 			return false
@@ -91,7 +98,7 @@ func fits(c frame.Command, ops []machine.Op, shards int) bool {
 	return true
 }
 
-// isKeyIn reports whether clients can use a key, and whether it is in a shard.
+// isKeyIn reports whether key is a valid client key that belongs to the given shard.
 func isKeyIn(key []byte, shard uint32, shards int) bool {
 	return batches.IsKey(key) && !keyname.Hidden(key) && shardmap.Shard(key, shards) == shardmap.ShardID(shard)
 }
@@ -104,24 +111,31 @@ func permits(u *access.User, c frame.Command) bool {
 	return ok && permitAll(u, nil, ops) == nil
 }
 
-// program decodes a frame of n programs. They share its memory.
+// program decodes a frame of n programs. The result shares memory with f.Commands.
 func (f *Frame) program(n, shards int, u *access.User) *batches.Program {
 	p := &batches.Program{Commands: make([]batches.Command, n), Bytes: len(f.Commands)}
-	p.Reads, p.Parts, p.Keys = f.Kind&frame.Writes == 0, make([]leader.Part, n), make([][]byte, 0, n)
+	p.Reads = f.Kind&frame.Writes == 0
+	p.Parts = make([]leader.Part, n)
+	p.Keys = make([][]byte, 0, n)
 	var run flotillav1.Run
-	var args [][]byte // the arguments of many commands share their memory
+	// The argument lists of many commands share one allocation.
+	var args [][]byte
 	positions := make([]uint32, 1, 8)
 	for i, c := range frame.All(f.Commands) {
 		if cap(args)-len(args) < argsLikely {
 			args = make([][]byte, 0, argsLikely*min(n-i, 64))
 		}
-		// The decoder appends to both lists, but replaces one of numbers that is empty.
+		// Let the decoder append to our buffers. It would reallocate an empty Keys, so Keys starts with a dummy
+		// element.
 		run = flotillav1.Run{Args: args[len(args):], Keys: positions[:1]}
 		err := run.UnmarshalVTUnsafe(c.Body)
-		run.Keys, args = run.Keys[1:], run.Args
+		run.Keys = run.Keys[1:]
+		args = run.Args
 		run.Args = slices.Clip(run.Args)
 		if u != nil {
-			run.User, run.UserRevision = "", 0 // only nodes may name a user
+			// Only nodes may act on behalf of another user.
+			run.User = ""
+			run.UserRevision = 0
 		}
 		p.Parts[i] = leader.Part{Head: c.Head, Skipped: true}
 		p.Commands[i].Args = noArgs
@@ -132,18 +146,19 @@ func (f *Frame) program(n, shards int, u *access.User) *batches.Program {
 	return p
 }
 
-// argsLikely is how many arguments most commands have at most.
+// argsLikely is enough arguments for most commands.
 const argsLikely = 6
 
 // noArgs are the arguments of a command that is skipped.
 var noArgs = [][]byte{nil}
 
-// addPart makes a command part i of a frame, unless it is wrong or may take long.
+// addPart stores a command as part i of a frame. An invalid or slow command stays marked as skipped.
 func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.Databases {
 		return
 	}
-	traits, part := batches.TraitsOf(run.Args), &p.Parts[i]
+	traits := batches.TraitsOf(run.Args)
+	part := &p.Parts[i]
 	if !traits.Quick || traits.ByName || p.Reads && (traits.Writes || run.Once != nil) {
 		return
 	}
@@ -157,7 +172,8 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 	}
 	if run.Once != nil {
 		var err error
-		if command.Once, err = decodeOnce(run.Once); err != nil {
+		command.Once, err = decodeOnce(run.Once)
+		if err != nil {
 			return
 		}
 		keys = append(keys, command.Once.Key)
@@ -166,25 +182,31 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 	if slices.ContainsFunc(own, func(key []byte) bool { return !isKeyIn(key, part.Shard, shards) }) {
 		return
 	}
-	part.Keys, part.Skipped = own, false
-	p.Commands[i], p.Keys, p.UserRevision = command, keys, max(p.UserRevision, run.UserRevision)
+	part.Keys = own
+	part.Skipped = false
+	p.Commands[i] = command
+	p.Keys = keys
+	p.UserRevision = max(p.UserRevision, run.UserRevision)
 }
 
 // AsFrame turns the response to a frame into its wire form.
 func AsFrame(r *flotillav1.Response) {
 	if len(r.Results) == 1 {
-		r.Frame, r.Results = r.Results[0].Value, nil
+		r.Frame = r.Results[0].Value
+		r.Results = nil
 	}
 }
 
-// OfCommand turns the outcome of a frame into that of one of its commands, counted from 1.
+// OfCommand narrows the outcome of a frame to one of its commands. command is a 1-based position.
 func OfCommand(r *flotillav1.Response, command int) {
 	if r.Outcome != flotillav1.OutcomeState_APPLIED || len(r.Results) != 1 {
 		return
 	}
 	_, rest, _ := frame.CutAnswers(r.Results[0].Value, command-1)
 	answer, _, _ := frame.CutAnswer(rest)
-	if r.Results, _ = wire.AppendResults(nil, answer); len(r.Results) == 0 {
-		r.Outcome, r.Compared = flotillav1.OutcomeState_NOT_APPLIED, false
+	r.Results, _ = wire.AppendResults(nil, answer)
+	if len(r.Results) == 0 {
+		r.Outcome = flotillav1.OutcomeState_NOT_APPLIED
+		r.Compared = false
 	}
 }

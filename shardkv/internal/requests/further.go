@@ -11,10 +11,12 @@ import (
 // furtherMax limits the further shards that one request scans. The caller asks again for the others.
 const furtherMax = 1024
 
-// Further has the shards in which the scan of a request is to be repeated.
+// Further lists the additional shards in which a request's scan is repeated.
 type Further struct {
-	Shards []uint32 // ascending, and above the request's shard
-	Keys   uint64   // of all results together; 0: the usual limit
+	// Shards is sorted, and all its elements are above the request's shard.
+	Shards []uint32
+	// Keys limits the total number of keys in all results. 0 means the default.
+	Keys uint64
 }
 
 // decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
@@ -39,12 +41,15 @@ func decodeFurther(q *flotillav1.Request, shards int) (*Further, error) {
 
 // EncodeFurther returns the result of a further shard as a part of a response.
 func EncodeFurther(shard uint32, found *machine.Result) *flotillav1.TxnAnswer {
-	all := new(struct { // in one allocation
+	// Allocate the part and its result together.
+	all := new(struct {
 		part    flotillav1.TxnAnswer
 		results [1]*flotillav1.Result
 		result  flotillav1.Result
 	})
 	encodeResult(found, &all.result)
-	all.results[0], all.part.Shard, all.part.Results = &all.result, uint64(shard), all.results[:]
+	all.results[0] = &all.result
+	all.part.Shard = uint64(shard)
+	all.part.Results = all.results[:]
 	return &all.part
 }

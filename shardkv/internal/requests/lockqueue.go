@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
-// PlaceFilter shortens a scan of a named lock to the one place that the caller needs; see Scan.PlaceBefore. The zero
-// value changes nothing.
+// PlaceFilter reduces a scan of a named lock's wait queue to the entry just ahead of the caller; see Scan.PlaceBefore.
+// The zero value filters nothing.
 type PlaceFilter struct {
 	prefixBytes int
 	before      uint64
@@ -23,7 +23,7 @@ func PlaceFilterOf(q *flotillav1.Request) PlaceFilter {
 	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), before: scan.GetPlaceBefore()}
 }
 
-// Apply removes the other keys from the response to the request.
+// Apply removes all other entries from the scan's response.
 func (f PlaceFilter) Apply(w *flotillav1.Response) {
 	if f.before == 0 || len(w.Results) != 1 {
 		return
@@ -35,7 +35,8 @@ func (f PlaceFilter) Apply(w *flotillav1.Response) {
 			kept = append(kept[:0], p)
 		}
 	}
-	if len(kept) > 0 { // The pair shares memory with the whole page.
+	if len(kept) > 0 {
+		// Copy the pair, so that it does not keep the whole page in memory.
 		kept[0] = proto.CloneOf(kept[0])
 	}
 	w.Results[0].Pairs = kept

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// In the rules of users, an operation counts as the Redis command that does the same.
+// For access control, each operation is treated as the equivalent Redis command.
 var (
 	asGet    = catalog.Named("get")
 	asExists = catalog.Named("exists")
@@ -22,8 +22,9 @@ var (
 
 const readWrite = catalog.Read | catalog.Write
 
-// Permit returns why a user may not make a request, nil if it may. It refuses whatever it does not know. It names the user in the
-// Redis commands of the request, because only their leader sees all keys that they use.
+// Permit returns a refusal if the user may not make the request, and nil otherwise. Unknown operations are refused. It
+// writes the user's name into the request's Redis commands, so that the leader can check the keys that they use at run
+// time.
 //
 // A scan is permitted if the user may read some keys of its range. The caller has to leave out the others; see NeedsFilter.
 func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
@@ -47,7 +48,8 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	return permitAll(u, q.Compares, q.Ops, q.Otherwise)
 }
 
-// NeedsFilter reports whether a request is a single scan in one database, of a range of which the user may not read all.
+// NeedsFilter reports whether a request is a single scan within one database whose range includes keys that the user
+// may not read.
 func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 	if q.Txn != nil || len(q.Ops) != 1 || len(q.Compares)+len(q.Otherwise) > 0 || q.Ops[0].GetScan() == nil {
 		return false
@@ -77,9 +79,9 @@ func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*fl
 	return nil
 }
 
-// writeUse is the use of a key by a write. tells says that its result may have the value.
-func writeUse(tells bool) catalog.Use {
-	if tells {
+// writeUse returns the access that a write needs. A write that may return the stored value also needs read access.
+func writeUse(returnsValue bool) catalog.Use {
+	if returnsValue {
 		return readWrite
 	}
 	return catalog.Write
@@ -141,11 +143,13 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 	if len(run.GetArgs()) == 0 || run.Database >= keyname.Databases {
 		return access.ForNodes(u.Name, "this operation")
 	}
-	run.User, run.UserRevision = u.Name, 0
+	run.User = u.Name
+	run.UserRevision = 0
 	if _, r := u.PermitArgs(int(run.Database), run.Args); r != nil {
 		return r
 	}
-	for key := range keyname.Of(run) { // they are locked and fetched, whatever the command is
+	// Check all declared keys, because they are locked and fetched even if the command does not use them.
+	for key := range keyname.Of(run) {
 		if r := u.PermitKey(nil, 0, key); r != nil {
 			return r
 		}

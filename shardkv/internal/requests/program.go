@@ -13,19 +13,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// runs reports whether a request has Redis commands.
-func runs(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun() != nil }
+// hasRedisCommands reports whether a request has Redis commands.
+func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun() != nil }
 
-// decodeProgram validates a request with Redis commands. The result has its own memory, because programs
-// wait for each other.
+// decodeProgram validates a request with Redis commands. It copies the arguments, because a queued program outlives its
+// message.
 func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
-	p.Reads, p.Commands = true, make([]batches.Command, 0, len(q.Ops))
+	p.Reads = true
+	p.Commands = make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
 	var scripts map[string]int
-	user := "" // of the last command
+	// Consecutive commands of the same user share one copy of the name.
+	user := ""
 	use := func(key []byte) error {
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
@@ -52,9 +54,11 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run == nil || len(run.GetArgs()) == 0 {
 			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
 		}
-		borrowed, traits := -1, batches.TraitsOf(run.GetArgs())
+		borrowed := -1
+		traits := batches.TraitsOf(run.GetArgs())
 		if traits.Script && !slices.Contains(run.Keys, 1) {
-			borrowed = 1 // the source, until keepScripts
+			// Do not copy the script's source. Interpreter.KeepScripts does that if the script is not cached.
+			borrowed = 1
 		}
 		args, size := cloneArgs(run.GetArgs(), borrowed)
 		for _, at := range run.GetKeys() {
@@ -76,10 +80,12 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run.User != user {
 			user = strings.Clone(run.User)
 		}
-		command.User, p.UserRevision = user, max(p.UserRevision, run.UserRevision)
+		command.User = user
+		p.UserRevision = max(p.UserRevision, run.UserRevision)
 		if once := run.GetOnce(); once != nil {
 			var err error
-			if command.Once, err = decodeOnce(once); err == nil {
+			command.Once, err = decodeOnce(once)
+			if err == nil {
 				err = use(command.Once.Key)
 			}
 			if err != nil {
@@ -115,7 +121,8 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			return Request{}, err
 		}
 	}
-	r.Program, r.Bytes = p, p.Bytes
+	r.Program = p
+	r.Bytes = p.Bytes
 	return r, nil
 }
 
@@ -132,7 +139,7 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 	return &batches.Once{Key: own[0], ID: own[1], Digest: own[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 
-// cloneArgs copies the arguments of a command, except for one if that is not -1.
+// cloneArgs copies the arguments of a command, except for the one at index borrowed. Pass -1 to copy all.
 func cloneArgs(args [][]byte, borrowed int) (clone [][]byte, size int) {
 	if len(args) == 0 {
 		return nil, 0

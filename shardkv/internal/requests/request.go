@@ -12,24 +12,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Request is a validated request: a write, a read, a question for an outcome, or a step of a
-// transaction on several shards.
+// Request is a validated request: a write, a read, a query for the outcome of a write, or a step of a transaction on
+// several shards.
 type Request struct {
-	Shard   shardmap.ShardID
-	Write   *machine.Write   // nil unless the request writes
-	Ask     *machine.Outcome // nil unless the request asks for an outcome
-	Txn     *TxnStep         // nil unless the request is a step of a transaction
-	Program *batches.Program // nil unless the request has Redis commands
-	Frame   *Frame           // nil unless the request has one. If it has Redis commands, Program is set too
-	Read    machine.Query
-	Spread  Spread   // of Read or Txn, if the request has Spread
-	Further *Further // of Read, nil if it has none
-	Bytes   int      // size of keys and values
-	Nearby  bool     // see flotillav1.Request
+	Shard shardmap.ShardID
+	// Write is set if the request writes.
+	Write *machine.Write
+	// Ask is set if the request asks for the outcome of an earlier write.
+	Ask *machine.Outcome
+	// Txn is set if the request is a step of a transaction.
+	Txn *TxnStep
+	// Program is set if the request has Redis commands.
+	Program *batches.Program
+	// Frame is set if the request is a frame. For a frame of Redis commands, Program is set too.
+	Frame *Frame
+	Read  machine.Query
+	// Spread maps the operations of Read or Txn to their shards, if the request spans several shards.
+	Spread Spread
+	// Further is set if Read is a scan that continues in further shards.
+	Further *Further
+	// Bytes is the size of the keys and values.
+	Bytes int
+	// Nearby is copied from flotillav1.Request.
+	Nearby bool
 }
 
-// Decode validates a request and decodes it. The result shares memory with q. An error tells
-// the client what is wrong. u is the caller's user, nil for a node. It decides only about the commands of a frame.
+// Decode validates a request and decodes it. The result shares memory with q. Errors are meant for the client. u is the
+// caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
 func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) {
 	if q.Shard >= uint64(shards) {
 		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shards)
@@ -57,14 +66,15 @@ func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) 
 	switch {
 	case q.Spread && len(q.Compares)+len(q.Otherwise) > 0:
 		return Request{}, fmt.Errorf("a spread request must not have compares")
-	case runs(q):
+	case hasRedisCommands(q):
 		return decodeProgram(q, r, shards)
 	case q.Spread:
 		return decodeSpread(q, r, shards)
 	}
 	c := checker{shard: r.Shard, shards: shards}
 	compares := c.compares(q.Compares)
-	ops, otherwise := c.ops(q.Ops), c.ops(q.Otherwise)
+	ops := c.ops(q.Ops)
+	otherwise := c.ops(q.Otherwise)
 	if c.bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.RequestBytesMax)
 	}
@@ -91,12 +101,13 @@ func namesSession(s *flotillav1.Session) bool {
 	return s.GetSeq() != 0 || s.GetBirthMs() > 0
 }
 
-// seqZeroMask turns a client's ID into that of the session that records its write with seq 0. The value is arbitrary,
-// but all nodes must agree on it.
+// seqZeroMask derives a separate client ID for the write with sequence number 0; see decodeSession. The value is
+// arbitrary, but all nodes must agree on it.
 const seqZeroMask = 0x9e3779b97f4a7c15
 
 func decodeSession(s *flotillav1.Session) (machine.Session, error) {
-	if s.Seq == 0 { // In the log, 0 means that a write has no session. So this write gets a session of its own.
+	if s.Seq == 0 {
+		// In the log, sequence number 0 means "no session". So this write becomes number 1 of a separate session.
 		s = &flotillav1.Session{ClientId: s.ClientId ^ seqZeroMask, BirthMs: s.BirthMs, Seq: 1, Lowest: 1}
 	}
 	if s.Lowest > s.Seq || s.BirthMs <= 0 {
@@ -146,16 +157,17 @@ func (c *checker) key(key []byte) []byte {
 	return key
 }
 
-// text checks the key of an operation that stores a string. Other names only leaders write.
-func (c *checker) text(key []byte) []byte {
+// stringKey checks the key of an operation that stores a string. It rejects the names that are reserved for internal
+// records.
+func (c *checker) stringKey(key []byte) []byte {
 	if keyname.Hidden(key) {
 		c.fail("%s", batches.ReservedName)
 	}
 	return c.key(key)
 }
 
-// content checks the value of a key that may have a string of any size.
-func (c *checker) content(key, value []byte) []byte {
+// stringValue checks the size of a string. The limit is higher if the key allows the string to be split into pages.
+func (c *checker) stringValue(key, value []byte) []byte {
 	if len(value) <= limits.ValueBytesMax || !keyname.HasPages(key) {
 		return c.value(value)
 	}
@@ -166,8 +178,8 @@ func (c *checker) content(key, value []byte) []byte {
 	return value
 }
 
-// bounds checks the bounds of a span. A bound may be one byte longer than a key, to stand right
-// after the longest key.
+// bounds checks the bounds of a span. A bound may be one byte longer than a key, so that it can be the successor of the
+// longest key.
 func (c *checker) bounds(bounds ...[]byte) {
 	for _, b := range bounds {
 		c.bytes += len(b)
@@ -185,6 +197,7 @@ func (c *checker) value(value []byte) []byte {
 	return value
 }
 
+// Clip shortens a key for use in a message.
 func Clip(key []byte) []byte { return key[:min(len(key), 64)] }
 
 func (c *checker) compares(wire []*flotillav1.Compare) []machine.Compare {
@@ -197,7 +210,7 @@ func (c *checker) compares(wire []*flotillav1.Compare) []machine.Compare {
 			c.fail("unknown compare %d", w.GetTarget())
 			return nil
 		}
-		compares = append(compares, machine.Compare{Target: machine.Target(w.GetTarget()), Key: c.key(w.GetKey()), Version: w.GetVersion(), Value: c.content(w.GetKey(), w.GetValue())})
+		compares = append(compares, machine.Compare{Target: machine.Target(w.GetTarget()), Key: c.key(w.GetKey()), Version: w.GetVersion(), Value: c.stringValue(w.GetKey(), w.GetValue())})
 	}
 	return compares
 }
@@ -227,9 +240,9 @@ func (c *checker) op(wire *flotillav1.Op) machine.Op {
 	case *flotillav1.Op_Delete:
 		return machine.Op{Kind: machine.OpDelete, Key: c.key(w.Delete.GetKey()), Previous: w.Delete.GetPrevious(), Version: w.Delete.GetVersion()}
 	case *flotillav1.Op_Append:
-		return machine.Op{Kind: machine.OpAppend, Key: c.text(w.Append.GetKey()), Value: c.content(w.Append.GetKey(), w.Append.GetValue())}
+		return machine.Op{Kind: machine.OpAppend, Key: c.stringKey(w.Append.GetKey()), Value: c.stringValue(w.Append.GetKey(), w.Append.GetValue())}
 	case *flotillav1.Op_Incr:
-		return machine.Op{Kind: machine.OpIncr, Key: c.text(w.Incr.GetKey()), By: w.Incr.GetBy()}
+		return machine.Op{Kind: machine.OpIncr, Key: c.stringKey(w.Incr.GetKey()), By: w.Incr.GetBy()}
 	case *flotillav1.Op_Expire:
 		e := w.Expire
 		return machine.Op{Kind: machine.OpExpire, Key: c.key(e.GetKey()), TTL: e.GetTtlMs(), ExpireAt: c.time(e.GetExpireAtMs()), ExpireIf: conditionsOf(e)}
@@ -271,9 +284,11 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 	if w.GetTtlMs() != 0 && w.GetExpireAtMs() != 0 {
 		c.fail("the operation has both a time to live and an expiry time: use one of them")
 	}
-	key, value := c.text, c.content
+	key := c.stringKey
+	value := c.stringValue
 	if w.GetType() != 0 {
-		key, value = c.key, func(_, value []byte) []byte { return c.value(value) }
+		key = c.key
+		value = func(_, value []byte) []byte { return c.value(value) }
 	}
 	return machine.Op{
 		Kind:      machine.OpPut,
@@ -281,7 +296,7 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 		Value:     value(w.GetKey(), w.GetValue()),
 		Condition: machine.Condition(w.GetCondition()),
 		Version:   w.GetVersion(),
-		Expected:  c.content(w.GetKey(), w.GetExpected()),
+		Expected:  c.stringValue(w.GetKey(), w.GetExpected()),
 		TTL:       w.GetTtlMs(),
 		ExpireAt:  c.time(w.GetExpireAtMs()),
 		KeepTTL:   w.GetKeepTtl(),

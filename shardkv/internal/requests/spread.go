@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Spread says where the operations of a request are that has keys in several shards of a group. They are decoded in the
-// order of their shards.
+// Spread lists the operations of a request that spans several shards of a group. It is sorted by shard, which is the
+// order in which the operations are decoded and run.
 type Spread []SpreadOp
 
 // SpreadOp is the shard of an operation, and its index in the request.
@@ -25,7 +25,8 @@ type SpreadOp struct {
 
 // Restore puts the results of a response into the order of the request.
 func (s Spread) Restore(r *flotillav1.Response) {
-	if len(r.Results) != len(s) { // a refusal
+	if len(r.Results) != len(s) {
+		// A refusal has no results.
 		return
 	}
 	var space [16]*flotillav1.Result
@@ -68,10 +69,12 @@ func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error)
 
 // parts divides the operations by their shards.
 func (s Spread) parts(ops []machine.Op) []machine.TxnPart {
-	parts, from := make([]machine.TxnPart, 0, min(len(s), 64)), 0
+	parts := make([]machine.TxnPart, 0, min(len(s), 64))
+	from := 0
 	for i := range s {
 		if i+1 == len(s) || s[i+1].Shard != s[i].Shard {
-			parts, from = append(parts, machine.TxnPart{Shard: s[i].Shard, Ops: ops[from : i+1]}), i+1
+			parts = append(parts, machine.TxnPart{Shard: s[i].Shard, Ops: ops[from : i+1]})
+			from = i + 1
 		}
 	}
 	return parts

@@ -14,26 +14,30 @@ import (
 
 // TxnStep is a validated step of a transaction on several shards.
 type TxnStep struct {
-	Command machine.Command // nil if the step reads
+	// Command is nil if the step only reads.
+	Command machine.Command
 	Reads   []PartRead
-	Wait    bool // Prepare: wait for locked keys
-	Results bool // Decide: answer with the participants' results
-	Runs    bool // Prepare: the home runs Redis commands on the keys
-	// Grace of a Prepare is how much longer than usual the group waits for the client's next message.
+	// Wait makes a Prepare wait for locked keys.
+	Wait bool
+	// Results makes a Decide return the participants' results.
+	Results bool
+	// Runs is true for a Prepare whose home group runs Redis commands on the prepared keys.
+	Runs bool
+	// Grace extends the time for which the group waits for the client's next message after a Prepare.
 	Grace time.Duration
 }
 
-// graceMax limits TxnStep.Grace. If the client has failed, the keys stay locked for so long.
+// graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
 const graceMax = 30 * time.Second
 
-// PartRead is what a step reads in one shard. If Check is set, it only says whether the keys may
-// have changed after so many writes.
+// PartRead is a step's read in one shard. If Check is set, the read only reports whether the keys may have changed
+// since the shard's write count was Since.
 type PartRead struct {
 	Shard shardmap.ShardID
 	Query machine.Query
 	Since uint64
 	Check bool
-	// Writes are at most as many as the shard had had in the state that was read.
+	// Writes is a lower bound on the shard's write count in the state that was read.
 	Writes uint64
 }
 
@@ -71,7 +75,7 @@ func (t *TxnStep) Level() uint32 {
 	return level
 }
 
-// Parts are what the step does in each shard. Steps without parts have none.
+// Parts returns the per-shard parts of a Prepare or a Decide, and nil for other steps.
 func (t *TxnStep) Parts() []machine.TxnPart {
 	switch c := t.Command.(type) {
 	case *machine.Prepare:
@@ -88,7 +92,7 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 		return Request{}, fmt.Errorf("a step of a transaction must not have operations, compares or a question of its own: they belong to its parts")
 	}
 	t := q.Txn
-	c := txnChecker{checker: checker{shards: shards}, leads: r.Shard}
+	c := txnChecker{checker: checker{shards: shards}, requestShard: r.Shard}
 	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
@@ -102,9 +106,9 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 		step.Command = &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment,
 			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
 	case flotillav1.Txn_RESOLVE:
-		step.Command = &machine.Resolve{Number: c.leading("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
+		step.Command = &machine.Resolve{Number: c.ownNumber("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
 	case flotillav1.Txn_ASK:
-		step.Command = &machine.AskVerdict{Home: c.leading("home", t.Home), Moment: q.Moment}
+		step.Command = &machine.AskVerdict{Home: c.ownNumber("home", t.Home), Moment: q.Moment}
 	case flotillav1.Txn_READ:
 		step.Reads = c.reads(t.Parts)
 	default:
@@ -113,14 +117,16 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 	if c.bytes > limits.CommandBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.CommandBytesMax)
 	}
-	r.Txn, r.Bytes = step, c.bytes
+	r.Txn = step
+	r.Bytes = c.bytes
 	return r, c.err
 }
 
 // txnChecker decodes the parts of a transaction and keeps the first error.
 type txnChecker struct {
 	checker
-	leads shardmap.ShardID // the request's shard, which leads the parts
+	// requestShard is the shard that the request is addressed to. It must be the highest shard of the parts.
+	requestShard shardmap.ShardID
 }
 
 func (c *txnChecker) session(s *flotillav1.Session) machine.Session {
@@ -143,11 +149,11 @@ func (c *txnChecker) number(whose string, n *flotillav1.TxnNumber) machine.TxnNu
 	return wireform.DecodeNumber(n)
 }
 
-// leading is a number in the request's own shard.
-func (c *txnChecker) leading(whose string, w *flotillav1.TxnNumber) machine.TxnNumber {
+// ownNumber decodes a step's number, and checks that it belongs to the request's shard.
+func (c *txnChecker) ownNumber(whose string, w *flotillav1.TxnNumber) machine.TxnNumber {
 	n := c.number(whose, w)
-	if n.Shard != c.leads {
-		c.fail("the %s's number belongs to shard %d, not %d", whose, n.Shard, c.leads)
+	if n.Shard != c.requestShard {
+		c.fail("the %s's number belongs to shard %d, not %d", whose, n.Shard, c.requestShard)
 	}
 	return n
 }
@@ -184,13 +190,13 @@ func (c *txnChecker) parts(wire []*flotillav1.TxnPart) []machine.TxnPart {
 		}
 		parts[i] = machine.TxnPart{Shard: c.shard, Compares: c.compares(w.GetCompares()), Ops: c.keyOps(w.GetOps()), Otherwise: c.keyOps(w.GetOtherwise())}
 	}
-	if last := parts[len(parts)-1].Shard; last != c.leads {
-		c.fail("the request names shard %d, but the highest shard of its parts is %d", c.leads, last)
+	if last := parts[len(parts)-1].Shard; last != c.requestShard {
+		c.fail("the request names shard %d, but the highest shard of its parts is %d", c.requestShard, last)
 	}
 	return parts
 }
 
-// programs decodes the answers that the home records for other requests.
+// programs decodes the answers of the programs that the transaction commits.
 func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (all []machine.ProgramAnswer) {
 	for _, w := range wire {
 		for _, a := range w.GetPrograms() {
