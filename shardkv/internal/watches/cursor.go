@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// cursor is how far a watch has come in one shard. It is small, because a node may have millions.
+// cursor is the position of a watch in one shard. It is small, because a node may have millions.
 type cursor struct {
-	// version is the last one that was read. In the phase startsAfter it is the one that the client has asked for.
+	// version is the last version that was read. In the phase startsAfter, it is the version after which the client
+	// wants to resume.
 	version uint64
 	// unreported is the number of versions that were read, but that the client has not been told about.
 	unreported uint32

@@ -1,11 +1,11 @@
 // Package watches turns the history of a group into the messages of a watch.
 //
-// Package shardkv receives the request, and calls [Watch.Report] when the group has committed
-// something and [Watch.ReportProgress] once a second. Report reads one piece of the history from
-// where the watch is, so nothing is buffered for a slow client:
+// Package shardkv receives the request. It calls [Watch.Report] when the group has committed something, and
+// [Watch.ReportProgress] once a second. Each Report reads one piece of the history, starting at the watch's position,
+// so nothing is buffered for a slow client.
 //
 //	events.go   changes, for each shard from BEGIN to MOVED or COMPACTED
-//	keys.go     the keys of a shard, if the watch starts with them; empty.go has the shards without any
+//	keys.go     the initial snapshot of a shard's keys; empty.go is a fast path for empty shards
 //	horizon.go  transactions that may be acknowledged, but are not in the history yet
 //	room.go     memory for large messages, for which a watch may have to wait
 //	waker.go    which watches a commit concerns

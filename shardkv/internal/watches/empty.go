@@ -8,11 +8,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// probedShardsMin is the number of shards from which a watch looks for the empty ones first.
+// probedShardsMin is the minimum number of watched shards for which beginEmpty is used.
 const probedShardsMin = 64
 
-// beginEmpty begins those of the next shards that have no key with the prefix. That is true of most shards for a typical
-// mirror. They share a view and an iterator, so each costs little more than a comparison.
+// beginEmpty is a fast path for the initial snapshot. It checks the next shards, and begins the watch of those that
+// have no key with the prefix, which is typically most of them. It uses one view and one iterator, so each shard costs
+// little more than a key comparison.
 func (w *Watch) beginEmpty(ctx context.Context) (err error) {
 	if w.keysFrom < w.probedTo || len(w.cursors) < probedShardsMin {
 		return nil
@@ -31,13 +32,14 @@ func (w *Watch) beginEmpty(ctx context.Context) (err error) {
 	standings := make([]machine.ShardHistory, 0, len(next))
 	for i := range next {
 		now, applied, _ := w.source.History.Shard(next[i].shard())
-		if applied != at { // The other shards get views of their own.
+		if applied != at {
+			// The history no longer matches the view. Leave the remaining shards to reportKeys.
 			break
 		}
 		standings = append(standings, now)
 	}
-	// At the time zero no key has expired, so the scan stops at the first keys of each shard.
-	span := machine.Span{Prefix: w.about.Prefix, KeysOnly: true, Limit: 1}
+	// Scan at time 0, at which no key is expired, so that the scan never has to skip keys.
+	span := machine.Span{Prefix: w.selection.Prefix, KeysOnly: true, Limit: 1}
 	scan := machine.NewFurtherScan(view, 0, span, new(machine.Result), 0, next[0].shard(), next[len(next)-1].shard())
 	defer func() { err = errors.Join(err, scan.Close()) }()
 	for i, now := range standings {

@@ -17,9 +17,13 @@ import (
 
 // Limits of a watch.
 const (
-	PieceBytes = 32 << 10        // of the history, read at once
-	PageBytes  = 256 << 10       // of keys and values, sent at once
-	ImportMax  = 5 * time.Second // for a shard to arrive; then the watch ends, and the client looks for the shard again
+	// PieceBytes is how much of the history is read at a time.
+	PieceBytes = 32 << 10
+	// PageBytes is the size of keys and values at which a message is full.
+	PageBytes = 256 << 10
+	// ImportMax is how long a watch waits for a shard to be imported. Then it ends, and the client looks up the shard
+	// again.
+	ImportMax = 5 * time.Second
 )
 
 // pieces holds memory for pieces of the history while they are read.
@@ -31,8 +35,8 @@ type historyGap string
 
 func (e historyGap) Error() string { return string(e) }
 
-// Report sends the events of the next piece of the history. more means that there is more, ended
-// that the stream must end.
+// Report sends the events in the next piece of the history. more is true if it should be called again at once. ended is
+// true if the stream must end.
 func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 	more, err = w.reportPiece(ctx)
 	var gap historyGap
@@ -46,16 +50,17 @@ func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	w.advanceHorizon()
 	passed := w.horizon.passed
 	if w.reader.BetweenCommits() {
-		w.horizon.aimed = passed
+		w.horizon.target = passed
 	}
-	lacks, end, err := w.readPiece()
+	neededBytes, end, err := w.readPiece()
 	if err != nil {
 		return false, err
 	}
 	if end {
 		w.horizon.reached = passed
-	} else if w.reader.BetweenCommits() && len(w.away) == 0 { // A shard that has left may have writes elsewhere.
-		w.horizon.reached = w.horizon.aimed
+	} else if w.reader.BetweenCommits() && len(w.away) == 0 {
+		// This requires that all shards are served here, because a shard that has moved may have writes elsewhere.
+		w.horizon.reached = w.horizon.target
 	}
 	w.reportChanged()
 	if len(w.away) > 0 && end {
@@ -64,17 +69,18 @@ func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	switch err := w.flush(false); {
 	case err != nil:
 		return false, err
-	case lacks > 0: // The watch holds no piece and no value while it waits.
-		return true, w.source.Room.Await(ctx, lacks)
+	case neededBytes > 0:
+		// Wait here, where the watch holds no buffers or values.
+		return true, w.source.Room.Await(ctx, neededBytes)
 	case end:
 		return w.beginWithKeys(ctx)
 	}
 	return true, nil
 }
 
-// readPiece adds the next piece of the history to the message. If it stops at an event for which there is no memory,
-// lacks is the size of that. end means that the watch has read the whole history.
-func (w *Watch) readPiece() (lacks int, end bool, err error) {
+// readPiece adds the next piece of the history to the message. If it stops for lack of memory, neededBytes is the size
+// of the next event. end is true if the watch has read the whole history.
+func (w *Watch) readPiece() (neededBytes int, end bool, err error) {
 	buf := pieces.Get().(*[]byte)
 	defer pieces.Put(buf)
 	defer w.closeView()
@@ -86,13 +92,14 @@ func (w *Watch) readPiece() (lacks int, end bool, err error) {
 		standings = append(standings, now)
 	})
 	if standings != nil {
-		w.away, w.keysFrom = nil, 0
+		w.away = nil
+		w.keysFrom = 0
 	}
 	for i, now := range standings {
 		w.beginOrEnd(&w.cursors[i], now)
 	}
-	lacks, all, err := w.readEvents(piece)
-	return lacks, end && all, err
+	neededBytes, all, err := w.readEvents(piece)
+	return neededBytes, end && all, err
 }
 
 // beginOrEnd begins or ends the watch of a shard, depending on who serves it. A watch that starts with the keys begins
@@ -112,7 +119,8 @@ func (w *Watch) beginOrEnd(c *cursor, now machine.ShardHistory) {
 	case c.phase == startsNow && !w.waitsForIntents():
 		w.beginShard(c, now.Through)
 	case c.phase != startsAfter:
-	case c.version < now.Begin || c.version > now.Through: // A higher version belongs to an earlier life of the shard.
+	case c.version < now.Begin || c.version > now.Through:
+		// The requested version is too old, or belongs to a copy of the shard that no longer exists.
 		w.endCompacted(c, now.Begin)
 	default:
 		w.beginShard(c, c.version)
@@ -128,7 +136,8 @@ func (w *Watch) endIfAbsent(c *cursor) {
 }
 
 func (w *Watch) beginShard(c *cursor, version uint64) {
-	c.phase, c.version = begun, version
+	c.phase = begun
+	c.version = version
 	w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_BEGIN, Shard: uint64(c.id), Version: version})
 }
 
@@ -162,15 +171,15 @@ func (w *Watch) add(part *flotillav1.WatchPart) { w.next.parts = append(w.next.p
 
 // readEvents adds the events of a piece of the history to the message. all is false if it stops early, because the
 // message is full or lacks memory for the next event.
-func (w *Watch) readEvents(piece []byte) (lacks int, all bool, err error) {
+func (w *Watch) readEvents(piece []byte) (neededBytes int, all bool, err error) {
 	for {
 		e, rest, whole := machine.CutEvent(piece)
 		if !whole || w.next.bytes >= PageBytes {
 			return 0, !whole, nil
 		}
 		if c := w.cursors.find(e.Shard); c != nil && c.phase == begun && e.Version > c.version {
-			if lacks, err := w.readEvent(&e, c); lacks > 0 || err != nil {
-				return lacks, false, err
+			if neededBytes, err := w.readEvent(&e, c); neededBytes > 0 || err != nil {
+				return neededBytes, false, err
 			}
 		}
 		w.reader.Offset += uint64(len(piece) - len(rest))
@@ -178,21 +187,26 @@ func (w *Watch) readEvents(piece []byte) (lacks int, all bool, err error) {
 	}
 }
 
-// readEvent moves a cursor past an event, unless the event lacks memory.
-func (w *Watch) readEvent(e *machine.Event, c *cursor) (lacks int, err error) {
+// readEvent processes an event and advances the cursor. If there is no memory for the event, it only returns the
+// event's size.
+func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err error) {
 	if e.Version != c.version+1 {
 		return 0, historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
 	}
-	if w.about.All { // a watch of names
-		e.Value, e.Large, e.Type = nil, false, 0
+	if w.selection.All {
+		// The client wants only the names of changed keys.
+		e.Value = nil
+		e.Large = false
+		e.Type = 0
 	}
-	if e.Large && e.Kind == machine.EventClear { // the span was not kept
+	if e.Large && e.Kind == machine.EventClear {
+		// The history has dropped the cleared span.
 		w.endLost(e, c)
 		return 0, nil
 	}
-	match, err := w.about.Match(e)
+	match, err := w.selection.Match(e)
 	if match {
-		if need := mostBytes(e); !w.source.Room.Has(w.next.bytes + need) {
+		if need := eventBytesMax(e); !w.source.Room.Has(w.next.bytes + need) {
 			return need, nil
 		}
 		err = w.addEvent(e, c)
@@ -203,8 +217,8 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (lacks int, err error) {
 	return 0, err
 }
 
-// mostBytes returns an upper bound of the memory that an event takes in a message.
-func mostBytes(e *machine.Event) int {
+// eventBytesMax returns an upper bound of the memory that an event takes in a message.
+func eventBytesMax(e *machine.Event) int {
 	if e.Large {
 		return eventBytes + len(e.Key) + limits.ValueBytesMax
 	}
@@ -213,11 +227,11 @@ func mostBytes(e *machine.Event) int {
 
 func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 	if e.Large {
-		held, err := w.lookUpValue(e)
+		found, err := w.lookUpValue(e)
 		if err != nil {
 			return err
 		}
-		if !held {
+		if !found {
 			w.endLost(e, c)
 			return nil
 		}
@@ -244,7 +258,7 @@ func (w *Watch) endLost(e *machine.Event, c *cursor) {
 
 // lookUpValue reads the value of an event that was too large to keep. It returns false if the key
 // has changed since.
-func (w *Watch) lookUpValue(e *machine.Event) (held bool, err error) {
+func (w *Watch) lookUpValue(e *machine.Event) (found bool, err error) {
 	if w.view == nil {
 		w.view, err = w.source.Replica.View()
 		if err != nil {
@@ -252,9 +266,10 @@ func (w *Watch) lookUpValue(e *machine.Event) (held bool, err error) {
 		}
 	}
 	now, _, _ := w.source.History.Shard(e.Shard)
-	r, there, err := machine.ReadString(w.view, e.Shard, now.Copy, e.Key)
-	e.Type, e.Value = r.Type, r.Text()
-	return there && r.Version == e.Version, err
+	r, exists, err := machine.ReadString(w.view, e.Shard, now.Copy, e.Key)
+	e.Type = r.Type
+	e.Value = r.Text()
+	return exists && r.Version == e.Version, err
 }
 
 func (w *Watch) closeView() {
@@ -269,10 +284,13 @@ func eventToWire(e *machine.Event) (*flotillav1.WatchEvent, error) {
 	p := &flotillav1.WatchEvent{Kind: flotillav1.WatchEvent_Kind(e.Kind), Version: e.Version, ExpireAtMs: e.Expires, Type: uint32(e.Type)}
 	if e.Kind == machine.EventClear && e.Value != nil {
 		s, err := machine.DecodeSpan(slices.Clone(e.Value))
-		p.Key, p.End, p.Prefix = s.Start, s.End, s.Prefix
+		p.Key = s.Start
+		p.End = s.End
+		p.Prefix = s.Prefix
 		return p, err
 	}
-	p.Key, p.Value = slices.Clone(e.Key), slices.Clone(e.Value)
+	p.Key = slices.Clone(e.Key)
+	p.Value = slices.Clone(e.Value)
 	return p, nil
 }
 
@@ -296,7 +314,10 @@ func (w *Watch) report(c *cursor) {
 	if part == nil {
 		part = new(flotillav1.WatchPart)
 	}
-	part.Kind, part.Shard, part.After, part.Version = flotillav1.WatchPart_CHANGES, uint64(c.id), c.reported(), c.version
+	part.Kind = flotillav1.WatchPart_CHANGES
+	part.Shard = uint64(c.id)
+	part.After = c.reported()
+	part.Version = c.version
 	w.add(part)
 	delete(w.next.changes, c)
 	c.unreported = 0

@@ -18,9 +18,10 @@ const (
 
 // horizon tracks the time before which all acknowledged writes of the watched keys are in the history.
 //
-// A transaction is acknowledged when its home has decided it, and a participant applies it later. Until then the
-// participant has only an intent. So the watch sets a mark from time to time, and waits for the intents that exist
-// then. It does not wait for later ones, so it advances even if its keys are always locked.
+// A transaction is acknowledged as soon as its home group has decided it, but a participant applies it later. Until
+// then the participant has only an intent. So the watch periodically notes the time, which is called a mark, and waits
+// for the intents that exist at that time. It ignores later intents, so the horizon advances even if the watched keys
+// are always locked.
 type horizon struct {
 	// marked is the time of the last mark.
 	marked time.Time
@@ -28,15 +29,18 @@ type horizon struct {
 	from, to raft.Index
 	// passed is the time of the last mark whose intents are resolved. It is zero if there is none yet.
 	passed time.Time
-	// aimed is the value that passed had when the reader chose the commit at which it stops next.
-	aimed time.Time
+	// target is the value of passed when the reader last was at a commit boundary. It becomes reached at the next
+	// boundary.
+	target time.Time
 	// reached is the last value of passed whose writes the watch has read.
 	reached time.Time
 }
 
-// advanceHorizon must be called before the history is read. The first call must follow the leader's read index.
+// advanceHorizon must be called before the history is read. Before the first call, the replica must have applied a read
+// index from the leader.
 func (w *Watch) advanceHorizon() {
-	h, waited := &w.horizon, w.waitsForIntents()
+	h := &w.horizon
+	waited := w.waitsForIntents()
 	if h.from < h.to {
 		w.awaitIntents(w.source.Intents(h.from))
 	}
@@ -49,7 +53,8 @@ func (w *Watch) advanceHorizon() {
 		w.awaitIntents(intents)
 	}
 	if waited && !w.waitsForIntents() {
-		w.reader.LookAgain() // The shards that have waited can begin now.
+		// The shards that have waited can begin now.
+		w.reader.LookAgain()
 	}
 }
 
@@ -58,7 +63,7 @@ func (w *Watch) awaitIntents(intents []*machine.Intent) {
 	h := &w.horizon
 	h.from = h.to
 	for _, in := range intents {
-		if in.Since < h.from && slices.ContainsFunc(in.Parts, w.concerns) {
+		if in.Since < h.from && slices.ContainsFunc(in.Parts, w.mustWaitFor) {
 			h.from = in.Since
 		}
 	}
@@ -67,18 +72,18 @@ func (w *Watch) awaitIntents(intents []*machine.Intent) {
 	}
 }
 
-// concerns reports whether the watch has to wait for a part of a transaction. A watch of names never does: caches
-// depend on it, and a late event only makes them read a key again.
-func (w *Watch) concerns(p machine.TxnPart) bool {
-	return !w.about.All && w.cursors.find(p.Shard) != nil && (w.about.WrittenBy(p.Ops) || w.about.WrittenBy(p.Otherwise))
+// mustWaitFor reports whether a part of a transaction delays the horizon. A names-only watch never waits: client caches
+// depend on its progress, and a late event only causes an extra read.
+func (w *Watch) mustWaitFor(p machine.TxnPart) bool {
+	return !w.selection.All && w.cursors.find(p.Shard) != nil && (w.selection.WrittenBy(p.Ops) || w.selection.WrittenBy(p.Otherwise))
 }
 
 // waitsForIntents reports whether the history may lack a write that was acknowledged before the watch was requested.
 // Only shards that resume after a version can begin meanwhile.
 func (w *Watch) waitsForIntents() bool { return w.horizon.passed.IsZero() }
 
-// RetryAfter returns the time after which Report must be called even if the history has not changed, or 0. A
-// transaction that is aborted leaves no event.
+// RetryAfter returns the delay after which Report must be called even if the history has not changed, or 0. Polling is
+// needed because an aborted transaction produces no event.
 func (w *Watch) RetryAfter() time.Duration {
 	if !w.waitsForIntents() {
 		return 0

@@ -16,17 +16,20 @@ import (
 )
 
 const (
-	eventHead    = 29  // size that a key adds to a page besides key and value
-	beginsAtOnce = 256 // shards with few keys that share a message
-	viewTries    = 100 // to get a view and the history as of the same index
+	// eventHead is the overhead of a key in a page, in addition to its name and value.
+	eventHead = 29
+	// beginsAtOnce is how many small shards can share one message.
+	beginsAtOnce = 256
+	// viewTries limits the attempts to get a view and the history at the same log index.
+	viewTries = 100
 
 	// PageTimeout is how long a client may take to read one page of keys, because the view holds
 	// memory and disk space.
 	PageTimeout = 30 * time.Second
 )
 
-// beginWithKeys begins some watches that start with the shard's keys, and says whether there are more. It ends after
-// a shard with many keys, so that the other shards do not fall behind the history in the meantime.
+// beginWithKeys sends the initial snapshots of the next shards, and reports whether more remain. It returns after a
+// large shard, so that the shards that have already begun do not fall behind the history.
 func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 	if w.waitsForIntents() || w.nextWithKeys() == nil {
 		return false, nil
@@ -38,12 +41,16 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 		return false, err
 	}
 	c := w.nextWithKeys()
-	for size := 0; c != nil && size < PieceBytes && len(w.next.parts) < 2*beginsAtOnce; { // A shard has two parts.
+	// Each shard adds two parts to the message: BEGIN and STATE_END.
+	for size := 0; c != nil && size < PieceBytes && len(w.next.parts) < 2*beginsAtOnce; {
 		before := w.next
 		sent, err := w.reportKeys(ctx, c)
-		if w.keysLackRoom = errors.Is(err, errNoRoom); w.keysLackRoom { // The shard begins again after a wait.
+		w.keysLackRoom = errors.Is(err, errNoRoom)
+		if w.keysLackRoom {
+			// Roll back. The next call waits for memory, and starts this shard again.
 			clear(w.next.parts[len(before.parts):])
-			w.next, c.phase = before, startsWithKeys
+			w.next = before
+			c.phase = startsWithKeys
 			break
 		}
 		if err != nil {
@@ -56,7 +63,7 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 	return c != nil, w.flushInTime()
 }
 
-// nextWithKeys returns the next shard that can begin with its keys, or nil.
+// nextWithKeys returns the next served shard that still needs its initial snapshot, or nil.
 func (w *Watch) nextWithKeys() *cursor {
 	for ; w.keysFrom < len(w.cursors); w.keysFrom++ {
 		if c := &w.cursors[w.keysFrom]; c.phase == startsWithKeys && c.served {
@@ -66,7 +73,8 @@ func (w *Watch) nextWithKeys() *cursor {
 	return nil
 }
 
-// awaitPage waits until the watch may read keys. If large is true, it first waits for memory for any page.
+// awaitPage waits until the watch may read keys. If large is true, it first reserves memory for the largest possible
+// page.
 func (w *Watch) awaitPage(ctx context.Context, large bool) error {
 	if large {
 		if err := w.source.Room.Await(ctx, messageBytesMax); err != nil {
@@ -88,7 +96,8 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 	}
 	defer view.Close()
 	if !now.Served {
-		return 0, nil // beginOrEnd will handle it
+		// beginOrEnd handles shards that are not served.
+		return 0, nil
 	}
 	state, err := machine.ReadGroup(view)
 	if err != nil {
@@ -97,7 +106,7 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 	w.beginShard(c, now.Through)
 	part := &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
 	size := 0
-	err = machine.EachKey(view, id, now.Copy, state.Time, w.about.Key, w.about.Prefix, func(key []byte, r machine.Record) error {
+	err = machine.EachKey(view, id, now.Copy, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
 		part.Events = append(part.Events, &flotillav1.WatchEvent{Key: key, Value: r.Text(), Version: r.Version, ExpireAtMs: r.Expires, Type: uint32(r.Type)})
 		bytes := eventHead + len(key) + len(r.Value)
 		size += bytes
@@ -110,7 +119,8 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 		}
 		w.add(part)
 		total += size
-		part, size = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}, 0
+		part = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
+		size = 0
 		if err := w.flushInTime(); err != nil {
 			return err
 		}
@@ -133,7 +143,7 @@ func (w *Watch) flushInTime() error {
 	return w.flush(false)
 }
 
-// viewAt returns a view, and what the history says of the shard as of the same index.
+// viewAt returns a view of the store and the shard's history, both at the same log index.
 func (w *Watch) viewAt(ctx context.Context, id shardmap.ShardID) (*statestore.View, machine.ShardHistory, error) {
 	for range viewTries {
 		view, err := w.source.Replica.View()

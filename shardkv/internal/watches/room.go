@@ -6,20 +6,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// Room gives a watch memory and a processor. What it grants lasts until the next message is sent.
+// Room is the admission control of a watch. It grants memory and CPU time, each until the next message is sent.
 type Room interface {
-	// Has reports whether the next message may have so many bytes. It does not wait.
+	// Has reports whether there is memory for a message of the given size. It does not block.
 	Has(bytes int) bool
-	// Await waits until the next message may have so many bytes.
+	// Await blocks until there is memory for a message of the given size.
 	Await(ctx context.Context, bytes int) error
-	// Turn waits for a processor.
+	// Turn blocks until the watch may use a CPU.
 	Turn(ctx context.Context) error
 }
 
 const (
 	// eventBytes is the memory of an event in a message, without its key and its value.
 	eventBytes = 160
-	// messageBytesMax is the size of a page that was nearly full before the largest key and value were added.
+	// messageBytesMax is the size of the largest message: a nearly full page plus the largest key and value.
 	messageBytesMax = PieceBytes + PageBytes + limits.KeyBytesMax + limits.ValueBytesMax + eventBytes
 )
 

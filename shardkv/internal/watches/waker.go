@@ -7,16 +7,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Waker reads the history of a group once for many watches, and wakes only those that may have something to report.
-// So a write of another key costs them next to nothing. It wakes all of them before they could fall behind the history.
+// Waker reads the history of a group once for many watches, and wakes only those that may have something to report. So
+// writes to unwatched keys cost almost nothing. It also wakes all watches often enough that the history does not evict
+// their positions.
 //
 // Its methods may be called concurrently.
 type Waker struct {
-	mu     sync.Mutex // It guards all fields.
+	// mu guards all fields.
+	mu     sync.Mutex
 	reader machine.HistoryReader
 	// wokeAll is the offset in the history at which all watches were last woken.
 	wokeAll uint64
-	// byPrefix has the watches by their key or prefix, and lengths counts its entries by their length.
+	// byPrefix indexes the watches by their key or prefix. lengths counts the keys of byPrefix for each length.
 	byPrefix map[string]*sleepers
 	lengths  map[int]int
 	// round counts the calls of Wake.
@@ -37,19 +39,20 @@ func NewWaker(history *machine.History) *Waker {
 		byPrefix: make(map[string]*sleepers),
 		lengths:  make(map[int]int),
 	}
-	k.reader.SkipToEnd() // A new watch reads earlier events without being woken.
+	// A new watch reads earlier events without being woken.
+	k.reader.SkipToEnd()
 	return k
 }
 
-// prefix returns what all keys that the watch reports begin with.
+// prefix returns the common prefix of all keys that the watch reports.
 func (w *Watch) prefix() string {
-	if len(w.about.Key) > 0 && !w.about.All {
-		return string(w.about.Key)
+	if len(w.selection.Key) > 0 && !w.selection.All {
+		return string(w.selection.Key)
 	}
-	return string(w.about.Prefix)
+	return string(w.selection.Prefix)
 }
 
-// Add adds a watch. The waker sends to wake without blocking.
+// Add registers a watch. The waker signals it with a non-blocking send on the channel wake.
 func (k *Waker) Add(w *Watch, wake chan<- struct{}) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -20,38 +20,41 @@ type Source struct {
 	Group   raft.GroupID
 	Replica *statestore.Replica
 	History *machine.History
-	Moment  *atomic.Int64 // that the replica has reached
-	Clock   func() time.Time
-	Counts  *Counts
-	// Intents returns the unresolved intents that were prepared at an index or later. The changes of the resolved ones
-	// must be in the history.
+	// Moment is the replica's hybrid logical clock.
+	Moment *atomic.Int64
+	Clock  func() time.Time
+	Counts *Counts
+	// Intents returns the unresolved intents that were prepared at or after the index from. The changes of resolved
+	// intents must already be in the history.
 	Intents func(from raft.Index) []*machine.Intent
 	// Room may be nil, and then the watch never waits.
 	Room Room
 }
 
-// Counts are those of all watches of a node.
+// Counts are the metrics of all watches on a node.
 type Counts struct {
-	Events    atomic.Uint64 // sent
-	Compacted atomic.Uint64 // watches of a shard that ended because the history no longer had the next change
+	// Events counts the events that were sent.
+	Events atomic.Uint64
+	// Compacted counts the shard watches that ended because the history no longer had the next change.
+	Compacted atomic.Uint64
 }
 
 // Watch reports the changes of some shards. Only one goroutine may use it.
 type Watch struct {
-	source  Source
-	about   machine.Selection
-	send    func(*flotillav1.WatchResponse) error
-	since   time.Time
-	stalled chan struct{}
+	source    Source
+	selection machine.Selection
+	send      func(*flotillav1.WatchResponse) error
+	since     time.Time
+	stalled   chan struct{}
 
 	reader  machine.HistoryReader
 	horizon horizon
 	cursors cursors
 	// open is the number of shards whose watch has not ended.
 	open int
-	// away has the standing of the watched shards that are not served here.
+	// away has the ownership state of the watched shards that this group does not serve.
 	away map[shardmap.ShardID]machine.Standing
-	// keysFrom is the index of the first cursor that may still have to begin with its keys.
+	// keysFrom is the index of the first cursor that may still need its initial snapshot.
 	keysFrom int
 	// keysLackRoom is true if there was no memory for the first keys of that shard.
 	keysLackRoom bool
@@ -62,15 +65,17 @@ type Watch struct {
 	// unfinished is true if the last message may have ended within a transaction.
 	unfinished bool
 
-	view *statestore.View // to look up values that the history does not keep; nil until needed
+	// view is opened on demand, to look up values that the history does not keep.
+	view *statestore.View
 	next message
 }
 
 // message is a response that is being built.
 type message struct {
 	parts []*flotillav1.WatchPart
-	// changes has the events that are not in parts yet, and changed their shards in the order of the history.
+	// changes holds each shard's events until they are added to parts.
 	changes map[*cursor]*flotillav1.WatchPart
+	// changed lists the cursors in changes, in history order.
 	changed []*cursor
 	// bytes is the memory of all events.
 	bytes int
@@ -86,14 +91,14 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		source.Room = unlimited{}
 	}
 	w := &Watch{
-		source:  source,
-		about:   machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
-		send:    send,
-		since:   source.Clock(),
-		stalled: make(chan struct{}, 1),
-		reader:  machine.HistoryReader{History: source.History},
-		cursors: make(cursors, len(q.GetShards())),
-		open:    len(q.GetShards()),
+		source:    source,
+		selection: machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
+		send:      send,
+		since:     source.Clock(),
+		stalled:   make(chan struct{}, 1),
+		reader:    machine.HistoryReader{History: source.History},
+		cursors:   make(cursors, len(q.GetShards())),
+		open:      len(q.GetShards()),
 	}
 	for i, from := range q.GetShards() {
 		if from.GetShard() >= uint64(shards) {
@@ -135,17 +140,19 @@ func invalidShard(id uint64, shards int) *flotillav1.WatchResponse {
 // Bytes returns the memory that the watch keeps for its shards and its key or prefix. It does not change, and any
 // goroutine may ask for it.
 func (w *Watch) Bytes() int {
-	return len(w.cursors)*cursorBytes + 2*(len(w.about.Key)+len(w.about.Prefix)) // A Waker has a copy.
+	// The key or prefix counts twice, because the Waker keeps a copy.
+	return len(w.cursors)*cursorBytes + 2*(len(w.selection.Key)+len(w.selection.Prefix))
 }
 
-// Stalled gets an element if the client did not read a page of keys in time. The stream must end
-// then, because the watch holds a view.
+// Stalled returns a channel that is signalled if the client does not read a page of keys in time. The caller must then
+// end the stream, because the watch holds a view.
 func (w *Watch) Stalled() <-chan struct{} { return w.stalled }
 
 // ReportProgress reports how far the watch has come, even if nothing has changed.
 func (w *Watch) ReportProgress() error {
 	for i := 0; i < len(w.cursors) && (w.behind || len(w.away) > 0); i++ {
-		w.endIfAbsent(&w.cursors[i]) // a shard may have taken too long to arrive
+		// The wait for the shard's import may have timed out.
+		w.endIfAbsent(&w.cursors[i])
 		w.reportRead(&w.cursors[i])
 	}
 	w.behind = false
