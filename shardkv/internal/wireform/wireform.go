@@ -1,5 +1,5 @@
-// Package wireform converts records of the state machine to the messages that carry them between
-// nodes, and back. Requests of clients are checked and decoded in package shardkv.
+// Package wireform converts records of the state machine to the messages that carry them between nodes, and back.
+// Client requests are validated and decoded in package requests.
 package wireform
 
 import (
@@ -56,7 +56,7 @@ func DecodeSum(w *flotillav1.CopyDigest) machine.Sum {
 	return machine.Sum{High: w.GetHigh(), Low: w.GetLow(), Count: w.GetCount(), Bytes: w.GetBytes()}
 }
 
-// EncodeItems encodes what a shard's copy holds. The result shares memory with items.
+// EncodeItems encodes the items of a moving shard. The result shares memory with items.
 func EncodeItems(items []machine.MoveItem) []*flotillav1.MoveItem {
 	all := make([]*flotillav1.MoveItem, len(items))
 	for i, item := range items {
@@ -77,7 +77,7 @@ func DecodeItems(items []*flotillav1.MoveItem) []machine.MoveItem {
 	return all
 }
 
-// ItemsChecksum protects items between two nodes.
+// ItemsChecksum returns a checksum that detects corruption of items in transit.
 func ItemsChecksum(items []*flotillav1.MoveItem) uint64 {
 	var b []byte
 	h := xxhash.New()
@@ -85,11 +85,11 @@ func ItemsChecksum(items []*flotillav1.MoveItem) uint64 {
 		b = append(b[:0], byte(w.GetKind()))
 		b = binary.AppendUvarint(b, uint64(len(w.GetName())))
 		b = append(b, w.GetName()...)
-		there := byte(0)
+		present := byte(0)
 		if w.GetThere() {
-			there = 1
+			present = 1
 		}
-		b = binary.AppendUvarint(append(b, there), uint64(len(w.GetStored())))
+		b = binary.AppendUvarint(append(b, present), uint64(len(w.GetStored())))
 		_, _ = h.Write(b)
 		_, _ = h.Write(w.GetStored())
 	}
