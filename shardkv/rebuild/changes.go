@@ -12,43 +12,51 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// changedBytesMax limits the memory for names of changed records. Beyond it, a shard counts as changed as a whole.
+// changedBytesMax limits the memory for the names of changed records. Above it, whole shards are marked as changed
+// instead.
 const changedBytesMax = 256 << 20
 
-// nameBytes is the memory that a name takes in a set beside its bytes, about.
+// nameBytes is the approximate overhead of a name in a set.
 const nameBytes = 48
 
-// Changes says what has changed in a cluster that is still being rebuilt. It may name records that are as before.
+// Changes lists the changes in a cluster that is still being rebuilt. It may include records that have not changed.
 type Changes struct {
 	// Names has the keys and pages that were written or deleted, by shard.
 	Names map[shardmap.ShardID]map[string]struct{}
-	// Whole has the shards of which anything may have changed, for example because keys were cleared.
+	// Whole has the shards in which any record may have changed, for example because keys were cleared.
 	Whole map[shardmap.ShardID]bool
-	// Time is the earliest time (unix ms) at which a write may still run. It may renew a key that expires later.
+	// Time is the earliest group time, in Unix milliseconds, at which a future write can run. Such a write may still
+	// extend the TTL of any key that expires after Time.
 	Time int64
 }
 
 // tracker collects Changes from all groups.
 type tracker struct {
-	on bool // Changes has been called
+	// enabled is set by the first call of Cluster.Changes.
+	enabled bool
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	changes Changes
 	bytes   int
-	loaded  map[shardmap.ShardID][]string // keys with pages that were restored from a backup
+	// loaded lists the keys with pages that were restored from a backup.
+	loaded map[shardmap.ShardID][]string
 }
 
-// take returns the changes, and begins anew.
+// take returns the collected changes, and resets the tracker.
 func (t *tracker) take() Changes {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	taken := t.changes
-	t.changes.Names, t.changes.Whole = map[shardmap.ShardID]map[string]struct{}{}, map[shardmap.ShardID]bool{}
-	t.on, t.bytes, t.loaded = true, 0, map[shardmap.ShardID][]string{}
+	t.changes.Names = map[shardmap.ShardID]map[string]struct{}{}
+	t.changes.Whole = map[shardmap.ShardID]bool{}
+	t.enabled = true
+	t.bytes = 0
+	t.loaded = map[shardmap.ShardID][]string{}
 	return taken
 }
 
-// note notes that a record has changed, or a range of records from there on.
+// note records that the named record has changed. If isRange is true, a range that starts at name has changed.
 func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,10 +77,10 @@ func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
 	t.bytes += len(name) + nameBytes
 }
 
-// noteLoads notes the keys with pages that commands restore. Their pages count as changed too: they may have been
-// written before the tracker began, and nobody sees pages without their key.
+// noteLoads records the keys with pages that the commands restore. Their pages must be reported as changed too: they
+// may have been written before tracking began, and were invisible until their key was restored.
 func (t *tracker) noteLoads(commands [][]byte) {
-	for i := 0; t.on && i < len(commands); i++ {
+	for i := 0; t.enabled && i < len(commands); i++ {
 		machine.EachLoadedKey(commands[i], func(shard shardmap.ShardID, name []byte) {
 			t.mu.Lock()
 			defer t.mu.Unlock()
@@ -110,10 +118,10 @@ func Thaws(e raft.Entry) bool {
 	return err == nil && slices.ContainsFunc(commands, machine.IsThaw)
 }
 
-// newBatch returns a batch whose changes are tracked, if somebody has asked for changes.
+// newBatch returns a new batch. Its changes are tracked if the tracker is enabled.
 func (g *group) newBatch() *statestore.Batch {
 	b := g.replica.NewBatch()
-	if g.tracker.on {
+	if g.tracker.enabled {
 		b.Observe(func(stored []byte, isRange bool) {
 			if shard, name, ok := g.machine.ServedName(stored, isRange); ok {
 				g.tracker.note(shard, name, isRange)
@@ -154,7 +162,7 @@ func (c *Cluster) Changes(shards int) (Changes, error) {
 	changes := c.tracker.take()
 	changes.Time = math.MaxInt64
 	for _, o := range c.owners {
-		changes.Time = min(changes.Time, o.now.Time)
+		changes.Time = min(changes.Time, o.latest.Time)
 	}
 	for _, g := range c.groups {
 		for _, in := range g.intents {
@@ -164,8 +172,8 @@ func (c *Cluster) Changes(shards int) (Changes, error) {
 	return changes, nil
 }
 
-// View is a shard as it was when the view was made, with its records as they are stored. Transactions may be there in
-// part, unless Settle has run. A view may be read while entries are applied.
+// View is a snapshot of a shard's stored records. Before Settle, it may contain only a part of a transaction. A view
+// may be read while entries are applied.
 type View struct {
 	view  *statestore.View
 	shard shardmap.ShardID
@@ -191,7 +199,8 @@ func (v *View) Get(name []byte) (r Record, there bool, err error) {
 	return Record{name, stored.Type, stored.Value, stored.Expires, stored.Version}, there, err
 }
 
-// Records is like Cluster.Records. But only time decides what has expired, and virtual etcds keep their revisions.
+// Records is like Cluster.Records, with two differences: expiry depends only on the time argument, and the revisions of
+// virtual etcds are not raised.
 func (v *View) Records(time int64, pages bool, visit func(Record) error) error {
 	return machine.Contents(v.view, v.shard, v.inc, time, pages, func(name []byte, r machine.Record) error {
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})

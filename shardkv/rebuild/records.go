@@ -8,33 +8,36 @@ import (
 
 // Record is a key, or a page of a large collection.
 type Record struct {
-	Name    []byte
-	Type    byte
-	Value   []byte
-	Expires int64  // unix ms, 0 for never
-	Version uint64 // that the key had at the cut; 0 if a transaction that was under way has changed it
+	Name  []byte
+	Type  byte
+	Value []byte
+	// Expires is the expiry in Unix milliseconds, or 0 if the key never expires.
+	Expires int64
+	// Version is the key's version at the cut. It is 0 if Settle has changed the key by committing a transaction.
+	Version uint64
 }
 
-// Level is the feature level of clusters that can have the record.
+// Level returns the feature level that a cluster needs to store the record.
 func (r Record) Level() uint32 {
 	return machine.LevelOf([]machine.Op{{Kind: machine.OpPut, Type: r.Type, Value: r.Value}})
 }
 
-// RaiseRevisions says how far the revisions of virtual etcds are raised, instead of by 10,000,000,000. Call it before
-// Records and KeySum.
-func (c *Cluster) RaiseRevisions(by int64) { c.raise = by }
+// RaiseRevisions sets the amount by which the revisions of virtual etcds are raised. The default is 10,000,000,000.
+// Call it before Records and KeySum.
+func (c *Cluster) RaiseRevisions(by int64) { c.revisionIncrement = by }
 
 // RaiseRevisionsAt is like RaiseRevisions, but counts from a base that grows with the time of the restore (unix ms). So a
 // second restore does not reuse the revisions of the first.
 func (c *Cluster) RaiseRevisionsAt(time, by int64) {
-	c.raise = by
-	c.start = etcd.RestoreBase(time) + by
+	c.revisionIncrement = by
+	c.revisionMin = etcd.RestoreBase(time) + by
 }
 
-// Records visits what a shard held, in order of names, without the keys that expire until a time (unix ms). With pages it visits the pages of large collections, and
-// otherwise the keys. Whoever stores the pages first never has a collection without them. Goroutines may call it at the
-// same time. visit must not keep the record's bytes. A virtual etcd comes with a raised revision, as it is to be
-// restored.
+// Records visits the records of a shard in name order. It skips keys that have expired by time, in Unix milliseconds.
+// If pages is true, it visits the pages of large collections, and otherwise the keys. A restore should store the pages
+// first, so that no collection is ever incomplete. Virtual etcds are returned with their raised revisions.
+//
+// Records is safe for concurrent use. visit must not retain the record's bytes.
 func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit func(Record) error) error {
 	o := c.owners[shard]
 	view, err := o.replica.View()
@@ -42,18 +45,18 @@ func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit 
 		return c.failure(err)
 	}
 	defer view.Close()
-	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(time, o.now.Time), pages, func(name []byte, r machine.Record) error {
+	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(time, o.latest.Time), pages, func(name []byte, r machine.Record) error {
 		if r.Version > o.writes {
 			r.Version = 0
 		}
 		if !pages {
-			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.start, c.raise)
+			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		}
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	}))
 }
 
-// Sum is a digest of records, in any order.
+// Sum is a digest of records that does not depend on their order.
 type Sum = machine.Sum
 
 // AddTo adds the record to a digest as flotillav1.BackupServer computes it.
@@ -61,7 +64,7 @@ func (r Record) AddTo(s *Sum) {
 	s.AddContent(r.Name, machine.Record{Type: r.Type, Value: r.Value, Expires: r.Expires})
 }
 
-// Version returns the last version that a shard had given.
+// Version returns the last version that a shard had assigned at the cut.
 func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard].writes }
 
 // KeySum returns the digest of a key that the cluster held, expired or not, as flotillav1.BackupServer lists it.
@@ -75,7 +78,7 @@ func (c *Cluster) KeySum(key []byte) (s Sum, there bool, err error) {
 	defer view.Close()
 	r, there, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
 	if there {
-		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.start, c.raise)
+		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, there, c.failure(err)
