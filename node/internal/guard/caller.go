@@ -18,29 +18,33 @@ import (
 
 // caller is the sender of one call. It implements access.Caller.
 type caller struct {
-	guard       *Guard
-	method      string
-	addr        string
-	certificate *x509.Certificate // nil without TLS
-	login       *login            // nil if it has none. Otherwise only this counts
-	saysNode    bool
-	author      []string // whom it names as the author of an order, if it does
+	guard  *Guard
+	method string
+	addr   string
+	// certificate is nil without TLS.
+	certificate *x509.Certificate
+	// login is nil if the call has no credentials. Otherwise it takes precedence over the certificate.
+	login      *login
+	claimsNode bool
+	// author has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
+	author []string
 
-	last atomic.Pointer[standing]
+	last atomic.Pointer[identity]
 }
 
-// standing is what a caller is, as of a shard map.
-type standing struct {
-	of    *shardmap.Map
-	users *access.Table
-	node  bool
-	user  *access.User // nil for a node, and for a certificate that may do everything
-	// stranger says that the certificate is neither that of a node nor that of a user.
-	stranger bool
+// identity is the result of authenticating a caller against one version of the shard map and the users.
+type identity struct {
+	shardMap *shardmap.Map
+	users    *access.Table
+	node     bool
+	// user is nil for a node, and for a certificate that may do everything.
+	user *access.User
+	// unknownCert is true if the certificate belongs neither to a node nor to a user.
+	unknownCert bool
 }
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
-	c := &caller{guard: g, method: method, saysNode: wire.FromNode(ctx), author: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
+	c := &caller{guard: g, method: method, claimsNode: wire.FromNode(ctx), author: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
 	c.login = loginOf(ctx)
 	if from, known := peer.FromContext(ctx); known {
 		c.addr = from.Addr.String()
@@ -51,7 +55,7 @@ func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 	return c
 }
 
-// userName is the user that the caller has unless it is a node.
+// userName returns the name of the user that the caller claims to be.
 func (c *caller) userName() string {
 	switch {
 	case c.login != nil:
@@ -62,15 +66,16 @@ func (c *caller) userName() string {
 	return c.certificate.Subject.CommonName
 }
 
-// standing returns what the caller is now. It is the same value until the shard map or the users change.
-func (c *caller) standing() *standing {
+// identity returns the caller's current identity. It returns the same pointer until the shard map or the users change.
+func (c *caller) identity() *identity {
 	users := c.guard.options.Users
-	m := users.Map() // before the table, which is then at least as new
+	// Read the map first, so that the table of users is at least as new.
+	m := users.Map()
 	t := users.Table()
-	if s := c.last.Load(); s != nil && s.of == m && s.users == t {
+	if s := c.last.Load(); s != nil && s.shardMap == m && s.users == t {
 		return s
 	}
-	s := &standing{of: m, users: t}
+	s := &identity{shardMap: m, users: t}
 	if c.login != nil {
 		s.user = c.guard.userOf(t, c.login)
 	} else {
@@ -80,17 +85,19 @@ func (c *caller) standing() *standing {
 	return s
 }
 
-// identify completes the standing of a caller without a login.
-func (c *caller) identify(s *standing) {
+// identify fills in the identity of a caller without a login.
+func (c *caller) identify(s *identity) {
 	t := s.users
-	s.node = c.isNode(s.of)
+	s.node = c.isNode(s.shardMap)
 	u := t.User(c.userName())
 	if c.certificate != nil && u != nil && u.Revision == 0 {
-		u = nil // the name default gives nothing that an operator has not given it
+		// A certificate named "default" maps to that user only after an operator has configured the user.
+		u = nil
 	}
-	switch s.stranger = u == nil && !s.node; {
-	case s.node, s.stranger && !t.Enforced:
-	case s.stranger || !u.On:
+	s.unknownCert = u == nil && !s.node
+	switch {
+	case s.node, s.unknownCert && !t.Enforced:
+	case s.unknownCert || !u.On:
 		s.user = access.Nobody(c.userName())
 	default:
 		s.user = u
@@ -99,15 +106,15 @@ func (c *caller) identify(s *standing) {
 
 func (c *caller) isNode(m *shardmap.Map) bool {
 	if c.certificate == nil {
-		return c.saysNode && !c.guard.options.TLS
+		return c.claimsNode && !c.guard.options.TLS
 	}
 	if m == nil || !c.isServer() {
 		return false
 	}
-	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.names(n.Addr) }) || slices.ContainsFunc(c.guard.options.Moved(m), c.names)
+	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.certMatchesHost(n.Addr) }) || slices.ContainsFunc(c.guard.options.Moved(m), c.certMatchesHost)
 }
 
-// isServer reports whether a node could show the caller's certificate to those who call it.
+// isServer reports whether the caller's certificate is usable as a server certificate.
 func (c *caller) isServer() bool {
 	if c.certificate == nil || len(c.certificate.DNSNames)+len(c.certificate.IPAddresses) == 0 {
 		return false
@@ -116,18 +123,18 @@ func (c *caller) isServer() bool {
 	return len(usage) == 0 || slices.Contains(usage, x509.ExtKeyUsageServerAuth) || slices.Contains(usage, x509.ExtKeyUsageAny)
 }
 
-// names reports whether the caller's certificate names the host of an address.
-func (c *caller) names(addr string) bool {
+// certMatchesHost reports whether the caller's certificate is valid for the host of addr.
+func (c *caller) certMatchesHost(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	return err == nil && c.certificate.VerifyHostname(host) == nil
 }
 
 // User implements access.Caller.
-func (c *caller) User() *access.User { return c.standing().user }
+func (c *caller) User() *access.User { return c.identity().user }
 
 // Name implements access.Caller.
 func (c *caller) Name() string {
-	if len(c.author) == 1 && c.standing().node {
+	if len(c.author) == 1 && c.identity().node {
 		return c.author[0]
 	}
 	return c.userName()

@@ -14,19 +14,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// Limits of the record of clients.
+// Limits on the list of recent clients.
 const (
 	clientsKept = 7 * 24 * time.Hour
-	clientsMax  = 4096 // then the one that was seen longest ago is forgotten
+	// clientsMax is the size at which the least recently seen client is evicted.
+	clientsMax = 4096
 )
 
-// Where a client has called.
+// The ports on which a client can be seen.
 const (
-	doorGRPC  = "grpc"
-	doorRedis = "redis"
+	portGRPC  = "grpc"
+	portRedis = "redis"
 )
 
-// clientKey tells clients apart.
+// clientKey identifies a client. Door is portGRPC or portRedis.
 type clientKey struct{ Door, Name, Host string }
 
 // client is a caller that is not a node.
@@ -36,23 +37,24 @@ type client struct {
 	Last  time.Time
 }
 
-// clients are the callers of the last days.
+// clients is the list of recent clients.
 type clients struct {
-	mu      sync.Mutex
-	since   time.Time
-	byKey   map[clientKey]client
-	changed bool // since they were last encoded
+	mu    sync.Mutex
+	since time.Time
+	byKey map[clientKey]client
+	// changed is true if the list has changed since the last EncodeClients.
+	changed bool
 }
 
 func newClients() *clients { return &clients{since: time.Now(), byKey: make(map[clientKey]client)} }
 
-// saw records a call, unless it needs "".
-func (all *clients) saw(door, name, addr string, n need) {
+// noteCall records that a client has made a call that needs the permission n. It does nothing if n is empty.
+func (all *clients) noteCall(port, name, addr string, n need) {
 	if n == "" {
 		return
 	}
 	host, _, _ := net.SplitHostPort(addr)
-	key := clientKey{door, name[:min(len(name), limits.UserNameBytesMax)], host}
+	key := clientKey{port, name[:min(len(name), limits.UserNameBytesMax)], host}
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	c, known := all.byKey[key]
@@ -62,14 +64,16 @@ func (all *clients) saw(door, name, addr string, n need) {
 	if !slices.Contains(c.Needs, n) {
 		c.Needs = append(slices.Clip(c.Needs), n)
 	}
-	c.clientKey, c.Last, all.changed = key, time.Now(), true
+	c.clientKey = key
+	c.Last = time.Now()
+	all.changed = true
 	all.byKey[key] = c
 }
 
-// SawUnnamed records a Redis client that works as default without a password.
+// SawUnnamed records a Redis client that acts as the user "default" without a password.
 func (g *Guard) SawUnnamed(certificateName string, from net.Addr) {
 	if g.options.TLS {
-		g.clients.saw(doorRedis, certificateName, from.String(), needKeys)
+		g.clients.noteCall(portRedis, certificateName, from.String(), needKeys)
 	}
 }
 
@@ -90,7 +94,8 @@ func (all *clients) record() record {
 	return record{all.since, slices.Collect(maps.Values(all.byKey))}
 }
 
-// EncodeClients returns the record of clients for the next start, nil if it has not changed since the last call.
+// EncodeClients encodes the list of recent clients, to be persisted. It returns nil if nothing has changed since the
+// last call.
 func (g *Guard) EncodeClients() []byte {
 	g.clients.mu.Lock()
 	changed := g.clients.changed
@@ -99,11 +104,12 @@ func (g *Guard) EncodeClients() []byte {
 	if !changed {
 		return nil
 	}
-	encoded, _ := json.Marshal(g.clients.record()) // plain fields
+	// Marshal cannot fail for these field types.
+	encoded, _ := json.Marshal(g.clients.record())
 	return encoded
 }
 
-// DecodeClients continues a record that EncodeClients has returned. It must be called before the first call arrives.
+// DecodeClients loads a list that EncodeClients has returned. It must be called before the first call arrives.
 func (g *Guard) DecodeClients(encoded []byte) error {
 	var r record
 	if err := json.Unmarshal(encoded, &r); err != nil {
@@ -124,16 +130,17 @@ func (c *client) toWire() *flotillav1.SeenClient {
 	return w
 }
 
-// problemOf says why a client is refused if rights are enforced, "" if it is not.
+// problemOf returns the reason why a client would be refused if rights were enforced, or "" if it would not.
 func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
-	u, standard := t.User(string(c.Name)), t.User(access.Default)
-	if u != nil && (u.Revision == 0 || c.Door == doorRedis && u == standard) {
+	u := t.User(string(c.Name))
+	defaultUser := t.User(access.Default)
+	if u != nil && (u.Revision == 0 || c.Door == portRedis && u == defaultUser) {
 		u = nil
 	}
 	switch {
-	case u == nil && c.Door == doorRedis && standard.Revision != 0 && t.Accepts(standard, access.Password{}):
+	case u == nil && c.Door == portRedis && defaultUser.Revision != 0 && t.Accepts(defaultUser, access.Password{}):
 		return ""
-	case u == nil && c.Door == doorRedis:
+	case u == nil && c.Door == portRedis:
 		return fmt.Sprintf("it gives no password, and there is no user %q for its certificate", c.Name)
 	case u == nil:
 		return fmt.Sprintf("there is no user %q", c.Name)
@@ -149,5 +156,5 @@ func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 	return ""
 }
 
-// knownNeeds are those of this release.
+// knownNeeds lists the permissions that this release knows. Other nodes may report others.
 var knownNeeds = append(slices.Collect(maps.Values(methods)), needDelUser)

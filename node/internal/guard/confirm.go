@@ -12,17 +12,20 @@ import (
 )
 
 const (
-	confirmTimeout = time.Second            // for which a change waits for the nodes
-	answerTime     = 250 * time.Millisecond // that is left of the caller's deadline, so that it learns of the change
-	confirmPause   = 20 * time.Millisecond  // between two questions to a node of 0.3.0, which answers at once
+	// confirmTimeout is how long a change of users waits for all nodes to confirm it.
+	confirmTimeout = time.Second
+	// responseMargin is the part of the caller's deadline that is reserved for sending the response.
+	responseMargin = 250 * time.Millisecond
+	// confirmPause is the polling interval for nodes of release 0.3.0, which respond without waiting for the revision.
+	confirmPause = 20 * time.Millisecond
 )
 
-// unconfirmed waits until all nodes have stored a revision of the users, and returns the names of those that have not
-// said so in time. It does not wait for nodes that are down.
+// unconfirmed waits until all nodes have stored the given revision of the users, and returns the names of those that
+// have not confirmed in time. It does not wait for nodes that are down.
 func (g *Guard) unconfirmed(ctx context.Context, revision uint64) (names []string) {
 	timeout := confirmTimeout
 	if deadline, has := ctx.Deadline(); has {
-		timeout = min(timeout, time.Until(deadline)-answerTime)
+		timeout = min(timeout, time.Until(deadline)-responseMargin)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -43,7 +46,7 @@ func (g *Guard) unconfirmed(ctx context.Context, revision uint64) (names []strin
 	return names
 }
 
-// confirms asks one node, until it has the revision or cannot be reached.
+// confirms polls one node until it has the revision. It returns false if the node is unreachable, or if ctx ends.
 func (g *Guard) confirms(ctx context.Context, n shardmap.Node, revision uint64) bool {
 	r := &flotillav1.GetUsersRequest{AwaitRevision: revision}
 	if n.Name == g.options.Name {
@@ -64,8 +67,8 @@ func (g *Guard) confirms(ctx context.Context, n shardmap.Node, revision uint64) 
 	return false
 }
 
-// outdated returns the names of the nodes that have older users than another one. A record is nil if its node did not
-// answer. Nodes that tell no revision are left out, because those of 0.3.0 never do.
+// outdated returns the names of the nodes whose revision of the users is not the latest. records[i] is nil if nodes[i]
+// did not respond. Nodes that report no revision, like those of release 0.3.0, are skipped.
 func outdated(nodes []shardmap.Node, records []*flotillav1.AccessRecord) (names []string) {
 	latest := uint64(0)
 	for _, r := range records {

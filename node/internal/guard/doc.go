@@ -1,31 +1,33 @@
 // Package guard decides who may call what at the gRPC port and at the web page of a node. It also has the Access service.
 //
 //	caller.go    who is calling?
-//	login.go     which user does a password open?
+//	login.go     which user does a password authenticate?
 //	methods.go   what does each method need?
-//	guard.go     the interceptors that compare the two, for each call and for each message of a stream
-//	clients.go   who has called in the last days, and who of them would be refused?
+//	guard.go     the interceptors that check the caller's rights, for each call and for each message of a stream
+//	clients.go   which clients have called recently, and which of them would be refused?
 //	restores.go  who restores a backup?
 //	service.go   the Access service
 //	confirm.go   which nodes have the latest users?
-//	page.go      the same for the web page
+//	page.go      access control for the web page
 //
 // # Callers
 //
-// A call with a name and a password is that user, whatever its certificate is. It has no rights while the password does
-// not open the user. Otherwise, with TLS, the certificate decides, in this order:
+// A call with a name and a password acts as that user, regardless of its certificate. If the password is wrong, it has
+// no rights. For other calls over TLS, the first matching rule applies:
 //
-//  1. A node has a certificate for servers that names the host of a registered node. It may do everything, and may name the user for whom it acts.
-//  2. A user has a certificate with its name as the common name. Its rules count.
-//  3. Any other certificate may do everything until rights are enforced. After that it only gets the shard map, and one for servers may
-//     register a node at a host that it names.
+//  1. A server certificate for the host of a registered node identifies a node. A node may do everything, and may act
+//     on behalf of a user.
+//  2. A certificate whose common name is the name of a user gets that user's rights.
+//  3. Any other certificate may do everything until rights are enforced. After that it may only read the shard map.
+//     A server certificate may also register a node on a host for which it is valid.
 //
-// Without TLS nothing can be proved. A caller that says that it is a node counts as one, and all others are the user default.
+// Without TLS, identities cannot be verified. A caller that claims to be a node is treated as one, and all other
+// callers act as the user "default".
 //
 // A node without a shard map does not know the users. It refuses the calls that it would pass on to the config group.
 //
 // A node that starts keeps clients waiting until it has the latest users, for two seconds at most.
 //
-// A method that the table does not have is refused, also for nodes. Requests on keys are checked by package shardkv,
-// and subscriptions by package pubsub.
+// A method that is missing from the table in methods.go is refused, even for nodes. Requests on keys are checked by
+// package shardkv, and subscriptions by package pubsub.
 package guard

@@ -22,12 +22,14 @@ import (
 type Options struct {
 	Users *access.Users
 	TLS   bool
-	Name  string // of this node
-	// Moved returns further addresses of the nodes in a map. If all nodes have new addresses, the map cannot change before they have met.
+	// Name is the name of this node.
+	Name string
+	// Moved returns new addresses of nodes that the map does not have yet. If all nodes change their addresses at once,
+	// they must accept each other before they can update the map.
 	Moved func(*shardmap.Map) []string
-	// RedisPasswords are those of the node's flags, if any.
+	// RedisPasswords are the passwords from the node's flags, if any.
 	RedisPasswords access.Given
-	// HasPagePassword says that the node's flags give it one.
+	// HasPagePassword is true if the node's flags set a password for the web page.
 	HasPagePassword bool
 	// Cluster is the node's controller.
 	Cluster Cluster
@@ -35,7 +37,7 @@ type Options struct {
 
 // Cluster is what a guard needs from the controller.
 type Cluster interface {
-	// GetMap fails unless Options.Users has followed a map.
+	// GetMap fails until Options.Users has been loaded from a shard map.
 	GetMap(context.Context, *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error)
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
 	UsersRevision(context.Context, *flotillav1.GetUsersRequest) (*flotillav1.Users, error)
@@ -43,24 +45,25 @@ type Cluster interface {
 	Conns(raft.NodeID) []grpc.ClientConnInterface
 }
 
-// Guard checks the calls of a node, and is its Access service. All methods are safe for concurrent use.
+// Guard authorizes the calls to a node, and implements the Access service. All methods are safe for concurrent use.
 type Guard struct {
 	flotillav1.UnimplementedAccessServer
 
 	options Options
 	clients *clients
-	noted   atomic.Pointer[notedRestore] // the last one
+	// lastRestore is the last restore that noteRestore has reported.
+	lastRestore atomic.Pointer[notedRestore]
 }
 
 // New returns a guard.
 func New(o Options) *Guard { return &Guard{options: o, clients: newClients()} }
 
-// ServerOptions returns the interceptors. They must come before others that do anything for a call.
+// ServerOptions returns the interceptors. They must run before any interceptor that does work for a call.
 func (g *Guard) ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
 }
 
-// userNameBytesMax bounds what UserName returns of a name that a client has made up.
+// userNameBytesMax limits the length of the unverified name that UserName returns.
 const userNameBytesMax = 256
 
 // UserName returns the user that a call names. It checks no password.
@@ -72,13 +75,13 @@ func (g *Guard) UserName(ctx context.Context) string {
 // not need the shard map, because nodes call each other before they are in it.
 func (g *Guard) MayBeNode(ctx context.Context) bool {
 	c := g.newCaller(ctx, "")
-	return c.saysNode && (!g.options.TLS || c.isServer())
+	return c.claimsNode && (!g.options.TLS || c.isServer())
 }
 
 // Allows reports whether the client of a call in progress could also call another method. It records no refusal.
 func (g *Guard) Allows(ctx context.Context, method string) bool {
 	c := g.newCaller(ctx, method)
-	refusal, _ := c.refusal(c.standing(), needOf(method, nil), nil)
+	refusal, _ := c.refusal(c.identity(), needOf(method, nil), nil)
 	return refusal == nil
 }
 
@@ -95,14 +98,14 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	if err := c.admit(request); err != nil {
 		return nil, err
 	}
-	answer, err := handle(access.WithCaller(ctx, c), request)
-	if a, is := answer.(*flotillav1.LoadResponse); is && err == nil && a.GetCode() == flotillav1.Code_OK {
+	response, err := handle(access.WithCaller(ctx, c), request)
+	if a, is := response.(*flotillav1.LoadResponse); is && err == nil && a.GetCode() == flotillav1.Code_OK {
 		g.noteRestore(ctx, c.Name(), request)
 	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
-		answer = withoutKeys(answer)
+		response = withoutKeys(response)
 	}
-	return answer, err
+	return response, err
 }
 
 func (g *Guard) stream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
@@ -123,16 +126,18 @@ func (g *Guard) knowsUsers(ctx context.Context) error {
 	if !g.options.Users.Table().Provisional {
 		return nil
 	}
-	_, err := g.options.Cluster.GetMap(ctx, new(flotillav1.GetMapRequest)) // says why there is none
+	// GetMap's error explains why there is no map.
+	_, err := g.options.Cluster.GetMap(ctx, new(flotillav1.GetMapRequest))
 	return err
 }
 
-// awaitUsers makes a client wait while the node, which has just started, asks for the latest users.
+// awaitUsers blocks a client's call while a newly started node fetches the latest users.
 func (c *caller) awaitUsers(ctx context.Context) error {
-	if n := methods[c.method]; n == needNothing || n == needJoining || n == needNode || c.standing().node {
+	if n := methods[c.method]; n == needNothing || n == needJoining || n == needNode || c.identity().node {
 		return nil
 	}
-	if c.login != nil && c.guard.options.Users.Table().Provisional { // a refusal would be final
+	if c.login != nil && c.guard.options.Users.Table().Provisional {
+		// Return a retryable error. The client would treat a denial as final.
 		return status.Error(codes.Unavailable, "the node does not know the users yet")
 	}
 	select {
@@ -145,11 +150,13 @@ func (c *caller) awaitUsers(ctx context.Context) error {
 
 // admit checks a call, and records it.
 func (c *caller) admit(request any) error {
-	s, n := c.standing(), needOf(c.method, request)
+	s := c.identity()
+	n := needOf(c.method, request)
 	r, why := c.refusal(s, n, request)
-	// What a user's own rules refuse does not depend on whether rights are enforced, so it must not stand in the way of that.
-	if !s.node && n != needNothing && c.certificate != nil && c.login == nil && (r == nil || s.stranger) {
-		c.guard.clients.saw(doorGRPC, c.userName(), c.addr, c.needOfRecord(s, n))
+	// The list of clients shows whom enforcing rights would lock out. Omit calls that a user's own rules deny, because
+	// those fail either way.
+	if !s.node && n != needNothing && c.certificate != nil && c.login == nil && (r == nil || s.unknownCert) {
+		c.guard.clients.noteCall(portGRPC, c.userName(), c.addr, c.needToRecord(s, n))
 	}
 	if r == nil {
 		return nil
@@ -158,16 +165,17 @@ func (c *caller) admit(request any) error {
 	return status.Error(codes.PermissionDenied, wire.Denied+why)
 }
 
-// needOfRecord is what the record of clients notes of a call. A node that joins needs no user.
-func (c *caller) needOfRecord(s *standing, n need) need {
-	if s.stranger && c.isServer() && c.saysNode {
+// needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
+// user.
+func (c *caller) needToRecord(s *identity, n need) need {
+	if s.unknownCert && c.isServer() && c.claimsNode {
 		return ""
 	}
 	return n
 }
 
 // refusal returns why the caller may not make a call; nil if it may.
-func (c *caller) refusal(s *standing, n need, request any) (r *access.Refusal, why string) {
+func (c *caller) refusal(s *identity, n need, request any) (r *access.Refusal, why string) {
 	name := c.userName()
 	switch register, registers := request.(*flotillav1.RegisterRequest); {
 	case n == "":
@@ -175,23 +183,26 @@ func (c *caller) refusal(s *standing, n need, request any) (r *access.Refusal, w
 		return r, "nobody may call " + c.method
 	case n == needNothing, n == needKeys, s.user == nil && !registers:
 		return nil, ""
-	case registers && c.certificate != nil && c.guard.options.Users.Table().Enforced && (s.node && len(c.author) == 0 || s.stranger && c.isServer()):
-		if c.names(register.Addr) {
+	case registers && c.certificate != nil && c.guard.options.Users.Table().Enforced && (s.node && len(c.author) == 0 || s.unknownCert && c.isServer()):
+		if c.certMatchesHost(register.Addr) {
 			return nil, ""
 		}
 		return access.ForNodes(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
-	case s.user == nil, s.stranger && c.isServer() && n == needJoining:
+	case s.user == nil, s.unknownCert && c.isServer() && n == needJoining:
 		return nil, ""
-	case c.certificate == nil && s.user.Unrestricted(): // it could as well say that it is a node
+	case c.certificate == nil && s.user.Unrestricted():
+		// Without TLS a refusal would be pointless, because the caller could claim to be a node.
 		return nil, ""
 	}
-	if r = permit(s.user, n, c.method); r != nil {
+	r = permit(s.user, n, c.method)
+	if r != nil {
 		why = r.Explain()
 	}
 	return r, why
 }
 
-// permit returns why a user may not make a call; nil if it may. what names the call.
+// permit returns a refusal if the user lacks the permission n, and nil otherwise. what describes the call in the
+// refusal.
 func permit(u *access.User, n need, what string) *access.Refusal {
 	switch {
 	case !u.On:
@@ -204,23 +215,26 @@ func permit(u *access.User, n need, what string) *access.Refusal {
 	return u.Permit(access.CallOf(string(n)))
 }
 
-// guardedStream checks a stream again when a message passes after the shard map has changed.
+// guardedStream rechecks a stream's authorization at the first message after the shard map or the users have changed.
 type guardedStream struct {
 	grpc.ServerStream
 	caller *caller
 	ctx    context.Context
-	single bool // the caller sends one request
+	// single is true if the client sends only one request.
+	single bool
 
-	request  any // that one. It is received before anything is sent
-	admitted atomic.Pointer[standing]
-	noted    atomic.Int64 // when the call was last recorded, in minutes
+	// request is the client's only request if single is true. It is set before any message is sent.
+	request  any
+	admitted atomic.Pointer[identity]
+	// recordedMinute is the Unix time, in minutes, at which the stream was last recorded in the list of clients.
+	recordedMinute atomic.Int64
 }
 
 // Context implements grpc.ServerStream.
 func (s *guardedStream) Context() context.Context { return s.ctx }
 
 func (s *guardedStream) check() error {
-	now := s.caller.standing()
+	now := s.caller.identity()
 	if now == s.admitted.Load() && (now.node || !s.isDue()) {
 		return nil
 	}
@@ -231,10 +245,10 @@ func (s *guardedStream) check() error {
 	return nil
 }
 
-// isDue reports whether the record should learn that the stream is still in use.
+// isDue reports whether the stream should be recorded as active again. It returns true once a minute.
 func (s *guardedStream) isDue() bool {
 	minute := time.Now().Unix() / 60
-	return s.noted.Swap(minute) != minute
+	return s.recordedMinute.Swap(minute) != minute
 }
 
 // RecvMsg implements grpc.ServerStream.
@@ -257,15 +271,15 @@ func (s *guardedStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// withoutKeys returns an answer without the names of slow and hot keys.
-func withoutKeys(answer any) any {
-	report, is := answer.(interface {
+// withoutKeys returns a response from which the names of slow and hot keys are removed.
+func withoutKeys(response any) any {
+	report, is := response.(interface {
 		proto.Message
 		GetSlow() []*flotillav1.SlowRequest
 		GetLoads() []*flotillav1.GroupLoad
 	})
 	if !is {
-		return answer
+		return response
 	}
 	report = proto.CloneOf(report)
 	for _, slow := range report.GetSlow() {

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// login is the user and the password that a call names. The password is hashed once for the call, however many
-// requests its stream carries.
+// login holds the credentials of a call. The password is hashed only once, however many requests a stream carries.
 type login struct {
 	name     string
 	password access.Password
-	valid    bool // the call has one name of a possible length, and one password
+	// valid is true if the call has exactly one name and one password, and the name is not too long.
+	valid bool
 }
 
 // loginOf returns nil if a call has neither a name nor a password.
@@ -31,11 +31,13 @@ func loginOf(ctx context.Context) *login {
 	return &login{name: names[0], password: access.Hash([]byte(passwords[0])), valid: true}
 }
 
-// userOf returns the user that a login opens, or one without rights.
+// userOf authenticates a login. If that fails, it returns a user without rights.
 //
-// With TLS nopass opens nobody. The user default begins with it, so any restricted certificate could shed its rules.
+// With TLS, the rule nopass does not allow a login. The user "default" starts with that rule, so any client could
+// otherwise escape the restrictions of its certificate.
 func (g *Guard) userOf(t *access.Table, l *login) *access.User {
-	u, given := t.User(l.name), g.options.RedisPasswords
+	u := t.User(l.name)
+	given := g.options.RedisPasswords
 	if !l.valid || !given.Accepts(t, u, l.password) || g.options.TLS && u.NoPass && !given.StandFor(u) {
 		return access.FailedLogin(l.name)
 	}

@@ -8,13 +8,15 @@ import (
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// need is what a call needs. Except for the first ones, it is a command in the rules of users.
+// need is the permission that a call requires. The values that contain "|" are command names in the users' ACL rules.
 type need string
 
 const (
 	needNothing need = "nothing"
-	needKeys    need = "keys"     // the service checks each request
-	needJoining need = "register" // a node, or one that is going to register
+	// needKeys means that the service checks each request itself.
+	needKeys need = "keys"
+	// needJoining admits nodes, including those that are about to register.
+	needJoining need = "register"
 	needNode    need = "node"
 
 	needStatus  need = "flotilla|status"
@@ -27,7 +29,7 @@ const (
 	needLog     need = "acl|log"
 )
 
-// methods has all methods of the gRPC port. Some requests need something else than their method; see needOf.
+// methods maps each gRPC method to the permission that it requires. needOf overrides this for some requests.
 var methods = map[string]need{
 	healthv1.Health_Check_FullMethodName:                                   needNothing,
 	healthv1.Health_List_FullMethodName:                                    needNothing,
@@ -41,7 +43,7 @@ var methods = map[string]need{
 
 	v1.Channels_Subscribe_FullMethodName: needKeys,
 
-	// With the map, a client reaches a node that tells it at once why its requests are refused.
+	// The map is public, so that even a client without rights can reach the right node and learn why it is refused.
 	v1.Cluster_GetMap_FullMethodName:   needNothing,
 	v1.Cluster_WatchMap_FullMethodName: needNothing,
 
@@ -113,7 +115,8 @@ func needOf(method string, request any) need {
 			return needNode
 		}
 	case *v1.ExecuteRequest:
-		if r.OperationId == 0 { // an operator's transfer of leadership
+		if r.OperationId == 0 {
+			// This is a leadership transfer that an operator has requested.
 			return needChange
 		}
 	case *v1.ChangeClusterRequest:
@@ -135,7 +138,8 @@ func needOf(method string, request any) need {
 	return methods[method]
 }
 
-// needsUsers reports whether a node must know the users before it takes a call. That is so for the calls that it may pass on to the config group.
+// needsUsers reports whether a node must know the users before it accepts a call. That is the case for calls that it
+// may forward to the config group.
 func needsUsers(method string, request any) bool {
 	switch needOf(method, request) {
 	case needStatus, needChange, needSetUser, needDelUser:

@@ -8,26 +8,30 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// Visitor is who looks at the web page.
+// Visitor is the access level of a request for the web page.
 type Visitor uint8
 
-// The visitors.
+// The access levels.
 const (
-	Anybody    Visitor = iota // nobody was asked for a password
-	Restricted                // a user who may not read all keys
-	Reader                    // somebody who may see the names of all keys
+	// Anybody means that the page requires no password.
+	Anybody Visitor = iota
+	// Restricted is a user who may not read all keys.
+	Restricted
+	// Reader may see the names of all keys.
+	Reader
 )
 
 type visitorKey struct{}
 
-// VisitorOf returns who has sent a request that Page has passed on.
+// VisitorOf returns the access level of a request that Page has admitted.
 func VisitorOf(r *http.Request) Visitor {
 	v, _ := r.Context().Value(visitorKey{}).(Visitor)
 	return v
 }
 
-// Page passes on requests that have one of the node's passwords with any name, or the name and password of a user who may see the status. If the
-// node has no password, it passes on all until rights are enforced. A request ends when it would no longer pass.
+// Page wraps next with authentication. It admits a request that has one of the given passwords, with any name, or the
+// credentials of a user who may see the status. If passwords is empty, it admits all requests until rights are
+// enforced. A running request is cancelled if its access changes.
 func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
@@ -43,7 +47,8 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 		}
 		ctx, cancel := context.WithCancel(context.WithValue(r.Context(), visitorKey{}, visitor))
 		defer cancel()
-		go func() { // ends with the request
+		// This goroutine ends with the request.
+		go func() {
 			defer cancel()
 			for now := visitor; now == visitor && refusal == nil; now, refusal = visitorOf(t, passwords, r) {
 				select {
@@ -60,26 +65,30 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 
 func visitorOf(t *access.Table, passwords []access.Password, r *http.Request) (Visitor, *access.Refusal) {
 	name, text, _ := r.BasicAuth()
-	password, u := access.Hash([]byte(text)), t.User(name)
+	password := access.Hash([]byte(text))
+	u := t.User(name)
 	switch {
 	case password.Among(passwords):
 		return Reader, nil
 	case len(passwords) == 0 && !t.Enforced:
 		return Anybody, nil
-	case u == nil || !u.On || !password.Among(u.Passwords): // nopass does not count here
+	case u == nil || !u.On || !password.Among(u.Passwords):
+		// The web page requires a real password, even for a user with the rule nopass.
 		return 0, &access.Refusal{User: name, Reason: access.ReasonAuth, Object: "page"}
 	}
 	if refusal := u.Permit(access.CallOf(string(needStatus))); refusal != nil || u.ReadsAll() {
 		return Reader, refusal
 	}
-	if strings.HasPrefix(r.URL.Path, "/debug/") { // profiles may have anything
+	if strings.HasPrefix(r.URL.Path, "/debug/") {
+		// Profiles may contain any data, so they need the same right as a backup.
 		return 0, u.Permit(access.CallOf(string(needBackup)))
 	}
 	return Restricted, nil
 }
 
 func (g *Guard) refuseVisitor(w http.ResponseWriter, r *http.Request, refusal *access.Refusal, hasPassword bool) {
-	if _, _, given := r.BasicAuth(); given { // a browser tries without first
+	// Do not log requests without credentials, because browsers always try that first.
+	if _, _, given := r.BasicAuth(); given {
 		g.options.Users.Log.Add(refusal, access.AtHTTP, "addr="+r.RemoteAddr)
 	}
 	if refusal.Reason != access.ReasonAuth {

@@ -11,11 +11,13 @@ import (
 
 // Limits of noteRestore.
 const (
-	noteTimeout = 2 * time.Second // then the restore goes on without its event
-	noteEvery   = time.Minute     // for the same restore, which has many calls
+	// noteTimeout is how long a restore waits for its event to be recorded.
+	noteTimeout = 2 * time.Second
+	// noteEvery is the minimum interval between events for the same restore, which consists of many calls.
+	noteEvery = time.Minute
 )
 
-// restore tells restores apart.
+// restore identifies a restore, so that duplicate events can be suppressed.
 type restore struct {
 	user, backup      string
 	reason            flotillav1.Closure_Reason
@@ -27,34 +29,39 @@ type notedRestore struct {
 	at time.Time
 }
 
-// noteRestore asks the config group for an event, if a call that has succeeded begins a restore or gives it up. Unlike other orders, these
-// calls go directly to the replica groups.
+// noteRestore records an event in the config group after a successful call that begins or abandons a restore. Unlike
+// other operator commands, these calls go directly to the data groups, so the config group would not see them.
 func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 	r := restore{user: user}
 	switch q := request.(type) {
 	case *flotillav1.CloseRequest:
-		r.backup, r.abandoned = q.Backup, q.Step == flotillav1.CloseRequest_OPEN_CLEARED
-		r.reason, r.thawed = q.Reason, q.Step == flotillav1.CloseRequest_THAW
-		if q.Step == flotillav1.CloseRequest_CLOSE && q.Backup == protocol.Thawing { // The cluster is frozen already.
+		r.backup = q.Backup
+		r.abandoned = q.Step == flotillav1.CloseRequest_OPEN_CLEARED
+		r.reason = q.Reason
+		r.thawed = q.Step == flotillav1.CloseRequest_THAW
+		if q.Step == flotillav1.CloseRequest_CLOSE && q.Backup == protocol.Thawing {
+			// The cluster is already frozen.
 			return
 		}
 		if !r.abandoned && !r.thawed && q.Step != flotillav1.CloseRequest_CLOSE {
 			return
 		}
 	case *flotillav1.LoadRequest:
-		if q.Backup != "" { // it was noted when the group was closed
+		if q.Backup != "" {
+			// The restore was recorded when the group was closed.
 			return
 		}
 	}
-	last := g.noted.Load()
+	last := g.lastRestore.Load()
 	if last != nil && last.restore == r && time.Since(last.at) < noteEvery {
 		return
 	}
-	g.noted.Store(&notedRestore{r, time.Now()})
+	g.lastRestore.Store(&notedRestore{r, time.Now()})
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), access.OnBehalfOf(user)), noteTimeout)
 	defer cancel()
 	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
 		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed,
 	}}
-	g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: note}) // a restore must not depend on it
+	// Ignore errors, because a restore must not fail for lack of its event.
+	g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: note})
 }

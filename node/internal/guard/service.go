@@ -38,26 +38,28 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 
 // ChangeAccess implements the Access service.
 func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	if err := g.knowsUsers(ctx); err != nil { // the Redis port calls this directly
+	// The Redis port calls this method directly, without the interceptor's check.
+	if err := g.knowsUsers(ctx); err != nil {
 		return nil, err
 	}
 	c, _ := access.CallerOf(ctx).(*caller)
 	switch {
 	case r.GetEnforce() && !g.options.TLS:
 		return nil, status.Error(codes.FailedPrecondition, "rights cannot be enforced without TLS, because the gRPC port does not know who calls")
-	case r.GetEnforce() && c != nil && c.standing().stranger:
+	case r.GetEnforce() && c != nil && c.identity().unknownCert:
 		return nil, status.Errorf(codes.FailedPrecondition, "that would lock you out, because there is no user %q for your certificate: create it first", c.userName())
 	}
-	answer, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
-	if err == nil && r.GetConfirm() && answer.GetRevision() != 0 {
-		answer.UnconfirmedNodes = g.unconfirmed(ctx, answer.Revision)
+	response, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
+	if err == nil && r.GetConfirm() && response.GetRevision() != 0 {
+		response.UnconfirmedNodes = g.unconfirmed(ctx, response.Revision)
 	}
-	return answer, err
+	return response, err
 }
 
 // GetAccessRecord implements the Access service.
 func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
-	all, m := g.ownRecord(r), g.options.Users.Map()
+	all := g.ownRecord(r)
+	m := g.options.Users.Map()
 	if r.Local {
 		return all, nil
 	}
@@ -66,7 +68,9 @@ func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessReco
 	}
 	slices.SortStableFunc(all.Refusals, func(a, b *flotillav1.Refusal) int { return cmp.Compare(b.LastNs, a.LastNs) })
 	t := g.options.Users.Table()
-	all.Enforced, all.Tls, all.Clients = t.Enforced, g.options.TLS, merged(all.Clients)
+	all.Enforced = t.Enforced
+	all.Tls = g.options.TLS
+	all.Clients = merged(all.Clients)
 	for _, c := range all.Clients {
 		c.Problem = problemOf(t, c)
 	}
@@ -74,7 +78,8 @@ func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessReco
 }
 
 func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.AccessRecord {
-	w, log := &flotillav1.AccessRecord{UsersRevision: g.options.Users.Table().Revision}, &g.options.Users.Log
+	w := &flotillav1.AccessRecord{UsersRevision: g.options.Users.Table().Revision}
+	log := &g.options.Users.Log
 	if r.Forget {
 		log.Forget()
 	}
@@ -84,7 +89,8 @@ func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.Acce
 	}
 	if r.Clients {
 		seen := g.clients.record()
-		w.ClientsSinceMs, w.Warnings = seen.Since.UnixMilli(), g.warnings()
+		w.ClientsSinceMs = seen.Since.UnixMilli()
+		w.Warnings = g.warnings()
 		for i := range seen.Clients {
 			w.Clients = append(w.Clients, seen.Clients[i].toWire())
 		}
@@ -92,7 +98,8 @@ func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.Acce
 	return w
 }
 
-// warnings says what an operator may not expect at this node. Nodes with the same flags say the same.
+// warnings lists the insecure settings of this node. Nodes with the same flags return identical texts, so they can be
+// merged.
 func (g *Guard) warnings() (all []string) {
 	t := g.options.Users.Table()
 	if !g.options.TLS {
@@ -135,8 +142,10 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 			all.SilentNodes = append(all.SilentNodes, others[i].Name)
 			continue
 		}
-		all.Refusals, all.Clients = append(all.Refusals, record.Refusals...), append(all.Clients, record.Clients...)
-		all.ClientsSinceMs, all.Warnings = max(all.ClientsSinceMs, record.ClientsSinceMs), union(all.Warnings, record.Warnings)
+		all.Refusals = append(all.Refusals, record.Refusals...)
+		all.Clients = append(all.Clients, record.Clients...)
+		all.ClientsSinceMs = max(all.ClientsSinceMs, record.ClientsSinceMs)
+		all.Warnings = union(all.Warnings, record.Warnings)
 	}
 	all.OutdatedNodes = outdated(append(others, shardmap.Node{Name: g.options.Name}), append(records, all))
 }
@@ -145,14 +154,15 @@ func union(a, b []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
 }
 
-// merged makes one of the clients that several nodes have seen, and puts the latest first.
+// merged combines the entries for a client that several nodes have seen. The result has the most recent client first.
 func merged(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) {
 	slices.SortStableFunc(seen, func(a, b *flotillav1.SeenClient) int { return cmp.Compare(b.LastMs, a.LastMs) })
 	byKey := make(map[clientKey]*flotillav1.SeenClient)
 	for _, c := range seen {
 		key := clientKey{c.Door, string(c.Name), c.Host}
 		if byKey[key] == nil {
-			byKey[key], all = c, append(all, c)
+			byKey[key] = c
+			all = append(all, c)
 		}
 		byKey[key].Needs = union(byKey[key].Needs, c.Needs)
 	}
