@@ -6,8 +6,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// DialOptions make a gRPC connection use the route, and tell it which answers are due. They are for an
-// owner that does not call Sent and Answered itself.
+// DialOptions returns options that make a gRPC connection dial through the route and report its outstanding calls. They
+// are for an owner that does not call Sent and Answered itself.
 func (t *Route) DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithContextDialer(t.Dial),

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	pieceBytes  = 32 << 10
-	windowBytes = 1 << 20 // sent, but not passed on by the other side yet
+	pieceBytes = 32 << 10
+	// windowBytes limits the data that is sent but not yet acknowledged by the other side.
+	windowBytes = 1 << 20
 )
 
 // stream is either side of a call of Relay.Connect.
@@ -23,25 +24,28 @@ type stream interface {
 
 // pipe copies bytes between a stream and a socket.
 type pipe struct {
-	stream  stream
-	sending sync.Mutex // held during Send
-	socket  net.Conn
-	room    window
-	moved   atomic.Int64 // when data last moved, in Unix nanoseconds
+	stream stream
+	// sending serializes the calls of stream.Send.
+	sending    sync.Mutex
+	socket     net.Conn
+	sendWindow window
+	// lastActive is when data was last copied, in Unix nanoseconds.
+	lastActive atomic.Int64
 }
 
 func newPipe(s stream, socket net.Conn) *pipe {
-	return &pipe{stream: s, socket: socket, room: window{free: windowBytes, more: make(chan struct{}, 1)}}
+	return &pipe{stream: s, socket: socket, sendWindow: window{free: windowBytes, more: make(chan struct{}, 1)}}
 }
 
-// run copies until the stream or the socket ends, and closes the socket. ctx must be that of the stream. The
-// caller then ends the stream.
+// run copies until the stream or the socket ends, and closes the socket. ctx must be the stream's context. The caller
+// must end the stream afterwards.
 func (p *pipe) run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { p.socket.Close() })
 	defer stop()
-	p.moved.Store(time.Now().UnixNano())
+	p.lastActive.Store(time.Now().UnixNano())
 	ended := make(chan error, 2)
-	go func() { ended <- p.receive() }() // ends with the stream
+	// This goroutine ends with the stream.
+	go func() { ended <- p.receive() }()
 	go func() { ended <- p.send(ctx) }()
 	err := <-ended
 	p.socket.Close()
@@ -54,10 +58,10 @@ func (p *pipe) send(ctx context.Context) error {
 	for {
 		n, err := p.socket.Read(buffer)
 		if n > 0 {
-			if err := p.room.acquire(ctx, n); err != nil {
+			if err := p.sendWindow.acquire(ctx, n); err != nil {
 				return err
 			}
-			p.moved.Store(time.Now().UnixNano())
+			p.lastActive.Store(time.Now().UnixNano())
 			if err := p.put(&flotillav1.RelayPiece{Data: buffer[:n]}); err != nil {
 				return err
 			}
@@ -76,11 +80,11 @@ func (p *pipe) receive() error {
 		if err != nil {
 			return err
 		}
-		p.room.give(int(m.GetTaken()))
+		p.sendWindow.release(int(m.GetTaken()))
 		if len(m.GetData()) == 0 {
 			continue
 		}
-		p.moved.Store(time.Now().UnixNano())
+		p.lastActive.Store(time.Now().UnixNano())
 		if _, err := p.socket.Write(m.GetData()); err != nil {
 			return err
 		}
@@ -94,8 +98,10 @@ func (p *pipe) receive() error {
 	}
 }
 
-// quiet is how long no data has moved.
-func (p *pipe) quiet(now time.Time) time.Duration { return now.Sub(time.Unix(0, p.moved.Load())) }
+// idleFor returns the time since data was last copied.
+func (p *pipe) idleFor(now time.Time) time.Duration {
+	return now.Sub(time.Unix(0, p.lastActive.Load()))
+}
 
 func (p *pipe) put(m *flotillav1.RelayPiece) error {
 	p.sending.Lock()
@@ -105,12 +111,14 @@ func (p *pipe) put(m *flotillav1.RelayPiece) error {
 
 // window counts the bytes that may still be sent.
 type window struct {
-	mu   sync.Mutex // guards free
+	// mu guards free.
+	mu   sync.Mutex
 	free int
-	more chan struct{} // has an element if free has grown
+	// more is signalled when free grows.
+	more chan struct{}
 }
 
-// acquire waits until something is free, and takes n bytes. So less than a piece may be missing.
+// acquire waits until the window is open, and takes n bytes from it. It may overdraw the window by less than one piece.
 func (w *window) acquire(ctx context.Context, n int) error {
 	for {
 		w.mu.Lock()
@@ -128,7 +136,7 @@ func (w *window) acquire(ctx context.Context, n int) error {
 	}
 }
 
-func (w *window) give(n int) {
+func (w *window) release(n int) {
 	if n == 0 {
 		return
 	}

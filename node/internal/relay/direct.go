@@ -11,19 +11,19 @@ import (
 )
 
 const (
-	// doubtTime is how long a connection may bring nothing, while an answer is due, before its node is pinged.
-	doubtTime = 150 * time.Millisecond
-	// idleDoubtTime is how long a connection to a silent node stays open if no answer is due.
-	idleDoubtTime = 2 * time.Second
-	// unusedTime is how long a connection without requests stays open if its owner resends and its node
-	// is not pinged. Otherwise a node would for ever exchange keepalives with all that it has once asked.
+	// probeDelay is how long a connection with outstanding requests may receive nothing before its node is pinged.
+	probeDelay = 150 * time.Millisecond
+	// idleProbeDelay is how long an idle connection to an unresponsive node stays open.
+	idleProbeDelay = 2 * time.Second
+	// unusedTime is how long an idle connection stays open if its owner retries requests and its node is not being
+	// pinged. Without this limit, a node would exchange keepalives forever with every node that it has ever called.
 	unusedTime = time.Minute
 )
 
-func (r *Relay) doubtAfter() time.Duration { return doubtTime + r.options.Pings.Lateness() }
+func (r *Relay) probeAfter() time.Duration { return probeDelay + r.options.Pings.Lateness() }
 
-// directConn is a direct connection to a node. It may be half open, and what waits for an answer over it
-// would wait for long. So if an answer is overdue it has the node pinged, and closes itself if that is silent.
+// directConn is a direct connection to a node. It detects half-open connections, on which requests would hang for a
+// long time. If a response is overdue, it starts pings to the node, and closes itself if they fail.
 type directConn struct {
 	net.Conn
 	route *Route
@@ -31,24 +31,30 @@ type directConn struct {
 	// to is the ID of the node at addr, or 0 while that is unknown.
 	to     atomic.Uint64
 	opened time.Time
-	readAt atomic.Int64 // when bytes last arrived, as the time since opened
+	// readAt is when bytes last arrived, as an offset from opened.
+	readAt atomic.Int64
 
-	// The route's lock guards these.
-	timer   *time.Timer // calls look
-	since   time.Time   // since when bytes are due; zero: none are
-	doubted bool        // a look is due even if no request is pending
-	usedAt  time.Time   // when bytes were last due
-	closed  bool
+	// route.mu guards the fields below.
+
+	// timer calls check.
+	timer *time.Timer
+	// waitingSince is when the connection began to wait for data. It is zero if no data is expected.
+	waitingSince time.Time
+	// suspect is true if the connection must be checked even without outstanding requests.
+	suspect bool
+	// usedAt is when the connection last stopped waiting for data.
+	usedAt time.Time
+	closed bool
 }
 
-// keep makes conn the route's direct connection. to is 0 if the node at addr is unknown.
-func (t *Route) keep(to raft.NodeID, addr string, conn net.Conn) net.Conn {
+// trackDirect makes conn the route's direct connection. to is 0 if the node at addr is unknown.
+func (t *Route) trackDirect(to raft.NodeID, addr string, conn net.Conn) net.Conn {
 	c := &directConn{Conn: conn, route: t, addr: addr, opened: time.Now()}
 	c.to.Store(uint64(to))
 	t.mu.Lock()
 	t.direct = c
 	if t.pending > 0 {
-		c.watchLocked(t.relay.doubtAfter())
+		c.scheduleCheckLocked(t.relay.probeAfter())
 	}
 	t.mu.Unlock()
 	t.relay.mu.Lock()
@@ -61,55 +67,57 @@ func (t *Route) keep(to raft.NodeID, addr string, conn net.Conn) net.Conn {
 // that entry: a node joins its cluster over one, and keeps using it afterwards. The caller must hold no lock.
 func (c *directConn) node() raft.NodeID {
 	if c.to.Load() == 0 {
-		if id, known := c.route.relay.asksFor(c.addr); known {
+		if id, known := c.route.relay.peerAt(c.addr); known {
 			c.to.Store(uint64(id))
 		}
 	}
 	return raft.NodeID(c.to.Load())
 }
 
-// Sent counts requests that are sent. Answered must follow for each. With 0 it tells of a message
-// that may get no answer: then one sign of life is enough.
+// Sent adds to the number of outstanding requests. The caller must later report each of them to Answered. Sent(0)
+// reports a message that may get no response; any sign of life from the node then ends the wait.
 func (t *Route) Sent(requests int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pending += requests
 	if c := t.direct; c != nil {
-		if c.since.IsZero() || t.pending == requests && requests > 0 {
-			c.since = time.Time{}
-			c.watchLocked(t.relay.doubtAfter())
+		if c.waitingSince.IsZero() || t.pending == requests && requests > 0 {
+			c.waitingSince = time.Time{}
+			c.scheduleCheckLocked(t.relay.probeAfter())
 		}
-		c.doubted = c.doubted || requests == 0
+		c.suspect = c.suspect || requests == 0
 	}
 }
 
-// Answered counts requests that are answered, or that nobody waits for any more.
+// Answered subtracts requests that have completed or were abandoned.
 func (t *Route) Answered(requests int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pending = max(0, t.pending-requests)
-	if c := t.direct; c != nil && t.pending == 0 && !c.doubted {
+	if c := t.direct; c != nil && t.pending == 0 && !c.suspect {
 		c.stopLocked()
 	}
 }
 
-// watchLocked has look called after a time.
-func (c *directConn) watchLocked(after time.Duration) {
+// scheduleCheckLocked arms the timer that calls check.
+func (c *directConn) scheduleCheckLocked(after time.Duration) {
 	if c.closed {
 		return
 	}
-	if c.since.IsZero() {
-		c.since = time.Now()
+	if c.waitingSince.IsZero() {
+		c.waitingSince = time.Now()
 	}
 	if c.timer == nil {
-		c.timer = time.AfterFunc(after, c.look)
+		c.timer = time.AfterFunc(after, c.check)
 		return
 	}
 	c.timer.Reset(after)
 }
 
 func (c *directConn) stopLocked() {
-	c.since, c.doubted, c.usedAt = time.Time{}, false, time.Now()
+	c.waitingSince = time.Time{}
+	c.suspect = false
+	c.usedAt = time.Now()
 	switch {
 	case c.timer == nil:
 	case c.route.resends && !c.closed:
@@ -119,19 +127,21 @@ func (c *directConn) stopLocked() {
 	}
 }
 
-func (c *directConn) look() {
-	if c.isUseless() {
+func (c *directConn) check() {
+	if c.shouldClose() {
 		c.Close()
 	}
 }
 
-// isUseless reports whether the connection is unused, or has brought nothing for too long while its node is
-// silent. Otherwise it plans the next look, if one is needed.
-func (c *directConn) isUseless() bool {
-	t, to, pings := c.route, c.node(), c.route.relay.options.Pings
+// shouldClose reports whether the connection has been idle for too long, or waits for a node that does not respond to
+// pings. If not, it schedules the next check if one is needed.
+func (c *directConn) shouldClose() bool {
+	t := c.route
+	to := c.node()
+	pings := c.route.relay.options.Pings
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if c.since.IsZero() {
+	if c.waitingSince.IsZero() {
 		unused := t.resends && time.Since(c.usedAt) >= unusedTime
 		if unused && pings.Alive(to) {
 			c.stopLocked()
@@ -139,31 +149,33 @@ func (c *directConn) isUseless() bool {
 		}
 		return unused
 	}
-	if read := c.opened.Add(time.Duration(c.readAt.Load())); read.After(c.since) {
-		c.since, c.doubted = read, false
+	if read := c.opened.Add(time.Duration(c.readAt.Load())); read.After(c.waitingSince) {
+		c.waitingSince = read
+		c.suspect = false
 	}
-	left := t.relay.doubtAfter() - time.Since(c.since)
+	left := t.relay.probeAfter() - time.Since(c.waitingSince)
 	switch {
-	case t.pending == 0 && (!c.doubted || to == 0 || pings.Alive(to)):
+	case t.pending == 0 && (!c.suspect || to == 0 || pings.Alive(to)):
 		c.stopLocked()
 	case left > 0:
-		c.watchLocked(left)
+		c.scheduleCheckLocked(left)
 	case to == 0:
-		c.watchLocked(askAgain)
+		c.scheduleCheckLocked(pingInterval)
 	case pings.Silent(to):
 		return true
-	case pings.Alive(to): // PeerDown tells if that ends
+	case pings.Alive(to):
+		// A long interval is enough, because PeerDown is called if the node stops responding.
 		pings.Ask(to)
-		c.watchLocked(askAgain)
+		c.scheduleCheckLocked(pingInterval)
 	default:
 		pings.Ask(to)
-		c.watchLocked(lookEvery)
+		c.scheduleCheckLocked(pollInterval)
 	}
 	return false
 }
 
-// askAgain is the time between two calls of Pings.Ask for a node that responds.
-const askAgain = time.Second
+// pingInterval is the time between two calls of Pings.Ask for a node that responds.
+const pingInterval = time.Second
 
 func (c *directConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
@@ -186,27 +198,27 @@ func (c *directConn) Close() error {
 	return c.Conn.Close()
 }
 
-// PeerDown tells that a node has become silent. Direct connections on which an answer is overdue end now,
-// so that their owners dial again. The others end only if the node stays silent.
+// PeerDown reports that a node has stopped responding to pings. Direct connections with an overdue response are closed
+// now, so that their owners dial again. The others are closed only if the node stays unresponsive.
 func (r *Relay) PeerDown(node raft.NodeID) {
 	r.mu.Lock()
 	conns := slices.Collect(maps.Keys(r.direct))
 	r.mu.Unlock()
 	for _, c := range conns {
 		if c.node() == node {
-			c.doubt()
+			c.markSuspect()
 		}
 	}
 }
 
-func (c *directConn) doubt() {
+func (c *directConn) markSuspect() {
 	t := c.route
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if c.since.IsZero() {
-		c.doubted = true
-		c.watchLocked(idleDoubtTime + t.relay.options.Pings.Lateness())
+	if c.waitingSince.IsZero() {
+		c.suspect = true
+		c.scheduleCheckLocked(idleProbeDelay + t.relay.options.Pings.Lateness())
 		return
 	}
-	c.watchLocked(0)
+	c.scheduleCheckLocked(0)
 }

@@ -10,29 +10,30 @@
 //	node 1 ── Relay.Connect ── node 2 ── TCP ── node 3
 //	      └─ gRPC with TLS, end to end ─────────────┘
 //
-// # Choosing a way
+// # Choosing a path
 //
-// The pings of package transport say which nodes respond. Unless the other node is silent, a Route dials it
-// directly. Otherwise it also asks nodes that respond to connect it, one after another in random order,
-// and takes the direct connection only if none of them can. A node without this service counts as one
-// that cannot. The Route of a watch asks only two nodes, and then waits only briefly for the direct connection.
+// The pings of package transport show which nodes respond. A node that is known not to respond is called silent. A
+// Route always dials its target directly. If the target is silent or the dial fails, it also asks responsive nodes to
+// relay, one after another in random order, and uses the direct connection only if none of them can. A node without the
+// Relay service counts as a failed attempt. The Route of a watch asks only two nodes, and then waits only briefly for
+// the direct connection.
 //
-// Most nodes of a large cluster do not ping each other. So the owner of a Route tells it which answers are
-// due, and if a connection or an attempt to connect then brings nothing for 150 ms, the Route has the node
-// pinged. If the node is silent, the connection is closed, so that its owner dials again. A connection on
-// which nothing is due gets two more seconds.
+// Most nodes of a large cluster do not ping each other. So the owner of a Route reports its outstanding requests. If a
+// dial, or a connection with outstanding requests, receives nothing for 150 ms, the Route starts to ping the node. If
+// the node is silent, the connection is closed, so that its owner dials again. An idle connection gets two more
+// seconds.
 //
-// When a node responds directly again, relayed connections to it end, but not while calls wait for answers
-// of requests that the caller would not repeat.
+// When a node responds directly again, relayed connections to it are closed. If the owner does not retry requests, the
+// calls in flight get time to finish first.
 //
 // # What a node refuses
 //
-// It connects only members of its cluster, to the address in its own shard map, and not if the pings say
-// that the node is silent. It always dials directly, so there are no chains or loops. It carries at most
-// carriedMax connections, and keeps at most windowBytes of each in each direction.
+// A node relays only between members of its cluster, only to the address in its own shard map, and never to a silent
+// node. It always dials directly, so there are no chains or loops. It relays at most Options.CarriedMax connections,
+// and buffers at most windowBytes per connection and direction.
 //
 // # Clients
 //
-// [Tunnels] does the same for clients; package reach has their end. Tunnels count against the sockets and the memory of
-// clients, so they cannot use up what nodes need for each other.
+// [Tunnels] relays the connections of clients; package reach implements the client side. Tunnels count against the
+// socket and memory limits for clients, so they cannot use up the resources that nodes need for each other.
 package relay

@@ -21,29 +21,31 @@ import (
 // CarriedMax is the default of Options.CarriedMax.
 const CarriedMax = 128
 
-// Pings know which nodes respond directly. *transport.Transport implements it. No method may block.
+// Pings reports which nodes respond directly. *transport.Transport implements it. No method may block.
 type Pings interface {
 	// Alive and Silent report whether a node is known to respond, or known not to.
 	Alive(raft.NodeID) bool
 	Silent(raft.NodeID) bool
-	// Ask makes one of the two true soon, and for a while.
+	// Ask pings a node for a while, so that either Alive or Silent soon returns true.
 	Ask(raft.NodeID)
-	// Lateness is how much longer than usual answers may take.
+	// Lateness returns how much longer than usual responses may take.
 	Lateness() time.Duration
 }
 
-// Options connect a Relay with its node. All but the last two are required.
+// Options configures a Relay. All fields except CarriedMax and Logger are required.
 type Options struct {
 	// Identity returns the cluster and this node; the node is 0 before it has joined a cluster.
 	Identity func() (cluster string, self raft.NodeID)
-	Map      func() *shardmap.Map // nil: none yet
-	Pings    Pings
+	// Map returns the shard map, or nil if the node has none yet.
+	Map   func() *shardmap.Map
+	Pings Pings
 	// Dial connects to an address directly.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Conn returns a gRPC connection that is made with Dial, for calls to nodes in the middle.
+	// Conn returns a direct gRPC connection, made with Dial, for calls to a relaying node.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
 
-	CarriedMax int // connections carried for other nodes at a time. Default: CarriedMax
+	// CarriedMax limits the connections that this node relays for others. 0 means the constant CarriedMax.
+	CarriedMax int
 	Logger     *slog.Logger
 }
 
@@ -51,17 +53,24 @@ type Options struct {
 type Relay struct {
 	flotillav1.UnimplementedRelayServer
 	options Options
-	carried chan struct{} // has an element for each connection carried for others
+	// carried is a semaphore for the connections that this node relays for others.
+	carried chan struct{}
 
-	ctx     context.Context // done when Close is called
-	cancel  context.CancelFunc
-	running sync.WaitGroup // connections relayed for this node
+	// ctx is cancelled by Close.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// running counts the relayed connections that Close waits for.
+	running sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows
-	closed  bool
-	through map[raft.NodeID]raft.NodeID // by node: the one that connected this node with it last
-	direct  map[*directConn]struct{}    // for this node and for others
-	relayed map[raft.NodeID]int         // connections of this node through third ones, by their end
+	// mu guards the fields below.
+	mu     sync.Mutex
+	closed bool
+	// through maps each target node to the node that last relayed a connection to it.
+	through map[raft.NodeID]raft.NodeID
+	// direct is the set of open direct connections, including those dialed for others.
+	direct map[*directConn]struct{}
+	// relayed counts this node's relayed connections by target node.
+	relayed map[raft.NodeID]int
 }
 
 // New returns a Relay.
@@ -91,7 +100,7 @@ func (r *Relay) Close() {
 	r.running.Wait()
 }
 
-// enter counts a connection in running. It returns false after Close.
+// enter adds a connection to r.running. It returns false after Close.
 func (r *Relay) enter() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,19 +117,19 @@ func (r *Relay) Reaches(node raft.NodeID) bool {
 	return r.relayed[node] > 0
 }
 
-// Uses reports whether a node is the one that last connected this one with another that is still reached so.
-func (r *Relay) Uses(third raft.NodeID) bool {
+// Uses reports whether via is the most recent relay for any node to which a relayed connection is still open.
+func (r *Relay) Uses(via raft.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for to := range r.relayed {
-		if r.through[to] == third {
+		if r.through[to] == via {
 			return true
 		}
 	}
 	return false
 }
 
-// count adds to the connections that lead through third nodes.
+// count adds n to the number of relayed connections to a node.
 func (r *Relay) count(to raft.NodeID, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,7 +170,7 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	})
 }
 
-// carry connects directly to a member, and lends the socket to use, which must return when its context ends.
+// carry dials a member directly, and calls use with the socket. use must return when its context ends.
 func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Context, net.Conn) error) error {
 	if !r.enter() {
 		return status.Error(codes.Unavailable, errClosed.Error())
@@ -172,9 +181,11 @@ func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Co
 	defer context.AfterFunc(r.ctx, cancel)()
 	dialing, connected := context.WithTimeout(ctx, r.dialTimeout())
 	direct := r.dialUnlessSilent(dialing, to.ID, to.Addr)
-	socket, err := net.Conn(nil), errSilent
+	var socket net.Conn
+	err := errSilent
 	if direct.ended() {
-		socket, err = direct.conn, direct.err
+		socket = direct.conn
+		err = direct.err
 	} else {
 		direct.abandon()
 	}
@@ -183,8 +194,10 @@ func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Co
 		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", to.ID, err)
 	}
 	carried := r.NewRoute(false)
-	carried.Sent(1)                               // nobody knows here whether its ends wait for something
-	socket = carried.keep(to.ID, to.Addr, socket) // the caller dials again if it ends
+	// A relay cannot see whether requests are outstanding, so it assumes that one always is.
+	carried.Sent(1)
+	// If this closes the socket, the node that asked for it dials again.
+	socket = carried.trackDirect(to.ID, to.Addr, socket)
 	defer socket.Close()
 	return use(ctx, socket)
 }
@@ -192,7 +205,9 @@ func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Co
 // mayCarry returns the node to connect to, or an error if this node must not or cannot connect it.
 func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (to shardmap.Node, err error) {
 	cluster, self := r.options.Identity()
-	e, m, target := first.GetEnvelope(), r.options.Map(), raft.NodeID(first.GetNode())
+	e := first.GetEnvelope()
+	m := r.options.Map()
+	target := raft.NodeID(first.GetNode())
 	if self == 0 || m == nil {
 		return to, errNoCluster
 	}

@@ -146,13 +146,13 @@ func TestAThirdNodeConnects(t *testing.T) {
 		w.setCut(1, 5, true)
 		w.setCut(3, 5, true) // node 2 is of an old release, so node 4 is the only one that can help
 		w.nodes[0].PeerDown(5)
-		time.Sleep(idleDoubtTime / 2)
+		time.Sleep(idleProbeDelay / 2)
 		if err := w.check(conn); err != nil || route.Relayed() {
 			t.Fatalf("an idle connection was closed at the first suspicion: %v", err)
 		}
 		for range 5 {
 			w.nodes[0].PeerDown(5)
-			time.Sleep(2 * idleDoubtTime)
+			time.Sleep(2 * idleProbeDelay)
 			wait.For(t, "the broken connection is noticed", func() bool { return w.check(conn) == nil && route.Relayed() })
 		}
 		if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {

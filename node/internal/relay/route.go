@@ -17,16 +17,22 @@ import (
 )
 
 const (
-	dialTime  = 2 * time.Second        // for a connection, without its handshake
-	lookEvery = 50 * time.Millisecond  // at a node that is being dialed, or does not answer
-	askNext   = 150 * time.Millisecond // without an answer, before another node is asked too
-	askMax    = 8                      // nodes asked for one connection. Each attempt draws them anew
-	askHasty  = 2                      // askMax for watches: each further node delays giving up by askNext
-	askMin    = 2                      // if fewer nodes are known to respond, others are asked too
+	// dialTime limits a dial, excluding the handshake.
+	dialTime = 2 * time.Second
+	// pollInterval is how often the ping status is checked for a node that is being dialed or does not respond.
+	pollInterval = 50 * time.Millisecond
+	// hedgeDelay is how long to wait for one relay before also trying the next.
+	hedgeDelay = 150 * time.Millisecond
+	// relaysMax limits the relays that one dial tries. Each dial picks them at random.
+	relaysMax = 8
+	// relaysFailFast replaces relaysMax for watches, because each relay delays a failure by hedgeDelay.
+	relaysFailFast = 2
+	// relaysMin is the number of candidates below which nodes with an unknown ping status are tried too.
+	relaysMin = 2
 
-	// After the node has responded directly for directTime, a relayed connection ends if its owner resends.
-	// Otherwise it ends after quietAfter, which is enough for calls that wait for an answer, as soon as no data
-	// has moved for quietTime.
+	// A relayed connection is closed once the target has responded directly for directTime, if its owner retries
+	// requests. Otherwise calls in flight get quietAfter to finish, and the connection must also have been idle for
+	// quietTime.
 	directTime = time.Second
 	quietAfter = 5 * time.Second
 	quietTime  = 250 * time.Millisecond
@@ -36,23 +42,26 @@ const (
 type Route struct {
 	relay   *Relay
 	resends bool
-	hasty   bool // it asks few third nodes, and does not wait long for a silent node
-	relayed atomic.Bool
+	// failFast is true if the route tries few relays, and does not wait long for an unresponsive node.
+	failFast bool
+	relayed  atomic.Bool
 
-	mu      sync.Mutex  // guards what follows, and the fields of the route's direct connections
-	pending int         // requests without an answer
-	direct  *directConn // the latest; nil: none
+	// mu guards the fields below, and the mutable fields of the route's direct connections.
+	mu sync.Mutex
+	// pending is the number of outstanding requests.
+	pending int
+	// direct is the latest direct connection, or nil.
+	direct *directConn
 }
 
 // NewRoute returns a Route that has not dialed yet. resends says that the owner sends requests again if their
 // connection breaks. A relayed connection may then end while it is busy.
 func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, resends: resends} }
 
-// NewWatchRoute returns a Route for watches. They always wait for something, and resume if their connection breaks.
-// While a watch dials, it tries no other member of its group. So the route asks few third nodes, and soon gives up
-// a silent node that they do not reach.
+// NewWatchRoute returns a Route for watches, which always expect data, and resume if their connection breaks. A watch
+// cannot try another replica while it dials, so the route tries few relays and gives up quickly.
 func (r *Relay) NewWatchRoute() *Route {
-	return &Route{relay: r, resends: true, hasty: true, pending: 1}
+	return &Route{relay: r, resends: true, failFast: true, pending: 1}
 }
 
 // Relayed reports whether the last connection leads through a third node.
@@ -64,26 +73,26 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	r := t.relay
 	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout())
 	defer cancel()
-	to, asks := r.asksFor(addr)
-	if !asks {
+	to, isPeer := r.peerAt(addr)
+	if !isPeer {
 		conn, err := r.options.Dial(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
-		return t.keep(0, addr, conn), nil
+		return t.trackDirect(0, addr, conn), nil
 	}
 	direct := r.dialUnlessSilent(ctx, to, addr)
 	if !r.options.Pings.Silent(to) && direct.ended() && direct.err == nil {
-		return t.keep(to, addr, direct.conn), nil
+		return t.trackDirect(to, addr, direct.conn), nil
 	}
-	thirds := r.thirds(to)
-	if t.hasty {
-		thirds = thirds[:min(len(thirds), askHasty)]
+	candidates := r.relayCandidates(to)
+	if t.failFast {
+		candidates = candidates[:min(len(candidates), relaysFailFast)]
 	}
-	conn, err := r.ask(ctx, thirds, to, t.resends)
+	conn, err := r.dialRelayed(ctx, candidates, to, t.resends)
 	if err != nil {
-		// If direct still waits, the node was silent. The pings may have forgotten that by now.
-		if t.hasty && direct.waits(ctx, r.doubtAfter()) {
+		// If the direct dial is still pending, the node was found unresponsive, even if Pings no longer reports that.
+		if t.failFast && direct.pendingAfter(ctx, r.probeAfter()) {
 			direct.abandon()
 			return nil, errSilent
 		}
@@ -91,15 +100,16 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		return t.keep(to, addr, conn), nil
+		return t.trackDirect(to, addr, conn), nil
 	}
 	direct.abandon()
 	t.relayed.Store(true)
 	return conn, nil
 }
 
-// asksFor returns the node at an address. It returns false if no other node may connect this one with it.
-func (r *Relay) asksFor(addr string) (raft.NodeID, bool) {
+// peerAt returns the ID of the cluster member at addr. It returns false if that is unknown or is this node, in which
+// case the connection cannot be relayed.
+func (r *Relay) peerAt(addr string) (raft.NodeID, bool) {
 	_, self := r.options.Identity()
 	m := r.options.Map()
 	if self == 0 || m == nil {
@@ -112,18 +122,20 @@ func (r *Relay) asksFor(addr string) (raft.NodeID, bool) {
 	return m.Nodes[i].ID, true
 }
 
-// dialing is an attempt to connect directly.
-type dialing struct {
+// dialAttempt is an attempt to connect directly.
+type dialAttempt struct {
 	cancel context.CancelFunc
-	done   chan struct{} // closed when conn and err are set
-	conn   net.Conn
-	err    error
+	// done is closed when conn and err are set.
+	done chan struct{}
+	conn net.Conn
+	err  error
 }
 
-func (r *Relay) dial(ctx context.Context, addr string) *dialing {
+func (r *Relay) dial(ctx context.Context, addr string) *dialAttempt {
 	ctx, cancel := context.WithCancel(ctx)
-	d := &dialing{cancel: cancel, done: make(chan struct{})}
-	go func() { // ends with ctx
+	d := &dialAttempt{cancel: cancel, done: make(chan struct{})}
+	// This goroutine ends with ctx.
+	go func() {
 		defer close(d.done)
 		d.conn, d.err = r.options.Dial(ctx, addr)
 	}()
@@ -133,19 +145,21 @@ func (r *Relay) dial(ctx context.Context, addr string) *dialing {
 // dialTimeout limits an attempt to connect.
 func (r *Relay) dialTimeout() time.Duration { return dialTime + r.options.Pings.Lateness() }
 
-// dialUnlessSilent begins to connect directly. It returns when that has ended, or the node is silent.
-func (r *Relay) dialUnlessSilent(ctx context.Context, to raft.NodeID, addr string) *dialing {
-	pings, d := r.options.Pings, r.dial(ctx, addr)
-	for doubt := time.Now().Add(r.doubtAfter()); !pings.Silent(to) && d.waits(ctx, lookEvery); {
-		if !time.Now().Before(doubt) {
+// dialUnlessSilent starts a direct dial. It returns when the dial has finished, or when pings show that the node does
+// not respond.
+func (r *Relay) dialUnlessSilent(ctx context.Context, to raft.NodeID, addr string) *dialAttempt {
+	pings := r.options.Pings
+	d := r.dial(ctx, addr)
+	for probeAt := time.Now().Add(r.probeAfter()); !pings.Silent(to) && d.pendingAfter(ctx, pollInterval); {
+		if !time.Now().Before(probeAt) {
 			pings.Ask(to)
 		}
 	}
 	return d
 }
 
-// waits waits for a while. It returns false if the attempt or ctx has ended.
-func (d *dialing) waits(ctx context.Context, t time.Duration) bool {
+// pendingAfter waits for up to t. It returns false as soon as the attempt or ctx ends.
+func (d *dialAttempt) pendingAfter(ctx context.Context, t time.Duration) bool {
 	timer := time.NewTimer(t)
 	defer timer.Stop()
 	select {
@@ -157,7 +171,7 @@ func (d *dialing) waits(ctx context.Context, t time.Duration) bool {
 	return false
 }
 
-func (d *dialing) ended() bool {
+func (d *dialAttempt) ended() bool {
 	select {
 	case <-d.done:
 		return true
@@ -166,7 +180,7 @@ func (d *dialing) ended() bool {
 	}
 }
 
-func (d *dialing) result(ctx context.Context) (net.Conn, error) {
+func (d *dialAttempt) result(ctx context.Context) (net.Conn, error) {
 	select {
 	case <-d.done:
 		return d.conn, d.err
@@ -177,7 +191,7 @@ func (d *dialing) result(ctx context.Context) (net.Conn, error) {
 }
 
 // abandon ends the attempt, and closes the connection if there is one.
-func (d *dialing) abandon() {
+func (d *dialAttempt) abandon() {
 	d.cancel()
 	go func() {
 		<-d.done
@@ -189,37 +203,41 @@ func (d *dialing) abandon() {
 
 var errNoOtherNode = errors.New("no other node responds")
 
-// answer is what came of asking a node in the middle.
-type answer struct {
+// relayResult is the result of asking one node to relay a connection.
+type relayResult struct {
 	from raft.NodeID
 	conn net.Conn
 	err  error
 }
 
-// ask asks third nodes to connect this one with another. It asks one after another, and the next one too if there is no
-// answer soon.
-func (r *Relay) ask(ctx context.Context, thirds []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
+// dialRelayed tries the candidates in order, and returns the first relayed connection. It starts the next attempt when
+// one fails, or after hedgeDelay.
+func (r *Relay) dialRelayed(ctx context.Context, candidates []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers := make(chan answer, len(thirds))
-	rest, last, open := thirds, errNoOtherNode, 0
-	defer func() { go closeAll(answers, open) }()
+	results := make(chan relayResult, len(candidates))
+	rest := candidates
+	last := errNoOtherNode
+	open := 0
+	defer func() { go closeAll(results, open) }()
 	for len(rest) > 0 || open > 0 {
 		if len(rest) > 0 {
-			third := rest[0]
-			rest, open = rest[1:], open+1
-			go func() { // ends with ctx
-				conn, err := r.connect(ctx, third, to, resends)
-				answers <- answer{third.ID, conn, err}
+			via := rest[0]
+			rest = rest[1:]
+			open++
+			// This goroutine ends with ctx.
+			go func() {
+				conn, err := r.connect(ctx, via, to, resends)
+				results <- relayResult{via.ID, conn, err}
 			}()
 		}
-		next := time.NewTimer(askNext)
+		next := time.NewTimer(hedgeDelay)
 		select {
-		case a := <-answers:
+		case a := <-results:
 			next.Stop()
 			open--
 			if a.err == nil {
-				r.found(to, a.from)
+				r.rememberRelay(to, a.from)
 				return a.conn, nil
 			}
 			last = a.err
@@ -232,7 +250,7 @@ func (r *Relay) ask(ctx context.Context, thirds []shardmap.Node, to raft.NodeID,
 }
 
 // closeAll closes the connections that arrive too late.
-func closeAll(late <-chan answer, n int) {
+func closeAll(late <-chan relayResult, n int) {
 	for range n {
 		if a := <-late; a.conn != nil {
 			a.conn.Close()
@@ -240,32 +258,32 @@ func closeAll(late <-chan answer, n int) {
 	}
 }
 
-// thirds returns nodes that may reach another one. The first is the one that did so last.
-func (r *Relay) thirds(to raft.NodeID) []shardmap.Node {
+// relayCandidates returns nodes that may be able to relay to the target. The last successful relay comes first.
+func (r *Relay) relayCandidates(to raft.NodeID) []shardmap.Node {
 	_, self := r.options.Identity()
 	m := r.options.Map()
 	r.mu.Lock()
 	last := r.through[to]
 	r.mu.Unlock()
-	var thirds, unknown []shardmap.Node
+	var candidates, unknown []shardmap.Node
 	for _, i := range rand.Perm(len(m.Nodes)) {
 		n := m.Nodes[i]
 		switch {
 		case n.ID == self || n.ID == to || n.State == shardmap.NodeRemoved || n.Addr == "" || r.options.Pings.Silent(n.ID):
 		case n.ID == last:
-			thirds = slices.Insert(thirds, 0, n)
+			candidates = slices.Insert(candidates, 0, n)
 		case r.options.Pings.Alive(n.ID):
-			thirds = append(thirds, n)
+			candidates = append(candidates, n)
 		default:
 			unknown = append(unknown, n)
 		}
 	}
-	thirds = append(thirds, unknown[:min(len(unknown), max(0, askMin-len(thirds)))]...)
-	return thirds[:min(len(thirds), askMax)]
+	candidates = append(candidates, unknown[:min(len(unknown), max(0, relaysMin-len(candidates)))]...)
+	return candidates[:min(len(candidates), relaysMax)]
 }
 
-// found remembers which node has connected this one with another.
-func (r *Relay) found(to, through raft.NodeID) {
+// rememberRelay records which node has relayed a connection to the target.
+func (r *Relay) rememberRelay(to, through raft.NodeID) {
 	r.mu.Lock()
 	changed := r.through[to] != through
 	r.through[to] = through
@@ -275,9 +293,9 @@ func (r *Relay) found(to, through raft.NodeID) {
 	}
 }
 
-// connect asks one node in the middle to connect this one with another.
-func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
-	cc, err := r.options.Conn(third.Addr)
+// connect asks the node via to relay a connection to the target.
+func (r *Relay) connect(ctx context.Context, via shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
+	cc, err := r.options.Conn(via.Addr)
 	if err != nil {
 		return nil, err
 	}
@@ -287,8 +305,9 @@ func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID
 	s, err := flotillav1.NewRelayClient(cc).Connect(streamCtx)
 	if err == nil {
 		cluster, self := r.options.Identity()
-		s.Send(&flotillav1.RelayPiece{Node: uint64(to), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(third.ID)}})
-		_, err = s.Recv() // also has the error of Send
+		s.Send(&flotillav1.RelayPiece{Node: uint64(to), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(via.ID)}})
+		// Recv also reports a failure of Send.
+		_, err = s.Recv()
 	}
 	if err == nil && !stop() {
 		err = ctx.Err()
@@ -307,7 +326,7 @@ func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID
 		defer r.running.Done()
 		defer r.count(to, -1)
 		var watching sync.WaitGroup
-		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, third.ID, to, resends) })
+		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, via.ID, to, resends) })
 		p.run(streamCtx)
 		cancel()
 		watching.Wait()
@@ -315,22 +334,22 @@ func (r *Relay) connect(ctx context.Context, third shardmap.Node, to raft.NodeID
 	return near, nil
 }
 
-// endWhenDirect ends a relayed connection when it is no longer needed. Until then it keeps the pings to
-// both other nodes going.
-func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pipe, third, to raft.NodeID, resends bool) {
+// endWhenDirect closes a relayed connection once the target is directly reachable again. Until then it keeps pinging
+// the relay and the target.
+func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pipe, via, to raft.NodeID, resends bool) {
 	ticker := time.NewTicker(quietTime)
 	defer ticker.Stop()
-	silent := time.Now() // when the node last did not respond directly
+	lastSilent := time.Now()
 	for {
 		select {
 		case now := <-ticker.C:
-			r.options.Pings.Ask(third)
+			r.options.Pings.Ask(via)
 			r.options.Pings.Ask(to)
 			if !r.options.Pings.Alive(to) {
-				silent = now
+				lastSilent = now
 			}
-			direct := now.Sub(silent)
-			if resends && direct >= directTime || direct >= quietAfter && p.quiet(now) >= quietTime {
+			direct := now.Sub(lastSilent)
+			if resends && direct >= directTime || direct >= quietAfter && p.idleFor(now) >= quietTime {
 				end()
 			}
 		case <-ctx.Done():

@@ -101,8 +101,8 @@ func (t *Tunnels) destination(wanted *flotillav1.NodeIdentity) (shardmap.Node, e
 	return to, nil
 }
 
-// reservingWriter writes to a member. While that does not read, the client fills the window of its stream. So the
-// writer reserves this memory, and fails if there is none.
+// reservingWriter writes to a cluster member. If the member stops reading, the client's data fills the stream's receive
+// window. So a stalled write reserves memory for that window, and fails if none is available.
 type reservingWriter struct {
 	socket      net.Conn
 	owner       *admit.Owner
