@@ -85,7 +85,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "increment-of-a-hash",
 			breaks:  "operations on strings refuse other values",
-			changes: in("shardkv/internal/machine/effects.go", "large := x.stringHead(&old); there && old.Type != 0 && !large {", "large := x.stringHead(&old); false && large {"),
+			changes: in("shardkv/internal/machine/effects.go", "large := x.stringHead(&old); exists && old.Type != 0 && !large {", "large := x.stringHead(&old); false && large {"),
 			killers: by(machine, "TestOtherTypes"),
 		},
 		{

@@ -28,13 +28,13 @@ func chaosMutants() []*mutant {
 		{
 			name:    "resumed-watch-skips-one",
 			breaks:  "a watch that is resumed reports the change right after its token",
-			changes: in("shardkv/internal/watches/events.go", "c.phase, c.version = begun, version", "c.phase, c.version = begun, version+1"),
+			changes: in("shardkv/internal/watches/events.go", "c.version = version\n", "c.version = version + 1\n"),
 			killers: chaos("TestChaos"),
 		},
 		{
 			name:    "other-groups-conditions-ignored",
 			breaks:  "a transaction commits only if its conditions hold in all groups",
-			changes: in("shardkv/internal/machine/txn.go", "a.Verdict, a.ResultBytes = verdict,", "a.Verdict, a.ResultBytes = VerdictCompared,"),
+			changes: in("shardkv/internal/machine/txn.go", "a.Verdict = verdict\n", "a.Verdict = VerdictCompared\n"),
 			killers: chaos("TestChaos"),
 		},
 		{
@@ -46,7 +46,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "no-way-through-a-third-node",
 			breaks:  "two nodes whose link is cut reach each other through a third",
-			changes: in("node/internal/relay/route.go", "if !asks {", "if true || !asks {"),
+			changes: in("node/internal/relay/route.go", "if !isPeer {", "if true || !isPeer {"),
 			killers: chaos("TestLinks"),
 		},
 		{

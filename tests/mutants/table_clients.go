@@ -61,13 +61,13 @@ func clientMutants() []*mutant {
 		{
 			name:    "flushdb-clears-other-receipts",
 			breaks:  "clearing a database leaves the receipts of others",
-			changes: in("shardkv/internal/machine/effects.go", "if x.third { // receipts", "if false { // receipts"),
+			changes: in("shardkv/internal/machine/effects.go", "if x.fromLevel3 {", "if false {"),
 			killers: by(node, "TestOnce"),
 		},
 		{
 			name:    "receipts-outlive-flushdb",
 			breaks:  "clearing a database clears its receipts",
-			changes: in("shardkv/internal/machine/effects.go", " || x.third && r.Type == typeReceipt", ""),
+			changes: in("shardkv/internal/machine/effects.go", " || x.fromLevel3 && r.Type == typeReceipt", ""),
 			killers: by(node, "TestOnce"),
 		},
 	}

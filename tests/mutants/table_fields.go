@@ -16,7 +16,7 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-indexed-at-unlock",
 			breaks:  "a replica that was restarted under a lock has the same expiry index as the others",
-			changes: in("shardkv/internal/machine/txn_lock.go", "		if r.Expires != 0 {\n", "		if m.index(b, sh, key, &r); r.Expires != 0 {\n"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "		if r.Expires != 0 {\n", "\t\tif m.indexExpiry(b, sh, key, &r); r.Expires != 0 {\n"),
 			killers: by(machine, "TestReplicasAgreeOnSweeps"),
 		},
 		{

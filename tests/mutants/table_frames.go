@@ -69,7 +69,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-writes-a-locked-key",
 			breaks:  "a locked key does not change",
-			changes: in(machine+"frame.go", " && !sh.meetsLock(compares, ops) && ", " && "),
+			changes: in(machine+"frame.go", " && !sh.touchesLockedKey(compares, ops) && ", " && "),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
@@ -166,7 +166,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-believes-the-shard-of-a-command",
 			breaks:  "a key is stored only in its shard",
-			changes: in("shardkv/internal/requests/frame.go", " && shardmap.Shard(key, shards) == shardmap.ShardID(shard)", ""),
+			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shards)"),
 			killers: by(server, "TestWhatIsWrongIsRefusedByItself"),
 		},
 		{

@@ -25,19 +25,19 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-moved-node-is-none",
 			breaks:  "nodes that all have new addresses can meet",
-			changes: in("node/internal/guard/caller.go", " || slices.ContainsFunc(c.guard.options.Moved(m), c.names)", ""),
+			changes: in("node/internal/guard/caller.go", " || slices.ContainsFunc(c.guard.options.Moved(m), c.certMatchesHost)", ""),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-saying-node-suffices",
 			breaks:  "with TLS, only the certificate makes a node",
-			changes: in("node/internal/guard/caller.go", "c.saysNode && !c.guard.options.TLS", "c.saysNode"),
+			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "c.claimsNode"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-everybody-is-a-node",
 			breaks:  "without TLS, a caller that does not say that it is a node is default",
-			changes: in("node/internal/guard/caller.go", "c.saysNode && !c.guard.options.TLS", "!c.guard.options.TLS"),
+			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "!c.guard.options.TLS"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
 		{
@@ -49,31 +49,31 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-never-enforces",
 			breaks:  "a certificate without a user loses its rights when they are enforced",
-			changes: in("node/internal/guard/caller.go", "s.stranger && !t.Enforced:", "s.stranger:"),
+			changes: in("node/internal/guard/caller.go", "s.unknownCert && !t.Enforced:", "s.unknownCert:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-always-enforces",
 			breaks:  "a certificate without a user keeps its rights until they are enforced",
-			changes: in("node/internal/guard/caller.go", "case s.node, s.stranger && !t.Enforced:", "case s.node:"),
+			changes: in("node/internal/guard/caller.go", "case s.node, s.unknownCert && !t.Enforced:", "case s.node:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-user-that-is-off",
 			breaks:  "a user that is off has no rights",
-			changes: in("node/internal/guard/caller.go", "case s.stranger || !u.On:", "case s.stranger:"),
+			changes: in("node/internal/guard/caller.go", "case s.unknownCert || !u.On:", "case s.unknownCert:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-standing-outlives-map",
 			breaks:  "a removed node loses its rights on open streams",
-			changes: in("node/internal/guard/caller.go", "s != nil && s.of == m && s.users == t {", "s != nil {"),
+			changes: in("node/internal/guard/caller.go", "s != nil && s.shardMap == m && s.users == t {", "s != nil {"),
 			killers: by(guard, "TestStreamsAreCheckedAgain"),
 		},
 		{
 			name:    "guard-anybody-names-an-author",
 			breaks:  "only nodes name the author of an order",
-			changes: in("node/internal/guard/caller.go", "len(c.author) == 1 && c.standing().node", "len(c.author) == 1"),
+			changes: in("node/internal/guard/caller.go", "len(c.author) == 1 && c.identity().node", "len(c.author) == 1"),
 			killers: by(guard, "TestOnlyNodesNameAnAuthor"),
 		},
 		{
@@ -133,7 +133,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-registers-any-host",
 			breaks:  "a new node registers only a host that its certificate names",
-			changes: in("node/internal/guard/guard.go", "if c.names(register.Addr) {", "if true {"),
+			changes: in("node/internal/guard/guard.go", "if c.certMatchesHost(register.Addr) {", "if true {"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
@@ -151,13 +151,13 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-client-registers",
 			breaks:  "only a certificate for servers may register a node",
-			changes: in("node/internal/guard/guard.go", "|| s.stranger && c.isServer()):", "|| s.stranger):"),
+			changes: in("node/internal/guard/guard.go", "|| s.unknownCert && c.isServer()):", "|| s.unknownCert):"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-server-acts-as-a-node",
 			breaks:  "a certificate of an unregistered host may only join",
-			changes: in("node/internal/guard/guard.go", "s.stranger && c.isServer() && n == needJoining:", "s.stranger && c.isServer():"),
+			changes: in("node/internal/guard/guard.go", "s.unknownCert && c.isServer() && n == needJoining:", "s.unknownCert && c.isServer():"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
@@ -259,7 +259,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-enforce-locks-out",
 			breaks:  "who enforces rights has a user",
-			changes: in("node/internal/guard/service.go", "c != nil && c.standing().stranger:", "c != nil && false:"),
+			changes: in("node/internal/guard/service.go", "c != nil && c.identity().unknownCert:", "c != nil && false:"),
 			killers: by(guard, "TestEnforceLocksNobodyOut"),
 		},
 		{
@@ -325,7 +325,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-joining-node-is-a-client",
 			breaks:  "a node that joins is not in the record of clients",
-			changes: in("node/internal/guard/guard.go", "if s.stranger && c.isServer() && c.saysNode {", "if false {"),
+			changes: in("node/internal/guard/guard.go", "if s.unknownCert && c.isServer() && c.claimsNode {", "if false {"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{

@@ -38,7 +38,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "refused-lock-loses-its-position",
 			breaks:  "a request that found its key locked after all keeps its position in the wait queue",
-			changes: in("shardkv/internal/locks/table.go", "\tt.enqueue(w) // before", "\tw.arrival = 0 // before"),
+			changes: in("shardkv/internal/locks/table.go", "\tt.enqueue(w)\n\tready = t.Abandon(w)", "\tw.arrival = 0\n\tready = t.Abandon(w)"),
 			killers: by(locks, "TestNoRequestStarves"),
 		},
 		{
@@ -62,19 +62,19 @@ func lineMutants() []*mutant {
 		{
 			name:    "participant-never-asks",
 			breaks:  "a participant that does not hear from the client asks the home",
-			changes: in("shardkv/internal/leader/doubts.go", "if !g.now.Time.Before(x.doubt.next) &&", "if false &&"),
+			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(x.inDoubt.next) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{
 			name:    "repeated-prepare-not-heard",
 			breaks:  "a client that repeats its Prepare keeps the transaction open",
-			changes: in("shardkv/internal/leader/txn.go", "\t\tx.doubt.postpone(g.now.Time)\n", ""),
+			changes: in("shardkv/internal/leader/txn.go", "\t\tx.inDoubt.postpone(g.now.Time)\n", ""),
 			killers: by(shardkv, "TestAClientThatRepeatsPrepareIsNotInDoubt"),
 		},
 		{
 			name:    "home-tells-once",
 			breaks:  "the home repeats its decision until the participants have confirmed it",
-			changes: in("shardkv/internal/leader/decisions.go", "p.asked = false\n", ""),
+			changes: in("shardkv/internal/leader/decisions.go", "p.inFlight = false\n", ""),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{

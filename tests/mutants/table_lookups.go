@@ -108,7 +108,7 @@ func lookupMutants() []*mutant {
 			name:   "set-reads-in-a-used-shard",
 			breaks: "a SET does not read the record that it replaces",
 			changes: in("shardkv/internal/machine/collection.go",
-				" || !x.held.paged.mayHave(key) {", " {"),
+				" || !x.target.paged.mayHave(key) {", " {"),
 			killers: by(machine, "TestASetReadsNothingInAUsedShard"),
 		},
 		{
@@ -121,7 +121,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "filter-misses-late-pages",
 			breaks:  "a key whose pages are stored after it is in the filter",
-			changes: in("shardkv/internal/machine/effects.go", "\tx.held.notePage(key, &r)\n", ""),
+			changes: in("shardkv/internal/machine/effects.go", "\tx.target.notePage(key, &r)\n", ""),
 			killers: by(machine, "TestAScanFindsAllKeysWithPages"),
 		},
 		{

@@ -49,7 +49,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "recovered-copy-goes-on-serving",
 			breaks:  "a recovered group drops shards that other groups serve in later generations",
-			changes: in("shardkv/internal/moves/settle.go", "h.copied() < generation && len(entries)", "false && len(entries)"),
+			changes: in("shardkv/internal/moves/settle.go", "h.servedGeneration() < generation && len(entries)", "false && len(entries)"),
 			killers: by(moves, "TestWhatIsSettled"),
 		},
 		{
@@ -193,7 +193,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moves-without-rest",
 			breaks:  "a busy group pauses between incoming shards",
-			changes: in("shardkv/internal/moves/importers.go", "retryAt: m.restUntil[id.Group]", ""),
+			changes: in("shardkv/internal/moves/importers.go", "retryAt: m.cooldownUntil[id.Group]", ""),
 			killers: by(moves, "TestAGroupRestsBetweenMoves"),
 		},
 		{

@@ -13,13 +13,13 @@ func nodeMutants() []*mutant {
 		{
 			name:    "a-watch-waits-for-a-dead-node",
 			breaks:  "a node's watch soon tries another node if its own is lost",
-			changes: in("node/internal/relay/route.go", "if t.hasty && ", "if false && t.hasty && "),
+			changes: in("node/internal/relay/route.go", "if t.failFast && ", "if false && t.failFast && "),
 			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
 		},
 		{
 			name:    "a-watch-asks-many-third-nodes",
 			breaks:  "a node's watch does not wait for many third nodes",
-			changes: in("node/internal/relay/route.go", "min(len(thirds), askHasty)", "min(len(thirds), askMax)"),
+			changes: in("node/internal/relay/route.go", "min(len(candidates), relaysFailFast)", "min(len(candidates), relaysMax)"),
 			killers: by(relay, "TestAWatchAsksFewThirdNodes"),
 		},
 		{
@@ -31,7 +31,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "joining-connection-is-not-watched",
 			breaks:  "the connection over which a node has joined also ends if its link is cut",
-			changes: in("node/internal/relay/route.go", "return t.keep(0, addr, conn), nil", "return conn, nil"),
+			changes: in("node/internal/relay/route.go", "return t.trackDirect(0, addr, conn), nil", "return conn, nil"),
 			killers: by("./tests/virtual", "TestRedisOrdersAvoidACutLink"),
 		},
 		{

@@ -186,7 +186,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-slow-mirror-only-ages",
 			breaks:  "the age of a mirror that keeps pace is bounded",
-			changes: in("shardkv/internal/watches/events.go", "w.horizon.reached = w.horizon.aimed", "_ = w.horizon.aimed"),
+			changes: in("shardkv/internal/watches/events.go", "w.horizon.reached = w.horizon.target", "_ = w.horizon.target"),
 			killers: by("./shardkv/internal/watches", "TestTheLagOfAWatchThatStaysBehind"),
 		},
 	}

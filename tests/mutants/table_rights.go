@@ -415,7 +415,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-run-names-its-user",
 			breaks:  "a client cannot name another user",
-			changes: in(permit, "run.User, run.UserRevision = u.Name, 0", "run.UserRevision = 0"),
+			changes: in(permit, "\trun.User = u.Name\n", ""),
 			killers: requests,
 		},
 		{

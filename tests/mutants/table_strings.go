@@ -41,13 +41,13 @@ func stringMutants() []*mutant {
 		{
 			name:    "large-string-below-level-three",
 			breaks:  "no group stores large strings as long as nodes of release 0.2.0 can be in it",
-			changes: in("shardkv/internal/machine/effects.go", "if r.Type == 0 && x.third &&", "if r.Type == 0 &&"),
+			changes: in("shardkv/internal/machine/effects.go", "if r.Type == 0 && x.fromLevel3 &&", "if r.Type == 0 &&"),
 			killers: by(machine, "TestNoLargeStringsBelowLevelThree"),
 		},
 		{
 			name:    "restore-makes-pages",
 			breaks:  "what a restore has stored is compared with the backup",
-			changes: in("shardkv/internal/machine/effects.go", "x.third && !x.asIs &&", "x.third &&"),
+			changes: in("shardkv/internal/machine/effects.go", "x.fromLevel3 && !x.asIs &&", "x.fromLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{

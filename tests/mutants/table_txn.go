@@ -55,13 +55,13 @@ func txnMutants() []*mutant {
 		{
 			name:    "write-ignores-locks",
 			breaks:  "a write of a locked key waits",
-			changes: in("shardkv/internal/machine/apply_write.go", "if sh.meetsLock(w.Compares, w.Ops, w.Otherwise) && ", "if false && "),
+			changes: in("shardkv/internal/machine/apply_write.go", "if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && ", "if false && "),
 			killers: by(machine, "TestATransactionLocksUntilItIsResolved"),
 		},
 		{
 			name:    "step-ignores-locks",
 			breaks:  "a step of a transaction waits for locked keys",
-			changes: in("shardkv/internal/machine/txn.go", "if sh.meetsLock(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {", "if false {"),
+			changes: in("shardkv/internal/machine/txn.go", "if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {", "if false {"),
 			killers: drawn(machine, "TestTheMachineIsTheSpec"),
 		},
 		{
@@ -91,7 +91,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "recovered-group-stays-out",
 			breaks:  "a recovered group takes part in transactions again when it has adopted the shard table",
-			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && has.recovered", "len(entries) == 0 && has.recovered && has.floor == 0"),
+			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && hs.recovered", "len(entries) == 0 && hs.recovered && hs.floor == 0"),
 			killers: by("./shardkv", "TestARecoveredGroupTakesPartAgain"),
 		},
 	}

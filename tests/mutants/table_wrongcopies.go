@@ -55,7 +55,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-awaited-in-pause",
 			breaks:  "a source that cannot supply a second copy takes the shard back",
-			changes: in("shardkv/internal/moves/doubts.go", "v.phase = refusing", `v.notConfirmed(now, "")`),
+			changes: in("shardkv/internal/moves/mismatch.go", "v.phase = refusing", `v.notConfirmed(now, "")`),
 			killers: by("./shardkv", "TestASecondCopyNeedsASecondComparison"),
 		},
 		{
