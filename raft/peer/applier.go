@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// delivery is a snapshot, or a list of entries whose first command has the number
-// command+1.
+// delivery is a snapshot or a batch of entries for applyCh. For entries, the field command is the number of commands
+// that precede the batch.
 type delivery struct {
 	snapshot *snapshot
 	entries  []raft.Entry
@@ -16,16 +16,17 @@ type delivery struct {
 	through  raft.Index
 }
 
-// applier writes to applyCh in its own goroutine, so that a slow reader does not
-// block the peer and may call its methods. Its queue is limited because the core
-// hands out only so much beyond what has been applied.
+// applier writes to applyCh in its own goroutine, so that a slow reader does not block the peer and may call its
+// methods. Its queue is bounded by raft.Options.MaxUnappliedBytes.
 type applier struct {
 	applyCh chan ApplyMsg
 	stop    chan struct{}
-	applied func(through raft.Index) // called without a lock
+	// applied is called after each delivery, with no lock held.
+	applied func(through raft.Index)
 	wake    chan struct{}
 
-	mu    sync.Mutex // guards queue
+	// mu guards queue.
+	mu    sync.Mutex
 	queue []delivery
 }
 
@@ -33,8 +34,8 @@ func newApplier(applyCh chan ApplyMsg, stop chan struct{}, applied func(raft.Ind
 	return &applier{applyCh: applyCh, stop: stop, applied: applied, wake: make(chan struct{}, 1)}
 }
 
-// push queues d. A snapshot replaces everything that still waits, because it
-// includes it. So the queue does not grow if the reader has stopped.
+// push queues d. A snapshot supersedes all queued deliveries, so the queue does not grow even if the reader has
+// stopped.
 func (a *applier) push(d delivery) {
 	a.mu.Lock()
 	if d.snapshot != nil {

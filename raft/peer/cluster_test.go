@@ -239,7 +239,7 @@ func (rf *Raft) callsOut() (out []int) {
 		if l == nil {
 			out = append(out, 0)
 		} else {
-			out = append(out, len(l.out))
+			out = append(out, len(l.inFlight))
 		}
 	}
 	return out

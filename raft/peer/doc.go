@@ -25,8 +25,8 @@
 //     therefore check both results of GetState, not only the term.
 //   - Snapshot returns when the log through its index has been deleted and the
 //     persister holds the result.
-//   - Save always gets the complete state and the current snapshot. The peer
-//     makes no promise to anybody that depends on a Save which has not returned.
+//   - Save always gets the complete state and the current snapshot. The peer sends no vote or acknowledgement before
+//     the Save that it depends on has returned.
 //   - All traffic uses one RPC, "Raft.Deliver", handled by [Raft.Deliver]. Its
 //     arguments are plain exported structs that gob and similar encodings can
 //     carry as they are. The reply carries the answers. The peer holds no lock
@@ -42,9 +42,8 @@
 //
 // # What it refuses
 //
-//   - Make panics if the persister holds anything but the intact state of this
-//     peer of this group. A peer that does not know what it has promised must not
-//     continue, and this API has no other way to report it.
+//   - Make panics if the persister holds anything but the intact state of this peer of this group. A peer that has lost
+//     its vote or its log must not continue, and this API has no other way to report it.
 //   - A group has at most 32 peers. Its members never change.
 //   - Deliver drops requests that no correct peer sends: for another peer, with
 //     impossible terms or indexes, with entries out of order, with more than one

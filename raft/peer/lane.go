@@ -6,13 +6,12 @@ import (
 )
 
 const (
-	// holdBack is how long a call holds back the next one to the same peer.
-	// Until then calls arrive in order, and requests made in the meantime share
-	// the next call. After that the call may be lost and hang for seconds, so the
-	// next one is made in parallel. Large calls get more time, holdBackPerByte for
-	// each byte, as on a network with 20 MB/s. holdBackMax is far below an
-	// election timeout. The extra time avoids that a later call overtakes the
-	// entries, which would be sent twice.
+	// holdBack is how long the next call to a peer waits for the previous one to return. Waiting keeps the calls in
+	// order, and batches the requests made in the meantime. It is limited because a lost call can hang for seconds.
+	//
+	// A large call adds holdBackPerByte for each byte, which corresponds to 20 MB/s. Otherwise a later call could
+	// overtake it, and its entries would be sent twice. The total is capped at holdBackMax, far below an election
+	// timeout.
 	holdBack        = 20 * time.Millisecond
 	holdBackPerByte = 50 * time.Nanosecond
 	holdBackMax     = 200 * time.Millisecond
@@ -29,7 +28,7 @@ const (
 // deliverMethod is the RPC's name, as passed to Call.
 const deliverMethod = "Raft.Deliver"
 
-// lane carries requests to one peer.
+// lane queues the requests for one peer and sends them in batches.
 type lane struct {
 	from, to int
 	end      ClientEnd
@@ -37,17 +36,19 @@ type lane struct {
 	// answered handles the result of a call. It is called without a lock.
 	answered func(to int, args *DeliverArgs, reply *DeliverReply, ok bool)
 	wake     chan struct{}
-	out      chan struct{} // holds one element for each call in progress
+	// inFlight is a semaphore that limits the calls in progress.
+	inFlight chan struct{}
 
-	mu    sync.Mutex // guards queue
+	// mu guards queue.
+	mu    sync.Mutex
 	queue []Request
 }
 
 func newLane(from, to int, end ClientEnd, stop chan struct{}, answered func(int, *DeliverArgs, *DeliverReply, bool)) *lane {
 	return &lane{
 		from: from, to: to, end: end, stop: stop, answered: answered,
-		wake: make(chan struct{}, 1),
-		out:  make(chan struct{}, callsMax),
+		wake:     make(chan struct{}, 1),
+		inFlight: make(chan struct{}, callsMax),
 	}
 }
 
@@ -103,13 +104,13 @@ func (l *lane) run() {
 			return
 		}
 		select {
-		case l.out <- struct{}{}:
+		case l.inFlight <- struct{}{}:
 		case <-l.stop:
 			return
 		}
 		requests := l.take()
 		if len(requests) == 0 {
-			<-l.out
+			<-l.inFlight
 			continue
 		}
 		returned := make(chan struct{})
@@ -140,7 +141,7 @@ func (l *lane) call(requests []Request, returned chan struct{}) {
 	args := &DeliverArgs{From: l.from, To: l.to, Requests: requests}
 	reply := &DeliverReply{}
 	ok := l.end.Call(deliverMethod, args, reply)
-	<-l.out
+	<-l.inFlight
 	l.answered(l.to, args, reply, ok)
 	close(returned)
 }

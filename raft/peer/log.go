@@ -17,12 +17,15 @@ import (
 //
 // Slices of entries and their data are shared with the core and never modified.
 type memoryLog struct {
-	base         raft.Index // the log starts after it
-	baseTerm     raft.Term
-	baseCommands int // number of commands through base
+	// base is the index just before the first entry.
+	base     raft.Index
+	baseTerm raft.Term
+	// baseCommands is the number of commands through base.
+	baseCommands int
 
 	entries []raft.Entry
-	noops   []raft.Index // indexes of the no-op entries, ascending
+	// noops lists the indexes of the no-op entries in ascending order.
+	noops   []raft.Index
 	encoded encodedEntries
 }
 
@@ -93,7 +96,8 @@ func (l *memoryLog) replace(es []raft.Entry) {
 // compact removes the entries through i, which must be in the log.
 func (l *memoryLog) compact(i raft.Index) {
 	n := int(i - l.base)
-	l.baseCommands, l.baseTerm = l.commandsThrough(i), l.entries[n-1].Term
+	l.baseCommands = l.commandsThrough(i)
+	l.baseTerm = l.entries[n-1].Term
 	l.noops = slices.Clone(l.noops[l.noopsThrough(i):])
 	l.entries = slices.Clone(l.entries[n:])
 	l.encoded.drop(n)

@@ -45,10 +45,12 @@ type ApplyMsg struct {
 
 	SnapshotValid bool
 	Snapshot      []byte
-	SnapshotTerm  int // term of the command at SnapshotIndex
+	// SnapshotTerm is the term of the command at SnapshotIndex.
+	SnapshotTerm  int
 	SnapshotIndex int
 
-	CommandTerm int // the term that Start returned with the command's index
+	// CommandTerm is the term that Start returned for the command.
+	CommandTerm int
 }
 
 // Timing of a peer. A heartbeat every 120 ms stays below ten messages per second.
@@ -71,26 +73,30 @@ const inflightMessagesMax = 16
 // Raft is one peer. Its methods are safe for concurrent use.
 type Raft struct {
 	persister Persister
-	lanes     []*lane // by peer; nil for this peer
-	applier   *applier
-	wake      chan struct{} // holds an element if the loop has work
+	// lanes is indexed by peer number. This peer's own element is nil.
+	lanes   []*lane
+	applier *applier
+	// wake is signaled when the loop has work.
+	wake chan struct{}
 
-	mu      sync.Mutex // guards replica and killed; never held during I/O
+	// mu guards replica and killed. It is never held during I/O.
+	mu      sync.Mutex
 	replica *replica
 	killed  bool
 
-	stop    chan struct{} // closed by Kill
-	killing sync.Once
-	running sync.WaitGroup // the loop, the applier and the lanes, but not the calls
+	// stop is closed by Kill.
+	stop     chan struct{}
+	killOnce sync.Once
+	// running tracks the goroutines of the loop, the applier and the lanes, but not those of individual calls.
+	running sync.WaitGroup
 }
 
 // Make starts peer number me of peers with the persister's state, and returns at
 // once. Commands and snapshots arrive on applyCh until Kill, starting with the
 // persister's snapshot if there is one.
 //
-// Make panics if the persister holds anything but the state of this peer: a peer
-// that does not know what it has promised must not continue. It also panics if
-// persister is nil, or if the ClientEnd of another peer is nil.
+// Make panics if the persister holds anything but the state of this peer, because a peer that has lost its vote or its
+// log must not continue. It also panics if persister is nil, or if the ClientEnd of another peer is nil.
 func Make(peers []ClientEnd, me int, persister Persister, applyCh chan ApplyMsg) *Raft {
 	cannotStart := func(why any) {
 		panic(fmt.Sprintf("peer: peer %d of %d cannot start: %v", me, len(peers), why))
@@ -149,9 +155,8 @@ func (rf *Raft) Start(command []byte) (index, term int, isLeader bool) {
 	return index, int(rf.replica.core.Term()), ok
 }
 
-// GetState returns the current term and whether this peer believes to be its
-// leader. A leader that does not hear from a majority steps down within 1.8 s and
-// keeps its term. It never becomes leader of the same term again.
+// GetState returns the current term and whether this peer believes that it is the leader. A leader that does not hear
+// from a majority steps down within 1.8 s and keeps its term. It never becomes leader of the same term again.
 func (rf *Raft) GetState() (term int, isLeader bool) {
 	rf.mu.Lock()
 	defer rf.mu.Unlock()
@@ -175,9 +180,8 @@ func (rf *Raft) Snapshot(index int, data []byte) {
 	rf.await(w)
 }
 
-// Deliver handles the RPC "Raft.Deliver". It processes another peer's requests
-// and fills in reply once everything that the answers promise has been saved. It
-// drops requests that no correct peer sends.
+// Deliver handles the RPC "Raft.Deliver". It processes another peer's requests, and fills in reply once the state that
+// the answers depend on has been saved. It drops invalid requests.
 func (rf *Raft) Deliver(args *DeliverArgs, reply *DeliverReply) {
 	rf.mu.Lock()
 	if rf.killed || !rf.replica.admits(args) {
@@ -199,7 +203,7 @@ func (rf *Raft) Deliver(args *DeliverArgs, reply *DeliverReply) {
 // over applyCh needs another signal, or the caller closes it after Kill has
 // returned. The persister must not call Kill.
 func (rf *Raft) Kill() {
-	rf.killing.Do(func() {
+	rf.killOnce.Do(func() {
 		rf.mu.Lock()
 		rf.killed = true
 		rf.mu.Unlock()
@@ -227,8 +231,8 @@ func (rf *Raft) signal() {
 	}
 }
 
-// loop carries out what the core returns. It never waits for a Call or for
-// applyCh. Ticks are processed between turns, however much there is to do.
+// loop processes the core's output. It never waits for a Call or for applyCh. It checks for ticks between turns, so
+// that heavy load cannot starve them.
 func (rf *Raft) loop() {
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
@@ -251,9 +255,8 @@ func (rf *Raft) loop() {
 	}
 }
 
-// turn runs one turn and reports whether there may be another. Requests leave
-// before the state is saved, because the core holds back those that must wait.
-// Answers and committed entries leave afterwards.
+// turn runs one iteration of the loop and reports whether there may be more work. It sends requests before it saves the
+// state, because the core holds back those that must wait. It releases answers and committed entries afterwards.
 func (rf *Raft) turn() bool {
 	rf.mu.Lock()
 	if rf.killed || !rf.replica.ready() {

@@ -27,26 +27,31 @@ const (
 // replica makes a peer's decisions. It consists of the core, its log, and the
 // state to be persisted. It has no lock, no goroutine and no clock.
 type replica struct {
-	core       *raft.Raft
-	me         int
-	membership raft.Membership // all peers; never changes
+	core *raft.Raft
+	me   int
+	// membership lists all peers. It never changes.
+	membership raft.Membership
 	log        memoryLog
-	hard       raft.HardState // as last handed out to be saved
+	// hard is the term and vote from the core's latest write.
+	hard raft.HardState
 
-	// snapshot is the latest one, taken here or received from a leader. From the
-	// next turn on the log starts after it. It is replaced, never modified.
-	snapshot  *snapshot
-	unsaved   bool        // the persister does not have the snapshot yet
-	installs  []*snapshot // received from leaders since the last turn
-	delivered int         // number of commands handed out, including those in snapshots
+	// snapshot is the latest snapshot, whether taken locally or received from a leader. The next turn compacts the log
+	// through it. It is replaced, never modified.
+	snapshot *snapshot
+	// unsaved is true if the persister does not have snapshot yet.
+	unsaved bool
+	// installs lists the snapshots received from leaders since the last turn.
+	installs []*snapshot
+	// delivered is the number of commands passed to the applier, including those in snapshots.
+	delivered int
 
 	waiting []*waiter
-	streams []stream // by peer
+	// streams is indexed by peer number.
+	streams []stream
 	votes   voteRetry
 }
 
-// snapshot is the state after the entry at index, which is also the state after
-// command number command.
+// snapshot is the state after the log entry at index. The field command is the number of commands that it includes.
 type snapshot struct {
 	index   raft.Index
 	term    raft.Term
@@ -60,33 +65,41 @@ type snapshot struct {
 // once, so on a bad network an election would otherwise need several campaigns.
 type voteRetry struct {
 	requests []outgoing
-	age      int // ticks
-	due      bool
+	// age counts the ticks since the requests were first sent.
+	age int
+	due bool
 }
 
-// waiter waits until everything that was stepped before it is saved.
+// waiter is a call to Deliver or Snapshot that waits until the effects of all earlier input are saved.
 type waiter struct {
-	from  raft.ReplicaID // the peer whose answers it collects; 0 if none
+	// from is the peer for which answers are collected in reply, or 0 for a call to Snapshot.
+	from  raft.ReplicaID
 	reply DeliverReply
-	done  chan struct{} // closed by the loop
-	saved bool          // everything that it waits for has been handed out to be saved
+	// done is closed by the loop when the wait is over.
+	done chan struct{}
+	// saved is true once a turn has taken the waiter's state to be saved. The following turn releases the waiter.
+	saved bool
 }
 
 // stream is the state of snapshot transfers to one follower.
 type stream struct {
-	inProgress bool // a transfer is in progress
-	lost       bool // its call failed; sent again at the next sign of life
-	age        int  // ticks
-	fruitless  int  // time-outs since the last success
+	inProgress bool
+	// lost is true if the call with the snapshot has failed. It is retried as soon as the follower replies to any call.
+	lost bool
+	// age counts the ticks since the transfer began.
+	age int
+	// timeouts counts the timeouts since the last successful transfer.
+	timeouts int
 }
 
-// turn is the work of one turn, in the order of its fields.
+// turn holds the work for one iteration of the loop, which processes the fields in order.
 type turn struct {
-	requests   []outgoing
-	save       bool
-	state      []byte
-	snapshot   []byte
-	ack        raft.WriteAck // Seq is 0 if the core has written nothing
+	requests []outgoing
+	save     bool
+	state    []byte
+	snapshot []byte
+	// ack acknowledges the core's write. Its Seq is 0 if there was none.
+	ack        raft.WriteAck
 	deliveries []delivery
 	done       []*waiter
 }
@@ -153,7 +166,9 @@ func (rp *replica) restore(peers int, state, data []byte) error {
 	rp.log.replace(entries)
 	rp.hard = p.hard
 	rp.delivered = p.commands
-	rp.snapshot.index, rp.snapshot.term, rp.snapshot.command = p.base, p.baseTerm, p.commands
+	rp.snapshot.index = p.base
+	rp.snapshot.term = p.baseTerm
+	rp.snapshot.command = p.commands
 	return nil
 }
 
@@ -202,8 +217,8 @@ func (rp *replica) tick() {
 	for i := range rp.streams {
 		s := &rp.streams[i]
 		s.age++
-		if s.inProgress && s.age >= snapshotTicks<<min(s.fruitless, snapshotDoublingMax) {
-			s.fruitless++
+		if s.inProgress && s.age >= snapshotTicks<<min(s.timeouts, snapshotDoublingMax) {
+			s.timeouts++
 			rp.endStream(i, 0, false)
 		}
 	}
@@ -247,7 +262,7 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 	if !rp.core.WantsSnapshot(from, term, s.index) {
 		return rp.core.Role() != raft.Leader && s.index > 0 && s.index <= rp.core.CommitIndex()
 	}
-	if !rp.possible(s) {
+	if !rp.validSnapshot(s) {
 		return false
 	}
 	mark := raft.SnapshotMark{Index: s.index, Term: s.term, Membership: rp.membership}
@@ -256,15 +271,17 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 		return false
 	}
 	s.sum = checksum(s.data)
-	rp.snapshot, rp.delivered = s, s.command
-	rp.unsaved, rp.installs = true, append(rp.installs, s)
+	rp.snapshot = s
+	rp.delivered = s.command
+	rp.unsaved = true
+	rp.installs = append(rp.installs, s)
 	return true
 }
 
-// possible reports whether a snapshot can belong to this group's log. The number
+// validSnapshot reports whether a snapshot can belong to this group's log. The number
 // of commands must not go back, and must not exceed the number of entries. If our
 // log has the snapshot's last entry, both must count the same number of commands.
-func (rp *replica) possible(s *snapshot) bool {
+func (rp *replica) validSnapshot(s *snapshot) bool {
 	if s.index > indexMax || s.command < rp.delivered || s.command > int(s.index) {
 		return false
 	}
@@ -279,7 +296,8 @@ func (rp *replica) answered(to int, args *DeliverArgs, reply *DeliverReply, ok b
 	if ok {
 		rp.stepAnswers(to, reply)
 		if rp.streams[to].lost {
-			rp.endStream(to, 0, false) // the peer is reachable again: send another one
+			// The peer is reachable again, so let the core request another snapshot.
+			rp.endStream(to, 0, false)
 		}
 	}
 	for i := range args.Requests {
@@ -287,7 +305,7 @@ func (rp *replica) answered(to int, args *DeliverArgs, reply *DeliverReply, ok b
 		switch {
 		case s == nil:
 		case ok && reply.Installed:
-			rp.streams[to].fruitless = 0
+			rp.streams[to].timeouts = 0
 			rp.endStream(to, raft.Index(s.LastIncludedIndex), true)
 		default:
 			rp.streams[to].lost = rp.streams[to].inProgress
@@ -306,7 +324,8 @@ func (rp *replica) stepAnswers(from int, reply *DeliverReply) {
 
 func (rp *replica) endStream(to int, index raft.Index, ok bool) {
 	s := &rp.streams[to]
-	s.inProgress, s.lost = false, false
+	s.inProgress = false
+	s.lost = false
 	rp.core.SnapshotDone(idOf(to), index, ok)
 }
 
@@ -315,15 +334,15 @@ func (rp *replica) ready() bool {
 	return rp.core.HasReady() || rp.unsaved || len(rp.waiting) > 0 || rp.votes.due
 }
 
-// turn returns all work that is due. Requests in it may leave at once, because
-// the core holds back those that must wait. Answers go to their waiters, which
-// finish with the turn.
+// turn returns all work that is due. Its requests may be sent at once, because the core holds back those that must
+// wait. Answers are added to the replies of their waiters.
 func (rp *replica) turn() turn {
 	rd := rp.core.Ready()
 	t := turn{save: rd.Write.Seq != 0 || rp.unsaved}
 	rp.write(&rd.Write)
 	if t.save {
-		t.state, t.snapshot = rp.encode(), rp.snapshot.data
+		t.state = rp.encode()
+		t.snapshot = rp.snapshot.data
 		t.ack = ackOf(&rd.Write)
 		rp.unsaved = false
 	}
@@ -353,8 +372,8 @@ func (rp *replica) write(w *raft.Write) {
 	}
 }
 
-// installedAt returns the snapshot to which the core resets the log. It is not
-// always the last one received: the log may already extend to a second one.
+// installedAt returns the received snapshot at index i, to which the core resets the log. This need not be the latest
+// snapshot, because a later one causes no reset if the log already has its last entry.
 func (rp *replica) installedAt(i raft.Index) *snapshot {
 	for _, s := range rp.installs {
 		if s.index == i {
@@ -428,18 +447,19 @@ func (rp *replica) retryVotes(t *turn) {
 		rp.votes = voteRetry{requests: asked}
 	case role != raft.PreCandidate && role != raft.Candidate:
 		rp.votes.requests = nil
-	case due && rp.isUnderWay():
+	case due && rp.votesAreCurrent():
 		t.requests = append(t.requests, rp.votes.requests...)
 	}
 }
 
-// isUnderWay reports whether the remembered requests belong to the current
+// votesAreCurrent reports whether the remembered requests belong to the current
 // campaign: a pre-vote asks about the next term, a vote about the current one.
-func (rp *replica) isUnderWay() bool {
+func (rp *replica) votesAreCurrent() bool {
 	if len(rp.votes.requests) == 0 {
 		return false
 	}
-	r, term := &rp.votes.requests[0].request, rp.core.Term()
+	r := &rp.votes.requests[0].request
+	term := rp.core.Term()
 	if r.RequestVote.PreVote {
 		return rp.core.Role() == raft.PreCandidate && raft.Term(r.Term) == term+1
 	}
@@ -449,7 +469,9 @@ func (rp *replica) isUnderWay() bool {
 // streamTo returns the request that sends a follower the snapshot.
 func (rp *replica) streamTo(to int) outgoing {
 	s := rp.snapshot
-	rp.streams[to].inProgress, rp.streams[to].lost, rp.streams[to].age = true, false, 0
+	rp.streams[to].inProgress = true
+	rp.streams[to].lost = false
+	rp.streams[to].age = 0
 	return outgoing{to, Request{
 		Term: uint64(rp.core.Term()),
 		InstallSnapshot: &InstallSnapshot{
@@ -479,10 +501,8 @@ func (rp *replica) handOut(t *turn, committed []raft.Entry) {
 	t.deliveries = append(t.deliveries, d)
 }
 
-// release finishes the waiters that have nothing left to wait for. Answers that
-// the core holds back until this turn's state is saved come out with the next
-// turn. So a turn that saves keeps the waiters that have arrived since the last
-// one.
+// release completes the waiters whose answers are final. If this turn saves state, the core releases the answers that
+// depend on it only in the next turn. So new waiters are then kept for one more turn.
 func (rp *replica) release(t *turn) {
 	keep := rp.waiting[:0]
 	for _, w := range rp.waiting {

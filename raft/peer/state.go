@@ -12,9 +12,11 @@ import (
 
 // doc.go describes the format of the persisted state.
 const (
-	stateMagic   = "fpr1" // the last byte is the version
-	headerBytes  = 60
-	checksumFrom = 8 // the checksum covers everything from here on
+	// stateMagic identifies the format. Its last byte is the version.
+	stateMagic  = "fpr1"
+	headerBytes = 60
+	// checksumFrom is the offset from which the checksum covers the state.
+	checksumFrom = 8
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -22,18 +24,19 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // checksum returns the CRC-32C of data.
 func checksum(data []byte) uint32 { return crc32.Checksum(data, castagnoli) }
 
-// errState: the persisted state was not written by this package, or it is
-// damaged.
+// errState means that the persisted state is damaged or was not written by this package.
 var errState = errors.New("the persisted state cannot be read")
 
 // persisted is the header of the persisted state.
 type persisted struct {
-	peers, me   int
-	hard        raft.HardState
-	base        raft.Index
-	baseTerm    raft.Term
-	commands    int    // through base
-	snapshotSum uint32 // checksum of the snapshot that belongs to this state
+	peers, me int
+	hard      raft.HardState
+	base      raft.Index
+	baseTerm  raft.Term
+	// commands is the number of commands through base.
+	commands int
+	// snapshotSum is the checksum of the snapshot that belongs to this state.
+	snapshotSum uint32
 }
 
 // encode returns the header followed by the encoded entries, in new memory that
@@ -41,7 +44,8 @@ type persisted struct {
 func (p *persisted) encode(entries []byte) []byte {
 	b := make([]byte, 0, headerBytes+len(entries))
 	b = append(b, stateMagic...)
-	b = binary.BigEndian.AppendUint32(b, 0) // placeholder for the checksum
+	// The checksum is filled in below.
+	b = binary.BigEndian.AppendUint32(b, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(p.peers))
 	b = binary.BigEndian.AppendUint32(b, uint32(p.me))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.hard.Term))
@@ -86,7 +90,8 @@ func decodeState(b []byte) (persisted, []raft.Entry, error) {
 // that saving a longer log only has to encode the new entries.
 type encodedEntries struct {
 	bytes []byte
-	ends  []int // offset of the end of each entry
+	// ends[i] is the offset in bytes at which entry i ends.
+	ends []int
 }
 
 func (e *encodedEntries) append(entry *raft.Entry) {
@@ -96,13 +101,15 @@ func (e *encodedEntries) append(entry *raft.Entry) {
 
 // truncate keeps the first n entries.
 func (e *encodedEntries) truncate(n int) {
-	e.bytes, e.ends = e.bytes[:e.end(n)], e.ends[:n]
+	e.bytes = e.bytes[:e.end(n)]
+	e.ends = e.ends[:n]
 }
 
 // drop removes the first n entries and frees their memory.
 func (e *encodedEntries) drop(n int) {
 	cut := e.end(n)
-	e.bytes, e.ends = slices.Clone(e.bytes[cut:]), slices.Clone(e.ends[n:])
+	e.bytes = slices.Clone(e.bytes[cut:])
+	e.ends = slices.Clone(e.ends[n:])
 	for i := range e.ends {
 		e.ends[i] -= cut
 	}
@@ -137,14 +144,17 @@ func decodeEntries(b []byte, base raft.Index) ([]raft.Entry, error) {
 		if n <= 0 || head>>1 == 0 {
 			return nil, fmt.Errorf("%w: invalid term of entry %d", errState, e.Index)
 		}
-		e.Term, b = raft.Term(head>>1), b[n:]
+		e.Term = raft.Term(head >> 1)
+		b = b[n:]
 		if head&1 == 0 {
 			size, n := binary.Uvarint(b)
 			if n <= 0 || size > uint64(len(b)-n) {
 				return nil, fmt.Errorf("%w: invalid length of entry %d", errState, e.Index)
 			}
 			end := n + int(size)
-			e.Kind, e.Data, b = raft.EntryCommand, b[n:end:end], b[end:]
+			e.Kind = raft.EntryCommand
+			e.Data = b[n:end:end]
+			b = b[end:]
 		}
 		entries = append(entries, e)
 	}

@@ -5,7 +5,8 @@ import "github.com/flotilla-kv/flotilla/raft"
 // DeliverArgs are requests from one peer to another, in the order in which they
 // were made.
 type DeliverArgs struct {
-	From, To int // numbers of the peers
+	// From and To are indexes into the peers that were passed to Make.
+	From, To int
 	Requests []Request
 }
 
@@ -14,15 +15,15 @@ type DeliverArgs struct {
 // changes nothing.
 type DeliverReply struct {
 	Answers []Answer
-	// Installed: the state of the InstallSnapshot in this call, or a later one,
-	// is in place.
+	// Installed is true if the receiver now has the state of the snapshot in this call, or a later state.
 	Installed bool
 }
 
-// Request is one RPC of the Raft paper. Exactly one of the pointers is set. (With
-// an interface, gob would need to know the types.)
+// Request is one RPC of the Raft paper. Exactly one of the pointers is set. An interface field would require
+// registering the types with gob.
 type Request struct {
-	Term            uint64 // the sender's currentTerm; in a pre-vote, the term in which it would campaign
+	// Term is the sender's currentTerm. In a pre-vote, it is the term in which the sender would campaign.
+	Term            uint64
 	RequestVote     *RequestVote
 	AppendEntries   *AppendEntries
 	InstallSnapshot *InstallSnapshot
@@ -47,8 +48,9 @@ type AppendEntries struct {
 
 // Entry is one log entry. Its index follows from its position in AppendEntries.
 type Entry struct {
-	Term    uint64
-	Noop    bool // the entry that starts a term; it has no command
+	Term uint64
+	// Noop is true for the entry that starts a term, which has no command.
+	Noop    bool
 	Command []byte
 }
 
@@ -56,8 +58,9 @@ type Entry struct {
 type InstallSnapshot struct {
 	LastIncludedIndex uint64
 	LastIncludedTerm  uint64
-	CommandIndex      uint64 // how many of the included entries are commands
-	Data              []byte
+	// CommandIndex is the number of commands that the snapshot includes.
+	CommandIndex uint64
+	Data         []byte
 }
 
 // Answer answers a Request. Exactly one of the pointers is set.
@@ -123,9 +126,8 @@ func requestOf(m *raft.Message) (Request, bool) {
 	return r, true
 }
 
-// bodyOf converts a request back. The core checks whether it makes sense.
-// InstallSnapshot is handled by install, because it needs more than a message to
-// the core.
+// bodyOf converts a request from its wire format, and leaves validation to the core. It does not handle
+// InstallSnapshot, which needs more than a message to the core; see replica.install.
 func bodyOf(r *Request) raft.Body {
 	switch {
 	case r.RequestVote != nil:
@@ -167,7 +169,7 @@ func answerOf(m *raft.Message) (Answer, bool) {
 	return a, true
 }
 
-// replyOf converts an answer back.
+// replyOf converts an answer from its wire format.
 func replyOf(a *Answer) raft.Body {
 	switch {
 	case a.RequestVote != nil:
