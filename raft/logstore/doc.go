@@ -1,8 +1,8 @@
 // Package logstore is the durable log of all Raft groups of a node.
 //
-// All groups share one log, written by one goroutine. Writes that arrive during a
-// sync are combined into the next frame and its sync. So the number of syncs
-// depends on the disk and not on the number of groups.
+// All groups share one log, written by one goroutine, the writer. In each iteration, called a turn, the writer takes
+// the queued requests, appends them as one checksummed frame, and syncs it. Writes that arrive during a sync share the
+// next frame. So the number of syncs depends on the disk and not on the number of groups.
 //
 // # Contract
 //
@@ -14,16 +14,15 @@
 //     Replace makes an exception.
 //   - Terms, votes and replica records are stored in two places. Both are synced
 //     before done is called.
-//   - If the log has lost its end, Open notices it (see below). All replicas are
-//     then suspect until ClearSuspect says that a leader has brought them up to
-//     date.
+//   - Open detects if the log was cut, that is, if it has lost synced frames at its end (see below). All replicas are
+//     then suspect until ClearSuspect says that a leader has brought them up to date.
 //   - If the disk fails, the store stops: it calls OnFatal once, calls every
 //     waiting done with the error, and acknowledges nothing more. It never
 //     retries.
 //
-// Open refuses a directory that is in use (disk.ErrInUse), was written by a newer
-// version (*disk.FormatError) or is damaged (*DamagedError). It also refuses a
-// missing log if the side files show that there was one (ErrLogLost).
+// Open refuses a directory that is in use (disk.ErrInUse), was written by a newer version (*disk.FormatError) or is
+// damaged (*DamagedError). It also refuses a missing log if the two side files, evidence and votes, show that there was
+// one (ErrLogLost).
 //
 // # Segments
 //
@@ -33,15 +32,12 @@
 // oldest segment can therefore be reused as soon as none of its entries is
 // needed. Its new header is synced before anything else is written to it.
 //
-// The store keeps in memory where the entries of each group are, and the most
-// recent entries themselves. If the files are much larger than the entries that
-// are still needed, it copies the remaining entries of the oldest segment to the
-// end of the log. Otherwise a group with few writes would keep the files of busy
-// groups.
+// The store keeps the file positions of all entries in memory, and caches the most recent entries. If the files are
+// much larger than the entries that are still needed, it copies the remaining entries of the oldest segment to the end
+// of the log. Otherwise a few old entries of a quiet group would prevent the reuse of all later segments.
 //
-// Open reads all files. Every frame must be intact and have the next number; the
-// log ends at the first one that is not, unless the later segments hold all entries
-// that are needed. The store then continues in a new segment.
+// Open replays all segments. The log ends at the first frame that is damaged or out of sequence, unless the later
+// segments hold all entries that are still needed. After the replay, the store continues in a new segment.
 //
 // # Damage
 //
@@ -62,13 +58,11 @@
 //
 // # After a failed sync
 //
-// If a sync fails, Linux takes the data for written and keeps it in the page cache.
-// The next process reads it there, and its syncs succeed although the disk does not
-// have it. So Open relies only on frames that were synced before: those through the
-// number in the evidence file, and all in segments that have a successor. It writes
-// the frames after them again, to the same place, and syncs them before it reads the
-// log. That is what was written within a second before the last process ended, and
-// never more than one segment. After a normal stop it is next to nothing.
+// If a sync fails, Linux marks the data as written and keeps it in the page cache. The next process reads it from
+// there, and its syncs succeed although the disk does not have the data. So Open trusts only frames that are known to
+// be synced: those through the number in the evidence file, and those in segments that have a successor. It rewrites
+// all later frames in place and syncs them before it replays the log. These are the frames from the last second of the
+// previous process, and never more than one segment. After a clean shutdown there are hardly any.
 //
 // # How a cut log is detected
 //
@@ -92,22 +86,21 @@
 // confirmed but lost: the checksum of a frame includes its number and a random
 // number of its file.
 //
-// Two cases are not detected here. The first is a cut that only affects frames of
-// the last second without a term, vote or replica record; the applied state may
-// reveal it (see package multiraft). The second concerns entries that are read
-// again after Open: a record's checksum, replica and indexes are verified, so
-// only another record of the same replica with the same indexes, from an earlier
-// term, could pass for it until the next Open.
+// The store does not detect two cases:
+//
+//   - A cut that affects only frames of the last second, none of which has a term, vote or replica record. The applied
+//     state may reveal such a cut (see package multiraft).
+//   - An outdated record that the disk returns for a read after Open. A read verifies the record's checksum, replica
+//     and indexes, but not its frame. So a record of the same replica with the same indexes, from an earlier term,
+//     would be accepted until the next Open.
 //
 // # Lost votes
 //
-// If the log was cut and the votes file is damaged too, nobody knows what the
-// replicas of this node have promised. They must not run again (Store.Lost). Both
-// places record this, so that a second cut does not undo it. The node keeps its
-// identity and the logs, but Load and Create return ErrVotesLost: the last
-// replica may have been created in the part that was lost, so no ReplicaID is
-// known to be unused. Replace the node by a new one; its replicas are then
-// created elsewhere.
+// If the log was cut and the votes file is damaged too, it is unknown how the replicas of this node have voted. They
+// must not run again (Store.Lost). Both the log and the votes file record this, so that a second cut does not undo it.
+// The node keeps its identity and the logs, but Load and Create return ErrVotesLost: the last replica may have been
+// created in the part that was lost, so no ReplicaID is known to be unused. Replace the node by a new one; its replicas
+// are then created elsewhere.
 //
 // # Files
 //
@@ -124,8 +117,8 @@
 //
 //	0   magic "FLSG"      4
 //	4   number            8   ascending
-//	12  before            8   number of the previous segment; 0: none
-//	20  before to         8   last frame of the previous segment that counts
+//	12  prev segment      8   number of the previous segment; 0: none
+//	20  prev last frame   8   last valid frame of the previous segment
 //	28  first             8   number of the first frame here
 //	36  nonce             8   random
 //	44  crc32c of 0..43   4
@@ -136,23 +129,23 @@
 //	8   number            8   of the frame; the previous one plus 1
 //	16  records, one after the other: kind 1, length 4, body
 //
-// In the records, an id is group(8) replica(8). A beginning is index(8) term(8)
-// mark(1) [membership if mark is 1]: the log continues after index; mark is 1 if
-// a snapshot with that membership was installed there, or CompactKeeping has kept it.
+// In the records, an id is group(8) replica(8). A start is index(8) term(8) mark(1) [membership if mark is 1], and says
+// that the log begins after index. mark is 1 if a snapshot with that membership was installed there, or if
+// CompactKeeping has kept the membership.
 //
 //	kind 1   identity (JSON)
 //	     2   id: the highest replica of the group that was ever created
 //	     3   id flags(1: bit 0 suspect) first membership: the replica exists
 //	     4   id: the replica was removed
 //	     5   id term(8) vote(8)
-//	     6   id beginning: the entries through index are compacted
-//	     7   id beginning: the log was reset
+//	     6   id start: the entries through index are compacted
+//	     7   id start: the log was reset
 //	     8   crc32c(4) of the rest, id first(8) count(uv), and for each entry
 //	         term(uv) kind(1) length(uv) data: entries, which replace everything
 //	         from first on
 //	     9   like 8: entries copied from an older segment
 //	     10  empty: the rest of this frame is a checkpoint
-//	     11  id last(8) term(8) beginning: first and last entry of the log
+//	     11  id last(8) term(8) start: first and last entry of the log
 //	     12  empty: the votes are lost
 //
 // The evidence file has two slots of 4096 bytes. They are written in turn, so

@@ -18,14 +18,16 @@ const (
 	evidenceBytes     = 32
 )
 
-// evidence says how far the store was durable.
+// evidence records how far the store has been synced. Open uses it to detect that synced data was lost.
 type evidence struct {
-	seq   uint64 // last synced frame
-	votes uint64 // last synced record of the votes file
+	// seq is the number of the last synced frame.
+	seq uint64
+	// votes is the number of the last synced record in the votes file.
+	votes uint64
 }
 
-// evidenceFile stores an evidence in two slots that are written in turn. Only one
-// goroutine at a time uses it.
+// evidenceFile stores the evidence in two slots that are written alternately, so that a torn write leaves one intact.
+// It is not safe for concurrent use.
 type evidenceFile struct {
 	file    vfs.File
 	counter uint64
@@ -44,10 +46,13 @@ func readEvidence(fs vfs.FS, name string) (e evidence, counter uint64, found boo
 	for slot := range int64(2) {
 		text := make([]byte, evidenceBytes)
 		if _, err := file.ReadAt(text, slot*evidenceSlotBytes); err != nil {
-			continue // the file is too short for this slot
+			// The file is too short for this slot.
+			continue
 		}
 		if c, slotEvidence, ok := decodeEvidence(text); ok && (!found || c > counter) {
-			e, counter, found = slotEvidence, c, true
+			e = slotEvidence
+			counter = c
+			found = true
 		}
 	}
 	return e, counter, found, file.Close()
@@ -84,7 +89,7 @@ func writeEvidence(fs vfs.FS, name string, counter uint64, e evidence) (*evidenc
 	return &evidenceFile{file: file, counter: counter}, nil
 }
 
-// write makes e durable in the slot that does not hold the last one.
+// write durably stores e in the older slot.
 func (f *evidenceFile) write(e evidence) error {
 	f.counter++
 	if _, err := f.file.WriteAt(encodeEvidence(f.counter, e), int64(f.counter%2)*evidenceSlotBytes); err != nil {

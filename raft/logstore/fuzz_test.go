@@ -92,11 +92,11 @@ func framesOf() (log, votes []byte) {
 		payload(func(f *frame) { f.entries(recordEntries, id, entriesOf(1, 4, 1)) }),
 		payload(func(f *frame) {
 			f.entries(recordEntries, id, append(entriesOf(3, 3, 2), raft.Entry{Index: 4, Term: 2, Kind: raft.EntryMembership, Data: encoded(2)}))
-			f.add(recordCompacted, encodeID(id), encodeBeginning(beginning{index: 1, term: 1}))
+			f.add(recordCompacted, encodeID(id), encodeLogStart(logStart{index: 1, term: 1}))
 			f.entries(recordMoved, id, entriesOf(2, 2, 1))
 		}),
 		payload(func(f *frame) {
-			f.add(recordReset, encodeID(id), encodeBeginning(beginning{index: 9, term: 2, mark: &raft.SnapshotMark{Index: 9, Term: 2, Membership: membership(2)}}))
+			f.add(recordReset, encodeID(id), encodeLogStart(logStart{index: 9, term: 2, mark: &raft.SnapshotMark{Index: 9, Term: 2, Membership: membership(2)}}))
 		}),
 	)
 	votes = joined(

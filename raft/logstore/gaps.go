@@ -27,16 +27,19 @@ func (s *Store) Mended() string {
 	return s.mended
 }
 
-// closeGaps compacts the logs past the entries that a replay has not found, if their state machines have applied them.
-// A cut also loses the older entries that were moved behind it. Their replicas will be suspect, so their logs may end
-// earlier.
+// closeGaps handles entries that the replay did not find. If the state machine has applied them, the log is compacted
+// past them.
+//
+// A log that has lost its end may also lack old entries, because the mover had copied them there. All replicas become
+// suspect in that case, so it is safe to truncate a log at its first remaining gap.
 func (s *Store) closeGaps(side sideFiles) error {
 	broken := slices.DeleteFunc(s.all(), func(g *group) bool { return g.lastMissing() == 0 })
 	if len(broken) == 0 || s.options.Applied == nil {
 		return nil
 	}
 	replicas := slices.Collect(maps.Keys(s.groups))
-	for id := range side.votes.replicas { // A log that was cut lacks the newest replicas.
+	// A log that has lost its end may lack the newest replicas, but the votes file has them.
+	for id := range side.votes.replicas {
 		if s.groups[id] == nil {
 			replicas = append(replicas, id)
 		}
@@ -49,11 +52,11 @@ func (s *Store) closeGaps(side sideFiles) error {
 		switch missing, state := g.lastMissing(), applied[g.id]; {
 		case state.Index < missing:
 		case missing == g.last:
-			g.compact(beginning{index: g.last, term: g.lastTerm})
+			g.compact(logStart{index: g.last, term: g.lastTerm})
 		case state.Index > missing:
-			g.compact(beginning{index: missing + 1, term: g.terms.of(missing + 1)})
+			g.compact(logStart{index: missing + 1, term: g.terms.of(missing + 1)})
 		case state.Term != 0:
-			g.compact(beginning{index: missing, term: state.Term})
+			g.compact(logStart{index: missing, term: state.Term})
 		}
 		if side.cutReason(s.seq) != "" {
 			g.endBeforeGaps()
@@ -73,7 +76,8 @@ func (g *group) endBeforeGaps() {
 		last = r.last
 	}
 	g.truncate(last + 1)
-	g.lastTerm, _ = g.term(last) // The index is within the log.
+	// This cannot fail, because the index is within the log.
+	g.lastTerm, _ = g.term(last)
 }
 
 // lastMissing returns the last index of the log that is in no run, or 0 if there is none.
@@ -91,8 +95,8 @@ func (g *group) lastMissing() raft.Index {
 	return index
 }
 
-// checkWhole checks at the end of a replay that every log has all its entries.
-func (s *Store) checkWhole() error {
+// checkComplete checks at the end of a replay that every log has all its entries.
+func (s *Store) checkComplete() error {
 	for id, g := range s.groups {
 		if index := g.lastMissing(); index != 0 {
 			return fmt.Errorf("group %d replica %d: entry %d of %d..%d is missing, so a file of the log must be missing",

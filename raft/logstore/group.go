@@ -12,15 +12,18 @@ import (
 // group is the in-memory state of one replica's log. Only the writer modifies it,
 // in the order of the log. Readers take the lock.
 type group struct {
-	id    raft.ReplicaKey
-	stale bool // only during Open: the checkpoint that is being read has not named it yet
-	// unread is the last index of the latest run that a reader could not read, or 0.
-	unread atomic.Uint64
+	id raft.ReplicaKey
+	// stale is true while Open replays a checkpoint that has not yet listed this replica.
+	stale bool
+	// unreadable is the last index of the run on which a read failed most recently, or 0.
+	unreadable atomic.Uint64
 
-	mu       sync.RWMutex // guards all below
-	record   Record
-	hard     raft.HardState
-	begin    beginning // the first entry is begin.index+1
+	// mu guards the fields below.
+	mu     sync.RWMutex
+	record Record
+	hard   raft.HardState
+	// begin precedes the first entry, whose index is begin.index+1.
+	begin    logStart
 	last     raft.Index
 	lastTerm raft.Term
 	// tail holds the latest entries, without gaps. It may be empty.
@@ -35,13 +38,14 @@ type group struct {
 	memberships []raft.Index
 }
 
-// run is a record of entries in a segment. Only those of its entries are valid
-// that are in first..last and after the start of the log.
+// run locates a record of consecutive entries in a segment. Of the record's entries, only those in first..last that
+// have not been compacted are valid.
 type run struct {
 	first, last raft.Index
 	segment     *segment
-	at          int64 // position of the record's body in the file
-	bytes       int32 // length of the body
+	// at and bytes are the file offset and the length of the record's body.
+	at    int64
+	bytes int32
 }
 
 func entryBytes(e raft.Entry) int { return len(e.Data) + entryOverheadBytes }
@@ -72,7 +76,7 @@ func (g *group) check(w raft.Write) error {
 // were removed from the tail.
 func (g *group) reset(mark raft.SnapshotMark) (freed int) {
 	freed = g.tailBytes
-	g.begin = beginning{index: mark.Index, term: mark.Term, mark: &mark}
+	g.begin = logStart{index: mark.Index, term: mark.Term, mark: &mark}
 	g.last, g.lastTerm = mark.Index, mark.Term
 	g.tail, g.tailBytes = nil, 0
 	g.sizes = sizeLedger{}
@@ -94,11 +98,12 @@ func (g *group) dropRuns(n int) {
 	}
 }
 
-// cutRuns removes the entries from index on from the runs.
+// cutRuns truncates the runs so that they end before index.
 func (g *group) cutRuns(index raft.Index) {
 	for n := len(g.runs); n > 0 && g.runs[n-1].last >= index; n-- {
 		r := &g.runs[n-1]
-		if r.first < index && index-1 > g.begin.index { // otherwise none of its entries is left
+		// Keep the run if it has an entry before index that is not compacted.
+		if r.first < index && index-1 > g.begin.index {
 			r.last = index - 1
 			return
 		}
@@ -114,9 +119,8 @@ func (g *group) addRun(r run) {
 	g.runs = append(g.runs, r)
 }
 
-// moveRun changes the position of the entries of r. It has an effect only if they
-// are the valid entries of one run. During Open, that run's file may be gone
-// already.
+// moveRun records that the valid entries of one run have been copied to r. During Open, the file of the old run may
+// already be gone. In that case r is inserted as a new run.
 func (g *group) moveRun(r run) {
 	i, _ := slices.BinarySearchFunc(g.runs, r.first, func(old run, first raft.Index) int {
 		if old.last < first {
@@ -178,9 +182,9 @@ func (g *group) extend(e *raft.Entry) {
 	g.last, g.lastTerm = e.Index, e.Term
 }
 
-// compactedThrough returns the beginning of a log after CompactKeeping.
-func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) beginning {
-	b := beginning{index: index, term: term}
+// compactedThrough returns the start of a log after CompactKeeping.
+func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) logStart {
+	b := logStart{index: index, term: term}
 	if m.Epoch != 0 {
 		b.mark = &raft.SnapshotMark{Index: index, Term: term, Membership: m}
 	}
@@ -188,7 +192,7 @@ func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) begin
 }
 
 // compact removes the entries through b.index.
-func (g *group) compact(b beginning) (freed int) {
+func (g *group) compact(b logStart) (freed int) {
 	g.begin = b
 	g.sizes.dropThrough(b.index)
 	g.terms.dropThrough(b.index)
@@ -239,7 +243,8 @@ const tailRunsMax = 1 << 16
 // exceed their limit. Only the writer uses it.
 type tailBudget struct {
 	limit, bytes int
-	runs         []tailRun // a queue: oldest first
+	// runs is a queue, oldest first.
+	runs []tailRun
 }
 
 // tailRun says that the entries through last were added to g's tail together.
@@ -249,12 +254,12 @@ type tailRun struct {
 	last raft.Index
 }
 
-func (b *tailBudget) joined(g *group, last raft.Index, bytes int) {
+func (b *tailBudget) add(g *group, last raft.Index, bytes int) {
 	b.bytes += bytes
 	b.runs = append(b.runs, tailRun{g, last})
 }
 
-func (b *tailBudget) left(bytes int) { b.bytes -= bytes }
+func (b *tailBudget) release(bytes int) { b.bytes -= bytes }
 
 func (b *tailBudget) enforce() {
 	n := 0

@@ -17,19 +17,26 @@ import (
 // crashes (Crash). Like a disk, a Model outlives the ModelStores that are opened
 // on it. It has no goroutines.
 type Model struct {
-	mu       sync.Mutex // guards all below
-	volatile modelState // what readers see: includes everything queued
-	durable  modelState // what is left after a crash
-	queue    []modelRequest
-	lacking  bool // a sync has failed: the disk gets nothing more until Open writes everything again
-	cut      bool // the next Open finds the log cut
-	opened   bool
-	crashes  uint64 // stores that were opened before the last crash have no effect
+	// mu guards the fields below.
+	mu sync.Mutex
+	// volatile is the state that readers see. It includes all queued requests.
+	volatile modelState
+	// durable is the state that survives a crash.
+	durable modelState
+	queue   []modelRequest
+	// syncFailed is true after Fail. Nothing more becomes durable until Open rewrites the unsynced data.
+	syncFailed bool
+	// cut makes the next Open report that the log was cut.
+	cut    bool
+	opened bool
+	// crashes counts crashes and restarts. Each one disables the stores that were opened before it.
+	crashes uint64
 }
 
 // modelRequest is a change that is visible but not durable yet.
 type modelRequest struct {
-	state modelState // the state after it and all requests before it
+	// state is the result of this request and all earlier ones.
+	state modelState
 	done  func(error)
 	err   error
 }
@@ -53,11 +60,12 @@ type modelEntry struct {
 type modelGroup struct {
 	record Record
 	hard   raft.HardState
-	begin  beginning
+	begin  logStart
 	last   raft.Index
 }
 
-const modelDegree = 8 // small, so that tests also split tree nodes
+// modelDegree is the degree of the B-tree. It is small, so that tests also split tree nodes.
+const modelDegree = 8
 
 // NewModel returns an empty Model.
 func NewModel() *Model {
@@ -109,7 +117,7 @@ func (m *Model) Sync(n int) {
 	n = min(n, len(m.queue))
 	synced := m.queue[:n:n]
 	m.queue = m.queue[n:]
-	if n > 0 && !m.lacking {
+	if n > 0 && !m.syncFailed {
 		m.durable = synced[n-1].state
 	}
 	m.mu.Unlock()
@@ -121,22 +129,22 @@ func (m *Model) Sync(n int) {
 // SyncAll makes everything durable that is queued now.
 func (m *Model) SyncAll() { m.Sync(m.Queued()) }
 
-// Fail answers the queued requests with an error, like a full or broken disk.
-// The disk does not have them, but the next process still reads them; see Restart.
-// Later requests are queued again, but the owner of the store stops at the error.
+// Fail fails all queued requests with err, like a full or broken disk. Their data is not durable, but the next process
+// can still read it; see Restart. The model accepts further requests, although the owner of a store stops at the first
+// error.
 func (m *Model) Fail(err error) {
 	m.mu.Lock()
 	failed := m.queue
 	m.queue = nil
-	m.lacking = m.lacking || len(failed) > 0
+	m.syncFailed = m.syncFailed || len(failed) > 0
 	m.mu.Unlock()
 	for _, r := range failed {
 		r.done(err)
 	}
 }
 
-// Restart ends the process while the machine runs on. The next process reads
-// everything that was written, also what the disk does not have.
+// Restart simulates the end of the process without a reboot. The next process sees everything that was written,
+// including data that is not durable.
 func (m *Model) Restart() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,12 +153,11 @@ func (m *Model) Restart() {
 	m.crashes++
 }
 
-// CrashKeep is like Crash, but the oldest n queued requests have reached the
-// disk, although nobody was told.
+// CrashKeep is like Crash, but the oldest n queued requests reach the disk without being acknowledged.
 func (m *Model) CrashKeep(n int) {
 	m.mu.Lock()
 	n = min(n, len(m.queue))
-	if n > 0 && !m.lacking {
+	if n > 0 && !m.syncFailed {
 		m.durable = m.queue[n-1].state
 	}
 	m.mu.Unlock()
@@ -164,7 +171,8 @@ func (m *Model) Crash() {
 	defer m.mu.Unlock()
 	m.queue = nil
 	m.volatile = m.durable
-	m.opened, m.lacking = false, false
+	m.opened = false
+	m.syncFailed = false
 	m.crashes++
 }
 
@@ -192,8 +200,8 @@ func (m *Model) CrashCut(id raft.ReplicaKey, entries int) {
 	m.cut = true
 }
 
-// CrashLost simulates a cut log with a damaged second copy. From the next Open
-// on, the votes are lost for good.
+// CrashLost simulates a cut log together with a damaged votes file. From the next Open on, the votes are permanently
+// lost.
 func (m *Model) CrashLost() {
 	m.CrashCut(raft.ReplicaKey{}, 0)
 	m.mu.Lock()
@@ -210,9 +218,12 @@ func (m *Model) Open() (*ModelStore, error) {
 	if m.opened {
 		return nil, errors.New("log model is in use")
 	}
-	m.durable, m.lacking = m.volatile, false // like a Store, it makes durable what it reads
+	// Like the real Open, make everything durable that the new store can read.
+	m.durable = m.volatile
+	m.syncFailed = false
 	s := &ModelStore{model: m, crashes: m.crashes, cut: m.cut}
-	m.opened, m.cut = true, false
+	m.opened = true
+	m.cut = false
 	return s, nil
 }
 
@@ -240,7 +251,7 @@ func (s *modelState) truncate(id raft.ReplicaKey, g *modelGroup, index raft.Inde
 }
 
 // compact removes the entries of id through b.index.
-func (s *modelState) compact(id raft.ReplicaKey, g *modelGroup, b beginning) {
+func (s *modelState) compact(id raft.ReplicaKey, g *modelGroup, b logStart) {
 	for index := g.begin.index + 1; index <= min(b.index, g.last); index++ {
 		s.entries.Delete(modelEntry{id: id, entry: raft.Entry{Index: index}})
 	}
@@ -251,7 +262,8 @@ func (s *modelState) write(w Write) {
 	g := s.groups[w.ID]
 	if mark := w.Write.Reset; mark != nil {
 		s.truncate(w.ID, &g, g.begin.index+1)
-		g.begin, g.last = beginning{index: mark.Index, term: mark.Term, mark: mark}, mark.Index
+		g.begin = logStart{index: mark.Index, term: mark.Term, mark: mark}
+		g.last = mark.Index
 	}
 	if len(w.Write.Entries) > 0 {
 		s.truncate(w.ID, &g, w.Write.Entries[0].Index)
@@ -281,13 +293,13 @@ func (s *modelState) check(w Write) error {
 // was opened before has no effect: it never calls done, and blocking methods
 // return ErrClosed.
 type ModelStore struct {
-	model   *Model
-	crashes uint64 // the model's crashes when the store was opened
+	model *Model
+	// crashes is the value of model.crashes when the store was opened.
+	crashes uint64
 	cut     bool
 }
 
-// dead reports whether the model has crashed since. The caller holds the model's
-// lock.
+// dead reports whether the model has crashed or restarted since the store was opened. The caller holds model.mu.
 func (s *ModelStore) dead() bool { return s.crashes != s.model.crashes }
 
 // request queues a change. If check returns an error, nothing changes.
@@ -397,7 +409,10 @@ func (s *ModelStore) Remove(id raft.ReplicaKey) error {
 
 // SetIdentity is Store.SetIdentity.
 func (s *ModelStore) SetIdentity(identity Identity) error {
-	return s.requestWait(noCheck, func(state *modelState) { state.identity, state.hasIdentity = identity, true })
+	return s.requestWait(noCheck, func(state *modelState) {
+		state.identity = identity
+		state.hasIdentity = true
+	})
 }
 
 // MarkSuspect is Store.MarkSuspect.
@@ -424,7 +439,7 @@ func (s *ModelStore) ClearSuspect(id raft.ReplicaKey) error {
 	})
 }
 
-func (s *ModelStore) now() modelState {
+func (s *ModelStore) current() modelState {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	return s.model.volatile
@@ -432,14 +447,14 @@ func (s *ModelStore) now() modelState {
 
 // Identity is Store.Identity.
 func (s *ModelStore) Identity() (Identity, bool) {
-	state := s.now()
+	state := s.current()
 	return state.identity, state.hasIdentity
 }
 
 // Replicas is Store.Replicas.
 func (s *ModelStore) Replicas() []Record {
 	var records []Record
-	state := s.now()
+	state := s.current()
 	for _, g := range state.groups {
 		g.record.Lost = state.lost
 		records = append(records, g.record)
@@ -450,7 +465,7 @@ func (s *ModelStore) Replicas() []Record {
 
 // Load is Store.Load.
 func (s *ModelStore) Load(id raft.ReplicaKey) (State, error) {
-	state := s.now()
+	state := s.current()
 	if state.lost {
 		return State{}, fmt.Errorf("group %d replica %d: %w", id.Group, id.Replica, ErrVotesLost)
 	}
@@ -491,7 +506,7 @@ func (s *ModelStore) Reader(id raft.ReplicaKey) raft.LogReader { return modelRea
 
 // Size is Store.Size.
 func (s *ModelStore) Size(id raft.ReplicaKey) int64 {
-	state := s.now()
+	state := s.current()
 	g := state.groups[id]
 	var bytes int64
 	for _, e := range state.read(id, g.begin.index+1, g.last+1) {
@@ -503,14 +518,14 @@ func (s *ModelStore) Size(id raft.ReplicaKey) int64 {
 // Sizes is Store.Sizes.
 func (s *ModelStore) Sizes() map[raft.ReplicaKey]int64 {
 	sizes := map[raft.ReplicaKey]int64{}
-	for id := range s.now().groups {
+	for id := range s.current().groups {
 		sizes[id] = s.Size(id)
 	}
 	return sizes
 }
 
 // Lost is Store.Lost.
-func (s *ModelStore) Lost() bool { return s.now().lost }
+func (s *ModelStore) Lost() bool { return s.current().lost }
 
 // Cut is Store.Cut.
 func (s *ModelStore) Cut() bool { return s.cut }
@@ -521,7 +536,7 @@ func (s *ModelStore) Close() error {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	if !s.dead() {
-		if !s.model.lacking {
+		if !s.model.syncFailed {
 			s.model.durable = s.model.volatile
 		}
 		s.model.opened = false
@@ -534,12 +549,12 @@ type modelReader struct {
 	id    raft.ReplicaKey
 }
 
-func (r modelReader) FirstIndex() raft.Index { return r.store.now().groups[r.id].begin.index + 1 }
+func (r modelReader) FirstIndex() raft.Index { return r.store.current().groups[r.id].begin.index + 1 }
 
-func (r modelReader) LastIndex() raft.Index { return r.store.now().groups[r.id].last }
+func (r modelReader) LastIndex() raft.Index { return r.store.current().groups[r.id].last }
 
 func (r modelReader) Term(i raft.Index) (raft.Term, error) {
-	if begin := r.store.now().groups[r.id].begin; i == begin.index {
+	if begin := r.store.current().groups[r.id].begin; i == begin.index {
 		return begin.term, nil
 	}
 	entries, err := r.Entries(i, i+1, 0)
@@ -550,7 +565,7 @@ func (r modelReader) Term(i raft.Index) (raft.Term, error) {
 }
 
 func (r modelReader) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
-	state := r.store.now()
+	state := r.store.current()
 	g := state.groups[r.id]
 	switch {
 	case lo <= g.begin.index:

@@ -3,27 +3,28 @@ package logstore
 import "github.com/flotilla-kv/flotilla/raft"
 
 const (
-	// moveBytesMax limits how much one turn moves, because it delays the turn's
-	// answers.
+	// moveBytesMax limits how much is copied in one turn of the writer, because copying delays the requests in that
+	// turn.
 	moveBytesMax = 1 << 20
-	// slackSegments: entries are moved only if the log takes this many segments
-	// more than twice what is needed.
+	// slackSegments is the wasted space that is always tolerated. Entries are moved only if the files exceed twice the
+	// size of the live entries plus this many segments.
 	slackSegments = 4
 )
 
-// mover copies the remaining entries of the oldest segment to the end of the log
-// if the files are much larger than the entries that are still needed. Otherwise
-// a group with few writes would keep the files of busy groups. Only the writer
-// uses it.
+// mover copies the remaining entries of the oldest segment to the end of the log if the files are much larger than the
+// entries that are still needed. Otherwise a few old entries of a quiet group would prevent the reuse of all later
+// segments. Only the writer uses it.
 type mover struct {
-	from   *segment
-	number uint64 // of from; tells whether the file has been reused
-	left   []moveItem
+	from *segment
+	// number is the segment number that from had when it was chosen. It changes if the file is reused.
+	number    uint64
+	remaining []moveItem
 }
 
 type moveItem struct {
-	g     *group
-	first raft.Index // first index of the run
+	g *group
+	// first is the first index of the run to move.
+	first raft.Index
 }
 
 // encode adds some entries of the oldest segment to the turn.
@@ -32,13 +33,14 @@ func (m *mover) encode(s *Store, t *turn) {
 		return // Only a rescue can handle unreadable entries.
 	}
 	if m.from != s.files.used[0] || m.number != m.from.header.number {
-		m.left = nil // it has become free in the meantime
+		// The chosen segment has been freed in the meantime.
+		m.remaining = nil
 	}
-	if len(m.left) == 0 {
+	if len(m.remaining) == 0 {
 		m.choose(s)
 	}
-	for moved := 0; len(m.left) > 0 && moved < moveBytesMax && !m.from.damaged.Load(); m.left = m.left[1:] {
-		moved += m.move(s, t, m.left[0])
+	for moved := 0; len(m.remaining) > 0 && moved < moveBytesMax && !m.from.damaged.Load(); m.remaining = m.remaining[1:] {
+		moved += m.move(s, t, m.remaining[0])
 	}
 }
 
@@ -46,16 +48,17 @@ func (m *mover) encode(s *Store, t *turn) {
 // large for their content.
 func (m *mover) choose(s *Store) {
 	size, live := s.files.bytes()
-	if len(s.files.used) < 2 || size <= 2*live+slackSegments*s.files.maximum {
+	if len(s.files.used) < 2 || size <= 2*live+slackSegments*s.files.maxSize {
 		return
 	}
-	m.from, m.left = s.files.used[0], nil
+	m.from = s.files.used[0]
+	m.remaining = nil
 	m.number = m.from.header.number
 	for _, g := range s.all() {
 		g.mu.RLock()
 		for _, r := range g.runs {
 			if r.segment == m.from {
-				m.left = append(m.left, moveItem{g, r.first})
+				m.remaining = append(m.remaining, moveItem{g, r.first})
 			}
 		}
 		g.mu.RUnlock()

@@ -16,7 +16,7 @@ import (
 func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
 	replica := encodeReplica(Record{First: raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}})
 	replica[0] = 2 * suspectFlag
-	begin := encodeBeginning(beginning{index: 1, term: 1})
+	begin := encodeLogStart(logStart{index: 1, term: 1})
 	begin[16] = 2
 	for name, add := range map[string]func(*frame){
 		"unknown kind":                       func(f *frame) { f.add(recordLost+1, encodeID(key(2, 1)), []byte("new")) },

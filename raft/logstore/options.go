@@ -14,9 +14,11 @@ import (
 
 // Options configures a Store. Dir and OnFatal are required.
 type Options struct {
-	Dir    string
-	FS     vfs.FS       // nil means the operating system's
-	Logger *slog.Logger // nil means slog.Default
+	Dir string
+	// FS is the file system. The default is the operating system's.
+	FS vfs.FS
+	// Logger defaults to slog.Default.
+	Logger *slog.Logger
 	// OnFatal is called once, in its own goroutine, when the disk has failed. It
 	// must end the process. It may be called before Open returns.
 	OnFatal func(error)
@@ -29,17 +31,20 @@ type Options struct {
 	// Metrics, if set, is informed of each sync.
 	Metrics Metrics
 
-	QueueBytes    int           // Append blocks while more than this is queued; default 64 MiB
-	TailBytes     int           // limit for recent entries in memory, for all groups together; default 8 MiB
-	SegmentBytes  int64         // size of a segment once the log has grown; default 16 MiB
-	EvidenceEvery time.Duration // a sync is recorded in the evidence file at most this much later; default 1 s
+	// QueueBytes is the size of queued writes above which Append blocks. The default is 64 MiB.
+	QueueBytes int
+	// TailBytes limits the cache of recent entries, which all groups share. The default is 8 MiB.
+	TailBytes int
+	// SegmentBytes is the full size of a segment; the first few are smaller. The default is 16 MiB.
+	SegmentBytes int64
+	// EvidenceEvery is the longest delay before a sync is recorded in the evidence file. The default is 1 s.
+	EvidenceEvery time.Duration
 }
 
 // Metrics receives the store's measurements. Its methods are called from the
 // store's goroutines and must not block.
 type Metrics interface {
-	// Synced reports that one sync has made requests with this many bytes
-	// durable.
+	// Synced reports one sync: the number and total size of the requests that it made durable, and how long it took.
 	Synced(requests, bytes int, took time.Duration)
 }
 
@@ -53,23 +58,21 @@ const (
 )
 
 var (
-	// ErrClosed: the store is closed.
+	// ErrClosed means that the store is closed.
 	ErrClosed = errors.New("log store is closed")
-	// ErrOldReplica: a replica with this id, or a higher one, existed before in
-	// the group.
+	// ErrOldReplica means that the group has already had a replica with this id or a higher one.
 	ErrOldReplica = errors.New("replica id was used before")
-	// ErrNoReplica: the replica does not exist in this store.
+	// ErrNoReplica means that the replica does not exist in this store.
 	ErrNoReplica = errors.New("no such replica in the log store")
-	// ErrLogLost: the log is missing or has lost the node's identity, but the
-	// side files show that there was one.
+	// ErrLogLost means that the log is missing or has lost the node's identity, although the evidence or votes file
+	// shows that there was a log.
 	ErrLogLost = errors.New("the node's log is lost: remove the node from the cluster, empty its data directory and start it as a new node")
-	// ErrVotesLost: the log was cut and the second copy of the votes is damaged
-	// too; see Store.Lost.
+	// ErrVotesLost means that the log has lost its end and the second copy of the votes is damaged too; see Store.Lost.
 	ErrVotesLost = errors.New("the node's log was cut and the second copy of its votes is damaged, " +
 		"so its replicas must not run again: replace the node")
 )
 
-// DamagedError: the log is damaged and cannot be opened.
+// DamagedError means that the log is damaged and cannot be opened.
 type DamagedError struct {
 	Dir string
 	Err error
@@ -82,8 +85,8 @@ func (e *DamagedError) Error() string {
 // Unwrap returns the cause.
 func (e *DamagedError) Unwrap() error { return e.Err }
 
-// WriteError: a write does not fit the log, because it leaves a gap or starts
-// before the log's first entry. This is a bug of the caller. Nothing was written.
+// WriteError means that a write would leave a gap in the log or starts before its first entry. This is a bug in the
+// caller. Nothing was written.
 type WriteError struct {
 	ID   raft.ReplicaKey
 	What string

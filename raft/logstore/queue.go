@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// request is one caller's request to the writer: writes, or a change of the
-// store's own records. The writer runs control.
+// request is a unit of work for the writer. It has either writes to append, or a control function, which the writer
+// calls to change the store's metadata.
 type request struct {
 	writes  []Write
 	control func(*turn) error
@@ -21,18 +21,24 @@ type request struct {
 type queue struct {
 	limit int
 
-	mu       sync.Mutex // guards all below
-	changed  sync.Cond  // a request was queued, or the queue ended
-	room     sync.Cond  // requests were taken, or the queue ended
+	// mu guards the fields below.
+	mu sync.Mutex
+	// notEmpty is signaled when work is queued or the queue ends.
+	notEmpty sync.Cond
+	// notFull is signaled when requests are taken or the queue ends.
+	notFull  sync.Cond
 	requests []request
-	compact  map[raft.ReplicaKey]beginning // the highest requested for each replica
-	bytes    int
-	ended    error // if set, push returns it
+	// compact holds the furthest pending compaction of each replica.
+	compact map[raft.ReplicaKey]logStart
+	bytes   int
+	// ended is the error that push returns once the queue has ended.
+	ended error
 }
 
 func newQueue(limit int) *queue {
-	q := &queue{limit: limit, compact: map[raft.ReplicaKey]beginning{}}
-	q.changed.L, q.room.L = &q.mu, &q.mu
+	q := &queue{limit: limit, compact: map[raft.ReplicaKey]logStart{}}
+	q.notEmpty.L = &q.mu
+	q.notFull.L = &q.mu
 	return q
 }
 
@@ -42,40 +48,42 @@ func (q *queue) push(r request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.ended == nil && q.bytes > q.limit {
-		q.room.Wait()
+		q.notFull.Wait()
 	}
 	if q.ended != nil {
 		return q.ended
 	}
 	q.requests = append(q.requests, r)
 	q.bytes += r.bytes
-	q.changed.Signal()
+	q.notEmpty.Signal()
 	return nil
 }
 
 // pushCompact queues a compaction, after which the log of id starts after b.
-func (q *queue) pushCompact(id raft.ReplicaKey, b beginning) {
+func (q *queue) pushCompact(id raft.ReplicaKey, b logStart) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.ended == nil && q.compact[id].index < b.index {
 		q.compact[id] = b
-		q.changed.Signal()
+		q.notEmpty.Signal()
 	}
 }
 
-// take waits for requests and takes all of them, but at most maxBytes unless the
-// first one is larger. ok is false when the queue has ended and is empty.
-func (q *queue) take(maxBytes int) (requests []request, compact map[raft.ReplicaKey]beginning, ok bool) {
+// take waits for work, and returns all pending compactions and the oldest requests up to maxBytes. The first request
+// may exceed that limit. ok is false when the queue has ended and is empty.
+func (q *queue) take(maxBytes int) (requests []request, compact map[raft.ReplicaKey]logStart, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.requests) == 0 && len(q.compact) == 0 {
 		if q.ended != nil {
 			return nil, nil, false
 		}
-		q.changed.Wait()
+		q.notEmpty.Wait()
 	}
 	q.mu.Unlock()
-	runtime.Gosched() // goroutines that are about to append, for instance after an answer of the last frame, can still share this frame
+	// Yield, so that goroutines that are about to append can still join this frame. The acknowledgements of the last
+	// frame often wake such goroutines.
+	runtime.Gosched()
 	q.mu.Lock()
 	n, bytes := 0, 0
 	for n < len(q.requests) && (n == 0 || bytes+q.requests[n].bytes <= maxBytes) {
@@ -89,9 +97,10 @@ func (q *queue) take(maxBytes int) (requests []request, compact map[raft.Replica
 	}
 	q.bytes -= bytes
 	if len(q.compact) > 0 {
-		compact, q.compact = q.compact, map[raft.ReplicaKey]beginning{}
+		compact = q.compact
+		q.compact = map[raft.ReplicaKey]logStart{}
 	}
-	q.room.Broadcast()
+	q.notFull.Broadcast()
 	return requests, compact, true
 }
 
@@ -103,8 +112,8 @@ func (q *queue) end(err error) {
 	if q.ended == nil {
 		q.ended = err
 	}
-	q.changed.Broadcast()
-	q.room.Broadcast()
+	q.notEmpty.Broadcast()
+	q.notFull.Broadcast()
 }
 
 // drop removes and returns all queued requests. It is for a store that has
@@ -113,6 +122,8 @@ func (q *queue) drop() []request {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	requests := q.requests
-	q.requests, q.bytes, q.compact = nil, 0, map[raft.ReplicaKey]beginning{}
+	q.requests = nil
+	q.bytes = 0
+	q.compact = map[raft.ReplicaKey]logStart{}
 	return requests
 }

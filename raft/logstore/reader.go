@@ -77,7 +77,8 @@ func (r reader) stored(lo, hi raft.Index, maxBytes int) (entries []raft.Entry, e
 	for next, bytes := lo, 0; next < hi; {
 		run, ok := r.borrow(next)
 		if !ok {
-			break // compacted or truncated in the meantime
+			// The entry has been compacted or truncated in the meantime.
+			break
 		}
 		read, err := r.readBorrowed(run, next, min(hi-1, run.last))
 		if err != nil {
@@ -114,13 +115,13 @@ func (r reader) borrow(index raft.Index) (run, bool) {
 	return found, true
 }
 
-// readBorrowed reads the entries lo..hi of a run that borrow has returned, and gives the run back.
+// readBorrowed reads the entries lo..hi of a run that borrow has returned, and releases the run's segment.
 func (r reader) readBorrowed(borrowed run, lo, hi raft.Index) ([]raft.Entry, error) {
 	defer borrowed.segment.readers.Add(-1)
 	entries, err := borrowed.read(r.g.id, lo, hi)
 	if err != nil {
 		err = fmt.Errorf("read log of group %d: %w", r.g.id.Group, err)
-		r.g.unread.Store(uint64(borrowed.last))
+		r.g.unreadable.Store(uint64(borrowed.last))
 		r.store.readFailed(borrowed.segment, err)
 	}
 	return entries, err
@@ -139,8 +140,7 @@ func (g *group) findRun(index raft.Index) (int, bool) {
 	})
 }
 
-// read reads the entries lo..hi of a run. It returns an error if they are not as
-// they were written.
+// read reads the entries lo..hi of a run from its file. It returns an error if they are damaged.
 func (r run) read(id raft.ReplicaKey, lo, hi raft.Index) ([]raft.Entry, error) {
 	body := make([]byte, r.bytes)
 	if _, err := r.segment.file.ReadAt(body, r.at); err != nil {
@@ -157,7 +157,10 @@ func (r run) read(id raft.ReplicaKey, lo, hi raft.Index) ([]raft.Entry, error) {
 		var e raft.Entry
 		if stored.count == 0 {
 			err = fmt.Errorf("entry %d is missing", stored.next)
-		} else if e, err = stored.take(); err == nil && e.Index >= lo {
+			break
+		}
+		e, err = stored.take()
+		if err == nil && e.Index >= lo {
 			entries = append(entries, e)
 		}
 	}
@@ -185,7 +188,8 @@ func (r reader) memberships() ([]raft.IndexedMembership, error) {
 	for _, i := range indexes {
 		entries, err := r.Entries(i, i+1, 0)
 		if errors.Is(err, raft.ErrCompacted) || errors.Is(err, raft.ErrUnavailable) {
-			continue // compacted or truncated in the meantime
+			// The entry has been compacted or truncated in the meantime.
+			continue
 		}
 		if err != nil {
 			return nil, err

@@ -27,17 +27,19 @@ const (
 )
 
 const (
-	recordHeaderBytes = 5 // kind and length
+	// A record header consists of the kind (1 byte) and the length (4 bytes).
+	recordHeaderBytes = 5
 	idBytes           = 16
 	entriesSumBytes   = 4
 )
 
 var errShort = errors.New("stored record is too short")
 
-// frame is a frame that is being built.
+// frame is a buffer in which the writer builds the next frame of the log.
 type frame struct {
 	bytes []byte
-	start int // start of the record that is being built
+	// start is the offset of the record that is being built.
+	start int
 }
 
 // reset starts a new frame. It reuses the memory, unless an exceptionally large
@@ -111,14 +113,15 @@ func splitRecord(payload []byte) (kind byte, body, rest []byte, err error) {
 
 // entriesBody decodes the body of a record of entries, one entry at a time.
 type entriesBody struct {
-	id    raft.ReplicaKey
-	next  raft.Index
-	count uint64 // entries left
+	id   raft.ReplicaKey
+	next raft.Index
+	// count is the number of entries that remain in rest.
+	count uint64
 	rest  []byte
 }
 
-// decodeEntries checks the record's own checksum, because a reader of a single
-// record does not read the whole frame.
+// decodeEntries starts decoding a record of entries. It verifies the record's own checksum, because the frame's
+// checksum is not available when a single record is read.
 func decodeEntries(body []byte) (entriesBody, error) {
 	if len(body) < entriesSumBytes+idBytes+8 {
 		return entriesBody{}, errShort
@@ -133,7 +136,8 @@ func decodeEntries(body []byte) (entriesBody, error) {
 	if n <= 0 || count == 0 {
 		return entriesBody{}, errShort
 	}
-	b.count, b.rest = count, rest[8+n:]
+	b.count = count
+	b.rest = rest[8+n:]
 	return b, nil
 }
 
@@ -196,15 +200,15 @@ func decodeHardState(value []byte) (raft.HardState, error) {
 	}, nil
 }
 
-// beginning says where a log starts: after index, whose entry had term. mark is
+// logStart says where a log starts: after index, whose entry had term. mark is
 // set if a snapshot was installed there, or if CompactKeeping has kept a membership.
-type beginning struct {
+type logStart struct {
 	index raft.Index
 	term  raft.Term
 	mark  *raft.SnapshotMark
 }
 
-func encodeBeginning(b beginning) []byte {
+func encodeLogStart(b logStart) []byte {
 	value := binary.BigEndian.AppendUint64(nil, uint64(b.index))
 	value = binary.BigEndian.AppendUint64(value, uint64(b.term))
 	if b.mark == nil {
@@ -213,40 +217,40 @@ func encodeBeginning(b beginning) []byte {
 	return append(append(value, 1), b.mark.Membership.Encode()...)
 }
 
-func decodeBeginning(value []byte) (beginning, error) {
+func decodeLogStart(value []byte) (logStart, error) {
 	if len(value) < 17 {
-		return beginning{}, fmt.Errorf("start of a log: %w", errShort)
+		return logStart{}, fmt.Errorf("start of a log: %w", errShort)
 	}
-	b := beginning{
+	b := logStart{
 		index: raft.Index(binary.BigEndian.Uint64(value)),
 		term:  raft.Term(binary.BigEndian.Uint64(value[8:])),
 	}
 	switch {
 	case value[16] > 1:
-		return beginning{}, fmt.Errorf("start of a log %w: mark %d", raft.ErrNewerVersion, value[16])
+		return logStart{}, fmt.Errorf("start of a log %w: mark %d", raft.ErrNewerVersion, value[16])
 	case value[16] == 0:
 		return b, nil
 	}
 	m, err := raft.DecodeMembership(value[17:])
 	if err != nil {
-		return beginning{}, fmt.Errorf("start of a log: %w", err)
+		return logStart{}, fmt.Errorf("start of a log: %w", err)
 	}
 	b.mark = &raft.SnapshotMark{Index: b.index, Term: b.term, Membership: m}
 	return b, nil
 }
 
-// encodeExtent encodes the last entry of a log and its beginning.
-func encodeExtent(last raft.Index, lastTerm raft.Term, begin beginning) []byte {
+// encodeExtent encodes the end and the start of a log.
+func encodeExtent(last raft.Index, lastTerm raft.Term, begin logStart) []byte {
 	value := binary.BigEndian.AppendUint64(nil, uint64(last))
 	value = binary.BigEndian.AppendUint64(value, uint64(lastTerm))
-	return append(value, encodeBeginning(begin)...)
+	return append(value, encodeLogStart(begin)...)
 }
 
-func decodeExtent(value []byte) (last raft.Index, lastTerm raft.Term, begin beginning, err error) {
+func decodeExtent(value []byte) (last raft.Index, lastTerm raft.Term, begin logStart, err error) {
 	if len(value) < 16 {
 		return 0, 0, begin, fmt.Errorf("extent of a log: %w", errShort)
 	}
-	begin, err = decodeBeginning(value[16:])
+	begin, err = decodeLogStart(value[16:])
 	return raft.Index(binary.BigEndian.Uint64(value)), raft.Term(binary.BigEndian.Uint64(value[8:])), begin, err
 }
 

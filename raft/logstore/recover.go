@@ -17,7 +17,7 @@ func (s *Store) recover() error {
 		return err
 	}
 	side.evidence.seq = max(side.evidence.seq, s.files.synced())
-	if err := s.files.renew(side.evidence.seq); err != nil {
+	if err := s.files.rewriteUnsynced(side.evidence.seq); err != nil {
 		return openError(s.options.Dir, err)
 	}
 	if err := s.replayAll(side); err != nil {
@@ -46,8 +46,8 @@ func (s *Store) recover() error {
 	return nil
 }
 
-// openError returns the error for a log that cannot be opened. The log counts as
-// damaged, unless err says otherwise.
+// openError wraps an error that prevents opening the log. The result is a *DamagedError, unless a newer version wrote
+// the log or the operating system refused the operation.
 func openError(dir string, err error) error {
 	if errors.Is(err, raft.ErrNewerVersion) || disk.Refused(err) {
 		return fmt.Errorf("open log in %s: %w", dir, err)
@@ -55,7 +55,7 @@ func openError(dir string, err error) error {
 	return &DamagedError{Dir: dir, Err: err}
 }
 
-// sideFiles holds what the side files said when the store was opened.
+// sideFiles holds the contents of the evidence file and the votes file, as read by Open.
 type sideFiles struct {
 	evidence      evidence
 	counter       uint64
@@ -97,9 +97,9 @@ func (side sideFiles) cutReason(seq uint64) string {
 	return ""
 }
 
-// recoverCut marks every existing replica as suspect and gives it the highest
-// term and vote that either copy knows. If the second copy is damaged, the
-// replicas are lost.
+// recoverCut handles a log that has lost its end. It marks every replica as suspect, and gives it the latest term and
+// vote from either the log or the votes file. If the votes file is damaged too, it marks the store as lost (see
+// Store.Lost).
 func (s *Store) recoverCut(side sideFiles, reason string) error {
 	s.log.Error("the log was cut: all replicas are suspect", "reason", reason, "replicas", len(s.groups))
 	if !s.hasIdentity {
@@ -109,7 +109,7 @@ func (s *Store) recoverCut(side sideFiles, reason string) error {
 	s.seq = max(s.seq, side.evidence.seq, side.votes.seq)
 	damage := side.votesDamage
 	if damage == nil {
-		damage = s.takeVotes(side.votes)
+		damage = s.restoreVotes(side.votes)
 	}
 	if damage != nil {
 		s.log.Error("the second copy of the votes is damaged", "reason", damage)
@@ -121,25 +121,26 @@ func (s *Store) recoverCut(side sideFiles, reason string) error {
 	return nil
 }
 
-// takeVotes updates replica records, terms and votes from the second copy.
-func (s *Store) takeVotes(votes votesState) error {
+// restoreVotes updates replica records, terms and votes from the votes file.
+func (s *Store) restoreVotes(votes votesState) error {
 	for group, replica := range votes.highest {
 		s.highest[group] = max(s.highest[group], replica)
 	}
 	for id := range s.groups {
 		if _, exists := votes.replicas[id]; !exists {
-			s.forget(id) // its removal was durable, but the log has lost it
+			// The replica was removed, but the log has lost that record.
+			s.forget(id)
 		}
 	}
 	for id, replica := range votes.replicas {
-		if err := s.takeReplica(id, replica); err != nil {
+		if err := s.restoreReplica(id, replica); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Store) takeReplica(id raft.ReplicaKey, replica votesReplica) error {
+func (s *Store) restoreReplica(id raft.ReplicaKey, replica votesReplica) error {
 	g := s.groups[id]
 	if g == nil {
 		first, err := raft.DecodeMembership(replica.first)
@@ -191,6 +192,6 @@ func (s *Store) openSideFiles(side sideFiles) error {
 	if err != nil {
 		return errors.Join(err, s.votes.close())
 	}
-	s.evidence = newEvidenceKeeper(file, s.options.EvidenceEvery, now, s.stop)
+	s.evidence = newEvidenceWriter(file, s.options.EvidenceEvery, now, s.stop)
 	return nil
 }

@@ -18,10 +18,12 @@ func (s *Store) replayAll(side sideFiles) error {
 	for i, g := range s.files.used {
 		last := uint64(math.MaxUint64)
 		if i+1 < len(s.files.used) {
-			last = s.files.used[i+1].header.beforeTo
+			last = s.files.used[i+1].header.prevLastFrame
 		}
 		err := s.replaySegment(g, last)
-		short := last != math.MaxUint64 && g.header.first <= last && s.seq < last // after a failure, a segment may have no frame that counts
+		// short is true if the replay ended before the last frame that the next segment expects. After a failure, a
+		// segment may have no valid frames at all, and then none are expected.
+		short := last != math.MaxUint64 && g.header.first <= last && s.seq < last
 		if short && (err == nil || errors.Is(err, syscall.EIO)) {
 			if whole, err := s.replayAfter(i, side); whole || err != nil {
 				return err
@@ -40,7 +42,7 @@ func (s *Store) replayAll(side sideFiles) error {
 	if err := s.closeGaps(side); err != nil {
 		return err
 	}
-	return s.checkWhole()
+	return s.checkComplete()
 }
 
 // replayAfter starts over with the segments after a damaged one, and reports whether they hold the whole log. They do if
@@ -55,7 +57,8 @@ func (s *Store) replayAfter(damaged int, side sideFiles) (bool, error) {
 	}
 	err := rest.replayAll(side)
 	if errors.Is(err, errAppliedUnknown) || disk.Refused(err) {
-		return false, err // A cut is final, and the next attempt may not need one.
+		// Fail instead of truncating the log. Truncation cannot be undone, and the next Open may succeed without it.
+		return false, err
 	}
 	if err != nil || rest.seq < side.evidence.seq {
 		return false, nil
@@ -66,8 +69,10 @@ func (s *Store) replayAfter(damaged int, side sideFiles) (bool, error) {
 	s.mended = g.name
 	s.files.free = slices.Concat(s.files.free, s.files.used[:damaged+1], rest.files.free)
 	s.files.used = rest.files.used
-	s.seq, s.logged = rest.seq, rest.logged
-	s.groups, s.highest = rest.groups, rest.highest
+	s.seq = rest.seq
+	s.logged = rest.logged
+	s.groups = rest.groups
+	s.highest = rest.highest
 	s.identity, s.hasIdentity = rest.identity, rest.hasIdentity
 	s.lost = rest.lost
 	return true, nil
@@ -88,7 +93,8 @@ func (s *Store) replaySegment(g *segment, last uint64) error {
 		if err := s.replayFrame(g, payload, at); err != nil {
 			return fmt.Errorf("frame %d: %w", seq, err)
 		}
-		s.seq, g.end = seq, frames.at
+		s.seq = seq
+		g.end = frames.at
 	}
 	return nil
 }
@@ -115,7 +121,8 @@ func (s *Store) replayFrame(g *segment, payload []byte, at int64) error {
 
 func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err error) {
 	if kind == 0 || kind > recordLost {
-		return raft.ErrNewerVersion // the frame's checksum is right, so an unknown kind is not damage
+		// The frame's checksum is valid, so an unknown kind is not damage.
+		return raft.ErrNewerVersion
 	}
 	switch kind {
 	case recordCheckpoint:
@@ -147,7 +154,7 @@ func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err 
 		s.forget(id)
 		return nil
 	}
-	r, err := s.replayed(id)
+	r, err := s.replayTarget(id)
 	if err != nil {
 		return err
 	}
@@ -155,8 +162,8 @@ func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err 
 	case recordHardState:
 		r.hard, err = decodeHardState(value)
 	case recordCompacted, recordReset:
-		var b beginning
-		b, err = decodeBeginning(value)
+		var b logStart
+		b, err = decodeLogStart(value)
 		if err == nil && kind == recordReset {
 			r.reset(raft.SnapshotMark{Index: b.index, Term: b.term})
 			r.begin = b
@@ -169,8 +176,8 @@ func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err 
 	return err
 }
 
-// replayed returns the replica that a record refers to.
-func (s *Store) replayed(id raft.ReplicaKey) (*group, error) {
+// replayTarget returns the replica that a record refers to.
+func (s *Store) replayTarget(id raft.ReplicaKey) (*group, error) {
 	g := s.groups[id]
 	if g == nil {
 		return nil, fmt.Errorf("group %d replica %d: %w", id.Group, id.Replica, ErrNoReplica)
@@ -178,16 +185,16 @@ func (s *Store) replayed(id raft.ReplicaKey) (*group, error) {
 	return g, nil
 }
 
-// beginCheckpoint resets what the checkpoint's own records state again. Replicas
-// that it does not name do not exist.
+// beginCheckpoint clears the state that the checkpoint's records will set again. It marks all replicas as stale until
+// the checkpoint lists them.
 func (s *Store) beginCheckpoint() {
 	for _, g := range s.groups {
-		g.stale, g.hard = true, raft.HardState{}
+		g.stale = true
+		g.hard = raft.HardState{}
 	}
 }
 
-// dropStale removes the replicas that the checkpoint did not name. A checkpoint
-// is a single frame, so it is called at its end.
+// dropStale removes the replicas that the checkpoint did not list. It is called at the end of the checkpoint's frame.
 func (s *Store) dropStale() {
 	for id, g := range s.groups {
 		if g.stale {
@@ -215,7 +222,8 @@ func (s *Store) replayReplica(id raft.ReplicaKey, value []byte) error {
 		g = &group{id: id}
 		s.groups[id] = g
 	}
-	g.record, g.stale = record, false
+	g.record = record
+	g.stale = false
 	return nil
 }
 
@@ -240,7 +248,7 @@ func (s *Store) replayEntries(r run, body []byte) error {
 	if err != nil {
 		return err
 	}
-	g, err := s.replayed(stored.id)
+	g, err := s.replayTarget(stored.id)
 	if err != nil {
 		return err
 	}
@@ -268,7 +276,7 @@ func (s *Store) replayMoved(r run, body []byte) error {
 	if err != nil {
 		return err
 	}
-	g, err := s.replayed(stored.id)
+	g, err := s.replayTarget(stored.id)
 	if err != nil {
 		return err
 	}

@@ -12,38 +12,42 @@ import (
 
 // Record describes a replica that exists on this node.
 type Record struct {
-	ID      raft.ReplicaKey
-	First   raft.Membership // the group's first membership if the replica was created with the group; otherwise its Epoch is 0
+	ID raft.ReplicaKey
+	// First is the group's first membership if the replica was created with the group. Otherwise its Epoch is 0.
+	First   raft.Membership
 	Suspect bool
-	Lost    bool // the replica must not run; see Store.Lost
+	// Lost is true if the replica must not run again; see Store.Lost.
+	Lost bool
 }
 
 // Identity identifies the node. It is stored as JSON.
 type Identity struct {
 	ClusterID string
 	Node      raft.NodeID
-	RandomID  string // chosen before registration, so that a repeated Register returns the same Node
-	Name      string
-	LastNodes []byte // the last known node table, encoded by the caller
+	// RandomID is chosen before registration, so that a repeated Register returns the same Node.
+	RandomID string
+	Name     string
+	// LastNodes is the last known node table, encoded by the caller.
+	LastNodes []byte
 	// Before lists the previous ids of the cluster, if the config group was
 	// recovered.
 	Before []string `json:",omitempty"`
 	// Recovery is set if this node has recovered the config group from its
 	// replica.
 	Recovery *Recovery `json:",omitempty"`
-	// Archives are the archives of the cluster that have told this node about
-	// themselves.
+	// Archives lists the cluster's archives that have reported to this node.
 	Archives []Archive `json:",omitempty"`
 	// Roster is what a host of package rsm knows about its cluster, in that package's encoding.
 	Roster []byte `json:",omitempty"`
 }
 
-// Archive is an archive of the cluster, for which its nodes keep the log.
+// Archive describes a continuous backup of the cluster. Nodes retain log entries for it.
 type Archive struct {
 	Place string
-	Every time.Duration // how often it stores what has happened
-	// When it had stored everything, and when it told the node about itself, by
-	// the node's clock.
+	// Every is the interval at which the archive stores new changes.
+	Every time.Duration
+	// Stored is when the archive was last up to date, and Heard is when it last reported to this node. Both use the
+	// node's clock.
 	Stored, Heard time.Time
 }
 
@@ -66,7 +70,8 @@ func (s *Store) SetIdentity(identity Identity) error {
 		s.frame.add(recordIdentity, encodeIdentity(identity))
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.identity, s.hasIdentity = identity, true
+		s.identity = identity
+		s.hasIdentity = true
 		return nil
 	})
 }
@@ -112,8 +117,9 @@ func (s *Store) Highest(group raft.GroupID) raft.ReplicaID {
 	return s.highest[group]
 }
 
-// Replace removes a replica and creates another one of its group, in one durable step. The new id may be lower. So the
-// caller must know that no replica with that id has promised anything here.
+// Replace removes a replica and creates another one of the same group, in one durable step. Unlike Create, it accepts a
+// lower id. So the caller must be sure that no replica with that id has ever voted or acknowledged entries on this
+// node.
 func (s *Store) Replace(old raft.ReplicaKey, replica raft.ReplicaID, first raft.Membership) error {
 	id := raft.ReplicaKey{Group: old.Group, Replica: replica}
 	return s.change(func(t *turn) error {
@@ -153,7 +159,7 @@ func (s *Store) remove(t *turn, g *group) {
 	defer g.mu.Unlock()
 	s.frame.add(recordRemoved, encodeID(id))
 	t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteRemoved, id: id})
-	s.tails.left(g.reset(raft.SnapshotMark{Index: g.last, Term: g.lastTerm}))
+	s.tails.release(g.reset(raft.SnapshotMark{Index: g.last, Term: g.lastTerm}))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.groups, id)
@@ -208,7 +214,7 @@ func (s *Store) setSuspect(g *group, suspect bool) {
 	s.frame.add(recordReplica, encodeID(g.id), encodeReplica(g.record))
 }
 
-// controlBytes is the approximate size of a change of the store's own records.
+// controlBytes is the size with which a metadata change counts towards the limits of the queue and the frame.
 const controlBytes = 1 << 10
 
 // change runs control in the writer's next turn and waits until the turn is

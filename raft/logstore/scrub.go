@@ -39,7 +39,8 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 	return files, nil
 }
 
-// readFailed asks the owner to check a segment in which entries could not be read, or else stops the store.
+// readFailed handles a failed read of a segment. If the cause is damage and Options.OnDamage is set, it marks the
+// segment and notifies the owner. Otherwise it stops the store.
 func (s *Store) readFailed(g *segment, err error) {
 	if s.options.OnDamage == nil || !filecheck.IsDamage(err) {
 		s.stop.Fail(err)
@@ -51,7 +52,8 @@ func (s *Store) readFailed(g *segment, err error) {
 	s.options.OnDamage()
 }
 
-// sideFile returns a small file that the writer checks, and writes again from memory if it is damaged.
+// sideFile describes the votes or evidence file for Files. The check runs on the writer, which rewrites the file from
+// memory if it is damaged.
 func (s *Store) sideFile(name string, check, rewrite func() error) filecheck.File {
 	return filecheck.File{Path: s.sidePath(name), Check: func(ctx context.Context, _ filecheck.Meter) (filecheck.Finding, error) {
 		var found filecheck.Finding
@@ -88,8 +90,8 @@ func (v *votesFile) check() error {
 // checkEvidence checks the slot that was written last. The next write replaces the other one.
 func (s *Store) checkEvidence() error {
 	k := s.evidence
-	k.using.Lock()
-	defer k.using.Unlock()
+	k.fileMu.Lock()
+	defer k.fileMu.Unlock()
 	text, err := filecheck.ReadSmall(s.options.FS, s.sidePath("evidence"), 2*evidenceSlotBytes)
 	if err != nil {
 		return err
@@ -104,9 +106,9 @@ func (s *Store) checkEvidence() error {
 
 func (s *Store) rewriteEvidence() error {
 	k := s.evidence
-	k.using.Lock()
-	defer k.using.Unlock()
-	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), k.file.counter, k.noted())
+	k.fileMu.Lock()
+	defer k.fileMu.Unlock()
+	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), k.file.counter, k.current())
 	if err != nil {
 		return err
 	}
@@ -115,7 +117,8 @@ func (s *Store) rewriteEvidence() error {
 	return old.close()
 }
 
-// writtenSegment is what the file of a segment had when it was listed. The writer may reuse the file at any time.
+// writtenSegment records the state of a segment at the time when Files listed it. The writer may reuse the file at any
+// time afterwards.
 type writtenSegment struct {
 	store   *Store
 	flush   FlushState

@@ -31,7 +31,8 @@ const (
 	segmentBytesMin = 1 << 20
 	segmentGrowth   = 4
 
-	zeroStepBytes = 1 << 20 // written at once when a new file is filled
+	// zeroStepBytes is the size of the chunks in which a new file is filled with zeros.
+	zeroStepBytes = 1 << 20
 )
 
 // segment is one file of the log. The file has its full size before it is used,
@@ -40,33 +41,43 @@ type segment struct {
 	header segmentHeader
 	name   string
 	file   vfs.File
-	size   int64 // size of the file
+	// size is the size of the file.
+	size int64
 
-	// Only the writer uses these.
-	end   int64 // position of the next frame
-	live  int64 // size of the entries in it that are still valid
-	dirty bool  // it has frames that are not synced
+	// Only the writer uses end, live and dirty.
+
+	// end is the offset at which the next frame is written.
+	end int64
+	// live is the size of the records whose entries are still needed.
+	live int64
+	// dirty is true if the file has unsynced frames.
+	dirty bool
 
 	// damaged is true if the file must be deleted instead of reused.
 	damaged atomic.Bool
 
-	// readers counts the current readers. It is only incremented while the lock
-	// of a group with entries here is held.
+	// readers counts the reads in progress. It is incremented only under the lock of a group that has entries in this
+	// segment.
 	readers atomic.Int32
 }
 
 // segmentHeader is the header of a file. A file without a valid header is free.
 type segmentHeader struct {
-	number   uint64 // ascending; 0 means free
-	before   uint64 // number of the previous segment; 0 if there is none
-	beforeTo uint64 // last frame of the previous segment that counts
-	first    uint64 // number of the first frame
-	nonce    uint64 // part of every frame's checksum, so that frames from an earlier use of the file are never valid
+	// number increases with each new segment. It is 0 for a free file.
+	number uint64
+	// prevSegment is the number of the previous segment, or 0 if there is none.
+	prevSegment uint64
+	// prevLastFrame is the number of the last valid frame in the previous segment.
+	prevLastFrame uint64
+	// first is the number of this segment's first frame.
+	first uint64
+	// nonce is part of every frame's checksum, so that frames from an earlier use of the file are never valid.
+	nonce uint64
 }
 
 func (h segmentHeader) encode() []byte {
 	b := append(make([]byte, 0, segmentHeaderBytes), segmentMagic...)
-	for _, n := range []uint64{h.number, h.before, h.beforeTo, h.first, h.nonce} {
+	for _, n := range []uint64{h.number, h.prevSegment, h.prevLastFrame, h.first, h.nonce} {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
@@ -78,7 +89,7 @@ func decodeSegmentHeader(b []byte) (h segmentHeader, ok bool) {
 	if len(b) < segmentHeaderBytes || string(b[:4]) != segmentMagic || crc32.Checksum(b[:sum], castagnoli) != binary.BigEndian.Uint32(b[sum:]) {
 		return h, false
 	}
-	for i, n := range []*uint64{&h.number, &h.before, &h.beforeTo, &h.first, &h.nonce} {
+	for i, n := range []*uint64{&h.number, &h.prevSegment, &h.prevLastFrame, &h.first, &h.nonce} {
 		*n = binary.BigEndian.Uint64(b[4+8*i:])
 	}
 	return h, h.number != 0
@@ -129,11 +140,13 @@ func (g *segment) sync() error {
 
 // frameReader reads the frames of a segment from the start.
 type frameReader struct {
-	in      io.Reader
-	header  segmentHeader
-	at      int64  // position of the next frame
-	next    uint64 // number of the next frame
-	payload []byte // reused for each frame
+	in     io.Reader
+	header segmentHeader
+	// at and next are the offset and the number of the next frame.
+	at   int64
+	next uint64
+	// payload is a buffer that is reused for each frame.
+	payload []byte
 }
 
 // frames returns a reader for the frames of the segment.
@@ -194,8 +207,8 @@ func readGrowing(in io.Reader, b []byte, length int) ([]byte, error) {
 	return b, nil
 }
 
-// makeSegment durably creates a free file of the given size. Before each step it calls
-// pause with the time that the last one took, and gives up if that fails.
+// makeSegment durably creates a zero-filled file of the given size. Before each chunk it calls pause with the time that
+// the previous chunk took, and it gives up if pause returns an error.
 func makeSegment(fs vfs.FS, name string, size int64, pause func(worked time.Duration) error) (_ *segment, err error) {
 	file, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -204,12 +217,14 @@ func makeSegment(fs vfs.FS, name string, size int64, pause func(worked time.Dura
 	zeros := make([]byte, min(size, zeroStepBytes))
 	began := time.Now()
 	for written := int64(0); written < size && err == nil; written += int64(len(zeros)) {
-		if err = pause(time.Since(began)); err == nil {
+		err = pause(time.Since(began))
+		if err == nil {
 			began = time.Now()
 			_, err = file.Write(zeros[:min(int64(len(zeros)), size-written)])
 		}
 		if err == nil {
-			err = file.SyncData() // in small steps, because one large sync would delay the log's
+			// Sync each chunk, because one large sync would delay the syncs of the log.
+			err = file.SyncData()
 		}
 	}
 	if err == nil {

@@ -253,9 +253,9 @@ func FuzzRecords(f *testing.F) {
 	seed.entries(recordEntries, id, entriesOf(1, 3, 1))
 	seed.entries(recordMoved, id, entriesOf(1, 2, 1))
 	seed.add(recordHardState, encodeID(id), encodeHardState(raft.HardState{Term: 1}))
-	seed.add(recordCompacted, encodeID(id), encodeBeginning(beginning{index: 1, term: 1}))
-	seed.add(recordReset, encodeID(id), encodeBeginning(beginning{index: 9, term: 1, mark: &raft.SnapshotMark{Membership: membership(2)}}))
-	seed.add(recordExtent, encodeID(id), encodeExtent(4, 1, beginning{index: 1, term: 1}))
+	seed.add(recordCompacted, encodeID(id), encodeLogStart(logStart{index: 1, term: 1}))
+	seed.add(recordReset, encodeID(id), encodeLogStart(logStart{index: 9, term: 1, mark: &raft.SnapshotMark{Membership: membership(2)}}))
+	seed.add(recordExtent, encodeID(id), encodeExtent(4, 1, logStart{index: 1, term: 1}))
 	seed.add(recordHighest, encodeID(id))
 	seed.add(recordIdentity, []byte(`{"Node":1}`))
 	seed.add(recordRemoved, encodeID(id))
@@ -263,7 +263,7 @@ func FuzzRecords(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, payload []byte) {
 		s := &Store{groups: map[raft.ReplicaKey]*group{}, highest: map[raft.GroupID]raft.ReplicaID{}, files: &segments{}}
 		if s.replayFrame(&segment{}, payload, 0) == nil {
-			_ = s.checkWhole()
+			_ = s.checkComplete()
 		}
 	})
 }

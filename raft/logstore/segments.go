@@ -17,27 +17,35 @@ import (
 // segmentsDir is the directory of the segments.
 const segmentsDir = "segments"
 
-// How many free files are kept for reuse.
 const (
-	freeMax     = 16 // about as much as is written between two flushes of the state store, when many files become free at once
-	freeMaxFull = 1  // while the disk is nearly full; see Store.SpareRoom
+	// freeMax is the number of free files that are kept for reuse. Many files become free at once when the state store
+	// flushes, and this many hold about as much as is written between two flushes.
+	freeMax = 16
+	// freeMaxFull replaces freeMax while the disk is nearly full; see Store.SpareRoom.
+	freeMaxFull = 1
 )
 
-// segments are the files of the log. Only the writer uses them, and Open before
-// the writer starts.
+// segments manages the files of the log. After Open, only the writer uses it.
 type segments struct {
-	fs      vfs.FS
-	dir     string
-	maximum int64 // size of a file once the log has grown
+	fs  vfs.FS
+	dir string
+	// maxSize is the full size of a segment, Options.SegmentBytes.
+	maxSize int64
 
-	used    []*segment // in the order of the log; the last one is written to
-	free    []*segment // files without valid entries
-	highest uint64     // highest segment number ever used
-	wanted  int64      // size of the next new file
-	named   int        // highest number in a file name
-	spare   *spareMaker
-	asked   bool // a file has been ordered from the spare maker
-	freeMax int
+	// used lists the segments in log order. The last one is the active segment.
+	used []*segment
+	// free lists the files that hold no valid entries.
+	free []*segment
+	// highest is the highest segment number ever used.
+	highest uint64
+	// nextSize is the size of the next new file.
+	nextSize int64
+	// lastFileNumber is the highest number in a file name.
+	lastFileNumber int
+	spare          *preallocator
+	// spareRequested is true if a file has been requested from spare and not yet taken.
+	spareRequested bool
+	freeMax        int
 }
 
 // openSegments opens all files of the directory. It creates the directory if
@@ -51,14 +59,15 @@ func openSegments(fs vfs.FS, dir string, maximum int64) (*segments, error) {
 		return nil, fmt.Errorf("list %s: %w", dir, err)
 	}
 	slices.Sort(names)
-	s := &segments{fs: fs, dir: dir, maximum: maximum, wanted: min(segmentBytesMin, maximum), spare: newSpareMaker(fs), freeMax: freeMax}
+	s := &segments{fs: fs, dir: dir, maxSize: maximum, nextSize: min(segmentBytesMin, maximum), spare: newPreallocator(fs), freeMax: freeMax}
 	var found []*segment
 	for _, name := range names {
 		var n int
 		if _, err := fmt.Sscanf(name, "%d.log", &n); err != nil || !strings.HasSuffix(name, ".log") {
-			continue // not a file of the log
+			// The file is not a segment.
+			continue
 		}
-		s.named = max(s.named, n)
+		s.lastFileNumber = max(s.lastFileNumber, n)
 		g, err := openSegment(fs, fs.PathJoin(dir, name))
 		if err != nil {
 			return nil, errors.Join(err, closeFiles(found))
@@ -81,7 +90,7 @@ func chain(found []*segment) (used, free []*segment) {
 			newest = max(newest, g.header.number)
 		}
 	}
-	for g := byNumber[newest]; g != nil; g = byNumber[g.header.before] {
+	for g := byNumber[newest]; g != nil; g = byNumber[g.header.prevSegment] {
 		used = append(used, g)
 		delete(byNumber, g.header.number)
 	}
@@ -94,19 +103,18 @@ func chain(found []*segment) (used, free []*segment) {
 	return used, free
 }
 
-// synced returns the number of a frame that was synced, as were all before it: a
-// segment gets its header only after the previous one was synced.
+// synced returns the frame number through which the segment headers prove that the log was synced. A segment gets its
+// header only after the previous segment has been synced.
 func (s *segments) synced() uint64 {
 	if len(s.used) == 0 {
 		return 0
 	}
-	return s.active().header.beforeTo
+	return s.active().header.prevLastFrame
 }
 
-// renew makes the log durable as it is read now. Frames through synced are, and
-// only the newest segment has others. An earlier process may have failed to sync
-// them, and then only the page cache has them.
-func (s *segments) renew(synced uint64) error {
+// rewriteUnsynced rewrites and syncs the frames after frame number synced, all of which are in the newest segment. If
+// an earlier process failed to sync them, they may exist only in the page cache.
+func (s *segments) rewriteUnsynced(synced uint64) error {
 	if err := disk.SyncDir(s.fs, s.dir); err != nil || len(s.used) == 0 {
 		return err
 	}
@@ -165,18 +173,18 @@ func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 			return g, nil
 		}
 	}
-	defer func() { s.wanted = min(s.wanted*segmentGrowth, s.maximum) }()
-	if s.asked {
-		s.asked = false
+	defer func() { s.nextSize = min(s.nextSize*segmentGrowth, s.maxSize) }()
+	if s.spareRequested {
+		s.spareRequested = false
 		return s.spare.take(failed)
 	}
-	return makeSegment(s.fs, s.newName(), s.wanted, func(time.Duration) error { return nil })
+	return makeSegment(s.fs, s.newName(), s.nextSize, func(time.Duration) error { return nil })
 }
 
-// reusable reports whether a free file may become the next segment. The first files are too small, because each
-// segment needs a sync.
+// reusable reports whether a free file may become the next segment. The small files from the start of the log are not
+// reused, because each switch to a new segment costs a sync.
 func (s *segments) reusable(g *segment) bool {
-	return !g.damaged.Load() && g.size >= s.wanted/segmentGrowth
+	return !g.damaged.Load() && g.size >= s.nextSize/segmentGrowth
 }
 
 // has reports whether the file of a segment has not been deleted.
@@ -184,25 +192,25 @@ func (s *segments) has(g *segment) bool {
 	return slices.Contains(s.used, g) || slices.Contains(s.free, g)
 }
 
-// prepare orders a new file for the next segment, unless a free one is suitable.
+// prepare requests a new file for the next segment, unless a free one can be reused.
 func (s *segments) prepare() {
-	if s.asked || slices.ContainsFunc(s.free, s.reusable) {
+	if s.spareRequested || slices.ContainsFunc(s.free, s.reusable) {
 		return
 	}
-	s.asked = true
-	s.spare.order(s.newName(), s.wanted)
+	s.spareRequested = true
+	s.spare.request(s.newName(), s.nextSize)
 }
 
-// written notes that the active segment has grown. Once it is half full, the next one is urgent.
+// written is called after each write. Once the active segment is half full, it speeds up the creation of the next file.
 func (s *segments) written() {
 	if g := s.active(); g.end >= g.size/2 {
-		s.spare.urge()
+		s.spare.expedite()
 	}
 }
 
 func (s *segments) newName() string {
-	s.named++
-	return s.fs.PathJoin(s.dir, fmt.Sprintf("%06d.log", s.named))
+	s.lastFileNumber++
+	return s.fs.PathJoin(s.dir, fmt.Sprintf("%06d.log", s.lastFileNumber))
 }
 
 // retire frees the oldest segments without valid entries. The writes that made
@@ -241,10 +249,10 @@ func (s *segments) remove(g *segment) error {
 	return nil
 }
 
-// removeSurplus deletes free files that have grown for a large frame, and those
-// beyond freeMax, the smallest first.
+// removeSurplus deletes the free files that a large frame has made oversized. Of the other free files, it keeps the
+// freeMax largest.
 func (s *segments) removeSurplus() error {
-	grown := func(g *segment) bool { return g.size > 2*s.maximum }
+	grown := func(g *segment) bool { return g.size > 2*s.maxSize }
 	if len(s.free) <= s.freeMax && !slices.ContainsFunc(s.free, grown) {
 		return nil
 	}

@@ -2,17 +2,17 @@ package logstore
 
 import "github.com/flotilla-kv/flotilla/raft"
 
-// entryOverheadBytes is the approximate size of an entry in the log in addition
-// to its data.
+// entryOverheadBytes is the approximate space that an entry takes in the log in addition to its data.
 const entryOverheadBytes = 48
 
-// sizeRunBytes is the resolution of a sizeLedger: entries are counted in runs of
-// this size. If a run is cut, its size is divided evenly among its entries.
+// sizeRunBytes is the resolution of a sizeLedger, which groups entries into runs of about this size. If part of a run
+// is removed, its entries are assumed to be of equal size.
 const sizeRunBytes = 64 << 10
 
 // sizeLedger tracks the approximate size of a log.
 type sizeLedger struct {
-	runs  []sizeRun // ascending, without gaps
+	// runs is sorted by index and has no gaps.
+	runs  []sizeRun
 	total int64
 }
 
@@ -44,7 +44,8 @@ func (l *sizeLedger) dropThrough(index raft.Index) {
 			continue
 		}
 		gone := run.bytes * int64(index-run.first+1) / int64(run.last-run.first+1)
-		run.first, run.bytes = index+1, run.bytes-gone
+		run.first = index + 1
+		run.bytes -= gone
 		l.total -= gone
 	}
 	if len(l.runs) == 0 {
@@ -62,7 +63,8 @@ func (l *sizeLedger) dropFrom(index raft.Index) {
 			continue
 		}
 		gone := run.bytes * int64(run.last-index+1) / int64(run.last-run.first+1)
-		run.last, run.bytes = index-1, run.bytes-gone
+		run.last = index - 1
+		run.bytes -= gone
 		l.total -= gone
 	}
 }

@@ -8,6 +8,7 @@ func (s *Store) SpareRoom(full bool) error {
 		if full {
 			s.files.freeMax = freeMaxFull
 		}
-		return nil // the end of the turn deletes surplus files
+		// The writer deletes the surplus files at the end of this turn.
+		return nil
 	})
 }

@@ -23,27 +23,36 @@ type Store struct {
 	mended  string
 
 	queue    *queue
-	evidence *evidenceKeeper
+	evidence *evidenceWriter
 
-	// Only the writer uses these, and Open before the writer starts.
-	files   *segments
-	seq     uint64 // highest frame number ever used
-	logged  uint64 // number of the last frame in the log
-	fresh   int64  // end of the checkpoint in the active segment
-	frame   frame
-	mover   mover
-	tails   tailBudget
-	highest map[raft.GroupID]raft.ReplicaID // changed under mu, so that Highest can read it
+	// After Open, only the writer uses the fields from files to votes.
+
+	files *segments
+	// seq is the highest frame number ever used.
+	seq uint64
+	// logged is the number of the last frame in the log. It is below seq if the log has just lost its end.
+	logged uint64
+	// checkpointEnd is the offset at which the checkpoint of the active segment ends.
+	checkpointEnd int64
+	frame         frame
+	mover         mover
+	tails         tailBudget
+	// highest holds the highest replica id that each group has had. The writer changes it under mu, so that Highest can
+	// read it.
+	highest map[raft.GroupID]raft.ReplicaID
 	votes   *votesFile
 
-	pending  pendingTurn
-	written  chan struct{} // closed when the writer has ended
-	closing  chan struct{} // closed when the fail loop may end
+	pending pendingTurn
+	// writerDone is closed when the writer has exited.
+	writerDone chan struct{}
+	// closing is closed to stop failLoop.
+	closing  chan struct{}
 	failDone chan struct{}
 	closed   sync.Once
 	closeErr error
 
-	mu          sync.RWMutex // guards all below
+	// mu guards the fields below.
+	mu          sync.RWMutex
 	groups      map[raft.ReplicaKey]*group
 	identity    Identity
 	hasIdentity bool
@@ -57,14 +66,17 @@ type Write struct {
 
 // State is the content of a replica's log when the replica starts.
 type State struct {
-	HardState   raft.HardState
-	First, Last raft.Index // First is the first entry that is not compacted; Last is First-1 if the log is empty
-	FirstTerm   raft.Term  // term of the entry at First-1
-	// SnapshotMark is set if the log starts after an installed snapshot and has
-	// not been compacted since, or if CompactKeeping has compacted it last.
+	HardState raft.HardState
+	// First is the first index that is not compacted. Last is First-1 if the log is empty.
+	First, Last raft.Index
+	// FirstTerm is the term of the entry at First-1.
+	FirstTerm raft.Term
+	// SnapshotMark is set if the start of the log was last moved by an installed snapshot or by CompactKeeping.
 	SnapshotMark *raft.SnapshotMark
-	Memberships  []raft.IndexedMembership // the log's membership entries, ascending
-	Suspect      bool                     // the log was cut, and ClearSuspect has not been called since
+	// Memberships lists the log's membership entries in ascending order.
+	Memberships []raft.IndexedMembership
+	// Suspect is true if the log may have lost entries and ClearSuspect has not been called since.
+	Suspect bool
 }
 
 // Open opens the store in options.Dir and creates it if necessary. Errors:
@@ -99,9 +111,9 @@ func open(options Options, claim *disk.Claim) (*Store, error) {
 		highest: map[raft.GroupID]raft.ReplicaID{},
 		groups:  map[raft.ReplicaKey]*group{},
 
-		written:  make(chan struct{}),
-		closing:  make(chan struct{}),
-		failDone: make(chan struct{}),
+		writerDone: make(chan struct{}),
+		closing:    make(chan struct{}),
+		failDone:   make(chan struct{}),
 	}
 	s.stop = disk.NewStop(s.log, options.OnFatal)
 	var err error
@@ -119,10 +131,9 @@ func open(options Options, claim *disk.Claim) (*Store, error) {
 // of them are durable, or done with the error if they never will be. Append
 // blocks while more than Options.QueueBytes is queued.
 //
-// done is called exactly once, in the order of the queue, from a goroutine of the
-// store, or from this call if the store has ended. It must not block, and must
-// not call the store except for its readers. The store owns the entries and their
-// Data from now on.
+// done is called exactly once, in the order of the queue. It runs on a goroutine of the store, or within this call if
+// the store is closed or has failed. It must not block, and may use the store only through a Reader. The store takes
+// ownership of the entries and their Data.
 func (s *Store) Append(writes []Write, done func(error)) {
 	r := request{writes: writes, done: done}
 	for _, w := range writes {
@@ -176,10 +187,9 @@ func (s *Store) Reader(id raft.ReplicaKey) raft.LogReader {
 	return reader{store: s, g: g}
 }
 
-// Compact removes the entries of id through the given index, at some later time.
-// It does not sync: after a crash the entries may be back. The state machine must
-// have applied and persisted these entries. An index after the end of the log
-// means the end.
+// Compact asynchronously removes the entries of id through the given index, or all entries if the index is beyond the
+// log. It does not sync, so the entries may reappear after a crash. The state machine must have applied and persisted
+// these entries.
 func (s *Store) Compact(id raft.ReplicaKey, through raft.Index) {
 	s.CompactKeeping(id, through, raft.Membership{})
 }
@@ -192,7 +202,8 @@ func (s *Store) CompactKeeping(id raft.ReplicaKey, through raft.Index, m raft.Me
 	if through < r.FirstIndex() {
 		return
 	}
-	if term, err := r.Term(through); err == nil { // Otherwise the entry was compacted or truncated in the meantime.
+	// An error means that the entry has been compacted or truncated in the meantime.
+	if term, err := r.Term(through); err == nil {
 		s.queue.pushCompact(id, compactedThrough(through, term, m))
 	}
 }
@@ -225,14 +236,11 @@ func (s *Store) Level() uint32 { return s.claim.Level() }
 // Prepare durably prepares the store for a feature level; see disk.Claim.
 func (s *Store) Prepare(level uint32) error { return s.stop.Prepare(s.claim, level) }
 
-// Cut reports whether this Open found that the log was cut. All replicas are then
-// suspect.
+// Cut reports whether Open found that the log had lost synced frames. All replicas are then suspect.
 func (s *Store) Cut() bool { return s.cut }
 
-// Lost reports whether the log was cut, now or at an earlier Open, while the
-// second copy of the votes was damaged. Nobody then knows which replicas existed
-// and what they have promised. None of them may run again, and none can be
-// created.
+// Lost reports whether this or an earlier Open found both the log cut and the votes file damaged. It is then unknown
+// which replicas existed and how they voted. None of them may run again, and no replica can be created.
 func (s *Store) Lost() bool { return s.lost }
 
 // Close writes everything that is queued, updates the evidence file and closes
@@ -246,7 +254,7 @@ func (s *Store) Close() error {
 func (s *Store) close() error {
 	s.queue.end(ErrClosed)
 	select {
-	case <-s.written:
+	case <-s.writerDone:
 	case <-s.stop.Failed():
 	}
 	close(s.closing)

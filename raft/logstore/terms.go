@@ -7,11 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// termLedger has the terms of a log's entries, ascending by index. Raft compares logs by their terms, so these must be
-// known even if an entry cannot be read.
+// termLedger keeps the terms of a log's entries in memory, sorted by index. Raft compares logs by their terms, so the
+// terms must be known even if an entry cannot be read.
 type termLedger []termStart
 
-// termStart is the term of an entry, and of the following ones until the next termStart.
+// termStart gives the term of the entries from index up to the next termStart.
 type termStart struct {
 	index raft.Index
 	term  raft.Term
@@ -25,7 +25,8 @@ func (l termLedger) through(index raft.Index) int {
 // of returns the term of an entry that was added and not dropped.
 func (l termLedger) of(index raft.Index) raft.Term { return l[l.through(index)-1].term }
 
-// add records an entry. During Open, an entry that was moved is added after its successors.
+// add records the term of an entry. Entries can be added out of order, because Open replays a moved entry after its
+// successors.
 func (l *termLedger) add(e *raft.Entry) {
 	if n := l.through(e.Index); n == 0 || (*l)[n-1].term != e.Term {
 		*l = slices.Insert(*l, n, termStart{e.Index, e.Term})

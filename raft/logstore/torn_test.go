@@ -24,7 +24,7 @@ type tornImage struct {
 // powerCuts takes images right before syncs.
 type powerCuts struct {
 	mem    *vfs.MemFS
-	rng    *rand.Rand // the log's writer and its keeper sync at the same time
+	rng    *rand.Rand // the log's writer and the evidence writer sync at the same time
 	busy   chan struct{}
 	acked  atomic.Uint64
 	images []tornImage

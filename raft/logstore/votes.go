@@ -26,12 +26,16 @@ const (
 )
 
 const (
-	votesMagic         = "FLVO"
-	votesHeaderBytes   = 16
-	voteFrameBytes     = 8       // length and checksum
-	voteRecordBytes    = 33      // the fixed part of a record, after the frame
-	voteRecordBytesMax = 1 << 20 // far more than any membership needs
-	votesGrowthBytes   = 1 << 20 // the file is rewritten when it exceeds twice its size after the last rewrite plus this
+	votesMagic       = "FLVO"
+	votesHeaderBytes = 16
+	// voteFrameBytes is the size of the length and checksum that precede each record.
+	voteFrameBytes = 8
+	// voteRecordBytes is the size of the fixed fields that follow the checksum.
+	voteRecordBytes = 33
+	// voteRecordBytesMax is far more than any membership needs.
+	voteRecordBytesMax = 1 << 20
+	// The file is rewritten when it would exceed 2*baseSize + votesGrowthBytes.
+	votesGrowthBytes = 1 << 20
 )
 
 // voteRecord is a change of a term, a vote or a replica record.
@@ -42,18 +46,23 @@ type voteRecord struct {
 	payload []byte
 }
 
-// votesState is the result of all records.
+// votesState is the result of replaying all records of the votes file.
 type votesState struct {
-	number   uint64 // number of records ever written
-	seq      uint64 // highest frame number among them
+	// number counts the records ever written.
+	number uint64
+	// seq is the highest frame number in any record.
+	seq      uint64
 	replicas map[raft.ReplicaKey]votesReplica
 	highest  map[raft.GroupID]raft.ReplicaID
-	lost     bool // see Store.Lost
+	// lost is true if the votes are lost; see Store.Lost.
+	lost bool
 }
 
 type votesReplica struct {
-	first []byte // encoded first membership
-	hard  []byte // encoded term and vote; nil if there are none yet
+	// first is the encoded first membership.
+	first []byte
+	// hard is the encoded term and vote, or nil if there are none yet.
+	hard []byte
 }
 
 func newVotesState() votesState {
@@ -103,17 +112,18 @@ func (s *votesState) records() []voteRecord {
 // votesFile is the second copy of terms, votes and replica records. Only one
 // goroutine at a time uses it.
 type votesFile struct {
-	fs    vfs.FS
-	name  string
-	file  vfs.File
-	size  int64 // position of the next record
-	live  int64 // size after the last rewrite
-	state votesState
+	fs   vfs.FS
+	name string
+	file vfs.File
+	// size is the size of the file, and so the offset of the next record.
+	size int64
+	// baseSize is the size of the file after the last rewrite.
+	baseSize int64
+	state    votesState
 }
 
-// readVotes reads the file. damage says what is wrong with its content, or is
-// nil; the state then has what could be read. A missing file is damage. err is
-// raft.ErrNewerVersion if an intact record has an unknown kind.
+// readVotes reads the votes file. If the file is missing or damaged, damage describes the problem and state holds the
+// records that could be read. err is raft.ErrNewerVersion if an intact record has an unknown kind.
 func readVotes(fs vfs.FS, name string) (state votesState, damage error, err error) {
 	state = newVotesState()
 	file, err := fs.Open(name)
@@ -219,7 +229,9 @@ func (v *votesFile) rewrite() error {
 		return fmt.Errorf("open %s: %w", v.name, err)
 	}
 	old := v.file
-	v.file, v.size, v.live = file, int64(len(text)), int64(len(text))
+	v.file = file
+	v.size = int64(len(text))
+	v.baseSize = int64(len(text))
 	if old != nil {
 		return old.Close()
 	}
@@ -233,7 +245,7 @@ func (v *votesFile) append(records []voteRecord) error {
 		v.state.add(v.state.number+1, r)
 		text = appendVote(text, v.state.number, r)
 	}
-	if v.size+int64(len(text)) > 2*v.live+votesGrowthBytes {
+	if v.size+int64(len(text)) > 2*v.baseSize+votesGrowthBytes {
 		return v.rewrite()
 	}
 	if _, err := v.file.WriteAt(text, v.size); err != nil {

@@ -9,20 +9,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// turn is one frame of the log. It contains everything that was queued when it
-// started.
+// turn is one iteration of the writer, which writes a batch of queued requests as one frame.
 type turn struct {
-	seq     uint64
-	base    int64        // position of the frame in the active segment
-	durable bool         // a caller waits for it, so it must be synced
-	votes   []voteRecord // written to the votes file after the sync
+	seq uint64
+	// base is the offset of the frame in the active segment.
+	base int64
+	// durable is true if a caller waits for the turn, so that the frame must be synced.
+	durable bool
+	// votes are appended to the votes file after the sync.
+	votes   []voteRecord
 	answers []answer
 	moved   []move
 	bytes   int
 	started time.Time
 	// rescue, if set, moves entries in this turn instead of the mover.
 	rescue *rescue
-	// failure is a disk error that a request has met. It stops the store before the frame is written.
+	// failure is a disk error from a control function. It stops the store before the frame is written.
 	failure error
 }
 
@@ -40,7 +42,7 @@ type move struct {
 // writeLoop writes one frame after the other. Requests that arrive during a write
 // or sync share the next frame.
 func (s *Store) writeLoop() {
-	defer close(s.written)
+	defer close(s.writerDone)
 	for {
 		requests, compact, ok := s.queue.take(turnBytesMax)
 		if !ok {
@@ -53,11 +55,12 @@ func (s *Store) writeLoop() {
 	}
 }
 
-// turn processes the queued requests. After an error nothing is acknowledged any
-// more, and the fail loop answers.
-func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]beginning) error {
+// turn processes a batch of requests. If it returns an error, the store stops, and failLoop fails the outstanding
+// requests.
+func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]logStart) error {
 	if err := s.makeRoom(requests); err != nil {
-		for _, r := range requests { // the fail loop does not know of them yet
+		// These requests are neither queued nor pending, so failLoop cannot see them.
+		for _, r := range requests {
 			r.done(err)
 		}
 		return err
@@ -95,15 +98,16 @@ func (s *Store) makeRoom(requests []request) error {
 	for _, r := range requests {
 		bytes += int64(r.bytes)
 	}
-	if active := s.files.active(); !active.damaged.Load() && (active.end+bytes <= active.size || active.end <= s.fresh) {
-		return nil // a new segment grows if a frame is larger than the whole file
+	if active := s.files.active(); !active.damaged.Load() && (active.end+bytes <= active.size || active.end <= s.checkpointEnd) {
+		// A frame that is too large even for an empty segment extends the file.
+		return nil
 	}
 	return s.roll()
 }
 
 // encode builds the frame of a turn and updates the in-memory state of the
 // groups.
-func (s *Store) encode(requests []request, compact map[raft.ReplicaKey]beginning) *turn {
+func (s *Store) encode(requests []request, compact map[raft.ReplicaKey]logStart) *turn {
 	t := &turn{seq: s.seq + 1, base: s.files.active().end, durable: len(requests) > 0, started: time.Now()}
 	s.frame.reset()
 	for _, r := range requests {
@@ -146,8 +150,8 @@ func (s *Store) encodeWrite(t *turn, g *group, w raft.Write) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if w.Reset != nil {
-		s.tails.left(g.reset(*w.Reset))
-		s.frame.add(recordReset, encodeID(g.id), encodeBeginning(g.begin))
+		s.tails.release(g.reset(*w.Reset))
+		s.frame.add(recordReset, encodeID(g.id), encodeLogStart(g.begin))
 	}
 	if len(w.Entries) > 0 {
 		s.encodeEntries(t, g, w.Entries)
@@ -163,16 +167,16 @@ func (s *Store) encodeWrite(t *turn, g *group, w raft.Write) {
 func (s *Store) encodeEntries(t *turn, g *group, entries []raft.Entry) {
 	first, last := entries[0].Index, entries[len(entries)-1].Index
 	if first <= g.last {
-		s.tails.left(g.truncate(first))
+		s.tails.release(g.truncate(first))
 	}
 	at, length := s.frame.entries(recordEntries, g.id, entries)
 	r := run{first: first, last: last, segment: s.files.active(), at: t.base + int64(at), bytes: int32(length)}
-	s.tails.joined(g, last, g.append(entries, r))
+	s.tails.add(g, last, g.append(entries, r))
 }
 
 // encodeCompact removes the entries of id through b, unless the log was reset or
 // removed since the request.
-func (s *Store) encodeCompact(id raft.ReplicaKey, b beginning) {
+func (s *Store) encodeCompact(id raft.ReplicaKey, b logStart) {
 	g, ok := s.group(id)
 	if !ok {
 		return
@@ -182,8 +186,8 @@ func (s *Store) encodeCompact(id raft.ReplicaKey, b beginning) {
 	if b.index <= g.begin.index || b.index > g.last {
 		return
 	}
-	s.tails.left(g.compact(b))
-	s.frame.add(recordCompacted, encodeID(id), encodeBeginning(b))
+	s.tails.release(g.compact(b))
+	s.frame.add(recordCompacted, encodeID(id), encodeLogStart(b))
 }
 
 // write writes the turn's frame to the file.
@@ -196,13 +200,13 @@ func (s *Store) write(t *turn) error {
 	if err := active.write(s.frame.bytes); err != nil {
 		return err
 	}
-	s.seq, s.logged = t.seq, t.seq
+	s.seq = t.seq
+	s.logged = t.seq
 	s.files.written()
 	return nil
 }
 
-// persist makes the turn durable in both places and then frees segments that are
-// no longer needed.
+// persist syncs the log and the votes file, and then frees the segments that are no longer needed.
 func (s *Store) persist(t *turn) error {
 	if err := s.files.active().sync(); err != nil {
 		return err
@@ -212,21 +216,20 @@ func (s *Store) persist(t *turn) error {
 			return err
 		}
 	}
-	s.evidence.note(evidence{seq: t.seq, votes: s.votes.state.number})
+	s.evidence.update(evidence{seq: t.seq, votes: s.votes.state.number})
 	if s.options.Metrics != nil {
 		s.options.Metrics.Synced(len(t.answers), t.bytes, time.Since(t.started))
 	}
 	return s.files.retire()
 }
 
-// roll starts the next segment with a checkpoint: everything that the store knows
-// except entries. The previous segment must be durable before the checkpoint
-// counts.
+// roll starts the next segment with a checkpoint, which holds all state of the store except entries. It first syncs the
+// previous segment, because the new header declares that segment complete.
 func (s *Store) roll() error {
-	header := segmentHeader{number: s.files.nextNumber(), beforeTo: s.logged, first: s.seq + 1, nonce: newNonce()}
+	header := segmentHeader{number: s.files.nextNumber(), prevLastFrame: s.logged, first: s.seq + 1, nonce: newNonce()}
 	if len(s.files.used) > 0 {
 		active := s.files.active()
-		header.before = active.header.number
+		header.prevSegment = active.header.number
 		if active.dirty {
 			if err := active.sync(); err != nil {
 				return err
@@ -243,7 +246,8 @@ func (s *Store) roll() error {
 // begin makes next the active segment.
 func (s *Store) begin(next *segment, header segmentHeader) error {
 	usedBefore := next.header.number != 0
-	next.header, next.live = header, 0
+	next.header = header
+	next.live = 0
 	s.checkpoint()
 	sealFrame(s.frame.bytes, header.nonce, header.first)
 	if _, err := next.file.WriteAt(header.encode(), 0); err != nil {
@@ -261,9 +265,10 @@ func (s *Store) begin(next *segment, header segmentHeader) error {
 	if err := next.write(s.frame.bytes); err != nil {
 		return err
 	}
-	s.seq, s.logged = header.first, header.first
+	s.seq = header.first
+	s.logged = header.first
 	s.files.used = append(s.files.used, next)
-	s.fresh = next.end
+	s.checkpointEnd = next.end
 	s.files.prepare()
 	return nil
 }
@@ -296,7 +301,8 @@ func (s *Store) checkpoint() {
 func encodeIdentity(identity Identity) []byte {
 	value, err := json.Marshal(identity)
 	if err != nil {
-		panic(fmt.Sprintf("identity %+v cannot be encoded: %v", identity, err)) // plain fields
+		// Identity has only plain fields, so this cannot happen.
+		panic(fmt.Sprintf("identity %+v cannot be encoded: %v", identity, err))
 	}
 	return value
 }
@@ -310,16 +316,16 @@ func (t *turn) answer(failure error) {
 	}
 }
 
-// pendingTurn is the turn whose requests have been taken from the queue and not
-// answered yet. Both the writer and the fail loop may want to answer them. The
-// one that takes the turn does.
+// pendingTurn holds the turn whose requests have been dequeued but not yet answered. The writer and failLoop can race
+// to answer them. Whichever removes the turn from here answers.
 type pendingTurn struct {
-	mu     sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu     sync.Mutex
 	failed bool
 	turn   *turn
 }
 
-// begin returns false after a failure: the caller must then answer the turn.
+// begin registers t. It returns false if the store has failed, and the caller must then answer t itself.
 func (p *pendingTurn) begin(t *turn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -330,7 +336,7 @@ func (p *pendingTurn) begin(t *turn) bool {
 	return true
 }
 
-// end takes t. It returns false if fail took it first.
+// end removes t. It returns false if fail has already removed it.
 func (p *pendingTurn) end(t *turn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -339,7 +345,7 @@ func (p *pendingTurn) end(t *turn) bool {
 	return taken
 }
 
-// fail takes the current turn and prevents further ones.
+// fail removes and returns the current turn, if any, and makes begin refuse further ones.
 func (p *pendingTurn) fail() *turn {
 	p.mu.Lock()
 	defer p.mu.Unlock()

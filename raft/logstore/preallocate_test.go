@@ -48,10 +48,10 @@ func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 
 func TestTheWriterWaitsForNoRest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		m := newSpareMaker(slowFile(new(atomic.Int32)))
+		m := newPreallocator(slowFile(new(atomic.Int32)))
 		go m.loop()
 		began := time.Now()
-		m.order(secondFile, 3*zeroStepBytes)
+		m.request(secondFile, 3*zeroStepBytes)
 		_, err := m.take(nil)
 		if err = errors.Join(err, m.close()); err != nil || time.Since(began) != 3*slowStep {
 			t.Errorf("three steps take %v: %v", time.Since(began), err)

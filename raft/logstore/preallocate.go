@@ -1,0 +1,117 @@
+package logstore
+
+import (
+	"errors"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// zeroPauseFactor paces the zero-filling of a new file: after each chunk, the preallocator pauses this many times as
+// long as the chunk took. The logs of a group's replicas grow together, so without the pauses the syncs of all replicas
+// would be slow at the same time.
+const zeroPauseFactor = 8
+
+// preallocator creates spare segment files in the background, because filling a file with zeros takes time. It handles
+// one request at a time.
+type preallocator struct {
+	fs       vfs.FS
+	requests chan spareRequest
+	results  chan spareResult
+	// urgent is the urgent channel of the last request, or nil once it has been closed. Only the writer uses this
+	// field.
+	urgent chan struct{}
+	stop   chan struct{}
+	done   chan struct{}
+}
+
+type spareRequest struct {
+	name string
+	size int64
+	// urgent is closed when the file will be needed soon.
+	urgent <-chan struct{}
+}
+
+type spareResult struct {
+	segment *segment
+	err     error
+}
+
+func newPreallocator(fs vfs.FS) *preallocator {
+	return &preallocator{
+		fs:       fs,
+		requests: make(chan spareRequest, 1),
+		results:  make(chan spareResult, 1),
+		stop:     make(chan struct{}),
+		done:     make(chan struct{}),
+	}
+}
+
+func (m *preallocator) loop() {
+	defer close(m.done)
+	for {
+		select {
+		case o := <-m.requests:
+			g, err := makeSegment(m.fs, o.name, o.size, func(worked time.Duration) error { return m.pause(o, worked) })
+			m.results <- spareResult{g, err}
+		case <-m.stop:
+			return
+		}
+	}
+}
+
+// pause waits between two chunks, unless the request is urgent. It returns ErrClosed if the preallocator has stopped.
+func (m *preallocator) pause(o spareRequest, worked time.Duration) error {
+	select {
+	case <-time.After(zeroPauseFactor * worked):
+	case <-o.urgent:
+	case <-m.stop:
+	}
+	select {
+	case <-m.stop:
+		return ErrClosed
+	default:
+		return nil
+	}
+}
+
+// request starts the creation of a file. take must be called before the next request.
+func (m *preallocator) request(name string, size int64) {
+	m.urgent = make(chan struct{})
+	m.requests <- spareRequest{name, size, m.urgent}
+}
+
+// expedite makes the pending request, if any, proceed without pauses.
+func (m *preallocator) expedite() {
+	if m.urgent != nil {
+		close(m.urgent)
+		m.urgent = nil
+	}
+}
+
+// take waits until the requested file is ready or the store has failed.
+func (m *preallocator) take(failed <-chan struct{}) (*segment, error) {
+	m.expedite()
+	select {
+	case made := <-m.results:
+		return made.segment, made.err
+	case <-failed:
+		return nil, errStoreFailed
+	}
+}
+
+// close stops the loop. If a finished file has not been taken, it closes the file.
+func (m *preallocator) close() error {
+	close(m.stop)
+	<-m.done
+	select {
+	case made := <-m.results:
+		if made.segment != nil {
+			return made.segment.file.Close()
+		}
+	default:
+	}
+	return nil
+}
+
+var errStoreFailed = errors.New("the store has failed")
