@@ -11,13 +11,14 @@ import (
 
 var errIndispensable = errors.New("the state machine cannot do without the unreadable records")
 
-// needs reports whether the state machine cannot do without the records in a range.
+// needs reports whether the records in a range are essential to the state machine.
 func (r *replica) needs(keys statestore.KeyRange) bool {
 	return r.spec.Dispensable == nil || !r.spec.Dispensable(keys)
 }
 
-// beginAcceptingDamage makes acceptDamage the next attempt to repair a damaged replica. The state then no longer follows
-// from the log. So the first entry is removed, and new members get a snapshot.
+// beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. Afterwards, replaying
+// the log would no longer reproduce the state. So it also compacts the first entry, which forces new members to start
+// from a snapshot.
 func (r *replica) beginAcceptingDamage() {
 	h := r.worker.h
 	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.needs) {
@@ -30,9 +31,9 @@ func (r *replica) beginAcceptingDamage() {
 	r.repair.patch.notBefore = time.Time{}
 }
 
-// acceptDamage makes the survivor of a recovery whole, because no other replica is left to repair it. Values that
-// differ from those of the lost majority stay. Unreadable ranges are deleted if ReplicaSpec.Dispensable allows that for
-// all of them. Apply is paused.
+// acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. It keeps
+// values that differed from those of the lost majority. It deletes the unreadable ranges if ReplicaSpec.Dispensable
+// allows that for all of them. The caller has paused apply.
 func (r *replica) acceptDamage() error {
 	unreadable := r.state.Unreadable()
 	if slices.ContainsFunc(unreadable, r.needs) {
@@ -62,7 +63,8 @@ func (r *replica) deleteUnreadable(keys statestore.KeyRange) error {
 	}
 	defer view.Close()
 	patch := r.state.NewPatch(keys)
-	defer patch.Abort() // It does nothing after Finish.
+	// Abort does nothing after Finish.
+	defer patch.Abort()
 	for {
 		piece, err := r.readPiece(r.worker.h.patches.ctx, view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
 		if err != nil {

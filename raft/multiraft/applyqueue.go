@@ -10,8 +10,10 @@ import (
 // applyQueue holds the entries that a replica has to apply. They are committed and durable. The
 // core limits their size (Limits.UnappliedBytes). At most one applier works on a replica at a time.
 type applyQueue struct {
-	mu      sync.Mutex // guards all below
-	idle    sync.Cond  // signalled when a batch or a pause ends
+	// mu guards the fields below.
+	mu sync.Mutex
+	// idle is signaled when a batch or a pause ends.
+	idle    sync.Cond
 	entries []raft.Entry
 	applied raft.Index
 	stage   applyStage
@@ -19,11 +21,13 @@ type applyQueue struct {
 	closed  bool
 	// halted is true from a failure on damaged data until the state is repaired.
 	halted bool
-	// stepThrough is the last index of the entries that are applied one by one, because their batch has failed.
+	// stepThrough is the index through which entries are applied one at a time, to retry a batch that has failed.
 	stepThrough raft.Index
-	// holdWanted is true while a patch runs. The replica then stops at its next own checkpoint, whose index becomes held.
+	// holdWanted is true while a patch is running. Applying then stops at the next checkpoint that this replica has
+	// requested.
 	holdWanted bool
-	held       raft.Index
+	// held is the index of the checkpoint at which applying has stopped, or 0.
+	held raft.Index
 }
 
 // applyStage says whether an applier works on a replica.
@@ -31,7 +35,8 @@ type applyStage uint8
 
 const (
 	notScheduled applyStage = iota
-	scheduled               // in the pool's list
+	// scheduled means that the replica is queued in appliers.ready.
+	scheduled
 	applying
 )
 
@@ -40,7 +45,8 @@ func (q *applyQueue) init(applied raft.Index) {
 	q.applied = applied
 }
 
-// push queues entries. An applier that is at work takes them, otherwise they wait for start.
+// push queues entries. If an applier is already working on the replica, it picks them up. Otherwise they stay queued
+// until start is called.
 func (q *applyQueue) push(entries []raft.Entry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -51,15 +57,15 @@ func (q *applyQueue) push(entries []raft.Entry) {
 	}
 }
 
-// start returns true if the caller has to put the replica into the pool.
+// start reports whether the caller must schedule the replica with appliers.schedule.
 func (q *applyQueue) start() (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.claim()
 }
 
-// claim reports whether the caller has to put the replica into the pool, and records that it is
-// there.
+// claim marks the replica as scheduled if it has work and is neither scheduled nor being applied. If it returns true,
+// the caller must schedule the replica.
 func (q *applyQueue) claim() bool {
 	if q.stage != notScheduled || !q.mayApply() {
 		return false
@@ -105,9 +111,8 @@ func (q *applyQueue) noteApplied(index raft.Index) (idle bool) {
 	return len(q.entries) == 0
 }
 
-// finishBatch ends the work that begin has started. If it returns true, the caller has to put the replica
-// back into the pool. If the work has failed, the replica applies nothing any more, or nothing until
-// jump if it has halted.
+// finishBatch ends the batch that nextBatch returned, and reports whether the caller must schedule the replica again. A
+// failed batch closes the queue, unless the replica has halted to wait for a repair.
 func (q *applyQueue) finishBatch(ok bool) (again bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -127,7 +132,7 @@ func (q *applyQueue) pause() {
 	}
 }
 
-// resume ends a pause. If it returns true, the caller has to put the replica into the pool.
+// resume ends a pause, and reports whether the caller must schedule the replica.
 func (q *applyQueue) resume() (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -148,21 +153,21 @@ func (q *applyQueue) jump(index raft.Index) {
 	}
 }
 
-// halt stops applying until jump.
+// halt stops applying until jump is called.
 func (q *applyQueue) halt() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.halted = true
 }
 
-// putBack returns a batch that has failed on damage to the queue.
+// putBack returns a batch to the front of the queue after it has failed because of damaged data.
 func (q *applyQueue) putBack(batch []raft.Entry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.entries = slices.Concat(batch, q.entries)
 }
 
-// retryAfter is jump for a halted replica that keeps its state. The queued entries are then applied one by one.
+// retryAfter resumes a halted replica whose state is at index. The queued entries are then applied one at a time.
 func (q *applyQueue) retryAfter(index raft.Index) {
 	q.jump(index)
 	q.mu.Lock()
@@ -170,21 +175,21 @@ func (q *applyQueue) retryAfter(index raft.Index) {
 	q.stepThrough = index + raft.Index(len(q.entries))
 }
 
-// isStepping reports whether the next entry has a batch of its own.
+// isStepping reports whether entries are being applied one at a time.
 func (q *applyQueue) isStepping() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.applied < q.stepThrough
 }
 
-// wantHold makes the next reachedHold stop applying, until endHold.
+// wantHold requests that applying stop at the next call to reachedHold. endHold cancels the request.
 func (q *applyQueue) wantHold() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.holdWanted = true
 }
 
-// reachedHold is called when the state has the index of a checkpoint that this replica has asked for.
+// reachedHold is called after the replica has applied a checkpoint that it requested itself.
 func (q *applyQueue) reachedHold(index raft.Index) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -200,7 +205,7 @@ func (q *applyQueue) heldAt() raft.Index {
 	return q.held
 }
 
-// endHold lets the replica apply again. If it returns true, the caller has to put the replica into the pool.
+// endHold lets the replica apply again, and reports whether the caller must schedule it.
 func (q *applyQueue) endHold() (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -221,7 +226,7 @@ func (q *applyQueue) hasHalted() bool {
 	return q.halted
 }
 
-// close stops applying for good. It waits for a running batch and for the end of a pause.
+// close permanently stops applying. It waits for a running batch and for the end of a pause.
 func (q *applyQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -7,68 +7,81 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Changes describes the groups to which something may have happened.
+// Changes lists the groups whose status may have changed.
 type Changes struct {
-	Led     []GroupStatus  // groups that this node leads
-	Others  []raft.GroupID // groups that it does not lead, or has no replica of any more
-	Running int            // all replicas here
+	// Led describes the changed groups that this node leads.
+	Led []GroupStatus
+	// Others lists the changed groups that this node does not lead, or no longer has a replica of.
+	Others []raft.GroupID
+	// Running is the total number of replicas on this node.
+	Running int
 }
 
-// noteFor is how long after a call of Changes the workers note at least what the next one has to
-// return.
-const noteFor = time.Minute
+// trackingTimeout is the minimum time for which workers keep tracking changes after a call to Changes.
+const trackingTimeout = time.Minute
 
-// changeTracker are the replicas of a worker to which something has happened since the last call of Changes.
+// changeTracker records which replicas of a worker have been active since the last call to Changes.
 type changeTracker struct {
-	noting   bool
-	asked    time.Time // when Changes was last called
+	enabled bool
+	// lastCall is when Changes was last called.
+	lastCall time.Time
 	replicas []*replica
-	ended    []raft.GroupID // whose replicas have ended since then
+	// removed lists the groups whose replicas have been removed since lastCall.
+	removed []raft.GroupID
 }
 
-// Changes returns what may have changed since the last call, or everything if all is set. Groups
-// that sleep cost nothing, however many there are. It returns false if everything has to be asked
-// for: at the first call, after a pause, or if a worker has stopped or is stuck. It has one caller at a time,
-// and waits for the workers, as Status does.
+// Changes returns the groups that may have changed since the last call, or all groups if all is set. Sleeping groups
+// add nothing to its cost. If it returns false, the caller must call it again with all set. That happens on the first
+// call, after a long pause, and if a worker has stopped or is stuck.
+//
+// Changes must not be called concurrently. Like Status, it waits for the workers.
 func (h *Host) Changes(all bool) (c Changes, ok bool) {
 	for _, w := range h.workers {
 		some, ok := ask(w, func() *Changes { return w.changes(all) })
 		if !ok || some == nil {
 			return Changes{}, false
 		}
-		c.Led, c.Others, c.Running = append(c.Led, some.Led...), append(c.Others, some.Others...), c.Running+some.Running
+		c.Led = append(c.Led, some.Led...)
+		c.Others = append(c.Others, some.Others...)
+		c.Running += some.Running
 	}
 	return c, true
 }
 
 func (w *worker) changes(all bool) *Changes {
-	if !w.tracker.noting && !all {
+	if !w.tracker.enabled && !all {
 		return nil
 	}
-	w.tracker.noting, w.tracker.asked = true, w.now
+	w.tracker.enabled = true
+	w.tracker.lastCall = w.now
 	if all {
 		for _, r := range w.groups {
 			w.noteChange(r)
 		}
 	}
-	noted, ended := w.tracker.replicas, w.tracker.ended
-	w.tracker.replicas, w.tracker.ended = nil, nil
+	noted, ended := w.tracker.replicas, w.tracker.removed
+	w.tracker.replicas = nil
+	w.tracker.removed = nil
 	c := &Changes{Running: len(w.groups)}
 	for _, id := range ended {
-		if w.groups[id] == nil { // otherwise there is a later replica of the group
+		// Skip a group that has since got a new replica on this node.
+		if w.groups[id] == nil {
 			c.Others = append(c.Others, id)
 		}
 	}
 	for _, r := range noted {
-		r.noted = false
+		r.tracked = false
 		switch {
-		case r.phase == gone: // one of those that have ended
+		case r.phase == gone:
+			// The loop above has handled removed replicas.
 		case r.core.Role() != raft.Leader:
 			c.Others = append(c.Others, r.key.Group)
 		default:
 			s := r.status()
 			if s.Asleep && !s.HasQuorum {
-				w.noteChange(r) // if nodes were away only for a moment, nothing happens when they are back
+				// Report the group again next time, because no event marks the return of a node that was only briefly
+				// absent.
+				w.noteChange(r)
 			}
 			c.Led = append(c.Led, s)
 		}
@@ -78,22 +91,22 @@ func (w *worker) changes(all bool) *Changes {
 
 // noteChange adds r to what Changes returns next.
 func (w *worker) noteChange(r *replica) {
-	if w.tracker.noting && !r.noted {
-		r.noted = true
+	if w.tracker.enabled && !r.tracked {
+		r.tracked = true
 		w.tracker.replicas = append(w.tracker.replicas, r)
 	}
 }
 
-// noteRemoval notes that r has ended. This is where notes could grow for ever, so it stops them if
-// there were no calls of Changes for a while.
+// noteRemoval records that r has been removed. The list of removals could grow without bound, so tracking is turned off
+// if Changes has not been called for trackingTimeout.
 func (w *worker) noteRemoval(r *replica) {
-	if w.now.Sub(w.tracker.asked) < noteFor {
-		w.tracker.ended = append(w.tracker.ended, r.key.Group)
+	if w.now.Sub(w.tracker.lastCall) < trackingTimeout {
+		w.tracker.removed = append(w.tracker.removed, r.key.Group)
 		w.tracker.replicas = slices.DeleteFunc(w.tracker.replicas, func(noted *replica) bool { return noted == r })
 		return
 	}
 	for _, noted := range w.tracker.replicas {
-		noted.noted = false
+		noted.tracked = false
 	}
 	w.tracker = changeTracker{}
 }

@@ -113,7 +113,7 @@ func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 	if _, ok := h.Changes(true); !ok {
 		t.Fatal("the first call got nothing")
 	}
-	w.run(2 * noteFor)
+	w.run(2 * trackingTimeout)
 	for _, g := range []raft.GroupID{2, 3} { // one for each worker
 		if err := h.Remove(raft.ReplicaKey{Group: g, Replica: 1}); err != nil {
 			t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 const (
 	// checkpointTag is the first byte of a checkpoint entry. The package comment shows the format.
 	checkpointTag = 'c'
-	// pieceBytes is the size of a piece with records.
+	// pieceBytes limits the records that one read of a checkpoint returns.
 	pieceBytes = 512 << 10
 	// recordOverheadBytes is added to the size of each record, so that a piece of tiny records is bounded too.
 	recordOverheadBytes = 32
@@ -48,7 +48,9 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 			return
 		}
 		if slices.ContainsFunc(r.core.Status().Progress, cannotReach) {
-			err = errLags // The holder would wait in vain, and refuse the snapshot meanwhile.
+			// The holder needs a snapshot, so it would never reach the checkpoint, and would refuse the snapshot while
+			// it waits.
+			err = errLags
 			return
 		}
 		index, _, err = r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))
@@ -79,7 +81,8 @@ func (r *replica) reachedEntry(e *raft.Entry) {
 	}
 }
 
-// keepView keeps a view of the current state if that has the given index. Otherwise readers get errNoCheckpoint.
+// keepView keeps a view of the current state, provided that the state is at index. Otherwise readers of that checkpoint
+// get errNoCheckpoint.
 func (r *replica) keepView(index raft.Index) {
 	h := r.worker.h
 	h.views.add(transport.Checkpoint{Replica: r.key, Index: index}, h.now(), func() *statestore.View {
@@ -114,7 +117,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	kept, exists := h.views.borrow(c)
 	switch {
 	case kept != nil:
-		defer func() { h.views.giveBack(kept, h.now()) }()
+		defer func() { h.views.release(kept, h.now()) }()
 		return r.readPiece(ctx, kept.view, req)
 	case exists:
 		return transport.Piece{Status: transport.PiecePending}, nil
@@ -126,8 +129,8 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	return transport.Piece{}, errNoCheckpoint
 }
 
-// ReleaseCheckpoint implements transport.Checkpoints. It ignores a verdict on a view that is gone, because a snapshot
-// may have replaced that state.
+// ReleaseCheckpoint implements transport.Checkpoints. It ignores the outcome if the view no longer exists, because a
+// snapshot may have replaced the state that was compared.
 func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outcome transport.Outcome) error {
 	existed := h.views.drop(func(v *keptView) bool { return v.id == c })
 	if !outcome.Different && !outcome.Unanimous {
@@ -144,11 +147,13 @@ func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outc
 	if err := r.state.MarkDifferent(); err != nil {
 		return err
 	}
-	r.worker.run(r.learnDamage) // The replica must serve nothing when the caller continues.
+	// Wait for the worker, so that the replica has stopped serving by the time we return.
+	r.worker.run(r.updateDamage)
 	return nil
 }
 
-// readPiece reads the beginning of a range. An iterator does not use the hot table.
+// readPiece reads up to req.BytesMax from the start of the requested range. It uses an iterator, which bypasses the
+// state store's cache of hot keys.
 func (r *replica) readPiece(ctx context.Context, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
 	sum := newPieceSum()
 	if req.Hi != nil && bytes.Compare(req.Lo, req.Hi) >= 0 {
@@ -191,8 +196,9 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 	return piece, ctx.Err()
 }
 
-// resumeAfter returns the first key after failed at which an unreadable range may end, or nil. A range usually includes
-// the readable key that follows its damaged block, and that key may be the last good copy.
+// resumeAfter returns the first key after failed at which reading may succeed again, or nil. The last key of an
+// unreadable range is usually the readable key that follows the damaged block. That key is tried too, because this
+// replica may have its last good copy.
 func resumeAfter(failed []byte, unreadable []statestore.KeyRange) []byte {
 	for _, bad := range unreadable {
 		for _, key := range [][]byte{bytes.TrimSuffix(bad.Hi, []byte{0}), bad.Hi} {
@@ -204,7 +210,7 @@ func resumeAfter(failed []byte, unreadable []statestore.KeyRange) []byte {
 	return nil
 }
 
-// pieceSum computes Piece.Digest and Piece.Bytes. Nodes of all versions must compute the same.
+// pieceSum computes Piece.Digest and Piece.Bytes. The results must be identical in all releases.
 type pieceSum struct {
 	hash  *xxhash.Digest
 	bytes int64

@@ -19,9 +19,10 @@ import (
 type Comparison struct {
 	// Index is the index of the log at which the states were compared.
 	Index raft.Index
-	// Next is where the following step begins. It is nil if this step has reached the end.
+	// Next is the key at which the next comparison should start. It is nil if this one has reached the end of the
+	// range.
 	Next []byte
-	// Bytes is about how much each replica has read.
+	// Bytes is the approximate amount that each replica has read.
 	Bytes int64
 	// Replicas has a verdict for each member of the group.
 	Replicas []Verdict
@@ -31,10 +32,10 @@ type Comparison struct {
 type Verdict struct {
 	Member  raft.Member
 	Finding Finding
-	// Reason says why the replica was not checked, or why a different one could not be marked.
+	// Reason says why the replica was not checked or, if Finding is Different, why it could not be marked.
 	Reason string
-	// NeedsCopy is true if the replica was not checked because it has halted or needs a snapshot. It gets none during a
-	// dispute, so it cannot decide one.
+	// NeedsCopy is true if the replica was not checked because it has halted or needs a snapshot. No snapshot is sent
+	// during a dispute, so such a replica cannot break the tie.
 	NeedsCopy bool
 	// Differences has the first records in which a replica differs from the majority or, in a dispute, from the first
 	// replica that could be read.
@@ -93,8 +94,8 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 	return c, err
 }
 
-// compare is CompareTrusting. It also returns the reading behind each verdict. After a majority has agreed, it waits for the
-// other replicas no longer than grace.
+// compare implements CompareTrusting, and also returns the reading on which each verdict is based. Once a majority
+// agrees, it waits at most grace for the other replicas.
 func (r *replica) compare(
 	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
 ) (Comparison, []*reading, error) {
@@ -137,7 +138,7 @@ func (r *replica) compare(
 	return c, readings, err
 }
 
-// readAll lets all replicas read at the same time, and asks those again that have not reached the checkpoint.
+// readAll reads from all replicas concurrently, and retries those that have not reached the checkpoint yet.
 func (r *replica) readAll(ctx context.Context, readings []*reading, req transport.PieceRequest, grace time.Duration) {
 	h := r.worker.h
 	pending := slices.DeleteFunc(slices.Clone(readings), func(a *reading) bool { return a.err != nil })
@@ -164,8 +165,9 @@ func (r *replica) readAll(ctx context.Context, readings []*reading, req transpor
 	}
 }
 
-// readAroundDamage compares what the damaged replicas can read, if there is no independent majority without them.
-// Otherwise a snapshot could replace their good records by wrong ones.
+// readAroundDamage compares the readable records of damaged replicas with the reference. It does so only if the other
+// replicas form no majority, or may have copied from each other. Without this check, a snapshot could overwrite a
+// damaged replica's good records with wrong ones.
 func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.KeyRange) {
 	reference, isMajority := referenceOf(readings)
 	if reference == nil || isMajority && !reference.mayBeCopied(readings) {
@@ -187,7 +189,7 @@ func (c *Comparison) hasDifference() bool {
 	return slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Different || v.Finding == Disputed })
 }
 
-// reading is the answer of one member in a comparison.
+// reading is one member's response in a comparison.
 type reading struct {
 	*source
 	voter bool
@@ -204,17 +206,18 @@ func (a *reading) equals(b *reading) bool {
 	return a.complete() && b.complete() && a.piece.Digest == b.piece.Digest
 }
 
-// differsFrom reports whether a has other records than the complete reading b.
+// differsFrom reports whether the records of a are known to differ from those of b, which must be complete.
 func (a *reading) differsFrom(b *reading) bool {
 	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted.equals(b)
 }
 
-// winsDisputes reports whether the reading counts like that of a majority, if there is none.
+// winsDisputes reports whether this reading is taken as correct if no majority agrees.
 func (a *reading) winsDisputes() bool {
 	return a.trusted && a.voter && a.complete() && !a.piece.Damaged
 }
 
-// newReadings returns an empty reading for each member. Nobody waits for a member that needs a snapshot.
+// newReadings returns an empty reading for each member. The reading of a member that needs a snapshot fails at once, so
+// that the comparison does not wait for it.
 func (r *replica) newReadings(index raft.Index, trusted raft.NodeID) (readings []*reading) {
 	r.worker.run(func() {
 		if r.phase == gone {
@@ -281,8 +284,8 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 	return reference, false
 }
 
-// skipUnreadable returns where a comparison continues after no replica could read a whole step: at the end of the range
-// that has stopped this replica.
+// skipUnreadable returns the key at which a comparison continues if no replica could complete its read. That is the end
+// of the unreadable range at which this replica stopped.
 func (r *replica) skipUnreadable(readings []*reading, keys statestore.KeyRange) (next []byte, err error) {
 	i := slices.IndexFunc(readings, r.isOwn)
 	switch {

@@ -13,9 +13,9 @@ import (
 
 var errDisputed = errors.New("the replicas disagree about the damaged range")
 
-// confirm checks a piece that another replica has read from the beginning of keys. It returns errDisputed if the source
-// has other records in a part that it can read. It passes damage in growing steps, because a failed read is slow.
-// complete is true if the source has read everything.
+// confirm verifies a piece that another replica has read from the start of keys. It returns errDisputed if the readable
+// records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because failed reads
+// are slow. complete is true if s could read the whole piece.
 func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (complete bool, err error) {
 	if piece.Next != nil {
 		keys.Hi = piece.Next
@@ -51,7 +51,7 @@ func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece tr
 	}
 }
 
-// contradicts reports whether the source can read a record in a range that differs from what other has.
+// contradicts reports whether any readable record of s in the range differs from the records of other.
 func (s *source) contradicts(ctx context.Context, other *source, keys statestore.KeyRange) bool {
 	for s.err == nil {
 		piece, err := other.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
@@ -69,7 +69,7 @@ func (s *source) contradicts(ctx context.Context, other *source, keys statestore
 	return false
 }
 
-// countBefore returns how many of some sorted records precede a key.
+// countBefore returns the number of records before key. The records must be sorted.
 func countBefore(records []transport.Record, key []byte) int {
 	n, _ := slices.BinarySearchFunc(records, key, func(r transport.Record, key []byte) int { return bytes.Compare(r.Key, key) })
 	return n

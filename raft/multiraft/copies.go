@@ -9,48 +9,56 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// A copy of a group outside the cluster, such as a backup, begins with a snapshot of any replica and continues
-// with the entries that the replica applies.
+// This file supports copies of a group outside the cluster, such as backups. A copier starts with a snapshot of any
+// replica, and then polls Host.Applied for the entries that follow.
 
-// holdLog is for how long the log is kept for a copy that has read a part of it.
-const holdLog = 20 * time.Second
+// copyRetention is the minimum time for which the log is kept after a copier has requested it.
+const copyRetention = 20 * time.Second
 
-// FollowedFor is how soon a copy has to ask for the next entries.
+// FollowedFor is how long after its last request a copier still counts as following the log.
 const FollowedFor = 10 * time.Second
 
-// ErrCompacted: the replica does not have the entries any more.
+// ErrCompacted means that the replica no longer has the entries.
 var ErrCompacted = raft.ErrCompacted
 
-// copiedLog is the part of a replica's log that is kept for those who copy the group.
+// copiedLog tracks which part of a replica's log must be kept for copiers.
 type copiedLog struct {
-	mu     sync.Mutex    // guards what follows
-	lowest [2]raft.Index // that was asked for since the time, and in as long a time before; 0: none
-	since  time.Time
-	asked  time.Time  // the last time
-	has    raft.Index // what the copy had then
+	// mu guards the fields below.
+	mu sync.Mutex
+	// lowest holds the lowest index requested in the current period of copyRetention and in the previous one. 0 means
+	// that there was no request.
+	lowest [2]raft.Index
+	// since is the start of the current period.
+	since time.Time
+	// lastRequest is the time of the last request, which asked for the entries after lastAfter.
+	lastRequest time.Time
+	lastAfter   raft.Index
 }
 
 func (h *copiedLog) keepAfter(after raft.Index, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.forgetOld(now)
-	h.asked, h.has = now, after
+	h.lastRequest = now
+	h.lastAfter = after
 	if h.lowest[0] == 0 || after < h.lowest[0] {
 		h.lowest[0] = after
 	}
 }
 
-// forgetOld forgets what was asked for long ago.
+// forgetOld starts a new period if the current one has ended.
 func (h *copiedLog) forgetOld(now time.Time) {
-	if age := now.Sub(h.since); age >= holdLog {
-		h.lowest[1], h.lowest[0], h.since = h.lowest[0], 0, now
-		if age >= 2*holdLog {
+	if age := now.Sub(h.since); age >= copyRetention {
+		h.lowest[1] = h.lowest[0]
+		h.lowest[0] = 0
+		h.since = now
+		if age >= 2*copyRetention {
 			h.lowest[1] = 0
 		}
 	}
 }
 
-// first returns the first entry that is kept, or before if that is lower.
+// first returns the first entry that a copier needs, but at most before.
 func (h *copiedLog) first(now time.Time, before raft.Index) raft.Index {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -63,7 +71,8 @@ func (h *copiedLog) first(now time.Time, before raft.Index) raft.Index {
 	return before
 }
 
-// Followed reports whether a copy follows the log of this node's replica of a group, and does not have its last entries yet.
+// Followed reports whether a copier is following this node's replica of the group and has not yet fetched all applied
+// entries.
 func (h *Host) Followed(g raft.GroupID) bool {
 	r, ok := h.find(g)
 	if !ok {
@@ -71,7 +80,7 @@ func (h *Host) Followed(g raft.GroupID) bool {
 	}
 	r.copied.mu.Lock()
 	defer r.copied.mu.Unlock()
-	return r.copied.has < r.apply.appliedIndex() && h.now().Sub(r.copied.asked) < FollowedFor
+	return r.copied.lastAfter < r.apply.appliedIndex() && h.now().Sub(r.copied.lastRequest) < FollowedFor
 }
 
 // Snapshot returns a snapshot of what this node's replica of a group has applied. It must be closed before
@@ -84,10 +93,11 @@ func (h *Host) Snapshot(g raft.GroupID) (*statestore.Snapshot, error) {
 	return r.state.Snapshot()
 }
 
-// Applied returns entries that this node's replica of a group has applied after an index, and the index of the
-// last one that it has applied. There is at least one entry if there can be, and otherwise about bytesMax bytes.
-// For a while the log after the index is kept, unless it becomes too large. If term is not 0, it is that of the entry at the index,
-// and if the replica has another one there, the error is ErrCompacted.
+// Applied returns the applied entries that follow index after, together with the applied index of this node's replica.
+// It returns about bytesMax bytes, but at least one entry if any is available. The requested part of the log is then
+// kept for a while, unless the log grows too large.
+//
+// If term is not 0, the entry at index after must have that term. Otherwise Applied returns ErrCompacted.
 func (h *Host) Applied(g raft.GroupID, after raft.Index, term raft.Term, bytesMax int) (entries []raft.Entry, applied raft.Index, err error) {
 	r, ok := h.find(g)
 	if !ok {
@@ -112,35 +122,41 @@ func (h *Host) Applied(g raft.GroupID, after raft.Index, term raft.Term, bytesMa
 	}
 	entries, err = log.Entries(after+1, applied+1, bytesMax)
 	if errors.Is(err, raft.ErrUnavailable) {
-		err = ErrCompacted // the log begins after a snapshot that was installed
+		// The replica has installed a snapshot instead of these entries.
+		err = ErrCompacted
 	}
 	return entries, applied, err
 }
 
-// KeptLog is the log that an archive of the cluster needs if it continues from what it has stored.
+// KeptLog describes the entries that an archive of the cluster needs in order to continue.
 type KeptLog struct {
-	After map[raft.GroupID]raft.Index // it has the entries through here. Of groups that are not listed it needs all that there is
-	For   time.Duration               // how long the host waits for the archive
+	// After maps each group to the last index that the archive has stored. For a group that is not listed, the archive
+	// needs the whole remaining log.
+	After map[raft.GroupID]raft.Index
+	// For is how long the host keeps the entries.
+	For time.Duration
 }
 
-// keptLogs is what KeepLogs was told last. It never changes.
+// keptLogs records the last call to KeepLogs. It is immutable.
 type keptLogs struct {
 	since time.Time
 	logs  []KeptLog
 }
 
-// KeepLogs makes the host keep the log that archives need. It replaces what an earlier call has said. The host keeps the argument. ArchiveLogMax
-// sets the limit.
+// KeepLogs makes the host keep the entries that archives need, up to the limit set by ArchiveLogMax. Each call replaces
+// the previous one. The host takes ownership of logs.
 func (h *Host) KeepLogs(logs []KeptLog) { h.trimmer.kept.Store(&keptLogs{h.now(), logs}) }
 
-// ArchiveLogMax limits the log that is kept only for archives, in bytes. Beyond it, the largest logs are cut first. Initially it is
-// Limits.LogKeepBytes. While the disk is nearly full, nothing is kept for archives; see SpareRoom.
+// ArchiveLogMax limits the bytes of log that are kept only for archives. Beyond the limit, the largest logs are
+// compacted first. The default is Limits.LogKeepBytes. While the disk is nearly full, nothing is kept for archives; see
+// SpareRoom.
 func (h *Host) ArchiveLogMax(bytes int64) { h.trimmer.archiveMax.Store(bytes) }
 
-// needed returns the first entry of a log that an archive needs, or 0. The log begins at first. An archive that needs an earlier entry cannot
-// continue, so nothing is kept for it.
+// needed returns the first entry of group g that any archive needs, or 0. first is the first index of the log. An
+// archive that needs an earlier entry cannot continue anyway, so nothing is kept for it.
 func (k *keptLogs) needed(g raft.GroupID, first raft.Index, now time.Time) (needed raft.Index) {
-	if k == nil || g == raft.ConfigGroup { // an archive has only keys
+	// Archives store only user keys, and the config group has none.
+	if k == nil || g == raft.ConfigGroup {
 		return 0
 	}
 	for _, log := range k.logs {

@@ -11,39 +11,39 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// repairHold is how long a damaged follower applies nothing after a snapshot was offered. The next
-// offer comes sooner, unless the leader has turned out to be damaged too.
+// repairHold is how long a damaged follower stops applying after it was offered a snapshot. The leader offers the next
+// one within this time, unless it has turned out to be damaged too.
 const repairHold = 3 * time.Second
 
-// repairRest is how long a damaged replica refuses snapshots after one did not fit beside its old copy. Each attempt
-// fills the disk, which harms the node's other groups.
-const repairRest = 15 * time.Minute
+// diskFullBackoff is how long a damaged replica refuses snapshots after one did not fit on the disk next to the old
+// state. Each attempt fills the disk, which harms the node's other groups.
+const diskFullBackoff = 15 * time.Minute
 
-// Repair describes how a damaged replica has become whole.
+// Repair describes the completed repair of a damaged replica.
 type Repair struct {
 	Key raft.ReplicaKey
 	// Snapshot is true if the whole state was replaced, and false if only the unreadable ranges were.
 	Snapshot bool
-	// Took is the time since this process has learned of the damage.
+	// Took is the time from when this process learned of the damage until the repair.
 	Took time.Duration
 }
 
-// repair is what a replica keeps while it or one of its followers is damaged.
+// repair holds the state for repairing a replica or one of its followers.
 type repair struct {
 	// since is when the replica has learned of its damage. Only the worker uses it.
 	since time.Time
-	// patch says when the replica tries to fetch its unreadable ranges. Only the worker uses it.
+	// patch tracks the attempts to fetch the unreadable ranges. Only the worker uses it.
 	patch patchAttempts
-	// witnessed has an element for each follower that waits for a snapshot. Only the worker uses it.
-	witnessed    map[raft.ReplicaID]witnessed
-	confirmation confirmation
+	// witnessChecks has an element for each follower that waits for a snapshot. Only the worker uses it.
+	witnessChecks map[raft.ReplicaID]witnessCheck
+	confirmation  confirmation
 	// lost is the result of Host.Lost.
 	lost atomic.Pointer[[]statestore.KeyRange]
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
 	holdUntil time.Time
-	// restUntil is the end of repairRest. Only the worker uses it.
-	restUntil time.Time
-	// suspended is true if a suspension is why the core counts as halted. Only the worker uses it.
+	// backoffUntil is the end of diskFullBackoff. Only the worker uses it.
+	backoffUntil time.Time
+	// suspended is true if the core was told raft.Halted because of a suspension. Only the worker uses it.
 	suspended bool
 	// stalled is true while the replica applies no entries.
 	stalled atomic.Bool
@@ -57,7 +57,7 @@ func (h *Host) Damaged(key raft.ReplicaKey) {
 	w := h.workerOf(key.Group)
 	w.inbox.call(func() {
 		if r := w.groups[key.Group]; r != nil {
-			r.learnDamage()
+			r.updateDamage()
 		}
 	})
 }
@@ -75,8 +75,8 @@ func (r *replica) halt(err error) bool {
 	return true
 }
 
-// learnDamage tells the core the condition of the state. A frozen replica does that when it continues.
-func (r *replica) learnDamage() {
+// updateDamage reports the current damage of the state to the core. For a frozen replica, unfreeze does this later.
+func (r *replica) updateDamage() {
 	if r.phase == running && r.state.Different() {
 		r.apply.halt()
 	}
@@ -106,7 +106,8 @@ func (r *replica) learnDamage() {
 		log.Warn("replica is damaged and waits for a repair")
 	default:
 		log.Warn("replica is damaged and applies nothing until it is repaired")
-		r.repair.patch.notBefore = time.Time{} // The others may still be at this index.
+		// Try a patch at once, while the other replicas may still be at the same index.
+		r.repair.patch.notBefore = time.Time{}
 	}
 	if r.core.Damage() == raft.Whole {
 		r.repair.since = h.now()
@@ -116,15 +117,15 @@ func (r *replica) learnDamage() {
 	if observer, ok := r.machine.(DamageObserver); ok {
 		observer.SetDamage(damage)
 	}
-	r.tendDamage()
+	r.advanceRepair()
 	r.worker.touch(r)
 }
 
-// repaired forgets the attempts to repair the replica, and tells the host's owner.
+// repaired resets the repair state and calls Options.OnRepair.
 func (r *replica) repaired() {
 	h := r.worker.h
 	r.repair.holdUntil = time.Time{}
-	r.repair.restUntil = time.Time{}
+	r.repair.backoffUntil = time.Time{}
 	r.repair.patch = patchAttempts{running: r.repair.patch.running}
 	r.repair.lost.Store(nil)
 	if h.opts.OnRepair != nil {
@@ -132,18 +133,20 @@ func (r *replica) repaired() {
 	}
 }
 
-// holdForRepair makes a damaged replica stop applying, because a snapshot is on offer. Under load this snapshot is
-// too old already, but the next one is not. Without an offer the replica continues, since no replica may be whole.
+// holdForRepair makes a damaged replica stop applying when it is offered a snapshot. Under load, that snapshot is
+// already older than the replica's state, but the next one will not be. The replica keeps applying until there is an
+// offer, because the group may have no undamaged replica that could make one.
 func (r *replica) holdForRepair() {
 	if r.phase == running && r.core.Damage() != raft.Whole {
 		r.repair.holdUntil = r.worker.now.Add(repairHold)
-		r.tendDamage()
+		r.advanceRepair()
 		r.worker.touch(r)
 	}
 }
 
-// tendDamage runs with each tick of a damaged replica, and whenever its condition changes.
-func (r *replica) tendDamage() {
+// advanceRepair hands over leadership, starts a patch and fails waiting requests, as far as the damage requires. It
+// runs on each tick of a damaged replica, and whenever the damage changes.
+func (r *replica) advanceRepair() {
 	h := r.worker.h
 	r.core.HoldEntries(r.core.Damage() != raft.Whole && (r.installing || r.worker.now.Before(r.repair.holdUntil)))
 	r.repair.stalled.Store(!r.core.Applies())
@@ -156,7 +159,7 @@ func (r *replica) tendDamage() {
 	}
 }
 
-// stalledError is the answer of a replica that applies no entries.
+// stalledError returns the error for requests to a replica that is not applying entries.
 func (r *replica) stalledError() error {
 	if r.core.Role() != raft.Leader {
 		return r.notLeader()
@@ -164,7 +167,8 @@ func (r *replica) stalledError() error {
 	return fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
 }
 
-// refuseIfStalled answers the queued requests if the replica applies no entries, so that their callers try another.
+// refuseIfStalled fails the queued requests if the replica is not applying entries, so that their callers try another
+// replica.
 func (r *replica) refuseIfStalled() {
 	if r.core.Applies() {
 		return
@@ -175,8 +179,8 @@ func (r *replica) refuseIfStalled() {
 	r.refuseQueued(r.stalledError())
 }
 
-// handOverDamaged transfers the leadership to a voter with less damage, if there is one. Proposals wait during a
-// transfer, so there is a pause after one that has failed.
+// handOverDamaged transfers the leadership to a voter with less damage, if there is one. A transfer blocks proposals,
+// so a failed one is retried only after two election timeouts.
 func (r *replica) handOverDamaged() {
 	if r.core.Role() != raft.Leader || r.worker.now.Sub(r.transferredAt) < 2*r.worker.h.opts.Timing.Election {
 		return
@@ -187,9 +191,10 @@ func (r *replica) handOverDamaged() {
 	}
 }
 
-// keepsWholeVoter refuses to remove a voter unless one that remains is known to be whole. The removed replica would be
-// deleted, and it may have the last readable copy of a record. A leader only knows that of members that have answered it.
-func (r *replica) keepsWholeVoter(voters []raft.Member) error {
+// checkHealthyVoterRemains refuses to remove a voter unless one of the remaining voters is known to be undamaged. The
+// removed replica would be deleted, and it may have the last readable copy of a record. The leader knows a follower's
+// condition only after that follower has replied.
+func (r *replica) checkHealthyVoterRemains(voters []raft.Member) error {
 	core := r.core.Status()
 	known := make(map[raft.ReplicaID]bool)
 	for _, p := range core.Progress {
@@ -213,8 +218,8 @@ func (h *Host) limitHaltedLogs(sizes map[raft.ReplicaKey]int64) {
 	}
 }
 
-// refusesEntries reports whether the replica applies nothing and its log is full. During a repair it takes all entries,
-// because it will need them.
+// refusesEntries reports whether the replica drops new entries because it is not applying and its log is full. While it
+// receives a snapshot it accepts all entries, because it will need them afterwards.
 func (r *replica) refusesEntries() bool {
 	return !r.core.Applies() && !r.installing && r.repair.logFull.Load()
 }

@@ -11,19 +11,19 @@ import (
 const (
 	// differencesMax limits the Differences of a Verdict.
 	differencesMax = 32
-	// differenceValueMax is the size to which the values of a Difference are cut.
+	// differenceValueMax is the size to which the values of a Difference are truncated.
 	differenceValueMax = 16 << 10
 )
 
 // Difference is a record in which two replicas differ.
 type Difference struct {
 	Key []byte
-	// Got is the value at the judged replica, and Want that at the other one. A value is nil if the key does not exist
-	// there. Only the first 16 KiB are kept.
+	// Got is the value at the replica that the Verdict is about, and Want is the value at the reference replica. A
+	// value is nil if the key does not exist there. Only the first 16 KiB are kept.
 	Got, Want []byte
 }
 
-// addDifferences fills Verdict.Differences. They are only evidence, so a failed read just ends the list.
+// addDifferences fills in Verdict.Differences. The list is only for diagnosis, so a failed read just ends it.
 func (c *Comparison) addDifferences(ctx context.Context, readings []*reading, reference *reading, keys statestore.KeyRange) {
 	if c.Next != nil {
 		keys.Hi = c.Next
@@ -71,7 +71,8 @@ type recordCursor struct {
 	ended   bool
 }
 
-// fill reads the next piece if necessary, and returns false if that fails. Afterwards records is empty only at the end.
+// fill reads the next piece if records is empty, and returns false if that fails. If records is still empty afterwards,
+// the range is exhausted.
 func (c *recordCursor) fill(ctx context.Context) bool {
 	if len(c.records) > 0 || c.ended {
 		return true

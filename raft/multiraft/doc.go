@@ -17,7 +17,7 @@
 //	            the applier resolves them. They have a lock of their own.
 //	trimmer     One goroutine. It decides which part of the log can be deleted, and when to flush
 //	            the state store.
-//	progress    One goroutine. It checks that workers, appliers and the log make progress.
+//	watchdog    One goroutine. It checks that workers, appliers and the log make progress.
 //	snapshots   At most SnapshotSendsMax goroutines stream snapshots to followers. An incoming
 //	            snapshot runs in a goroutine of the transport.
 //
@@ -25,8 +25,8 @@
 //
 // # One turn of a worker
 //
-// A turn is one iteration of a worker's loop. Start reading at turn.go: calls lead from there down to
-// the queues, and never back.
+// A turn is one iteration of a worker's loop. Start reading at turn.go. The turn calls the queues and other helpers,
+// and they never call back into it.
 //
 //  1. Take the inbox: durable writes, applied indexes, messages, proposals, reads and functions to
 //     run. Then read the clock. In this order, a lease is never checked against a time that is
@@ -113,16 +113,16 @@
 // acknowledges, and it applies and serves what it can read. If applying fails, it halts and refuses all requests; see
 // ReplicaSpec.HaltOnDamage. It stands for election last. If it leads, it hands over to a voter with less damage.
 //
-// The replica first tries a patch (patch.go). It asks the leader for a checkpoint and stops applying there. It then
-// fetches each unreadable range from the views of the other replicas, piece by piece. They need not be whole: where one
-// cannot read on, the next continues. All pieces have the index of the replica's own state. A part that nobody can read
-// stays as it is, and so does a range about which two replicas disagree. A halted replica can be patched only by others
-// that have the same index, because they have halted at the same entry or have applied nothing since.
+// The replica first tries a patch, which replaces only its unreadable key ranges (patch.go). It asks the leader for a
+// checkpoint (see below) and stops applying there. It then fetches each range, in bounded pieces, from the views that
+// the other replicas keep at that checkpoint. Those replicas may be damaged too: where one cannot read further, the
+// next takes over. A range stays as it is if no replica can read it, or if two replicas disagree about it. A halted
+// replica cannot advance to a checkpoint. It can be patched only from replicas that are at the same index, because they
+// have halted at the same entry or have applied nothing since.
 //
-// If patches fail or the replica has halted, it accepts a snapshot from a whole leader.
-// From the first offer on, the follower applies nothing, so that a later
-// snapshot is at least as new as its state. It installs that one as usual, but keeps its log. If the offers end, it
-// applies again.
+// If patches fail or the replica has halted, it accepts a snapshot from an undamaged leader. The follower stops
+// applying when the first snapshot is offered, so that the next one is at least as new as its state. It installs that
+// snapshot as usual, but keeps its log. If the leader stops offering snapshots, the follower resumes applying.
 //
 // # Checkpoints
 //
@@ -131,16 +131,16 @@
 //	0   tag       1         'c'
 //	1   holder    uvarint   the replica that wants to stop applying here, or 0
 //
-// It ends a batch, and each replica keeps a view of its state at that index until the view is released or has been
-// idle for a minute. Views are read outside the appliers.
+// A checkpoint ends an apply batch. Each replica keeps a read-only view of its state at that index until the view is
+// released or has been idle for a minute. Reading a view does not involve the appliers.
 //
 // [Host.Compare] takes a checkpoint, and asks each replica for the digest of a bounded range. A replica that differs
 // from a majority of the voters is marked, and halts until a snapshot has replaced its state. Without such a majority
 // nothing is marked, unless an operator chooses a replica with [Host.CompareTrusting].
 //
 // A replica whose applied record is unreadable starts halted, at the beginning of its log. It keeps and acknowledges
-// entries. It also votes and campaigns, because each cut leaves a copy of the membership in the log. If that is
-// missing, it does neither until a snapshot or an entry tells it the members.
+// entries. It also votes and campaigns, because each compaction leaves a copy of the membership in the log. If that
+// copy is missing, it does neither until a snapshot or an entry tells it the members.
 //
 // # How much of the log is kept
 //
@@ -193,9 +193,9 @@
 // leaders, even in groups that are asleep. The host resumes as soon as everything makes
 // progress.
 //
-// A state machine with ReplicaSpec.Isolated does not silence the host. After a second in Apply, a new applier takes the
-// place of its own. After StuckAfter the replica is suspended until the batch ends (suspend.go): it counts as halted, but
-// accepts no repair.
+// A state machine with ReplicaSpec.Isolated does not silence the host. If a call to Apply takes more than a second, its
+// applier is detached from the pool and replaced. After StuckAfter the replica is suspended until the batch ends
+// (suspend.go): it counts as halted, but accepts no repair.
 //
 // After each silence the time limits double, up to eight times the normal ones, until ten minutes
 // have passed without a silence. Otherwise, if the disks of all nodes pause occasionally,

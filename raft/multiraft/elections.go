@@ -9,31 +9,36 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Delays before a replica without a leader stands for election.
+// The voters of a group without a leader campaign one after another, in the order of replica.rank.
 const (
-	startGap     = 500 * time.Millisecond // between two ranks after a start, when all groups lack a leader
-	failoverGap  = 150 * time.Millisecond // between two ranks after the leader's node has died
-	electionBase = 250 * time.Millisecond // before the first rank, if another replica may already stand for election
+	// startGap is the delay between consecutive ranks after a start, when all groups lack a leader.
+	startGap = 500 * time.Millisecond
+	// failoverGap is the delay between consecutive ranks after a leader has been lost.
+	failoverGap = 150 * time.Millisecond
+	// electionBase delays the first rank if another replica may already be campaigning.
+	electionBase = 250 * time.Millisecond
 )
 
 // campaignPauseMax is the longest pause between two attempts of a campaign.
 const campaignPauseMax = 4 * time.Second
 
-// lonelyPace is the factor by which a replica's election timer slows down while no majority of its
+// noQuorumSlowdown is the factor by which a replica's election timer slows down while no majority of its
 // group is alive.
-const lonelyPace = 8
+const noQuorumSlowdown = 8
 
-// campaign is the host's plan to let a replica stand for election. The core's own election timer
-// rests until the first attempt.
+// campaign is the host's schedule for a replica's election attempts. The core's own election timer is paused until the
+// first attempt.
 type campaign struct {
-	wanted   bool
-	base     time.Duration // delay before the first rank
-	gap      time.Duration // delay between two ranks
-	at       time.Time     // of the next attempt; zero: no majority has been alive yet
+	wanted bool
+	// The first attempt is delayed by base + rank*gap.
+	base time.Duration
+	gap  time.Duration
+	// at is the time of the next attempt. It is zero until a majority of the group is alive.
+	at       time.Time
 	attempts int
 }
 
-// PeerUp tells that a node is alive. If the node has restarted, PeerDown was called before.
+// PeerUp reports that a node is alive. If the node has restarted, PeerDown is called first.
 func (h *Host) PeerUp(node raft.NodeID, _ uint64) {
 	for _, w := range h.workers {
 		w.inbox.call(func() { w.nodeUp(node) })
@@ -41,7 +46,7 @@ func (h *Host) PeerUp(node raft.NodeID, _ uint64) {
 	h.sends.startDue()
 }
 
-// PeerDown tells that a node is dead, or has restarted.
+// PeerDown reports that a node is dead or has restarted.
 func (h *Host) PeerDown(node raft.NodeID) {
 	for _, w := range h.workers {
 		w.inbox.call(func() { w.nodeDown(node) })
@@ -51,7 +56,8 @@ func (h *Host) PeerDown(node raft.NodeID) {
 // nodeDown handles the death or restart of a node: the groups that it led have no leader.
 func (w *worker) nodeDown(node raft.NodeID) {
 	for _, r := range w.sorted() {
-		w.noteChange(r) // a sleeping leader may have lost its quorum
+		// A sleeping leader may have lost its quorum, which Changes must report.
+		w.noteChange(r)
 		if r.phase == frozen || r.view.Leader.Node != node || r.view.Role == raft.Leader {
 			continue
 		}
@@ -69,7 +75,8 @@ func (w *worker) nodeUp(node raft.NodeID) {
 			w.touch(r)
 		}
 		if _, member := r.memberOn(node); member && r.view.Role == raft.Leader && r.phase != frozen {
-			r.core.Wake() // also if the group is just falling asleep, without waiting for that node
+			// This also stops a group that is in the middle of falling asleep without that node.
+			r.core.Wake()
 			r.idle = 0
 			w.touch(r)
 		}
@@ -78,28 +85,27 @@ func (w *worker) nodeUp(node raft.NodeID) {
 
 func (r *replica) leaderLost() {
 	r.core.LeaderLost()
-	r.standLater(0, failoverGap)
+	r.scheduleCampaign(0, failoverGap)
 }
 
-// standLater makes r stand for election when its rank's turn comes.
-func (r *replica) standLater(base, gap time.Duration) {
+// scheduleCampaign makes r campaign after a delay that depends on its rank.
+func (r *replica) scheduleCampaign(base, gap time.Duration) {
 	r.core.Wake()
 	r.campaign = campaign{wanted: true, base: base, gap: gap}
 }
 
-// startCampaigns starts the campaigns that are due, beginning with those that have waited longest, until
-// room further campaigns have started. A campaign in progress already counts, so it is repeated
-// in any case; after several attempts it no longer counts, see hopefulAttempts.
-func (w *worker) startCampaigns(due []*replica, room int) {
+// startCampaigns starts up to limit of the due campaigns, the most overdue first. A campaign in progress is already
+// counted, so it is retried regardless of the limit; see also countedAttemptsMax.
+func (w *worker) startCampaigns(due []*replica, limit int) {
 	slices.SortStableFunc(due, func(a, b *replica) int {
 		return cmp.Or(a.campaign.at.Compare(b.campaign.at), cmp.Compare(a.key.Group, b.key.Group))
 	})
 	for _, r := range due {
 		if !r.campaigning() {
-			if room <= 0 {
+			if limit <= 0 {
 				continue
 			}
-			room--
+			limit--
 		}
 		c := &r.campaign
 		pause := backoff.Backoff{First: 100 * time.Millisecond, Most: campaignPauseMax}.Wait(c.attempts)
@@ -110,28 +116,28 @@ func (w *worker) startCampaigns(due []*replica, room int) {
 	}
 }
 
-// hopefulAttempts is the number of attempts after which a campaign no longer counts against
+// countedAttemptsMax is the number of attempts after which a campaign no longer counts against
 // CampaignsMax, because it may go on for ever.
-const hopefulAttempts = 3
+const countedAttemptsMax = 3
 
 // campaigning reports whether a campaign that the host has started is in progress and may soon end.
 // It is false without a live majority: the campaign then ends only when other nodes come back.
 func (r *replica) campaigning() bool {
 	role := r.core.Role()
 	return (role == raft.Candidate || role == raft.PreCandidate) &&
-		r.campaign.attempts > 0 && r.campaign.attempts <= hopefulAttempts && r.quorumAlive()
+		r.campaign.attempts > 0 && r.campaign.attempts <= countedAttemptsMax && r.quorumAlive()
 }
 
-// timerRests reports whether the core's election timer must not advance, because the rank's turn has
-// not come, or no replica could win.
-func (r *replica) timerRests(now time.Time) bool {
+// electionTimerPaused reports whether the core must skip this tick, because the replica is still waiting for its first
+// scheduled attempt or because no majority is alive.
+func (r *replica) electionTimerPaused(now time.Time) bool {
 	if r.view.Leader.Replica != 0 || r.spec.LeaseReads {
 		return false
 	}
 	c := &r.campaign
 	if !r.quorumAlive() {
 		c.at = time.Time{}
-		return r.ticks%lonelyPace != 0
+		return r.ticks%noQuorumSlowdown != 0
 	}
 	return c.wanted && c.attempts == 0
 }
@@ -144,7 +150,8 @@ func (r *replica) campaignDue(now time.Time) bool {
 	}
 	if c.at.IsZero() {
 		rank := r.rank()
-		if rank < 0 { // it has no vote
+		// The replica is not a voter.
+		if rank < 0 {
 			c.wanted = false
 			return false
 		}
@@ -163,11 +170,13 @@ func (r *replica) rank() int {
 	}
 	self := r.worker.h.opts.Self
 	if r.worker.h.SlowDisk() || r.core.Damage() != raft.Whole {
-		return len(m.Voters) // after all others
+		// Campaign after all other voters.
+		return len(m.Voters)
 	}
 	rank, n := 0, len(m.Voters)
 	if last := r.worker.h.opts.CampaignsLast; last != nil && last() {
-		rank = n // Several such nodes keep their order, so that they do not split the vote.
+		// Shift the rank instead of fixing it, so that several such nodes do not split the vote.
+		rank = n
 	}
 	if r.spec.Preferred == self {
 		return rank
@@ -175,7 +184,8 @@ func (r *replica) rank() int {
 	for i := range n {
 		v := m.Voters[(int(r.key.Group)+i)%n]
 		if v.Node == r.spec.Preferred && r.worker.h.alive(v.Node) {
-			rank++ // the preferred node comes first, wherever it is in the list
+			// The preferred node comes first, wherever it is in the list.
+			rank++
 		}
 	}
 	for i := range n {

@@ -16,8 +16,7 @@ const entryHeaderBytes = 9
 
 var errEntry = errors.New("cannot decode command entry")
 
-// commandOverhead is the most bytes that an entry has for a command in addition to the command
-// itself.
+// commandOverhead is the maximum size of a command's length prefix in an entry.
 const commandOverhead = binary.MaxVarintLen32
 
 // encodeCommands encodes the data of one entry. The package comment shows the format.
@@ -66,7 +65,8 @@ func decodeCommands(data []byte, into [][]byte) (stamp int64, commands [][]byte,
 	return stamp, into, nil
 }
 
-// DecodeEntry returns the leader's stamp and the commands of a command entry. They share the memory of data.
+// DecodeEntry returns the leader's timestamp and the commands of a command entry. The commands share the memory of
+// data.
 func DecodeEntry(data []byte) (stamp int64, commands [][]byte, err error) {
 	return decodeCommands(data, nil)
 }

@@ -12,34 +12,35 @@ import (
 var (
 	// ErrNotLeader matches each *NotLeaderError.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrBusy: a limit of the group or the node is reached. Retry after a pause.
+	// ErrBusy means that a limit of the group or the node is reached. Retry after a pause.
 	ErrBusy = errors.New("busy")
-	// ErrUnknown: the command was proposed, but its outcome is unknown here. A retry must have the
-	// same number as the first attempt, or must read the state first.
+	// ErrUnknown means that the command was proposed, but this node does not know its outcome. To avoid applying it
+	// twice, a retry must carry the same sequence number as the first attempt, or must check the state first.
 	ErrUnknown = errors.New("outcome unknown")
-	// ErrNoGroup: this node has no replica of the group.
+	// ErrNoGroup means that this node has no replica of the group.
 	ErrNoGroup = errors.New("no replica of the group on this node")
-	// ErrStopped: the host or the replica was stopped before.
+	// ErrStopped means that the host or the replica has stopped.
 	ErrStopped = errors.New("stopped")
 	// ErrDamaged means that the replica cannot serve until it is repaired. Try another one.
 	ErrDamaged = errors.New("the replica's data is damaged")
-	// ErrNoQuorum: a read failed, because a majority did not confirm the leader in time.
+	// ErrNoQuorum means that a read failed because a majority did not confirm the leader in time.
 	ErrNoQuorum = errors.New("leadership not confirmed in time")
-	// ErrTooLarge: the command is larger than CommandBytesMax.
+	// ErrTooLarge means that the command is larger than Limits.CommandBytesMax.
 	ErrTooLarge = errors.New("command too large")
-	// ErrRunning: another replica of the group runs here, or is being started or removed.
+	// ErrRunning means that another replica of the group runs on this node, or is being started or removed.
 	ErrRunning = errors.New("another replica of the group runs on this node")
-	// ErrSnapshotRefused: the replica does not need this snapshot.
+	// ErrSnapshotRefused means that the replica does not accept this snapshot.
 	ErrSnapshotRefused = errors.New("snapshot refused")
-	// ErrNoTarget: no live voter can take over the leadership.
+	// ErrNoTarget means that no live voter can take over the leadership.
 	ErrNoTarget = errors.New("no replica that could take over leadership")
 )
 
-// NotLeaderError says who may be the leader. The proposal has no effect and never will.
-// errors.Is(err, ErrNotLeader) is true.
+// NotLeaderError refuses a request and names the probable leader. A proposal that gets it has no effect and never will.
+// It matches ErrNotLeader with errors.Is.
 type NotLeaderError struct {
-	Group  raft.GroupID
-	Leader raft.Member // zero: unknown
+	Group raft.GroupID
+	// Leader is zero if the leader is unknown.
+	Leader raft.Member
 	Term   raft.Term
 }
 

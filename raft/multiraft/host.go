@@ -54,40 +54,50 @@ type Transport interface {
 	Send(to raft.NodeID, ms []raft.Message)
 	SendSnapshot(ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error)) error
 	Alive(raft.NodeID) bool
-	Leaving(raft.NodeID) bool                  // the node has told that it is about to stop
-	Clock(raft.NodeID) (unixMs int64, ok bool) // of a peer; ok: the peer is alive
-	Clocks() []int64                           // of this node and of the peers that are alive, unix ms
+	// Leaving reports whether the node has announced that it is about to stop.
+	Leaving(raft.NodeID) bool
+	// Clock returns a peer's wall clock. ok is false if the peer is not alive.
+	Clock(raft.NodeID) (unixMs int64, ok bool)
+	// Clocks returns the wall clocks of this node and its live peers, in Unix milliseconds.
+	Clocks() []int64
 }
 
 // Host runs the replicas of this node.
 type Host struct {
-	opts     Options
-	log      *slog.Logger
-	workers  []*worker
-	appliers *appliers
-	sends    *sends
-	patches  *patches
-	views    views
-	arrivals arrivals
-	partners partners
-	trimmer  *trimmer
-	progress *progress
-	logPulse logPulse
-	scratch  applyScratch // for RunOnce
+	opts        Options
+	log         *slog.Logger
+	workers     []*worker
+	appliers    *appliers
+	sends       *snapshotSender
+	patches     *patches
+	views       views
+	arrivals    arrivals
+	partners    partners
+	trimmer     *trimmer
+	watchdog    *watchdog
+	logActivity logActivity
+	// scratch holds the apply buffers of RunOnce.
+	scratch applyScratch
 
-	replicas  sync.Map     // raft.GroupID -> *replica
-	lifecycle lifecycle    // which replicas may start, and whether the host runs
-	rand      lockedRand   // shared by all goroutines
-	cut       atomic.Bool  // the log has lost entries: the host sends nothing any more
-	inFlight  atomic.Int64 // admitted bytes of all groups
-	reads     atomic.Int64 // reads that are not answered yet
-	slowUntil atomic.Int64 // other nodes should lead until then, unix ns; see slowDisk
+	// replicas maps a raft.GroupID to its *replica.
+	replicas  sync.Map
+	lifecycle lifecycle
+	rand      lockedRand
+	// logLost is set when the log turns out to have lost entries. The host then sends no more messages.
+	logLost atomic.Bool
+	// inFlight is the size of the admitted, unanswered proposals of all groups.
+	inFlight atomic.Int64
+	// reads counts the unanswered reads.
+	reads atomic.Int64
+	// slowUntil is the time, in Unix nanoseconds, until which other nodes should lead; see slowDisk.
+	slowUntil atomic.Int64
 	stats     counters
 }
 
 // lockedRand is a random source that is safe for concurrent use.
 type lockedRand struct {
-	mu   sync.Mutex // guards rand
+	// mu guards rand.
+	mu   sync.Mutex
 	rand *rand.Rand
 }
 
@@ -97,7 +107,7 @@ func (r *lockedRand) intN(n int) int {
 	return r.rand.IntN(n)
 }
 
-// duration returns a random duration below max.
+// duration returns a random duration in [0, below).
 func (r *lockedRand) duration(below time.Duration) time.Duration {
 	return time.Duration(r.intN(int(max(below, 1))))
 }
@@ -115,7 +125,7 @@ func (h *Host) find(g raft.GroupID) (*replica, bool) {
 
 func (h *Host) workerOf(g raft.GroupID) *worker { return h.workers[uint64(g)%uint64(len(h.workers))] }
 
-// alive reports whether a node is alive. This one always is.
+// alive reports whether a node is alive. The local node always is.
 func (h *Host) alive(node raft.NodeID) bool {
 	return node == h.opts.Self || h.opts.Transport.Alive(node)
 }

@@ -6,27 +6,29 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// arrived is a message and the node that sent it.
-type arrived struct {
+// inboundMessage is a message and the node that sent it.
+type inboundMessage struct {
 	from raft.NodeID
 	m    raft.Message
 }
 
-// ack tells that a write of r is durable.
+// ack reports that a write of replica r is durable.
 type ack struct {
 	r     *replica
 	ack   raft.WriteAck
 	bytes int64
 }
 
-// turnInput is the input of a worker since its last turn. Each kind is in the order of arrival.
+// turnInput holds the input that a worker has received since its last turn. Each slice is in order of arrival.
 type turnInput struct {
-	acks      []ack
-	applied   []*replica // whose applied index has changed
-	messages  []arrived
+	acks []ack
+	// applied lists the replicas whose applied index has changed.
+	applied   []*replica
+	messages  []inboundMessage
 	proposals []proposal
 	reads     []read
-	calls     []func() // functions that the worker runs between steps of its cores
+	// calls holds functions to run on the worker's goroutine.
+	calls []func()
 }
 
 // reset empties the input. It keeps the memory, unless that has grown too much.
@@ -42,7 +44,7 @@ func (in *turnInput) reset() {
 // keptCapMax is the largest capacity that emptied keeps.
 const keptCapMax = 1 << 14
 
-// emptied returns s without its elements, for reuse.
+// emptied clears s for reuse. It returns nil if the capacity of s exceeds keptCapMax.
 func emptied[T any](s []T) []T {
 	if cap(s) > keptCapMax {
 		return nil
@@ -51,16 +53,18 @@ func emptied[T any](s []T) []T {
 	return s[:0]
 }
 
-// inbox collects the input of a worker. Each kind is limited: proposals by admission, reads by
-// their number, acks and applied by what the worker has handed out. Messages are limited by
-// bytesMax, and dropped beyond it.
+// inbox collects the input of a worker. All input is bounded: proposals by admission control, reads by Limits.ReadsMax,
+// and acks and applied notifications by the work that the worker has started. Messages beyond bytesMax are dropped.
 type inbox struct {
 	bytesMax int64
-	wake     chan struct{} // has an element if there is input
+	// wake is signaled when input arrives.
+	wake chan struct{}
 
-	mu     sync.Mutex // guards all below
-	in     turnInput
-	bytes  int64 // of messages
+	// mu guards the fields below.
+	mu sync.Mutex
+	in turnInput
+	// bytes is the size of the queued messages.
+	bytes  int64
 	closed bool
 }
 
@@ -81,7 +85,7 @@ func add[T any](b *inbox, list *[]T, item T) bool {
 	return true
 }
 
-// signal puts an element into wake, unless there is one.
+// signal sends on wake without blocking.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:
@@ -103,15 +107,15 @@ func (b *inbox) acked(acks []ack) {
 	signal(b.wake)
 }
 
-// wasApplied tells the worker that the replica's applied index has changed. Without hurry it does
-// not wake the worker, which then learns of it in its next turn.
-func (b *inbox) wasApplied(r *replica, hurry bool) {
+// wasApplied tells the worker that the replica's applied index has changed. If wake is false, the worker sees this only
+// when it next runs for another reason.
+func (b *inbox) wasApplied(r *replica, wake bool) {
 	b.mu.Lock()
 	if !b.closed {
 		b.in.applied = append(b.in.applied, r)
 	}
 	b.mu.Unlock()
-	if hurry {
+	if wake {
 		signal(b.wake)
 	}
 }
@@ -129,14 +133,14 @@ func (b *inbox) deliver(from raft.NodeID, ms []raft.Message) (dropped int) {
 			break
 		}
 		b.bytes += messageBytes(&ms[i])
-		b.in.messages = append(b.in.messages, arrived{from, ms[i]})
+		b.in.messages = append(b.in.messages, inboundMessage{from, ms[i]})
 	}
 	b.mu.Unlock()
 	signal(b.wake)
 	return dropped
 }
 
-// swap returns the input and replaces it by empty, which the caller has reset.
+// swap returns the collected input and continues with the given empty buffers.
 func (b *inbox) swap(empty turnInput) turnInput {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -183,8 +187,8 @@ func entriesBytes(entries []raft.Entry) (size int64) {
 	return size
 }
 
-// HandleMessages passes Raft messages to the workers. It drops and counts messages for which there
-// is no room, which Raft repairs.
+// HandleMessages passes Raft messages to the workers. If an inbox is full, it drops and counts the messages. Raft
+// tolerates the loss.
 func (h *Host) HandleMessages(from raft.NodeID, ms []raft.Message) {
 	if h.silent() {
 		h.stats.messagesDropped.Add(uint64(len(ms)))

@@ -20,10 +20,10 @@ func (h *Host) Leader(g raft.GroupID) (leader raft.Member, term raft.Term, ok bo
 	return v.Leader, v.Term, v.Leader.Replica != 0
 }
 
-// Transfer transfers the leadership of a group from this node to another voter, or, if to is 0, to
-// the live voter with the longest log. It returns when the core has begun, or ErrNoTarget if this node
-// does not reach the voter. OnLeader tells about the new leader. If the transfer does not succeed within
-// an election timeout, the core gives up.
+// Transfer transfers the leadership of a group from this node to another voter. If to is 0, it picks the live voter
+// with the longest log. It returns as soon as the transfer has started, or ErrNoTarget if this node cannot reach the
+// voter. OnLeader reports the new leader. If the transfer does not succeed within an election timeout, the core gives
+// up.
 func (h *Host) Transfer(g raft.GroupID, to raft.ReplicaID) error {
 	r, ok := h.find(g)
 	if !ok {
@@ -58,15 +58,16 @@ func (r *replica) transfer(to raft.ReplicaID) error {
 	return err
 }
 
-// reaches reports whether a voter's node is up, as far as this node knows. The node that ordered a transfer may
-// reach one that this node does not reach. Proposals would then wait, although it cannot take over.
+// reaches reports whether this node can reach a voter's node. The node that requested the transfer may have different
+// connectivity. A transfer to an unreachable voter would block proposals and then fail.
 func (r *replica) reaches(voter raft.ReplicaID) bool {
 	for _, m := range r.core.Membership().Voters {
 		if m.Replica == voter {
 			return m.Node == r.worker.h.opts.Self || r.worker.h.opts.Transport.Alive(m.Node)
 		}
 	}
-	return true // the core refuses it
+	// The replica is not a voter. Let the core return the error.
+	return true
 }
 
 // successorWait limits how long requests wait for the successor after a transfer has begun.
@@ -86,11 +87,12 @@ func (r *replica) successor() raft.ReplicaID {
 	return r.successorAmong(func(p raft.ProgressStatus) bool { return p.Damage <= r.core.Damage() })
 }
 
-// successorAmong is successor for the voters that fit.
+// successorAmong is like successor, but considers the voters for which fits returns true.
 func (r *replica) successorAmong(fits func(raft.ProgressStatus) bool) raft.ReplicaID {
 	var best raft.ReplicaID
 	var bestMatch raft.Index
-	m, nodes := r.core.Membership(), r.worker.h.opts.Transport
+	m := r.core.Membership()
+	nodes := r.worker.h.opts.Transport
 	for _, p := range r.core.Status().Progress {
 		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !nodes.Alive(p.Member.Node) || nodes.Leaving(p.Member.Node) {
 			continue
@@ -99,7 +101,8 @@ func (r *replica) successorAmong(fits func(raft.ProgressStatus) bool) raft.Repli
 			continue
 		}
 		if best == 0 || p.Match > bestMatch || p.Match == bestMatch && p.Member.Node == r.spec.Preferred {
-			best, bestMatch = p.Member.Replica, p.Match
+			best = p.Member.Replica
+			bestMatch = p.Match
 		}
 	}
 	return best
@@ -147,7 +150,8 @@ func (w *worker) drain() (left int) {
 			continue
 		}
 		left++
-		_ = r.transfer(0) // an earlier transfer may still be in progress; Drain retries the rest
+		// An earlier transfer may still be in progress. Drain retries, so errors can be ignored.
+		_ = r.transfer(0)
 	}
 	return left
 }

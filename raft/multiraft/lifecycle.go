@@ -12,11 +12,15 @@ import (
 
 // lifecycle records which replicas may start, and whether the host still runs.
 type lifecycle struct {
-	mu       sync.Mutex                          // guards all below
-	recorded map[raft.ReplicaKey]raft.Membership // the replicas in the log store, with their first membership
-	claims   map[raft.GroupID]bool               // groups with a Start or Remove in progress
-	cause    error                               // why the host failed
-	closed   bool
+	// mu guards the fields below.
+	mu sync.Mutex
+	// recorded maps the replicas in the log store to their first membership.
+	recorded map[raft.ReplicaKey]raft.Membership
+	// claims holds the groups for which a Start or Remove is in progress.
+	claims map[raft.GroupID]bool
+	// cause is the error that stopped the host, or nil.
+	cause  error
+	closed bool
 }
 
 func newLifecycle() lifecycle {
@@ -64,7 +68,7 @@ func (h *Host) Start(spec ReplicaSpec) error {
 	return nil
 }
 
-// claim makes Start and Remove of a group exclude each other.
+// claim reserves a group for one call to Start or Remove, so that these calls never overlap.
 func (l *lifecycle) claim(g raft.GroupID) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,7 +110,8 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		membership = first
 	}
 	r := &replica{key: key, worker: h.workerOf(key.Group), spec: spec, state: state, appliedMembership: membership}
-	r.awakeAt, r.log = -1, h.opts.Log.Reader(key)
+	r.awakeIndex = -1
+	r.log = h.opts.Log.Reader(key)
 	r.suspect = stored.Suspect
 	r.recordless = unreadable != nil
 	_, r.wasMember = membership.Member(key.Replica)
@@ -135,9 +140,9 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	return r, nil
 }
 
-// startOf returns the index and term of the entry before the first one of a log, and the membership to begin with. That
-// has Epoch 0 if the log was cut without keeping one. The replica must then not vote, because it could elect a replica
-// that a recovery has excluded.
+// startOf returns the index and term of the entry just before a log, and the membership to start with. The membership
+// has Epoch 0 if the log was compacted without keeping one. The replica must then not vote, because it could elect a
+// replica that a recovery has excluded.
 func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, raft.Membership) {
 	switch {
 	case log.First == 1:
@@ -148,8 +153,8 @@ func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, 
 	return log.First - 1, log.FirstTerm, raft.Membership{}
 }
 
-// record records a replica durably and returns its first membership. If the replica is already
-// recorded, the recorded membership counts.
+// record durably adds a replica to the log store and returns its first membership. If the replica is already there, it
+// returns the stored membership and ignores first.
 func (h *Host) record(key raft.ReplicaKey, first raft.Membership) (raft.Membership, error) {
 	l := &h.lifecycle
 	l.mu.Lock()
@@ -180,13 +185,13 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 	}
 }
 
-// add adds a new replica to the worker. The replica stands for election when its rank's turn comes.
+// add adds a new replica to the worker and schedules its campaign.
 func (w *worker) add(r *replica) {
 	w.groups[r.key.Group] = r
 	r.peers.counted = true
 	w.h.replacePartners(nil, r.peers.members)
-	r.learnDamage()
-	r.standLater(0, startGap)
+	r.updateDamage()
+	r.scheduleCampaign(0, startGap)
 	w.touch(r)
 }
 

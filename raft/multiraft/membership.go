@@ -7,10 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// jointChange is a membership change whose joint phase has begun. It waits for the end of that
-// phase, which the leader brings about by itself.
+// jointChange is a ChangeMembership call that waits for the end of its joint phase. The leader leaves that phase
+// automatically.
 type jointChange struct {
-	epoch uint64 // of the joint phase
+	// epoch is the epoch of the joint membership.
+	epoch uint64
 	since time.Time
 	done  func(error)
 }
@@ -43,7 +44,7 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 		done(&EpochError{Group: r.key.Group, Asked: epoch, Have: have})
 		return
 	}
-	if err := r.keepsWholeVoter(voters); err != nil {
+	if err := r.checkHealthyVoterRemains(voters); err != nil {
 		done(err)
 		return
 	}
@@ -97,8 +98,8 @@ func (r *replica) membershipApplied(m raft.Membership) {
 		"voters", len(m.Voters), "outgoing", len(m.Outgoing), "learners", len(m.Learners))
 }
 
-// answerChanges ends the wait for the changes that match. After ErrUnknown the group still leaves the joint phase when it
-// can.
+// answerChanges completes the matching changes with err. Even if err is ErrUnknown, the group still leaves the joint
+// phase when it can.
 func (r *replica) answerChanges(err error, match func(jointChange) bool) {
 	kept := r.changes[:0]
 	for _, c := range r.changes {
@@ -112,9 +113,9 @@ func (r *replica) answerChanges(err error, match func(jointChange) bool) {
 	r.changes = kept
 }
 
-// Recover makes the replica on this node the only voter of its group; see raft.Raft.Recover. It
-// returns before the change is durable. OnLeader tells when the replica leads. A damaged replica then keeps
-// what it can read, even if that is wrong; see ReplicaSpec.Dispensable.
+// Recover makes the replica on this node the only voter of its group; see raft.Raft.Recover. It returns before the
+// change is durable, and OnLeader reports when the replica has become leader. A damaged replica keeps all records that
+// it can read, even wrong ones; see ReplicaSpec.Dispensable.
 func (h *Host) Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) error {
 	r, ok := h.find(key.Group)
 	if !ok || r.key != key {

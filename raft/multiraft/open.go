@@ -20,15 +20,18 @@ func Open(opts Options) (*Host, error) {
 	if err := h.reconcileStores(); err != nil {
 		return nil, err
 	}
-	h.appliers, h.sends, h.trimmer, h.progress = newAppliers(h, opts.Appliers), newSends(h), newTrimmer(h), newProgress(h)
-	h.progress.watchLog(&h.logPulse)
+	h.appliers = newAppliers(h, opts.Appliers)
+	h.sends = newSnapshotSender(h)
+	h.trimmer = newTrimmer(h)
+	h.watchdog = newWatchdog(h)
+	h.watchdog.watchLog(&h.logActivity)
 	for i := range opts.Workers {
 		w := newWorker(h)
 		h.workers = append(h.workers, w)
-		h.progress.watch(fmt.Sprintf("worker %d", i), &w.pulse, 1)
+		h.watchdog.watch(fmt.Sprintf("worker %d", i), &w.activity, 1)
 	}
-	for i := range h.appliers.pulses {
-		h.progress.watch(fmt.Sprintf("applier %d", i), &h.appliers.pulses[i], diskFactor)
+	for i := range h.appliers.activities {
+		h.watchdog.watch(fmt.Sprintf("applier %d", i), &h.appliers.activities[i], diskFactor)
 	}
 	if !opts.Manual {
 		h.run()
@@ -43,12 +46,13 @@ func (h *Host) run() {
 	}
 	h.appliers.start()
 	h.trimmer.start()
-	go h.progress.loop()
+	go h.watchdog.loop()
 }
 
-// reconcileStores compares the two stores after a start. State without a record is left over from
-// an interrupted Remove. If a state is beyond the end of its log and has no snapshot's mark, the
-// log has lost entries. An unreadable applied record proves nothing about the log.
+// reconcileStores compares the state store with the log store at startup. It deletes the state of replicas that the log
+// store does not know, which an interrupted Remove has left behind. If a state is ahead of its log and does not come
+// from a snapshot, the log has lost entries, and all replicas become suspect. A state whose applied index is unreadable
+// proves nothing about the log.
 func (h *Host) reconcileStores() error {
 	for _, record := range h.opts.Log.Replicas() {
 		h.lifecycle.recorded[record.ID] = record.First
@@ -60,7 +64,8 @@ func (h *Host) reconcileStores() error {
 	if store, ok := h.opts.States.(interface{ Damaged() []raft.ReplicaKey }); ok {
 		for _, key := range store.Damaged() {
 			if _, listed := applied[key]; !listed {
-				applied[key] = 0 // It may be left over too.
+				// The applied index is unreadable, but the state may still be a leftover that must be deleted.
+				applied[key] = 0
 			}
 		}
 	}
@@ -92,18 +97,18 @@ func (h *Host) reconcileStores() error {
 	return nil
 }
 
-// RunOnce runs one turn of each part, for a host without goroutines. It returns false if there is
+// RunOnce runs each component of the host once. It is for hosts with Options.Manual. It returns false if there is
 // nothing left to do until time passes or new input arrives.
 func (h *Host) RunOnce() (more bool) {
 	for _, w := range h.workers {
 		w.turn()
 	}
 	for r := h.appliers.next(false); r != nil; r = h.appliers.next(false) {
-		h.appliers.applyNext(r, &h.scratch, &h.appliers.pulses[0])
+		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
 	h.sends.runManual()
 	h.trimmer.trim()
-	h.progress.checkManual()
+	h.watchdog.checkManual()
 	return h.Pending()
 }
 
@@ -130,5 +135,5 @@ func (h *Host) Close() {
 	h.appliers.close()
 	h.views.close()
 	h.trimmer.close()
-	h.progress.close()
+	h.watchdog.close()
 }

@@ -15,19 +15,25 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// Options of a Host. Self, Log, States and Transport are required.
+// Options configures a Host. Self, Log, States and Transport are required.
 type Options struct {
 	Self      raft.NodeID
 	Log       Log
 	States    States
 	Transport Transport
-	Logger    *slog.Logger     // nil: slog.Default
-	Clock     func() time.Time // nil: time.Now. Drives ticks and leases, and must not run backwards
-	Wall      func() int64     // nil: the wall part of Clock, unix ms. Stamps entries, and may jump
-	Rand      *rand.Rand       // nil: a random seed. Only the host may use it
-	Manual    bool             // start no goroutines: the caller drives the host with RunOnce
-	// Go runs functions that block during a snapshot transfer or a repair. nil: in a goroutine or, with Manual,
-	// in RunOnce itself. The functions return when Close is called.
+	// Logger defaults to slog.Default.
+	Logger *slog.Logger
+	// Clock drives ticks and leases, and must not run backwards. The default is time.Now.
+	Clock func() time.Time
+	// Wall returns the time for stamping entries, in Unix milliseconds. It may jump. The default is the wall time of
+	// Clock.
+	Wall func() int64
+	// Rand is for the exclusive use of the host. The default is a randomly seeded source.
+	Rand *rand.Rand
+	// If Manual is true, the host starts no goroutines, and the caller drives it with RunOnce.
+	Manual bool
+	// Go runs functions that block during a snapshot transfer or a repair. The functions return when Close is called.
+	// By default each gets a goroutine or, with Manual, runs inside RunOnce.
 	Go func(func())
 	// Peers gives access to the checkpoints of another node; see transport.Transport.CheckpointsOf. If it is nil, replicas
 	// cannot be compared, and only snapshots repair them. With Manual it needs Go and Sleep.
@@ -35,24 +41,27 @@ type Options struct {
 	// Sleep pauses a comparison or a repair. It returns the error of ctx if that ends first. The default uses a timer.
 	Sleep func(ctx context.Context, d time.Duration) error
 
-	Workers  int // 0: number of cores
-	Appliers int // 0: number of cores, at least 2
+	// Workers defaults to the number of CPUs.
+	Workers int
+	// Appliers defaults to the number of CPUs, but at least 2.
+	Appliers int
 
 	// OnLeader is called when a replica here sees a new leader of its group. A worker calls it, so
 	// it must not block, and must not call methods of Host that wait for a worker.
 	OnLeader func(LeaderChange)
-	// OnRemoved is called when a replica has applied its own removal from the group. The rules are
-	// those of OnLeader. The callee must then call Remove from another goroutine.
+	// OnRemoved is called when a replica has applied its own removal from the group. It has the same restrictions as
+	// OnLeader, and must arrange for another goroutine to call Remove.
 	OnRemoved func(raft.ReplicaKey)
-	// OnPartners is called when Host.Partners has changed. The rules are those of OnLeader.
+	// OnPartners is called when Host.Partners has changed. It has the same restrictions as OnLeader.
 	OnPartners func()
 	// OnDifference is called at the leader for each comparison that finds a replica Different or Disputed, including
-	// those that the host makes before a repair. It delays that comparison, and nothing else.
+	// those that the host makes before a repair. It may block, which delays only that comparison.
 	OnDifference func(raft.GroupID, Comparison)
-	// OnRepair is called when a damaged replica on this node has become whole. The rules are those of OnLeader.
+	// OnRepair is called when a damaged replica on this node has been repaired. It has the same restrictions as
+	// OnLeader.
 	OnRepair func(Repair)
-	// Lateness returns by how much messages may be later than usual, because nodes are short of CPU.
-	// Replicas wait so much longer before they give up a leader or a quorum. It must not block. nil: 0.
+	// Lateness, if set, returns the extra delay that messages may currently have because nodes are short of CPU. It is
+	// added to the election and check-quorum timeouts. It must not block.
 	Lateness func() time.Duration
 	// CampaignsLast, if set, reports whether the replicas of other nodes should stand for election first. It must not block.
 	CampaignsLast func() bool
@@ -68,32 +77,51 @@ type Options struct {
 
 // Observers receive durations, for metrics. Each may be nil.
 type Observers struct {
-	Commit func(time.Duration) // from the proposal of an entry to its results, once for each entry
-	Apply  func(time.Duration) // one batch of the state store
-	Turn   func(time.Duration) // one turn of a worker
+	// Commit receives, for each entry, the time from its proposal to its results.
+	Commit func(time.Duration)
+	// Apply receives the duration of each apply batch.
+	Apply func(time.Duration)
+	// Turn receives the duration of each iteration of a worker's loop.
+	Turn func(time.Duration)
 }
 
-// Limits of the host. A zero field stands for its default.
+// Limits bounds the resources of the host. A zero field selects the default.
 type Limits struct {
-	EntryBytes       int   // proposals combined into one entry. Default 256 KiB
-	AppendBytes      int   // entries in one AppendEntries message, unless a single one is larger. Default 256 KiB
-	CommandBytesMax  int   // one command. Default 12 MiB; beyond it ErrTooLarge
-	GroupBytes       int64 // unanswered proposals of a group. Default 32 MiB; beyond it ErrBusy
-	NodeBytes        int64 // unanswered proposals of all groups. Default 256 MiB; beyond it ErrBusy
-	ReadsMax         int64 // unanswered reads of all groups. Default 100,000; beyond it ErrBusy
-	InboxBytes       int64 // messages in the inbox of a worker. Default 64 MiB; beyond it messages are dropped
-	LogQueueBytes    int64 // writes of all workers that are not durable yet. Default 32 MiB, half of what the log store queues; beyond it no new entries
-	UnappliedBytes   int   // entries that a core hands out before they are applied. Default 8 MiB
-	ApplyBatchBytes  int   // entries in one batch of the state store. Default 1 MiB
-	EffectBytes      int   // changes in one batch of the state store, because small entries can cause large changes. Default 64 MiB
-	CampaignsMax     int   // campaigns that a worker runs at the same time. Default 64
-	SnapshotSendsMax int   // snapshots that are sent at the same time. Default 2
-	LogKeepBytes     int64 // log that is kept for all groups. Default 2 GiB
-	// FollowerKeepBytes is how much of its flushed log a follower keeps even if no member needs it,
-	// because what the leader has told it about that is slightly old. Default 4 MiB.
+	// EntryBytes limits the proposals that are combined into one entry. Default 256 KiB.
+	EntryBytes int
+	// AppendBytes limits the entries in one AppendEntries message. A larger entry is sent alone. Default 256 KiB.
+	AppendBytes int
+	// CommandBytesMax limits one command. A larger one gets ErrTooLarge. Default 12 MiB.
+	CommandBytesMax int
+	// GroupBytes limits the unanswered proposals of a group. Further ones get ErrBusy. Default 32 MiB.
+	GroupBytes int64
+	// NodeBytes limits the unanswered proposals of all groups. Further ones get ErrBusy. Default 256 MiB.
+	NodeBytes int64
+	// ReadsMax limits the unanswered reads of all groups. Further ones get ErrBusy. Default 100,000.
+	ReadsMax int64
+	// InboxBytes limits the messages in the inbox of a worker. Further ones are dropped. Default 64 MiB.
+	InboxBytes int64
+	// LogQueueBytes limits the log writes of all workers that are not yet durable. At the limit, no new entries are
+	// appended. Default 32 MiB, half the size of the log store's queue.
+	LogQueueBytes int64
+	// UnappliedBytes limits the entries in a replica's apply queue. Default 8 MiB.
+	UnappliedBytes int
+	// ApplyBatchBytes limits the entries that are applied in one batch of the state store. Default 1 MiB.
+	ApplyBatchBytes int
+	// EffectBytes limits the writes in one batch of the state store, because small entries can cause large writes.
+	// Default 64 MiB.
+	EffectBytes int
+	// CampaignsMax limits the concurrent campaigns of one worker. Default 64.
+	CampaignsMax int
+	// SnapshotSendsMax limits the snapshots that are sent at the same time. Default 2.
+	SnapshotSendsMax int
+	// LogKeepBytes limits the log that is retained for all groups together. Default 2 GiB.
+	LogKeepBytes int64
+	// FollowerKeepBytes is how much log a follower keeps even if no member seems to need it. This is a safety margin,
+	// because the follower's information from the leader is slightly out of date. Default 4 MiB.
 	FollowerKeepBytes int64
-	// HaltedLogBytes limits the log of a replica that damage has halted, which cannot be cut. Beyond it the
-	// replica accepts no entries. Default 1 GiB.
+	// HaltedLogBytes limits the log of a replica that has halted because of damage, since that log cannot be compacted.
+	// At the limit, the replica accepts no more entries. Default 1 GiB.
 	HaltedLogBytes int64
 	// CompareBytes is how much each replica reads in one step of a comparison. Default 16 MiB.
 	CompareBytes int64
@@ -120,17 +148,27 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// Timing of the host. A zero field stands for its default.
+// Timing holds the intervals and timeouts of the host. A zero field selects the default.
 type Timing struct {
-	Tick            time.Duration // default 50 ms
-	Heartbeat       time.Duration // rounded to ticks. Default 100 ms
-	Election        time.Duration // the shortest election timeout; the longest is twice that. Default 500 ms
-	SleepAfter      time.Duration // a group without work for so long falls asleep. Default 1 s
-	ProposalTimeout time.Duration // a proposal that waits longer ends with ErrUnknown. Default 10 s
-	ReadTimeout     time.Duration // a read that waits longer ends with ErrNoQuorum. Default 5 s
-	FlushAfter      time.Duration // the state store is flushed when its oldest unflushed batch is about so old. Default 10 s
-	TrimEvery       time.Duration // how often the size of the log is checked. Default 1 s
-	StuckAfter      time.Duration // a worker without progress for so long is stuck; see Host.Stuck. Default 5 s
+	// Tick is the length of one Raft tick. Default 50 ms.
+	Tick time.Duration
+	// Heartbeat is the heartbeat interval, rounded to ticks. Default 100 ms.
+	Heartbeat time.Duration
+	// Election is the shortest election timeout. Timeouts are randomized up to twice this value. Default 500 ms.
+	Election time.Duration
+	// SleepAfter is how long a group must be idle before it falls asleep. Default 1 s.
+	SleepAfter time.Duration
+	// ProposalTimeout is how long a proposal may wait before it fails with ErrUnknown. Default 10 s.
+	ProposalTimeout time.Duration
+	// ReadTimeout is how long a read may wait for its read index before it fails with ErrNoQuorum. Default 5 s.
+	ReadTimeout time.Duration
+	// FlushAfter is the approximate age of the oldest unflushed batch at which the state store is flushed. Default 10
+	// s.
+	FlushAfter time.Duration
+	// TrimEvery is how often the size of the log is checked. Default 1 s.
+	TrimEvery time.Duration
+	// StuckAfter is how long a worker may make no progress before it counts as stuck; see Host.Stuck. Default 5 s.
+	StuckAfter time.Duration
 }
 
 func (t Timing) withDefaults() Timing {

@@ -11,13 +11,15 @@ import (
 
 // Result is the outcome of a proposal.
 type Result struct {
-	Value any // the state machine's result for the command; nil after an error
+	// Value is the state machine's result for the command, or nil after an error.
+	Value any
 	Index raft.Index
 	Term  raft.Term
-	Err   error // nil, or one of the errors of this package
+	// Err is nil or one of the errors of this package.
+	Err error
 	// Took is how long the entry took from its proposal until it was applied; 0 after an error.
 	Took time.Duration
-	// Applying is how long the last part of that took: applying the entry, together with others.
+	// Applying is the part of Took that was spent applying the entry's batch.
 	Applying time.Duration
 }
 
@@ -26,11 +28,12 @@ type proposal struct {
 	r       *replica
 	command []byte
 	done    func(Result)
-	size    int64 // as counted by admission; 0: it is exempt
+	// size is the number of bytes charged by admission control, or 0 if the proposal is exempt.
+	size int64
 }
 
-// waiter has the proposals in the entry with this index and term. If there is also an entry with
-// the same index and another term, its waiter is next.
+// waiter holds the proposals that wait for the entry with this index and term. Waiters with the same index and
+// different terms are linked through next.
 type waiter struct {
 	index raft.Index
 	term  raft.Term
@@ -39,7 +42,7 @@ type waiter struct {
 	next  *waiter
 }
 
-// readWaiter has reads that wait until index is applied.
+// readWaiter holds reads that wait until index is applied.
 type readWaiter struct {
 	index raft.Index
 	reads []read
@@ -48,11 +51,13 @@ type readWaiter struct {
 // outcomes has the proposals and reads that wait for a replica's applied index. The worker adds
 // them, the applier resolves them. No callback is called under the lock.
 type outcomes struct {
-	mu      sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu      sync.Mutex
 	applied raft.Index
 	waiters map[raft.Index]*waiter
-	count   int // number of proposals in waiters
-	reads   []readWaiter
+	// count is the number of proposals in waiters.
+	count int
+	reads []readWaiter
 }
 
 // add makes props wait for the entry with this index and term.
@@ -160,8 +165,8 @@ func (o *outcomes) drain() (lost []*waiter, reads []read) {
 	return lost, reads
 }
 
-// remove removes and returns the waiters that match, in the order of the log. If the first of
-// several at one index matches, all of them count.
+// remove removes and returns the matching waiters, in log order. If several waiters share an index, match sees only the
+// first, and its result applies to all.
 func (o *outcomes) remove(match func(raft.Index, *waiter) bool) (removed []*waiter) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -8,22 +8,23 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// partners counts the members that the groups of this node have on each node.
+// partners tracks the nodes with which this node shares a group. It counts the members on each of them.
 type partners struct {
-	mu      sync.Mutex // guards members
+	// mu guards members.
+	mu      sync.Mutex
 	members map[raft.NodeID]int
 }
 
-// Partners returns the nodes with a member of a group that runs here, ascending, as the replicas' own
-// memberships have them. The transport must know at all times whether these are alive. It does not wait
-// for the workers.
+// Partners returns the sorted IDs of the nodes that host a member of any local replica's group, according to that
+// replica's membership. The transport must always know whether these nodes are alive. Partners does not wait for the
+// workers.
 func (h *Host) Partners() []raft.NodeID {
 	h.partners.mu.Lock()
 	defer h.partners.mu.Unlock()
 	return slices.Sorted(maps.Keys(h.partners.members))
 }
 
-// replacePartners counts the members of a replica's group in place of its former ones.
+// replacePartners updates the counts when a group's member list changes from former to members.
 func (h *Host) replacePartners(former, members []raft.Member) {
 	if h.partners.replace(former, members) && h.opts.OnPartners != nil {
 		h.opts.OnPartners()
@@ -41,7 +42,8 @@ func (p *partners) replace(former, members []raft.Member) (changed bool) {
 		changed = changed || p.members[m.Node] == 1
 	}
 	for _, m := range former {
-		if p.members[m.Node]--; p.members[m.Node] == 0 {
+		p.members[m.Node]--
+		if p.members[m.Node] == 0 {
 			delete(p.members, m.Node)
 			changed = true
 		}

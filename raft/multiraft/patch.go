@@ -14,27 +14,31 @@ import (
 const (
 	// patchesMax limits the replicas of a host that are patched at the same time. The others wait.
 	patchesMax = 4
-	// patchTries is how often a patch must fail before a replica that still applies entries accepts a snapshot.
+	// patchTries is the number of failed patches after which a replica accepts a snapshot. A halted replica does so at
+	// once.
 	patchTries = 3
 	// The pause after a failed patch doubles from patchPause to patchPauseMax.
 	patchPause    = 200 * time.Millisecond
 	patchPauseMax = time.Minute
-	// patchRest lengthens that pause by this multiple of the time that the attempt took, because the replica applies
+	// patchPauseFactor times the duration of the failed attempt is added to the pause, because the replica applies
 	// nothing during an attempt.
-	patchRest = 4
-	// leaderPatchDelay gives a damaged leader time to hand over, because its patch would delay all requests.
+	patchPauseFactor = 4
+	// leaderPatchDelay gives a damaged leader time to transfer its leadership first, because patching a leader delays
+	// all requests.
 	leaderPatchDelay = time.Second
 )
 
 var errNoLeader = errors.New("the group has no leader")
 
-// patches runs the goroutines that replace the unreadable ranges of replicas.
+// patches tracks the goroutines that run patches. A patch repairs a replica by fetching only its unreadable ranges from
+// other replicas.
 type patches struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wait   sync.WaitGroup
 
-	mu      sync.Mutex // guards running, and orders cancel before or after each begin
+	// mu guards running. It is also held for cancel, so that no patch begins after close.
+	mu      sync.Mutex
 	running int
 }
 
@@ -72,12 +76,12 @@ func (p *patches) close(wait bool) {
 	}
 }
 
-// patchAttempts is what the worker knows about the patches of a replica. A patch and a snapshot exclude each other.
+// patchAttempts tracks the attempts to patch one replica. A patch never runs while a snapshot is being received.
 type patchAttempts struct {
 	running   bool
 	failures  int
 	notBefore time.Time
-	// accepted is true if the next attempt is acceptDamage.
+	// accepted is true if the next attempt runs acceptDamage instead of fetching records.
 	accepted bool
 }
 
@@ -93,8 +97,8 @@ func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 	return nil
 }
 
-// canPatch reports whether the replica knows ranges whose replacement would make it whole. There are none left
-// for a halted replica whose damage has gone away, which only needs to apply again.
+// canPatch reports whether a patch could repair the replica. That is so if it has known unreadable ranges, or if it is
+// halted although its damage is gone. In the second case, the patch only resumes applying.
 func (r *replica) canPatch() bool {
 	o := &r.worker.h.opts
 	if o.Peers == nil || o.Go == nil || r.state.Different() || r.recordless {
@@ -133,7 +137,7 @@ func (r *replica) startPatch() {
 	}
 	r.repair.patch.running = true
 	membership := r.core.Membership()
-	p := &patcher{r: r, members: membership.All(), patient: h.now().Sub(r.repair.since) < witnessPatience}
+	p := &patcher{r: r, members: membership.All(), waitForWitness: h.now().Sub(r.repair.since) < witnessTimeout}
 	attempt := func() error { return r.patch(h.patches.ctx, p) }
 	if r.repair.patch.accepted {
 		r.repair.patch.accepted = false
@@ -156,18 +160,18 @@ func (r *replica) patchEnded(took time.Duration, err error) {
 	switch {
 	case err == nil || r.phase == gone:
 	case errors.Is(err, errAwaitsWitness):
-		// This is no reason to accept a snapshot, which would lack the same witness.
-		p.notBefore = h.now().Add(witnessPause + patchRest*took)
+		// Do not count this as a failure. A snapshot would have to wait for the same absent replica.
+		p.notBefore = h.now().Add(witnessPause + patchPauseFactor*took)
 	default:
 		h.log.Warn("could not repair a replica with the records of others", "group", r.key.Group, "replica", r.key.Replica, "err", err)
 		pause := min(patchPause<<min(p.failures, 16), patchPauseMax)
-		p.notBefore = h.now().Add(pause + patchRest*took)
+		p.notBefore = h.now().Add(pause + patchPauseFactor*took)
 		p.failures++
 	}
 	if errors.Is(err, statestore.ErrNoRoom) {
 		p.notBefore = h.now().Add(patchPauseMax)
 	}
-	r.learnDamage()
+	r.updateDamage()
 }
 
 // patch stops applying at an index for which the other replicas have views, and replaces the unreadable ranges with
@@ -212,18 +216,25 @@ func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err
 	return index, err
 }
 
-// patchHalted patches a replica that cannot reach a checkpoint. That works if others have halted at the same index,
-// because one entry needs the damaged records of them all. They may have failed in different batches, so each first
-// repeats its last batch entry by entry.
+// patchHalted patches a halted replica, which cannot advance to a checkpoint. This works if other replicas are at the
+// same index, typically because the same entry hit damaged records on each. Their batches may have started at different
+// entries, so each replica retries its failed batch one entry at a time, until all halt just before that entry.
 func (r *replica) patchHalted(ctx context.Context, p *patcher) error {
 	var index raft.Index
-	if err := r.whilePaused(func() (err error) { index, err = r.state.Index(); return err }); err != nil {
+	err := r.whilePaused(func() (err error) {
+		index, err = r.state.Index()
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	err := p.patchAt(ctx, index)
-	improved := err == nil || p.replaced // The entry may not need the records that are still missing.
+	err = p.patchAt(ctx, index)
+	// Even a partial patch may suffice, because the failed entry may not need the records that are still missing.
+	improved := err == nil || p.replaced
 	if improved {
-		r.keepView(index) // The others may still need it, and this replica may halt again before it can send a snapshot.
+		// Other halted replicas may still need the state at this index, and this replica may halt again before it can
+		// send them a snapshot.
+		r.keepView(index)
 	}
 	if ctx.Err() != nil || !improved && r.apply.isStepping() {
 		return err
@@ -231,7 +242,7 @@ func (r *replica) patchHalted(ctx context.Context, p *patcher) error {
 	return errors.Join(err, r.whilePaused(func() error { return r.applyAgain(index) }))
 }
 
-// applyAgain ends a halt. The state has the given index, and apply is paused.
+// applyAgain resumes a halted replica whose state is at index. The caller has paused apply.
 func (r *replica) applyAgain(index raft.Index) error {
 	if r.state.Different() {
 		return statestore.ErrDifferent

@@ -30,12 +30,13 @@ func (e *gapError) Error() string { return e.cause.Error() }
 type patcher struct {
 	r       *replica
 	members []raft.Member
-	// patient is true until the replica has been damaged for witnessPatience.
-	patient bool
-	// own is the replica's own view, and sources are those of the other members.
+	// waitForWitness is true if the patch should wait for an absent replica to confirm the records. It is false once
+	// the replica has been damaged for witnessTimeout.
+	waitForWitness bool
+	// own reads this replica's view, and sources read the views of the other members.
 	own     *source
 	sources []*source
-	// lost has the gaps whose cause is errLost.
+	// lost lists the gaps whose cause is errLost.
 	lost []statestore.KeyRange
 	// replaced is true once any range has been replaced.
 	replaced bool
@@ -94,7 +95,8 @@ func (p *patcher) noteGap(gap *gapError) {
 // patchRange collects a range piece by piece, and replaces it in one step. If a piece is missing, nothing changes.
 func (p *patcher) patchRange(ctx context.Context, keys statestore.KeyRange) error {
 	patch := p.r.state.NewPatch(keys)
-	defer patch.Abort() // It does nothing after Finish.
+	// Abort does nothing after Finish.
+	defer patch.Abort()
 	for {
 		piece, err := p.nextPiece(ctx, keys)
 		switch {
@@ -137,9 +139,12 @@ func (p *patcher) nextPiece(ctx context.Context, keys statestore.KeyRange) (tran
 	return transport.Piece{}, gap
 }
 
-// confirmPiece fails if another replica has other records for the same keys. Otherwise a wrong record could get a
-// majority. It also fails while it is worth waiting for an absent replica. That is not the case if the supplier is
-// damaged too, because the two could halt at different entries meanwhile.
+// confirmPiece checks a piece against the other replicas, and fails if one of them has different records. Otherwise
+// copying a wrong record could give it a majority.
+//
+// If no replica confirms the piece and one is absent, it returns errAwaitsWitness, so that the patch is retried. It
+// does not wait if the supplier is damaged too, because the supplier and this replica could halt at different entries
+// meanwhile.
 func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, supplier *source) error {
 	var confirmed, absent bool
 	for _, s := range p.sources {
@@ -156,7 +161,7 @@ func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, pi
 	switch {
 	case confirmed:
 		return nil
-	case absent && p.patient && !piece.Damaged:
+	case absent && p.waitForWitness && !piece.Damaged:
 		return errAwaitsWitness
 	}
 	if _, err := p.own.confirm(ctx, keys, piece); err != nil {

@@ -7,10 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Propose commits a command, if the group's leader is on this node. done is called once: from a
-// goroutine of the host, or from the caller's if the answer is known at once. It must not block.
-// command must not change before that. Result.Err is one of the errors of this package. Only with
-// ErrUnknown may the command still take effect.
+// Propose commits a command, if the group's leader is on this node. done is called once: from a goroutine of the host,
+// or from the caller's if the answer is known at once. done must not block, and command must not be modified until done
+// is called. Result.Err is one of the errors of this package. Only with ErrUnknown may the command still take effect.
 func (h *Host) Propose(g raft.GroupID, command []byte, done func(Result)) {
 	h.propose(g, command, done, true)
 }
@@ -48,8 +47,8 @@ func (h *Host) propose(g raft.GroupID, command []byte, done func(Result), bounde
 	}
 }
 
-// admit counts size against the limits of the group and the node. It returns false if a limit is
-// exceeded. A proposal that is the only one is always admitted.
+// admit charges size against the limits of the group and the node, and returns false if that would exceed one of them.
+// A proposal may exceed a limit if no other proposal is charged against it.
 func (h *Host) admit(r *replica, size int64) bool {
 	if group := r.inFlight.Add(size); group > h.opts.Limits.GroupBytes && group > size {
 		r.inFlight.Add(-size)
@@ -74,16 +73,17 @@ func (r *replica) propose() {
 			}
 			return
 		}
-		if r.worker.full() {
+		if r.worker.logQueueFull() {
 			return
 		}
 		r.learnMembers()
 		stamp, known := r.worker.h.groupClock(*r.voters.Load())
 		if !known {
-			r.core.Wake() // so that each tick tries again
+			// Keep the group awake, so that each tick retries the proposals.
+			r.core.Wake()
 			return
 		}
-		n := r.joined()
+		n := r.nextEntryCount()
 		index, term, err := r.core.Propose(encodeCommands(stamp, r.queuedProposals[:n]))
 		switch {
 		case err == nil:
@@ -100,8 +100,8 @@ func (r *replica) propose() {
 	}
 }
 
-// joined returns how many queued proposals fit in the next entry.
-func (r *replica) joined() int {
+// nextEntryCount returns how many queued proposals fit in the next entry.
+func (r *replica) nextEntryCount() int {
 	bytes, n := 0, 0
 	for n < len(r.queuedProposals) {
 		bytes += len(r.queuedProposals[n].command) + commandOverhead
@@ -117,7 +117,8 @@ func (r *replica) joined() int {
 func (r *replica) proposed(index raft.Index, term raft.Term, n int) {
 	props := r.queuedProposals[:n:n]
 	for i := range props {
-		props[i].command = nil // the entry has it
+		// The entry holds a copy of the command.
+		props[i].command = nil
 	}
 	r.queuedProposals = r.queuedProposals[n:]
 	if len(r.queuedProposals) == 0 {
@@ -137,7 +138,7 @@ func (r *replica) refuseQueued(err error) {
 	}
 }
 
-// full reports whether the disk is too far behind for new entries.
-func (w *worker) full() bool {
+// logQueueFull reports whether the disk is too far behind for new entries.
+func (w *worker) logQueueFull() bool {
 	return w.unsynced > w.h.opts.Limits.LogQueueBytes/int64(len(w.h.workers))
 }

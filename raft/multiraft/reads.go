@@ -10,14 +10,15 @@ import (
 
 // ReadOptions say where a read index may come from.
 type ReadOptions struct {
-	Lease bool // the leader may rely on its lease, if it has one
+	// Lease allows the leader to answer from its lease, if it holds one.
+	Lease bool
 	// Follower allows reads at a follower. It asks the leader for the index, and waits until that
 	// is applied here.
 	Follower bool
-	// Stale, if not 0, allows an earlier answer to a request for the index, if it was asked for no longer
-	// ago than this and is applied here. If there is none, the other fields count.
+	// Stale, if not 0, allows reusing an earlier read index that was requested at most this long ago and is applied on
+	// this node. If there is no such index, the read proceeds according to the other fields.
 	Stale time.Duration
-	// Prompt demands ErrNotLeader at once if this replica is far behind the index.
+	// Prompt makes the read fail with ErrNotLeader instead of waiting if this replica is far behind the read index.
 	Prompt bool
 }
 
@@ -48,31 +49,31 @@ func (h *Host) ReadIndex(g raft.GroupID, opt ReadOptions, done func(raft.Index, 
 	}
 }
 
-// promptLag is how many entries a replica may lag without being far behind. Under load it always
-// lags a little.
+// promptLag is the number of entries by which a replica may lag before it refuses reads with ReadOptions.Prompt. Under
+// load, a replica always lags a little.
 const promptLag = 64
 
-// confirmedIndex is the answer to a request for the index: everything that was acknowledged before at, on this node's
-// clock, is at or below index.
+// confirmedIndex is a read index that stale reads can reuse. It covers every write that was acknowledged before the
+// time at, by this node's clock.
 //
-// at is the time of the request, not of its answer. A heartbeat does not count, because it may have been
-// delayed, or may come from a leader that has been replaced without this node's knowledge. For the
-// same reason a sleeping group proves nothing: it may be cut off, together with its leader, from a
-// majority that has continued.
+// That time is when the index was requested, not when the response arrived. A heartbeat cannot refresh it, because the
+// heartbeat may have been delayed or may come from a deposed leader. Nor is a sleeping replica known to be current: it
+// and its leader may be partitioned from a majority that has moved on.
 type confirmedIndex struct {
 	index raft.Index
 	at    time.Time
-	wall  int64 // at on the wall clock, unix ms
+	// wall is the same time on the wall clock, in Unix milliseconds.
+	wall int64
 }
 
-// recent returns the last confirmed index, if it was asked for no longer ago than bound and is applied.
+// recent returns the last confirmed index, and whether it is applied and no older than bound.
 func (r *replica) recent(now time.Time, bound time.Duration) (raft.Index, bool) {
 	last := r.confirmedIndex.Load()
 	if last == nil {
 		return 0, false
 	}
-	// The monotonic clock stands still while the machine is suspended, and the wall clock can be
-	// set back. So the larger difference counts.
+	// The monotonic clock stops while the machine is suspended, and the wall clock can be set back. So use the larger
+	// of the two ages.
 	age := max(now.Sub(last.at), time.Duration(now.UnixMilli()-last.wall)*time.Millisecond)
 	return last.index, age <= bound && r.apply.appliedIndex() >= last.index
 }
@@ -83,8 +84,8 @@ type read struct {
 	opt   ReadOptions
 	done  func(raft.Index, error)
 	since time.Time
-	// leased is the index under a lease, if the read had to wait until it was applied. The lease
-	// must then be checked again before the answer.
+	// leased is the read index obtained from the lease, or 0. If the read has to wait for that index to be applied, the
+	// lease must be checked again before it is answered.
 	leased raft.Index
 }
 
@@ -96,7 +97,7 @@ type indexRequest struct {
 	reads []read
 }
 
-// indexRequests are those without an answer, oldest first.
+// indexRequests holds the unanswered requests, oldest first.
 type indexRequests struct {
 	nextID uint64
 	open   []indexRequest
@@ -104,8 +105,8 @@ type indexRequests struct {
 
 func (rs *indexRequests) len() int { return len(rs.open) }
 
-// indexRequestWait is how long a follower's reads wait for the answer to the last request, so that they can share the
-// next one. After that the request may be lost.
+// indexRequestWait is how long a follower holds back new reads while a request is in flight, so that they can share the
+// next request. It waits no longer, because the request may have been lost.
 const indexRequestWait = 20 * time.Millisecond
 
 // isRecent reports whether it is too early for another request.
@@ -201,7 +202,8 @@ func (r *replica) leaseReads(reads []read) (others []read) {
 		switch {
 		case !rd.opt.Lease:
 			others = append(others, rd)
-		case rd.leased != 0: // the index is applied now, and the lease is still valid
+		case rd.leased != 0:
+			// The read has waited for its index to be applied, and the lease is still valid.
 			r.worker.h.answerRead(rd, rd.leased, nil)
 		default:
 			rd.leased = index
@@ -218,10 +220,12 @@ func (r *replica) leaseReads(reads []read) (others []read) {
 func (r *replica) indexAnswered(rs raft.ReadState) {
 	answered, ok := r.indexRequests.remove(rs.ID)
 	if !ok {
-		return // a duplicate, or all its reads have timed out
+		// The response is a duplicate, or all reads of the request have timed out.
+		return
 	}
 	if len(r.queuedReads) > 0 {
-		r.worker.again = append(r.worker.again, r) // these reads have waited for the answer
+		// The queued reads were held back for this response. The next turn requests their index.
+		r.worker.again = append(r.worker.again, r)
 	}
 	reads := answered.reads
 	if rs.OK && rs.Index > r.apply.appliedIndex()+promptLag {

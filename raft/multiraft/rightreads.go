@@ -2,5 +2,5 @@
 
 package multiraft
 
-// wrongReads is set only by the build tag of that name.
+// wrongReads is false in normal builds. See wrongreads.go for the deliberately broken variant that tests use.
 const wrongReads = false

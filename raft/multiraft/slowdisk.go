@@ -6,17 +6,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// slowDisk detects at a leader that its own disk holds the group back: a majority has made an entry
-// durable, but this node has not, for a long time. A leader answers only after an entry is durable
-// on its own disk, so the follower with the longest log should lead instead. If the disks of all
-// members are slow, there is no such entry.
+// slowDisk detects that the leader's own disk slows the group down: an entry is durable on a majority, but stays
+// unsynced on the leader for a long time. A leader answers only after an entry is durable on its own disk, so the
+// follower with the longest log should lead instead. This does not trigger if all disks are equally slow.
 type slowDisk struct {
-	index raft.Index // committed, but not yet durable here; 0: none
-	since time.Time  // when index was first seen
-	led   time.Time  // since when the replica leads; zero: it does not
+	// index is an entry that is committed but not yet durable on this node, or 0.
+	index raft.Index
+	// since is when index was first seen in that state.
+	since time.Time
+	// leaderSince is when the replica became leader. It is zero if the replica is not the leader.
+	leaderSince time.Time
 }
 
-// Times of slow disks.
 const (
 	// slowSync is how long this node's disk may be behind the majority. A sync that coincides with
 	// a flush or a busy neighbour takes much less.
@@ -35,18 +36,20 @@ func (r *replica) watchDisk(now time.Time) {
 		*d = slowDisk{}
 		return
 	}
-	if d.led.IsZero() {
-		d.led = now
+	if d.leaderSince.IsZero() {
+		d.leaderSince = now
 	}
 	commit, durable := r.core.CommitIndex(), r.core.DurableIndex()
 	switch {
 	case durable >= d.index:
-		*d = slowDisk{led: d.led}
+		*d = slowDisk{leaderSince: d.leaderSince}
 		if durable < commit {
-			d.index, d.since = commit, now
+			d.index = commit
+			d.since = now
 		}
-	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.led) >= slowSettle:
-		d.since = now // if no replica takes over, it is tried again later
+	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.leaderSince) >= slowSettle:
+		// If the transfer fails, retry after another slowSync.
+		d.since = now
 		r.transferFromSlowDisk(now, commit, durable)
 	}
 }

@@ -7,30 +7,32 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// SnapshotProgress says how far the snapshot for a replica is. The log's lag does not, because it falls
-// only when the whole snapshot is installed.
+// SnapshotProgress reports the progress of a snapshot for a replica. The replica's log lag does not show this, because
+// it drops only once the whole snapshot is installed.
 type SnapshotProgress struct {
 	For raft.ReplicaKey
-	// Received is how many bytes have arrived, if the replica is here. It starts at 0 with each attempt.
+	// Received is the number of bytes received so far, if the replica is on this node. Each attempt starts at 0.
 	Received int64
-	// Queued means that the replica is a learner on another node, and that its snapshot waits here for
-	// other snapshots to end, or for a comparison of the replicas.
+	// Queued is true if this node is waiting to send the snapshot to a learner, until other snapshots or a comparison
+	// of the replicas have finished.
 	Queued bool
 }
 
-// Snapshots lists the snapshots that arrive here, and those for learners that wait here for their turn.
-// It does not wait for the workers.
+// Snapshots lists the snapshots that this node is receiving, and those that it has queued for learners. It does not
+// wait for the workers.
 func (h *Host) Snapshots() []SnapshotProgress {
 	return append(h.arrivals.list(), h.sends.queued()...)
 }
 
 // arrivals counts the bytes of the snapshots that are being received.
 type arrivals struct {
-	mu    sync.Mutex // guards bytes
+	// mu guards bytes.
+	mu    sync.Mutex
 	bytes map[raft.ReplicaKey]int64
 }
 
-// count returns next, with its chunks counted until end is called. A replica receives one snapshot at a time.
+// count wraps next so that it counts the bytes of each chunk. The count is kept until end is called. A replica receives
+// one snapshot at a time.
 func (a *arrivals) count(key raft.ReplicaKey, next func() ([]byte, error)) func() ([]byte, error) {
 	return func() ([]byte, error) {
 		chunk, err := next()
@@ -59,9 +61,9 @@ func (a *arrivals) list() (all []SnapshotProgress) {
 	return all
 }
 
-// queued lists the sends to learners that wait only because this node or the receiver has enough to do.
-// Voters are left out, because after a long absence thousands of them may wait.
-func (s *sends) queued() (all []SnapshotProgress) {
+// queued lists the snapshots for learners that are waiting only because this node or the receiver is busy. It omits
+// voters, because thousands of them may be waiting after a long outage.
+func (s *snapshotSender) queued() (all []SnapshotProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, w := range slices.Concat(s.waiting, s.comparing) {
@@ -73,8 +75,9 @@ func (s *sends) queued() (all []SnapshotProgress) {
 	return all
 }
 
-// noteComparing lets a send count as queued until end is called. Otherwise the learner of a large group would look stalled.
-func (s *sends) noteComparing(next send) (end func()) {
+// noteComparing reports a snapshot as queued while the replicas are compared, until end is called. Otherwise the
+// learner of a large group would look stalled.
+func (s *snapshotSender) noteComparing(next send) (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.comparing = append(s.comparing, next)

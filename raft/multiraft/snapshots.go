@@ -20,57 +20,61 @@ const sendPause = time.Second
 // damagedSendPause replaces sendPause at a damaged replica, whose next attempt will probably fail at the same block.
 const damagedSendPause = 10 * time.Second
 
-// send is a snapshot for a follower.
+// send is a request to send a snapshot to a follower.
 type send struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
-	began     time.Time // the last attempt
-	failed    bool      // the last attempt, and not because the receiver was busy
-	// repairs is true if the follower is damaged, and otherwise needs no snapshot.
+	// began is when the last attempt started.
+	began time.Time
+	// failed is true if the last attempt failed for a reason other than a busy receiver.
+	failed bool
+	// repairs is true if the follower needs the snapshot only because it is damaged.
 	repairs bool
 }
 
-// sends streams snapshots to followers, at most max at a time. It has at most one send for each
-// follower of a replica. A send ends when the snapshot is installed or refused, or when the replica
-// no longer leads. A send to a dead node waits without costing anything.
-type sends struct {
+// snapshotSender streams snapshots to followers, at most max at a time. It has at most one send for each follower of a
+// replica. A send ends when the snapshot is installed or refused, or when the replica is no longer the leader. A send
+// to a dead node stays queued and uses no goroutine.
+type snapshotSender struct {
 	h      *Host
 	max    int
 	ctx    context.Context
 	cancel context.CancelFunc
 	wait   sync.WaitGroup
 
-	mu      sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu      sync.Mutex
 	waiting []send
 	running int
-	marks   map[raft.ReplicaKey]sendMarks // of all sends that wait or run
-	closed  bool
-	// comparing has the sends whose leaders are in mayOverwrite.
+	// marks has an element for every waiting or running send.
+	marks  map[raft.ReplicaKey]sendMarks
+	closed bool
+	// comparing lists the sends for which mayOverwrite is comparing the replicas.
 	comparing []send
 }
 
-// sendMarks are the indexes of a replica's snapshots, by follower. The log after them is kept. 0:
-// not begun.
+// sendMarks maps each follower to the index of the snapshot that is being sent to it, or to 0 if the transfer has not
+// begun. The log after that index must be kept.
 type sendMarks map[raft.ReplicaID]raft.Index
 
-func newSends(h *Host) *sends {
-	s := &sends{h: h, max: h.opts.Limits.SnapshotSendsMax, marks: make(map[raft.ReplicaKey]sendMarks)}
+func newSnapshotSender(h *Host) *snapshotSender {
+	s := &snapshotSender{h: h, max: h.opts.Limits.SnapshotSendsMax, marks: make(map[raft.ReplicaKey]sendMarks)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
 // enqueue adds a snapshot that a core has asked for.
-func (s *sends) enqueue(r *replica, to raft.Member, repairs bool) {
+func (s *snapshotSender) enqueue(r *replica, to raft.Member, repairs bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		w := r.repair.witnessed[to.Replica]
+		w := r.repair.witnessChecks[to.Replica]
 		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs, notBefore: w.nextOffer(), failed: w.blocked()})
 	}
 	s.mu.Unlock()
-	// If the node is dead, its return starts the send. Until then thousands of groups may ask for
-	// one.
+	// For a dead node, PeerUp starts the send. Avoid scanning the queue until then, because thousands of groups may
+	// request a snapshot for that node.
 	if s.h.alive(to.Node) {
 		s.startDue()
 	}
@@ -84,7 +88,7 @@ func (r *replica) needsSnapshot(m raft.Member) bool {
 }
 
 // setMark records the index of a snapshot. The caller holds mu.
-func (s *sends) setMark(of raft.ReplicaKey, to raft.ReplicaID, index raft.Index) {
+func (s *snapshotSender) setMark(of raft.ReplicaKey, to raft.ReplicaID, index raft.Index) {
 	if s.marks[of] == nil {
 		s.marks[of] = make(sendMarks)
 	}
@@ -92,7 +96,7 @@ func (s *sends) setMark(of raft.ReplicaKey, to raft.ReplicaID, index raft.Index)
 }
 
 // startDue starts goroutines for the sends that can begin.
-func (s *sends) startDue() {
+func (s *snapshotSender) startDue() {
 	if s.h.opts.Go == nil {
 		return
 	}
@@ -112,12 +116,12 @@ func (s *sends) startDue() {
 }
 
 // canBegin reports whether a send is due and its receiver is alive.
-func (s *sends) canBegin(next *send, now time.Time) bool {
+func (s *snapshotSender) canBegin(next *send, now time.Time) bool {
 	return !now.Before(next.notBefore) && s.h.alive(next.to.Node)
 }
 
 // loop streams snapshots until no send can begin.
-func (s *sends) loop() {
+func (s *snapshotSender) loop() {
 	defer s.wait.Done()
 	for s.sendNext() {
 	}
@@ -127,7 +131,7 @@ func (s *sends) loop() {
 }
 
 // runManual streams the snapshots that can begin, for a host without goroutines.
-func (s *sends) runManual() {
+func (s *snapshotSender) runManual() {
 	if s.h.opts.Go != nil {
 		s.startDue()
 		return
@@ -138,7 +142,7 @@ func (s *sends) runManual() {
 
 // sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if
 // there is none.
-func (s *sends) sendNext() bool {
+func (s *snapshotSender) sendNext() bool {
 	next, ok := s.nextDue()
 	if !ok {
 		return false
@@ -148,7 +152,8 @@ func (s *sends) sendNext() bool {
 		return true
 	}
 	if next.repairs && next.r.state.Damaged() {
-		s.reportResult(next, 0, false) // Further offers would only keep the follower from applying.
+		// A damaged leader cannot repair the follower, and further offers would only keep it from applying.
+		s.reportResult(next, 0, false)
 		return true
 	}
 	if !next.r.mayOverwrite(s.ctx, next) {
@@ -174,7 +179,7 @@ func (s *sends) sendNext() bool {
 	return true
 }
 
-func (s *sends) nextDue() (send, bool) {
+func (s *snapshotSender) nextDue() (send, bool) {
 	now := s.h.now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -191,7 +196,7 @@ func (s *sends) nextDue() (send, bool) {
 }
 
 // stream sends the current state of the replica.
-func (s *sends) stream(next send) (raft.Index, error) {
+func (s *snapshotSender) stream(next send) (raft.Index, error) {
 	snapshot, err := next.r.state.Snapshot()
 	if err != nil {
 		return 0, err
@@ -210,7 +215,7 @@ func (s *sends) stream(next send) (raft.Index, error) {
 }
 
 // retryLater schedules another attempt after a failure.
-func (s *sends) retryLater(next send) {
+func (s *snapshotSender) retryLater(next send) {
 	next.notBefore = s.h.now().Add(sendPause)
 	if next.r.state.Damaged() {
 		next.notBefore = s.h.now().Add(damagedSendPause)
@@ -222,31 +227,33 @@ func (s *sends) retryLater(next send) {
 }
 
 // reportResult tells the core the outcome. If the follower still needs a snapshot, the core asks again.
-func (s *sends) reportResult(done send, index raft.Index, ok bool) {
+func (s *snapshotSender) reportResult(done send, index raft.Index, ok bool) {
 	r := done.r
 	r.worker.inbox.call(func() {
 		if r.phase == running {
 			r.core.SnapshotDone(done.to.Replica, index, ok)
 			if ok {
-				delete(r.repair.witnessed, done.to.Replica)
+				delete(r.repair.witnessChecks, done.to.Replica)
 				r.keepLogFor(done.to, index, s.h.now().Sub(done.began))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}
 			r.worker.touch(r)
 		}
-		s.forgetMark(done) // must come last: until here the mark keeps the log that the follower needs next
+		// This must come last. Until keepLogFor has run, only the mark retains the entries that the follower needs
+		// next.
+		s.forgetMark(done)
 	})
 }
 
-func (s *sends) forgetMark(done send) {
+func (s *snapshotSender) forgetMark(done send) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropMark(done)
 }
 
 // dropMark is forgetMark for callers that hold mu.
-func (s *sends) dropMark(done send) {
+func (s *snapshotSender) dropMark(done send) {
 	marks := s.marks[done.r.key]
 	delete(marks, done.to.Replica)
 	if len(marks) == 0 {
@@ -256,7 +263,7 @@ func (s *sends) dropMark(done send) {
 
 // lowestMark returns the lowest index of the snapshots that are being sent; 0 if there are none.
 // The replica's log after it must be kept.
-func (s *sends) lowestMark(key raft.ReplicaKey) (lowest raft.Index) {
+func (s *snapshotSender) lowestMark(key raft.ReplicaKey) (lowest raft.Index) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, index := range s.marks[key] {
@@ -268,7 +275,7 @@ func (s *sends) lowestMark(key raft.ReplicaKey) (lowest raft.Index) {
 }
 
 // forget removes the waiting sends of a removed replica.
-func (s *sends) forget(r *replica) {
+func (s *snapshotSender) forget(r *replica) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting = slices.DeleteFunc(s.waiting, func(w send) bool {
@@ -279,7 +286,7 @@ func (s *sends) forget(r *replica) {
 	})
 }
 
-func (s *sends) close() {
+func (s *snapshotSender) close() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
@@ -311,7 +318,8 @@ func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport
 	return nil
 }
 
-// acceptSnapshot returns nil if the replica wants the snapshot, and then refuses others.
+// acceptSnapshot returns nil if the replica accepts the snapshot. The replica then refuses other snapshots until this
+// one has ended.
 func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 	ran := r.worker.run(func() {
 		if r.installing {
@@ -322,7 +330,7 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
 			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
-		if r.worker.h.now().Before(r.repair.restUntil) {
+		if r.worker.h.now().Before(r.repair.backoffUntil) {
 			refused = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
 			return
 		}
@@ -363,7 +371,8 @@ func (r *replica) wants(s transport.SnapshotHeader) error {
 // apply only for the replacement.
 func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeader, next func() ([]byte, error)) error {
 	install := r.state.NewInstall(s.Mark)
-	defer install.Abort() // does nothing after Finish
+	// Abort does nothing after Finish.
+	defer install.Abort()
 	arrivals := &r.worker.h.arrivals
 	err := addAll(ctx, install, arrivals.count(r.key, next))
 	if err == nil {
@@ -372,9 +381,10 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 	arrivals.end(r.key)
 	r.worker.run(func() {
 		r.installing = false
-		r.repair.holdUntil = time.Time{} // If repairs keep failing, the replica must apply between them.
+		// Resume applying, so that the replica makes progress even if repairs keep failing.
+		r.repair.holdUntil = time.Time{}
 		if errors.Is(err, statestore.ErrNoRoom) && r.core.Damage() != raft.Whole {
-			r.repair.restUntil = r.worker.h.now().Add(repairRest)
+			r.repair.backoffUntil = r.worker.h.now().Add(diskFullBackoff)
 		}
 	})
 	return err
@@ -418,14 +428,15 @@ func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.I
 	}
 	err := r.installState(s, install)
 	if errors.Is(err, ErrStopped) {
-		return err // the replica stays frozen, because its state is unknown
+		// The replica stays frozen, because its state is unknown.
+		return err
 	}
 	r.worker.run(func() { r.unfreeze(s, err == nil) })
 	return err
 }
 
-// installState replaces the state and restores the state machine from it. After damage or
-// on a full disk the old state remains. Any other failure stops the host (ErrStopped).
+// installState replaces the state and restores the state machine from it. If that fails because of damaged data or a
+// full disk, the old state remains. Any other failure stops the host and returns ErrStopped.
 func (r *replica) installState(s transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
 	if s.Unconfirmed {
@@ -453,17 +464,17 @@ func (r *replica) installState(s transport.SnapshotHeader, install *statestore.I
 }
 
 // unfreeze lets the core continue, and tells it whether the state was replaced.
-func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
+func (r *replica) unfreeze(s transport.SnapshotHeader, installed bool) {
 	if r.phase == gone {
 		return
 	}
 	r.phase = running
 	r.worker.touch(r)
-	if inPlace {
+	if installed {
 		r.recordless = false
 		r.stepInstalled(s)
-		// If the leader has changed, the new one keeps offering its own snapshot. It learns from
-		// the reply to its next heartbeat that the replica may need only the log.
+		// If the leader has changed during the transfer, the new one keeps offering its own snapshot. Refuse it until a
+		// heartbeat reply has told that leader that log entries may now suffice.
 		h := r.worker.h
 		r.refuseUntil = h.now().Add(h.opts.Timing.Election)
 	}
@@ -472,7 +483,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, inPlace bool) {
 	for _, a := range acks {
 		r.core.Persisted(a)
 	}
-	r.learnDamage()
+	r.updateDamage()
 }
 
 func (r *replica) stepInstalled(s transport.SnapshotHeader) {

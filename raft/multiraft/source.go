@@ -12,8 +12,8 @@ import (
 const (
 	// checkpointWait is how long a replica may take to reach a checkpoint.
 	checkpointWait = 5 * time.Second
-	// sourceWait replaces it if this node has reached the checkpoint already. It is short, because a replica applies
-	// nothing during a patch.
+	// sourceWait is used instead of checkpointWait once this node has reached the checkpoint. It is short, because a
+	// replica applies nothing during a patch.
 	sourceWait = time.Second
 	// pieceTimeout limits the read of one piece.
 	pieceTimeout = 20 * time.Second
@@ -34,7 +34,7 @@ type source struct {
 	h      *Host
 	member raft.Member
 	id     transport.Checkpoint
-	// err is the first failure of a read. Later reads repeat it, so that a slow replica costs only one timeout.
+	// err is the first read error. Later reads return it at once, so that a slow replica costs only one timeout.
 	err error
 	// unconfirmed is true if a read has shown that the replica is marked as unconfirmed.
 	unconfirmed bool
@@ -52,7 +52,7 @@ func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
 	return h.opts.Peers(node)
 }
 
-// needsCopy reports whether the replica will reach no checkpoint until it has got the state of another one.
+// needsCopy reports whether the replica cannot reach any checkpoint until it gets a snapshot or a repair.
 func (s *source) needsCopy() bool {
 	return errors.Is(s.err, errHalted) || errors.Is(s.err, errBehindLog)
 }
@@ -109,7 +109,8 @@ func (s *source) release(ctx context.Context, outcome transport.Outcome) error {
 	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, outcome)
 }
 
-// poll calls try until it is done or fails. It returns errLags if a call that began after the limit is not done.
+// poll calls try with backoff until it reports done or fails. Once limit has passed, poll tries one last time and then
+// returns errLags.
 func (h *Host) poll(ctx context.Context, limit time.Duration, try func() (done bool, err error)) error {
 	deadline := h.now().Add(limit)
 	for pause := time.Millisecond; ; pause = min(2*pause, pollPauseMax) {
@@ -126,7 +127,8 @@ func (h *Host) poll(ctx context.Context, limit time.Duration, try func() (done b
 	}
 }
 
-// withTimeout limits a call to a peer. A simulation must not depend on real timers, so it has to limit its calls itself.
+// withTimeout sets the timeout for a call to a peer. With Options.Manual it sets none: a simulation must not depend on
+// real timers, and enforces timeouts itself.
 func (h *Host) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if h.opts.Manual {
 		return context.WithCancel(ctx)

@@ -35,14 +35,18 @@ type DamageObserver interface {
 	SetDamage(raft.Damage)
 }
 
-// Applied is one command entry.
+// Applied is a command entry as it is passed to StateMachine.Apply.
 type Applied struct {
-	Index    raft.Index
-	Term     raft.Term
-	Stamp    int64          // unix ms, set by the leader; may be lower than that of an earlier entry
-	Floor    raft.ReplicaID // of the membership in effect: higher after each recovery of the group, 0 before the first
-	Commands [][]byte       // shared with the log: must not be changed, and must be copied to be kept
-	Waited   bool           // false: no proposer on this node waits, so the results may stay nil
+	Index raft.Index
+	Term  raft.Term
+	// Stamp is the leader's timestamp in Unix milliseconds. It may be lower than that of an earlier entry.
+	Stamp int64
+	// Floor is the Floor of the applied membership. It starts at 0 and rises with each recovery of the group.
+	Floor raft.ReplicaID
+	// Commands share memory with the log. Do not modify them, and copy any data that must be kept.
+	Commands [][]byte
+	// Waited is true if a proposer on this node waits for the results. Otherwise Apply may leave them nil.
+	Waited bool
 }
 
 // ReplicaSpec describes a replica for Start.
@@ -53,21 +57,23 @@ type ReplicaSpec struct {
 	// learns the membership from the leader's log or snapshot. First is ignored if the node has
 	// already recorded the replica.
 	First raft.Membership
-	// Preferred is the node that should lead, and stands for election first. 0: none.
+	// Preferred is the node that should lead and therefore campaigns first, or 0 if there is no preference.
 	Preferred raft.NodeID
 	// LeaseReads lets the group's leader serve reads under a lease. It must be the same for all
 	// replicas of a group.
 	LeaseReads bool
-	// Lazy lets a follower apply its entries once in each tick, which costs less CPU under load. It does not wait
-	// for the tick if a read or a proposal waits for it. With Lazy, group 1 is like all other groups. Otherwise it
-	// counts as raft.ConfigGroup, whose leader tells the followers of each commit at once.
+	// Lazy makes a follower apply its entries only once per tick, which saves CPU under load. It still applies them at
+	// once if a read or a proposal is waiting.
+	//
+	// Lazy also turns off the special treatment of group 1. Without it, that group is taken to be raft.ConfigGroup,
+	// whose leader announces each commit to the followers at once.
 	Lazy bool
-	// HaltOnDamage makes only this replica halt if Apply or the first Restored meets damaged data. Otherwise the host
-	// stops. It needs statestore.Options.OnDamage. The next call of the state machine is Restored, which must discard
-	// whatever the failed call has left in memory.
+	// HaltOnDamage halts only this replica, instead of the whole host, if Apply or the first Restored encounters
+	// damaged data. It requires statestore.Options.OnDamage. After a halt, the next call to the state machine is
+	// Restored, which must discard whatever the failed call has left in memory.
 	HaltOnDamage bool
-	// Isolated keeps a state machine that hangs, or returns ErrSuspend, from stopping other groups. Only this replica is
-	// then suspended; see Host.Suspended. It has no effect on a call that hangs in a host without goroutines.
+	// Isolated keeps a state machine that hangs, or returns ErrSuspend, from stopping other groups. Only this replica
+	// is then suspended; see Host.Suspended. Hanging calls are not detected with Options.Manual.
 	Isolated bool
 	// Dispensable reports whether the state machine can continue without the records in a range. Host.Recover deletes
 	// such a range if it is unreadable. It may be nil.
@@ -116,7 +122,8 @@ func (r *replica) applyBatch(entries []raft.Entry, s *applyScratch) (n int, err 
 
 func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch) error {
 	w := r.outcomes.removeAt(e.Index)
-	if w != nil { // from here on the applier must answer it, even after an error
+	// The applier now owns the waiter and must answer it, even after an error.
+	if w != nil {
 		s.answers = append(s.answers, answer{w: w, term: e.Term})
 	}
 	from := len(s.results)
@@ -131,7 +138,8 @@ func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch
 		if err != nil {
 			return err
 		}
-		r.appliedMembership, s.membership = m, &m
+		r.appliedMembership = m
+		s.membership = &m
 		s.results = append(s.results, m)
 	default:
 		return fmt.Errorf("%w: %w: kind %d", errEntry, raft.ErrNewerVersion, e.Kind)

@@ -8,34 +8,48 @@ import (
 
 // Stats are the host's counters since its start, and some current values.
 type Stats struct {
-	Turns            uint64 // of all workers
-	Appends          uint64 // calls of the log store's Append, at most one for each turn
+	// Turns counts the loop iterations of all workers.
+	Turns uint64
+	// Appends counts the calls to the log store's Append. Each turn makes at most one.
+	Appends          uint64
 	EntriesProposed  uint64
 	CommandsProposed uint64
 	EntriesApplied   uint64
-	Busy             uint64 // proposals and reads refused with ErrBusy
-	LeaderChanges    uint64 // as seen by the replicas here
-	Campaigns        uint64 // started by the host, not by a core's election timer
+	// Busy counts the proposals and reads that were refused with ErrBusy.
+	Busy uint64
+	// LeaderChanges counts the changes of leader that this node's replicas have seen.
+	LeaderChanges uint64
+	// Campaigns counts the campaigns that the host has started. It excludes those from a core's election timer.
+	Campaigns uint64
 
-	MessagesDropped uint64 // because there was no room, or no address
-	MessagesRefused uint64 // by a core
-	UnknownGroup    uint64 // messages for a replica that is not here
+	// MessagesDropped counts the messages that were dropped, for example because a queue was full or the receiver's
+	// node was unknown.
+	MessagesDropped uint64
+	// MessagesRefused counts the messages that a core has refused.
+	MessagesRefused uint64
+	// UnknownGroup counts the messages for replicas that are not on this node.
+	UnknownGroup uint64
 
 	SnapshotsSent      uint64
 	SnapshotsFailed    uint64
 	SnapshotsInstalled uint64
-	Flushes            uint64 // of the state store, started by the host
-	LogCuts            uint64
-	Standstills        uint64 // see Host.Stuck
-	// UnconfirmedCopies counts offers of snapshots, and pieces of patches, with records that only one replica could read.
+	// Flushes counts the flushes of the state store that the host has started.
+	Flushes uint64
+	// LogCuts counts log compactions.
+	LogCuts uint64
+	// Standstills counts how often the host has become stuck; see Host.Stuck.
+	Standstills uint64
+	// UnconfirmedCopies counts the snapshot offers and patch pieces whose records no second replica could confirm.
 	UnconfirmedCopies uint64
 
-	Groups        int
-	Awake         int
-	Leaders       int
-	InFlightBytes int64 // of proposals that are admitted but not answered
+	Groups  int
+	Awake   int
+	Leaders int
+	// InFlightBytes is the size of the proposals that are admitted but not yet answered.
+	InFlightBytes int64
 	ReadsWaiting  int64
-	ApplyLag      uint64 // entries of all groups that are committed but not applied
+	// ApplyLag is the number of entries, over all groups, that are committed but not yet applied.
+	ApplyLag uint64
 }
 
 // counters are the live values of Stats.
@@ -74,7 +88,8 @@ func (h *Host) Stats() Stats {
 
 // countGroups returns the part of Stats that the worker's groups contribute.
 func (w *worker) countGroups() (s Stats) {
-	s.Groups, s.Awake = len(w.groups), len(w.awake)
+	s.Groups = len(w.groups)
+	s.Awake = len(w.awake)
 	for _, r := range w.groups {
 		if r.view.Role == raft.Leader {
 			s.Leaders++

@@ -9,54 +9,64 @@ import (
 
 // LeaderView is what a replica knows about its group's leader.
 type LeaderView struct {
-	Leader raft.Member // zero: unknown
+	// Leader is zero if the leader is unknown.
+	Leader raft.Member
 	Term   raft.Term
-	Role   raft.Role // of the replica here
+	// Role is the role of the local replica.
+	Role raft.Role
 }
 
-// LeaderChange tells that a replica here sees a new leader, or has lost its leader.
+// LeaderChange reports that a local replica sees a new leader or has lost its leader.
 type LeaderChange struct {
 	Group   raft.GroupID
 	Replica raft.ReplicaID
 	LeaderView
 }
 
-// GroupStatus describes one group as its replica here sees it.
+// GroupStatus describes one group as the local replica sees it.
 type GroupStatus struct {
 	Key raft.ReplicaKey
 	LeaderView
-	Commit     raft.Index
-	Applied    raft.Index
-	Last       raft.Index
-	LastTerm   raft.Term       // of the entry at Last
-	Membership raft.Membership // in effect
+	Commit  raft.Index
+	Applied raft.Index
+	Last    raft.Index
+	// LastTerm is the term of the entry at Last.
+	LastTerm raft.Term
+	// Membership is the membership in effect, whether or not it is committed.
+	Membership raft.Membership
 	// Unsettled means that the entry with the membership is not known to be committed, so the
 	// change may still be undone.
-	Unsettled  bool
-	Asleep     bool
-	Suspect    bool // the log has lost entries; the replica neither votes nor acknowledges until a leader has caught it up
-	HasQuorum  bool // a majority of the voters is on live nodes
-	Waiting    int  // unanswered proposals here
-	Installing bool // the replica is receiving a snapshot
+	Unsettled bool
+	Asleep    bool
+	// Suspect is true if the log has lost entries. The replica then neither votes nor counts towards a quorum until a
+	// leader has caught it up.
+	Suspect bool
+	// HasQuorum is true if a majority of the voters is on live nodes.
+	HasQuorum bool
+	// Waiting is the number of unanswered proposals at this replica.
+	Waiting int
+	// Installing is true while the replica is receiving a snapshot.
+	Installing bool
 	Members    []MemberStatus
 	Damage     raft.Damage
-	// Different is true if the replica is marked as different from its group.
+	// Different is true if a comparison has found that the replica's data differs from the rest of its group.
 	Different bool
 }
 
-// MemberStatus describes a member of a group. Only the leader knows Match of other members.
+// MemberStatus describes a member of a group. The leader knows Match, Suspect and Damage for all members; other
+// replicas know only their own.
 type MemberStatus struct {
 	raft.Member
 	Learner    bool
 	Alive      bool
 	MatchKnown bool
 	Match      raft.Index
-	// UnderWay is how many entries after Match were sent and wait for their answer; 0 if the node is down.
+	// UnderWay is the number of entries in flight to the member, or 0 if its node is down.
 	UnderWay raft.Index
-	// Suspect means that the member's log has lost entries, so it does not count until the leader has caught it up. Only
-	// the leader knows it of others.
+	// Suspect is true if the member's log has lost entries. It counts towards no quorum until the leader has caught it
+	// up.
 	Suspect bool
-	// Damage is the condition of the member's state. Only the leader knows it of others.
+	// Damage is the condition of the member's state.
 	Damage raft.Damage
 }
 
@@ -129,12 +139,16 @@ func (r *replica) status() GroupStatus {
 	for _, m := range s.Membership.All() {
 		member := MemberStatus{Member: m, Learner: !s.Membership.IsVoter(m.Replica), Alive: r.worker.h.alive(m.Node)}
 		if m.Replica == r.key.Replica {
-			member.Match, member.MatchKnown, member.Suspect = s.Last, true, s.Suspect
+			member.Match = s.Last
+			member.MatchKnown = true
+			member.Suspect = s.Suspect
 			member.Damage = s.Damage
 		}
 		for _, p := range core.Progress {
 			if p.Member.Replica == m.Replica {
-				member.Match, member.MatchKnown, member.Suspect = p.Match, true, p.Suspect
+				member.Match = p.Match
+				member.MatchKnown = true
+				member.Suspect = p.Suspect
 				member.Damage = p.Damage
 				if p.State == raft.Replicate && member.Alive {
 					member.UnderWay = p.Next - 1 - p.Match

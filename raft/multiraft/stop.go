@@ -17,7 +17,7 @@ func (l *lifecycle) fail(cause error) bool {
 	return true
 }
 
-// failAfter is fail, but runs do before it calls OnFatal.
+// failAfter is like fail, but calls the given function before OnFatal.
 func (h *Host) failAfter(do func() error, err error) {
 	if !h.lifecycle.fail(err) {
 		return
@@ -26,22 +26,22 @@ func (h *Host) failAfter(do func() error, err error) {
 	for _, w := range h.workers {
 		w.requestStop()
 	}
-	tell := func() {
+	report := func() {
 		err = errors.Join(err, do())
 		if h.opts.OnFatal != nil {
 			h.opts.OnFatal(err)
 		}
 	}
 	if h.opts.Manual {
-		tell()
+		report()
 	} else {
-		go tell()
+		go report()
 	}
 }
 
 // requestStop stops the worker. It does not wait.
 func (w *worker) requestStop() {
-	w.ending.Do(func() {
+	w.stopOnce.Do(func() {
 		close(w.stop)
 		if w.h.opts.Manual {
 			w.answerWaiting()
@@ -49,8 +49,8 @@ func (w *worker) requestStop() {
 	})
 }
 
-// answerWaiting answers all waiting callers. It does not run the functions in the inbox: run and ask notice
-// that the worker has stopped.
+// answerWaiting fails all outstanding requests when the worker stops. It discards the functions in the inbox; callers
+// of run and ask see that w.stopped is closed.
 func (w *worker) answerWaiting() {
 	defer close(w.stopped)
 	in := w.inbox.close()

@@ -11,27 +11,30 @@ import (
 
 // Reasons why a replica with ReplicaSpec.Isolated is suspended.
 var (
-	// ErrSuspend is for StateMachine.Apply to wrap. The replica then applies nothing until it is started again.
+	// ErrSuspend can be wrapped in the error from StateMachine.Apply. The replica then applies nothing until it is
+	// restarted.
 	ErrSuspend = errors.New("the replica has halted")
 	// ErrHanging means that a call of StateMachine.Apply has not returned for Timing.StuckAfter.
 	ErrHanging = errors.New("a command has not returned from the state machine")
 )
 
-// relieveAfter is for how many checks of progress a call of Apply may occupy an applier of the pool.
-const relieveAfter = 2
+// detachAfter is the number of watchdog checks for which a call to Apply may occupy an applier. After that, the applier
+// is detached from the pool and replaced.
+const detachAfter = 2
 
-// suspension is the condition of a replica whose state is whole, but whose state machine cannot continue. To its group
-// the replica looks halted, so another one leads. It takes no repair, which would not help.
+// suspension tracks a replica whose data is intact but whose state machine cannot continue. The replica reports itself
+// as halted, so that another one leads. It refuses repairs, which would not help.
 type suspension struct {
 	// reason is nil unless the replica is suspended.
 	reason atomic.Pointer[error]
 
-	mu sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu sync.Mutex
 	// calling is true during a call of Apply.
 	calling bool
-	// relieved is true if the applier of the present batch has left the pool.
-	relieved bool
-	// checks counts the checks of progress since then, within one call.
+	// detached is true if the applier of the current batch has been detached from the pool.
+	detached bool
+	// checks counts the watchdog checks that a detached applier has spent in the current call to Apply.
 	checks int
 }
 
@@ -50,7 +53,7 @@ func (h *Host) Suspended(group raft.GroupID) error {
 	return nil
 }
 
-// setCalling brackets a call of Apply.
+// setCalling is called before and after each call to Apply.
 func (s *suspension) setCalling(calling bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,41 +61,45 @@ func (s *suspension) setCalling(calling bool) {
 	s.checks = 0
 }
 
-// relieve takes the applier with this pulse out of the pool if it is in a call of Apply, and reports whether it was.
-func (r *replica) relieve(p *pulse) bool {
+// detachApplier detaches the applier that owns p from the pool if it is inside Apply for r. It reports whether it did
+// so.
+func (r *replica) detachApplier(p *activity) bool {
 	s := &r.suspension
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.calling || s.relieved || p.at.Load() != r {
+	if !s.calling || s.detached || p.replica.Load() != r {
 		return false
 	}
-	s.relieved = true
+	s.detached = true
 	p.idle()
-	r.worker.h.appliers.wait.Add(1) // This is for the successor. The relieved applier still counts, so Close waits.
+	// Count the replacement. The detached applier stays counted too, so that Close waits for it.
+	r.worker.h.appliers.wait.Add(1)
 	return true
 }
 
-// endRelief is called after each batch. It reports whether the applier has left the pool, and otherwise ends its turn.
-func (r *replica) endRelief(p *pulse) (relieved bool) {
+// releaseApplier is called after each batch, and reports whether the applier was detached. If so, it lifts a suspension
+// for hanging. Otherwise it marks the applier as idle.
+func (r *replica) releaseApplier(p *activity) (detached bool) {
 	s := &r.suspension
 	s.mu.Lock()
-	relieved = s.relieved
-	s.relieved = false
+	detached = s.detached
+	s.detached = false
 	s.mu.Unlock()
-	if !relieved {
+	if !detached {
 		p.idle()
 	} else if s.reason.CompareAndSwap(&ErrHanging, nil) {
 		r.worker.h.Damaged(r.key)
 	}
-	return relieved
+	return detached
 }
 
-// checkRelieved suspends the replica after limit checks. It returns true if the batch has ended.
-func (r *replica) checkRelieved(limit int) (ended bool) {
+// checkDetached suspends the replica if its detached applier has been in one call for limit checks. It returns true if
+// the batch has ended.
+func (r *replica) checkDetached(limit int) (ended bool) {
 	s := &r.suspension
 	s.mu.Lock()
 	s.checks++
-	ended = !s.relieved
+	ended = !s.detached
 	hangs := !ended && s.checks >= limit && s.reason.CompareAndSwap(nil, &ErrHanging)
 	s.mu.Unlock()
 	if hangs {
@@ -101,19 +108,19 @@ func (r *replica) checkRelieved(limit int) (ended bool) {
 	return ended
 }
 
-// relieveAppliers replaces each applier that a state machine keeps busy, so that other groups go on. A replica has one
-// applier at a time, which limits the goroutines.
-func (g *progress) relieveAppliers(limit int) {
-	g.relieved = slices.DeleteFunc(g.relieved, func(r *replica) bool { return r.checkRelieved(limit - relieveAfter) })
-	a := g.h.appliers
-	for i, part := range g.parts[len(g.parts)-len(a.pulses):] { // The appliers are the last parts.
-		r := part.at()
-		if r == nil || part.still < relieveAfter || !r.relieve(&a.pulses[i]) {
+// replaceSlowAppliers replaces each applier that is blocked in a state machine, so that other groups can proceed. The
+// number of goroutines stays bounded, because a replica has only one applier at a time.
+func (wd *watchdog) replaceSlowAppliers(limit int) {
+	wd.detached = slices.DeleteFunc(wd.detached, func(r *replica) bool { return r.checkDetached(limit - detachAfter) })
+	a := wd.h.appliers
+	for i, part := range wd.parts[len(wd.parts)-len(a.activities):] { // The appliers are the last parts.
+		r := part.replica()
+		if r == nil || part.stalledChecks < detachAfter || !r.detachApplier(&a.activities[i]) {
 			continue
 		}
-		g.h.startPart(part.name, func() { a.loop(&a.pulses[i]) })
-		if !slices.Contains(g.relieved, r) {
-			g.relieved = append(g.relieved, r)
+		wd.h.startPart(part.name, func() { a.loop(&a.activities[i]) })
+		if !slices.Contains(wd.detached, r) {
+			wd.detached = append(wd.detached, r)
 		}
 	}
 }

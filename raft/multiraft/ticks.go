@@ -37,13 +37,13 @@ func (w *worker) tick() {
 	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaigning)
 }
 
-// excused returns how many of n ticks must not count against other nodes, so that an election timeout
-// grows by Options.Lateness.
+// excused returns how many of n ticks must not count towards timeouts; see raft.Raft.Excuse. The proportion is chosen
+// so that an election timeout grows by Options.Lateness.
 func (w *worker) excused(n int) int {
 	late := w.h.opts.Lateness()
-	w.excuses += float64(min(n, maxTicksAtOnce)) * float64(late) / float64(late+w.h.opts.Timing.Election)
-	whole := int(w.excuses)
-	w.excuses -= float64(whole)
+	w.excusedFraction += float64(min(n, maxTicksAtOnce)) * float64(late) / float64(late+w.h.opts.Timing.Election)
+	whole := int(w.excusedFraction)
+	w.excusedFraction -= float64(whole)
 	return whole
 }
 
@@ -52,14 +52,14 @@ func (w *worker) excused(n int) int {
 // leases gets all ticks, because otherwise a lease would last too long.
 const maxTicksAtOnce = 3
 
-// tick gives the replica n ticks, of which some are excused.
+// tick advances the replica by n ticks. The first excused ticks do not count towards timeouts.
 func (r *replica) tick(n, excused int, now time.Time) {
 	before := r.ticks
 	r.ticks += n
 	if !r.spec.LeaseReads {
 		n = min(n, maxTicksAtOnce)
 	}
-	if r.timerRests(now) {
+	if r.electionTimerPaused(now) {
 		n = 0
 	}
 	for i := range n {
@@ -73,7 +73,7 @@ func (r *replica) tick(n, excused int, now time.Time) {
 	}
 	r.watchDisk(now)
 	if r.core.Damage() != raft.Whole {
-		r.tendDamage()
+		r.advanceRepair()
 	}
 	r.idle += n
 	r.trySleep()
@@ -95,13 +95,14 @@ func (r *replica) trySleep() {
 	if r.idle < h.opts.Timing.ticks(h.opts.Timing.SleepAfter) || r.view.Role != raft.Leader {
 		return
 	}
-	if !r.waits() && !r.installing {
-		r.core.Sleep(h.alive) // takes a round trip, so it is called again with each tick
+	if !r.hasPendingRequests() && !r.installing {
+		// Falling asleep takes a round trip, so this is repeated on each tick.
+		r.core.Sleep(h.alive)
 	}
 }
 
-// waits reports whether any proposal, read or membership change is unanswered.
-func (r *replica) waits() bool {
+// hasPendingRequests reports whether any proposal, read or membership change is unanswered.
+func (r *replica) hasPendingRequests() bool {
 	proposals, reads := r.outcomes.waiting()
 	return len(r.queuedProposals)+len(r.queuedReads)+r.indexRequests.len()+proposals+reads+len(r.changes) > 0
 }

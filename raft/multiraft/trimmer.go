@@ -8,28 +8,36 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// trimmer deletes the part of the log that is not needed any more, and flushes the state store. One
-// goroutine runs its turns.
+// trimmer compacts the logs and flushes the state store. It runs in one background goroutine.
 type trimmer struct {
-	h        *Host
-	unsynced atomic.Int64 // start of the first batch since the last flush, unix ns; 0: none
-	flushed  atomic.Bool  // the state store has made something durable since the last turn
-	full     atomic.Bool  // see Host.SpareRoom
+	h *Host
+	// unflushedSince is the start of the oldest unflushed batch in Unix nanoseconds, or 0 if there is none.
+	unflushedSince atomic.Int64
+	// flushed is true if the state store has flushed since the last call to trim.
+	flushed atomic.Bool
+	// full is true while the disk is nearly full; see Host.SpareRoom.
+	full atomic.Bool
 
-	kept       atomic.Pointer[keptLogs] // for archives; nil: nothing
-	archiveMax atomic.Int64             // see Host.ArchiveLogMax
+	// kept describes the entries that archives need. It is nil until Host.KeepLogs is called.
+	kept atomic.Pointer[keptLogs]
+	// archiveMax is the limit set by Host.ArchiveLogMax.
+	archiveMax atomic.Int64
 
 	wake    chan struct{}
 	stop    chan struct{}
 	stopped chan struct{}
 
-	// Only trim uses these.
-	looked  time.Time
-	rest    time.Duration // pause before the next look, unless the state store has flushed
-	held    bool          // the last look has kept log that only a member or an archive needs
+	// Only trim uses the fields from lastScan to durable.
+
+	lastScan time.Time
+	// scanPause is the pause before the next scan of all logs. A flush ends it early.
+	scanPause time.Duration
+	// held is true if the last scan retained entries that only a member or an archive needs.
+	held    bool
 	durable map[raft.ReplicaKey]raft.Index
 
-	mu      sync.Mutex // guards all below
+	// mu guards trusted, which lists the replicas whose suspect mark is to be cleared.
+	mu      sync.Mutex
 	trusted []raft.ReplicaKey
 }
 
@@ -60,8 +68,8 @@ func (h *Host) SpareRoom(full bool) { h.trimmer.full.Store(full) }
 
 // noteApply records that a batch was applied and is not flushed yet.
 func (t *trimmer) noteApply(at time.Time) {
-	if t.unsynced.Load() == 0 {
-		t.unsynced.CompareAndSwap(0, at.UnixNano())
+	if t.unflushedSince.Load() == 0 {
+		t.unflushedSince.CompareAndSwap(0, at.UnixNano())
 	}
 }
 
@@ -98,14 +106,14 @@ func (t *trimmer) close() {
 	}
 }
 
-// trimRest is the pause between two looks at all logs, as a multiple of the time that the last one
-// took. trimRestMax is its limit. Without the pause, ten thousand idle logs would keep a node busy.
+// The pause between two scans of all logs is scanPauseFactor times the duration of the last scan, but at most
+// scanPauseMax. Without the pause, ten thousand idle logs would keep a node busy.
 const (
-	trimRest    = 2000
-	trimRestMax = time.Minute
+	scanPauseFactor = 2000
+	scanPauseMax    = time.Minute
 )
 
-// trim flushes the state store if it is time, and checks which logs can be cut.
+// trim flushes the state store if that is due, and compacts the logs as far as possible.
 func (t *trimmer) trim() {
 	now := t.h.now()
 	t.clearSuspects()
@@ -115,25 +123,27 @@ func (t *trimmer) trim() {
 	if flushed {
 		t.learnDurable()
 	}
-	if !flushed && now.Sub(t.looked) < max(t.h.opts.Timing.TrimEvery, t.rest) {
+	if !flushed && now.Sub(t.lastScan) < max(t.h.opts.Timing.TrimEvery, t.scanPause) {
 		return
 	}
-	t.looked = now
-	defer func() { t.rest = min(trimRest*t.h.now().Sub(now), trimRestMax) }()
+	t.lastScan = now
+	defer func() { t.scanPause = min(scanPauseFactor*t.h.now().Sub(now), scanPauseMax) }()
 	sizes := t.h.opts.Log.Sizes()
 	t.h.limitHaltedLogs(sizes)
-	keep, archives := t.h.opts.Limits.LogKeepBytes, t.archiveMax.Load()
+	keep := t.h.opts.Limits.LogKeepBytes
+	archives := t.archiveMax.Load()
 	if t.full.Load() {
-		keep, archives = min(keep, keepBytesFull), 0
+		keep = min(keep, keepBytesFull)
+		archives = 0
 	}
 	over := total(sizes) > keep
 	if !flushed && !over && !t.held {
 		return
 	}
 	uses := t.collect(sizes)
-	cuts, over := planCuts(uses, keep, archives)
+	cuts, over := planCompactions(uses, keep, archives)
 	t.held = holdsBack(uses)
-	t.cut(cuts)
+	t.compactAll(cuts)
 	if over {
 		t.flush()
 	}
@@ -171,27 +181,30 @@ func (t *trimmer) clearSuspects() {
 }
 
 func (t *trimmer) flushIfOld(now time.Time) {
-	since := t.unsynced.Load()
+	since := t.unflushedSince.Load()
 	if since != 0 && now.Sub(time.Unix(0, since)) >= flushAge(t.h.opts.Timing.FlushAfter, t.h.opts.Self) {
 		t.flush()
 	}
 }
 
-// flushAge is up to a quarter less than limit, and differs between nodes. Replicas get the same entries at the same
-// time. If they also flushed together, no majority would be left that answers quickly.
+// flushAge returns the age of unflushed data at which a node flushes. It is up to a quarter below limit, and differs
+// between nodes. Replicas get the same entries at the same time, and if they also flushed together, no majority would
+// be left to respond quickly.
 func flushAge(limit time.Duration, node raft.NodeID) time.Duration {
-	const steps, stride = 16, 5 // neighbouring IDs are far apart
+	// The stride gives consecutive node IDs very different ages.
+	const steps, stride = 16, 5
 	return limit - limit/4*time.Duration(node*stride%steps)/steps
 }
 
 // flush starts a flush of the state store, unless nothing was applied since the last one.
 func (t *trimmer) flush() {
-	if t.unsynced.Swap(0) == 0 {
+	if t.unflushedSince.Swap(0) == 0 {
 		return
 	}
 	t.h.stats.flushes.Add(1)
 	if err := t.h.opts.States.AsyncFlush(); err != nil {
-		t.h.log.Warn("could not start a flush of the state store", "err", err) // the store calls its OnFatal
+		// A warning suffices, because the store reports a disk failure through its own OnFatal.
+		t.h.log.Warn("could not start a flush of the state store", "err", err)
 	}
 }
 
@@ -219,7 +232,8 @@ func (t *trimmer) collect(sizes map[raft.ReplicaKey]int64) (uses []logUse) {
 func (r *replica) logUse(size int64, durable raft.Index) logUse {
 	core := r.core.Status()
 	u := logUse{key: r.key, bytes: size, durable: durable, first: core.First, last: core.Last}
-	u.needed, u.pinned = u.last+1, r.pinned(&core)
+	u.needed = u.last + 1
+	u.pinned = r.pinned(&core)
 	if core.Role != raft.Leader && u.last >= u.first {
 		entries := float64(u.last-u.first+1) * min(1, float64(r.worker.h.opts.Limits.FollowerKeepBytes)/float64(size))
 		u.needed -= raft.Index(entries)
@@ -237,11 +251,12 @@ func (r *replica) logUse(size int64, durable raft.Index) logUse {
 	return u
 }
 
-// cut deletes parts of the logs. The workers do it between steps of their cores.
-func (t *trimmer) cut(cuts []cut) {
+// compactAll carries out the planned compactions. It runs them on the workers, between steps of the cores.
+func (t *trimmer) compactAll(cuts []compaction) {
 	memberships := make([]raft.Membership, len(cuts))
 	for i, c := range cuts {
-		_, _, memberships[i], _ = t.h.opts.States.Replica(c.key).Applied() // After an error, the log keeps none.
+		// On an error the membership is zero, and the log keeps no copy of it.
+		_, _, memberships[i], _ = t.h.opts.States.Replica(c.key).Applied()
 	}
 	for _, w := range t.h.workers {
 		w.run(func() {
@@ -260,9 +275,10 @@ type membershipKeeper interface {
 	CompactKeeping(raft.ReplicaKey, raft.Index, raft.Membership)
 }
 
-// compact cuts a log, and leaves a copy of the applied membership there. A replica needs it to take part in elections if
-// its applied record becomes unreadable. If the copy is newer than the cut, the log still has its entry.
-func (t *trimmer) compact(c cut, applied raft.Membership) {
+// compact compacts a log and stores the applied membership with it. The replica needs this copy for elections if the
+// one in the state store becomes unreadable. The membership may be newer than c.through, in which case the log still
+// has its entry.
+func (t *trimmer) compact(c compaction, applied raft.Membership) {
 	if log, ok := t.h.opts.Log.(membershipKeeper); ok {
 		log.CompactKeeping(c.key, c.through, applied)
 	} else {
@@ -270,9 +286,8 @@ func (t *trimmer) compact(c cut, applied raft.Membership) {
 	}
 }
 
-// pinned returns the first entry that a member needs after a snapshot, whether the snapshot is
-// being sent or has arrived. If there is none, it returns last+1. It also tells the core, and so the
-// followers.
+// pinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received, or
+// last+1 if there is none. It also passes this index to the core, which tells the followers.
 func (r *replica) pinned(core *raft.Status) raft.Index {
 	const none = ^raft.Index(0)
 	first := none
@@ -282,12 +297,12 @@ func (r *replica) pinned(core *raft.Status) raft.Index {
 	now := r.worker.h.now()
 	kept := r.catchUps[:0]
 	for _, c := range r.catchUps {
-		has, ok := c.has(core)
-		if !ok || !c.update(core.Last-has, now, r.worker.h.trimmer.full.Load()) {
+		last, ok := c.lastIndex(core)
+		if !ok || !c.update(core.Last-last, now, r.worker.h.trimmer.full.Load()) {
 			continue
 		}
 		kept = append(kept, c)
-		first = min(first, has+1)
+		first = min(first, last+1)
 	}
 	r.catchUps = kept
 	if r.phase == running {

@@ -9,40 +9,48 @@ import (
 
 // logUse describes which part of a replica's log is needed.
 type logUse struct {
-	key     raft.ReplicaKey
-	first   raft.Index // first entry in the log
-	last    raft.Index
-	bytes   int64      // size of the log
-	durable raft.Index // the state store has durably applied the entries through here
-	needed  raft.Index // first entry that a member of the group still needs; last+1 if none
-	pinned  raft.Index // first entry that a member needs after a snapshot, see replica.pinned; last+1 if none
-	archive raft.Index // first entry that an archive of the cluster still needs; 0 if none
+	key raft.ReplicaKey
+	// first and last are the bounds of the log.
+	first raft.Index
+	last  raft.Index
+	// bytes is the size of the log.
+	bytes int64
+	// durable is the last entry whose effects the state store has flushed.
+	durable raft.Index
+	// needed is the first entry that a member of the group still needs, or last+1 if there is none.
+	needed raft.Index
+	// pinned is the first entry that a member needs after a snapshot, or last+1 if there is none.
+	pinned raft.Index
+	// archive is the first entry that an archive of the cluster still needs, or 0 if there is none.
+	archive raft.Index
 }
 
-// cut tells the log store to delete the entries of a log through an index.
-type cut struct {
+// compaction is a request to delete the entries of a log through an index.
+type compaction struct {
 	key     raft.ReplicaKey
 	through raft.Index
 }
 
-// planCuts decides which entries to delete from the logs of a node. It deletes entries that are
+// planCompactions decides which entries to delete from the logs of a node. It deletes entries that are
 // durable in the state store, except those that a member still needs. If the logs are then still
 // larger than budget, it also deletes entries that only a member needs, from the largest log first.
 // It never deletes entries that are not durable, or that are needed after a snapshot. over reports
 // that the logs are still larger than budget, so that only a flush of the state store can help.
 //
-// Entries that only an archive needs do not count against budget, and have their own: archives.
-func planCuts(uses []logUse, budget, archives int64) (cuts []cut, over bool) {
+// Entries that only an archive needs do not count against budget. The parameter archives limits their size separately.
+func planCompactions(uses []logUse, budget, archives int64) (cuts []compaction, over bool) {
 	type kept struct {
 		logUse
-		through raft.Index // last entry to delete
-		left    int64      // bytes that remain
+		// through is the last entry to delete.
+		through raft.Index
+		// left is the number of bytes that remain afterwards.
+		left int64
 	}
 	logs := make([]kept, len(uses))
 	var total, archived int64
 	for i, u := range uses {
 		through := min(u.durable, u.needed-1, u.pinned-1)
-		logs[i] = kept{u, through, u.leftBehind(through)}
+		logs[i] = kept{u, through, u.bytesAfter(through)}
 		total += logs[i].left
 	}
 	slices.SortStableFunc(logs, func(a, b kept) int {
@@ -52,11 +60,11 @@ func planCuts(uses []logUse, budget, archives int64) (cuts []cut, over bool) {
 		u := &logs[i]
 		if total > budget {
 			u.through = max(u.through, min(u.durable, u.pinned-1))
-			total += u.leftBehind(u.through) - u.left
+			total += u.bytesAfter(u.through) - u.left
 		}
 		if u.archive != 0 {
-			u.left = u.leftBehind(u.through)
-			archived += u.leftBehind(min(u.through, u.archive-1)) - u.left
+			u.left = u.bytesAfter(u.through)
+			archived += u.bytesAfter(min(u.through, u.archive-1)) - u.left
 		}
 	}
 	if archived > archives {
@@ -68,19 +76,20 @@ func planCuts(uses []logUse, budget, archives int64) (cuts []cut, over bool) {
 			if archived <= archives {
 				u.through = through
 			} else {
-				archived -= u.leftBehind(through) - u.left // a part of it is of no use
+				// Keep nothing of this log for the archive, which could not continue after a gap.
+				archived -= u.bytesAfter(through) - u.left
 			}
 		}
 		if u.through >= u.first {
-			cuts = append(cuts, cut{u.key, u.through})
+			cuts = append(cuts, compaction{u.key, u.through})
 		}
 	}
 	return cuts, total > budget
 }
 
-// leftBehind estimates the bytes that remain after a cut through an index. It assumes that all
-// entries have the same size.
-func (u logUse) leftBehind(through raft.Index) int64 {
+// bytesAfter estimates the size of the log after it is compacted through the given index. It assumes that all entries
+// have the same size.
+func (u logUse) bytesAfter(through raft.Index) int64 {
 	if through < u.first || u.last < u.first {
 		return u.bytes
 	}

@@ -35,7 +35,7 @@ func TestWhatTheLogKeeps(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			cuts, over := planCuts(test.uses, test.budget, 0)
+			cuts, over := planCompactions(test.uses, test.budget, 0)
 			got := map[raft.GroupID]raft.Index{}
 			for _, c := range cuts {
 				got[c.key.Group] = c.through
@@ -74,7 +74,7 @@ func TestTheLogThatArchivesNeed(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			cuts, over := planCuts(test.uses, test.budget, test.archives)
+			cuts, over := planCompactions(test.uses, test.budget, test.archives)
 			got := map[raft.GroupID]raft.Index{}
 			for _, c := range cuts {
 				got[c.key.Group] = c.through
@@ -104,7 +104,7 @@ func TestNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 		}
 		budget := int64(rapid.IntRange(0, 20_000).Draw(t, "budget"))
 		archives := int64(rapid.IntRange(0, 20_000).Draw(t, "archives"))
-		cuts, _ := planCuts(slices.Clone(uses), budget, archives)
+		cuts, _ := planCompactions(slices.Clone(uses), budget, archives)
 		for _, c := range cuts {
 			u := uses[c.key.Group-2]
 			if c.through > u.durable || c.through >= u.pinned {

@@ -6,19 +6,24 @@ import (
 	"sync"
 )
 
-// A copy that no third replica has confirmed may duplicate a wrong record, and its two holders would then outvote the
-// replica that is right. So every replica that takes such a copy is marked first, and so is the sender of a snapshot.
-// A marked replica confirms no further copy, which passes the mark on. A majority that includes one outvotes no voter,
-// and the difference becomes a dispute. The mark ends when all voters have agreed on all keys.
+// If a replica copies data that no third replica has confirmed, it may duplicate a wrong record. The two replicas with
+// that record would then outvote the correct one. The "unconfirmed" mark prevents this:
+//
+//   - A replica is marked before it accepts such a copy. For a snapshot, the sender is marked too.
+//   - A marked replica cannot confirm other copies, so a copy that relies on it is marked as well.
+//   - A majority that includes a marked replica cannot outvote a voter. The difference is reported as a dispute.
+//   - The mark is cleared when comparisons have shown that all voters agree on all keys.
 
-// confirmation is how far the voters have agreed since the replica was marked, or since the process started.
+// confirmation tracks the keys on which all voters have agreed since the replica was marked or the process started.
 type confirmation struct {
-	mu sync.Mutex // guards upTo
-	// upTo is the first key on which they have not agreed yet.
+	// mu guards upTo.
+	mu sync.Mutex
+	// upTo is the first key on which the voters have not agreed yet.
 	upTo []byte
 }
 
-// noteUnconfirmedCopy must precede a copy without a witness. mayOutvote is true if a third replica keeps its state.
+// noteUnconfirmedCopy must be called before data is copied without confirmation. mayOutvote is true if there is a third
+// replica that the two copies could outvote.
 func (r *replica) noteUnconfirmedCopy(mayOutvote bool) {
 	r.worker.h.stats.unconfirmedCopies.Add(1)
 	if mayOutvote {
@@ -28,7 +33,8 @@ func (r *replica) noteUnconfirmedCopy(mayOutvote bool) {
 
 func (r *replica) markUnconfirmed() {
 	r.repair.confirmation.restart()
-	if err := r.state.SetUnconfirmed(true); err != nil { // The group may need the copy even if this disk is full.
+	// Continue after an error, because the group may need the copy even if this disk is full.
+	if err := r.state.SetUnconfirmed(true); err != nil {
 		r.worker.h.log.Warn("could not record that a copy is unconfirmed", "group", r.key.Group, "err", err)
 	}
 }
@@ -60,18 +66,19 @@ func (c *confirmation) extend(lo, hi []byte) (complete bool) {
 	return hi == nil
 }
 
-// mayBeCopied reports whether a marked replica is among those that agree with a.
+// mayBeCopied reports whether any replica that agrees with this reading is marked as unconfirmed.
 func (a *reading) mayBeCopied(readings []*reading) bool {
 	return slices.ContainsFunc(readings, func(b *reading) bool { return b.piece.Unconfirmed && b.equals(a) })
 }
 
-// isInDoubt reports whether a voter differs from a, while those that agree with a may have copied from each other.
+// isInDoubt reports whether a voter disagrees with this reading, while the replicas that agree with it may have copied
+// from each other.
 func (a *reading) isInDoubt(readings []*reading) bool {
 	copied := a.mayBeCopied(readings)
 	return copied && slices.ContainsFunc(readings, func(b *reading) bool { return b.voter && b.differsFrom(a) })
 }
 
-// isUnanimous reports whether all voters agree with a.
+// isUnanimous reports whether all voters agree with this reading.
 func (a *reading) isUnanimous(readings []*reading) bool {
 	return !slices.ContainsFunc(readings, func(b *reading) bool { return b.voter && !b.equals(a) })
 }

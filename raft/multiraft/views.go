@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// A view keeps write buffers and files in use. Normally it is released within a second.
+// Views are limited, because each one pins write buffers and files of the state store. A view is normally released
+// within a second.
 const (
 	// viewIdleMax is how long a view is kept if nobody reads it.
 	viewIdleMax = time.Minute
@@ -20,12 +21,13 @@ const (
 	replicaViewsMax = 8
 )
 
-// views has the views that replicas keep at checkpoints.
+// views holds the read-only views of their state that replicas keep at checkpoints.
 type views struct {
 	// open counts the views that are being opened or are not closed yet.
 	open sync.WaitGroup
 
-	mu     sync.Mutex // guards all below, and the kept views
+	// mu guards the fields below and those of each keptView.
+	mu     sync.Mutex
 	kept   []*keptView
 	closed bool
 }
@@ -53,7 +55,7 @@ func (vs *views) add(id transport.Checkpoint, now time.Time, open func() *states
 
 	added.view = open()
 	vs.drop(func(v *keptView) bool { return v == evicted || v == added && added.view == nil })
-	vs.giveBack(added, now)
+	vs.release(added, now)
 }
 
 // find returns the view of a checkpoint, or nil. The caller holds mu.
@@ -64,7 +66,7 @@ func (vs *views) find(id transport.Checkpoint) *keptView {
 	return nil
 }
 
-// toEvict returns the view that must go before a replica gets another one, or nil. The caller holds mu.
+// toEvict returns the view that must be evicted before a replica can add another, or nil. The caller holds mu.
 func (vs *views) toEvict(key raft.ReplicaKey) *keptView {
 	byUse := func(a, b *keptView) int { return a.used.Compare(b.used) }
 	own := slices.DeleteFunc(slices.Clone(vs.kept), func(v *keptView) bool { return v.id.Replica != key })
@@ -77,7 +79,8 @@ func (vs *views) toEvict(key raft.ReplicaKey) *keptView {
 	return nil
 }
 
-// borrow reserves a view for the caller until giveBack. It returns nil if there is none, or if another reader has it.
+// borrow reserves a view until the caller calls release. It returns nil if the view does not exist or is already
+// borrowed.
 func (vs *views) borrow(id transport.Checkpoint) (v *keptView, exists bool) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
@@ -89,7 +92,7 @@ func (vs *views) borrow(id transport.Checkpoint) (v *keptView, exists bool) {
 	return v, true
 }
 
-func (vs *views) giveBack(v *keptView, now time.Time) {
+func (vs *views) release(v *keptView, now time.Time) {
 	vs.mu.Lock()
 	v.borrowed = false
 	v.used = now
@@ -123,7 +126,8 @@ func (vs *views) drop(match func(*keptView) bool) (existed bool) {
 
 func (vs *views) closeView(v *keptView) {
 	if v.view != nil {
-		_ = v.view.Close() // Its readers have seen the errors.
+		// Any error has already been reported to the view's readers.
+		_ = v.view.Close()
 	}
 	vs.open.Done()
 }

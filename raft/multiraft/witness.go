@@ -11,21 +11,23 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// If the leader had a wrong record with a right checksum, a snapshot would give it to a second replica, and the two would
-// outvote the third. So before any snapshot, the leader compares its whole state with other replicas, its witnesses.
+// If the leader had a wrong record with a valid checksum, a snapshot would copy it to a second replica, and the two
+// would outvote the third. So before it sends a snapshot, the leader compares its whole state with other replicas,
+// which are called witnesses. The comparison proceeds in steps of one key range each.
 
 const (
-	// witnessLife is how long after its last use such a comparison counts. A snapshot often takes several offers.
-	witnessLife = 5 * time.Minute
-	// witnessLifeFactor lengthens that by a multiple of the time that the comparison took. Otherwise those of large
-	// groups would expire while they wait for each other.
-	witnessLifeFactor = 10
-	// witnessTries is how often a step must fail before the leader does without it.
+	// witnessTTL is how long a comparison stays valid after its last use. It is reused because a snapshot often takes
+	// several attempts.
+	witnessTTL = 5 * time.Minute
+	// witnessTTLFactor times the duration of the comparison is added to witnessTTL. Otherwise the comparisons of large
+	// groups would expire while the groups wait for each other.
+	witnessTTLFactor = 10
+	// witnessTries is the number of failed attempts at a step after which the leader proceeds without confirmation.
 	witnessTries = 3
-	// witnessPatience is how long a snapshot or a patch waits for a witness that is down or slow. It outlasts a restart.
-	// It is not longer, because the group depends on a single whole replica meanwhile.
-	witnessPatience = 30 * time.Second
-	// witnessPause is the pause between the attempts of a patch during that time.
+	// witnessTimeout is how long a snapshot or a patch waits for a witness that is down or slow. It is long enough for
+	// a restart, but no longer, because the group depends on a single undamaged replica meanwhile.
+	witnessTimeout = 30 * time.Second
+	// witnessPause is the pause between the attempts of a patch that waits for a witness.
 	witnessPause = 500 * time.Millisecond
 	// witnessGrace is how long a step waits for slow replicas after a majority has agreed.
 	witnessGrace = 50 * time.Millisecond
@@ -33,8 +35,8 @@ const (
 	disputePause = 30 * time.Second
 )
 
-// witnessed says how far the leader has compared its state before a snapshot for one follower.
-type witnessed struct {
+// witnessCheck tracks the comparison that precedes a snapshot for one follower.
+type witnessCheck struct {
 	term raft.Term
 	used time.Time
 	took time.Duration
@@ -52,18 +54,19 @@ type witnessed struct {
 }
 
 // blocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
-func (w witnessed) blocked() bool { return w.own != Equal && w.own != NotChecked }
+func (w witnessCheck) blocked() bool { return w.own != Equal && w.own != NotChecked }
 
-// keepsWaiting notes that a witness is absent, and returns false after witnessPatience.
-func (w *witnessed) keepsWaiting() bool {
+// keepsWaiting records that a witness is absent, and returns false once witnessTimeout has passed.
+func (w *witnessCheck) keepsWaiting() bool {
 	if w.waitingSince.IsZero() {
 		w.waitingSince = w.used
 	}
-	return w.used.Sub(w.waitingSince) < witnessPatience
+	return w.used.Sub(w.waitingSince) < witnessTimeout
 }
 
-// giveUp ends the comparison. If no other replica can be read, the leader's state is the best that there is.
-func (w *witnessed) giveUp() {
+// giveUp ends the comparison without confirmation. If no other replica can be read, the leader's state is the best
+// available.
+func (w *witnessCheck) giveUp() {
 	w.done = true
 	w.unconfirmed = true
 }
@@ -76,7 +79,7 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 	}
 	defer h.sends.noteComparing(s)()
 	for ctx.Err() == nil {
-		var w witnessed
+		var w witnessCheck
 		var wanted, hasWitness, mayCommit bool
 		r.worker.run(func() {
 			w, wanted = r.witnessFor(s.to)
@@ -96,7 +99,7 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 		advanced := r.witnessStep(ctx, &w, s)
 		w.took += h.now().Sub(w.used)
 		w.used = h.now()
-		r.worker.run(func() { r.repair.witnessed[s.to.Replica] = w })
+		r.worker.run(func() { r.repair.witnessChecks[s.to.Replica] = w })
 		if !advanced {
 			break
 		}
@@ -105,7 +108,7 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 }
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.
-func (r *replica) witnessStep(ctx context.Context, w *witnessed, s send) (advanced bool) {
+func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s send) (advanced bool) {
 	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace, 0)
 	w.own = NotChecked
 	var confirmed, metDamage bool
@@ -151,8 +154,8 @@ func (r *replica) hasWitness() bool {
 	})
 }
 
-// mayCommitWithout returns false if the group has no quorum while this voter waits for its snapshot. Only the worker may
-// call it.
+// mayCommitWithout returns false if to is a voter that needs a snapshot, and the group has no quorum without it. Only
+// the worker may call it.
 func (r *replica) mayCommitWithout(to raft.Member) bool {
 	if !r.needsSnapshot(to) {
 		return true
@@ -168,7 +171,7 @@ func (r *replica) mayCommitWithout(to raft.Member) bool {
 }
 
 // witnessFor returns the state of the comparison for a follower, and whether that follower still wants a snapshot.
-func (r *replica) witnessFor(to raft.Member) (w witnessed, wanted bool) {
+func (r *replica) witnessFor(to raft.Member) (w witnessCheck, wanted bool) {
 	if r.phase != running {
 		return w, false
 	}
@@ -178,25 +181,25 @@ func (r *replica) witnessFor(to raft.Member) (w witnessed, wanted bool) {
 			return p.Member.Replica == id && (p.Damage != raft.Whole || p.State == raft.Snapshot)
 		})
 	}
-	maps.DeleteFunc(r.repair.witnessed, func(id raft.ReplicaID, _ witnessed) bool { return !wants(id) })
+	maps.DeleteFunc(r.repair.witnessChecks, func(id raft.ReplicaID, _ witnessCheck) bool { return !wants(id) })
 	if !wants(to.Replica) {
 		return w, false
 	}
-	w = r.repair.witnessed[to.Replica]
+	w = r.repair.witnessChecks[to.Replica]
 	now := r.worker.h.now()
-	if w.term != r.core.Term() || now.Sub(w.used) > witnessLife+witnessLifeFactor*w.took {
-		w = witnessed{term: r.core.Term()}
+	if w.term != r.core.Term() || now.Sub(w.used) > witnessTTL+witnessTTLFactor*w.took {
+		w = witnessCheck{term: r.core.Term()}
 	}
 	w.used = now
-	if r.repair.witnessed == nil {
-		r.repair.witnessed = make(map[raft.ReplicaID]witnessed)
+	if r.repair.witnessChecks == nil {
+		r.repair.witnessChecks = make(map[raft.ReplicaID]witnessCheck)
 	}
-	r.repair.witnessed[to.Replica] = w
+	r.repair.witnessChecks[to.Replica] = w
 	return w, true
 }
 
 // nextOffer returns the earliest time for another snapshot to the follower.
-func (w witnessed) nextOffer() time.Time {
+func (w witnessCheck) nextOffer() time.Time {
 	if w.own == Disputed {
 		return w.used.Add(disputePause)
 	}

@@ -12,37 +12,48 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// worker owns the cores of its groups. Only its own goroutine calls its methods, except ask, run and
-// requestStop. Others use its inbox.
+// worker owns the Raft cores of its groups. Only its own goroutine may call its methods, except for ask, run and
+// requestStop. Other goroutines send it work through its inbox.
 type worker struct {
-	h     *Host
-	inbox *inbox
-	pulse pulse
-	spare turnInput // an empty input, whose memory the inbox reuses
+	h        *Host
+	inbox    *inbox
+	activity activity
+	// spare holds the empty buffers that the next turn swaps into the inbox.
+	spare turnInput
 
-	groups  map[raft.GroupID]*replica
-	awake   []*replica // replicas that get ticks
-	ticked  time.Time  // the time up to which ticks have been given
-	excuses float64    // the part of a tick that is not excused yet; see excused
+	groups map[raft.GroupID]*replica
+	// awake lists the replicas that receive ticks.
+	awake []*replica
+	// ticked is the time up to which ticks have been delivered.
+	ticked time.Time
+	// excusedFraction is the fraction of a tick that worker.excused carries over to its next call.
+	excusedFraction float64
 
-	now     time.Time  // of this turn
-	touched []*replica // replicas that this turn advances
-	again   []*replica // replicas that the next turn advances
+	// now is the time at which the current turn began.
+	now time.Time
+	// touched lists the replicas that have work in the current turn.
+	touched []*replica
+	// again lists the replicas that have work left for the next turn.
+	again   []*replica
 	tracker changeTracker
 	out     turnOutput
 
-	unsynced int64 // bytes of writes that are not durable yet
-	ending   sync.Once
+	// unsynced is the size of the log writes that are not yet durable.
+	unsynced int64
+	stopOnce sync.Once
 	stop     chan struct{}
-	stopped  chan struct{} // closed when every waiting caller has been answered
+	// stopped is closed when the worker has stopped and has answered all waiting callers.
+	stopped chan struct{}
 }
 
 // turnOutput is what a turn sends and writes, for all groups together.
 type turnOutput struct {
 	messages map[raft.NodeID][]raft.Message
-	nodes    []raft.NodeID // keys of messages, in the order of first use
-	writes   []logstore.Write
-	acks     []ack // for the inbox, when the writes are durable
+	// nodes lists the keys of messages in the order of first use.
+	nodes  []raft.NodeID
+	writes []logstore.Write
+	// acks are delivered to the inbox when the writes are durable.
+	acks []ack
 }
 
 func newWorker(h *Host) *worker {
@@ -61,7 +72,7 @@ func (w *worker) sorted() []*replica {
 	return slices.SortedFunc(maps.Values(w.groups), func(a, b *replica) int { return cmp.Compare(a.key.Group, b.key.Group) })
 }
 
-// touch makes this turn advance r.
+// touch schedules r to be processed in the current turn.
 func (w *worker) touch(r *replica) {
 	if !r.touched && r.phase == running {
 		r.touched = true
@@ -72,17 +83,17 @@ func (w *worker) touch(r *replica) {
 // setAwake adds r to the replicas that get ticks, or removes it.
 func (w *worker) setAwake(r *replica, awake bool) {
 	switch {
-	case awake && r.awakeAt < 0:
-		r.awakeAt = len(w.awake)
+	case awake && r.awakeIndex < 0:
+		r.awakeIndex = len(w.awake)
 		w.awake = append(w.awake, r)
 		r.idle = 0
-	case !awake && r.awakeAt >= 0:
+	case !awake && r.awakeIndex >= 0:
 		last := w.awake[len(w.awake)-1]
-		w.awake[r.awakeAt] = last
-		last.awakeAt = r.awakeAt
+		w.awake[r.awakeIndex] = last
+		last.awakeIndex = r.awakeIndex
 		w.awake[len(w.awake)-1] = nil
 		w.awake = w.awake[:len(w.awake)-1]
-		r.awakeAt = -1
+		r.awakeIndex = -1
 	}
 }
 
@@ -95,7 +106,11 @@ func (w *worker) run(fn func()) bool {
 		return true
 	}
 	done := make(chan struct{})
-	if !w.inbox.call(func() { fn(); close(done) }) {
+	call := func() {
+		fn()
+		close(done)
+	}
+	if !w.inbox.call(call) {
 		return false
 	}
 	select {
@@ -103,7 +118,8 @@ func (w *worker) run(fn func()) bool {
 		return true
 	case <-w.stopped:
 	}
-	select { // the last turn may have run fn
+	// The worker may have run fn just before it stopped.
+	select {
 	case <-done:
 		return true
 	default:
@@ -118,7 +134,7 @@ func ask[T any](w *worker, question func() T) (answer T, ok bool) {
 	return askWithin(context.Background(), w, question)
 }
 
-// askWithin is ask, but also gives up when ctx is done.
+// askWithin is like ask, but also gives up when ctx is done.
 func askWithin[T any](ctx context.Context, w *worker, question func() T) (answer T, ok bool) {
 	if w.h.opts.Manual {
 		w.now = w.h.now()
@@ -135,7 +151,8 @@ func askWithin[T any](ctx context.Context, w *worker, question func() T) (answer
 		case answer = <-answers:
 			return answer, true
 		case <-w.stopped:
-			select { // the last turn may have answered
+			// The worker may have answered just before it stopped.
+			select {
 			case answer = <-answers:
 				return answer, true
 			default:

@@ -87,7 +87,7 @@ func TestARepairThatDoesNotFitRests(t *testing.T) {
 	offer(statestore.ErrNoRoom)
 	w.idle(time.Minute)
 	offer(ErrSnapshotRefused)
-	w.idle(repairRest)
+	w.idle(diskFullBackoff)
 	offer(statestore.ErrNoRoom)
 }
 

@@ -136,7 +136,7 @@ func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 // worker looks at each of its logs while they wait, once a second.
 func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	const groups = 10_000
-	s := &sends{h: &Host{}, marks: map[raft.ReplicaKey]sendMarks{}, closed: true}
+	s := &snapshotSender{h: &Host{}, marks: map[raft.ReplicaKey]sendMarks{}, closed: true}
 	keyOf := func(i int) raft.ReplicaKey { return raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1} }
 	for i := range groups {
 		s.setMark(keyOf(i), 3, raft.Index(i))
@@ -161,7 +161,7 @@ func (deadNodes) Alive(raft.NodeID) bool { return false }
 func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
 	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("something began") }}
 	took := cputime.Of(func() {
-		s := newSends(&Host{opts: opts})
+		s := newSnapshotSender(&Host{opts: opts})
 		for i := range 10_000 {
 			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false)
 		}

@@ -201,8 +201,8 @@ func TestAPatchWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(2)
 	w.damageRange(3, "k1", "k2")
-	w.idle(witnessPatience + 2*time.Second)
-	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < witnessPatience {
+	w.idle(witnessTimeout + 2*time.Second)
+	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < witnessTimeout {
 		t.Errorf("repairs: %+v", w.repairs)
 	}
 }
@@ -251,7 +251,7 @@ func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	}
 	w.mustPropose(2, "#a")
 	w.mustPropose(2, "#b")
-	w.idle(2 * witnessPatience)
+	w.idle(2 * witnessTimeout)
 	w.wantValues("#a", "xx", "x", "xx")
 	w.wantValues("#b", "xx", "x", "x")
 	w.wantValues("k1", "v", "v", "v")

@@ -43,12 +43,12 @@ func (w *world) hearSilence(id raft.NodeID) {
 // standStill keeps the worker of a group from taking another turn.
 func (n *worldNode) standStill(g raft.GroupID) (goOn func()) {
 	w := n.host.workerOf(g)
-	w.pulse.busy()
-	w.pulse.at.Store(w.groups[g])
+	w.activity.busy()
+	w.activity.replica.Store(w.groups[g])
 	n.still = w
 	return func() {
 		n.still = nil
-		w.pulse.idle()
+		w.activity.idle()
 	}
 }
 
@@ -63,9 +63,9 @@ func (n *worldNode) runOnce() bool {
 		w.turn()
 	}
 	for r := h.appliers.next(false); r != nil; r = h.appliers.next(false) {
-		h.appliers.applyNext(r, &h.scratch, &h.appliers.pulses[0])
+		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
-	h.progress.checkManual()
+	h.watchdog.checkManual()
 	return slices.ContainsFunc(others, func(w *worker) bool { return w.inbox.pending() || len(w.touched) > 0 })
 }
 

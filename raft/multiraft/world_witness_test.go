@@ -87,9 +87,9 @@ func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
 			w.falsify(1, "k9", []byte("w"))
 			w.crash(2)
 			harm(w)
-			w.idle(witnessPatience / 2)
+			w.idle(witnessTimeout / 2)
 			w.up(2)
-			w.idle(2 * witnessPatience)
+			w.idle(2 * witnessTimeout)
 			w.wantValues("k9", "w", "v", "v")
 		})
 	}
@@ -99,7 +99,7 @@ func TestASnapshotWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(2)
 	w.haltOn(3)
-	w.idle(witnessPatience + 5*time.Second)
+	w.idle(witnessTimeout + 5*time.Second)
 	w.wantValues("#a", "xx", "x", "xx")
 }
 
@@ -109,7 +109,7 @@ func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
 	w.falsify(1, "k25", []byte("w"))
 	w.crash(2)
 	w.damageRange(3, "k2", "k3")
-	w.idle(3 * witnessPatience)
+	w.idle(3 * witnessTimeout)
 	w.wantValues("k25", "w", "", "")
 	if len(w.reports) == 0 {
 		t.Error("the dispute was not reported")
@@ -175,7 +175,7 @@ func (w *comparedWorld) copyWithoutAWitness(snapshot bool) {
 	} else {
 		w.damage("k9", 3)
 	}
-	w.idle(witnessPatience + 5*time.Second)
+	w.idle(witnessTimeout + 5*time.Second)
 	w.up(2)
 	w.idle(5 * time.Second)
 }
@@ -218,7 +218,7 @@ func (w *world) moveToFour(old raft.NodeID) {
 				w.t.Error(err)
 			}
 		})
-		w.idle(witnessPatience + 5*time.Second)
+		w.idle(witnessTimeout + 5*time.Second)
 	}
 	voters, added := slices.Clone(w.statusOf(old).Membership.Voters), raft.Member{Replica: 4, Node: 4}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 4})
@@ -241,7 +241,7 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 		w.nodes[1].host.opts.Log.Compact(replicaOn(1), 1) // A new replica needs a snapshot.
 		w.crash(2)
 		harm(w)
-		w.idle(witnessPatience + 5*time.Second)
+		w.idle(witnessTimeout + 5*time.Second)
 		w.moveToFour(maker)
 		w.up(2)
 		w.idle(5 * time.Second)
@@ -255,6 +255,6 @@ func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
 	w.falsify(1, "k25", []byte("w"))
 	w.copyWithoutAWitness(true)
 	w.damageRange(2, "k2", "k3")
-	w.idle(2 * witnessPatience)
+	w.idle(2 * witnessTimeout)
 	w.wantValues("k25", "w", "", "w")
 }
