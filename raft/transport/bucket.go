@@ -6,17 +6,20 @@ import (
 	"time"
 )
 
-// bucket is a token bucket that limits bytes per second. It may go into debt: the caller takes all
-// bytes at once and then waits until the debt is paid. So there is no limit for a single piece.
+// bucket is a token bucket that limits bytes per second. It may go into debt: the caller takes all bytes at once and
+// then waits until the debt is paid. So a single request can have any size.
 type bucket struct {
-	mu      sync.Mutex // guards all below
-	rate    float64    // bytes per second; not positive: no limit
-	tokens  float64
-	last    time.Time
-	changed chan struct{} // closed and replaced when the rate changes
+	// mu guards the fields below.
+	mu sync.Mutex
+	// rate is in bytes per second. Zero or less means unlimited.
+	rate   float64
+	tokens float64
+	last   time.Time
+	// changed is closed and replaced when the rate changes.
+	changed chan struct{}
 }
 
-// burstTime is the time for which an unused bucket saves tokens.
+// burstTime caps the tokens of an idle bucket at this much time's worth.
 const burstTime = 100 * time.Millisecond
 
 func newBucket(bytesPerSecond int) *bucket {
@@ -30,13 +33,15 @@ func (b *bucket) setRate(bytesPerSecond int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if rate := float64(bytesPerSecond); rate != b.rate {
-		b.rate, b.tokens = rate, rate*burstTime.Seconds()
+		b.rate = rate
+		b.tokens = rate * burstTime.Seconds()
 		close(b.changed)
 		b.changed = make(chan struct{})
 	}
 }
 
-// take takes n bytes and returns how long to wait before they are sent. The channel ends the wait.
+// take takes n bytes and returns how long to wait before sending them. The caller should stop waiting if the returned
+// channel is closed.
 func (b *bucket) take(now time.Time, n int) (time.Duration, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -18,7 +18,8 @@ type Checkpoints interface {
 	ReleaseCheckpoint(ctx context.Context, c Checkpoint, outcome Outcome) error
 }
 
-// Outcome is what a comparison has found out about a checkpoint. The zero value says nothing.
+// Outcome is the result of comparing a checkpoint with those of other replicas. The zero value means that there is no
+// result.
 type Outcome struct {
 	// Different is true if the content differs from that of a majority of the voters.
 	Different bool
@@ -36,13 +37,13 @@ type Checkpoint struct {
 // PieceRequest asks for the first records in [Lo, Hi). A nil bound means no bound.
 type PieceRequest struct {
 	Lo, Hi []byte
-	// BytesMax ends the piece after the record that makes it this large.
+	// BytesMax limits the size of the piece. The last record may exceed the limit.
 	BytesMax int64
 	// DigestOnly leaves Piece.Records empty.
 	DigestOnly bool
 }
 
-// Piece is the beginning of a range. Replicas with equal, whole states return equal pieces.
+// Piece holds the first records of a range. Undamaged replicas with equal states return equal pieces.
 type Piece struct {
 	Status PieceStatus
 	// Next is where the following piece begins. With PieceRead, it is nil if the piece reaches the end of the range.
@@ -56,7 +57,8 @@ type Piece struct {
 	Resume []byte
 	// Damaged is true if the replica knows of damage anywhere in its state.
 	Damaged bool
-	// Unconfirmed is true if the replica may agree with another one only because one has copied from the other.
+	// Unconfirmed is true if the replica has taken part in a copy that no third replica confirmed. Its agreement with
+	// another replica is then no independent evidence.
 	Unconfirmed bool
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// CheckpointsOf returns the checkpoints of a peer. Calls use the connection of snapshots, and records count towards
-// the peer's rate for snapshots.
+// CheckpointsOf returns a client for the checkpoints of a peer. Calls use the snapshot connection, and the returned
+// records count towards the peer's rate limit for snapshots.
 func (t *Transport) CheckpointsOf(node raft.NodeID) Checkpoints { return peerCheckpoints{t, node} }
 
 type peerCheckpoints struct {
@@ -21,8 +21,8 @@ type peerCheckpoints struct {
 
 func (p peerCheckpoints) client() (flotillav1.CheckpointsClient, error) {
 	if peer := p.t.peer(p.node); peer != nil {
-		if l := peer.currentLine(); l != nil {
-			return flotillav1.NewCheckpointsClient(l.bulk), nil
+		if pc := peer.currentConn(); pc != nil {
+			return flotillav1.NewCheckpointsClient(pc.bulk), nil
 		}
 	}
 	return nil, ErrUnknownPeer
@@ -82,7 +82,7 @@ type checkpointService struct {
 	t *Transport
 }
 
-// handle runs call if the envelope is right. Closing the transport cancels the call, and waits for it.
+// handle validates the envelope and runs call. Closing the transport cancels the call and waits for it.
 func (s *checkpointService) handle(ctx context.Context, e *flotillav1.Envelope, call func(context.Context, Checkpoints) error) error {
 	if !s.t.enter() {
 		return errStopping
@@ -121,7 +121,7 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 		if err != nil || len(piece.Records) == 0 {
 			return err
 		}
-		// A huge record counts as one chunk, so that a low rate does not make the caller time out.
+		// Charge at most one chunk, so that a huge record at a low rate does not make the caller time out.
 		return s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
 	})
 	read := &flotillav1.CheckpointPiece{

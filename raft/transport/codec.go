@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// This file is the only one in the package that accesses the fields of protobuf messages.
+// This file converts Raft messages, pings and snapshot chunks to and from their protobuf form.
 
 // wireMax is the largest valid term or index. Real ones never get so large, and the sum of two must
 // not overflow.
@@ -29,7 +29,8 @@ type envelope struct {
 	clusterID string
 	from, to  raft.NodeID
 	boot      uint64
-	protocols protocol.Range // of the sender
+	// protocols is the range of feature levels that the sender supports.
+	protocols protocol.Range
 }
 
 func (e envelope) encode() *flotillav1.Envelope {
@@ -91,7 +92,8 @@ type appendFrame struct {
 	message flotillav1.RaftMessage
 	oneof   flotillav1.RaftMessage_AppendEntries
 	body    flotillav1.AppendEntries
-	entries []*flotillav1.RaftEntry // all allocated entries; body.Entries uses the first ones
+	// entries holds all entries allocated so far. body.Entries is a prefix of it.
+	entries []*flotillav1.RaftEntry
 }
 
 type replyFrame struct {
@@ -131,34 +133,48 @@ func (e *batchEncoder) message(m *raft.Message) *flotillav1.RaftMessage {
 	default:
 		out = encodeRare(m.Body)
 	}
-	out.Group, out.From, out.To, out.Term = uint64(m.Group), uint64(m.From), uint64(m.To), uint64(m.Term)
+	out.Group = uint64(m.Group)
+	out.From = uint64(m.From)
+	out.To = uint64(m.To)
+	out.Term = uint64(m.Term)
 	return out
 }
 
 func (e *batchEncoder) appendEntries(body *raft.AppendEntries) *flotillav1.RaftMessage {
 	f := e.appends.next()
-	f.message.Body, f.oneof.AppendEntries = &f.oneof, &f.body
+	f.message.Body = &f.oneof
+	f.oneof.AppendEntries = &f.body
 	f.body.PrevLogIndex, f.body.PrevLogTerm = uint64(body.PrevLogIndex), uint64(body.PrevLogTerm)
-	f.body.LeaderCommit, f.body.ReadRound, f.body.Sleep = uint64(body.LeaderCommit), body.ReadRound, body.Sleep
-	f.body.NeededFrom, f.body.Acknowledged = uint64(body.NeededFrom), uint64(body.Acknowledged)
+	f.body.LeaderCommit = uint64(body.LeaderCommit)
+	f.body.ReadRound = body.ReadRound
+	f.body.Sleep = body.Sleep
+	f.body.NeededFrom = uint64(body.NeededFrom)
+	f.body.Acknowledged = uint64(body.Acknowledged)
 	for len(f.entries) < len(body.Entries) {
 		f.entries = append(f.entries, new(flotillav1.RaftEntry))
 	}
 	f.body.Entries = f.entries[:len(body.Entries)]
 	for i := range body.Entries {
 		from, to := &body.Entries[i], f.entries[i]
-		to.Index, to.Term, to.Kind, to.Data = uint64(from.Index), uint64(from.Term), uint32(from.Kind), from.Data
+		to.Index = uint64(from.Index)
+		to.Term = uint64(from.Term)
+		to.Kind = uint32(from.Kind)
+		to.Data = from.Data
 	}
 	return &f.message
 }
 
 func (e *batchEncoder) appendEntriesReply(body *raft.AppendEntriesReply) *flotillav1.RaftMessage {
 	f := e.replies.next()
-	f.message.Body, f.oneof.AppendEntriesReply = &f.oneof, &f.body
-	f.body.Success, f.body.MatchIndex = body.Success, uint64(body.MatchIndex)
+	f.message.Body = &f.oneof
+	f.oneof.AppendEntriesReply = &f.body
+	f.body.Success = body.Success
+	f.body.MatchIndex = uint64(body.MatchIndex)
 	f.body.ConflictTerm, f.body.ConflictIndex = uint64(body.ConflictTerm), uint64(body.ConflictIndex)
-	f.body.RejectedPrev, f.body.ReadRound = uint64(body.RejectedPrev), body.ReadRound
-	f.body.Asleep, f.body.Suspect = body.Asleep, body.Suspect
+	f.body.RejectedPrev = uint64(body.RejectedPrev)
+	f.body.ReadRound = body.ReadRound
+	f.body.Asleep = body.Asleep
+	f.body.Suspect = body.Suspect
 	f.body.Damage = uint32(body.Damage)
 	return &f.message
 }
@@ -183,12 +199,13 @@ func encodeRare(body raft.Body) *flotillav1.RaftMessage {
 	case *raft.ReadIndexReply:
 		out.Body = &flotillav1.RaftMessage_ReadIndexReply{ReadIndexReply: &flotillav1.ReadIndexReply{Id: b.ID, Index: uint64(b.Index)}}
 	}
-	return out // a nil or unknown body stays empty, and the peer drops the message
+	// For a nil or unknown body, the message stays empty and the peer drops it.
+	return out
 }
 
-// decodeBatch appends the valid messages of a batch to into, and returns how many were invalid.
-// newer is the error of one that only a newer build understands. The decoded messages share no
-// memory with the batch.
+// decodeBatch appends the valid messages of a batch to into, and returns how many were invalid. newer is set if a
+// message was dropped because it needs a newer version of the program. The decoded messages share no memory with the
+// batch.
 func decodeBatch(batch *flotillav1.RaftBatch, into []raft.Message) (ms []raft.Message, invalid int, newer error) {
 	for _, m := range batch.GetMessages() {
 		decoded, err := decodeMessage(m)
@@ -290,7 +307,8 @@ func decodeAppendEntries(b *flotillav1.AppendEntries) (raft.Body, error) {
 		if from := len(data); len(e.GetData()) > 0 {
 			data = append(data, e.GetData()...)
 			out.Entries[i].Data = data[from:len(data):len(data)]
-			e.Data = nil // e is reused for the next batch, and would keep the data alive
+			// e is reused for the next batch, and would otherwise keep the data alive.
+			e.Data = nil
 		}
 	}
 	return out, nil
@@ -347,7 +365,7 @@ func encodePing(first *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
 		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finder,
-		Pace: uint32(p.wish), Receiving: p.receiving, Watches: p.watches,
+		Pace: uint32(p.requested), Receiving: p.receiving, Watches: p.watches,
 	}
 	if p.silent != nil {
 		out.Silent = convertIDs[uint64](*p.silent)
@@ -368,7 +386,7 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		boot: boot, seq: p.GetSeq(), clock: p.GetClockMs(),
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
 		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finder: p.GetFinder(),
-		wish: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), watches: p.GetWatches(),
+		requested: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), watches: p.GetWatches(),
 	}
 	if silent := p.GetSilent(); len(silent) > 0 {
 		out.silent = new(convertIDs[raft.NodeID](silent))
@@ -386,7 +404,7 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 	return out
 }
 
-// idsMax limits the nodes that a ping names. No cluster has more.
+// idsMax limits each list of node IDs in a ping. No cluster has more nodes.
 const idsMax = 4096
 
 func convertIDs[To, From ~uint64](ids []From) (converted []To) {
@@ -461,12 +479,14 @@ const (
 	refusalBusy
 	refusalDamaged
 	refusalNotWanted
-	refusalUnknown // the transfer is unknown or was cancelled
+	// refusalUnknown means that the transfer is unknown or was cancelled.
+	refusalUnknown
 )
 
 // snapshotReply is a reply from the receiver of a snapshot.
 type snapshotReply struct {
-	next      uint64 // number of the next chunk that the receiver wants
+	// next is the number of the next chunk that the receiver expects.
+	next      uint64
 	installed bool
 	refusal   uint32
 	message   string

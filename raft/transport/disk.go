@@ -2,12 +2,13 @@ package transport
 
 import "github.com/flotilla-kv/flotilla/raft"
 
-// TellDiskFull sets how full this node's disk is, for the next pings: 0 if there is room, and
-// higher the less there is. Peers that are added later do not learn of it, so call it regularly.
+// TellDiskFull sets the disk fullness level that this node reports in its pings. 0 means that there is enough space,
+// and higher levels mean less space. Peers that are added later do not get the level, so call it regularly.
 func (t *Transport) TellDiskFull(level uint32) {
 	peers := t.peers.Load()
 	if peers == nil {
-		return // not started
+		// The transport has not started.
+		return
 	}
 	for _, p := range *peers {
 		p.mu.Lock()
@@ -16,8 +17,8 @@ func (t *Transport) TellDiskFull(level uint32) {
 	}
 }
 
-// DiskFull returns the level that a node has last told; see TellDiskFull. It is also 0 if the
-// node has told none, as earlier versions do.
+// DiskFull returns the level that a node last reported; see TellDiskFull. It returns 0 if the node has reported none,
+// which is the case for earlier versions.
 func (t *Transport) DiskFull(node raft.NodeID) uint32 {
 	if t.peers.Load() == nil {
 		return 0

@@ -1,6 +1,5 @@
-// Package transport carries Raft messages, liveness pings and snapshots between the nodes of
-// a cluster. Two nodes that have to do with each other share one gRPC connection for the
-// messages of all groups, and a second one for snapshots.
+// Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
+// gRPC connection to a peer for the messages of all groups, and a second one for snapshots.
 //
 // # Contract
 //
@@ -9,12 +8,12 @@
 //   - The queue of messages to a peer is limited in messages and bytes. When it is full, the
 //     oldest messages are dropped. When a stream breaks, the whole queue is dropped, because the
 //     next stream may reach another process of the peer.
-//   - A peer is up if, within SuspectAfter, it has confirmed that it hears us. It goes down at once
-//     if its connection is refused or reset, or if it has a new boot number. The handler learns of
+//   - A peer is up if, within SuspectAfter, it has confirmed that it hears us. It goes down at once if its connection
+//     is refused or reset, or if it has a new boot number, which means that it has restarted. The handler learns of
 //     these changes in order.
 //   - A snapshot arrives complete and undamaged. Otherwise the handler's next returns an error
 //     other than io.EOF, and the handler must not install anything.
-//   - The transport connects only to nodes that SetAddr has named.
+//   - The transport connects only to nodes that were registered with SetAddr.
 //
 // # What it refuses
 //
@@ -51,21 +50,21 @@
 // A gRPC Send blocks while the peer does not read. So each stream has its own goroutine, and the
 // queue drops the oldest messages.
 //
-// The connection to a peer that is silent stays open for four times as long as that peer may be
-// quiet. Then it is replaced, because a new connection works as soon as the network is back, whereas
-// the old one would wait for TCP's next retransmission. If that does not help, the time doubles twice.
+// The connection to a silent peer is replaced after four times the peer's liveness timeout. A new connection works as
+// soon as the network is back, whereas the old one would wait for TCP's next retransmission. If the peer stays silent,
+// the wait before the next replacement doubles, at most twice.
 //
 // # Who is pinged
 //
-// Each ping says how often its sender wants pings. The higher wish of the two nodes counts for both.
+// Each ping carries the pace at which its sender wants pings. Both nodes use the faster of their two requests.
 //
-//	every PingInterval   a partner (SetPartners); for two seconds after Ask, or after a Send to a node
-//	                     that was not pinged; all peers while one of them has an earlier version
-//	ten times slower     all other peers, by the one node that watches (WatchAll)
-//	never                the rest. Their streams end, and their connections 30 seconds later
+//	every PingInterval   partners (SetPartners); any peer for two seconds after Ask, or after a Send
+//	                     while it was not pinged; all peers while one of them runs an earlier version
+//	ten times slower     all other peers, if this node is the cluster's watcher (WatchAll)
+//	never                the rest. Their streams end, and their connections close 30 seconds later
 //
-// A node tells the watcher which of its peers are silent, and the watcher then pings those quickly.
-// The watcher tells all nodes which of them serve; see Serves.
+// A node tells the watcher which of its peers are silent, and the watcher then pings those at the quick pace. The
+// watcher sends all nodes a roster of the nodes that serve clients; see Serves.
 //
 // # Liveness
 //
@@ -75,9 +74,9 @@
 // a peer that can send but not receive is not up. PeerLiveness.ProvenAt is the time at which the
 // proven ping was sent.
 //
-// On a slow link pings wait behind messages. So it is enough that confirmations keep coming, however
-// old they are. Bytes from the peer count too (see Listener), and so does a ping that says that our
-// bytes arrive.
+// On a slow link, pings queue behind messages. So a peer stays up as long as confirmations keep arriving, however old
+// they are. Any bytes from the peer count as a sign of life too (see Listener), and so does a ping that reports that
+// our bytes are arriving.
 //
 // A delayed ping makes the sender's clock look slow. So for five seconds the transport prefers the
 // reading with the shortest delay.
@@ -90,11 +89,11 @@
 // consider it down. After a process itself has been paused, it first gives its peers SuspectAfter
 // to be heard again.
 //
-// A node that is short of CPU looks like a dead one, and treating it so makes more work for all. So a
-// node remembers by how much its own timer and each peer's confirmations were late, and waits three
-// times that much longer. One delay adds at most 0.3 s, each further one doubles that, up to 4.5 s,
-// and it halves every five seconds. If different peers are late one after another, that counts for all.
-// Lateness tells other parts of the node.
+// A node that is short of CPU looks like a dead one, and treating it as dead adds load everywhere. So a node tracks the
+// recent delays of its own timer and of each peer's confirmations, and extends its timeouts by three times the delay.
+// The first delay adds at most 0.3 s. Each further one can roughly double the extension, up to 4.5 s, and the extension
+// halves every five seconds. If different peers are late one after another, the timeouts of all peers are extended.
+// Lateness reports the extension to other parts of the node.
 //
 // # Snapshots
 //

@@ -4,24 +4,22 @@ import "errors"
 
 // Errors that callers can act on.
 var (
-	// ErrClosed: the transport was closed, or the peer removed.
+	// ErrClosed means that the transport was closed or the peer was removed.
 	ErrClosed = errors.New("transport: closed")
-	// ErrNotStarted: Start has not been called.
+	// ErrNotStarted means that Start has not been called.
 	ErrNotStarted = errors.New("transport: not started")
-	// ErrUnknownPeer: no address was given for the node.
+	// ErrUnknownPeer means that no address was given for the node.
 	ErrUnknownPeer = errors.New("transport: unknown peer")
-	// ErrSnapshotBusy: the receiver already receives as many snapshots as it may. Retry
-	// after a pause.
+	// ErrSnapshotBusy means that the receiver has reached its limit of concurrent snapshots. Retry after a pause.
 	ErrSnapshotBusy = errors.New("transport: the receiver is busy with other snapshots")
-	// ErrSnapshotRefused: the receiver does not want this snapshot, or failed to install it.
-	// The text says why.
+	// ErrSnapshotRefused means that the receiver does not want this snapshot or failed to install it. The error text
+	// gives the reason.
 	ErrSnapshotRefused = errors.New("transport: snapshot refused")
-	// ErrSnapshotDamaged: a chunk arrived damaged, out of order or too large.
-	// Nothing was installed.
+	// ErrSnapshotDamaged means that a chunk was damaged, out of order or too large. Nothing was installed.
 	ErrSnapshotDamaged = errors.New("transport: snapshot damaged in transit")
-	// ErrSnapshotBroken: the stream broke and could not be resumed in time, or the other side
-	// has given up. It is unknown whether the snapshot was installed.
+	// ErrSnapshotBroken means that the stream broke and could not be resumed in time, or that the other side has given
+	// up. It is unknown whether the snapshot was installed.
 	ErrSnapshotBroken = errors.New("transport: snapshot stream broken")
-	// ErrSnapshotTooLarge: a chunk exceeds SnapshotChunkBytesMax.
+	// ErrSnapshotTooLarge means that a chunk exceeds SnapshotChunkBytesMax.
 	ErrSnapshotTooLarge = errors.New("transport: snapshot chunk too large")
 )

@@ -2,7 +2,8 @@ package transport
 
 import "github.com/flotilla-kv/flotilla/raft"
 
-// TellFinder immediately tells the peers whether this node's finder port is open, at which Redis clients learn the nodes.
+// TellFinder immediately tells the peers whether this node's finder port is open. Redis clients use that port to
+// discover the nodes of the cluster.
 func (t *Transport) TellFinder(open bool) {
 	t.finder.Store(open)
 	if peers := t.peers.Load(); peers != nil {
@@ -12,7 +13,8 @@ func (t *Transport) TellFinder(open bool) {
 	}
 }
 
-// Finder returns what a peer has last told; see TellFinder. Earlier versions tell nothing.
+// Finder reports whether a peer's finder port was open according to its last ping. It returns false for earlier
+// versions, which do not report this.
 func (t *Transport) Finder(node raft.NodeID) bool {
 	if t.peers.Load() == nil {
 		return false

@@ -8,94 +8,127 @@ import (
 
 // ping is one liveness message.
 type ping struct {
-	boot      uint64        // boot number of the sender
-	seq       uint64        // counts the sender's pings to the receiver, from 1
-	clock     int64         // the sender's clock, unix ms
-	echoBoot  uint64        // boot number in the last ping from the receiver; 0: none has arrived
-	echoSeq   uint64        // sequence number of that ping
-	echoDelay time.Duration // time since that ping arrived
-	rtt       time.Duration // round trip measured by the sender; -1: unknown
-	leaving   bool          // the sender is about to stop
-	diskFull  uint32        // how full the sender's disk is; see Transport.TellDiskFull
-	finder    bool          // see Transport.TellFinder
-	wish      pace          // how often the sender wants pings
-	receiving bool          // bytes from the receiver have arrived since the sender's last ping
-	watches   bool          // see Transport.WatchAll
-	// silent is for a receiver that watches: peers that do not answer the sender; nil: none. It is a pointer because
-	// Ping must stay comparable.
+	// boot is the sender's boot number, which changes with each start.
+	boot uint64
+	// seq numbers the sender's pings to this receiver, starting at 1.
+	seq uint64
+	// clock is the sender's wall clock in Unix milliseconds.
+	clock int64
+	// echoBoot and echoSeq identify the last ping that the sender got from the receiver. They are 0 if none has
+	// arrived.
+	echoBoot uint64
+	echoSeq  uint64
+	// echoDelay is the time since the echoed ping arrived.
+	echoDelay time.Duration
+	// rtt is the round-trip time that the sender has measured, or -1 if it is unknown.
+	rtt time.Duration
+	// leaving is true if the sender is about to stop.
+	leaving bool
+	// diskFull says how full the sender's disk is; see Transport.TellDiskFull.
+	diskFull uint32
+	// finder is true if the sender's finder port is open; see Transport.TellFinder.
+	finder bool
+	// requested is the pace at which the sender wants pings.
+	requested pace
+	// receiving is true if the sender has got bytes from the receiver since it sent its previous ping.
+	receiving bool
+	// watches is true if the sender is the cluster's watcher; see Transport.WatchAll.
+	watches bool
+	// silent lists the peers that do not answer the sender. It is set only in pings to the watcher. It is a pointer
+	// because Ping must stay comparable.
 	silent *[]raft.NodeID
-	roster *roster // from a sender that watches; nil: the same as before in this stream
+	// roster is set only by the watcher, and only if it differs from the last one sent on this stream.
+	roster *roster
 }
 
-// sentMax is how many of our last pings we remember, with the time at which each was sent. An echo
-// of an older one says nothing about the round trip.
+// sentMax is the number of recent pings whose send times are remembered. The echo of an older ping yields no round-trip
+// time.
 const sentMax = 64
 
-// clockHold is how long a clock reading is preferred to later readings that show an earlier time:
-// their pings may only have taken longer. After clockHold, we accept that the clock was set back.
-// We accept it at once if it went back by more than clockLagMax, because pings that take
-// so long are not read. Otherwise a clock that was wrong for a moment would count for seconds, and if a
-// second node's clock was wrong a moment later, two wrong clocks would count at the same time.
+// If a peer's clock seems to have gone back, its ping may just have been delayed. So the earlier reading is kept for
+// clockHold, and only then do we accept that the clock was set back.
+//
+// A step back of more than clockLagMax is accepted at once. It cannot be a delay, because readings from pings that slow
+// are ignored. Without this rule, a clock that was briefly ahead would stay in use for seconds, and brief errors on two
+// nodes could overlap.
 const (
 	clockHold   = 5 * time.Second
 	clockLagMax = time.Second
 )
 
-// link is what this node knows about a peer's liveness. It is a pure state machine: pings and times
-// go in, the state comes out. A peer is up while it keeps confirming that it gets what we send. It is
-// silent if it was pinged and does not. Without pings it is neither.
+// link is the failure detector for one peer. It is a pure state machine whose inputs are pings and times. A peer is up
+// while it keeps confirming our pings. It is silent if it is pinged but does not confirm. A peer that is not pinged is
+// neither up nor silent.
 type link struct {
 	pacing
-	self uint64 // our boot number
+	// self is our own boot number.
+	self uint64
 
-	seq   uint64             // of our last ping
-	sent  [sentMax]time.Time // when ping i was sent, at i mod sentMax
-	floor uint64             // echoes of pings up to this one are ignored
+	// seq is the sequence number of our last ping.
+	seq uint64
+	// sent[i%sentMax] is the time at which ping i was sent.
+	sent [sentMax]time.Time
+	// floor is the sequence number through which echoes are ignored as stale.
+	floor uint64
 
-	boot     uint64 // the peer's boot number in its last ping; 0: never heard
+	// boot, heardSeq and heardAt describe the last ping from the peer. boot is 0 if none has arrived.
+	boot     uint64
 	heardSeq uint64
 	heardAt  time.Time
-	provenAt time.Time // when our latest ping that the peer has confirmed was sent
+	// provenAt is the send time of the latest ping that the peer has confirmed.
+	provenAt time.Time
 	rtt      time.Duration
-	clock    int64     // the peer's clock at clockAt, unix ms
-	clockAt  time.Time // zero: unknown
+	// clock is the peer's wall clock at the time clockAt, in Unix milliseconds. clockAt is zero if the clock is
+	// unknown.
+	clock   int64
+	clockAt time.Time
 
-	echoSeq     uint64    // the latest of our pings that the peer has confirmed
-	confirmedAt time.Time // when the latest confirmation arrived; zero: none since the connection broke
-	readAt      time.Time // when bytes last arrived over the peer's connection
-	answeredAt  time.Time // when bytes last arrived over our connection, as in a handshake
-	strain      strain    // of the confirmations
+	// echoSeq is the sequence number of the latest ping that the peer has confirmed.
+	echoSeq uint64
+	// confirmedAt is when the latest confirmation arrived. It is reset when the connection breaks.
+	confirmedAt time.Time
+	// readAt is when bytes last arrived on the inbound connection from the peer.
+	readAt time.Time
+	// answeredAt is when bytes last arrived on our outbound connection, for example in a handshake.
+	answeredAt time.Time
+	// delays tracks how late the peer's confirmations have recently been.
+	delays delayEstimator
 
-	watches      bool   // the peer watches all nodes
-	leaving      bool   // the peer is about to stop
-	finder       bool   // the peer's finder port is open
-	diskFull     uint32 // how full the peer's disk is
-	selfDiskFull uint32 // how full our disk is, for the next ping
+	// watches, leaving, finder and diskFull are copied from the peer's last ping.
+	watches  bool
+	leaving  bool
+	finder   bool
+	diskFull uint32
+	// selfDiskFull is the diskFull value for our own pings.
+	selfDiskFull uint32
 
 	up     bool
 	silent bool
-	downs  uint64 // how often the peer went down; shows a down between two ups
-	told   told
+	// downs counts how often the peer has gone down, so that even a brief outage is reported.
+	downs    uint64
+	reported reportedState
 }
 
-// told is the state that the handler was last told.
-type told struct {
+// reportedState is the state that was last reported to the handler.
+type reportedState struct {
 	up    bool
 	downs uint64
 }
 
 func newLink(self uint64) link {
-	return link{self: self, rtt: -1, pacing: pacing{wanted: paceQuick, theirs: paceNone, wish: paceQuick, pace: paceQuick}}
+	return link{self: self, rtt: -1, pacing: pacing{configured: paceQuick, peerRequested: paceNone, requested: paceQuick, pace: paceQuick}}
 }
 
-// next returns the ping to send now. clock is this node's clock, unix ms.
+// next returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
 func (l *link) next(now time.Time, clock int64) ping {
 	receiving := l.readAt.After(l.sent[l.seq%sentMax])
 	l.seq++
 	l.sent[l.seq%sentMax] = now
-	p := ping{boot: l.self, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, wish: l.wish, receiving: receiving}
+	p := ping{boot: l.self, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, requested: l.requested, receiving: receiving}
 	if l.boot != 0 {
-		p.echoBoot, p.echoSeq, p.echoDelay = l.boot, l.heardSeq, now.Sub(l.heardAt)
+		p.echoBoot = l.boot
+		p.echoSeq = l.heardSeq
+		p.echoDelay = now.Sub(l.heardAt)
 	}
 	return p
 }
@@ -105,18 +138,30 @@ func (l *link) next(now time.Time, clock int64) ping {
 func (l *link) heard(now time.Time, p ping, suspectAfter time.Duration) (newBoot bool) {
 	if p.boot != l.boot {
 		newBoot = true
-		l.down() // what the earlier process has confirmed says nothing about this one
-		l.boot, l.heardSeq = p.boot, 0
-		l.rtt, l.clockAt = -1, time.Time{}
-		l.echoSeq, l.confirmedAt, l.strain = 0, time.Time{}, strain{}
+		// Confirmations from the earlier process say nothing about the new one.
+		l.down()
+		l.boot = p.boot
+		l.heardSeq = 0
+		l.rtt = -1
+		l.clockAt = time.Time{}
+		l.echoSeq = 0
+		l.confirmedAt = time.Time{}
+		l.delays = delayEstimator{}
 	}
 	if p.seq <= l.heardSeq {
-		return newBoot // a late ping: our echoes must not go backwards
+		// Ignore a reordered ping, so that our echoes never go backwards.
+		return newBoot
 	}
-	l.heardSeq, l.heardAt, l.leaving, l.diskFull, l.finder = p.seq, now, p.leaving, p.diskFull, p.finder
-	l.theirs, l.old, l.watches = p.wish, p.wish == paceUntold, p.watches
-	if l.old {
-		l.theirs = paceQuick
+	l.heardSeq = p.seq
+	l.heardAt = now
+	l.leaving = p.leaving
+	l.diskFull = p.diskFull
+	l.finder = p.finder
+	l.peerRequested = p.requested
+	l.legacy = p.requested == paceUnspecified
+	l.watches = p.watches
+	if l.legacy {
+		l.peerRequested = paceQuick
 	}
 	confirms, late := l.echoed(now, p)
 	if l.pace != paceNone && (confirms || p.receiving && l.up) {
@@ -128,8 +173,8 @@ func (l *link) heard(now time.Time, p ping, suspectAfter time.Duration) (newBoot
 	return newBoot
 }
 
-// echoed handles the echo in a ping. It reports whether that confirms a further ping of ours, and whether
-// the round trip was too long for reading the peer's clock.
+// echoed handles the echo in a ping. confirms is true if it acknowledges a newer ping than any echo before. late is
+// true if the round trip was too long for a reliable reading of the peer's clock.
 func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
 	if p.echoBoot != l.self || p.echoSeq <= l.floor || p.echoSeq > l.seq {
 		return false, false
@@ -149,19 +194,21 @@ func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
 	return confirms, l.rtt > clockLagMax
 }
 
-// confirm records that the peer gets what we send. If it was quiet for long before, it is slow, and gets
-// more time from now on. After a much longer time it was not slow but away.
+// confirm records that the peer receives what we send. A long gap since the previous confirmation means that the peer
+// is slow, and extends its timeout. A very long gap is treated as an outage, and does not.
 func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	gap := now.Sub(l.confirmedAt)
-	if l.pace == paceQuick && l.confirmedAt.After(l.pacedAt) && gap < hangUpAfter*l.quietMax(now, suspectAfter) {
-		l.strain.note(now, gap-suspectAfter*3/5)
+	if l.pace == paceQuick && l.confirmedAt.After(l.paceChangedAt) && gap < redialAfter*l.quietMax(now, suspectAfter) {
+		l.delays.note(now, gap-suspectAfter*3/5)
 	}
-	l.confirmedAt, l.up, l.silent = now, true, false
+	l.confirmedAt = now
+	l.up = true
+	l.silent = false
 }
 
-// quietMax is how long the peer may be quiet now.
+// quietMax returns the peer's current liveness timeout.
 func (l *link) quietMax(now time.Time, suspectAfter time.Duration) time.Duration {
-	return suspectAfter + l.strain.lateness(now)
+	return suspectAfter + l.delays.lateness(now)
 }
 
 // readClock keeps the reading with the least delay: a delay can only make the peer's clock look
@@ -169,7 +216,8 @@ func (l *link) quietMax(now time.Time, suspectAfter time.Duration) time.Duration
 func (l *link) readClock(now time.Time, clock int64) {
 	ahead := clock - l.clockNow(now)
 	if l.clockAt.IsZero() || now.Sub(l.clockAt) > clockHold || ahead >= 0 || ahead < -clockLagMax.Milliseconds() {
-		l.clock, l.clockAt = clock, now
+		l.clock = clock
+		l.clockAt = now
 	}
 }
 
@@ -186,23 +234,23 @@ func (l *link) fresh(now time.Time, within time.Duration) bool {
 	return now.Sub(l.heardAt) < within && now.Sub(l.provenAt) < within
 }
 
-// flows reports whether confirmations keep coming, however long each takes, or whether the data is
-// arriving that holds them up. Bytes do not count if the last ping has shown that the peer is deaf.
+// hasTraffic reports whether confirmations keep arriving, however delayed, or whether other data is arriving behind
+// which they may be queued. Other data does not count if the last ping has shown that the peer does not hear us.
 //
-// These signs count from their arrival, not from the time of our ping. So they last a fifth less, and a
-// death shows as early as with fresh alone.
-func (l *link) flows(now time.Time, within time.Duration) bool {
+// These signs are timed from their arrival, whereas fresh also uses the send time of our ping. The timeout is therefore
+// a fifth shorter here, so that a dead peer is detected just as early.
+func (l *link) hasTraffic(now time.Time, within time.Duration) bool {
 	within -= within / 5
 	return now.Sub(l.confirmedAt) < within || now.Sub(l.readAt) < within && l.heardAt.Sub(l.confirmedAt) < within/2
 }
 
-// awaited reports whether the pace has changed so recently that the peer cannot be expected to follow it
-// yet. If a handshake is under way, the peer may have to connect too.
-func (l *link) awaited(now time.Time, within time.Duration) bool {
-	if !l.up && l.answeredAt.After(l.pacedAt) {
-		within *= hangUpAfter
+// inGracePeriod reports whether the pace has changed too recently for the peer to have adopted it. The period is longer
+// if a handshake is in progress, because the peer may have to open its own connection too.
+func (l *link) inGracePeriod(now time.Time, within time.Duration) bool {
+	if !l.up && l.answeredAt.After(l.paceChangedAt) {
+		within *= redialAfter
 	}
-	return now.Sub(l.pacedAt) < within
+	return now.Sub(l.paceChangedAt) < within
 }
 
 // expire marks the peer as silent if it has confirmed nothing for too long. It reports whether it was up.
@@ -211,17 +259,20 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
 		return false
 	}
 	within := l.quietMax(now, suspectAfter) + l.allowance()
-	if l.up && (l.fresh(now, within) || l.flows(now, within)) || l.awaited(now, within) {
+	if l.up && (l.fresh(now, within) || l.hasTraffic(now, within)) || l.inGracePeriod(now, within) {
 		return false
 	}
-	l.floor, l.silent = l.seq, true
+	l.floor = l.seq
+	l.silent = true
 	return l.down()
 }
 
 // broken marks the peer as silent, because its connection was refused or reset. Confirmations of earlier
 // pings no longer count.
 func (l *link) broken() (down bool) {
-	l.floor, l.confirmedAt, l.silent = l.seq, time.Time{}, l.pace != paceNone
+	l.floor = l.seq
+	l.confirmedAt = time.Time{}
+	l.silent = l.pace != paceNone
 	return l.down()
 }
 
@@ -239,14 +290,14 @@ func (l *link) down() (wasUp bool) {
 // removed peer is down.
 func (l *link) changes(removed bool) (down, up bool) {
 	isUp := l.up && !removed
-	down = l.told.up && (!isUp || l.told.downs != l.downs)
-	up = isUp && (down || !l.told.up)
-	l.told = told{up: isUp, downs: l.downs}
+	down = l.reported.up && (!isUp || l.reported.downs != l.downs)
+	up = isUp && (down || !l.reported.up)
+	l.reported = reportedState{up: isUp, downs: l.downs}
 	return down, up
 }
 
-// Liveness is what a node knows about the liveness of one other node. It has the rules of the
-// transport, for callers that carry the pings in another way. It is not safe for concurrent use.
+// Liveness is the transport's failure detector for one other node, for callers that deliver the pings themselves. It is
+// not safe for concurrent use.
 type Liveness struct{ link link }
 
 // Ping is one liveness message.
@@ -255,10 +306,10 @@ type Ping struct{ ping ping }
 // NewLiveness returns the state before any ping has arrived. boot is this node's boot number.
 func NewLiveness(boot uint64) *Liveness { return &Liveness{link: newLink(boot)} }
 
-// Next returns the ping to send now. clock is this node's clock, unix ms.
+// Next returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
 func (l *Liveness) Next(now time.Time, clock int64) Ping { return Ping{l.link.next(now, clock)} }
 
-// Heard handles a ping of the other node. News reports what it has changed.
+// Heard handles a ping from the other node. Call News to learn whether the node's state has changed.
 func (l *Liveness) Heard(now time.Time, p Ping, suspectAfter time.Duration) {
 	l.link.heard(now, p.ping, suspectAfter)
 }
@@ -271,20 +322,20 @@ func (l *Liveness) Expire(now time.Time, suspectAfter time.Duration) {
 // Broken marks the node as down, because its connection was refused or reset.
 func (l *Liveness) Broken() { l.link.broken() }
 
-// News returns the changes since the last call: the node went down, or it came up with the boot
-// number returned, or first the one and then the other.
+// News reports whether the node has gone down or come up since the last call, and its boot number. If both are true, it
+// went down first.
 func (l *Liveness) News() (down, up bool, boot uint64) {
 	down, up = l.link.changes(false)
 	return down, up, l.link.boot
 }
 
-// Lateness is how much longer than usual the node may be quiet, because it was late recently.
-func (l *Liveness) Lateness(now time.Time) time.Duration { return l.link.strain.lateness(now) }
+// Lateness returns the amount by which recent delays have extended the node's liveness timeout.
+func (l *Liveness) Lateness(now time.Time) time.Duration { return l.link.delays.lateness(now) }
 
 // Up reports whether the node is up: we hear it, and it confirms that it hears us.
 func (l *Liveness) Up() bool { return l.link.up }
 
-// Clock returns the node's clock now, unix ms; ok is false if the node is not up.
+// Clock estimates the node's current wall clock in Unix milliseconds. ok is false if the node is not up.
 func (l *Liveness) Clock(now time.Time) (ms int64, ok bool) {
 	return l.link.clockNow(now), l.link.up && !l.link.clockAt.IsZero()
 }
@@ -292,13 +343,15 @@ func (l *Liveness) Clock(now time.Time) (ms int64, ok bool) {
 // PeerLiveness is what this node knows about a peer's liveness.
 type PeerLiveness struct {
 	Node raft.NodeID
-	Up   bool   // heard, and confirmed to hear us, within SuspectAfter
-	Boot uint64 // boot number in its last ping; 0: never heard
-	// HeardAt is when its last ping arrived; zero: never.
+	// Up is true if the peer has confirmed within SuspectAfter that it hears us.
+	Up bool
+	// Boot is the boot number in the peer's last ping, or 0 if none has arrived.
+	Boot uint64
+	// HeardAt is when the peer's last ping arrived, or zero if none has.
 	HeardAt time.Time
-	// ProvenAt is when our latest ping that the peer has confirmed was sent; zero: none since
-	// the connection last broke. If the peer promises something when it hears a ping, that promise
-	// is not older than ProvenAt.
+	// ProvenAt is the send time of the latest ping that the peer has confirmed, or zero if it has confirmed none since
+	// the connection last broke. Whatever the peer does on receiving a ping, it has done at or after this time.
 	ProvenAt time.Time
-	RTT      time.Duration // -1: unknown
+	// RTT is the round-trip time, or -1 if it is unknown.
+	RTT time.Duration
 }

@@ -25,42 +25,50 @@ type Memory struct {
 	rand   *rand.Rand
 	timing Timing
 
-	nodes   []*MemoryNode             // that run, sorted by id
-	faults  map[[2]raft.NodeID]Faults // by sender and receiver
-	parcels []parcel                  // sorted by due and number
+	// nodes lists the running nodes, sorted by id.
+	nodes []*MemoryNode
+	// faults is keyed by sender and receiver.
+	faults map[[2]raft.NodeID]Faults
+	// packets holds the packets in transit, sorted by due time and then by number.
+	packets []packet
 	numbers uint64
 	dropped uint64
 }
 
-// Faults are the faults of the traffic from one node to another.
+// Faults describes the faults to inject into the traffic from one node to another.
 type Faults struct {
-	Cut                bool    // everything is lost silently
-	Drop, Duplicate    float64 // probability for each batch
+	// Cut silently drops all traffic.
+	Cut bool
+	// Drop and Duplicate are probabilities that apply to each batch and ping.
+	Drop, Duplicate    float64
 	DelayMin, DelayMax time.Duration
-	// Reorder lets batches overtake each other. That cannot happen within a stream, but between a
-	// stream that breaks and the next one.
+	// Reorder lets batches overtake each other. In the real transport, this happens only between a broken stream and
+	// its successor.
 	Reorder bool
 }
 
-// parcel is a batch or a ping in transit.
-type parcel struct {
+// packet is a batch or a ping in transit.
+type packet struct {
 	due      time.Time
 	number   uint64
 	from, to raft.NodeID
-	boots    [2]uint64 // of sender and receiver; if one restarts, the parcel is lost
-	batch    []byte    // a RaftBatch
-	ping     []byte    // a LivenessPing
+	// boots holds the boot numbers of the sender and the receiver. If either restarts, the packet is lost.
+	boots [2]uint64
+	// A packet holds either an encoded RaftBatch or an encoded LivenessPing.
+	batch []byte
+	ping  []byte
 }
 
-// parcelsMax limits the parcels in transit from one node to another. Beyond it the oldest are lost.
-const parcelsMax = 4096
+// packetsMax limits the packets in transit from one node to another. Beyond it the oldest are lost.
+const packetsMax = 4096
 
 // MemoryNode is a node's transport in a Memory.
 type MemoryNode struct {
-	net      *Memory
-	id       Identity
-	handler  Handler
-	peers    []*peer // sorted by id
+	net     *Memory
+	id      Identity
+	handler Handler
+	// peers is sorted by id.
+	peers    []*peer
 	lastPing time.Time
 	skew     time.Duration
 	encoder  batchEncoder
@@ -92,11 +100,11 @@ func (m *Memory) Crash(node raft.NodeID) {
 		return
 	}
 	m.nodes = slices.Delete(m.nodes, at, at+1)
-	m.parcels = slices.DeleteFunc(m.parcels, func(p parcel) bool { return p.from == node || p.to == node })
+	m.packets = slices.DeleteFunc(m.packets, func(p packet) bool { return p.from == node || p.to == node })
 	for _, n := range m.nodes {
 		if p := n.peer(node); p != nil && !m.faults[[2]raft.NodeID{node, n.id.Self}].Cut {
 			p.broken()
-			n.tell(p)
+			n.notify(p)
 		}
 	}
 }
@@ -136,14 +144,14 @@ func (m *Memory) Next() time.Time {
 			next = due
 		}
 	}
-	if len(m.parcels) > 0 && m.parcels[0].due.Before(next) {
-		next = m.parcels[0].due
+	if len(m.packets) > 0 && m.packets[0].due.Before(next) {
+		next = m.packets[0].due
 	}
 	return next
 }
 
-// Turn does what is due now: it sends pings, delivers parcels and marks silent peers as down. It
-// returns how many Raft messages it has delivered.
+// Turn does what is due now: it sends pings, delivers packets and marks silent peers as down. It returns how many Raft
+// messages it has delivered.
 func (m *Memory) Turn() (delivered int) {
 	now := m.now()
 	for _, n := range slices.Clone(m.nodes) {
@@ -151,15 +159,15 @@ func (m *Memory) Turn() (delivered int) {
 			n.ping(now)
 		}
 	}
-	for len(m.parcels) > 0 && !m.parcels[0].due.After(now) {
-		p := m.parcels[0]
-		m.parcels = slices.Delete(m.parcels, 0, 1)
+	for len(m.packets) > 0 && !m.packets[0].due.After(now) {
+		p := m.packets[0]
+		m.packets = slices.Delete(m.packets, 0, 1)
 		delivered += m.deliver(now, p)
 	}
 	for _, n := range slices.Clone(m.nodes) {
 		for _, p := range n.peers {
 			if p.judge(now, m.timing.SuspectAfter, true).down {
-				n.tell(p)
+				n.notify(p)
 			}
 		}
 	}
@@ -174,8 +182,8 @@ func (m *Memory) node(id raft.NodeID) *MemoryNode {
 	return m.nodes[at]
 }
 
-// post sends a parcel, or loses it, as the faults demand.
-func (m *Memory) post(p parcel) {
+// post sends a packet, subject to the configured faults.
+func (m *Memory) post(p packet) {
 	receiver := m.node(p.to)
 	f := m.faults[[2]raft.NodeID{p.from, p.to}]
 	if receiver == nil || f.Cut || f.Drop > 0 && m.rand.Float64() < f.Drop {
@@ -196,14 +204,14 @@ func (m *Memory) post(p parcel) {
 	}
 }
 
-// enqueue inserts p in the order of delivery. Unless reorder is true, p does not overtake earlier
-// parcels between the same two nodes.
-func (m *Memory) enqueue(p parcel, reorder bool) {
+// enqueue inserts p in the order of delivery. Unless reorder is true, p does not overtake earlier packets between the
+// same two nodes.
+func (m *Memory) enqueue(p packet, reorder bool) {
 	m.numbers++
 	p.number = m.numbers
 	waiting, oldest := 0, -1
-	for i := range m.parcels {
-		if q := &m.parcels[i]; q.from == p.from && q.to == p.to {
+	for i := range m.packets {
+		if q := &m.packets[i]; q.from == p.from && q.to == p.to {
 			waiting++
 			if oldest < 0 {
 				oldest = i
@@ -213,18 +221,18 @@ func (m *Memory) enqueue(p parcel, reorder bool) {
 			}
 		}
 	}
-	if waiting >= parcelsMax {
-		m.parcels = slices.Delete(m.parcels, oldest, oldest+1)
+	if waiting >= packetsMax {
+		m.packets = slices.Delete(m.packets, oldest, oldest+1)
 		m.dropped++
 	}
-	at, _ := slices.BinarySearchFunc(m.parcels, p, func(a, b parcel) int {
+	at, _ := slices.BinarySearchFunc(m.packets, p, func(a, b packet) int {
 		return cmp.Or(a.due.Compare(b.due), cmp.Compare(a.number, b.number))
 	})
-	m.parcels = slices.Insert(m.parcels, at, p)
+	m.packets = slices.Insert(m.packets, at, p)
 }
 
-// deliver passes a parcel to the receiver, unless the traffic has been cut since it was sent.
-func (m *Memory) deliver(now time.Time, p parcel) int {
+// deliver passes a packet to the receiver, unless the traffic has been cut since it was sent.
+func (m *Memory) deliver(now time.Time, p packet) int {
 	from, to := m.node(p.from), m.node(p.to)
 	if from == nil || to == nil || to.handler == nil || p.boots != [2]uint64{from.id.Boot, to.id.Boot} ||
 		m.faults[[2]raft.NodeID{p.from, p.to}].Cut {
@@ -237,7 +245,8 @@ func (m *Memory) deliver(now time.Time, p parcel) int {
 	}
 	batch := new(flotillav1.RaftBatch)
 	if err := proto.Unmarshal(p.batch, batch); err != nil {
-		panic(fmt.Sprintf("a batch of node %d does not decode: %v", p.from, err)) // we encoded it
+		// This package encoded the batch, so an error is a bug.
+		panic(fmt.Sprintf("a batch of node %d does not decode: %v", p.from, err))
 	}
 	ms, _, _ := decodeBatch(batch, nil)
 	if len(ms) > 0 {
@@ -277,29 +286,31 @@ func (n *MemoryNode) ping(now time.Time) {
 	}
 	for _, p := range n.peers {
 		out, _ := p.nextPing(now, now.Add(n.skew).UnixMilli())
-		n.net.post(parcel{from: n.id.Self, to: p.id, ping: marshal(encodePing(nil, out))})
+		n.net.post(packet{from: n.id.Self, to: p.id, ping: marshal(encodePing(nil, out))})
 	}
 }
 
 func (n *MemoryNode) pinged(now time.Time, from *MemoryNode, wire []byte) {
 	in := new(flotillav1.LivenessPing)
 	if err := proto.Unmarshal(wire, in); err != nil {
-		panic(fmt.Sprintf("a ping of node %d does not decode: %v", from.id.Self, err)) // we encoded it
+		// This package encoded the ping, so an error is a bug.
+		panic(fmt.Sprintf("a ping of node %d does not decode: %v", from.id.Self, err))
 	}
 	if p := n.peer(from.id.Self); p != nil && p.heard(now, decodePing(from.id.Boot, in), n.net.timing.SuspectAfter) {
-		n.tell(p)
+		n.notify(p)
 	}
 }
 
 func marshal(m proto.Message) []byte {
 	wire, err := proto.Marshal(m)
 	if err != nil {
-		panic(fmt.Sprintf("%T does not encode: %v", m, err)) // only invalid UTF-8 could do that
+		// Only a string with invalid UTF-8 could cause an error.
+		panic(fmt.Sprintf("%T does not encode: %v", m, err))
 	}
 	return wire
 }
 
-func (n *MemoryNode) tell(p *peer) {
+func (n *MemoryNode) notify(p *peer) {
 	down, up, boot := p.changes()
 	if n.handler == nil {
 		return
@@ -317,7 +328,7 @@ func (n *MemoryNode) Send(to raft.NodeID, ms []raft.Message) {
 	if n.net.node(n.id.Self) != n || n.peer(to) == nil || len(ms) == 0 {
 		return
 	}
-	n.net.post(parcel{from: n.id.Self, to: to, batch: marshal(n.encoder.encode(nil, ms))})
+	n.net.post(packet{from: n.id.Self, to: to, batch: marshal(n.encoder.encode(nil, ms))})
 	n.encoder.release()
 }
 
@@ -332,15 +343,17 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrSnapshotDamaged, err)
 	}
-	broken, ended := func() bool {
+	broken := func() bool {
 		f := n.net.faults[[2]raft.NodeID{n.id.Self, to}]
 		return target == nil || target.handler == nil || n.net.node(to) != target || n.net.node(n.id.Self) != n ||
 			f.Cut || f.Drop > 0 && n.net.rand.Float64() < f.Drop
-	}, false
+	}
+	ended := false
 	if broken() {
 		return ErrSnapshotBroken
 	}
-	var cause error // why the receiver could not read on
+	// cause is the error that ended the receiver's reading, if any.
+	var cause error
 	err = target.handler.HandleSnapshot(ctx, n.id.Self, header, func() ([]byte, error) {
 		cause = ctx.Err()
 		if cause == nil && broken() {
@@ -378,7 +391,7 @@ func (n *MemoryNode) Alive(node raft.NodeID) bool {
 // Leaving is always false: the nodes of a Memory do not announce that they stop.
 func (n *MemoryNode) Leaving(raft.NodeID) bool { return false }
 
-// Boot returns the boot number in the last ping of a node; false: none has arrived.
+// Boot returns the boot number in the last ping of a node, or false if none has arrived.
 func (n *MemoryNode) Boot(node raft.NodeID) (uint64, bool) {
 	if node == n.id.Self {
 		return n.id.Boot, true
@@ -387,7 +400,7 @@ func (n *MemoryNode) Boot(node raft.NodeID) (uint64, bool) {
 	return l.Boot, l.Boot != 0
 }
 
-// Liveness returns what is known about a peer's liveness; false: the node is not a peer.
+// Liveness returns what is known about a peer's liveness, or false if the node is not a peer.
 func (n *MemoryNode) Liveness(node raft.NodeID) (PeerLiveness, bool) {
 	if p := n.peer(node); p != nil {
 		return p.liveness(), true
@@ -395,7 +408,7 @@ func (n *MemoryNode) Liveness(node raft.NodeID) (PeerLiveness, bool) {
 	return PeerLiveness{}, false
 }
 
-// Clock estimates a node's clock now, in unix milliseconds; false: the node is not up.
+// Clock estimates a node's current wall clock in Unix milliseconds. ok is false if the node is not up.
 func (n *MemoryNode) Clock(node raft.NodeID) (unixMs int64, ok bool) {
 	now := n.net.now()
 	if p := n.peer(node); p != nil {

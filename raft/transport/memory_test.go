@@ -120,7 +120,7 @@ func TestMemoryMessages(t *testing.T) {
 	}
 }
 
-// A parcel shares no memory with its sender and does not outlive a process.
+// A packet shares no memory with its sender and does not outlive a process.
 func TestMemoryIsAWire(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	w.SetFaults(1, 2, Faults{DelayMin: 10 * ms, DelayMax: 11 * ms})

@@ -42,22 +42,28 @@ func (id Identity) check() error {
 // clusterIDBytesMax limits the length of a cluster id.
 const clusterIDBytesMax = 256
 
-// Options of a Transport. All have defaults.
+// Options configures a Transport. All fields are optional.
 type Options struct {
-	Logger      *slog.Logger                     // nil: slog.Default
-	Clock       func() time.Time                 // nil: time.Now. Liveness uses the monotonic part
-	Wall        func() int64                     // nil: the wall part of Clock, unix ms. Peers are told it
-	Credentials credentials.TransportCredentials // nil: plain text
-	Dial        dialFunc                         // nil: TCP. Tests use it to inject network faults
-	Levels      *protocol.Levels                 // nil: those of this build, before an upgrade is finished
-	Limits      Limits
-	Timing      Timing
-	// OnTwin is called if a peer has refused this process for TwinAfter, because it hears another
-	// process of the same node, which has the same data or a copy of it. This process must stop,
-	// because both would vote under one name. OnTwin may be called more than once. It may be nil.
+	// Logger defaults to slog.Default.
+	Logger *slog.Logger
+	// Clock defaults to time.Now. Liveness uses its monotonic reading.
+	Clock func() time.Time
+	// Wall returns the time that is sent to peers, in Unix milliseconds. The default is the wall time of Clock.
+	Wall func() int64
+	// Credentials secures outgoing connections. The default is plain text.
+	Credentials credentials.TransportCredentials
+	// Dial defaults to TCP. Tests replace it to inject network faults.
+	Dial dialFunc
+	// Levels holds the node's feature levels. The default is those of this build before an upgrade is finished.
+	Levels *protocol.Levels
+	Limits Limits
+	Timing Timing
+	// OnTwin, if set, is called when a peer has refused this process for TwinAfter because it is connected to a twin:
+	// another process with the same node id, running on the same data or a copy of it. This process must then stop,
+	// because both would vote as the same replicas. OnTwin may be called more than once.
 	OnTwin func(error)
-	// Admit, if set, is asked before each stream, batch and ping of a peer's process. An error ends the stream, and the
-	// peer tries again soon. Admit must return quickly.
+	// Admit, if set, is called before each incoming stream, batch and ping is accepted. An error ends the stream, and
+	// the peer retries soon. Admit must return quickly.
 	Admit func(node raft.NodeID, boot uint64) error
 	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler calls next
 	// again or returns. Set it if the handler keeps no chunks: it saves an allocation for each.
@@ -67,7 +73,7 @@ type Options struct {
 	allQueues *allQueues
 }
 
-// Limits of the transport. A zero field stands for its default.
+// Limits bounds the resources of the transport. A zero field selects the default.
 type Limits struct {
 	// QueueMessages and QueueBytes limit the queue of messages to one peer. When it is full, the
 	// oldest messages are dropped. Default 65,536 and 32 MiB: enough for an election in every group
@@ -90,17 +96,21 @@ type Limits struct {
 	SnapshotWindow int
 }
 
-// Timing of the transport. A zero field stands for its default.
+// Timing holds the intervals and timeouts of the transport. A zero field selects the default.
 type Timing struct {
-	PingInterval time.Duration // between two pings to a peer. Default 100 ms
+	// PingInterval is the time between two pings to a peer. Default 100 ms.
+	PingInterval time.Duration
 	// SuspectAfter is how long a silent peer still counts as up, unless it or this node was late
 	// recently; see Transport.Lateness. Default 500 ms, the shortest election timeout.
-	SuspectAfter   time.Duration
-	ConnectTimeout time.Duration // for one attempt to connect, without the handshake. Default 2 s
-	RefusedPause   time.Duration // before the next attempt at a peer that refuses us. Default 1 s
-	TwinAfter      time.Duration // see Options.OnTwin. Default 1 s
-	// SnapshotGrace is the time in which a new stream may continue a broken snapshot. Default 10 s.
-	// A snapshot that has taken long gets a tenth of its age instead, up to ten minutes.
+	SuspectAfter time.Duration
+	// ConnectTimeout limits one attempt to connect, excluding the handshake. Default 2 s.
+	ConnectTimeout time.Duration
+	// RefusedPause is the pause before retrying a peer that has refused this node. Default 1 s.
+	RefusedPause time.Duration
+	// TwinAfter is the delay before Options.OnTwin is called. Default 1 s.
+	TwinAfter time.Duration
+	// SnapshotGrace is the time within which an interrupted snapshot can be resumed. Default 10 s. A long-running
+	// transfer gets a tenth of its age if that is more, up to ten minutes.
 	SnapshotGrace time.Duration
 }
 
@@ -126,7 +136,8 @@ const (
 	keepaliveTime     = 10 * time.Second
 	keepaliveTimeout  = 5 * time.Second
 	keepaliveMinTime  = 5 * time.Second
-	idleTime          = 30 * time.Second // without streams, before a connection is closed
+	// idleTime is how long a connection without streams stays open.
+	idleTime = 30 * time.Second
 )
 
 func (o Options) withDefaults() Options {
@@ -193,11 +204,11 @@ func (t Timing) withDefaults() Timing {
 	return t
 }
 
-// snapshotGraceMax limits how long a broken snapshot keeps its place at both nodes.
+// snapshotGraceMax limits how long an interrupted snapshot occupies a transfer slot on both nodes.
 const snapshotGraceMax = 10 * time.Minute
 
-// graceAfter is how long a snapshot may be broken that began so long ago. The more is lost with it, the
-// longer it is worth waiting.
+// graceAfter returns the time within which an interrupted transfer of the given age can be resumed. An older transfer
+// gets longer, because more work would be lost.
 func (t Timing) graceAfter(age time.Duration) time.Duration {
 	return max(t.SnapshotGrace, min(age/10, snapshotGraceMax))
 }

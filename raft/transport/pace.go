@@ -2,11 +2,12 @@ package transport
 
 import "time"
 
-// pace is how often two nodes ping each other. The values are those on the wire.
+// pace is how often two nodes ping each other. The values are part of the wire format.
 type pace uint32
 
 const (
-	paceUntold pace = iota // by an earlier version, which needs paceQuick
+	// paceUnspecified is sent by earlier versions, which always need paceQuick.
+	paceUnspecified pace = iota
 	paceNone
 	paceSlow
 	paceQuick
@@ -15,60 +16,73 @@ const (
 const (
 	// slowPings is the time between two slow pings, as a multiple of PingInterval.
 	slowPings = 10
-	// askLasts is how long one call of Transport.Ask keeps the pings going.
-	askLasts = 2 * time.Second
-	// wishLasts is how long the wish of a peer counts after its last ping, if it is not up. If it returns
-	// with the same wish, its pings say so.
-	wishLasts = 5 * time.Second
+	// askDuration is how long one call of Transport.Ask keeps the pings going.
+	askDuration = 2 * time.Second
+	// peerRequestTTL is how long after its last ping the requested pace of a peer that is not up stays in effect. If
+	// the peer returns, its pings renew the request.
+	peerRequestTTL = 5 * time.Second
 )
 
-// pacing is the part of a link that decides its pace: the higher of the two nodes' wishes.
+// pacing is the part of a link that selects the pace. Each node requests a pace, and the faster one applies.
 type pacing struct {
-	slowEvery time.Duration // the time between two slow pings
+	// slowEvery is the time between two pings at paceSlow.
+	slowEvery time.Duration
 
-	wanted     pace      // for as long as nobody changes it
-	askedUntil time.Time // paceQuick is wanted until then
-	theirs     pace      // the peer's wish
-	old        bool      // the peer's last ping was one of an earlier version
+	// configured is the pace that the pingPolicy has set for this peer.
+	configured pace
+	// askedUntil is the time until which Transport.Ask raises our request to paceQuick.
+	askedUntil time.Time
+	// peerRequested is the pace that the peer requests.
+	peerRequested pace
+	// legacy is true if the peer's last ping had paceUnspecified.
+	legacy bool
 
-	wish    pace // what our pings ask for
-	pace    pace
-	pacedAt time.Time // when pace last changed; zero: it never has
+	// requested is the pace that our pings request.
+	requested pace
+	pace      pace
+	// paceChangedAt is when pace last changed, or zero if it never has.
+	paceChangedAt time.Time
 }
 
-// repace decides the pace anew, and reports whether a ping should go out at once.
-func (l *link) repace(now time.Time) (changed bool) {
-	if !l.up && now.Sub(l.heardAt) > wishLasts {
-		l.theirs = paceNone
+// updatePace recomputes the pace, and reports whether a ping should be sent at once.
+func (l *link) updatePace(now time.Time) (changed bool) {
+	if !l.up && now.Sub(l.heardAt) > peerRequestTTL {
+		l.peerRequested = paceNone
 	}
-	wish := l.wanted
-	if now.Before(l.askedUntil) || wish == paceSlow && !l.up { // slow pings would take seconds to bring it up
-		wish = paceQuick
+	requested := l.configured
+	// A peer that is not up gets quick pings, because slow ones would take seconds to show that it is back.
+	if now.Before(l.askedUntil) || requested == paceSlow && !l.up {
+		requested = paceQuick
 	}
-	next := max(wish, l.theirs)
-	changed = wish != l.wish || next != l.pace
-	l.wish = wish
+	next := max(requested, l.peerRequested)
+	changed = requested != l.requested || next != l.pace
+	l.requested = requested
 	if next != l.pace {
 		if l.pace == paceNone {
-			l.floor = l.seq // the last ping before the rest proves nothing now
+			// Echoes of pings from before the idle period must not count as confirmations.
+			l.floor = l.seq
 		}
-		l.pace, l.pacedAt = next, now
+		l.pace = next
+		l.paceChangedAt = now
 		if next == paceNone {
-			l.rest()
+			l.resetIdle()
 		}
 	}
 	return changed
 }
 
-// rest forgets all that only pings keep true.
-func (l *link) rest() {
+// resetIdle clears the state that becomes stale when the pings stop.
+func (l *link) resetIdle() {
 	l.confirmedAt = time.Time{}
 	l.down()
-	l.silent, l.diskFull, l.watches, l.strain = false, 0, false, strain{}
+	l.silent = false
+	l.diskFull = 0
+	l.watches = false
+	l.delays = delayEstimator{}
 }
 
-// allowance is how long the pace lets a healthy peer go without confirming a ping. If two pings cross,
-// that takes two intervals.
+// allowance returns the extra time that a peer gets to confirm a ping at the current pace. If the pings of the two
+// nodes cross, a confirmation takes two intervals.
 func (l *link) allowance() time.Duration {
 	if l.pace == paceSlow {
 		return l.slowEvery * 5 / 2

@@ -7,27 +7,36 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// circle says which peers this node pings, and keeps what it knows of the others.
-type circle struct {
-	mu       sync.Mutex           // guards all below; taken before the lock of a peer
-	partners map[raft.NodeID]bool // nil: all peers
-	watches  bool                 // see WatchAll
-	old      bool                 // a peer has an earlier version
-	silent   []raft.NodeID        // never modified, only replaced
-	roster   *roster              // the latest that was made here or has arrived; nil: none
-	current  bool                 // the node that made roster is up and still watches
+// pingPolicy decides which peers this node pings. It also holds the watcher's roster, which covers the peers that this
+// node does not ping; see WatchAll.
+type pingPolicy struct {
+	// mu guards the fields below. It is acquired before peer.mu.
+	mu sync.Mutex
+	// partners is the set from SetPartners. If it is nil, all peers are partners.
+	partners map[raft.NodeID]bool
+	// watches is true if this node is the watcher.
+	watches bool
+	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
+	legacy bool
+	// silent lists the peers that do not answer. The slice is replaced, never modified.
+	silent []raft.NodeID
+	// roster is the latest roster that this node has built or received, or nil.
+	roster *roster
+	// current is true if the node that built roster is up and is still the watcher.
+	current bool
 }
 
-// roster is what a node that watches tells the others. It is never modified.
+// roster is the list of serving nodes that the watcher sends to all others. It is immutable.
 type roster struct {
-	serving []raft.NodeID // ascending; see Transport.Serves
+	// serving is sorted. Transport.Serves defines when a node serves.
+	serving []raft.NodeID
 }
 
-// wantedLocked is the pace that this node wants with a peer. Earlier versions pass no roster on, so
-// beside them all nodes ping each other.
-func (c *circle) wantedLocked(node raft.NodeID) pace {
+// wantedLocked returns the pace at which this node wants to ping a peer. Earlier versions do not support rosters, so
+// all nodes ping each other while any node runs one.
+func (c *pingPolicy) wantedLocked(node raft.NodeID) pace {
 	switch {
-	case c.partners == nil || c.partners[node] || c.old:
+	case c.partners == nil || c.partners[node] || c.legacy:
 		return paceQuick
 	case c.watches:
 		return paceSlow
@@ -35,9 +44,9 @@ func (c *circle) wantedLocked(node raft.NodeID) pace {
 	return paceNone
 }
 
-// changeCircle makes a change under the lock, and tells all peers what is wanted of them.
-func (t *Transport) changeCircle(change func(*circle)) {
-	c, now := &t.circle, t.opts.Clock()
+// updatePolicy calls change under the lock, and then updates the pace of all peers.
+func (t *Transport) updatePolicy(change func(*pingPolicy)) {
+	c, now := &t.policy, t.opts.Clock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change(c)
@@ -46,21 +55,23 @@ func (t *Transport) changeCircle(change func(*circle)) {
 	}
 }
 
-// SetPartners names the peers that this node needs to ping every PingInterval. Until it is called, that is
-// all of them. Other peers are pinged only if they ask for it; see also Ask and WatchAll.
+// SetPartners sets the peers that this node pings every PingInterval. Before the first call, all peers are partners.
+// Other peers are pinged only if they request it; see also Ask and WatchAll.
 func (t *Transport) SetPartners(nodes []raft.NodeID) {
 	partners := make(map[raft.NodeID]bool, len(nodes))
 	for _, node := range nodes {
 		partners[node] = true
 	}
-	t.changeCircle(func(c *circle) { c.partners = partners })
+	t.updatePolicy(func(c *pingPolicy) { c.partners = partners })
 }
 
-// WatchAll says whether this node also pings the peers that are not its partners, ten times more slowly,
-// and tells all of them what it finds; see Serves. One node of a cluster should do so.
-func (t *Transport) WatchAll(watches bool) { t.changeCircle(func(c *circle) { c.watches = watches }) }
+// WatchAll sets whether this node is the cluster's watcher. The watcher also pings the peers that are not its partners,
+// at a tenth of the rate, and tells all peers which nodes serve; see Serves. A cluster should have one watcher.
+func (t *Transport) WatchAll(watches bool) {
+	t.updatePolicy(func(c *pingPolicy) { c.watches = watches })
+}
 
-// Ask pings a node like a partner for two seconds, so that soon either Alive or Silent is true of it.
+// Ask pings a node like a partner for two seconds, so that either Alive or Silent soon returns true for it.
 func (t *Transport) Ask(node raft.NodeID) {
 	if p := t.peer(node); p != nil {
 		p.ask(t.opts.Clock())
@@ -74,20 +85,20 @@ func (t *Transport) Silent(node raft.NodeID) bool {
 	return p != nil && p.state().silent
 }
 
-// Serves reports whether a peer is up, has its finder port open and is not about to stop. If this node
-// does not ping the peer, it goes by the node that watches all. current is false if there is none now, so
-// that the answer may be of any age.
+// Serves reports whether a peer is up, has its finder port open and is not about to stop. If this node does not ping
+// the peer, the answer comes from the watcher's roster. In that case, current is false if no watcher is up, and the
+// answer may be arbitrarily stale.
 func (t *Transport) Serves(node raft.NodeID) (serves, current bool) {
 	p := t.peer(node)
 	if p == nil {
 		return false, true
 	}
-	t.circle.mu.Lock()
-	defer t.circle.mu.Unlock()
-	return t.circle.servesLocked(p)
+	t.policy.mu.Lock()
+	defer t.policy.mu.Unlock()
+	return t.policy.servesLocked(p)
 }
 
-func (c *circle) servesLocked(p *peer) (serves, current bool) {
+func (c *pingPolicy) servesLocked(p *peer) (serves, current bool) {
 	if s := p.state(); s.up || s.silent {
 		return s.serves, true
 	}
@@ -97,23 +108,27 @@ func (c *circle) servesLocked(p *peer) (serves, current bool) {
 	return serves, c.current
 }
 
-// passOn records a survey, and pings the peers at once that have to hear of it.
-func (t *Transport) passOn(s survey) {
+// publishSurvey records a survey, and immediately pings the peers that need to learn of its changes.
+func (t *Transport) publishSurvey(s survey) {
 	t.lateness.Store(int64(s.lateness))
-	c := &t.circle
+	c := &t.policy
 	c.mu.Lock()
-	oldChanged, silentChanged, rosterChanged := c.old != s.old, !slices.Equal(c.silent, s.silent), false
-	c.silent, c.current = s.silent, c.watches || s.roster != nil
+	legacyChanged := c.legacy != s.legacy
+	silentChanged := !slices.Equal(c.silent, s.silent)
+	rosterChanged := false
+	c.silent = s.silent
+	c.current = c.watches || s.roster != nil
 	if c.watches {
 		if r := t.rosterLocked(); c.roster == nil || !slices.Equal(c.roster.serving, r.serving) {
-			c.roster, rosterChanged = r, true
+			c.roster = r
+			rosterChanged = true
 		}
 	} else if s.roster != nil {
 		c.roster = s.roster
 	}
 	c.mu.Unlock()
-	if oldChanged {
-		t.changeCircle(func(c *circle) { c.old = s.old })
+	if legacyChanged {
+		t.updatePolicy(func(c *pingPolicy) { c.legacy = s.legacy })
 	}
 	if rosterChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
@@ -124,7 +139,7 @@ func (t *Transport) passOn(s survey) {
 	}
 }
 
-// rosterLocked lists the nodes that serve. Until a peer has answered or is silent, the last roster counts.
+// rosterLocked builds a new roster. A peer that is neither up nor silent yet keeps its status from the previous roster.
 func (t *Transport) rosterLocked() *roster {
 	peers := *t.peers.Load()
 	serving := make([]raft.NodeID, 0, len(peers)+1)
@@ -132,7 +147,7 @@ func (t *Transport) rosterLocked() *roster {
 		serving = append(serving, t.identity.Self)
 	}
 	for id, p := range peers {
-		if serves, _ := t.circle.servesLocked(p); serves {
+		if serves, _ := t.policy.servesLocked(p); serves {
 			serving = append(serving, id)
 		}
 	}
@@ -140,27 +155,28 @@ func (t *Transport) rosterLocked() *roster {
 	return &roster{serving}
 }
 
-// annotate adds to a ping what its receiver has to know of other nodes. sent is the roster that the stream
-// has carried last. It returns the next such value.
-func (c *circle) annotate(p *ping, to peerState, sent *roster) *roster {
+// annotate adds the silent peers to a ping for the watcher, and a changed roster to a ping from the watcher. sent is
+// the last roster sent on the stream, and the result is its new value.
+func (c *pingPolicy) annotate(p *ping, to peerState, sent *roster) *roster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if to.watches {
 		p.silent = new(c.silent)
 	}
-	if p.watches = c.watches; c.watches && c.roster != sent {
+	p.watches = c.watches
+	if c.watches && c.roster != sent {
 		p.roster = c.roster
 		return c.roster
 	}
 	return sent
 }
 
-// checkSilent pings the nodes quickly that a peer finds silent, if this node watches. So it learns of a
-// death nearly as soon as the partners of the dead node do.
+// checkSilent makes the watcher ping, at the quick pace, the nodes that a peer reports as silent. The watcher thus
+// detects a dead node almost as soon as that node's partners do.
 func (t *Transport) checkSilent(nodes []raft.NodeID) {
-	t.circle.mu.Lock()
-	watches := t.circle.watches
-	t.circle.mu.Unlock()
+	t.policy.mu.Lock()
+	watches := t.policy.watches
+	t.policy.mu.Unlock()
 	if watches {
 		for _, node := range nodes {
 			t.Ask(node)

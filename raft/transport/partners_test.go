@@ -76,7 +76,7 @@ func TestAMessageOrAQuestionWakesALine(t *testing.T) {
 		if b.got(1) != 1 || !a.Alive(2) || !b.Alive(1) {
 			t.Fatalf("%d messages have arrived; events: %q and %q", b.got(1), a.eventLine(), b.eventLine())
 		}
-		time.Sleep(askLasts + time.Second)
+		time.Sleep(askDuration + time.Second)
 		if a.pingsIn(2*idleTime/time.Second) > 0 || b.Alive(1) {
 			t.Error("the pings go on")
 		}
@@ -106,7 +106,7 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 		a := nodes[0]
 		nodes[1].stop()
 		for seq := range uint64(30) {
-			a.pinged(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, wish: paceUntold}, nil)
+			a.pinged(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requested: paceUnspecified}, nil)
 			time.Sleep(100 * ms)
 		}
 		if pace := a.peer(2).state().pace; pace != paceQuick || !a.Alive(3) {
@@ -183,14 +183,14 @@ func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
 func TestALateNodeWaitsLonger(t *testing.T) {
 	w, now := pauseWatch{suspectAfter: testSuspect, last: at(0)}, time.Hour
 	w.mayJudge(at(now))
-	if late := w.strain.lateness(at(now)); late > strainFactor*strainStep {
+	if late := w.delays.lateness(at(now)); late > delayFactor*delayStep {
 		t.Errorf("after a single pause it waits %v longer", late)
 	}
 	for range 5 {
 		now += 500 * ms
 		w.mayJudge(at(now))
 	}
-	if late := w.strain.lateness(at(now)); late < time.Second {
+	if late := w.delays.lateness(at(now)); late < time.Second {
 		t.Errorf("with ticks that take 500 ms it waits only %v longer", late)
 	}
 }
@@ -237,7 +237,7 @@ func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
 			w.last = w.last.Add(c.apart)
 			w.peerLate(peer, delay{w.last, time.Second})
 		}
-		if got := w.strain.lateness(w.last); got != c.want {
+		if got := w.delays.lateness(w.last); got != c.want {
 			t.Errorf("%s: all get %v more, want %v", name, got, c.want)
 		}
 	}

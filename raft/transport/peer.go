@@ -8,25 +8,34 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// peer is another node: the queue of messages to it, its liveness, and the line to it.
+// peer holds the state for another node: the queue of outgoing messages, its liveness, and the connections to it.
 type peer struct {
-	id   raft.NodeID
-	wake chan struct{} // has an element if a message was queued
-	kick chan struct{} // has an element if a ping is due immediately
+	id raft.NodeID
+	// wake is signaled when a message is queued.
+	wake chan struct{}
+	// kick is signaled to send a ping immediately.
+	kick chan struct{}
 
-	highest atomic.Uint32 // the highest feature level that it supports; 0: not heard yet
-	// When bytes last arrived over its connection and over ours. nil: never.
+	// highest is the highest feature level that the peer supports, or 0 before its first ping.
+	highest atomic.Uint32
+	// readAt and answeredAt are when bytes last arrived on the inbound and on the outbound connection. They are nil
+	// until then.
 	readAt, answeredAt atomic.Pointer[time.Time]
 
-	mu       sync.Mutex // guards all below; never held while calling the handler or the network
-	queue    queue
-	link     link
-	line     *line
-	revived  chan struct{} // closed and replaced when a peer that is not up is heard
-	active   chan struct{} // closed while the two nodes ping each other
-	resting  chan struct{} // closed while they do not
-	roster   *roster       // that it has sent last; nil: none
-	silentAt time.Time     // when judge first found it silent; zero: it is not
+	// mu guards the fields below. It is never held during calls to the handler or the network.
+	mu    sync.Mutex
+	queue queue
+	link  link
+	conn  *peerConn
+	// revived is closed and replaced when a ping arrives while the peer is not up.
+	revived chan struct{}
+	// active is closed while the two nodes ping each other, and idle is closed while they do not.
+	active chan struct{}
+	idle   chan struct{}
+	// roster is the last roster that the peer has sent, or nil.
+	roster *roster
+	// silentAt is when judge first found the peer silent. It is zero if the peer is not silent.
+	silentAt time.Time
 	removed  bool
 }
 
@@ -40,61 +49,65 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 		link:    newLink(self.Boot),
 		revived: make(chan struct{}),
 		active:  make(chan struct{}),
-		resting: make(chan struct{}),
+		idle:    make(chan struct{}),
 	}
 	p.link.slowEvery = slowPings * opts.Timing.PingInterval
-	p.link.wanted, p.link.wish, p.link.pace = paceNone, paceNone, paceNone
-	close(p.resting)
+	p.link.configured = paceNone
+	p.link.requested = paceNone
+	p.link.pace = paceNone
+	close(p.idle)
 	return p
 }
 
-// repaceLocked decides the pace, and wakes the line if that concerns it.
-func (p *peer) repaceLocked(now time.Time) {
-	rested := p.link.pace == paceNone
-	if p.link.repace(now) {
+// updatePaceLocked recomputes the pace, and notifies the sending goroutines of a change.
+func (p *peer) updatePaceLocked(now time.Time) {
+	wasIdle := p.link.pace == paceNone
+	if p.link.updatePace(now) {
 		signal(p.kick)
 	}
-	switch rests := p.link.pace == paceNone; {
-	case rests && !rested:
-		close(p.resting)
+	switch isIdle := p.link.pace == paceNone; {
+	case isIdle && !wasIdle:
+		close(p.idle)
 		p.active = make(chan struct{})
-	case rested && !rests:
+	case wasIdle && !isIdle:
 		close(p.active)
-		p.resting = make(chan struct{})
+		p.idle = make(chan struct{})
 	}
 }
 
-// want sets the pace that this node wants. It takes effect at the next look if it is lower.
+// want sets the pace that this node wants. A faster pace takes effect at once, and a slower one at the next periodic
+// check.
 func (p *peer) want(now time.Time, wanted pace) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.link.wanted = wanted
-	if wanted > p.link.wish {
-		p.repaceLocked(now)
+	p.link.configured = wanted
+	if wanted > p.link.requested {
+		p.updatePaceLocked(now)
 	}
 }
 
-// ask makes the pace quick for askLasts.
+// ask makes the pace quick for askDuration.
 func (p *peer) ask(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.link.askedUntil = now.Add(askLasts)
-	p.repaceLocked(now)
+	p.link.askedUntil = now.Add(askDuration)
+	p.updatePaceLocked(now)
 }
 
 // activity returns a channel that is closed when pings are wanted, and one that is closed when they are not.
-func (p *peer) activity() (active, resting <-chan struct{}) {
+func (p *peer) activity() (active, idle <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.active, p.resting
+	return p.active, p.idle
 }
 
-// peerState is what a look at a peer finds.
+// peerState is a copy of a peer's liveness state.
 type peerState struct {
-	pace                     pace
-	up, silent, old, watches bool
-	serves                   bool // it is up, has its finder port open, and is not about to stop
-	roster                   *roster
+	pace                        pace
+	up, silent, legacy, watches bool
+	// serves is true if the peer is up, has its finder port open, and is not about to stop.
+	serves bool
+	roster *roster
 }
 
 func (p *peer) state() peerState {
@@ -105,11 +118,11 @@ func (p *peer) state() peerState {
 
 func (p *peer) stateLocked() peerState {
 	l := &p.link
-	return peerState{pace: l.pace, up: l.up, silent: l.silent, old: l.old, watches: l.watches && l.up,
+	return peerState{pace: l.pace, up: l.up, silent: l.silent, legacy: l.legacy, watches: l.watches && l.up,
 		serves: l.up && l.finder && !l.leaving, roster: p.roster}
 }
 
-// noteBytesLocked tells the link what the sockets have noted.
+// noteBytesLocked copies the arrival times that the sockets have recorded into the link.
 func (p *peer) noteBytesLocked() {
 	if at := p.readAt.Load(); at != nil {
 		p.link.readAt = *at
@@ -126,16 +139,16 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// push queues messages and returns how many older ones it dropped, and whether the line rests.
-func (p *peer) push(ms []raft.Message) (dropped int, rests bool) {
+// push queues messages. It returns how many older ones it dropped, and whether the connection is idle.
+func (p *peer) push(ms []raft.Message) (dropped int, idle bool) {
 	p.mu.Lock()
 	for i := range ms {
 		dropped += p.queue.push(ms[i])
 	}
-	rests = p.link.pace == paceNone
+	idle = p.link.pace == paceNone
 	p.mu.Unlock()
 	signal(p.wake)
-	return dropped, rests
+	return dropped, idle
 }
 
 func (p *peer) take(into []raft.Message, bytesMax int) []raft.Message {
@@ -150,7 +163,7 @@ func (p *peer) clearQueue() (dropped int) {
 	return p.queue.clear()
 }
 
-// nextPing returns the ping to send now. clock is this node's clock, unix ms.
+// nextPing returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
 func (p *peer) nextPing(now time.Time, clock int64) (ping, peerState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,12 +177,14 @@ func (p *peer) heard(now time.Time, in ping, suspectAfter time.Duration) (change
 	defer p.mu.Unlock()
 	up, downs := p.link.up, p.link.downs
 	if p.link.heard(now, in, suspectAfter) || p.link.up && !up {
-		signal(p.kick) // the peer needs our echo to consider us up, so do not wait for the next tick
+		// The peer needs our echo to consider us up, so do not wait for the next tick.
+		signal(p.kick)
 	}
 	p.roster = in.roster
-	p.repaceLocked(now)
+	p.updatePaceLocked(now)
 	if p.link.pace == paceNone {
-		p.link.rest() // a last ping, or one of a node that does not know yet that we want none
+		// This is the peer's final ping, or the peer has not learned yet that we want no more.
+		p.link.resetIdle()
 	}
 	if !up {
 		close(p.revived)
@@ -199,16 +214,21 @@ func (p *peer) broken() (down bool) {
 	return p.link.broken()
 }
 
-// verdict is the result of judging a peer.
+// verdict is the result of the periodic check of one peer.
 type verdict struct {
 	peerState
-	down     bool          // it was up before
-	since    time.Time     // since when it is silent
-	lateness time.Duration // of its pings
-	delay    delay         // the last one of its pings
+	// down is true if the peer went down in this check.
+	down bool
+	// since is when the peer became silent.
+	since time.Time
+	// lateness is the current extension of the peer's timeout.
+	lateness time.Duration
+	// delay is the most recent delay of the peer's confirmations.
+	delay delay
 }
 
-// judge decides the pace and, if mayExpire is set, whether the peer is silent.
+// judge is the periodic check of a peer. It updates the pace and, if mayExpire is set, marks the peer as silent if it
+// has timed out.
 func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) verdict {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -218,13 +238,13 @@ func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) 
 		p.noteBytesLocked()
 		l.expire(now, suspectAfter)
 	}
-	p.repaceLocked(now)
+	p.updatePaceLocked(now)
 	if !l.silent {
 		p.silentAt = time.Time{}
 	} else if p.silentAt.IsZero() {
 		p.silentAt = now
 	}
-	return verdict{p.stateLocked(), up && !l.up, p.silentAt, l.strain.lateness(now), l.strain.last}
+	return verdict{p.stateLocked(), up && !l.up, p.silentAt, l.delays.lateness(now), l.delays.last}
 }
 
 func (p *peer) up() bool {
@@ -233,11 +253,11 @@ func (p *peer) up() bool {
 	return p.link.up
 }
 
-// matters reports whether this node pings the peer of its own accord, and not only for a while.
-func (p *peer) matters() bool {
+// monitored reports whether this node pings the peer permanently, as a partner or as the watcher.
+func (p *peer) monitored() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.link.wanted != paceNone
+	return p.link.configured != paceNone
 }
 
 func (p *peer) leaving() bool {
@@ -246,10 +266,10 @@ func (p *peer) leaving() bool {
 	return p.link.leaving
 }
 
-func (p *peer) currentLine() *line {
+func (p *peer) currentConn() *peerConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.line
+	return p.conn
 }
 
 func (p *peer) revival() <-chan struct{} {
@@ -265,7 +285,7 @@ func (p *peer) liveness() PeerLiveness {
 	return PeerLiveness{Node: p.id, Up: l.up, Boot: l.boot, HeardAt: l.heardAt, ProvenAt: l.provenAt, RTT: l.rtt}
 }
 
-// clock is the peer's clock now, unix ms.
+// clock estimates the peer's current wall clock in Unix milliseconds.
 func (p *peer) clock(now time.Time) (ms int64, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

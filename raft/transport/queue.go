@@ -6,15 +6,17 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// queue holds the messages that wait for one peer, in order, limited in number and bytes. When it
-// is full, it drops the oldest: Raft repairs the loss, and new messages often replace old ones.
+// queue is the FIFO of outgoing messages for one peer, limited in number and bytes. When it is full, it drops the
+// oldest: Raft tolerates the loss, and new messages often supersede old ones.
 type queue struct {
 	messagesMax, bytesMax int
 	// all is shared with the queues to the other peers. It is nil if they have no common limit.
 	all *allQueues
 
-	ring  []raft.Message // its length is a power of two
-	head  int            // index of the oldest message
+	// ring is a circular buffer whose length is a power of two.
+	ring []raft.Message
+	// head is the position of the oldest message in ring.
+	head  int
 	count int
 	bytes int
 }
@@ -28,7 +30,8 @@ type allQueues struct {
 	count, bytes atomic.Int64
 }
 
-// overfull reports whether a queue that holds the given bytes has no room for more.
+// overfull reports whether growing a queue from held bytes by more bytes would exceed both the common limit and that
+// queue's equal share of it.
 func (a *allQueues) overfull(held, more int) bool {
 	if a == nil || held < longQueueBytes {
 		return false
@@ -91,12 +94,14 @@ func (q *queue) take(into []raft.Message, bytesMax, messagesMax int) []raft.Mess
 // clear drops all messages, releases the memory and returns how many there were.
 func (q *queue) clear() (dropped int) {
 	dropped = q.count
-	q.ring, q.head, q.count = nil, 0, 0
+	q.ring = nil
+	q.head = 0
+	q.count = 0
 	q.setBytes(0)
 	return dropped
 }
 
-// ringMin is the first size of the ring.
+// ringMin is the initial size of the ring.
 const ringMin = 64
 
 func (q *queue) grow() {
@@ -104,11 +109,12 @@ func (q *queue) grow() {
 	for i := range q.count {
 		ring[i] = q.ring[(q.head+i)&(len(q.ring)-1)]
 	}
-	q.ring, q.head = ring, 0
+	q.ring = ring
+	q.head = 0
 }
 
-// The most bytes that a message, an entry and a member take on the wire, apart from the data. Each
-// number is a tag and a varint.
+// These are upper bounds on the encoded size of a message, an entry and a member, excluding entry data. Each numeric
+// field takes a tag and a varint.
 const (
 	messageOverheadBytes = 128
 	entryOverheadBytes   = 40

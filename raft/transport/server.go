@@ -37,17 +37,19 @@ type inboundKey struct {
 // inbound is a stream from a peer. There is one of each kind for each peer. A new one replaces the
 // old one, whose connection may be half open.
 type inbound struct {
-	key        inboundKey
-	superseded chan struct{} // closed when a newer stream replaces this one
+	key inboundKey
+	// superseded is closed when a newer stream replaces this one.
+	superseded chan struct{}
 }
 
 // inbounds are the current streams from peers.
 type inbounds struct {
-	mu      sync.Mutex // guards streams
+	// mu guards streams.
+	mu      sync.Mutex
 	streams map[inboundKey]*inbound
 }
 
-// adopt makes in the current stream of a kind from a node, in place of an older one.
+// adopt registers a stream as the current one for its kind and sender, and supersedes the previous one.
 func (s *inbounds) adopt(in *inbound, kind streamKind, from raft.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,11 +119,11 @@ func (t *Transport) admit(first *flotillav1.Envelope) (envelope, error) {
 		t.count.streamsRefused.Add(1)
 		return e, errTwin
 	}
-	return e, t.askOwner(e)
+	return e, t.checkAdmit(e)
 }
 
-// askOwner refuses a process that Options.Admit does not accept.
-func (t *Transport) askOwner(e envelope) error {
+// checkAdmit refuses a process that Options.Admit does not accept.
+func (t *Transport) checkAdmit(e envelope) error {
 	if t.opts.Admit == nil {
 		return nil
 	}
@@ -172,7 +174,7 @@ func (t *Transport) receiveMessages(in *inbound, stream grpc.ServerStream) error
 	t.inbounds.adopt(in, messageStream, hello.from)
 	var ms []raft.Message
 	for {
-		if err := cmp.Or(t.checkLevel(hello), t.askOwner(hello)); err != nil {
+		if err := cmp.Or(t.checkLevel(hello), t.checkAdmit(hello)); err != nil {
 			return err
 		}
 		ms = t.deliver(in, hello.from, batch, ms)
@@ -226,18 +228,18 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 	}
 	t.inbounds.adopt(in, livenessStream, hello.from)
 	socket := t.socketOf(stream.Context())
-	var told *roster
+	var lastRoster *roster
 	for {
 		if in.isSuperseded() {
 			return errSuperseded
 		}
-		if err := cmp.Or(t.checkLevel(hello), t.askOwner(hello)); err != nil {
+		if err := cmp.Or(t.checkLevel(hello), t.checkAdmit(hello)); err != nil {
 			t.pingsEnded(in, hello.from, err)
 			return err
 		}
 		next := decodePing(hello.boot, p)
-		told = cmp.Or(next.roster, told)
-		next.roster = told
+		lastRoster = cmp.Or(next.roster, lastRoster)
+		next.roster = lastRoster
 		t.pinged(hello, next, socket)
 		if err := stream.RecvMsg(p); err != nil {
 			t.pingsEnded(in, hello.from, err)
@@ -246,18 +248,19 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 	}
 }
 
-// pinged handles one ping. It ignores nodes that SetAddr has not named, so that strangers take no
-// memory. over may be nil.
-func (t *Transport) pinged(hello envelope, p ping, over *socket) {
+// pinged handles one ping. It ignores nodes that were not registered with SetAddr, so that unknown senders use no
+// memory. sock is the socket on which the ping arrived, or nil.
+func (t *Transport) pinged(hello envelope, p ping, sock *socket) {
 	t.count.pingsReceived.Add(1)
 	from := t.peer(hello.from)
 	if from == nil {
 		return
 	}
 	from.highest.Store(hello.protocols.Current)
-	now, timing := t.opts.Clock(), &t.opts.Timing
-	if over != nil {
-		over.readAt.Store(&from.readAt)
+	now := t.opts.Clock()
+	timing := &t.opts.Timing
+	if sock != nil {
+		sock.readAt.Store(&from.readAt)
 	}
 	if from.heard(now, p, timing.SuspectAfter) {
 		t.announce()
@@ -266,13 +269,13 @@ func (t *Transport) pinged(hello envelope, p ping, over *socket) {
 		t.checkSilent(*p.silent)
 	}
 	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
-	if l := from.currentLine(); l != nil {
-		l.heard()
+	if pc := from.currentConn(); pc != nil {
+		pc.heard()
 	}
 }
 
-// pingsEnded marks a peer as down if its stream of pings was reset. After a proper end the peer
-// only moves to another connection.
+// pingsEnded marks a peer as down if its stream of pings was reset. A graceful close does not count, because the peer
+// is then only going idle or switching connections.
 func (t *Transport) pingsEnded(in *inbound, from raft.NodeID, err error) {
 	if errors.Is(err, io.EOF) || in.isSuperseded() || t.ctx.Err() != nil {
 		return
@@ -282,7 +285,7 @@ func (t *Transport) pingsEnded(in *inbound, from raft.NodeID, err error) {
 	}
 }
 
-// endOf returns the answer to a stream after reading from it has failed with err.
+// endOf converts a stream's read error into the result of the RPC. io.EOF is a normal end.
 func endOf(err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil

@@ -44,8 +44,7 @@ func (s *bulkService) Snapshot(stream snapshotServer) error {
 	return t.snapshotsIn.serve(stream, chunks)
 }
 
-// pooledChunk is a message of a stream, in memory from a pool. If nobody calls Free, the garbage
-// collector takes the memory.
+// pooledChunk is a received chunk in pooled memory. If Free is never called, the memory is garbage collected.
 type pooledChunk = wire.Borrowed[chunkMessage]
 
 // chunkMessage adds the method that wire.Borrowed needs.
@@ -77,32 +76,42 @@ type transferKey struct {
 	id   uint64
 }
 
-// transfer is an incoming snapshot. It outlives the streams that carry it. At most one stream
-// carries it at a time, and owns wanted.
+// transfer is an incoming snapshot. It outlives the streams that carry it, so that it can be resumed. At most one
+// stream carries it at a time.
 type transfer struct {
 	key    transferKey
 	header SnapshotHeader
 	began  time.Time
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	chunks chan *pooledChunk // from the stream to the handler
-	done   chan struct{}     // closed when the handler has returned
-	err    error             // the handler's result; valid once done is closed
+	// chunks passes chunks from the stream to the handler.
+	chunks chan *pooledChunk
+	// done is closed when the handler has returned. err then holds its result.
+	done chan struct{}
+	err  error
 
-	wanted uint64 // the number of the next chunk
+	// nextNumber is the number of the next expected chunk. Only the current carrier uses it.
+	nextNumber uint64
 
-	// Only the handler's goroutine uses these.
-	ended bool         // the handler has read the last chunk
-	lent  *pooledChunk // the chunk that the handler has read last; nil: none
+	// Only the handler's goroutine uses ended and current.
 
-	carrier *carrier    // guarded by the receiver's mu; nil: no stream
-	expiry  *time.Timer // guarded likewise; cancels a transfer that has no stream for too long
+	// ended is true once the handler has read the final chunk.
+	ended bool
+	// current is the chunk that was most recently returned to the handler, or nil.
+	current *pooledChunk
+
+	// carrier is the current stream, or nil. snapshotReceiver.mu guards it.
+	carrier *carrier
+	// expiry cancels the transfer if it has had no stream for too long. snapshotReceiver.mu guards it.
+	expiry *time.Timer
 }
 
 // carrier is a stream that carries a transfer.
 type carrier struct {
-	superseded chan struct{} // closed when another stream takes over
-	left       chan struct{} // closed when this stream no longer uses the transfer
+	// superseded is closed when another stream takes over.
+	superseded chan struct{}
+	// detached is closed when this stream no longer uses the transfer.
+	detached chan struct{}
 }
 
 // finishedMax is how many results are remembered, for senders whose stream broke before they got
@@ -113,10 +122,13 @@ const finishedMax = 16
 type snapshotReceiver struct {
 	t *Transport
 
-	mu        sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu        sync.Mutex
 	transfers map[transferKey]*transfer
-	active    int           // number of transfers whose handler runs
-	finished  []transferKey // transfers whose handler has returned, oldest first
+	// active counts the transfers whose handler is running.
+	active int
+	// finished lists the transfers whose handler has returned, oldest first.
+	finished []transferKey
 }
 
 func newSnapshotReceiver(t *Transport) *snapshotReceiver {
@@ -132,9 +144,11 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 		return errStopping
 	}
 	if first == nil {
-		return nil // the stream ended before its first message
+		// The stream ended before its first message.
+		return nil
 	}
-	hello := first.Message // never freed, because the envelope and the header may point into it
+	// The first message is never freed, because the envelope and the header may point into it.
+	hello := first.Message
 	from, err := r.t.admit(hello.GetEnvelope())
 	if err != nil {
 		return err
@@ -158,7 +172,7 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 // attach finds or begins a transfer and makes the caller its carrier. If it returns no transfer,
 // the reply says why.
 func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, begin uint64) (*transfer, *carrier, snapshotReply) {
-	c := &carrier{superseded: make(chan struct{}), left: make(chan struct{})}
+	c := &carrier{superseded: make(chan struct{}), detached: make(chan struct{})}
 	r.mu.Lock()
 	tr := r.transfers[key]
 	if tr == nil {
@@ -179,7 +193,7 @@ func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, begin 
 	r.mu.Unlock()
 	if old != nil {
 		close(old.superseded)
-		<-old.left
+		<-old.detached
 	}
 	return tr, c, snapshotReply{}
 }
@@ -198,7 +212,8 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, b
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is stopping"}
 	}
 	tr := &transfer{key: key, header: header, began: r.t.opts.Clock()}
-	tr.chunks, tr.done = make(chan *pooledChunk), make(chan struct{})
+	tr.chunks = make(chan *pooledChunk)
+	tr.done = make(chan struct{})
 	tr.ctx, tr.cancel = context.WithCancelCause(r.t.ctx)
 	r.transfers[key] = tr
 	r.active++
@@ -252,7 +267,7 @@ func (r *snapshotReceiver) detach(tr *transfer, c *carrier) {
 		}
 	}
 	r.mu.Unlock()
-	close(c.left)
+	close(c.detached)
 }
 
 // install runs the handler and records its result.
@@ -263,18 +278,20 @@ func (r *snapshotReceiver) install(tr *transfer) {
 		next = tr.next
 	}
 	err := r.t.handler.HandleSnapshot(tr.ctx, tr.key.from, tr.header, next)
-	tr.takeBack()
+	tr.freeCurrent()
 	if err == nil && !tr.ended {
 		err = errors.New("the handler did not read the whole snapshot")
 	}
 	if cause := context.Cause(tr.ctx); err != nil && cause != nil {
-		err = cause // the handler's error may hide it
+		// Report why the transfer was cancelled, which the handler's error may not show.
+		err = cause
 	}
 	tr.cancel(context.Canceled)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	tr.err = err
-	defer close(tr.done) // last: when the sender hears of the end, Stats show it
+	// Close done last, so that Stats is up to date when the sender learns the result.
+	defer close(tr.done)
 	if tr.expiry != nil {
 		tr.expiry.Stop()
 	}
@@ -295,14 +312,14 @@ func (r *snapshotReceiver) install(tr *transfer) {
 // next returns the next chunk to the handler; see Handler.HandleSnapshot. It is valid until the
 // next call.
 func (tr *transfer) next() ([]byte, error) {
-	tr.takeBack()
+	tr.freeCurrent()
 	if tr.ended {
 		return nil, io.EOF
 	}
 	select {
-	case tr.lent = <-tr.chunks:
-		data := tr.lent.Message.GetData()
-		tr.ended = tr.lent.Message.GetLast()
+	case tr.current = <-tr.chunks:
+		data := tr.current.Message.GetData()
+		tr.ended = tr.current.Message.GetLast()
 		if tr.ended && len(data) == 0 {
 			return nil, io.EOF
 		}
@@ -312,33 +329,34 @@ func (tr *transfer) next() ([]byte, error) {
 	}
 }
 
-// nextCopy is next for a handler that may keep the chunks.
+// nextCopy is like next, but returns a copy that the handler may keep.
 func (tr *transfer) nextCopy() ([]byte, error) {
 	data, err := tr.next()
 	return bytes.Clone(data), err
 }
 
-// takeBack frees the chunk that the handler has read last.
-func (tr *transfer) takeBack() {
-	if tr.lent != nil {
-		tr.lent.Free()
-		tr.lent = nil
+// freeCurrent frees the chunk that the handler has read last.
+func (tr *transfer) freeCurrent() {
+	if tr.current != nil {
+		tr.current.Free()
+		tr.current = nil
 	}
 }
 
 // carry passes the chunks of one stream to the handler and acknowledges them, until the transfer or
 // the stream ends.
 func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer, chunks <-chan *pooledChunk) error {
-	if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
+	if err := stream.Send(snapshotReply{next: tr.nextNumber}.encode()); err != nil {
 		return err
 	}
-	// On a slow link a chunk may take longer than the sender's keepalive, which waits behind it.
+	// On a slow link, the sender's keepalive can time out while it is queued behind a chunk. Repeating the
+	// acknowledgement shows the sender that the connection is alive.
 	repeat := time.NewTicker(keepaliveTime / 2)
 	defer repeat.Stop()
 	for {
 		select {
 		case <-repeat.C:
-			if err := stream.Send(snapshotReply{next: tr.wanted}.encode()); err != nil {
+			if err := stream.Send(snapshotReply{next: tr.nextNumber}.encode()); err != nil {
 				return err
 			}
 		case in, ok := <-chunks:
@@ -369,10 +387,11 @@ func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotS
 	case piece.cancel:
 		tr.cancel(fmt.Errorf("%w: the sender has given up", ErrSnapshotBroken))
 		return nil
-	case piece.number < tr.wanted:
-		return nil // a duplicate
-	case piece.number > tr.wanted:
-		tr.cancel(fmt.Errorf("%w: got chunk %d, want chunk %d", ErrSnapshotDamaged, piece.number, tr.wanted))
+	case piece.number < tr.nextNumber:
+		// Ignore a duplicate chunk.
+		return nil
+	case piece.number > tr.nextNumber:
+		tr.cancel(fmt.Errorf("%w: got chunk %d, want chunk %d", ErrSnapshotDamaged, piece.number, tr.nextNumber))
 		return nil
 	}
 	select {
@@ -382,20 +401,20 @@ func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotS
 	case <-c.superseded:
 		return errSuperseded
 	}
-	tr.wanted++
+	tr.nextNumber++
 	r.t.count.snapshotBytesReceived.Add(uint64(len(piece.data)))
-	return stream.Send(snapshotReply{next: tr.wanted}.encode())
+	return stream.Send(snapshotReply{next: tr.nextNumber}.encode())
 }
 
 // verdict returns the last reply, which tells the sender the handler's result.
 func (tr *transfer) verdict() snapshotReply {
 	switch {
 	case tr.err == nil:
-		return snapshotReply{next: tr.wanted, installed: true}
+		return snapshotReply{next: tr.nextNumber, installed: true}
 	case errors.Is(tr.err, ErrSnapshotDamaged):
-		return snapshotReply{next: tr.wanted, refusal: refusalDamaged, message: tr.err.Error()}
+		return snapshotReply{next: tr.nextNumber, refusal: refusalDamaged, message: tr.err.Error()}
 	case errors.Is(tr.err, ErrSnapshotBroken):
-		return snapshotReply{next: tr.wanted, refusal: refusalUnknown, message: tr.err.Error()}
+		return snapshotReply{next: tr.nextNumber, refusal: refusalUnknown, message: tr.err.Error()}
 	}
-	return snapshotReply{next: tr.wanted, refusal: refusalNotWanted, message: tr.err.Error()}
+	return snapshotReply{next: tr.nextNumber, refusal: refusalNotWanted, message: tr.err.Error()}
 }

@@ -24,19 +24,22 @@ import (
 type SnapshotHeader struct {
 	Group    raft.GroupID
 	From, To raft.ReplicaID
-	Term     raft.Term // of the leader
-	Mark     raft.SnapshotMark
-	// BytesEstimate is the expected size, for progress reports; 0: unknown.
+	// Term is the term of the sending leader.
+	Term raft.Term
+	Mark raft.SnapshotMark
+	// BytesEstimate is the expected size, for progress reports. It is 0 if unknown.
 	BytesEstimate int64
 	// Unconfirmed is true if the state may have records that no independent replica has confirmed.
 	Unconfirmed bool
 }
 
-// snapshotSender has what all outgoing snapshots share.
+// snapshotSender holds the state that all outgoing snapshots share.
 type snapshotSender struct {
-	slots     chan struct{} // has an element for each transfer in progress
-	bucket    *bucket
-	transfers atomic.Uint64 // the id of the latest transfer
+	// slots is a semaphore that limits the concurrent transfers.
+	slots  chan struct{}
+	bucket *bucket
+	// transfers generates transfer IDs.
+	transfers atomic.Uint64
 }
 
 func newSnapshotSender(t *Transport) *snapshotSender {
@@ -46,8 +49,8 @@ func newSnapshotSender(t *Transport) *snapshotSender {
 	}
 }
 
-// SetSnapshotRate replaces Limits.SnapshotBytesPerSecond, also for the snapshots in progress. 0 returns
-// to that limit.
+// SetSnapshotRate overrides Limits.SnapshotBytesPerSecond, including for snapshots in progress. 0 restores the
+// configured limit.
 func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
 	t.snapshotsOut.bucket.setRate(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
@@ -76,7 +79,7 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 	}
 	t.count.snapshotsSending.Add(1)
 	defer t.count.snapshotsSending.Add(-1)
-	s := &sending{t: t, p: p, header: h, id: t.snapshotsOut.transfers.Add(1), next: next}
+	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.transfers.Add(1), next: next}
 	err := s.run(ctx)
 	if err != nil {
 		t.count.snapshotsFailed.Add(1)
@@ -86,28 +89,34 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 	return nil
 }
 
-// sending is one outgoing transfer. It outlives the streams that carry it.
-type sending struct {
+// outgoingTransfer is a snapshot that is being sent. It outlives the streams that carry it, so that it can be resumed.
+type outgoingTransfer struct {
 	t      *Transport
 	p      *peer
 	header SnapshotHeader
 	id     uint64
 	next   func() ([]byte, error)
 
-	window   []chunk  // chunks that are not acknowledged; the first has number acked
-	acked    uint64   // the receiver has all chunks before this one
-	complete bool     // next has returned io.EOF
-	failed   bool     // next has failed
-	spare    [][]byte // memory of acknowledged chunks, for reuse
+	// window holds the unacknowledged chunks, starting with chunk number acked.
+	window []chunk
+	// acked is the number of chunks that the receiver has acknowledged.
+	acked uint64
+	// complete is true once next has returned io.EOF.
+	complete bool
+	// failed is true if next has returned an error or an oversized chunk.
+	failed bool
+	// spare holds the buffers of acknowledged chunks for reuse.
+	spare [][]byte
 }
 
 // errStreamBroken means that another stream may continue the transfer.
 var errStreamBroken = errors.New("stream broken")
 
-func (s *sending) run(ctx context.Context) error {
-	timing, began := s.t.opts.Timing, s.t.opts.Clock()
+func (s *outgoingTransfer) run(ctx context.Context) error {
+	timing := s.t.opts.Timing
+	began := s.t.opts.Clock()
 	deadline := began.Add(timing.SnapshotGrace)
-	for fruitless := 0; ; fruitless++ {
+	for failures := 0; ; failures++ {
 		before := s.acked
 		err := s.stream(ctx)
 		switch {
@@ -120,28 +129,29 @@ func (s *sending) run(ctx context.Context) error {
 		}
 		now := s.t.opts.Clock()
 		if s.acked > before {
-			deadline, fruitless = now.Add(timing.graceAfter(now.Sub(began))), 0
+			deadline = now.Add(timing.graceAfter(now.Sub(began)))
+			failures = 0
 		}
 		if now.After(deadline) {
 			return fmt.Errorf("%w: %w", ErrSnapshotBroken, err)
 		}
-		if err := tick.Sleep(ctx, reconnectBackoff.Wait(fruitless)); err != nil {
+		if err := tick.Sleep(ctx, reconnectBackoff.Wait(failures)); err != nil {
 			return err
 		}
 	}
 }
 
 // stream opens a stream and continues the transfer until it is over or the stream breaks.
-func (s *sending) stream(ctx context.Context) error {
-	l := s.p.currentLine()
-	if l == nil {
+func (s *outgoingTransfer) stream(ctx context.Context) error {
+	pc := s.p.currentConn()
+	if pc == nil {
 		return ErrUnknownPeer
 	}
 	sctx, cancel := context.WithCancel(s.t.ctx)
 	defer cancel()
 	// If ctx ends, the receiver should be told before the stream is cancelled; see giveUp.
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(giveUpTime, cancel) })()
-	stream, err := flotillav1.NewBulkClient(l.bulk).Snapshot(sctx)
+	stream, err := flotillav1.NewBulkClient(pc.bulk).Snapshot(sctx)
 	if err == nil {
 		err = stream.Send(&flotillav1.SnapshotChunk{
 			Envelope: s.t.envelopeTo(s.p.id), Header: s.header.encode(), Transfer: s.id, Number: s.acked})
@@ -150,7 +160,7 @@ func (s *sending) stream(ctx context.Context) error {
 		return brokenBy(err)
 	}
 	replies := listen(stream)
-	err = s.converse(ctx, stream, replies)
+	err = s.sendChunks(ctx, stream, replies)
 	if ctx.Err() != nil || s.failed {
 		s.giveUp(stream, replies, cancel)
 	}
@@ -164,7 +174,7 @@ const giveUpTime = 200 * time.Millisecond
 
 // giveUp tells the receiver that no other stream will continue the transfer. It waits until the
 // receiver has ended the stream, because cancelling a stream discards what is not sent yet.
-func (s *sending) giveUp(stream snapshotClient, replies *replies, cancel context.CancelFunc) {
+func (s *outgoingTransfer) giveUp(stream snapshotClient, replies *replies, cancel context.CancelFunc) {
 	defer time.AfterFunc(giveUpTime, cancel).Stop()
 	if stream.Send(chunk{cancel: true}.encode()) == nil && stream.CloseSend() == nil {
 		<-replies.ended
@@ -178,14 +188,14 @@ func brokenBy(err error) error {
 	return fmt.Errorf("%w: %w", errStreamBroken, err)
 }
 
-// converse sends chunks as far as the window allows, beginning with the one that the receiver's
+// sendChunks sends chunks as far as the window allows, beginning with the one that the receiver's
 // first reply asks for.
-func (s *sending) converse(ctx context.Context, stream snapshotClient, replies *replies) error {
+func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient, replies *replies) error {
 	reply, err := replies.wait(ctx)
 	if err != nil {
 		return err
 	}
-	if over, err := s.taken(reply); over || err != nil {
+	if over, err := s.handleReply(reply); over || err != nil {
 		return err
 	}
 	if s.acked > 0 {
@@ -198,7 +208,7 @@ func (s *sending) converse(ctx context.Context, stream snapshotClient, replies *
 		if reply, isNew, err := replies.poll(); err != nil {
 			return err
 		} else if isNew {
-			if over, err := s.taken(reply); over || err != nil {
+			if over, err := s.handleReply(reply); over || err != nil {
 				return err
 			}
 			cursor = max(cursor, s.acked)
@@ -221,13 +231,15 @@ func (s *sending) converse(ctx context.Context, stream snapshotClient, replies *
 
 type snapshotClient = grpc.BidiStreamingClient[flotillav1.SnapshotChunk, flotillav1.SnapshotReply]
 
-func (s *sending) sendChunk(ctx context.Context, stream snapshotClient, c chunk) error {
+func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient, c chunk) error {
 	if s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), len(c.data)) != nil {
-		return nil // the caller's loop checks ctx
+		// ctx is done, which the caller's loop will notice.
+		return nil
 	}
+	// After io.EOF, the caller gets the stream's actual error from the replies.
 	if err := stream.Send(c.encode()); err != nil && !errors.Is(err, io.EOF) {
 		return brokenBy(err)
-	} // io.EOF: the replies say why
+	}
 	s.t.count.snapshotBytesSent.Add(uint64(len(c.data)))
 	return nil
 }
@@ -235,7 +247,7 @@ func (s *sending) sendChunk(ctx context.Context, stream snapshotClient, c chunk)
 // chunkAt returns the chunk with the given number. If it is the next new one and the window has
 // room, chunkAt gets it from next. It returns false if the window is full or there are no more
 // chunks.
-func (s *sending) chunkAt(number uint64) (chunk, bool, error) {
+func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
 	at := int(number - s.acked)
 	if at < len(s.window) {
 		return s.window[at], true, nil
@@ -247,7 +259,8 @@ func (s *sending) chunkAt(number uint64) (chunk, bool, error) {
 	data, err := s.next()
 	switch {
 	case errors.Is(err, io.EOF):
-		c.last, s.complete = true, true
+		c.last = true
+		s.complete = true
 	case err != nil:
 		return chunk{}, false, err
 	case len(data) > SnapshotChunkBytesMax:
@@ -259,16 +272,17 @@ func (s *sending) chunkAt(number uint64) (chunk, bool, error) {
 	return c, true, nil
 }
 
-func (s *sending) copied(data []byte) []byte {
+func (s *outgoingTransfer) copied(data []byte) []byte {
 	var memory []byte
 	if n := len(s.spare); n > 0 {
-		memory, s.spare = s.spare[n-1], s.spare[:n-1]
+		memory = s.spare[n-1]
+		s.spare = s.spare[:n-1]
 	}
 	return append(memory[:0], data...)
 }
 
-// taken handles a reply, which ends the transfer or acknowledges chunks.
-func (s *sending) taken(r snapshotReply) (over bool, err error) {
+// handleReply handles a reply, which ends the transfer or acknowledges chunks.
+func (s *outgoingTransfer) handleReply(r snapshotReply) (over bool, err error) {
 	switch {
 	case r.installed:
 		return true, nil
@@ -298,10 +312,13 @@ func (s *sending) taken(r snapshotReply) (over bool, err error) {
 // replies keeps only the latest reply of a stream. That is enough, because each acknowledgement
 // includes the earlier ones, and the last reply is the result.
 type replies struct {
-	arrived chan struct{} // has an element if poll may return something new
-	ended   chan struct{} // closed when the reader has ended
+	// arrived is signaled when poll may return something new.
+	arrived chan struct{}
+	// ended is closed when the reading goroutine has exited.
+	ended chan struct{}
 
-	mu     sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu     sync.Mutex
 	latest snapshotReply
 	unread bool
 	err    error
@@ -321,7 +338,8 @@ func (r *replies) read(stream snapshotClient) {
 		if err != nil {
 			r.err = err
 		} else {
-			r.latest, r.unread = decodeSnapshotReply(reply), true
+			r.latest = decodeSnapshotReply(reply)
+			r.unread = true
 		}
 		r.mu.Unlock()
 		signal(r.arrived)
@@ -331,7 +349,8 @@ func (r *replies) read(stream snapshotClient) {
 	}
 }
 
-// poll returns the latest reply, if it is new, and only then the error that ended the stream.
+// poll returns the latest reply if it has not been returned before. Otherwise it returns the error that ended the
+// stream, if any.
 func (r *replies) poll() (reply snapshotReply, isNew bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -349,7 +349,7 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 	awaitUp(t, a, b, c)
 	results := b.installs()
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := flotillav1.NewBulkClient(a.peer(2).currentLine().bulk).Snapshot(ctx)
+	stream, err := flotillav1.NewBulkClient(a.peer(2).currentConn().bulk).Snapshot(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -387,7 +387,7 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 // bulkStream speaks the protocol by hand.
 func bulkStream(t *testing.T, from, to *testNode) snapshotClient {
 	t.Helper()
-	stream, err := flotillav1.NewBulkClient(from.peer(to.id).currentLine().bulk).Snapshot(deadlined(t))
+	stream, err := flotillav1.NewBulkClient(from.peer(to.id).currentConn().bulk).Snapshot(deadlined(t))
 	if err != nil {
 		t.Fatal(err)
 	}

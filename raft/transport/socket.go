@@ -9,11 +9,12 @@ import (
 	grpcpeer "google.golang.org/grpc/peer"
 )
 
-// socket is a connection that can note when bytes arrive.
+// socket wraps a connection to record when bytes arrive.
 type socket struct {
 	net.Conn
-	t      *Transport
-	readAt atomic.Pointer[atomic.Pointer[time.Time]] // where to note it; nil: nowhere
+	t *Transport
+	// readAt points to the variable in which Read stores the time. If it is nil, nothing is recorded.
+	readAt atomic.Pointer[atomic.Pointer[time.Time]]
 }
 
 func (s *socket) Read(b []byte) (int, error) {
@@ -25,8 +26,8 @@ func (s *socket) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Listener wraps the listener of the node's gRPC server, so that any bytes from a peer are a sign of life.
-// Without it only pings are, and on a slow link they may wait too long behind large messages.
+// Listener wraps the listener of the node's gRPC server, so that any bytes from a peer count as a sign of life.
+// Otherwise only pings count, and on a slow link they may queue behind large messages for too long.
 func (t *Transport) Listener(l net.Listener) net.Listener { return listener{l, t} }
 
 type listener struct {
@@ -34,7 +35,7 @@ type listener struct {
 	t *Transport
 }
 
-// accepted is a socket that Transport.sockets has.
+// accepted is an inbound socket. It is registered in Transport.sockets until it is closed.
 type accepted struct {
 	socket
 	from string

@@ -4,25 +4,38 @@ import "sync/atomic"
 
 // Stats are running totals since the start, for metrics.
 type Stats struct {
-	MessagesSent, MessagesReceived     uint64 // Raft messages
-	BatchesSent, BatchesReceived       uint64
-	BytesSent, BytesReceived           uint64 // of Raft messages, estimated
-	DroppedQueueFull                   uint64 // the oldest, when a queue was full
-	DroppedUnreachable                 uint64 // in the queue of an unreachable peer, or in a stream that broke
-	DroppedUnknownPeer                 uint64 // for a node without an address
-	DroppedTooLarge                    uint64 // larger than a peer accepts
-	DroppedInvalid                     uint64 // received, but malformed
-	StreamsOpened, StreamsBroken       uint64 // outgoing
-	StreamsRefused                     uint64 // incoming, with the wrong cluster, sender or recipient
-	StreamsCancelled                   uint64 // outgoing, with their connection, because the peer was silent for long
-	PingsSent, PingsReceived           uint64
-	PeerUps, PeerDowns                 uint64
-	SnapshotsSent, SnapshotsReceived   uint64 // installed
-	SnapshotsFailed                    uint64 // either side
-	SnapshotsResumed                   uint64 // streams that continued a broken transfer, either side
-	SnapshotBytesSent                  uint64
-	SnapshotBytesReceived              uint64
-	SnapshotsSending, SnapshotsTakenIn int64 // in progress now
+	// These fields count Raft messages, their batches and their estimated size.
+	MessagesSent, MessagesReceived uint64
+	BatchesSent, BatchesReceived   uint64
+	BytesSent, BytesReceived       uint64
+	// DroppedQueueFull counts the messages that were evicted from a full queue.
+	DroppedQueueFull uint64
+	// DroppedUnreachable counts the messages that were queued for an unreachable peer or sent on a broken stream.
+	DroppedUnreachable uint64
+	// DroppedUnknownPeer counts the messages for nodes without an address.
+	DroppedUnknownPeer uint64
+	// DroppedTooLarge counts the messages that were larger than a peer accepts.
+	DroppedTooLarge uint64
+	// DroppedInvalid counts the received messages that were malformed.
+	DroppedInvalid uint64
+	// StreamsOpened and StreamsBroken count outgoing streams.
+	StreamsOpened, StreamsBroken uint64
+	// StreamsRefused counts the incoming streams that had the wrong cluster, sender or recipient.
+	StreamsRefused uint64
+	// StreamsCancelled counts the outgoing connections that were closed because the peer had long been silent.
+	StreamsCancelled         uint64
+	PingsSent, PingsReceived uint64
+	PeerUps, PeerDowns       uint64
+	// SnapshotsSent and SnapshotsReceived count the snapshots that were installed successfully.
+	SnapshotsSent, SnapshotsReceived uint64
+	// SnapshotsFailed counts failed transfers in both directions.
+	SnapshotsFailed uint64
+	// SnapshotsResumed counts how often an interrupted transfer was resumed, in both directions.
+	SnapshotsResumed      uint64
+	SnapshotBytesSent     uint64
+	SnapshotBytesReceived uint64
+	// SnapshotsSending and SnapshotsTakenIn are the numbers of outgoing and incoming transfers in progress.
+	SnapshotsSending, SnapshotsTakenIn int64
 }
 
 // counters are the live values of Stats.

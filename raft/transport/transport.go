@@ -50,34 +50,45 @@ func isStuck(h Handler) bool {
 
 // Transport connects this node to all others.
 type Transport struct {
-	opts     Options
-	log      *slog.Logger
-	count    counters
-	refusals protocol.Refusals // by this node and by peers, as logged
+	opts  Options
+	log   *slog.Logger
+	count counters
+	// refusals suppresses repeated log lines about refused streams, in both directions.
+	refusals protocol.Refusals
 
-	ctx     context.Context // done when Close is called
-	cancel  context.CancelFunc
-	wg      sync.WaitGroup // every goroutine except those of the lines
-	changed chan struct{}  // has an element if the handler may have to be told of a peer
-	leaving atomic.Bool    // Leave was called
-	finder  atomic.Bool    // see TellFinder
+	// ctx is cancelled by Close.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// wg tracks all goroutines except those of a peerConn.
+	wg sync.WaitGroup
+	// changed is signaled when a peer may have gone up or down.
+	changed chan struct{}
+	// leaving is true once Leave has been called.
+	leaving atomic.Bool
+	// finder is the value of the last call to TellFinder.
+	finder atomic.Bool
 
 	// peers is never modified, only replaced, so that reading it takes no lock.
 	peers atomic.Pointer[map[raft.NodeID]*peer]
 
-	circle   circle
-	lateness atomic.Int64 // see Lateness
-	sockets  sync.Map     // remote address -> *accepted
+	policy pingPolicy
+	// lateness holds the time.Duration that Lateness returns.
+	lateness atomic.Int64
+	// sockets maps the remote address of each inbound connection to its *accepted.
+	sockets sync.Map
 
 	inbounds     inbounds
 	snapshotsOut *snapshotSender
 	snapshotsIn  *snapshotReceiver
 
-	mu       sync.Mutex // guards all below, and replacing peers
-	state    state
-	identity Identity // set once by Start, before anything reads it
-	handler  Handler  // set with identity
-	removed  []*peer  // the handler has not been told yet that they are down
+	// mu guards the fields below, and serializes updates of peers.
+	mu    sync.Mutex
+	state state
+	// Start sets identity and handler once, before anything reads them.
+	identity Identity
+	handler  Handler
+	// removed lists the removed peers that have not yet been reported to the handler as down.
+	removed []*peer
 }
 
 type state uint8
@@ -129,9 +140,11 @@ func (t *Transport) Start(id Identity, h Handler) error {
 	case stateStarted:
 		return errors.New("transport: started twice")
 	}
-	t.state, t.identity, t.handler = stateStarted, id, h
+	t.state = stateStarted
+	t.identity = id
+	t.handler = h
 	t.wg.Add(2)
-	go t.tell()
+	go t.notifyLoop()
 	go t.watchPeers()
 	return nil
 }
@@ -146,8 +159,8 @@ func (t *Transport) Close() {
 	t.mu.Unlock()
 	t.cancel()
 	for _, p := range peers {
-		if l := p.currentLine(); l != nil {
-			l.close()
+		if pc := p.currentConn(); pc != nil {
+			pc.close()
 		}
 	}
 	t.wg.Wait()
@@ -182,41 +195,41 @@ func (t *Transport) SetAddr(node raft.NodeID, addr string) error {
 	p := (*t.peers.Load())[node]
 	if p == nil {
 		p = newPeer(node, t.identity, &t.opts)
-	} else if old := p.currentLine(); old.addr == addr {
+	} else if old := p.currentConn(); old.addr == addr {
 		return nil
 	}
-	l, err := t.newLine(p, addr)
+	pc, err := t.newPeerConn(p, addr)
 	if err != nil {
 		return err
 	}
-	t.replaceLine(p, l)
+	t.replaceConn(p, pc)
 	t.storePeer(node, p)
-	t.circle.mu.Lock()
-	p.want(t.opts.Clock(), t.circle.wantedLocked(node))
-	t.circle.mu.Unlock()
-	l.start()
+	t.policy.mu.Lock()
+	p.want(t.opts.Clock(), t.policy.wantedLocked(node))
+	t.policy.mu.Unlock()
+	pc.start()
 	t.log.Info("peer has a new address", "peer", node, "addr", addr)
 	return nil
 }
 
-// replaceLine makes l the line of p and retires the old one.
-func (t *Transport) replaceLine(p *peer, l *line) {
+// replaceConn makes pc the connection to p and retires the old one.
+func (t *Transport) replaceConn(p *peer, pc *peerConn) {
 	p.mu.Lock()
-	old := p.line
-	p.line = l
+	old := p.conn
+	p.conn = pc
 	p.mu.Unlock()
 	if old != nil {
 		t.retire(old)
 	}
 }
 
-// retire closes a line in the background, because the line may be sending.
-func (t *Transport) retire(l *line) {
-	l.cancel()
+// retire closes a connection in the background, because it may be blocked in a send.
+func (t *Transport) retire(pc *peerConn) {
+	pc.cancel()
 	t.wg.Add(1)
 	go func() {
 		defer t.wg.Done()
-		l.close()
+		pc.close()
 	}()
 }
 
@@ -248,12 +261,13 @@ func (t *Transport) RemovePeer(node raft.NodeID) {
 	p.mu.Lock()
 	p.removed = true
 	p.queue.clear()
-	p.queue.all = nil // A concurrent Send must not count against the other queues for ever.
-	l := p.line
-	p.line = nil
+	// Detach the queue from the common limit. Otherwise messages from a concurrent Send would count against it forever.
+	p.queue.all = nil
+	pc := p.conn
+	p.conn = nil
 	p.mu.Unlock()
 	t.removed = append(t.removed, p)
-	t.retire(l)
+	t.retire(pc)
 	t.announce()
 	t.log.Info("peer removed", "peer", node)
 }
@@ -273,11 +287,11 @@ func (t *Transport) Send(to raft.NodeID, ms []raft.Message) {
 			break
 		}
 	}
-	dropped, rests := p.push(ms)
+	dropped, idle := p.push(ms)
 	if dropped > 0 {
 		t.count.droppedQueueFull.Add(uint64(dropped))
 	}
-	if rests {
+	if idle {
 		p.ask(t.opts.Clock())
 	}
 }
@@ -296,13 +310,13 @@ func (t *Transport) withoutTooLarge(to raft.NodeID, ms []raft.Message) []raft.Me
 	return kept
 }
 
-// Conn returns the connection that carries the messages to a peer, so that another service of the two
-// nodes can share it; false: the node is not a peer. The transport closes the connection if the peer's
-// address changes, and breaks its calls if the peer is silent for long.
+// Conn returns the connection that carries the messages to a peer, so that other services can share it. It returns
+// false if the node is not a peer. The transport closes the connection if the peer's address changes, and aborts its
+// calls if the peer stays silent for a long time.
 func (t *Transport) Conn(node raft.NodeID) (grpc.ClientConnInterface, bool) {
 	if p := t.peer(node); p != nil {
-		if l := p.currentLine(); l != nil {
-			return l.conn, true
+		if pc := p.currentConn(); pc != nil {
+			return pc.messages, true
 		}
 	}
 	return nil, false
@@ -314,39 +328,40 @@ func (t *Transport) envelopeTo(node raft.NodeID) *flotillav1.Envelope {
 	return envelope{clusterID: t.identity.ClusterID, from: t.identity.Self, to: node, boot: t.identity.Boot, protocols: t.opts.Levels.Range()}.encode()
 }
 
-// announce wakes tell after a peer has changed.
+// announce wakes notifyLoop after a peer has gone up or down.
 func (t *Transport) announce() { signal(t.changed) }
 
-// tell calls the handler's PeerUp and PeerDown until the transport closes.
-func (t *Transport) tell() {
+// notifyLoop calls the handler's PeerUp and PeerDown until the transport closes.
+func (t *Transport) notifyLoop() {
 	defer t.wg.Done()
 	for {
 		select {
 		case <-t.changed:
-			t.tellChanges()
+			t.notifyChanges()
 		case <-t.ctx.Done():
 			return
 		}
 	}
 }
 
-func (t *Transport) tellChanges() {
+func (t *Transport) notifyChanges() {
 	t.mu.Lock()
 	removed := t.removed
 	t.removed = nil
 	t.mu.Unlock()
 	for _, p := range removed {
-		t.tellOf(p)
+		t.notifyPeerChange(p)
 	}
 	for _, p := range t.sortedPeers() {
-		t.tellOf(p)
+		t.notifyPeerChange(p)
 	}
 }
 
-func (t *Transport) tellOf(p *peer) {
+func (t *Transport) notifyPeerChange(p *peer) {
 	down, up, boot := p.changes()
-	level := slog.LevelDebug // pings for a question begin and end all the time
-	if p.matters() {
+	// Peers that are pinged only temporarily, as after Ask, come up all the time. Log those at debug level.
+	level := slog.LevelDebug
+	if p.monitored() {
 		level = slog.LevelInfo
 	}
 	if down {
@@ -359,8 +374,8 @@ func (t *Transport) tellOf(p *peer) {
 	if up {
 		t.count.peerUps.Add(1)
 		t.log.Log(t.ctx, level, "peer up", "peer", p.id, "boot", boot)
-		if l := p.currentLine(); l != nil {
-			l.connected()
+		if pc := p.currentConn(); pc != nil {
+			pc.connected()
 		}
 		t.handler.PeerUp(p.id, boot)
 	}
@@ -392,13 +407,13 @@ func (t *Transport) Leave() {
 	}
 }
 
-// Leaving reports whether a peer has told that it is about to stop.
+// Leaving reports whether a peer has announced that it is about to stop.
 func (t *Transport) Leaving(node raft.NodeID) bool {
 	p := t.peer(node)
 	return p != nil && p.leaving()
 }
 
-// Boot returns the boot number in the last ping of a node; false: none has arrived.
+// Boot returns the boot number in the last ping of a node, or false if none has arrived.
 func (t *Transport) Boot(node raft.NodeID) (uint64, bool) {
 	if p := t.peer(node); p != nil {
 		boot := p.liveness().Boot
@@ -410,7 +425,7 @@ func (t *Transport) Boot(node raft.NodeID) (uint64, bool) {
 	return 0, false
 }
 
-// Liveness returns what is known about a peer's liveness; false: the node is not a peer.
+// Liveness returns what is known about a peer's liveness, or false if the node is not a peer.
 func (t *Transport) Liveness(node raft.NodeID) (PeerLiveness, bool) {
 	if p := t.peer(node); p != nil {
 		return p.liveness(), true
@@ -418,8 +433,8 @@ func (t *Transport) Liveness(node raft.NodeID) (PeerLiveness, bool) {
 	return PeerLiveness{}, false
 }
 
-// Clock estimates a node's clock now from its pings, in unix milliseconds; false: the node is not
-// up. For this node it is its own clock.
+// Clock estimates a node's current wall clock from its pings, in Unix milliseconds. ok is false if the node is not up.
+// For the local node, it returns Options.Wall.
 func (t *Transport) Clock(node raft.NodeID) (unixMs int64, ok bool) {
 	if p := t.peer(node); p != nil {
 		return p.clock(t.opts.Clock())
@@ -449,8 +464,9 @@ func (t *Transport) isSelf(node raft.NodeID) bool {
 // PeerStatus is the state of one peer.
 type PeerStatus struct {
 	PeerLiveness
-	Addr          string
-	QueueMessages int // that wait to be sent
+	Addr string
+	// QueueMessages and QueueBytes measure the messages that are waiting to be sent.
+	QueueMessages int
 	QueueBytes    int
 }
 
@@ -461,8 +477,8 @@ func (t *Transport) Peers() []PeerStatus {
 		s := PeerStatus{PeerLiveness: p.liveness()}
 		p.mu.Lock()
 		s.QueueMessages, s.QueueBytes = p.queue.count, p.queue.bytes
-		if p.line != nil {
-			s.Addr = p.line.addr
+		if p.conn != nil {
+			s.Addr = p.conn.addr
 		}
 		p.mu.Unlock()
 		all = append(all, s)

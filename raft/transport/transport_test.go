@@ -306,10 +306,10 @@ func TestStrangersAreRefused(t *testing.T) {
 				a.Send(c.as, []raft.Message{numbered(1)})
 				wait.For(t, "b refuses", func() bool { return b.Stats().StreamsRefused >= 2 })
 				wait.For(t, "a knows why", func() bool {
-					l := a.peer(c.as).currentLine()
+					l := a.peer(c.as).currentConn()
 					l.mu.Lock()
 					defer l.mu.Unlock()
-					return strings.Contains(l.complaint, c.say)
+					return strings.Contains(l.lastLogged, c.say)
 				})
 				if b.got(1) != 0 || a.Alive(c.as) || a.eventLine() != "" {
 					t.Errorf("%d messages passed, alive %v, events %q", b.got(1), a.Alive(c.as), a.eventLine())

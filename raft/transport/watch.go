@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// watchPeers judges the peers until the transport closes.
+// watchPeers periodically checks the liveness of all peers until the transport closes.
 func (t *Transport) watchPeers() {
 	defer t.wg.Done()
 	timing := t.opts.Timing
@@ -24,20 +24,21 @@ func (t *Transport) watchPeers() {
 		}
 		now := t.opts.Clock()
 		mayJudge := own.mayJudge(now)
-		t.passOn(t.judgePeers(now, &own, mayJudge))
+		t.publishSurvey(t.judgePeers(now, &own, mayJudge))
 	}
 }
 
-// pauseWatch detects that this process itself is late. After a pause it has not read the pings that
-// arrived in the meantime, so for suspectAfter it must not mark peers as down. Shorter delays show that it
-// is short of CPU, and its peers get more time.
+// pauseWatch detects delays of this process itself. After a pause, the process has not yet read the pings that arrived
+// meanwhile, so it must not mark peers as down for suspectAfter. Shorter delays show that it is short of CPU, and
+// extend the timeouts of all peers.
 type pauseWatch struct {
 	suspectAfter time.Duration
 	last         time.Time
 	notBefore    time.Time
-	strain       strain
-	latePeer     raft.NodeID // the last one that peerLate has counted
-	latePeerAt   time.Time
+	delays       delayEstimator
+	// latePeer and latePeerAt identify the last delay that peerLate has counted.
+	latePeer   raft.NodeID
+	latePeerAt time.Time
 }
 
 func (w *pauseWatch) mayJudge(now time.Time) bool {
@@ -45,34 +46,41 @@ func (w *pauseWatch) mayJudge(now time.Time) bool {
 	if gap > w.suspectAfter/2 {
 		w.notBefore = now.Add(w.suspectAfter)
 	}
-	w.strain.note(now, gap-w.suspectAfter/4)
+	w.delays.note(now, gap-w.suspectAfter/4)
 	w.last = now
 	return !now.Before(w.notBefore)
 }
 
-// peerLate records that a peer was late at some time. If one peer after another is, the cause is not theirs
-// alone, and all get more time. Peers that are late together count once: this node's link may have paused.
+// peerLate records a peer's delay. If different peers are late one after another, there is probably a common cause, so
+// the timeouts of all peers are extended. Peers that are late at the same time count only once, because a single pause
+// of this node's network would explain that.
 func (w *pauseWatch) peerLate(peer raft.NodeID, d delay) {
 	if peer == w.latePeer || d.at.Sub(w.latePeerAt) < w.suspectAfter {
 		return
 	}
-	if d.at.Sub(w.latePeerAt) < 2*strainHalfLife {
-		w.strain.note(w.last, d.by)
+	if d.at.Sub(w.latePeerAt) < 2*delayHalfLife {
+		w.delays.note(w.last, d.by)
 	}
-	w.latePeer, w.latePeerAt = peer, d.at
+	w.latePeer = peer
+	w.latePeerAt = d.at
 }
 
-// survey is what one look at all peers has found.
+// survey summarizes one check of all peers.
 type survey struct {
-	old      bool          // a peer has an earlier version
-	silent   []raft.NodeID // ascending
-	roster   *roster       // of a peer that watches and is up; nil: there is none
-	lateness time.Duration // the highest, also of this process
+	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
+	legacy bool
+	// silent lists the silent peers in ascending order.
+	silent []raft.NodeID
+	// roster comes from a peer that is the watcher and is up. It is nil if there is no such peer.
+	roster *roster
+	// lateness is the largest timeout extension of any peer or of this process.
+	lateness time.Duration
 }
 
-// judgePeers marks quiet peers as silent, and closes connections that have been useless for long.
+// judgePeers marks peers that have timed out as silent, and replaces the connections to those that have long been
+// silent.
 func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) survey {
-	lateness := own.strain.lateness(now)
+	lateness := own.delays.lateness(now)
 	s := survey{lateness: lateness}
 	suspectAfter := t.opts.Timing.SuspectAfter + lateness
 	for _, p := range *t.peers.Load() {
@@ -81,14 +89,15 @@ func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) su
 			t.announce()
 		}
 		own.peerLate(p.id, v.delay)
-		s.old, s.lateness = s.old || v.old, max(s.lateness, v.lateness)
+		s.legacy = s.legacy || v.legacy
+		s.lateness = max(s.lateness, v.lateness)
 		if v.watches && v.roster != nil {
 			s.roster = v.roster
 		}
 		if v.silent {
 			s.silent = append(s.silent, p.id)
-			if l := p.currentLine(); l != nil && mayJudge {
-				l.hangUpIfUseless(now, v.since, suspectAfter+v.lateness)
+			if pc := p.currentConn(); pc != nil && mayJudge {
+				pc.redialIfSilent(now, v.since, suspectAfter+v.lateness)
 			}
 		}
 	}

@@ -1,0 +1,453 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	grpcbackoff "google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// peerConn holds the two gRPC connections to a peer at one address. While neither node wants pings, it is idle: it has
+// no streams, and closes its connections after idleTime. If the peer's address changes, a new peerConn replaces this
+// one.
+type peerConn struct {
+	t    *Transport
+	p    *peer
+	addr string
+	// messages carries a stream of Raft messages and a stream of pings. Each has a goroutine that reopens it when it
+	// breaks.
+	messages *grpc.ClientConn
+	// bulk carries snapshots and checkpoint calls. It connects on demand.
+	bulk *grpc.ClientConn
+
+	ctx    context.Context
+	cancel context.CancelFunc
+	// wg tracks the two goroutines that run maintainStream.
+	wg sync.WaitGroup
+
+	// Only the goroutine that sends messages uses batch and encoder.
+	batch   []raft.Message
+	encoder batchEncoder
+
+	// mu guards the fields below.
+	mu sync.Mutex
+	// lastLogged is the last error text that logStreamEnd has seen.
+	lastLogged string
+	// socket is the latest socket of the messages connection. It is nil before the first dial and after redialIfSilent
+	// has closed it.
+	socket      net.Conn
+	socketSince time.Time
+	// redials counts the sockets that redialIfSilent has closed since the peer was last up.
+	redials int
+}
+
+// These buffer sizes limit what gRPC writes to a connection in one system call. The first is gRPC's default.
+const (
+	messagesWriteBytes = 32 << 10
+	bulkWriteBytes     = 512 << 10
+)
+
+func (t *Transport) newPeerConn(p *peer, addr string) (*peerConn, error) {
+	pc := &peerConn{t: t, p: p, addr: addr}
+	var err error
+	pc.messages, err = t.newConn(addr, pc.dial, grpc.WithWriteBufferSize(messagesWriteBytes))
+	if err != nil {
+		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
+	}
+	// Only the bulk connection has keepalives. On the other one, they could queue behind messages for too long.
+	alive := keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}
+	pc.bulk, err = t.newConn(addr, t.dial, grpc.WithWriteBufferSize(bulkWriteBytes), grpc.WithKeepaliveParams(alive))
+	if err != nil {
+		pc.messages.Close()
+		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
+	}
+	pc.ctx, pc.cancel = context.WithCancel(t.ctx)
+	return pc, nil
+}
+
+type dialFunc = func(ctx context.Context, addr string) (net.Conn, error)
+
+func (t *Transport) dial(ctx context.Context, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, t.opts.Timing.ConnectTimeout+t.Lateness())
+	defer cancel()
+	return t.opts.Dial(ctx, addr)
+}
+
+// dial opens a socket for the messages connection, and remembers it for redialIfSilent.
+func (pc *peerConn) dial(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := pc.t.dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	s := &socket{Conn: conn, t: pc.t}
+	s.readAt.Store(&pc.p.answeredAt)
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	pc.socket = s
+	pc.socketSince = pc.t.opts.Clock()
+	return s, nil
+}
+
+// The connection to a silent peer is replaced after redialAfter times the peer's liveness timeout. The wait doubles
+// with each replacement that has not helped, at most redialDoublings times, and is capped at redialMax.
+const (
+	redialAfter     = 4
+	redialDoublings = 2
+	redialMax       = 30 * time.Second
+)
+
+// redialIfSilent closes the socket of the messages connection if the peer has been silent for a long time, so that gRPC
+// reconnects. The connection may be half open. TCP would notice that only after its retransmissions, whose intervals
+// grow while the network is down, whereas a new connection works as soon as the network is back. The wait is long
+// because the peer may just be slow, and a handshake would slow it down further.
+func (pc *peerConn) redialIfSilent(now, silentSince time.Time, quietMax time.Duration) {
+	pc.mu.Lock()
+	socket := pc.socket
+	wait := min(redialAfter*quietMax<<min(pc.redials, redialDoublings), max(redialMax, quietMax))
+	expired := socket != nil && min(now.Sub(silentSince), now.Sub(pc.socketSince)) > wait
+	if expired {
+		pc.socket = nil
+		pc.redials++
+	}
+	pc.mu.Unlock()
+	if expired && socket.Close() == nil {
+		pc.t.count.streamsCancelled.Add(1)
+	}
+}
+
+func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), more),
+		grpc.WithTransportCredentials(t.opts.Credentials),
+		grpc.WithContextDialer(dial),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff: grpcbackoff.Config{
+				BaseDelay: backoffBase, Multiplier: backoffMultiplier, Jitter: 0.2, MaxDelay: backoffMax,
+			},
+			// This timeout includes the handshake, which can be slow on a busy machine.
+			MinConnectTimeout: redialMax,
+		}),
+		grpc.WithIdleTimeout(idleTime),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(ReceiveBytesMax)),
+		grpc.WithDisableRetry(),
+		grpc.WithDisableServiceConfig(),
+	)...)
+}
+
+func (pc *peerConn) start() {
+	pc.wg.Add(2)
+	go pc.maintainStream(pc.sendMessages, func() { pc.t.count.droppedUnreachable.Add(uint64(pc.p.clearQueue())) })
+	go pc.maintainStream(pc.sendPings, func() {
+		if pc.p.broken() {
+			pc.t.announce()
+		}
+	})
+}
+
+// close ends the streams and waits for their goroutines.
+func (pc *peerConn) close() {
+	pc.cancel()
+	pc.messages.Close()
+	pc.bulk.Close()
+	pc.wg.Wait()
+}
+
+// errIdle ends a stream because neither node wants pings any more.
+var errIdle = errors.New("the line rests")
+
+// maintainStream calls run to open one stream after another while pings are wanted, until the peerConn is closed. It
+// calls broken whenever a stream ends unexpectedly.
+func (pc *peerConn) maintainStream(run func(idle <-chan struct{}) error, broken func()) {
+	defer pc.wg.Done()
+	// twinSince is when the peer began refusing us with errTwin, or zero if it is not doing so.
+	var twinSince time.Time
+	for failures := 0; pc.ctx.Err() == nil; {
+		active, _ := pc.p.activity()
+		select {
+		case <-active:
+		case <-pc.ctx.Done():
+			return
+		}
+		_, idle := pc.p.activity()
+		began := pc.t.opts.Clock()
+		err := run(idle)
+		if pc.ctx.Err() != nil || errors.Is(err, errIdle) {
+			continue
+		}
+		broken()
+		switch {
+		case status.Code(err) != status.Code(errTwin):
+			twinSince = time.Time{}
+		case twinSince.IsZero():
+			twinSince = began
+		case began.Sub(twinSince) > pc.t.opts.Timing.TwinAfter:
+			pc.t.opts.OnTwin(fmt.Errorf("%s is already running: %s is connected to another process with the same data or a copy of it. If this is the copy, delete it",
+				nameOf(pc.t.identity.Self), nameOf(pc.p.id)))
+		}
+		pc.t.count.streamsBroken.Add(1)
+		pc.logStreamEnd(err)
+		failures++
+		if pc.t.opts.Clock().Sub(began) > backoffMax {
+			failures = 0
+		}
+		pc.pause(failures, err)
+	}
+}
+
+// reconnectBackoff is the pause after a stream has broken.
+var reconnectBackoff = backoff.Backoff{First: backoffBase, Most: backoffMax, Factor: backoffMultiplier}
+
+// pause waits before the next attempt to open a stream. The pause grows with the number of failures, and ends early if
+// a ping from the peer arrives. If the peer has refused us, it always lasts RefusedPause. If the connection is down,
+// pause then also waits for gRPC's own backoff.
+func (pc *peerConn) pause(failures int, err error) {
+	pause := reconnectBackoff.Wait(failures)
+	revived := pc.p.revival()
+	if status.Code(err) == codes.FailedPrecondition {
+		pause = pc.t.opts.Timing.RefusedPause
+		revived = nil
+	}
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-revived:
+	case <-pc.ctx.Done():
+		return
+	}
+	for {
+		state := pc.messages.GetState()
+		if state == connectivity.Idle {
+			pc.messages.Connect()
+		}
+		if state != connectivity.TransientFailure || !pc.messages.WaitForStateChange(pc.ctx, state) {
+			return
+		}
+	}
+}
+
+// heard ends the connection's backoff, because a ping from the peer has arrived.
+func (pc *peerConn) heard() {
+	if pc.messages.GetState() == connectivity.TransientFailure {
+		pc.messages.ResetConnectBackoff()
+	}
+}
+
+// logStreamEnd logs why a stream has ended, unless the reason is the same as last time.
+func (pc *peerConn) logStreamEnd(err error) {
+	text := status.Convert(err).Message()
+	pc.mu.Lock()
+	same := text == pc.lastLogged
+	pc.lastLogged = text
+	pc.mu.Unlock()
+	if same {
+		return
+	}
+	if status.Code(err) == codes.FailedPrecondition {
+		if pc.t.refusals.Record(nameOf(pc.p.id), text) {
+			pc.t.log.Warn("peer refuses this node", "peer", pc.p.id, "addr", pc.addr, "err", text)
+		}
+		return
+	}
+	pc.t.log.Info("stream to peer ended, reconnecting", "peer", pc.p.id, "addr", pc.addr, "err", text)
+}
+
+// connected is called when the peer is up. It resets the redial backoff and the suppression of repeated log lines.
+func (pc *peerConn) connected() {
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	pc.lastLogged = ""
+	pc.redials = 0
+}
+
+// outgoing is an open stream to the peer.
+type outgoing struct {
+	// ctx is done when the stream has ended.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// ended receives the error with which the stream ended.
+	ended chan error
+}
+
+// watch waits in the background until the stream ends. The peer sends nothing before that.
+func watch(ctx context.Context, cancel context.CancelFunc, stream grpc.ClientStream) *outgoing {
+	o := &outgoing{ctx: ctx, cancel: cancel, ended: make(chan error, 1)}
+	go func() {
+		err := stream.RecvMsg(new(flotillav1.RaftClosed))
+		if err == nil {
+			err = io.EOF
+		}
+		o.ended <- err
+		cancel()
+	}()
+	return o
+}
+
+// end cancels the stream, waits for its watcher and returns why it ended.
+func (o *outgoing) end() error {
+	o.cancel()
+	return <-o.ended
+}
+
+// finish closes a stream gracefully, so that the peer does not conclude that this node has died.
+func (o *outgoing) finish(stream grpc.ClientStream) error {
+	defer time.AfterFunc(finishTime, o.cancel).Stop()
+	// CloseSend never returns an error.
+	stream.CloseSend()
+	<-o.ended
+	return errIdle
+}
+
+// finishTime is how long a stream waits for the peer to confirm its end.
+const finishTime = time.Second
+
+// outdated reports whether a stream must end because this node has since been prepared for a feature level that the
+// peer does not support. announced is the level that was sent when the stream began. The next stream announces the new
+// level, and the peer refuses it.
+func (pc *peerConn) outdated(announced uint32) bool {
+	prepared := pc.t.opts.Levels.Prepared()
+	return prepared != announced && pc.p.highest.Load() < prepared
+}
+
+// sendMessages runs one stream of messages until it breaks.
+func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
+	ctx, cancel := context.WithCancel(pc.ctx)
+	defer cancel()
+	stream, err := flotillav1.NewRaftTransportClient(pc.messages).Messages(ctx)
+	if err != nil {
+		return err
+	}
+	out := watch(ctx, cancel, stream)
+	first := pc.t.envelopeTo(pc.p.id)
+	announced := first.OldestProtocol
+	if pc.send(stream, first, nil) == nil {
+		pc.t.count.streamsOpened.Add(1)
+		pc.t.log.Debug("stream to peer opened", "peer", pc.p.id, "addr", pc.addr)
+		for err == nil {
+			err = pc.sendBatch(out.ctx, idle, stream, announced)
+		}
+		if errors.Is(err, errIdle) {
+			return out.finish(stream)
+		}
+	}
+	return out.end()
+}
+
+type messagesClient = grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed]
+
+// sendBatch waits until messages are queued and sends as many as fit in one batch.
+func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, announced uint32) error {
+	for {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		pc.batch = pc.p.take(pc.batch[:0], pc.t.opts.Limits.BatchBytes)
+		if len(pc.batch) > 0 {
+			break
+		}
+		select {
+		case <-pc.p.wake:
+			// Yield, so that other goroutines can add their messages to the batch.
+			runtime.Gosched()
+		case <-idle:
+			return errIdle
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if pc.outdated(announced) {
+		pc.t.count.droppedUnreachable.Add(uint64(len(pc.batch)))
+		clear(pc.batch)
+		return context.Canceled
+	}
+	err := pc.send(stream, nil, pc.batch)
+	clear(pc.batch)
+	return err
+}
+
+func (pc *peerConn) send(stream messagesClient, first *flotillav1.Envelope, ms []raft.Message) error {
+	err := stream.Send(pc.encoder.encode(first, ms))
+	pc.encoder.release()
+	count := &pc.t.count
+	if err != nil {
+		count.droppedUnreachable.Add(uint64(len(ms)))
+		return err
+	}
+	count.batchesSent.Add(1)
+	count.messagesSent.Add(uint64(len(ms)))
+	bytes := 0
+	for i := range ms {
+		bytes += messageBytes(&ms[i])
+	}
+	count.bytesSent.Add(uint64(bytes))
+	return nil
+}
+
+// sendPings runs one stream of pings until it breaks or becomes idle. It sends the first ping immediately. Before it
+// goes idle, it sends a last ping to say that this node wants no more.
+func (pc *peerConn) sendPings(<-chan struct{}) error {
+	ctx, cancel := context.WithCancel(pc.ctx)
+	defer cancel()
+	stream, err := flotillav1.NewRaftTransportClient(pc.messages).Liveness(ctx)
+	if err != nil {
+		return err
+	}
+	out := watch(ctx, cancel, stream)
+	timing := &pc.t.opts.Timing
+	quick := tick.New(timing.PingInterval)
+	slow := tick.New(slowPings * timing.PingInterval)
+	defer quick.Stop()
+	defer slow.Stop()
+	first := pc.t.envelopeTo(pc.p.id)
+	announced := first.OldestProtocol
+	var sentRoster *roster
+	for {
+		if pc.outdated(announced) {
+			return out.end()
+		}
+		to := pc.p.state()
+		if !isStuck(pc.t.handler) {
+			var next ping
+			next, to = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
+			next.leaving = pc.t.leaving.Load()
+			next.finder = pc.t.finder.Load()
+			sentRoster = pc.t.policy.annotate(&next, to, sentRoster)
+			if stream.Send(encodePing(first, next)) != nil {
+				return out.end()
+			}
+			first = nil
+			pc.t.count.pingsSent.Add(1)
+		}
+		ticker := quick
+		switch to.pace {
+		case paceNone:
+			return out.finish(stream)
+		case paceSlow:
+			ticker = slow
+		}
+		select {
+		case <-ticker.C:
+			ticker.Again()
+		case <-pc.p.kick:
+		case <-ctx.Done():
+			return out.end()
+		}
+	}
+}
