@@ -25,16 +25,17 @@ func violated(property, format string, args ...any) error {
 type Checker struct {
 	replicas map[raft.ReplicaID]*Replica
 
-	leaders   map[raft.Term]*leaderTerm
-	terms     []raft.Term // of the leaders, in the order in which they were elected
-	chains    map[position]uint64
-	committed []committedEntry // by index-1
+	leaders map[raft.Term]*leaderTerm
+	// terms lists the keys of leaders in the order of election.
+	terms  []raft.Term
+	chains map[position]uint64
+	// committed[i-1] describes the committed entry at index i.
+	committed []committedEntry
 	observed  map[raft.ReplicaID]*observation
-	// rules is nil in tests that make messages by hand, because it only counts
-	// votes that it has seen.
+	// rules is nil in tests that construct messages by hand, because it must see every vote being sent.
 	rules *rules
-	// Cuts counts the logs that were cut. After a cut, committed entries may no
-	// longer be durable on a quorum.
+	// Cuts counts how often a log has lost durable entries; see Disk.Cut. After that, committed entries may no longer
+	// be durable on a quorum.
 	Cuts int
 }
 
@@ -47,7 +48,8 @@ type position struct {
 type committedEntry struct {
 	term  raft.Term
 	chain uint64
-	by    raft.Term // term of the replica that first knew it to be committed
+	// commitTerm is the current term of the replica that first saw the entry committed.
+	commitTerm raft.Term
 }
 
 // leaderTerm is the leader of a term, with its log at the election.
@@ -62,7 +64,8 @@ type observation struct {
 	term   raft.Term
 	commit raft.Index
 	last   raft.Index
-	chain  uint64 // at last
+	// chain is the hash of the log through last.
+	chain uint64
 }
 
 // NewChecker returns a Checker that has not observed anything yet.
@@ -90,7 +93,7 @@ func (c *Checker) DecidedTerm(i raft.Index) raft.Term {
 	return c.committed[i-1].term
 }
 
-// chainOf returns the chain at a committed index.
+// chainOf returns the hash of the log through a committed index.
 func (c *Checker) chainOf(i raft.Index) uint64 {
 	if i == 0 {
 		return 0
@@ -98,8 +101,8 @@ func (c *Checker) chainOf(i raft.Index) uint64 {
 	return c.committed[i-1].chain
 }
 
-// view is a core's log, followed through its writes. For each entry it holds the
-// chain: the hash of the log through that entry.
+// view mirrors a core's log, as reconstructed from its writes. For each entry it holds the chain, which is the hash of
+// the log through that entry.
 type view struct {
 	base      raft.Index
 	baseChain uint64
@@ -110,7 +113,8 @@ type view struct {
 func (v *view) open(d *Disk) {
 	*v = view{base: d.base, baseChain: d.baseChain}
 	for i := range d.entries {
-		v.terms, v.chains = append(v.terms, d.entries[i].Term), append(v.chains, d.chains[i])
+		v.terms = append(v.terms, d.entries[i].Term)
+		v.chains = append(v.chains, d.chains[i])
 	}
 }
 
@@ -149,11 +153,13 @@ func (c *Checker) written(r *Replica, w *raft.Write) error {
 	}
 	keep := first - v.base - 1
 	at, _ := v.chainAt(first - 1)
-	v.terms, v.chains = v.terms[:keep:keep], v.chains[:keep:keep]
+	v.terms = v.terms[:keep:keep]
+	v.chains = v.chains[:keep:keep]
 	for i := range w.Entries {
 		e := &w.Entries[i]
 		at = chain(at, e)
-		v.terms, v.chains = append(v.terms, e.Term), append(v.chains, at)
+		v.terms = append(v.terms, e.Term)
+		v.chains = append(v.chains, at)
 		p := position{e.Index, e.Term}
 		if known, ok := c.chains[p]; ok && known != at {
 			return violated("Log Matching", "entry %[2]d of term %[3]d at replica %[1]d has other content, or follows another log, than elsewhere", r.Member.Replica, e.Index, e.Term)
@@ -163,7 +169,7 @@ func (c *Checker) written(r *Replica, w *raft.Write) error {
 	return c.rules.written(r, w)
 }
 
-// sent checks that a message does not promise anything that is not on disk.
+// sent checks that the term, vote and entries on which a message depends are on disk.
 func (c *Checker) sent(r *Replica, m *raft.Message) error {
 	d, id := r.Disk, r.Member.Replica
 	if err := c.rules.sent(r, m); err != nil {
@@ -198,10 +204,11 @@ func (c *Checker) sent(r *Replica, m *raft.Message) error {
 	return nil
 }
 
-// checkAcknowledged: through MatchIndex the log on disk equals the leader's log.
+// checkAcknowledged checks that the follower's log on disk matches the leader's log through MatchIndex.
 func (c *Checker) checkAcknowledged(r *Replica, m *raft.Message, b *raft.AppendEntriesReply) error {
 	if b.MatchIndex < r.Disk.base {
-		return nil // committed and compacted
+		// The entry is committed and has been compacted.
+		return nil
 	}
 	have, ok := r.Disk.chainAt(b.MatchIndex)
 	if !ok {
@@ -238,10 +245,10 @@ func (c *Checker) applied(r *Replica) error {
 	return nil
 }
 
-// crashed forgets the observation, because a restart may change it.
+// crashed forgets a replica's observed state, because its term and commit index may go back after a restart.
 func (c *Checker) crashed(r *Replica) { delete(c.observed, r.Member.Replica) }
 
-// stepped checks the state after a step. The core has no Ready left.
+// stepped checks a replica's state after a step, once all Readys have been processed.
 func (c *Checker) stepped(r *Replica) error {
 	if err := r.Core.CheckInvariants(); err != nil {
 		return err
@@ -269,7 +276,7 @@ func (c *Checker) stepped(r *Replica) error {
 	return nil
 }
 
-// checkLeader: Election Safety, Leader Append-Only, Leader Completeness.
+// checkLeader checks Election Safety, Leader Append-Only and Leader Completeness.
 func (c *Checker) checkLeader(r *Replica, before, now *observation) error {
 	if now.role != raft.Leader {
 		return nil
@@ -290,9 +297,8 @@ func (c *Checker) checkLeader(r *Replica, before, now *observation) error {
 	c.leaders[now.term] = &leaderTerm{leader: id, log: r.view.copy()}
 	c.terms = append(c.terms, now.term)
 	for i, d := range c.committed {
-		// A leader of an older term may be elected late. It does not have to have
-		// the entry.
-		if d.by >= now.term {
+		// A leader that is elected late, in an older term, need not have the entry.
+		if d.commitTerm >= now.term {
 			continue
 		}
 		if err := c.hasCommitted(now.term, raft.Index(i+1)); err != nil {
@@ -302,8 +308,7 @@ func (c *Checker) checkLeader(r *Replica, before, now *observation) error {
 	return nil
 }
 
-// hasCommitted: the leader of term t had the committed entry i when it was
-// elected.
+// hasCommitted checks that the leader of term t had the committed entry i when it was elected.
 func (c *Checker) hasCommitted(t raft.Term, i raft.Index) error {
 	g := c.leaders[t]
 	if i < g.log.base {
@@ -315,8 +320,8 @@ func (c *Checker) hasCommitted(t raft.Term, i raft.Index) error {
 	return nil
 }
 
-// checkCommit: committed entries never change, every leader of a later term had
-// them when it was elected, and they are durable on a quorum.
+// checkCommit checks that committed entries never change, that every leader of a later term had them when it was
+// elected, and that they are durable on a quorum.
 func (c *Checker) checkCommit(r *Replica, from raft.Index, now *observation) error {
 	id := r.Member.Replica
 	for i := max(from, r.view.base) + 1; i <= now.commit; i++ {
@@ -334,7 +339,7 @@ func (c *Checker) checkCommit(r *Replica, from raft.Index, now *observation) err
 		if i != c.Committed()+1 {
 			return fmt.Errorf("replica %d commits entry %d, but entry %d is not committed yet", id, i, c.Committed()+1)
 		}
-		c.committed = append(c.committed, committedEntry{term: term, chain: at, by: now.term})
+		c.committed = append(c.committed, committedEntry{term: term, chain: at, commitTerm: now.term})
 		for _, t := range c.terms {
 			if t > now.term {
 				if err := c.hasCommitted(t, i); err != nil {

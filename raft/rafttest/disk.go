@@ -18,14 +18,15 @@ type Disk struct {
 
 	base     raft.Index
 	baseTerm raft.Term
-	entries  []raft.Entry // starting at base+1
-	chains   []uint64     // of entries; see chain
-	// baseChain is the chain at base.
+	// entries starts at index base+1.
+	entries []raft.Entry
+	// chains[i] is the hash of the log through entries[i]; see chain.
+	chains []uint64
+	// baseChain is the hash of the log through base.
 	baseChain uint64
 
 	waiting []raft.Write
-	// chainOf returns the chain at a committed index, which is where a log that
-	// was reset continues.
+	// chainOf returns the hash of the log through a committed index. It supplies baseChain after a reset.
 	chainOf func(raft.Index) uint64
 }
 
@@ -70,7 +71,7 @@ func (d *Disk) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
 	return append([]raft.Entry(nil), es[:n]...), nil
 }
 
-// chainAt returns the chain at i, if the durable log has it.
+// chainAt returns the hash of the durable log through i, or false if i is not in that log.
 func (d *Disk) chainAt(i raft.Index) (uint64, bool) {
 	switch {
 	case i == d.base:
@@ -113,14 +114,16 @@ func (d *Disk) store(w raft.Write) {
 		panic(fmt.Sprintf("write %d begins at %d, the log is (%d, %d]", w.Seq, first, d.base, d.LastIndex()))
 	}
 	keep := first - d.base - 1
-	d.entries, d.chains = d.entries[:keep:keep], d.chains[:keep:keep]
+	d.entries = d.entries[:keep:keep]
+	d.chains = d.chains[:keep:keep]
 	at := d.baseChain
 	if keep > 0 {
 		at = d.chains[keep-1]
 	}
 	for _, e := range w.Entries {
 		at = chain(at, &e)
-		d.entries, d.chains = append(d.entries, e), append(d.chains, at)
+		d.entries = append(d.entries, e)
+		d.chains = append(d.chains, at)
 	}
 }
 
@@ -131,11 +134,14 @@ func (d *Disk) Compact(i raft.Index) {
 		return
 	}
 	n := i - d.base
-	d.baseTerm, d.baseChain = d.entries[n-1].Term, d.chains[n-1]
-	d.entries, d.chains, d.base = d.entries[n:], d.chains[n:], i
+	d.baseTerm = d.entries[n-1].Term
+	d.baseChain = d.chains[n-1]
+	d.entries = d.entries[n:]
+	d.chains = d.chains[n:]
+	d.base = i
 }
 
-// Crash loses all waiting writes except the oldest keep.
+// Crash makes the first keep unsynced writes durable, and loses the rest.
 func (d *Disk) Crash(keep int) {
 	d.Sync(keep)
 	d.waiting = nil
@@ -145,7 +151,8 @@ func (d *Disk) Crash(keep int) {
 // fault and become suspect. Term and vote have a second copy and survive.
 func (d *Disk) Cut(n int) {
 	keep := max(0, len(d.entries)-n)
-	d.entries, d.chains = d.entries[:keep:keep], d.chains[:keep:keep]
+	d.entries = d.entries[:keep:keep]
+	d.chains = d.chains[:keep:keep]
 }
 
 // memberships returns the membership entries after the flushed state.

@@ -3,7 +3,8 @@ package rafttest
 // timeline holds the planned events, ordered by virtual time. Events of the same
 // time keep the order in which they were planned.
 type timeline struct {
-	now    int64 // virtual milliseconds
+	// now is the virtual time in milliseconds.
+	now    int64
 	number uint64
 	heap   []event
 }
@@ -18,7 +19,7 @@ func (e *event) before(o *event) bool {
 	return e.at < o.at || e.at == o.at && e.number < o.number
 }
 
-// after plans do for delay milliseconds from now.
+// after schedules a function to run delay milliseconds from now.
 func (t *timeline) after(delay int64, do func()) {
 	t.number++
 	t.heap = append(t.heap, event{t.now + delay, t.number, do})

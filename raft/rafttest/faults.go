@@ -7,29 +7,34 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// profile is the kind of environment that a seed draws: few faults of many kinds,
-// or many of a few kinds. So different seeds test different situations, not only
-// other random numbers.
+// profile is the environment that is drawn from a seed. Some profiles have rare faults of many kinds, and others
+// frequent faults of a few kinds, so that different seeds test really different situations. Times are upper bounds in
+// virtual milliseconds.
 type profile struct {
-	voters        int
-	drop          int
-	repeat        int
-	late          int
-	lateMost      int64
-	delayMost     int64
-	syncMost      int64
-	streamMost    int64
-	opEvery       int64
-	flushEvery    int64
-	faultEvery    int64
-	burst         int
-	leaderCrashes int // percentage of new leaders that crash soon after their election
+	voters     int
+	drop       int
+	repeat     int
+	late       int
+	lateMost   int64
+	delayMost  int64
+	syncMost   int64
+	streamMost int64
+	opEvery    int64
+	flushEvery int64
+	faultEvery int64
+	burst      int
+	// leaderCrashes is the percentage of new leaders that crash soon after their election.
+	leaderCrashes int
 	leases        bool
 	sleeping      bool
-	smallLimits   bool // small windows and messages
-	singleEntries bool // one entry per message
-	memberChanges bool // membership changes; otherwise logs are cut
-	lateCommits   bool // followers learn commitIndex late
+	// smallLimits selects small in-flight windows and messages.
+	smallLimits bool
+	// singleEntries limits each message to one entry.
+	singleEntries bool
+	// memberChanges enables membership changes. Without it, logs lose durable entries instead; see cutLog.
+	memberChanges bool
+	// lateCommits sets raft.Options.LateCommits.
+	lateCommits bool
 }
 
 func drawProfile(rng *rand.Rand) profile {
@@ -64,22 +69,38 @@ func drawProfile(rng *rand.Rand) profile {
 // crash soon after their election, with entries on some disks and not on others,
 // and messages with a single entry.
 func (p *profile) shortLeaderships(voters int) {
-	p.voters, p.leaderCrashes, p.smallLimits, p.singleEntries = voters, 70, true, true
-	p.drop, p.repeat, p.late, p.leases, p.sleeping, p.memberChanges = 0, 0, 0, false, false, true
-	p.opEvery, p.burst, p.syncMost, p.faultEvery = 2, 5, 3, 60
+	p.voters = voters
+	p.leaderCrashes = 70
+	p.smallLimits = true
+	p.singleEntries = true
+	p.drop = 0
+	p.repeat = 0
+	p.late = 0
+	p.leases = false
+	p.sleeping = false
+	p.memberChanges = true
+	p.opEvery = 2
+	p.burst = 5
+	p.syncMost = 3
+	p.faultEvery = 60
 }
 
 // String returns the drawn values.
 func (p profile) String() string {
-	type plain profile // without this method
+	// plain has no String method, so Sprintf does not recurse.
+	type plain profile
 	return fmt.Sprintf("%+v", plain(p))
 }
 
 func (p profile) options() raft.Options {
 	o := raft.Options{HeartbeatTicks: 1, ElectionTicks: 6, LeaseReads: p.leases, LateCommits: p.lateCommits}
 	if p.smallLimits {
-		o.MaxAppendBytes, o.MaxInflightMessages, o.MaxInflightBytes = 120, 3, 300
-		o.MaxApplyBytes, o.MaxUnappliedBytes, o.MaxUncommittedBytes = 200, 400, 2000
+		o.MaxAppendBytes = 120
+		o.MaxInflightMessages = 3
+		o.MaxInflightBytes = 300
+		o.MaxApplyBytes = 200
+		o.MaxUnappliedBytes = 400
+		o.MaxUncommittedBytes = 2000
 		o.MaxPendingReads = 4
 	}
 	if p.singleEntries {
@@ -113,14 +134,14 @@ func (s *Sim) faultTurn() {
 	case 4, 5:
 		s.note("heal", 0, 0, 0)
 		s.network.heal()
-		s.planNodesSeen()
+		s.planFailureDetection()
 	case 6:
 		s.transfer(s.orLeader(r))
 	case 7, 8:
 		s.changeMembers(s.orLeader(r))
 	case 9:
 		s.note("pause", r.Member.Replica, 0, 0)
-		r.paused = s.now + 20 + s.rng.Int64N(200)
+		r.pausedUntil = s.now + 20 + s.rng.Int64N(200)
 	case 10:
 		s.cutLog(r)
 	case 11:
@@ -135,9 +156,9 @@ func (s *Sim) faultTurn() {
 	}
 }
 
-// orLeader usually returns the leader, because many operations only work there.
+// orLeader returns the leader most of the time, and r otherwise. Many operations work only at the leader.
 func (s *Sim) orLeader(r *simReplica) *simReplica {
-	if l := s.currentLeader(); l != nil && l.paused <= s.now && s.rng.IntN(4) > 0 {
+	if l := s.currentLeader(); l != nil && l.pausedUntil <= s.now && s.rng.IntN(4) > 0 {
 		return l
 	}
 	return r
@@ -146,10 +167,10 @@ func (s *Sim) orLeader(r *simReplica) *simReplica {
 // maybeCrashLeader makes some leaders crash soon after their election, so that their
 // entries are on some disks and not on others.
 func (s *Sim) maybeCrashLeader(r *simReplica) {
-	if r.Core.Role() != raft.Leader || r.Core.Term() == r.led {
+	if r.Core.Role() != raft.Leader || r.Core.Term() == r.leaderTerm {
 		return
 	}
-	r.led = r.Core.Term()
+	r.leaderTerm = r.Core.Term()
 	if s.healed || s.rng.IntN(100) >= s.profile.leaderCrashes {
 		return
 	}
@@ -162,14 +183,14 @@ func (s *Sim) maybeCrashLeader(r *simReplica) {
 }
 
 func (s *Sim) planRestart(r *simReplica) {
-	life := r.life
+	incarnation := r.incarnation
 	s.after(10+s.rng.Int64N(250), func() {
-		if r.life == life && !r.retired && !r.Up() {
+		if r.incarnation == incarnation && !r.retired && !r.Up() {
 			s.start(r)
-			s.planNodesSeen()
+			s.planFailureDetection()
 		}
 	})
-	s.planNodesSeen()
+	s.planFailureDetection()
 }
 
 // partition blocks some directions: it isolates one replica, separates two sides,
@@ -186,13 +207,14 @@ func (s *Sim) partition(r *simReplica) {
 	}
 	s.note("partition", r.Member.Replica, uint64(len(a)), uint64(len(b)))
 	s.network.split(a, b, s.rng.IntN(3) == 0)
-	if len(b) > 1 && s.rng.IntN(3) == 0 { // one replica stays connected to both sides
+	// Sometimes one replica stays connected to both sides.
+	if len(b) > 1 && s.rng.IntN(3) == 0 {
 		for _, id := range a {
 			delete(s.network.blocked, direction{id, b[0]})
 			delete(s.network.blocked, direction{b[0], id})
 		}
 	}
-	s.planNodesSeen()
+	s.planFailureDetection()
 }
 
 // sees reports whether node a considers node b alive: b is running and both
@@ -202,13 +224,12 @@ func (s *Sim) sees(a, b raft.ReplicaID) bool {
 	return r != nil && r.Up() && !s.network.blocked[direction{a, b}] && !s.network.blocked[direction{b, a}]
 }
 
-// planNodesSeen simulates the liveness detection between nodes, a little later.
-// Replicas whose leader's node is dead are told so. All others wake up, in case
-// that a follower is reachable again.
-func (s *Sim) planNodesSeen() {
+// planFailureDetection schedules a simulated round of failure detection. Replicas that cannot reach their leader get
+// LeaderLost. All others are woken, in case a follower is reachable again.
+func (s *Sim) planFailureDetection() {
 	s.after(20+s.rng.Int64N(60), func() {
 		for _, r := range s.replicas {
-			if !r.Up() || r.paused > s.now {
+			if !r.Up() || r.pausedUntil > s.now {
 				continue
 			}
 			leader := r.Core.Leader()
@@ -228,7 +249,7 @@ func (s *Sim) sleepTurn() {
 		return
 	}
 	for _, r := range s.replicas {
-		if !r.Up() || r.paused > s.now || r.Core.Role() != raft.Leader || r.Core.Asleep() {
+		if !r.Up() || r.pausedUntil > s.now || r.Core.Role() != raft.Leader || r.Core.Asleep() {
 			continue
 		}
 		if r.Core.Sleep(func(n raft.NodeID) bool { return s.sees(r.Member.Replica, raft.ReplicaID(n)) }) {
@@ -259,14 +280,16 @@ func (s *Sim) changeMembers(r *simReplica) {
 		return
 	}
 	m := r.Core.Membership()
-	voters, learners := append([]raft.Member(nil), m.Voters...), append([]raft.Member(nil), m.Learners...)
+	voters := append([]raft.Member(nil), m.Voters...)
+	learners := append([]raft.Member(nil), m.Learners...)
 	var added *raft.Member
 	switch k := s.rng.IntN(4); {
 	case k == 0 && len(voters)+len(learners) < 6:
 		added = &raft.Member{Replica: s.lastID + 1, Node: raft.NodeID(s.lastID + 1)}
 		learners = append(learners, *added)
 	case k <= 1 && len(learners) > 0:
-		voters, learners = append(voters, learners...), nil
+		voters = append(voters, learners...)
+		learners = nil
 	case k == 2 && len(learners) > 0:
 		learners = learners[1:]
 	case len(voters) > 1:
@@ -282,18 +305,18 @@ func (s *Sim) changeMembers(r *simReplica) {
 		s.note("members", r.Member.Replica, uint64(index), uint64(term))
 		s.result.Changes++
 		if added != nil {
-			if s.ops.namedAt == nil {
-				s.ops.namedAt = map[raft.ReplicaID]uint64{}
+			if s.ops.addedAt == nil {
+				s.ops.addedAt = map[raft.ReplicaID]uint64{}
 			}
-			s.ops.namedAt[added.Replica] = r.Core.Membership().Epoch
+			s.ops.addedAt[added.Replica] = r.Core.Membership().Epoch
 			s.create(*added, raft.Membership{})
 		}
 	}
 	s.settle(r)
 }
 
-// cutLog crashes a replica and cuts its durable log. It does so for one replica
-// at a time, because the group cannot survive it at more than a minority.
+// cutLog crashes a replica and removes entries from the end of its durable log. It affects only one replica at a time,
+// because the group survives this fault only on a minority.
 func (s *Sim) cutLog(r *simReplica) {
 	if s.profile.memberChanges || s.profile.voters < 3 {
 		return
@@ -307,7 +330,8 @@ func (s *Sim) cutLog(r *simReplica) {
 	n := 1 + s.rng.IntN(20)
 	s.note("cut", r.Member.Replica, uint64(n), uint64(r.Disk.LastIndex()))
 	r.Disk.Cut(n)
-	r.Suspect, r.Owed = true, s.checker.Committed()
+	r.Suspect = true
+	r.Owed = s.checker.Committed()
 	s.checker.Cuts++
 	s.planRestart(r)
 }
@@ -329,14 +353,14 @@ func (s *Sim) flushTurn() {
 func (s *Sim) heal() {
 	s.note("healed", 0, 0, 0)
 	s.healed = true
-	s.network.calm()
+	s.network.stopFaults()
 	for _, r := range s.replicas {
-		r.paused = min(r.paused, s.now)
+		r.pausedUntil = min(r.pausedUntil, s.now)
 		if !r.Up() && !r.retired {
 			s.start(r)
 		}
 	}
-	s.planNodesSeen()
+	s.planFailureDetection()
 	s.every(func() int64 { return tickEvery }, s.lookForProgress)
 }
 

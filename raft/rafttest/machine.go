@@ -28,7 +28,9 @@ func (m *Machine) apply(e *raft.Entry) error {
 		}
 		m.Membership = members
 	}
-	m.Applied, m.Term, m.Chain = e.Index, e.Term, chain(m.Chain, e)
+	m.Applied = e.Index
+	m.Term = e.Term
+	m.Chain = chain(m.Chain, e)
 	return nil
 }
 

@@ -9,10 +9,12 @@ import (
 // network decides whether a message is lost, delayed or repeated. Blocked
 // directions let nothing through.
 type network struct {
-	rng       *rand.Rand
-	drop      int // per mille
-	repeat    int // per mille
-	late      int // per mille that take up to lateMost longer
+	rng *rand.Rand
+	// drop, repeat and late are the probabilities, in thousandths, that a message is lost, duplicated, or delayed by up
+	// to lateMost extra milliseconds.
+	drop      int
+	repeat    int
+	late      int
 	lateMost  int64
 	delayMost int64
 	blocked   map[direction]bool
@@ -20,9 +22,8 @@ type network struct {
 
 type direction struct{ from, to raft.ReplicaID }
 
-// fates returns the delays after which the copies of a message arrive; none if it
-// is lost.
-func (n *network) fates(from, to raft.ReplicaID) []int64 {
+// deliveryDelays returns the delay of each copy of a message that arrives. It returns nil if the message is lost.
+func (n *network) deliveryDelays(from, to raft.ReplicaID) []int64 {
 	if n.blocked[direction{from, to}] || n.rng.IntN(1000) < n.drop {
 		return nil
 	}
@@ -43,8 +44,8 @@ func (n *network) fates(from, to raft.ReplicaID) []int64 {
 // heal unblocks all directions.
 func (n *network) heal() { n.blocked = map[direction]bool{} }
 
-// calm ends all network faults.
-func (n *network) calm() {
+// stopFaults ends all network faults.
+func (n *network) stopFaults() {
 	n.heal()
 	n.drop, n.repeat, n.late = 0, 0, 0
 }

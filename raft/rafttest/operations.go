@@ -13,21 +13,26 @@ import (
 // if and only if no operation takes effect before another one that had ended when
 // it began.
 type operations struct {
-	nextID  uint64
-	pending map[uint64]*operation // reads by id
-	writes  []*operation          // in order of proposal
-	// effective is the highest index at which an ended operation took effect.
+	nextID uint64
+	// pending holds the unfinished reads by id.
+	pending map[uint64]*operation
+	// writes holds the unfinished writes in the order of proposal.
+	writes []*operation
+	// effective is the highest index at which a completed operation took effect.
 	effective raft.Index
-	// namedAt holds the epoch at which each added replica became a member.
-	namedAt map[raft.ReplicaID]uint64
+	// addedAt holds the epoch at which each added replica became a member.
+	addedAt map[raft.ReplicaID]uint64
 }
 
 type operation struct {
 	id      uint64
 	replica raft.ReplicaID
-	began   raft.Index // value of operations.effective when it began
-	at      position   // the entry of a write
-	index   raft.Index // the ReadIndex of a read, once known
+	// began is the value of operations.effective when the operation began.
+	began raft.Index
+	// at identifies the log entry of a write.
+	at position
+	// index is the read index of a read, or 0 until it is known.
+	index raft.Index
 }
 
 func (o *operations) forget(id raft.ReplicaID) {
@@ -79,7 +84,7 @@ func (s *Sim) clientTurn() {
 func (s *Sim) anyUp() *simReplica {
 	var up []*simReplica
 	for _, r := range s.replicas {
-		if r.Up() && r.paused <= s.now {
+		if r.Up() && r.pausedUntil <= s.now {
 			up = append(up, r)
 			if r.Core.Role() == raft.Leader && s.rng.IntN(2) == 0 {
 				return r
@@ -104,8 +109,8 @@ func (s *Sim) write(r *simReplica) {
 	s.ops.writes = append(s.ops.writes, &operation{id: s.ops.nextID, replica: r.Member.Replica, began: s.ops.effective, at: position{index, term}})
 }
 
-// appliedAt completes the writes among entries that this replica had accepted,
-// and the reads that waited for them.
+// appliedAt is called after r has applied entries. It completes the writes that were proposed at r, and the reads that
+// waited for the entries.
 func (s *Sim) appliedAt(r *simReplica, entries []raft.Entry) {
 	for i := range entries {
 		at := position{entries[i].Index, entries[i].Term}
@@ -121,7 +126,7 @@ func (s *Sim) appliedAt(r *simReplica, entries []raft.Entry) {
 		}
 		s.ops.writes = kept
 	}
-	s.readable(r)
+	s.completeReads(r)
 }
 
 func (s *Sim) read(r *simReplica) {
@@ -147,11 +152,11 @@ func (s *Sim) answered(r *simReplica) {
 		}
 	}
 	r.Reads = nil
-	s.readable(r)
+	s.completeReads(r)
 }
 
-// readable completes the reads whose index has been applied.
-func (s *Sim) readable(r *simReplica) {
+// completeReads completes the reads whose index has been applied.
+func (s *Sim) completeReads(r *simReplica) {
 	var ready []*operation
 	for _, op := range s.ops.pending {
 		if op.replica == r.Member.Replica && op.index != 0 && op.index <= r.Machine.Applied {

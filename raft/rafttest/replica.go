@@ -16,12 +16,13 @@ type Replica struct {
 	// Suspect survives restarts, like the mark in the log store, until the core
 	// trusts its log again.
 	Suspect bool
-	// Owed is the index that was committed when the log was last cut.
+	// Owed is the group's commit index at the time when this replica's log last lost entries. The replica must stay
+	// suspect until its log has reached it again.
 	Owed raft.Index
 	// Ticks counts the ticks since the start.
 	Ticks int
 
-	// Results of Ready that nobody has taken yet.
+	// These fields accumulate the output of Ready until the test takes it.
 	Outbox    []raft.Message
 	Reads     []raft.ReadState
 	Snapshots []raft.Member
@@ -53,15 +54,20 @@ func (r *Replica) Start(options raft.Options, random func(int) int) error {
 	if err != nil {
 		return err
 	}
-	r.Core, r.options, r.Ticks = core, options, 0
+	r.Core = core
+	r.options = options
+	r.Ticks = 0
 	r.view.open(r.Disk)
 	return nil
 }
 
-// Crash stops the replica. Only the oldest keep of its unsynced writes survive.
+// Crash stops the replica. The first keep unsynced writes survive, and the rest are lost.
 func (r *Replica) Crash(keep int) {
 	r.Core, r.Machine = nil, nil
-	r.Outbox, r.Reads, r.Snapshots, r.toApply = nil, nil, nil, nil
+	r.Outbox = nil
+	r.Reads = nil
+	r.Snapshots = nil
+	r.toApply = nil
 	r.Disk.Crash(keep)
 	r.checker.crashed(r)
 }
@@ -137,9 +143,8 @@ func (r *Replica) Apply(n int) ([]raft.Entry, error) {
 // Flush makes the current state of the state machine durable.
 func (r *Replica) Flush() { r.Disk.Flushed = r.Machine.copy() }
 
-// Install installs a snapshot durably and then reports it to the core. With
-// crash, the replica crashes in between. A snapshot that the core does not want
-// is dropped.
+// Install installs a snapshot durably and then reports it to the core. If crash is true, the replica crashes between
+// these two steps. A snapshot that the core does not want is dropped.
 func (r *Replica) Install(m raft.Message, image *Machine, crash bool) error {
 	if !r.Core.WantsSnapshot(m.From, m.Term, image.Applied) {
 		return nil

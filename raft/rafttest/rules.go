@@ -10,9 +10,12 @@ import (
 // properties. If a rule is broken, a property is violated only in one of
 // thousands of seeds. Checking the rule itself finds the bug at once.
 type rules struct {
-	votes     map[campaign]map[raft.ReplicaID]bool // replicas that granted their vote
-	transfers map[campaign]bool                    // campaigns started by a TimeoutNow
-	joint     map[raft.ReplicaID]raft.Index        // index of the joint membership at the end of each log
+	// votes holds the replicas that have granted their vote in each campaign.
+	votes map[campaign]map[raft.ReplicaID]bool
+	// transfers holds the campaigns that were started by a TimeoutNow.
+	transfers map[campaign]bool
+	// joint holds the index of each replica's latest membership entry, if that is a joint membership.
+	joint map[raft.ReplicaID]raft.Index
 }
 
 // campaign identifies a candidate in a term.
@@ -29,7 +32,8 @@ func newRules() *rules {
 	}
 }
 
-// sent checks a message against the rules for leases and promises.
+// sent records votes and checks the rules for leases: a leader gives up its lease before a transfer, and a replica does
+// not vote right after it starts.
 func (c *rules) sent(r *Replica, m *raft.Message) error {
 	if c == nil {
 		return nil
@@ -59,7 +63,7 @@ func (c *rules) sent(r *Replica, m *raft.Message) error {
 	return nil
 }
 
-// elected: a leader has the votes of every required majority.
+// elected checks that a new leader has the votes of every required majority.
 func (c *rules) elected(r *Replica) error {
 	if c == nil {
 		return nil
@@ -80,9 +84,8 @@ func (c *rules) elected(r *Replica) error {
 	return nil
 }
 
-// written: a leader does not change the membership before it has committed an
-// entry of its term, and does not leave joint consensus before the joint entry is
-// committed.
+// written checks that a leader does not change the membership before it has committed an entry of its term, and does
+// not leave joint consensus before the joint entry is committed.
 func (c *rules) written(r *Replica, w *raft.Write) error {
 	if c == nil {
 		return nil
@@ -119,8 +122,8 @@ func (c *rules) written(r *Replica, w *raft.Write) error {
 	return nil
 }
 
-// trusted: a replica whose log was cut is trusted again only if it has everything
-// that was committed at that time.
+// trusted checks that a replica stops being suspect only when it has all entries that were committed when its log was
+// cut.
 func (c *rules) trusted(r *Replica) error {
 	if c == nil {
 		return nil

@@ -29,22 +29,26 @@ type SimResult struct {
 	Profile   string
 	Events    int
 	Committed raft.Index
-	Writes    int // acknowledged
-	Reads     int // answered
-	LeaseRead int // answered from a lease
+	// Writes and Reads count the completed operations.
+	Writes int
+	Reads  int
+	// LeaseRead counts the reads that were answered from a lease.
+	LeaseRead int
 	Leaders   int
 	Crashes   int
 	Cuts      int
 	Snapshots int
-	Changes   int // of the membership
+	// Changes counts the proposed membership changes.
+	Changes   int
 	Transfers int
 	Sleeps    int
 }
 
 // Timings in virtual milliseconds.
 const (
-	tickEvery    = 10
-	healedWithin = 4000 // the group must make progress within this time after the faults end
+	tickEvery = 10
+	// healedWithin is the time after the end of the faults within which the group must make progress.
+	healedWithin = 4000
 )
 
 // Sim simulates one group.
@@ -57,26 +61,32 @@ type Sim struct {
 	trace   func(string)
 	result  SimResult
 
-	checker  *Checker
-	replicas []*simReplica // ascending by id; removed ones stay in the list
+	checker *Checker
+	// replicas is sorted by id, and includes removed replicas.
+	replicas []*simReplica
 	lastID   raft.ReplicaID
 	ops      operations
 	healed   bool
-	marker   position // an entry proposed after the faults ended
-	done     bool
-	err      error
+	// marker is an entry that is proposed after the faults have ended, to check for progress.
+	marker position
+	done   bool
+	err    error
 }
 
 // simReplica is a replica and its process.
 type simReplica struct {
 	*Replica
-	life     int       // counts starts and crashes; events planned for an earlier life are ignored
-	nextTick int64     // time of its next tick
-	led      raft.Term // the last term that it was seen to lead
-	paused   int64     // nothing happens at this replica until then
-	retired  bool
-	syncing  bool
-	applying bool
+	// incarnation grows with each start and crash. Events that were scheduled for an earlier incarnation are ignored.
+	incarnation int
+	// nextTick is the time of the replica's next tick.
+	nextTick int64
+	// leaderTerm is the last term in which the replica was seen as leader.
+	leaderTerm raft.Term
+	// pausedUntil is the time until which the replica's process is paused.
+	pausedUntil int64
+	retired     bool
+	syncing     bool
+	applying    bool
 }
 
 // RunSim simulates one group from a seed. It reports a panic as an error, so that
@@ -107,7 +117,7 @@ func (s *Sim) run(duration int64) {
 			s.err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
-	s.found()
+	s.bootstrap()
 	s.plan(duration)
 	for s.err == nil && !s.done {
 		e, ok := s.next()
@@ -120,8 +130,8 @@ func (s *Sim) run(duration int64) {
 	}
 }
 
-// found creates the first members.
-func (s *Sim) found() {
+// bootstrap creates the first members.
+func (s *Sim) bootstrap() {
 	first := raft.Membership{Epoch: 1}
 	for i := 1; i <= s.profile.voters; i++ {
 		first.Voters = append(first.Voters, raft.Member{Replica: raft.ReplicaID(i), Node: raft.NodeID(i)})
@@ -161,8 +171,8 @@ func (s *Sim) every(interval func() int64, do func()) {
 	})
 }
 
-// note adds an event to the trace and to its hash. The hash includes the length
-// and first letter of what, so event names cannot change freely.
+// note adds an event to the trace and to its hash. The hash includes the length and the first letter of the event's
+// name, so renaming an event can change it.
 func (s *Sim) note(what string, id raft.ReplicaID, a, b uint64) {
 	h := s.result.Hash
 	for _, v := range [...]uint64{uint64(s.now), uint64(len(what)), uint64(what[0]), uint64(id), a, b} {
@@ -199,16 +209,16 @@ func (s *Sim) find(id raft.ReplicaID) *simReplica {
 	return nil
 }
 
-// afterFor plans do for one life of a replica. do is skipped if the replica
-// crashes or restarts first, and waits while its process is paused.
+// afterFor schedules a function for the current incarnation of a replica. The call is skipped if the replica crashes or
+// restarts first, and is postponed while its process is paused.
 func (s *Sim) afterFor(r *simReplica, delay int64, do func()) {
-	life := r.life
+	incarnation := r.incarnation
 	var run func()
 	run = func() {
 		switch {
-		case r.life != life:
-		case r.paused > s.now:
-			s.after(r.paused-s.now, run)
+		case r.incarnation != incarnation:
+		case r.pausedUntil > s.now:
+			s.after(r.pausedUntil-s.now, run)
 		default:
 			do()
 		}
@@ -217,7 +227,7 @@ func (s *Sim) afterFor(r *simReplica, delay int64, do func()) {
 }
 
 func (s *Sim) start(r *simReplica) {
-	r.life++
+	r.incarnation++
 	r.syncing, r.applying = false, false
 	if err := r.Start(s.options, s.rng.IntN); err != nil {
 		s.fail(err)
@@ -242,8 +252,8 @@ func (s *Sim) planTick(r *simReplica) {
 func (s *Sim) crash(r *simReplica) {
 	keep := s.rng.IntN(r.Unsynced() + 1)
 	s.note("crash", r.Member.Replica, uint64(keep), uint64(r.Unsynced()))
-	r.life++
-	r.paused = 0
+	r.incarnation++
+	r.pausedUntil = 0
 	r.Crash(keep)
 	s.result.Crashes++
 	s.ops.forget(r.Member.Replica)
@@ -255,19 +265,18 @@ func (s *Sim) settle(r *simReplica) {
 		s.fail(err)
 		return
 	}
-	if r.Core.Role() == raft.Leader && r.Core.Term() != r.led {
+	if r.Core.Role() == raft.Leader && r.Core.Term() != r.leaderTerm {
 		s.checkLeases(r)
 	}
 	s.dispatch(r)
 	s.maybeCrashLeader(r)
 }
 
-// checkLeases: when a leader is elected, no other replica holds a lease. Replicas
-// that are paused or have overdue ticks are skipped, because their driver would
-// not ask for a lease.
+// checkLeases checks that no other replica holds a lease when a leader is elected. It skips replicas that are paused or
+// have overdue ticks, because their driver would not use a lease.
 func (s *Sim) checkLeases(elected *simReplica) {
 	for _, r := range s.replicas {
-		if r == elected || !r.Up() || r.paused > s.now || r.nextTick <= s.now {
+		if r == elected || !r.Up() || r.pausedUntil > s.now || r.nextTick <= s.now {
 			continue
 		}
 		if _, held := r.Core.LeaseRead(); held && r.Core.Term() < elected.Core.Term() {
@@ -301,7 +310,7 @@ func (s *Sim) dispatch(r *simReplica) {
 }
 
 func (s *Sim) transmit(m raft.Message) {
-	for _, delay := range s.network.fates(m.From, m.To) {
+	for _, delay := range s.network.deliveryDelays(m.From, m.To) {
 		s.after(delay, func() { s.deliver(m) })
 	}
 }
@@ -311,12 +320,13 @@ func (s *Sim) deliver(m raft.Message) {
 	if r == nil || !r.Up() {
 		return
 	}
-	if r.paused > s.now {
-		s.after(r.paused-s.now, func() { s.deliver(m) })
+	if r.pausedUntil > s.now {
+		s.after(r.pausedUntil-s.now, func() { s.deliver(m) })
 		return
 	}
 	err := r.Core.Step(m)
-	if errors.Is(err, raft.ErrLogCut) { // the core knows of every cut made by cutLog
+	// cutLog always marks the replica as suspect, so the core must never discover a loss by itself.
+	if errors.Is(err, raft.ErrLogCut) {
 		s.fail(err)
 	}
 	if s.trace != nil {
@@ -360,21 +370,20 @@ func (s *Sim) apply(r *simReplica) {
 // maybeRetire stops a replica whose applied state says that it was removed.
 func (s *Sim) maybeRetire(r *simReplica) {
 	m := r.Machine.Membership
-	if _, member := m.Member(r.Member.Replica); !member && m.Epoch > 0 && !m.Joint() && s.named(r.Member.Replica, m.Epoch) {
+	if _, member := m.Member(r.Member.Replica); !member && m.Epoch > 0 && !m.Joint() && s.addedBefore(r.Member.Replica, m.Epoch) {
 		s.retire(r)
 	}
 }
 
-// named reports whether the membership of that epoch is later than the one that
-// added the replica. Earlier memberships do not have it either, and are no reason
-// to stop.
-func (s *Sim) named(id raft.ReplicaID, epoch uint64) bool {
-	return epoch > s.ops.namedAt[id]
+// addedBefore reports whether the replica was added before the given epoch. Its absence from an earlier membership does
+// not mean that it was removed.
+func (s *Sim) addedBefore(id raft.ReplicaID, epoch uint64) bool {
+	return epoch > s.ops.addedAt[id]
 }
 
 func (s *Sim) retire(r *simReplica) {
 	s.note("retire", r.Member.Replica, 0, 0)
-	r.life++
+	r.incarnation++
 	r.retired = true
 	r.Crash(r.Unsynced())
 }
@@ -387,7 +396,7 @@ func (s *Sim) stream(leader *simReplica, to raft.Member) {
 	s.note("stream", from, uint64(to.Replica), uint64(image.Applied))
 	ok := false
 	arrives := 3 + s.rng.Int64N(s.profile.streamMost)
-	if len(s.network.fates(from, to.Replica)) > 0 && image.Applied > 0 {
+	if len(s.network.deliveryDelays(from, to.Replica)) > 0 && image.Applied > 0 {
 		s.after(arrives, func() { ok = s.install(m, image) })
 	}
 	s.afterFor(leader, arrives+2, func() {
@@ -398,7 +407,7 @@ func (s *Sim) stream(leader *simReplica, to raft.Member) {
 
 func (s *Sim) install(m raft.Message, image *Machine) bool {
 	r := s.find(m.To)
-	if r == nil || !r.Up() || r.paused > s.now {
+	if r == nil || !r.Up() || r.pausedUntil > s.now {
 		return false
 	}
 	die := !s.healed && s.rng.IntN(10) == 0
@@ -408,12 +417,12 @@ func (s *Sim) install(m raft.Message, image *Machine) bool {
 		return false
 	}
 	if !r.Up() {
-		r.life++
+		r.incarnation++
 		s.ops.forget(m.To)
 		s.planRestart(r)
 		return false
 	}
-	s.readable(r)
+	s.completeReads(r)
 	s.dispatch(r)
 	return true
 }
