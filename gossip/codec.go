@@ -9,22 +9,26 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Meta is the metadata that a node tells the others about itself.
+// Meta is the metadata that a node publishes about itself.
 type Meta struct {
-	Boot      uint64 // grows with each start of the node
+	// Boot increases with each start of the node.
+	Boot      uint64
 	Node      raft.NodeID
 	ClusterID string
-	Addr      string // gRPC, host:port
-	RespPort  uint16
-	HTTPPort  uint16
-	Zone      string
-	Release   string // of the binary
-	EtcdAddr  string // host:port; "": the port is closed, or the node has not told it
-	// MemoryMiB is the most memory that the node may use, or zero if it has not told that.
+	// Addr is the node's gRPC address, as host:port.
+	Addr     string
+	RespPort uint16
+	HTTPPort uint16
+	Zone     string
+	// Release is the version of the node's binary.
+	Release string
+	// EtcdAddr is the address of the etcd port, as host:port. It is empty if the port is closed or not reported.
+	EtcdAddr string
+	// MemoryMiB is the node's memory limit, or zero if it is not reported.
 	MemoryMiB uint32
 }
 
-// Hint tells who leads a group. It may be old.
+// Hint names the leader of a group. It may be stale.
 type Hint struct {
 	Group  raft.GroupID
 	Leader raft.NodeID
@@ -33,8 +37,9 @@ type Hint struct {
 
 // Sizes of the metadata.
 const (
-	metaVersion    = 1
-	metaBytesMax   = 480 // memberlist panics beyond 512
+	metaVersion = 1
+	// metaBytesMax stays below 512 bytes, beyond which memberlist panics.
+	metaBytesMax   = 480
 	clusterMax     = 48
 	shortAddrMax   = 72
 	zoneMax        = 32
@@ -49,9 +54,9 @@ const (
 
 var errMalformed = errors.New("malformed")
 
-// encode encodes the metadata as the package comment shows it. It truncates zone and release if
-// they are too long, and fails if another field is. An address that is longer than shortAddrMax
-// goes to the end, and fallback, which is short, takes its place.
+// encode encodes the metadata in the format that the package comment describes. It truncates Zone and Release if they
+// are too long, and fails if ClusterID or Addr is. An address longer than shortAddrMax is stored in longAddr, and the
+// addr field then holds fallback.
 func (m Meta) encode(fallback string) ([]byte, error) {
 	if len(m.ClusterID) > clusterMax {
 		return nil, fmt.Errorf("the cluster id has %d bytes, at most %d are allowed", len(m.ClusterID), clusterMax)
@@ -79,12 +84,14 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 		b = append(b, byte(len(m.Addr)))
 		b = append(b, m.Addr...)
 	} else if m.EtcdAddr != "" || m.MemoryMiB != 0 {
-		b = append(b, make([]byte, 9)...) // no long address
+		// Write an empty longNode and longAddr, because more fields follow.
+		b = append(b, make([]byte, 9)...)
 	}
 	if n := len(m.EtcdAddr); n > 0 && n <= limits.AddressBytesMax && len(b)+1+n <= metaBytesMax {
 		b = append(append(b, byte(n)), m.EtcdAddr...)
 	} else if m.MemoryMiB != 0 && len(b) < metaBytesMax {
-		b = append(b, 0) // no etcd address
+		// Write an empty etcdAddr, because the memory field follows.
+		b = append(b, 0)
 	}
 	if m.MemoryMiB != 0 && len(b)+4 <= metaBytesMax {
 		b = binary.BigEndian.AppendUint32(b, m.MemoryMiB)
@@ -147,7 +154,7 @@ func encodeHighWater(revision uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), kindHighWater), revision)
 }
 
-// decodeMessage decodes a broadcast: a hint, or a revision, which is then not 0.
+// decodeMessage decodes a broadcast, which holds either a hint or a revision. revision is 0 for a hint.
 func decodeMessage(b []byte) (hint Hint, revision uint64, err error) {
 	switch {
 	case len(b) == 25 && b[0] == kindLeader:

@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate has memberlist's callbacks. memberlist calls them from its own goroutines, and some
-// under its locks, so they must not call memberlist.
+// delegate implements memberlist's callbacks. memberlist calls them from its own goroutines, sometimes with its locks
+// held, so they must not call back into memberlist.
 type delegate struct{ gossip *Gossip }
 
 // NodeMeta returns this node's metadata.
@@ -32,8 +32,8 @@ func (d *delegate) NotifyMsg(b []byte) {
 	}
 }
 
-// highWater handles a revision of the shard map: if it is new, it tells the owner and spreads
-// the message.
+// highWater handles a revision of the shard map. If the revision is new, it rebroadcasts the message and calls
+// Options.OnHighWater.
 func (d *delegate) highWater(revision uint64, message []byte) {
 	if !d.gossip.raise(revision) {
 		return
@@ -62,19 +62,19 @@ func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 
 // NotifyJoin handles a new member.
 func (d *delegate) NotifyJoin(node *memberlist.Node) {
-	d.gossip.see(node)
+	d.gossip.addMember(node)
 	d.changed()
 }
 
 // NotifyLeave handles a member that has left or is considered dead.
 func (d *delegate) NotifyLeave(node *memberlist.Node) {
-	d.gossip.lose(node.Name)
+	d.gossip.removeMember(node.Name)
 	d.changed()
 }
 
 // NotifyUpdate handles a member's new metadata.
 func (d *delegate) NotifyUpdate(node *memberlist.Node) {
-	d.gossip.see(node)
+	d.gossip.addMember(node)
 	d.changed()
 }
 
@@ -135,5 +135,5 @@ func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 // Message returns the encoded message.
 func (b *broadcast) Message() []byte { return b.message }
 
-// Finished is called when the broadcast was sent often enough.
+// Finished is called when the broadcast leaves the queue.
 func (b *broadcast) Finished() {}

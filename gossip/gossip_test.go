@@ -382,7 +382,7 @@ func TestLatestLives(t *testing.T) {
 	life := func(node raft.NodeID, addr string, boot uint64) Member {
 		return Member{Meta: Meta{Node: node, Addr: addr, Boot: boot}}
 	}
-	got := latestLives([]Member{
+	got := latestBoots([]Member{
 		life(1, "a", 5), life(1, "b", 7), life(2, "c", 1), life(0, "d", 1), life(0, "d", 2), life(0, "e", 1), life(1, "c2", 6),
 	})
 	var text []string

@@ -13,18 +13,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 )
 
-// Limits of joining.
 const (
-	joinsMax      = 16              // addresses tried at the same time
-	rememberedMax = 3               // remembered addresses in each call of join
-	diagnoseMax   = 2 * time.Second // for Options.Diagnose
+	// joinsMax limits the addresses that are tried concurrently.
+	joinsMax = 16
+	// rememberedMax limits the addresses from Options.Remembered that are tried in one round.
+	rememberedMax = 3
+	// diagnoseMax is the timeout for Options.Diagnose.
+	diagnoseMax = 2 * time.Second
 )
 
-// attempt is the outcome of trying an address to join.
+// attempt is the outcome of trying to join through one address.
 type attempt struct {
-	addr      string
-	err       error
-	diagnosis string // from Options.Diagnose
+	addr string
+	err  error
+	// diagnosis is the result of Options.Diagnose.
+	diagnosis string
 }
 
 // String returns the address, with the diagnosis if there is one.
@@ -35,10 +38,12 @@ func (a attempt) String() string {
 	return a.addr
 }
 
-// joinForever keeps joining the given addresses that are not members: often while there is no
-// other member, and seldom otherwise. This also reunites the nodes after a partition.
+// joinForever periodically tries the seed addresses (Options.Join) and remembered addresses whose nodes are not
+// members. It retries quickly at first, and slowly once it has found a member. This also reunites the nodes after a
+// partition.
 func (g *Gossip) joinForever() {
-	met, wasMember := time.Now(), false
+	lastContact := time.Now()
+	wasMember := false
 	for turn := 0; ; turn++ {
 		silent := g.join(g.ctx, append(slices.Clone(g.options.Join), g.remembered(turn)...))
 		if g.ctx.Err() != nil {
@@ -47,7 +52,8 @@ func (g *Gossip) joinForever() {
 		g.setSilent(silent)
 		pause := joinPauseMax
 		if g.list.NumMembers() > 1 {
-			met, wasMember = time.Now(), true
+			lastContact = time.Now()
+			wasMember = true
 			g.setLonely(nil)
 		} else {
 			if !wasMember {
@@ -55,7 +61,7 @@ func (g *Gossip) joinForever() {
 			}
 			g.diagnose(silent)
 			known := slices.ContainsFunc(silent, func(a attempt) bool { return a.diagnosis != "" })
-			if known || time.Since(met) > lonelyAfter {
+			if known || time.Since(lastContact) > lonelyAfter {
 				g.setLonely(silent)
 			}
 		}
@@ -67,8 +73,7 @@ func (g *Gossip) joinForever() {
 	}
 }
 
-// remembered returns the next few of the addresses known from earlier. Successive turns go
-// through all of them.
+// remembered returns the next few addresses from Options.Remembered. Successive rounds cycle through all of them.
 func (g *Gossip) remembered(turn int) []string {
 	if g.options.Remembered == nil {
 		return nil
@@ -84,8 +89,8 @@ func (g *Gossip) remembered(turn int) []string {
 	return some
 }
 
-// Meet immediately tries each address to join that is not a member, and returns those that do
-// not answer. Members then contains the nodes that have answered, and all nodes that they know.
+// Meet immediately tries each seed address whose node is not a member, and returns those that do not answer. Members
+// then contains the nodes that have answered, and all nodes that they know.
 func (g *Gossip) Meet(ctx context.Context) (silent []string) {
 	for _, a := range g.join(ctx, g.options.Join) {
 		silent = append(silent, a.addr)
@@ -93,8 +98,8 @@ func (g *Gossip) Meet(ctx context.Context) (silent []string) {
 	return silent
 }
 
-// join tries each address that is not a member, and returns those that do not answer. It
-// resolves names anew.
+// join tries each address whose node is not a member, and returns the failed attempts. It resolves host names on each
+// attempt.
 func (g *Gossip) join(ctx context.Context, addrs []string) (silent []attempt) {
 	attempts := make([]attempt, len(addrs))
 	slots := make(chan struct{}, joinsMax)
@@ -114,22 +119,23 @@ func (g *Gossip) join(ctx context.Context, addrs []string) (silent []attempt) {
 // addresses of many nodes, including this one. joinOne tries all others and succeeds if one
 // answers.
 func (g *Gossip) joinOne(ctx context.Context, addr string) error {
-	if g.isThere(addr) {
+	if g.isJoined(addr) {
 		return nil
 	}
 	lookup := g.options.lookup
 	if lookup == nil {
 		lookup = hosts.LookupPort
 	}
-	places, err := lookup(ctx, addr)
+	targets, err := lookup(ctx, addr)
 	if err != nil {
 		return err
 	}
-	errs := make([]error, min(len(places), joinsMax))
+	errs := make([]error, min(len(targets), joinsMax))
 	var trying sync.WaitGroup
-	answered, others := false, 0
-	for i, place := range places[:len(errs)] {
-		switch at := place.String(); {
+	answered := false
+	others := 0
+	for i, target := range targets[:len(errs)] {
+		switch at := target.String(); {
 		case at == g.addr:
 		case g.isMember(at):
 			answered = true
@@ -143,18 +149,18 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 	if !answered && others > 0 && len(failed) == others {
 		return errors.Join(failed...)
 	}
-	if len(places) == 1 {
+	if len(targets) == 1 {
 		g.mu.Lock()
-		g.met[addr] = places[0].String()
+		g.resolved[addr] = targets[0].String()
 		g.mu.Unlock()
 	}
 	return nil
 }
 
-// isThere reports whether the node that was found at an address to join is still a member.
-func (g *Gossip) isThere(addr string) bool {
+// isJoined reports whether the node that was last found at a seed address is still a member.
+func (g *Gossip) isJoined(addr string) bool {
 	g.mu.Lock()
-	at := g.met[addr]
+	at := g.resolved[addr]
 	g.mu.Unlock()
 	return at != "" && g.isMember(at)
 }
@@ -171,7 +177,7 @@ func (g *Gossip) isMember(at string) bool {
 	return false
 }
 
-// expects reports whether a node is known or to be joined at a host.
+// expects reports whether host belongs to a member or a seed address.
 func (g *Gossip) expects(host string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -184,7 +190,7 @@ func (g *Gossip) expects(host string) bool {
 			return true
 		}
 	}
-	for addr, at := range g.met {
+	for addr, at := range g.resolved {
 		if is(addr) || is(at) {
 			return true
 		}
@@ -206,8 +212,8 @@ func (g *Gossip) diagnose(silent []attempt) {
 	asking.Wait()
 }
 
-// setLonely records the addresses to join that do not answer, none if there are other members.
-// It logs the first time that no address answers.
+// setLonely records the failed attempts for Lonely; silent is nil if there are other members. It logs a warning when
+// the node becomes isolated.
 func (g *Gossip) setLonely(silent []attempt) {
 	var lonely []string
 	var errs []error
@@ -238,16 +244,17 @@ func (g *Gossip) setSilent(silent []attempt) {
 	g.silent = addrs
 }
 
-// Silent returns the addresses to join at which no node has answered, at once and even if there are other members.
+// Silent returns the seed addresses at which no node has answered. Unlike Lonely, it reports them from the start, and
+// even if there are other members.
 func (g *Gossip) Silent() []string {
 	g.mu.Lock()
 	silent := slices.Clone(g.silent)
 	g.mu.Unlock()
-	return slices.DeleteFunc(silent, func(addr string) bool { return g.isThere(addr) || g.isMember(addr) })
+	return slices.DeleteFunc(silent, func(addr string) bool { return g.isJoined(addr) || g.isMember(addr) })
 }
 
-// Lonely returns the addresses to join if no node has answered at any of them for some seconds,
-// each with the reason if it is known. It returns nil if there are other members.
+// Lonely returns the seed addresses if none of them has answered for some seconds, each with the reason if it is known.
+// It returns nil if there are other members.
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -182,7 +182,7 @@ func TestComplaintsAreCounted(t *testing.T) {
 	var said syncBuffer
 	now := time.Unix(1e9, 0)
 	w := &logWriter{logger: slog.New(slog.NewTextHandler(&said, nil)), now: func() time.Time { return now },
-		expects: func(host string) bool { return host == "10.0.0.1" }, keySaid: make(map[string]time.Time)}
+		expects: func(host string) bool { return host == "10.0.0.1" }, keyWarnedAt: make(map[string]time.Time)}
 	for range 2 {
 		for range 100 {
 			for _, line := range []string{
@@ -194,7 +194,7 @@ func TestComplaintsAreCounted(t *testing.T) {
 				io.WriteString(w, line)
 			}
 		}
-		now = now.Add(complaintPause)
+		now = now.Add(logInterval)
 	}
 	text := said.String()
 	if lines := strings.Count(text, "\n"); lines != 4 || !strings.Contains(text, "not_logged_before=199") || strings.Count(text, "--gossip-key-file") != 2 {

@@ -20,33 +20,34 @@ type Network interface {
 	ListenPacket(ctx context.Context, network, address string) (net.PacketConn, error)
 }
 
-// packetBytesMax is the largest packet of UDP.
+// packetBytesMax is the maximum size of a UDP packet.
 const packetBytesMax = 65_535
 
-// overNetwork implements memberlist.Transport on a Network.
-type overNetwork struct {
-	network  Network
-	at       netip.AddrPort
-	listener net.Listener
-	port     net.PacketConn
+// networkTransport implements memberlist.Transport on a Network.
+type networkTransport struct {
+	network    Network
+	addr       netip.AddrPort
+	listener   net.Listener
+	packetConn net.PacketConn
 
 	streams chan net.Conn
 	packets chan *memberlist.Packet
-	ctx     context.Context // done at Shutdown
+	// ctx is cancelled by Shutdown.
+	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-// openOver opens the ports for streams and packets, which have the same number.
-func openOver(network Network, addr string) (*overNetwork, error) {
+// openTransport listens on the same port number for TCP and UDP.
+func openTransport(network Network, addr string) (*networkTransport, error) {
 	listener, err := network.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	t := &overNetwork{network: network, listener: listener, streams: make(chan net.Conn), packets: make(chan *memberlist.Packet)}
-	t.at, err = netip.ParseAddrPort(listener.Addr().String())
+	t := &networkTransport{network: network, listener: listener, streams: make(chan net.Conn), packets: make(chan *memberlist.Packet)}
+	t.addr, err = netip.ParseAddrPort(listener.Addr().String())
 	if err == nil {
-		t.port, err = network.ListenPacket(context.Background(), "udp", t.at.String())
+		t.packetConn, err = network.ListenPacket(context.Background(), "udp", t.addr.String())
 	}
 	if err != nil {
 		return nil, errors.Join(err, listener.Close())
@@ -57,11 +58,11 @@ func openOver(network Network, addr string) (*overNetwork, error) {
 	return t, nil
 }
 
-// retryPause is how long a port rests after an error, such as a lack of files.
+// retryPause is the pause after a failed accept or read, for example when file descriptors are exhausted.
 const retryPause = 100 * time.Millisecond
 
-// rest waits after an error of a port, and reports whether to try again.
-func (t *overNetwork) rest() bool {
+// waitToRetry waits for retryPause. It returns false if the transport is shut down.
+func (t *networkTransport) waitToRetry() bool {
 	select {
 	case <-t.ctx.Done():
 		return false
@@ -70,11 +71,11 @@ func (t *overNetwork) rest() bool {
 	}
 }
 
-func (t *overNetwork) accept() {
+func (t *networkTransport) accept() {
 	for {
 		conn, err := t.listener.Accept()
 		if err != nil {
-			if !t.rest() {
+			if !t.waitToRetry() {
 				return
 			}
 			continue
@@ -87,11 +88,11 @@ func (t *overNetwork) accept() {
 	}
 }
 
-func (t *overNetwork) receive() {
+func (t *networkTransport) receive() {
 	buffer := make([]byte, packetBytesMax)
 	for {
-		n, from, err := t.port.ReadFrom(buffer)
-		if err != nil && !t.rest() {
+		n, from, err := t.packetConn.ReadFrom(buffer)
+		if err != nil && !t.waitToRetry() {
 			return
 		}
 		if err != nil || n == 0 {
@@ -104,31 +105,31 @@ func (t *overNetwork) receive() {
 	}
 }
 
-func (t *overNetwork) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+func (t *networkTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	addr, err := netip.ParseAddr(ip)
 	return addr.Unmap().AsSlice(), port, err
 }
 
-func (t *overNetwork) WriteTo(b []byte, addr string) (time.Time, error) {
+func (t *networkTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err == nil {
-		_, err = t.port.WriteTo(b, net.UDPAddrFromAddrPort(to))
+		_, err = t.packetConn.WriteTo(b, net.UDPAddrFromAddrPort(to))
 	}
 	return time.Now(), err
 }
 
-func (t *overNetwork) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (t *networkTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, timeout)
 	defer cancel()
 	return t.network.DialContext(ctx, "tcp", addr)
 }
 
-func (t *overNetwork) PacketCh() <-chan *memberlist.Packet { return t.packets }
-func (t *overNetwork) StreamCh() <-chan net.Conn           { return t.streams }
+func (t *networkTransport) PacketCh() <-chan *memberlist.Packet { return t.packets }
+func (t *networkTransport) StreamCh() <-chan net.Conn           { return t.streams }
 
-func (t *overNetwork) Shutdown() error {
+func (t *networkTransport) Shutdown() error {
 	t.cancel()
-	err := errors.Join(t.listener.Close(), t.port.Close())
+	err := errors.Join(t.listener.Close(), t.packetConn.Close())
 	t.running.Wait()
 	return err
 }

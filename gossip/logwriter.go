@@ -1,0 +1,124 @@
+package gossip
+
+import (
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Limits of the log lines about invalid packets.
+const (
+	// logInterval is the minimum time between two lines about invalid packets, and between two warnings about the key
+	// of one host.
+	logInterval = 10 * time.Minute
+	// keyWarningsMax limits the hosts for which a key mismatch is logged within logInterval.
+	keyWarningsMax = 64
+)
+
+// logWriter forwards memberlist's log lines to slog. Gossip is only advisory, so it logs errors at info level and
+// everything else at debug level. It rate-limits errors about invalid packets, so that a port scan does not flood the
+// log, but warns about each node that has a different key.
+type logWriter struct {
+	logger *slog.Logger
+	now    func() time.Time
+	// expects reports whether a node of the cluster is expected at the host.
+	expects func(host string) bool
+
+	// mu guards the fields below.
+	mu sync.Mutex
+	// lastLogged is when an invalid packet was last logged.
+	lastLogged time.Time
+	// suppressed counts the invalid packets since lastLogged.
+	suppressed int
+	// keyWarnedAt maps a host to the time of the last warning about its key.
+	keyWarnedAt map[string]time.Time
+}
+
+// Write implements io.Writer.
+func (w *logWriter) Write(line []byte) (int, error) {
+	text := strings.TrimSpace(string(line))
+	level, rest, found := strings.Cut(text, "] ")
+	if !found {
+		rest = text
+	}
+	rest = strings.TrimPrefix(rest, "memberlist: ")
+	what, from, hasSender := cutLast(rest, " from=")
+	switch {
+	case level != "[ERR":
+		w.logger.Debug("gossip: " + rest)
+	case hasSender:
+		w.logInvalidPacket(what, from)
+	default:
+		w.logger.Info("gossip: " + rest)
+	}
+	return len(line), nil
+}
+
+// logInvalidPacket logs an invalid packet, unless too many were logged recently.
+func (w *logWriter) logInvalidPacket(what, from string) {
+	host, _, err := net.SplitHostPort(from)
+	if err != nil {
+		host = from
+	}
+	if isKeyMismatch(what, w.expects(host)) {
+		if w.shouldLogKey(host) {
+			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", what)
+		}
+		return
+	}
+	w.mu.Lock()
+	now := w.now()
+	suppressed := w.suppressed
+	due := now.Sub(w.lastLogged) >= logInterval
+	if due {
+		w.lastLogged = now
+		w.suppressed = 0
+	} else {
+		w.suppressed++
+	}
+	w.mu.Unlock()
+	if due {
+		w.logger.Info("the gossip port ignored an invalid packet", "from", from, "error", what, "not_logged_before", suppressed)
+	}
+}
+
+// isKeyMismatch reports whether an error from memberlist means that the sender is a node with a different key. Some
+// errors can only be caused by a real node. Others can also be caused by random traffic, and count only if the host is
+// known.
+func isKeyMismatch(message string, known bool) bool {
+	message = strings.ToLower(message)
+	switch {
+	case strings.Contains(message, "remote state is encrypted and encryption is not configured"):
+		return true
+	case strings.Contains(message, "failed to receive: no installed keys could decrypt"):
+		return true
+	}
+	return known && (strings.Contains(message, "decrypt") || strings.Contains(message, "not encrypted"))
+}
+
+// shouldLogKey reports whether a warning about the key of a host is due, and records the time if so.
+func (w *logWriter) shouldLogKey(host string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := w.now()
+	for host, warned := range w.keyWarnedAt {
+		if now.Sub(warned) >= logInterval {
+			delete(w.keyWarnedAt, host)
+		}
+	}
+	if _, warned := w.keyWarnedAt[host]; warned || len(w.keyWarnedAt) >= keyWarningsMax {
+		return false
+	}
+	w.keyWarnedAt[host] = now
+	return true
+}
+
+// cutLast is strings.Cut at the last sep.
+func cutLast(s, sep string) (before, after string, found bool) {
+	if i := strings.LastIndex(s, sep); i >= 0 {
+		return s[:i], s[i+len(sep):], true
+	}
+	return s, "", false
+}
