@@ -5,17 +5,16 @@ import (
 	"math"
 )
 
-// Each election raises the term by one. maxTermJump is more than the number of
-// elections that can happen between two messages, and maxTerm leaves room above
-// it. So a faulty or hostile peer cannot use up the terms of a group.
+// These limits keep a faulty or hostile peer from exhausting a group's terms. Each election raises the term by one, and
+// maxTermJump exceeds the number of elections that can happen between two messages. maxTerm and maxIndex leave ample
+// room before an overflow.
 const (
 	maxTermJump Term = 1 << 32
 	maxTerm     Term = math.MaxUint64 / 2
 	maxIndex         = Index(math.MaxUint64 / 2)
 )
 
-// admit refuses messages that are not for this replica or cannot be right, before
-// anything changes.
+// admit refuses a message that is misaddressed or invalid, before it can change any state.
 //
 // Requests from non-members are accepted: an entry that we do not have yet may
 // have added the sender, and a server must process such requests (thesis section

@@ -13,10 +13,10 @@ func (r *Raft) handleAppendEntries(m *Message, a *AppendEntries) error {
 	}
 	r.becomeFollower(m.Term, m.From)
 	r.heardLeader()
-	if err := r.checkCut(a.Acknowledged); err != nil {
+	if err := r.checkLogLoss(a.Acknowledged); err != nil {
 		return err
 	}
-	r.confirmSuspect()
+	r.requestRepairTarget()
 	r.neededFrom = a.NeededFrom
 
 	if !r.hasPrev(a) {
@@ -24,7 +24,7 @@ func (r *Raft) handleAppendEntries(m *Message, a *AppendEntries) error {
 		return nil
 	}
 	lastNew := a.PrevLogIndex + Index(len(a.Entries))
-	if err := r.takeEntries(a); err != nil {
+	if err := r.mergeEntries(a); err != nil {
 		return err
 	}
 	r.suspicion.matched(lastNew)
@@ -43,7 +43,7 @@ func (r *Raft) hasPrev(a *AppendEntries) bool {
 	return a.PrevLogIndex <= r.log.commit || r.log.matches(a.PrevLogIndex, a.PrevLogTerm)
 }
 
-// refuseAppend replies where the logs diverge: at the first entry of the
+// refuseAppend refuses an AppendEntries and tells the leader where the logs diverge: at the first entry of the
 // conflicting term, or at the end of our log if it is too short.
 func (r *Raft) refuseAppend(to ReplicaID, a *AppendEntries) {
 	reply := &AppendEntriesReply{RejectedPrev: a.PrevLogIndex, ConflictIndex: r.log.last + 1, ReadRound: a.ReadRound, Suspect: r.suspicion.on}
@@ -54,10 +54,10 @@ func (r *Raft) refuseAppend(to ReplicaID, a *AppendEntries) {
 	r.send(to, reply)
 }
 
-// takeEntries appends the new entries. It skips entries that the log has already,
+// mergeEntries appends the new entries. It skips entries that the log has already,
 // so that a late or repeated message does not truncate the log. From the first
 // conflict on, the leader's entries replace ours.
-func (r *Raft) takeEntries(a *AppendEntries) error {
+func (r *Raft) mergeEntries(a *AppendEntries) error {
 	for i := range a.Entries {
 		e := &a.Entries[i]
 		if e.Index <= r.log.last {
@@ -77,7 +77,7 @@ func (r *Raft) takeEntries(a *AppendEntries) error {
 			}
 			r.truncateLog(e.Index-1, prevTerm)
 		}
-		r.appendTaken(a.Entries[i:])
+		r.appendFromLeader(a.Entries[i:])
 		return nil
 	}
 	return nil
@@ -92,9 +92,9 @@ func (r *Raft) truncateLog(last Index, lastTerm Term) {
 	r.memberships.truncate(last)
 }
 
-// appendTaken appends a leader's entries. A membership is in effect as soon as it
+// appendFromLeader appends a leader's entries. A membership is in effect as soon as it
 // is in the log (section 6). admit has checked that memberships decode.
-func (r *Raft) appendTaken(es []Entry) {
+func (r *Raft) appendFromLeader(es []Entry) {
 	r.log.append(es...)
 	for i := range es {
 		if es[i].Kind == EntryMembership {

@@ -1,28 +1,31 @@
 package raft
 
-// delivery tracks what was handed out to the state machine.
+// delivery tracks the committed entries that have been handed out to the driver for applying.
 type delivery struct {
-	handedOut Index // handed out through here, or in the state machine already
-	applied   Index // reported with Applied through here
+	// handedOut is the last index that has been handed out, or that the state machine already contained.
+	handedOut Index
+	// applied is the last index that the driver has reported with Applied.
+	applied Index
 
-	batches []delivered // handed out and not yet applied
-	bytes   int         // of all batches; limited by Options.MaxUnappliedBytes
+	// batches lists the batches that are handed out but not yet applied.
+	batches []delivered
+	// bytes is the total size of batches. Options.MaxUnappliedBytes limits it.
+	bytes int
 }
 
-// delivered is one Ready.Committed.
+// delivered describes the batch of entries in one Ready.Committed.
 type delivered struct {
 	last  Index
 	bytes int
-	// own is the part of bytes that this replica accepted as the leader of term,
-	// and that it counts in pendingBytes.
+	// own is the size of the entries that this replica appended as the leader of term. They count towards
+	// leadership.pendingBytes until they are applied.
 	own  int
 	term Term
 }
 
-// advanceCommit commits what a quorum has made durable, provided that it reaches
-// the leader's own term. Section 5.4.2: entries of earlier terms are not
-// committed by counting replicas, but indirectly, by a later entry of the current
-// term.
+// advanceCommit raises commitIndex to the highest entry that is durable on a quorum, if that entry is from the leader's
+// own term. Section 5.4.2: entries of earlier terms are not committed by counting replicas, but indirectly, by a later
+// entry of the current term.
 func (r *Raft) advanceCommit() {
 	if r.role != Leader {
 		return
@@ -34,7 +37,7 @@ func (r *Raft) advanceCommit() {
 		return
 	}
 	r.log.commit = n
-	r.memberships.settle(n)
+	r.memberships.compact(n)
 	r.leading.due = true
 	r.afterCommit()
 }
@@ -61,7 +64,7 @@ func (r *Raft) committedOwnTerm() bool {
 func (r *Raft) followCommit(commit Index) {
 	if commit > r.log.commit {
 		r.log.commit = commit
-		r.memberships.settle(commit)
+		r.memberships.compact(commit)
 	}
 }
 
@@ -84,7 +87,7 @@ func (r *Raft) takeCommitted() []Entry {
 	room := min(r.options.MaxApplyBytes, r.options.MaxUnappliedBytes-d.bytes)
 	es, err := r.log.entries(d.handedOut+1, r.deliverable()+1, room)
 	if err != nil || len(es) == 0 {
-		// The store has failed or will report so soon. Retry at the next tick.
+		// The log store has failed, and reports that itself. Retry at the next tick.
 		r.readFailed = true
 		return nil
 	}
@@ -99,13 +102,12 @@ func (r *Raft) takeCommitted() []Entry {
 	d.handedOut = b.last
 	d.bytes += b.bytes
 	d.batches = append(d.batches, b)
-	r.log.forget(d.handedOut)
+	r.log.trimTail(d.handedOut)
 	return es
 }
 
-// Applied reports that the state machine has applied all entries through i, which
-// makes room for more. A late call only causes delay. Applied panics if i was
-// never handed out.
+// Applied reports that the state machine has applied all entries through i, which lets Ready hand out more. Calling it
+// late is safe and only delays further entries. Applied panics if i was never handed out.
 func (r *Raft) Applied(i Index) {
 	d := &r.delivery
 	if i > d.handedOut {

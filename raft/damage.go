@@ -1,10 +1,10 @@
 package raft
 
-// Damage says how much of a replica's state machine is out of order. Higher values are worse.
+// Damage describes how badly a replica's state machine is damaged. Higher values are worse.
 //
 // The log, term and vote of a damaged replica are intact, so it votes, acknowledges and campaigns like any other. It
-// reports its damage in each AppendEntriesReply. A whole leader then asks its driver to send a snapshot, and continues
-// to replicate meanwhile. The snapshot replaces the state, and the follower keeps the entries after it.
+// reports its damage in each AppendEntriesReply. An undamaged leader then asks its driver to send a snapshot, and
+// continues to replicate meanwhile. The snapshot replaces the state, and the follower keeps the entries after it.
 type Damage uint8
 
 const (
@@ -25,23 +25,24 @@ func (r *Raft) SetDamage(d Damage) {
 	}
 }
 
-// Damage returns what SetDamage has reported last.
+// Damage returns the value of the last call to SetDamage.
 func (r *Raft) Damage() Damage { return r.damage }
 
 // HoldEntries stops or resumes handing out committed entries. A snapshot must not be older than the state that it
 // replaces, so the driver of a damaged follower holds entries while it waits for one. A leader ignores the hold.
 func (r *Raft) HoldEntries(hold bool) { r.holding = hold }
 
-// Applies reports whether the replica hands out committed entries. It does unless it has halted or holds them.
+// Applies reports whether the replica hands out committed entries, which it does unless it is Halted or paused by
+// HoldEntries.
 func (r *Raft) Applies() bool { return r.damage != Halted && (!r.holding || r.role == Leader) }
 
-// replacesState reports whether a snapshot at index may replace the state. A damaged replica also takes one that
-// brings nothing new, because an idle group has no other.
+// replacesState reports whether a snapshot at index may replace the state. A damaged replica also accepts a snapshot at
+// its current index, because an idle group cannot offer a newer one.
 func (r *Raft) replacesState(index Index) bool {
 	return index > r.delivery.handedOut || index == r.delivery.handedOut && r.damage != Whole
 }
 
-// reportDamage adds the damage to the replies that are about to leave.
+// reportDamage sets the Damage field of all outgoing AppendEntries replies.
 func (r *Raft) reportDamage() {
 	if r.damage == Whole {
 		return
@@ -53,7 +54,7 @@ func (r *Raft) reportDamage() {
 	}
 }
 
-// requestRepair asks the driver for a snapshot if a follower is damaged and this leader is whole.
+// requestRepair asks the driver to send a snapshot if the follower is damaged and this leader is not.
 func (r *Raft) requestRepair(p *progress) {
 	if p.damage != Whole && r.damage == Whole && !p.repairing && p.state != Snapshot {
 		p.repairing = true

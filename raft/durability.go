@@ -5,12 +5,16 @@ import "slices"
 // durability tracks the writes in progress and holds back messages that must not
 // leave before those writes are durable.
 type durability struct {
-	lastSeq  uint64 // the last write handed out
-	ackedSeq uint64 // this write and all before it are durable
+	// lastSeq is the sequence number of the last write handed out to the driver.
+	lastSeq uint64
+	// ackedSeq is the sequence number through which all writes are durable.
+	ackedSeq uint64
 
-	hardChanged bool   // the next write must include term and vote
-	hardSeq     uint64 // the write that makes the current term and vote durable
-	reset       *SnapshotMark
+	// hardChanged is true if the next write must include the term and vote.
+	hardChanged bool
+	// hardSeq identifies the write that makes the current term and vote durable.
+	hardSeq uint64
+	reset   *SnapshotMark
 
 	pending []pendingWrite
 	held    []heldMessage
@@ -18,16 +22,16 @@ type durability struct {
 
 // pendingWrite is a write that was handed out and is not yet durable.
 type pendingWrite struct {
-	seq      uint64
-	last     Index // as in its WriteAck
+	seq uint64
+	// last and lastTerm are the values that the write's WriteAck must carry.
+	last     Index
 	lastTerm Term
-	// When the write is durable, the log on disk equals ours through reaches. If
-	// entries are replaced in the meantime, reaches is lowered, because this
-	// write does not make their replacements durable.
+	// reaches is the index through which the log on disk will match ours once the write is durable. It is lowered if
+	// entries are replaced in the meantime, because this write does not contain their replacements.
 	reaches Index
 }
 
-// heldMessage is a message that waits for the write seq.
+// heldMessage is a message that must not be sent until write number seq is durable.
 type heldMessage struct {
 	seq uint64
 	m   Message
@@ -63,7 +67,8 @@ func (r *Raft) takeWrite() Write {
 	if d.hardChanged {
 		w.HardState = &HardState{Term: r.currentTerm, Vote: r.votedFor}
 	}
-	d.hardChanged, d.reset = false, nil
+	d.hardChanged = false
+	d.reset = nil
 
 	u := pendingWrite{seq: w.Seq, reaches: r.log.last}
 	if n := len(w.Entries); n > 0 {
@@ -74,8 +79,8 @@ func (r *Raft) takeWrite() Write {
 	return w
 }
 
-// seqCovering returns the write that makes the log durable through i: one in
-// progress, the next one, or 0 if it is durable already.
+// seqCovering returns the sequence number of the write that makes the log durable through i. That is a write in
+// progress or the next write. It returns 0 if i is already durable.
 func (r *Raft) seqCovering(i Index) uint64 {
 	if i <= r.log.durable {
 		return 0
@@ -118,7 +123,8 @@ func (r *Raft) Persisted(ack WriteAck) {
 	if ack.Seq <= d.ackedSeq {
 		return
 	}
-	n := int(ack.Seq - d.ackedSeq) // writes are numbered without gaps
+	// Writes are numbered without gaps, so the difference is the number of newly durable writes.
+	n := int(ack.Seq - d.ackedSeq)
 	u := d.pending[n-1]
 	if u.last != ack.Last || u.lastTerm != ack.LastTerm {
 		violated("group %d replica %d: write %d is acknowledged with last entry %d of term %d, but its last entry is %d of term %d",
@@ -127,7 +133,7 @@ func (r *Raft) Persisted(ack WriteAck) {
 	d.ackedSeq = ack.Seq
 	d.pending = dropFront(d.pending, n)
 	r.log.durable = max(r.log.durable, u.reaches)
-	r.log.forget(r.delivery.handedOut)
+	r.log.trimTail(r.delivery.handedOut)
 
 	r.releaseHeld()
 	r.countOwnVote()
@@ -170,8 +176,7 @@ func (r *Raft) sendAfter(seq uint64, to ReplicaID, body Body) {
 	r.disk.held = append(r.disk.held, heldMessage{seq, m})
 }
 
-// sendNow sends body at once, in a term that needs no write. Only pre-votes do
-// this.
+// sendNow sends body with the given term, without waiting for any write. Only pre-votes and their replies use it.
 func (r *Raft) sendNow(to ReplicaID, term Term, body Body) {
 	r.out.add(Message{Group: r.group, From: r.self, To: to, Term: term, Body: body})
 }
@@ -198,14 +203,13 @@ func (o *outbox) add(m Message) {
 	o.messages = append(o.messages, m)
 }
 
-// keptMax is the largest capacity that an empty list keeps. It suffices for a
-// light load and costs next to nothing for thousands of idle groups.
-const keptMax = 4
+// emptyCapacityMax is the largest capacity that an emptied slice retains. It avoids allocations under light load, and
+// costs little memory even with thousands of idle groups.
+const emptyCapacityMax = 4
 
-// emptied returns s without its elements, and without its memory if the capacity
-// exceeds keptMax.
+// emptied clears s for reuse. It returns nil if the capacity of s exceeds emptyCapacityMax.
 func emptied[T any](s []T) []T {
-	if cap(s) > keptMax {
+	if cap(s) > emptyCapacityMax {
 		return nil
 	}
 	clear(s)

@@ -5,21 +5,26 @@ import (
 	"slices"
 )
 
-// maxFruitless limits how much failed campaigns widen the range of the next
-// timeout, which is [E, E + (1+fruitless)*E) for E = ElectionTicks.
-const maxFruitless = 3
+// maxFailedCampaigns limits how much failed campaigns widen the range of the next timeout, which is [E, E +
+// (1+failedCampaigns)*E) for E = ElectionTicks.
+const maxFailedCampaigns = 3
 
 // election holds the election timer and the votes of the current campaign.
 type election struct {
-	elapsed     int // ticks since the timer was reset
-	timeout     int // a campaign starts when elapsed reaches it
-	sinceLeader int // ticks since a leader was last heard, or since the start
-	fruitless   int // failed campaigns since a leader was last known
+	// elapsed counts the ticks since the timer was reset. A campaign starts when it reaches timeout.
+	elapsed int
+	timeout int
+	// sinceLeader counts the ticks since the last message from a leader, or since the replica started.
+	sinceLeader int
+	// failedCampaigns counts the campaigns since a leader was last known.
+	failedCampaigns int
 
-	granted  []ReplicaID
-	refused  []ReplicaID
-	transfer bool   // the previous leader asked for this campaign with TimeoutNow
-	ownVote  uint64 // the write that makes our own vote durable; 0 if the vote is counted already
+	granted []ReplicaID
+	refused []ReplicaID
+	// transfer is true if the previous leader requested this campaign with TimeoutNow.
+	transfer bool
+	// ownVote is the sequence number of the write that makes our own vote durable, or 0 once the vote is counted.
+	ownVote uint64
 
 	// lateVotes holds the votes granted to us in lateVotesTerm, after we have
 	// given up the campaign of that term. Late votes still count as long as we
@@ -34,13 +39,13 @@ type election struct {
 func (r *Raft) resetElectionTimer() {
 	e := r.options.ElectionTicks
 	r.election.elapsed = 0
-	r.election.timeout = e + r.rand(e*(1+min(r.election.fruitless, maxFruitless)))
+	r.election.timeout = e + r.rand(e*(1+min(r.election.failedCampaigns, maxFailedCampaigns)))
 }
 
-// heardLeader records a sign of life from the current leader.
+// heardLeader records that a message from the current leader has arrived.
 func (r *Raft) heardLeader() {
 	r.election.sinceLeader = 0
-	r.election.fruitless = 0
+	r.election.failedCampaigns = 0
 	r.resetElectionTimer()
 }
 
@@ -85,9 +90,8 @@ func (r *Raft) hasLiveLeader() bool {
 	return r.leader != 0 && r.election.sinceLeader < r.options.ElectionTicks
 }
 
-// Campaign starts an election now, as if the election timeout had elapsed. It has
-// no effect at a leader, a learner, a suspect replica, and one that has still
-// promised a lease.
+// Campaign starts an election now, as if the election timeout had elapsed. It has no effect on a leader, a learner, a
+// suspect replica, or a replica on which a leader's lease may still depend.
 func (r *Raft) Campaign() {
 	r.Wake()
 	if r.role != Leader && r.mayCampaign() && !r.leasePromised() {
@@ -96,10 +100,9 @@ func (r *Raft) Campaign() {
 	r.afterStep()
 }
 
-// LeaderLost reports that the leader's node is dead or has restarted. The replica
-// wakes up, stops protecting that leader from candidates, and campaigns within
-// half an election timeout. The moment is random, so that followers do not
-// campaign at the same time. A promise to a lease is still kept.
+// LeaderLost reports that the leader's node is dead or has restarted. The replica wakes up, stops ignoring candidates,
+// and campaigns within half an election timeout. The delay is random, so that followers do not campaign at the same
+// time. If the leader may still hold a lease, the replica first waits for it to expire.
 func (r *Raft) LeaderLost() {
 	r.wake(0)
 	if r.role != Follower || r.leader == 0 {
@@ -118,14 +121,17 @@ func (r *Raft) LeaderLost() {
 // anyone's term (thesis section 9.6).
 func (r *Raft) preCampaign() {
 	if r.role == Candidate {
-		r.election.lateVotes, r.election.lateVotesTerm = append(r.election.lateVotes[:0], r.election.granted...), r.currentTerm
+		r.election.lateVotes = append(r.election.lateVotes[:0], r.election.granted...)
+		r.election.lateVotesTerm = r.currentTerm
 	}
 	r.becomeFollower(r.currentTerm, 0)
 	r.role = PreCandidate
-	r.election.fruitless++
+	r.election.failedCampaigns++
 	r.resetElectionTimer()
-	r.election.granted, r.election.refused = r.election.granted[:0], r.election.refused[:0]
-	r.election.transfer, r.election.ownVote = false, 0
+	r.election.granted = r.election.granted[:0]
+	r.election.refused = r.election.refused[:0]
+	r.election.transfer = false
+	r.election.ownVote = 0
 	r.askForVotes(r.currentTerm+1, true)
 	r.countVote(r.self, true)
 }
@@ -139,8 +145,10 @@ func (r *Raft) campaign(transfer bool) {
 	r.role = Candidate
 	r.setHardState(r.currentTerm+1, r.self)
 	r.resetElectionTimer()
-	r.election.granted, r.election.refused = r.election.granted[:0], r.election.refused[:0]
-	r.election.transfer, r.election.ownVote = transfer, r.disk.hardSeq
+	r.election.granted = r.election.granted[:0]
+	r.election.refused = r.election.refused[:0]
+	r.election.transfer = transfer
+	r.election.ownVote = r.disk.hardSeq
 	r.askForVotes(r.currentTerm, false)
 }
 
@@ -167,7 +175,8 @@ func (r *Raft) handleRequestVote(m *Message, b *RequestVote) {
 		if granted {
 			term = m.Term
 		}
-		if term > 0 { // term 0 is not valid in a message; no reply is a refusal too
+		// A message cannot carry term 0. In that case, not replying has the same effect as a refusal.
+		if term > 0 {
 			r.sendNow(m.From, term, &RequestVoteReply{PreVote: true, Granted: granted})
 		}
 		return
@@ -200,12 +209,14 @@ func (r *Raft) handleRequestVoteReply(m *Message, b *RequestVoteReply) error {
 	if b.PreVote {
 		role = PreCandidate
 		if b.Granted {
-			term++ // the term in which we would campaign
+			// A granted pre-vote carries the term in which we would campaign.
+			term++
 		}
 	}
 	late := !b.PreVote && b.Granted && r.role == PreCandidate && m.Term == r.currentTerm && m.Term == r.election.lateVotesTerm
 	if !late && (r.role != role || m.Term != term) {
-		return nil // the reply belongs to an earlier campaign
+		// The reply belongs to an earlier campaign.
+		return nil
 	}
 	if !r.memberships.current().IsVoter(m.From) {
 		return fmt.Errorf("%w: vote from %d, which is not a voter", ErrUnknownReplica, m.From)

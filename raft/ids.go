@@ -1,7 +1,7 @@
 package raft
 
-// NodeID identifies a process with its data directory. The config group assigns
-// it at registration, for good, and never reuses it. 0 means unknown.
+// NodeID identifies a process with its data directory. The config group assigns it when the node registers. It never
+// changes and is never reused. 0 means unknown.
 type NodeID uint64
 
 // GroupID identifies a Raft group and is never reused. 1 is the config group;

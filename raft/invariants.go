@@ -2,8 +2,8 @@ package raft
 
 import "fmt"
 
-// violated panics with the ids and both numbers. Either the core has a bug or the
-// driver broke its contract. No message can cause it.
+// violated panics because an invariant does not hold: either the core has a bug or the driver broke its contract. Input
+// from other replicas cannot cause this. Callers should include the IDs and the conflicting values.
 func violated(format string, args ...any) {
 	panic("raft: invariant violated: " + fmt.Sprintf(format, args...))
 }
@@ -37,8 +37,8 @@ func (r *Raft) CheckInvariants() error {
 	return nil
 }
 
-// checkTail: the tail has no gaps, ends where the log ends, and holds everything
-// that is not durable. Terms never decrease.
+// checkTail checks that the tail has no gaps, ends where the log ends, and holds all entries that are not yet durable,
+// and that its terms never decrease.
 func (r *Raft) checkTail() error {
 	l := &r.log
 	if l.tailFrom+Index(len(l.tail)) != l.last+1 {
@@ -65,7 +65,7 @@ func (r *Raft) checkTail() error {
 	return nil
 }
 
-// checkPositions: only committed and durable entries are handed out.
+// checkPositions checks that only committed and durable entries were handed out.
 func (r *Raft) checkPositions() error {
 	l, d := &r.log, &r.delivery
 	if d.handedOut > max(l.base, min(l.commit, l.durable)) && d.handedOut > d.applied {
@@ -77,7 +77,7 @@ func (r *Raft) checkPositions() error {
 	return nil
 }
 
-// checkMemberships: their indexes increase and are within the log.
+// checkMemberships checks that the indexes of the memberships increase and are within the log.
 func (r *Raft) checkMemberships() error {
 	s := r.memberships.stack
 	for i := 1; i < len(s); i++ {
@@ -91,7 +91,7 @@ func (r *Raft) checkMemberships() error {
 	return nil
 }
 
-// checkHeld: every held message waits for a write that is in progress or pending.
+// checkHeld checks that every held message waits for a write that is in progress or pending.
 func (r *Raft) checkHeld() error {
 	limit := r.disk.lastSeq
 	if r.writePending() {
@@ -108,8 +108,8 @@ func (r *Raft) checkHeld() error {
 	return nil
 }
 
-// checkRole: candidates and leaders have voted for themselves and are not
-// suspect, and only a leader takes itself for the leader.
+// checkRole checks that a candidate or leader has voted for itself and is not suspect, and that r.leader agrees with
+// the role.
 func (r *Raft) checkRole() error {
 	switch r.role {
 	case Candidate, Leader:
@@ -126,8 +126,7 @@ func (r *Raft) checkRole() error {
 	return nil
 }
 
-// checkProgress: no follower is known to have more than the leader, and the
-// counters are right.
+// checkProgress checks that no follower is recorded as being ahead of the leader, and that the byte counts are right.
 func (r *Raft) checkProgress() error {
 	if r.leading == nil {
 		return nil

@@ -1,16 +1,19 @@
 package raft
 
-// lease tells how long no other leader can have been elected. Each heartbeat
-// starts a round. A replica that has confirmed a round grants no vote for
-// ElectionTicks after it received the round (Options.LeaseReads). So once a
-// quorum has confirmed it, no other candidate can win an election until almost
-// ElectionTicks after the round started.
+// lease tracks the period in which no other leader can be elected. Each heartbeat starts a round. A replica that has
+// confirmed a round grants no vote for ElectionTicks after it received the round (Options.LeaseReads). So once a quorum
+// has confirmed a round, no other candidate can win until almost ElectionTicks after the round started.
 type lease struct {
-	now    int          // ticks since this replica became leader
-	rounds []leaseRound // started and not yet confirmed, oldest first
-	from   int          // value of now when the last confirmed round started
-	held   bool         // a round has been confirmed
-	waived bool         // no lease for the rest of the term; see continueTransfer
+	// now counts the ticks since this replica became leader.
+	now int
+	// rounds lists the unconfirmed rounds, oldest first.
+	rounds []leaseRound
+	// from is the tick at which the last confirmed round started.
+	from int
+	// held is true once a round has been confirmed.
+	held bool
+	// waived is true if the leader has given up its lease for the rest of the term. See continueTransfer.
+	waived bool
 }
 
 type leaseRound struct {
@@ -18,9 +21,9 @@ type leaseRound struct {
 	began int
 }
 
-// leaseSlack is by how many ticks a lease is shorter than the followers' promise:
-// one because a follower may tick right after it receives the message, one
-// because the leader may be about to tick, and one for clocks that drift.
+// leaseSlack is the safety margin, in ticks, between the end of a lease and the time when followers may vote again. One
+// tick allows for a follower that ticks right after it receives the message, one for a leader that is about to tick,
+// and one for clock drift.
 const leaseSlack = 3
 
 func (r *Raft) beginLeaseRound() {
@@ -31,14 +34,16 @@ func (r *Raft) beginLeaseRound() {
 	reads.round++
 	reads.lease.rounds = append(reads.lease.rounds, leaseRound{reads.round, reads.lease.now})
 	if n := len(reads.lease.rounds); n > r.options.ElectionTicks {
-		reads.lease.rounds = dropFront(reads.lease.rounds, n-r.options.ElectionTicks) // too old to extend the lease
+		// Drop the rounds that are too old to extend the lease.
+		reads.lease.rounds = dropFront(reads.lease.rounds, n-r.options.ElectionTicks)
 	}
 }
 
 func (l *lease) confirmed(round uint64) {
 	n := 0
 	for n < len(l.rounds) && l.rounds[n].round <= round {
-		l.from, l.held = l.rounds[n].began, true
+		l.from = l.rounds[n].began
+		l.held = true
 		n++
 	}
 	l.rounds = dropFront(l.rounds, n)

@@ -25,13 +25,14 @@ const maxTailBytes = 8 << 20
 type raftLog struct {
 	stable LogReader
 
-	// The first entry follows base: the last entry of the last installed
-	// snapshot, or the entry before the stored log's first at the start.
+	// base is the index just before the first entry. It comes from the stored log at startup, and later from the last
+	// installed snapshot.
 	base     Index
 	baseTerm Term
 
-	tail      []Entry
-	tailFrom  Index // index of tail[0]; last+1 if the tail is empty
+	tail []Entry
+	// tailFrom is the index of tail[0], or last+1 if the tail is empty.
+	tailFrom  Index
 	tailBytes int
 
 	last     Index
@@ -40,9 +41,12 @@ type raftLog struct {
 	// questions about terms without reading the store.
 	lastTermFrom Index
 
-	written Index // handed out in writes through here
-	durable Index // on disk through here, and equal to this log
-	commit  Index // commitIndex (figure 2)
+	// written is the last index that has been handed to the driver in a Write.
+	written Index
+	// durable is the index through which the log on disk matches this log.
+	durable Index
+	// commit is the paper's commitIndex (figure 2).
+	commit Index
 }
 
 // openLog initializes the log from the store. All stored entries are durable.
@@ -63,8 +67,10 @@ func openLog(stable LogReader) (raftLog, error) {
 	} else {
 		l.last, l.lastTerm = l.base, l.baseTerm
 	}
-	l.lastTermFrom, l.tailFrom = l.last, l.last+1
-	l.written, l.durable = l.last, l.last
+	l.lastTermFrom = l.last
+	l.tailFrom = l.last + 1
+	l.written = l.last
+	l.durable = l.last
 	return l, nil
 }
 
@@ -133,7 +139,8 @@ func limitBytes(es []Entry, maxBytes int) []Entry {
 func (l *raftLog) append(es ...Entry) {
 	for i := range es {
 		if es[i].Term != l.lastTerm {
-			l.lastTerm, l.lastTermFrom = es[i].Term, es[i].Index
+			l.lastTerm = es[i].Term
+			l.lastTermFrom = es[i].Index
 		}
 		l.last = es[i].Index
 		l.tailBytes += entryBytes(&es[i])
@@ -141,7 +148,7 @@ func (l *raftLog) append(es ...Entry) {
 	l.tail = append(l.tail, es...)
 }
 
-// truncate removes all entries after last, whose entry has lastTerm.
+// truncate removes all entries after index last. lastTerm is the term of the entry at last.
 func (l *raftLog) truncate(last Index, lastTerm Term) {
 	if last < l.commit {
 		violated("log is truncated to %d, below commitIndex %d", last, l.commit)
@@ -154,22 +161,30 @@ func (l *raftLog) truncate(last Index, lastTerm Term) {
 		// messages and writes still share.
 		l.tail = l.tail[:keep:keep]
 	} else {
-		l.tail, l.tailFrom, l.tailBytes = nil, last+1, 0
+		l.tail = nil
+		l.tailFrom = last + 1
+		l.tailBytes = 0
 	}
 	if last < l.lastTermFrom {
 		l.lastTermFrom = last
 	}
 	l.last, l.lastTerm = last, lastTerm
-	l.written, l.durable = min(l.written, last), min(l.durable, last)
+	l.written = min(l.written, last)
+	l.durable = min(l.durable, last)
 }
 
 // reset empties the log and makes it continue after base. Nothing counts as
 // durable until the write with this reset is durable.
 func (l *raftLog) reset(base Index, term Term) {
 	l.base, l.baseTerm = base, term
-	l.tail, l.tailFrom, l.tailBytes = nil, base+1, 0
-	l.last, l.lastTerm, l.lastTermFrom = base, term, base
-	l.written, l.durable = base, 0
+	l.tail = nil
+	l.tailFrom = base + 1
+	l.tailBytes = 0
+	l.last = base
+	l.lastTerm = term
+	l.lastTermFrom = base
+	l.written = base
+	l.durable = 0
 	l.commit = max(l.commit, base)
 }
 
@@ -182,9 +197,9 @@ func (l *raftLog) unwritten() []Entry {
 	return l.tail[from:len(l.tail):len(l.tail)]
 }
 
-// forget frees the memory of durable entries through handed, or of all durable
-// entries if the tail is too large.
-func (l *raftLog) forget(handed Index) {
+// trimTail drops the durable entries through index handed from memory. If the tail exceeds maxTailBytes, it drops all
+// durable entries.
+func (l *raftLog) trimTail(handed Index) {
 	through := min(l.durable, handed)
 	if l.tailBytes > maxTailBytes {
 		through = l.durable
@@ -196,7 +211,8 @@ func (l *raftLog) forget(handed Index) {
 	for i := range l.tail[:n] {
 		l.tailBytes -= entryBytes(&l.tail[i])
 	}
-	l.tail, l.tailFrom = l.tail[n:], through+1
+	l.tail = l.tail[n:]
+	l.tailFrom = through + 1
 	if len(l.tail) == 0 {
 		l.tail = nil
 	}

@@ -11,8 +11,8 @@ import (
 // so a larger number means damaged data and is refused.
 const maxMembers = 32
 
-// The first byte of an encoded membership. The second version has the fields of a
-// recovered group.
+// The first byte of an encoded membership is its format version. Version 2 adds the fields Floor and Survivor, which
+// only recovered groups have.
 const (
 	membershipVersion          = 1
 	membershipVersionRecovered = 2
@@ -23,7 +23,7 @@ func (m *Membership) Joint() bool { return len(m.Outgoing) > 0 }
 
 // IsVoter reports whether the replica counts in decisions.
 func (m *Membership) IsVoter(id ReplicaID) bool {
-	return holds(m.Voters, id) || holds(m.Outgoing, id)
+	return containsReplica(m.Voters, id) || containsReplica(m.Outgoing, id)
 }
 
 // Member returns the member with this id, whichever list it is in.
@@ -43,7 +43,7 @@ func (m *Membership) All() []Member {
 	all := make([]Member, 0, len(m.Voters)+len(m.Outgoing)+len(m.Learners))
 	for _, list := range [...][]Member{m.Voters, m.Outgoing, m.Learners} {
 		for _, x := range list {
-			if !holds(all, x.Replica) {
+			if !containsReplica(all, x.Replica) {
 				all = append(all, x)
 			}
 		}
@@ -52,8 +52,7 @@ func (m *Membership) All() []Member {
 	return all
 }
 
-// lost reports whether the replica belongs to the time before the group was
-// recovered and is ignored.
+// lost reports whether the group was recovered without this replica, which must therefore be ignored.
 func (m *Membership) lost(id ReplicaID) bool { return id < m.Floor && id != m.Survivor }
 
 // hasQuorum reports whether the replicas for which yes returns true form a
@@ -96,10 +95,11 @@ func majorityValue(list []Member, at func(ReplicaID) uint64) uint64 {
 		sorted[i] = v
 		n++
 	}
-	return sorted[n/2] // descending: n/2+1 voters have this or more
+	// The values are in descending order, so n/2+1 voters have reached at least this one.
+	return sorted[n/2]
 }
 
-func holds(list []Member, id ReplicaID) bool {
+func containsReplica(list []Member, id ReplicaID) bool {
 	for _, x := range list {
 		if x.Replica == id {
 			return true
@@ -159,7 +159,7 @@ func (m *Membership) validate() error {
 		}
 	}
 	for _, x := range m.Learners {
-		if holds(m.Voters, x.Replica) {
+		if containsReplica(m.Voters, x.Replica) {
 			return fmt.Errorf("replica %d is both voter and learner", x.Replica)
 		}
 	}
@@ -212,9 +212,12 @@ func DecodeMembership(b []byte) (Membership, error) {
 		return Membership{}, fmt.Errorf("raft: membership %w: it has version %d, this program knows %d and %d", ErrNewerVersion, version, membershipVersion, membershipVersionRecovered)
 	}
 	m := Membership{Epoch: d.uvarint()}
-	m.Voters, m.Outgoing, m.Learners = d.members(), d.members(), d.members()
+	m.Voters = d.members()
+	m.Outgoing = d.members()
+	m.Learners = d.members()
 	if version == membershipVersionRecovered {
-		m.Floor, m.Survivor = ReplicaID(d.uvarint()), ReplicaID(d.uvarint())
+		m.Floor = ReplicaID(d.uvarint())
+		m.Survivor = ReplicaID(d.uvarint())
 		d.bad = d.bad || m.Floor == 0
 	}
 	if d.bad || len(d.rest) > 0 {
@@ -226,8 +229,7 @@ func DecodeMembership(b []byte) (Membership, error) {
 	return m, nil
 }
 
-// membershipDecoder reads from front to back. After an error bad is set and it
-// returns zeros.
+// membershipDecoder consumes an encoded membership. On invalid input, its methods set bad and return zero values.
 type membershipDecoder struct {
 	rest []byte
 	bad  bool
@@ -246,7 +248,8 @@ func (d *membershipDecoder) byte() byte {
 func (d *membershipDecoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.rest)
 	if n <= 0 {
-		d.bad, d.rest = true, nil
+		d.bad = true
+		d.rest = nil
 		return 0
 	}
 	d.rest = d.rest[n:]
@@ -256,7 +259,8 @@ func (d *membershipDecoder) uvarint() uint64 {
 func (d *membershipDecoder) members() []Member {
 	n := d.uvarint()
 	if n > maxMembers {
-		d.bad, d.rest = true, nil
+		d.bad = true
+		d.rest = nil
 	}
 	var list []Member
 	for i := uint64(0); i < n && !d.bad; i++ {
@@ -276,7 +280,8 @@ type IndexedMembership struct {
 // in ascending order. The last one is in effect (section 6: a server always uses
 // the latest configuration in its log, whether or not it is committed).
 type memberships struct {
-	stack []IndexedMembership // never empty
+	// stack is never empty.
+	stack []IndexedMembership
 }
 
 func (s *memberships) current() *Membership { return &s.stack[len(s.stack)-1].Membership }
@@ -297,8 +302,8 @@ func (s *memberships) anyVoter(id ReplicaID) bool {
 
 func (s *memberships) push(m IndexedMembership) { s.stack = append(s.stack, m) }
 
-// recall takes the committed membership from a snapshot, if the replica has started without knowing it.
-func (s *memberships) recall(mark SnapshotMark) {
+// initFromSnapshot takes the committed membership from a snapshot, if the replica has started without knowing it.
+func (s *memberships) initFromSnapshot(mark SnapshotMark) {
 	if s.stack[0].Membership.Epoch == 0 {
 		later := slices.DeleteFunc(slices.Clone(s.stack), func(m IndexedMembership) bool { return m.Index <= mark.Index })
 		s.stack = append([]IndexedMembership{IndexedMembership(mark)}, later...)
@@ -316,8 +321,8 @@ func (s *memberships) truncate(last Index) (changed bool) {
 	return changed
 }
 
-// settle drops the memberships that no truncation can bring back.
-func (s *memberships) settle(commit Index) {
+// compact drops the memberships before the last committed one. No truncation can bring them back.
+func (s *memberships) compact(commit Index) {
 	for len(s.stack) > 1 && s.stack[1].Index <= commit {
 		s.stack = s.stack[1:]
 	}

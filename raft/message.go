@@ -4,8 +4,9 @@ package raft
 type Message struct {
 	Group    GroupID
 	From, To ReplicaID
-	Term     Term // the sender's currentTerm; in a pre-vote, the term in which it would campaign
-	Body     Body
+	// Term is the sender's currentTerm. In a pre-vote, it is the term in which the sender would campaign.
+	Term Term
+	Body Body
 }
 
 // Body is one of the RPCs: *RequestVote, *RequestVoteReply, *AppendEntries,
@@ -16,8 +17,10 @@ type Body interface{ isBody() }
 // RequestVote asks for a vote (section 5.2). With PreVote it only asks whether
 // the receiver would grant one (thesis section 9.6).
 type RequestVote struct {
-	PreVote      bool
-	Transfer     bool // the leader asked for this election with TimeoutNow, so a live leader is no reason to refuse
+	PreVote bool
+	// Transfer is true if the leader requested this election with TimeoutNow. The receiver may then vote even though it
+	// has a live leader.
+	Transfer     bool
 	LastLogIndex Index
 	LastLogTerm  Term
 }
@@ -35,17 +38,22 @@ type AppendEntries struct {
 	PrevLogTerm  Term
 	Entries      []Entry
 	LeaderCommit Index
-	ReadRound    uint64 // echoed in the reply, which confirms the leader for all reads up to this round
-	Sleep        bool   // the leader falls asleep; so does a follower with the same log and commitIndex (see sleep.go)
-	NeededFrom   Index  // first entry that any member may still need, for the case that the receiver becomes leader; 0 if unknown
-	Acknowledged Index  // the highest index that the receiver has acknowledged to this leader; see ErrLogCut
+	// ReadRound is echoed in the reply, which confirms the sender's leadership for all reads up to this round.
+	ReadRound uint64
+	// Sleep announces that the leader is falling asleep. A follower with the same log and commitIndex falls asleep too
+	// (see sleep.go).
+	Sleep bool
+	// NeededFrom is the first entry that any member may still need, or 0 if unknown. The receiver keeps these entries
+	// in case it becomes leader.
+	NeededFrom Index
+	// Acknowledged is the highest index that the receiver has acknowledged to this leader. See ErrLogCut.
+	Acknowledged Index
 }
 
 // AppendEntriesReply answers AppendEntries and InstallSnapshot.
 type AppendEntriesReply struct {
 	Success bool
-	// MatchIndex: on success, the follower's log is durable through this index
-	// and equal to the leader's.
+	// MatchIndex is set on success. Through this index, the follower's log is durable and matches the leader's.
 	MatchIndex Index
 	// On failure, these fields tell the leader where to back up to (section 5.3).
 	// ConflictTerm is the term of the follower's entry at PrevLogIndex, and
@@ -54,14 +62,16 @@ type AppendEntriesReply struct {
 	// index + 1.
 	ConflictTerm  Term
 	ConflictIndex Index
-	RejectedPrev  Index // the refused PrevLogIndex; with it the leader recognizes a late refusal
-	ReadRound     uint64
-	Asleep        bool // the follower fell asleep with this message
-	// Suspect: the follower's log was cut (see suspect.go). The leader uses
-	// MatchIndex and the conflict fields only to decide what to send. The reply
-	// does not count for commitment, read rounds or check-quorum.
+	// RejectedPrev is the PrevLogIndex of the refused request. It lets the leader recognize a stale refusal.
+	RejectedPrev Index
+	ReadRound    uint64
+	// Asleep is true if the follower fell asleep in response to the request.
+	Asleep bool
+	// Suspect is true if the follower's log has lost entries (see suspect.go). The leader then uses MatchIndex and the
+	// conflict fields only to decide what to send. The reply does not count for commitment, read rounds or
+	// check-quorum.
 	Suspect bool
-	// Damage is the condition of the follower's state machine. The reply counts in any case.
+	// Damage is the condition of the follower's state machine. A damaged follower still counts towards quorums.
 	Damage Damage
 }
 
@@ -75,13 +85,13 @@ type InstallSnapshot struct {
 // TimeoutNow asks the target of a leadership transfer to campaign at once (thesis
 // section 3.10).
 type TimeoutNow struct {
-	Acknowledged Index // as in AppendEntries
+	// Acknowledged has the same meaning as in AppendEntries.
+	Acknowledged Index
 }
 
-// ReadIndexRequest forwards a follower's read to the leader. The sender makes the
-// ID from a random number of this start and a counter, so that it ignores replies
-// to requests from before a restart. The top bit marks the question of a suspect
-// replica, to which the leader replies with its last index.
+// ReadIndexRequest forwards a follower's read to the leader. The ID is a counter that begins at a random number on each
+// start, so that the sender ignores replies to requests from before a restart. A suspect replica sets the top bit to
+// ask for the leader's last index instead (see suspect.go).
 type ReadIndexRequest struct{ ID uint64 }
 
 // ReadIndexReply answers a ReadIndexRequest. The read is linearizable once Index

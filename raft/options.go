@@ -40,9 +40,8 @@ type Options struct {
 	// ReadIndex returns ErrReadsFull. Default 10,000.
 	MaxPendingReads int
 
-	// LateCommits saves messages: followers learn the new commitIndex with the
-	// next entries, the next tick or a read of their own, and apply that much
-	// later. Without it the leader tells them at once.
+	// LateCommits saves messages by not announcing a new commitIndex at once. A follower learns it with the next
+	// entries, at the next tick, or when it forwards a read, and so applies entries a little later.
 	LateCommits bool
 
 	// LeaseReads makes LeaseRead available at the leader. In return, every
@@ -53,7 +52,7 @@ type Options struct {
 	LeaseReads bool
 }
 
-// withDefaults replaces zero values.
+// withDefaults replaces zero values with the defaults.
 func (o Options) withDefaults() Options {
 	for _, d := range []struct {
 		field *int

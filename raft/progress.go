@@ -4,14 +4,13 @@ package raft
 type ProgressState uint8
 
 const (
-	// Probe: the leader does not know where the logs match, and sends one
-	// AppendEntries at a time.
+	// Probe means that the leader does not know where the logs match, and sends one AppendEntries at a time.
 	Probe ProgressState = iota
-	// Replicate: the logs match up to nextIndex. The leader sends AppendEntries
-	// without waiting for replies, up to the window's limits.
+	// Replicate means that the logs match up to nextIndex. The leader sends AppendEntries without waiting for replies,
+	// up to the in-flight limits.
 	Replicate
-	// Snapshot: the log no longer has the follower's next entry. The leader sends
-	// only heartbeats until the driver has streamed a snapshot.
+	// Snapshot means that the log no longer has the follower's next entry. The leader sends only heartbeats until the
+	// driver has streamed a snapshot.
 	Snapshot
 )
 
@@ -32,34 +31,54 @@ type progress struct {
 	member Member
 	state  ProgressState
 
-	match Index // matchIndex: durable there and equal to our log; decreases only if the follower's log was cut
-	next  Index // nextIndex: the next entry to send
+	// match is the paper's matchIndex. Through it, the follower's log is durable and matches ours. It decreases only if
+	// the follower has lost entries.
+	match Index
+	// next is the paper's nextIndex, the next entry to send.
+	next Index
 
-	probing   bool     // Probe: one AppendEntries is in flight
-	probed    inflight // Probe: the entries of that message; last is 0 if it had none or is considered lost
-	probeAge  int      // Probe: heartbeats since that message
-	requested bool     // Snapshot: the driver has been asked for one
-	window    window   // Replicate: messages in flight
+	// probing is true while an AppendEntries is in flight in state Probe.
+	probing bool
+	// probed describes the entries of the last probe. It is zero if the probe had none or is considered lost.
+	probed inflight
+	// probeAge counts the heartbeat intervals since the last probe.
+	probeAge int
+	// requested is true in state Snapshot once the driver has been asked to send a snapshot.
+	requested bool
+	// window tracks the messages in flight in state Replicate.
+	window window
 
-	commitSent Index  // the last LeaderCommit sent
-	ackedRound uint64 // the last read round that it confirmed
-	heartbeat  bool   // send it an AppendEntries now, with or without entries
-	askRound   bool   // send it a read round in an AppendEntries without entries, whose reply does not wait for its disk
-	active     bool   // heard from in this check-quorum period
-	awaited    bool   // the leader waits for it before it falls asleep
-	asleep     bool   // it has replied that it fell asleep
-	suspect    bool   // its log was cut: it does not count for any decision until repaired
+	// commitSent is the last LeaderCommit sent to the follower.
+	commitSent Index
+	// ackedRound is the last read round that the follower has confirmed.
+	ackedRound uint64
+	// heartbeat is true if the next Ready must send an AppendEntries, with or without entries.
+	heartbeat bool
+	// askRound is true if the next Ready must send the read round in an empty AppendEntries, which the follower can
+	// answer without waiting for its disk.
+	askRound bool
+	// active is true if the follower has replied in the current check-quorum period.
+	active bool
+	// awaited is true if the follower must fall asleep before the leader does.
+	awaited bool
+	// asleep is true if the follower has reported that it is asleep.
+	asleep bool
+	// suspect is true if the follower's log has lost entries. It counts towards no quorum until it is repaired.
+	suspect bool
 
-	// damage is what the follower has reported last.
+	// damage is the Damage in the follower's last reply.
 	damage Damage
-	// repairing is true from the request for a snapshot that repairs the follower until SnapshotDone.
+	// repairing is true while the driver sends a snapshot to repair the follower. SnapshotDone clears it.
 	repairing bool
 }
 
 // probe switches to Probe and continues at next.
 func (p *progress) probe(next Index) {
-	p.state, p.next = Probe, max(next, p.match+1)
-	p.probing, p.probed, p.requested = false, inflight{}, false
+	p.state = Probe
+	p.next = max(next, p.match+1)
+	p.probing = false
+	p.probed = inflight{}
+	p.requested = false
 	p.window.clear()
 }
 
@@ -78,7 +97,9 @@ func (p *progress) mayAppend(o *Options) bool {
 // sent records that an AppendEntries with entries through last was sent.
 func (p *progress) sent(last Index, bytes int) {
 	if p.state == Probe {
-		p.probing, p.probed, p.probeAge = true, inflight{last, bytes}, 0
+		p.probing = true
+		p.probed = inflight{last, bytes}
+		p.probeAge = 0
 		return
 	}
 	p.next = last + 1
@@ -97,14 +118,14 @@ func (p *progress) acknowledged(match Index) {
 	case Replicate:
 		p.window.free(p.match)
 	case Snapshot:
-		// The log may not hold its next entry; see maybeEndSnapshot.
+		// The follower's next entry may still be compacted. maybeEndSnapshot decides when to leave this state.
 	}
 	p.next = max(p.next, p.match+1)
 }
 
-// beat starts a new heartbeat interval. A probe without a reply for two intervals
+// scheduleHeartbeat starts a new heartbeat interval. A probe without a reply for two intervals
 // is considered lost: its entries are sent again when the follower replies.
-func (p *progress) beat() {
+func (p *progress) scheduleHeartbeat() {
 	p.heartbeat = true
 	p.probeAge++
 	if p.state == Probe && p.probeAge >= 2 {
@@ -112,12 +133,12 @@ func (p *progress) beat() {
 	}
 }
 
-// replicate switches to Replicate. The entries of the last probe may still be in
-// flight, or may wait for the follower's disk while it answered a heartbeat at
-// once. They are not sent twice. If they were lost, the next heartbeat reveals
-// it.
+// replicate switches to Replicate. The follower may have answered a heartbeat while the entries of the last probe are
+// still in flight or being written to its disk, so those entries are not sent again. If they were lost, the next
+// heartbeat reveals it.
 func (p *progress) replicate() {
-	p.state, p.probing = Replicate, false
+	p.state = Replicate
+	p.probing = false
 	if p.probed.last > p.match {
 		p.next = p.probed.last + 1
 		p.window.add(p.probed.last, p.probed.bytes)
@@ -149,7 +170,8 @@ type window struct {
 }
 
 type inflight struct {
-	last  Index // index of the message's last entry
+	// last is the index of the message's last entry.
+	last  Index
 	bytes int
 }
 

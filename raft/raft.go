@@ -43,22 +43,27 @@ type Raft struct {
 	currentTerm Term
 	votedFor    ReplicaID
 	role        Role
-	leader      ReplicaID // of currentTerm; 0 if unknown
+	// leader is the leader of currentTerm, or 0 if it is unknown.
+	leader ReplicaID
 
 	log         raftLog
 	memberships memberships
 	disk        durability
 	delivery    delivery
 	election    election
-	leading     *leadership // nil unless role is Leader
-	forwarded   forwardedReads
-	suspicion   suspicion
-	damage      Damage
-	holding     bool // see HoldEntries
-	asleep      bool
-	neededFrom  Index // as the leader last said; see NeededFrom
-	readFailed  bool  // the log could not be read; retried at the next tick
-	out         outbox
+	// leading is nil unless role is Leader.
+	leading   *leadership
+	forwarded forwardedReads
+	suspicion suspicion
+	damage    Damage
+	// holding is true while HoldEntries pauses the delivery of committed entries.
+	holding bool
+	asleep  bool
+	// neededFrom is the last AppendEntries.NeededFrom received from a leader.
+	neededFrom Index
+	// readFailed is true if committed entries could not be read from the log. The next tick retries the read.
+	readFailed bool
+	out        outbox
 }
 
 // New starts a replica as a follower. It returns an error if the configuration is
@@ -126,8 +131,8 @@ func (r *Raft) startAt(c *Config) error {
 		}
 	}
 	if r.log.lastTerm > r.currentTerm {
-		// A term is durable before any entry of it, so the stored term can be
-		// older only if the log was cut.
+		// A term becomes durable before any of its entries, so the stored term can be older only if the log has lost
+		// data.
 		if !c.Suspect {
 			return fmt.Errorf("raft: group %d replica %d: the log has entries of term %d, but the stored term is only %d: term and vote are missing", r.group, r.self, r.log.lastTerm, r.currentTerm)
 		}
@@ -152,9 +157,9 @@ func (r *Raft) Tick() {
 	r.afterStep()
 }
 
-// Excuse makes the next Tick not count against other replicas: a follower waits a tick longer for its
-// leader, and a leader for its quorum and for a transfer. Heartbeats keep their pace. The driver calls it
-// if it knows that messages are late. With LeaseReads it has no effect.
+// Excuse keeps the next Tick from counting towards timeouts: a follower waits one tick longer for its leader, and a
+// leader waits one tick longer for its quorum and for a transfer. Heartbeats are sent as usual. The driver calls Excuse
+// if it knows that messages are delayed. It has no effect with LeaseReads.
 func (r *Raft) Excuse() {
 	switch {
 	case r.asleep || r.options.LeaseReads:
@@ -241,7 +246,7 @@ func (r *Raft) answerOldTerm(m *Message) error {
 	return nil
 }
 
-// becomeFollower joins term, or steps down within the current one.
+// becomeFollower moves to a later term as a follower, or steps down within the current term.
 func (r *Raft) becomeFollower(term Term, leader ReplicaID) {
 	if term > r.currentTerm {
 		r.setHardState(term, 0)
@@ -256,9 +261,11 @@ func (r *Raft) becomeFollower(term Term, leader ReplicaID) {
 	if r.role != Follower {
 		r.resetElectionTimer()
 	}
-	r.role, r.leader = Follower, leader
+	r.role = Follower
+	r.leader = leader
 	if leader != 0 {
-		r.election.lateVotesTerm = 0 // the term has a leader
+		// The term has a leader, so late votes no longer count.
+		r.election.lateVotesTerm = 0
 	}
 }
 
@@ -268,9 +275,9 @@ func (r *Raft) becomeFollower(term Term, leader ReplicaID) {
 // keeps data and does not copy it.
 func (r *Raft) Propose(data []byte) (Index, Term, error) { return r.propose(EntryCommand, data) }
 
-// ProposeNoop is like Propose, but its entry has the kind EntryNoop. So the data is a note to the drivers of all
-// replicas, and a driver that does not know it ignores it. Followers learn of its commit at once, even with
-// Options.LateCommits.
+// ProposeNoop is like Propose, but appends an EntryNoop. Its data is meant for the drivers of all replicas instead of
+// the state machine, and a driver ignores data that it does not understand. Followers learn at once that the entry is
+// committed, even with Options.LateCommits.
 func (r *Raft) ProposeNoop(data []byte) (Index, Term, error) { return r.propose(EntryNoop, data) }
 
 func (r *Raft) propose(kind EntryKind, data []byte) (Index, Term, error) {
@@ -301,8 +308,7 @@ func (r *Raft) HasReady() bool {
 		len(r.out.readStates) > 0 || len(r.out.snapshots) > 0
 }
 
-// Recycle reuses the slice of a Ready's messages, after all of them have been
-// sent.
+// Recycle returns Ready.Messages to the core for reuse. Call it only after all the messages have been sent.
 func (r *Raft) Recycle(messages []Message) {
 	if len(r.out.messages) == 0 {
 		r.out.messages = emptied(messages)

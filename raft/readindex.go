@@ -2,20 +2,24 @@ package raft
 
 import "fmt"
 
-// suspectQuestion is the bit that marks a ReadIndexRequest from a suspect
+// suspectRequestBit is the bit that marks a ReadIndexRequest from a suspect
 // replica; see suspect.go.
-const suspectQuestion = 1 << 63
+const suspectRequestBit = 1 << 63
 
 // leaderReads are the reads that wait until the leader has confirmed its
 // leadership (section 8; thesis section 6.4). All waiting reads share one round:
 // a number that AppendEntries carry and replies echo.
 type leaderReads struct {
-	round      uint64        // the last round started
-	waiting    []pendingRead // for the next round
-	confirming []pendingRead // for a quorum to echo inRound
+	// round is the number of the last round started.
+	round uint64
+	// waiting holds the reads that wait for the next round to start.
+	waiting []pendingRead
+	// confirming holds the reads that wait for a quorum to confirm round number inRound.
+	confirming []pendingRead
 	inRound    uint64
-	index      Index // commitIndex when inRound started
-	lease      lease
+	// index is the commitIndex at the start of round inRound.
+	index Index
+	lease lease
 }
 
 // pendingRead is a read from this replica's driver (from is 0) or from a
@@ -63,12 +67,15 @@ func (r *Raft) beginReadRound() {
 		return
 	}
 	reads.round++
-	reads.inRound, reads.index = reads.round, r.log.commit
-	reads.confirming, reads.waiting = reads.waiting, nil
+	reads.inRound = reads.round
+	reads.index = r.log.commit
+	reads.confirming = reads.waiting
+	reads.waiting = nil
 	for i := range r.leading.progress {
 		r.leading.progress[i].askRound = true
 	}
-	r.answerRound() // a single voter is a quorum by itself
+	// If the leader is the only voter, the round is already confirmed.
+	r.answerRound()
 }
 
 // confirmRound records that a follower has echoed a round. Even an old echo can
@@ -110,11 +117,12 @@ func (r *Raft) answerRead(p pendingRead, index Index) {
 	switch {
 	case p.from == 0:
 		r.out.readStates = append(r.out.readStates, ReadState{ID: p.id, Index: index, OK: true})
-	case p.id&suspectQuestion != 0:
+	case p.id&suspectRequestBit != 0:
 		r.send(p.from, &ReadIndexReply{ID: p.id, Index: r.log.last})
 	default:
 		r.send(p.from, &ReadIndexReply{ID: p.id, Index: index})
-		r.announceCommit() // the follower waits until it has applied index
+		// The follower can serve the read only after it has learned that index is committed.
+		r.announceCommit()
 	}
 }
 
@@ -144,7 +152,7 @@ func (r *Raft) handleReadIndexRequest(m *Message, b *ReadIndexRequest) error {
 		return fmt.Errorf("%w: read from %d, which is not a member", ErrUnknownReplica, m.From)
 	}
 	switch read := (pendingRead{id: b.ID, from: m.From}); {
-	case r.confirmsItself(read):
+	case r.canSkipRound(read):
 		r.answerRead(read, r.log.commit)
 	case r.leading.reads.len() >= r.options.MaxPendingReads:
 		r.send(m.From, &ReadIndexReply{ID: b.ID})
@@ -154,13 +162,14 @@ func (r *Raft) handleReadIndexRequest(m *Message, b *ReadIndexRequest) error {
 	return nil
 }
 
-// confirmsItself reports whether a follower's read needs no round. Its request
-// shows that the follower was in our term after the read began, and we still are.
-// If the two of us are a quorum, as in a group of three, that is all that a round
-// would show. A replica that we know to be suspect counts for no quorum. Before we
-// know it, its request is still true: it may have lost entries, but not its term.
-func (r *Raft) confirmsItself(read pendingRead) bool {
-	if read.id&suspectQuestion != 0 || r.leading.find(read.from).suspect || !r.committedOwnTerm() {
+// canSkipRound reports whether a follower's read can be answered without a round. The request proves that the follower
+// was in our term after the read began, and we are still in that term. If the leader and this follower form a quorum,
+// as in a group of three, a round would prove nothing more.
+//
+// A follower that is known to be suspect counts towards no quorum. If it is suspect without our knowledge, the proof
+// still holds, because it may have lost entries but not its term.
+func (r *Raft) canSkipRound(read pendingRead) bool {
+	if read.id&suspectRequestBit != 0 || r.leading.find(read.from).suspect || !r.committedOwnTerm() {
 		return false
 	}
 	return r.memberships.current().hasQuorum(func(id ReplicaID) bool { return id == r.self || id == read.from })
@@ -175,9 +184,12 @@ type forwardedReads struct {
 }
 
 type forwardedRead struct {
-	wire uint64 // the ID in the messages
-	id   uint64 // the ID that the driver gave
-	age  int    // ticks
+	// wireID identifies the read in messages to and from the leader.
+	wireID uint64
+	// id is the ID that the driver passed to ReadIndex.
+	id uint64
+	// age counts the ticks since the read was forwarded.
+	age int
 }
 
 func (r *Raft) startForwarding() {
@@ -185,27 +197,27 @@ func (r *Raft) startForwarding() {
 }
 
 func (f *forwardedReads) newID() uint64 {
-	f.nextID = (f.nextID + 1) &^ suspectQuestion
+	f.nextID = (f.nextID + 1) &^ suspectRequestBit
 	return f.nextID
 }
 
 func (r *Raft) forwardRead(id uint64) {
-	f := forwardedRead{wire: r.forwarded.newID(), id: id}
+	f := forwardedRead{wireID: r.forwarded.newID(), id: id}
 	r.forwarded.reads = append(r.forwarded.reads, f)
-	r.send(r.leader, &ReadIndexRequest{ID: f.wire})
+	r.send(r.leader, &ReadIndexRequest{ID: f.wireID})
 }
 
 func (r *Raft) handleReadIndexReply(m *Message, b *ReadIndexReply) {
 	if m.From != r.leader {
 		return
 	}
-	if b.ID&suspectQuestion != 0 {
-		r.suspectAnswered(b)
+	if b.ID&suspectRequestBit != 0 {
+		r.handleRepairTarget(b)
 		return
 	}
 	reads := r.forwarded.reads
 	for i, f := range reads {
-		if f.wire == b.ID {
+		if f.wireID == b.ID {
 			r.out.readStates = append(r.out.readStates, ReadState{ID: f.id, Index: b.Index, OK: b.Index > 0})
 			r.forwarded.reads = append(reads[:i], reads[i+1:]...)
 			return

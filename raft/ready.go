@@ -5,9 +5,12 @@ type EntryKind uint8
 
 // The kinds of entries.
 const (
-	EntryNoop       EntryKind = iota // starts a term, or comes from ProposeNoop
-	EntryCommand                     // for the state machine
-	EntryMembership                  // Data is the complete new Membership, encoded
+	// EntryNoop is appended by a new leader and by ProposeNoop.
+	EntryNoop EntryKind = iota
+	// EntryCommand carries a command for the state machine.
+	EntryCommand
+	// EntryMembership carries the complete new Membership, encoded.
+	EntryMembership
 )
 
 // Entry is one log entry. Data is never modified: the core, the log cache and the
@@ -39,12 +42,14 @@ type Member struct {
 // Learners receive the log but do not count for decisions. A membership takes
 // effect when its entry is in the log, and is undone if that entry is truncated.
 type Membership struct {
-	Epoch    uint64 // 0: no members known; 1: the group's first membership; each later entry adds 1, a recovery more
+	// Epoch is 1 for the group's first membership, and 0 if no members are known. Each membership entry adds 1, and a
+	// recovery may add more.
+	Epoch    uint64
 	Voters   []Member
 	Outgoing []Member
 	Learners []Member
-	// Set if the group was recovered from one replica (see Recover): Survivor is
-	// that replica. Replicas below Floor, except Survivor, are ignored for ever.
+	// Floor and Survivor are set if the group was recovered from the single replica Survivor (see Recover). All other
+	// replicas with an ID below Floor are permanently ignored.
 	Floor, Survivor ReplicaID
 }
 
@@ -59,10 +64,14 @@ type SnapshotMark struct {
 // Write is what one Ready asks to persist. It becomes durable as a whole, and
 // after all earlier writes of the group.
 type Write struct {
-	Seq       uint64        // sequence number, from 1; 0 means nothing to write
-	HardState *HardState    // nil if unchanged
-	Reset     *SnapshotMark // if set, the log is emptied first and continues after Reset.Index
-	Entries   []Entry       // replace everything from Entries[0].Index on
+	// Seq numbers the writes, starting at 1. It is 0 if there is nothing to write.
+	Seq uint64
+	// HardState is nil if the term and vote are unchanged.
+	HardState *HardState
+	// If Reset is set, the log is emptied first and continues after Reset.Index.
+	Reset *SnapshotMark
+	// Entries replace all stored entries from Entries[0].Index on.
+	Entries []Entry
 }
 
 // WriteAck says that the write Seq and all writes before it are durable. Last and
@@ -83,10 +92,10 @@ type ReadState struct {
 	OK    bool
 }
 
-// Role of a replica.
+// Role is the Raft role of a replica.
 type Role uint8
 
-// The roles. A learner is a Follower here; Membership tells it from a voter.
+// The roles. A learner has the role Follower; only the Membership distinguishes it from a voter.
 const (
 	Follower Role = iota
 	PreCandidate
@@ -96,10 +105,13 @@ const (
 
 // Ready is the work that the core hands to its driver.
 type Ready struct {
-	Write      Write
-	Messages   []Message   // send these at once
-	Committed  []Entry     // committed, and durable at this replica: apply in order
-	ReadStates []ReadState // answers to ReadIndex
+	Write Write
+	// Messages can be sent at once, without waiting for Write.
+	Messages []Message
+	// Committed holds entries that are committed and durable at this replica. Apply them in order.
+	Committed []Entry
+	// ReadStates holds the answers to ReadIndex calls.
+	ReadStates []ReadState
 	// Snapshots lists followers that need entries which the log no longer has,
 	// or that are damaged. Stream a snapshot to each, then call SnapshotDone.
 	Snapshots []Member
@@ -109,8 +121,10 @@ type Ready struct {
 // entries that Persisted has reported as durable and that it no longer holds in
 // memory. For an index below FirstIndex the methods return ErrCompacted.
 type LogReader interface {
-	FirstIndex() Index // the first entry that is not compacted; 1 for a new log
-	LastIndex() Index  // FirstIndex-1 if the log is empty
+	// FirstIndex returns the first index that is not compacted. It is 1 for a new log.
+	FirstIndex() Index
+	// LastIndex returns the index of the last entry, or FirstIndex-1 if the log is empty.
+	LastIndex() Index
 	// Term returns the term of the entry at i. It also works for FirstIndex-1.
 	Term(i Index) (Term, error)
 	// Entries returns entries from [lo, hi): at least one, and more only as long

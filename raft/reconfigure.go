@@ -42,8 +42,8 @@ func (r *Raft) ProposeMembership(voters, learners []Member) (Index, Term, error)
 	return i, r.currentTerm, nil
 }
 
-// nextMembership returns the successor of the current membership on the way to
-// the requested lists. It is joint if the voters change.
+// nextMembership returns the first membership of a change to the given voters and learners. It is a joint membership if
+// the voters change.
 func (r *Raft) nextMembership(voters, learners []Member) (Membership, error) {
 	now := r.memberships.current()
 	next := Membership{Epoch: now.Epoch + 1, Voters: slices.Clone(voters), Learners: slices.Clone(learners), Floor: now.Floor, Survivor: now.Survivor}
@@ -116,7 +116,7 @@ func (r *Raft) updateFollowers() {
 		return 1
 	})
 	l.progress = kept
-	if l.transferee != 0 && !holds(r.memberships.current().Voters, l.transferee) {
+	if l.transferee != 0 && !containsReplica(r.memberships.current().Voters, l.transferee) {
 		l.transferee = 0
 	}
 	l.due = true
@@ -136,7 +136,8 @@ func (r *Raft) afterCommit() {
 	}
 	for i := range r.leading.progress {
 		if _, ok := now.Member(r.leading.progress[i].member.Replica); !ok {
-			r.announceCommit() // so that the removed member learns of it
+			// Tell the removed member that its removal is committed before we stop replicating to it.
+			r.announceCommit()
 			r.replicate()
 			r.updateFollowers()
 			break

@@ -2,12 +2,10 @@ package raft
 
 import "fmt"
 
-// Recover makes this replica the only voter of its group, without a decision by
-// the group. It is for a group that has permanently lost so many voters that it
-// will never have a quorum again. Entries that only the lost replicas had are
-// lost, even if they were acknowledged. Entries in this replica's log become
-// committed, even if they were not. Recover also ignores that the log was cut,
-// and a promise to a lease.
+// Recover makes this replica the only voter of its group, without a decision by the group. It is for a group that has
+// permanently lost its quorum. Entries that only the lost replicas had are lost, even if they were acknowledged. All
+// entries in this replica's log become committed. Recover proceeds even if this replica is suspect or a leader may
+// still hold a lease.
 //
 // The caller must make sure that no other replica of the group is recovered and
 // that the lost replicas no longer serve clients. The recovered group ignores all
@@ -23,7 +21,8 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 	me, known := now.Member(r.self)
 	switch {
 	case now.Epoch == epoch && now.Floor == floor && now.Survivor == r.self:
-		if r.role == Follower && r.suspicion.on { // after a restart, because a suspect replica does not campaign by itself
+		// The replica has restarted since the first call, and a suspect replica does not campaign by itself.
+		if r.role == Follower && r.suspicion.on {
 			r.Wake()
 			r.campaign(false)
 			r.afterStep()
@@ -41,15 +40,15 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 	next := Membership{Epoch: epoch, Voters: []Member{me}, Floor: floor, Survivor: r.self}
 	e := Entry{Index: r.log.last + 1, Term: r.currentTerm + 1, Kind: EntryMembership, Data: next.Encode()}
 	r.memberships.push(IndexedMembership{Index: e.Index, Term: e.Term, Membership: next})
-	r.campaign(false) // with the new membership its own vote is enough
+	// Under the new membership, this replica's own vote wins the election.
+	r.campaign(false)
 	r.log.append(e)
 	r.afterStep()
 	return nil
 }
 
-// recovering reports whether this replica is the only voter because of a
-// recovery. If its log was cut, it is suspect all the same, until Recover is
-// called again.
+// recovering reports whether a recovery has made this replica the only voter. Even such a replica is suspect if its log
+// has lost entries, until Recover is called again.
 func (r *Raft) recovering() bool {
 	now := r.memberships.current()
 	return now.Survivor == r.self && len(now.Voters) == 1 && now.Voters[0].Replica == r.self

@@ -8,27 +8,38 @@ import (
 // leadership is a leader's volatile state (figure 2), initialized after each
 // election.
 type leadership struct {
-	termStart  Index      // index of the no-op entry that started the term
-	progress   []progress // one for every other member, sorted by replica
-	due        bool       // the next Ready must check what to send
-	sendCommit bool       // the next Ready sends commitIndex even if there is nothing else to send
-	// announce is the index of the last ProposeNoop. Commits up to it are sent at once.
+	// termStart is the index of the no-op entry that started the term.
+	termStart Index
+	// progress has one element for every other member, sorted by replica.
+	progress []progress
+	// due is true if the next Ready must check whether there is something to send to the followers.
+	due bool
+	// sendCommit is true if the next Ready must send commitIndex even if there is nothing else to send.
+	sendCommit bool
+	// announce is the index of the last entry from ProposeNoop. Until it is committed, followers are told of each new
+	// commitIndex at once.
 	announce Index
 
-	sinceHeartbeat int // ticks
-	sinceQuorum    int // ticks since the last check-quorum
+	// sinceHeartbeat and sinceQuorum count the ticks since the last heartbeat and the last check-quorum.
+	sinceHeartbeat int
+	sinceQuorum    int
 
-	pendingBytes int // proposed in this term and not yet applied
+	// pendingBytes is the size of the entries that were proposed in this term and are not yet applied.
+	pendingBytes int
 	reads        leaderReads
 
-	transferee      ReplicaID // 0 if no transfer is in progress
+	// transferee is the target of the leadership transfer in progress, or 0 if there is none.
+	transferee      ReplicaID
 	transferElapsed int
 	timeoutNowSent  bool
 
-	fallingAsleep bool // will fall asleep once the followers have
+	// fallingAsleep is true once the leader has asked its followers to fall asleep.
+	fallingAsleep bool
 
-	neededFrom Index // result of NeededFrom at the last Ready
-	keepFrom   Index // see KeepFrom
+	// neededFrom caches the result of NeededFrom for the messages of one Ready.
+	neededFrom Index
+	// keepFrom is the last index passed to KeepFrom.
+	keepFrom Index
 }
 
 // becomeLeader starts the term with a no-op entry (section 8). Committing it also
@@ -37,15 +48,18 @@ func (r *Raft) becomeLeader(votes []ReplicaID) {
 	if r.role != Candidate {
 		violated("group %d replica %d: %v of term %d becomes leader without an election", r.group, r.self, r.role, r.currentTerm)
 	}
-	r.role, r.leader = Leader, r.self
-	r.election.fruitless = 0
-	r.suspicion = suspicion{} // only after Recover: no other replica is left that could repair the log
+	r.role = Leader
+	r.leader = r.self
+	r.election.failedCampaigns = 0
+	// A suspect replica can win only after Recover. No other replica is left that could repair its log.
+	r.suspicion = suspicion{}
 	r.failForwarded()
 	r.leading = &leadership{}
 	r.updateFollowers()
 	for _, id := range votes {
 		if p := r.leading.find(id); p != nil {
-			p.active = true // a vote counts as a sign of life
+			// A vote counts as a reply for check-quorum.
+			p.active = true
 		}
 	}
 	r.leading.termStart = r.appendOwn(EntryNoop, nil)
@@ -57,7 +71,9 @@ func (r *Raft) stopLeading() {
 	r.leading = nil
 	r.election.sinceLeader = r.options.ElectionTicks
 	r.election.granted, r.election.refused = nil, nil
-	r.election.lateVotes, r.election.lateVotesTerm = nil, 0 // a term has only one leader
+	// Late votes must not elect this replica a second time in the same term.
+	r.election.lateVotes = nil
+	r.election.lateVotesTerm = 0
 }
 
 // appendOwn appends an entry of the leader's own term. A leader never changes or
@@ -86,7 +102,7 @@ func (r *Raft) tickLeader() {
 	l.sinceHeartbeat++
 	if l.sinceHeartbeat >= r.options.HeartbeatTicks {
 		l.sinceHeartbeat = 0
-		r.beat()
+		r.scheduleHeartbeats()
 	}
 	l.sinceQuorum++
 	if l.sinceQuorum >= r.options.QuorumTicks {
@@ -101,16 +117,19 @@ func (r *Raft) tickLeader() {
 }
 
 // announceCommit makes the next Ready send commitIndex to every follower.
-func (r *Raft) announceCommit() { r.leading.due, r.leading.sendCommit = true, true }
+func (r *Raft) announceCommit() {
+	r.leading.due = true
+	r.leading.sendCommit = true
+}
 
-// beat makes the next Ready send something to every follower.
-func (r *Raft) beat() {
+// scheduleHeartbeats makes the next Ready send something to every follower.
+func (r *Raft) scheduleHeartbeats() {
 	l := r.leading
 	l.due = true
 	r.beginLeaseRound()
 	for i := range l.progress {
 		p := &l.progress[i]
-		p.beat()
+		p.scheduleHeartbeat()
 		r.requestRepair(p)
 		if p.state == Snapshot && !p.requested {
 			r.requestSnapshot(p)
@@ -135,8 +154,8 @@ func (r *Raft) checkQuorum() bool {
 	return ok
 }
 
-// replicate sends to every follower what is due. It runs once per Ready, so that
-// everything of one turn fits into as few messages as possible.
+// replicate sends pending entries and heartbeats to every follower. It runs once per Ready, so that the effects of all
+// inputs since the last Ready share as few messages as possible.
 func (r *Raft) replicate() {
 	l := r.leading
 	if l == nil || !l.due {
@@ -162,7 +181,8 @@ func (r *Raft) NeededFrom() Index {
 	if r.leading == nil {
 		return r.neededFrom
 	}
-	first, needed := r.log.firstIndex(), r.log.last+1
+	first := r.log.firstIndex()
+	needed := r.log.last + 1
 	for i := range r.leading.progress {
 		next := r.leading.progress[i].match + 1
 		if next == 1 {
@@ -178,9 +198,9 @@ func (r *Raft) NeededFrom() Index {
 	return needed
 }
 
-// KeepFrom tells a leader the first entry that a member needs after a snapshot that it is getting.
-// NeededFrom includes it, so the snapshot is not in vain if another replica leads by then. 0 and an index
-// beyond the log keep nothing.
+// KeepFrom tells a leader the first entry that a member will need after the snapshot that it is receiving. NeededFrom
+// takes this index into account, so the snapshot remains useful if the leader changes meanwhile. Pass 0 or an index
+// beyond the log to keep nothing.
 func (r *Raft) KeepFrom(first Index) {
 	if r.leading != nil {
 		r.leading.keepFrom = first
@@ -235,7 +255,8 @@ func (r *Raft) sendHeartbeat(p *progress) {
 		if errors.Is(err, ErrCompacted) && p.state != Snapshot {
 			r.requestSnapshot(p)
 		}
-		prev, prevTerm = 0, 0 // the empty log, which matches every log
+		// Index 0 matches every log.
+		prev, prevTerm = 0, 0
 	}
 	r.sendAppend(p, prev, prevTerm, nil)
 }
@@ -260,7 +281,8 @@ func (r *Raft) sendAppend(p *progress, prev Index, prevTerm Term, es []Entry) {
 // handleAppendEntriesReply updates a follower's progress (section 5.3).
 func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error {
 	if r.role != Leader {
-		return nil // sent when we were the leader
+		// The reply is to a request that we sent before stepping down.
+		return nil
 	}
 	l := r.leading
 	p := l.find(m.From)
@@ -282,13 +304,15 @@ func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error
 		r.handleRefusal(p, b)
 	}
 	if p.suspect {
-		return nil // see AppendEntriesReply.Suspect
+		// The reply of a suspect follower counts towards no quorum.
+		return nil
 	}
 	p.active = true
 	r.confirmRound(p, b.ReadRound)
 	r.continueTransfer(p)
 	r.maybeAsleep()
-	r.advanceCommit() // last, because it may change the membership or end the leadership
+	// This must come last, because it may change the membership or end the leadership.
+	r.advanceCommit()
 	return nil
 }
 
@@ -315,8 +339,7 @@ func (r *Raft) Unreachable(to ReplicaID) {
 	}
 	if p := r.leading.find(to); p != nil && p.state == Replicate {
 		p.probe(p.match + 1)
-		// A heartbeat reveals when the follower is back. Entries would be lost
-		// until then.
+		// Send no entries until the follower answers a heartbeat, because they would probably be lost too.
 		p.probing = true
 	}
 }

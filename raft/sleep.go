@@ -3,10 +3,9 @@ package raft
 // An idle group can fall asleep. A sleeping replica neither ticks nor sends
 // messages, so that thousands of idle groups cost almost nothing.
 //
-// The leader's driver starts it by calling Sleep. The leader then sends
-// AppendEntries with Sleep set. Each follower that has the leader's log and
-// commitIndex falls asleep and says so in its reply. When all have done so, the
-// leader falls asleep.
+// The leader's driver puts the group to sleep by calling Sleep. The leader then sends AppendEntries with Sleep set.
+// Each follower that has the leader's log and commitIndex falls asleep and says so in its reply. When all have done so,
+// the leader falls asleep.
 //
 // Any message, proposal or read wakes a replica. A follower that wakes up tells
 // its leader, and a leader that wakes up sends a heartbeat to everyone. While a
@@ -54,7 +53,8 @@ func (r *Raft) Sleep(alive func(NodeID) bool) bool {
 		p := &l.progress[i]
 		p.awaited = alive(p.member.Node)
 		if p.awaited && !p.asleep {
-			p.heartbeat, l.due = true, true
+			p.heartbeat = true
+			l.due = true
 		}
 	}
 	r.maybeAsleep()
@@ -94,10 +94,9 @@ func (r *Raft) fallAsleep(a *AppendEntries) bool {
 // and a follower tells its leader.
 func (r *Raft) Wake() { r.wake(r.leader) }
 
-// wake wakes the replica. If this is a follower, leader is the replica that has to
-// be woken too, or 0. A sleeping leader would send no heartbeats, and this
-// follower would campaign against it. The message is a refused vote that the
-// leader never asked for: it has no effect but to wake the leader.
+// wake wakes the replica. A follower also wakes the given leader, unless that is 0: a sleeping leader sends no
+// heartbeats, so the follower would soon start an election. It does so with an unsolicited vote refusal, which has no
+// other effect on the leader.
 func (r *Raft) wake(leader ReplicaID) {
 	l := r.leading
 	if !r.asleep && (l == nil || !l.fallingAsleep) {
@@ -112,13 +111,16 @@ func (r *Raft) wake(leader ReplicaID) {
 		return
 	}
 	l.fallingAsleep = false
-	l.sinceQuorum = 0 // sleeping followers had no reason to send anything
+	// Restart the check-quorum period, because sleeping followers had no reason to send anything.
+	l.sinceQuorum = 0
 	l.reads.lease.held = false
 	for i := range l.progress {
 		p := &l.progress[i]
-		p.awaited, p.asleep, p.active = false, false, true
+		p.awaited = false
+		p.asleep = false
+		p.active = true
 	}
-	r.beat()
+	r.scheduleHeartbeats()
 }
 
 // wakeFor wakes the replica for a message, unless the message is part of falling

@@ -4,7 +4,8 @@ package raft
 // entry has been compacted away (section 7).
 func (r *Raft) requestSnapshot(p *progress) {
 	p.probe(p.next)
-	p.state, p.requested = Snapshot, true
+	p.state = Snapshot
+	p.requested = true
 	r.out.snapshots = append(r.out.snapshots, p.member)
 }
 
@@ -57,7 +58,7 @@ func (r *Raft) handleInstallSnapshot(m *Message, b *InstallSnapshot) error {
 	}
 	r.becomeFollower(m.Term, m.From)
 	r.heardLeader()
-	r.confirmSuspect()
+	r.requestRepairTarget()
 	r.adoptSnapshot(b.Snapshot)
 	// Entries that are committed here are in every leader's log.
 	match := max(b.Snapshot.Index, r.log.commit)
@@ -73,7 +74,7 @@ func (r *Raft) handleInstallSnapshot(m *Message, b *InstallSnapshot) error {
 func (r *Raft) adoptSnapshot(s SnapshotMark) {
 	r.skipTo(s.Index)
 	if r.damage != Whole {
-		r.memberships.recall(s)
+		r.memberships.initFromSnapshot(s)
 	}
 	switch {
 	case s.Index < r.log.commit || s.Index == r.log.base:

@@ -8,9 +8,11 @@ type Status struct {
 	Term    Term
 	Vote    ReplicaID
 	Role    Role
-	Leader  ReplicaID // 0 if unknown
+	// Leader is 0 if the leader is unknown.
+	Leader ReplicaID
 
-	First Index // first index of the log
+	// First is the first index of the log.
+	First Index
 	// NeededFrom is the first entry that a member may still need from the log; 0
 	// if unknown.
 	NeededFrom Index
@@ -19,29 +21,33 @@ type Status struct {
 	LastTerm Term
 	Durable  Index
 	Commit   Index
-	Applied  Index // as reported with Applied
+	// Applied is the last index reported with Raft.Applied.
+	Applied Index
 
-	Membership      Membership // the one in effect, committed or not
-	MembershipIndex Index      // index of its entry; the change is pending while this is above Commit
+	// Membership is the membership in effect, whether or not it is committed.
+	Membership Membership
+	// MembershipIndex is the log index of Membership. The change is pending while it is above Commit.
+	MembershipIndex Index
 
-	Asleep   bool
-	Suspect  bool
-	Transfer ReplicaID // target of the leadership transfer in progress; 0 if there is none
+	Asleep  bool
+	Suspect bool
+	// Transfer is the target of the leadership transfer in progress, or 0 if there is none.
+	Transfer ReplicaID
 
-	// PendingBytes counts what is proposed and not yet applied; only at the
-	// leader.
+	// PendingBytes is the size of the entries that are proposed but not yet applied. Only a leader sets it.
 	PendingBytes int
-	// Progress describes every other member; only at the leader.
+	// Progress describes every other member. Only a leader sets it.
 	Progress []ProgressStatus
 }
 
 // ProgressStatus is what a leader knows about one follower.
 type ProgressStatus struct {
-	Member  Member
-	State   ProgressState
-	Match   Index
-	Next    Index
-	Active  bool // heard from in the current check-quorum period
+	Member Member
+	State  ProgressState
+	Match  Index
+	Next   Index
+	// Active is true if the follower has replied in the current check-quorum period.
+	Active  bool
 	Suspect bool
 	Damage  Damage
 }
@@ -56,7 +62,8 @@ func (r *Raft) Status() Status {
 		Asleep: r.asleep, Suspect: r.suspicion.on,
 	}
 	if l := r.leading; l != nil {
-		s.Transfer, s.PendingBytes = l.transferee, l.pendingBytes
+		s.Transfer = l.transferee
+		s.PendingBytes = l.pendingBytes
 		s.Progress = make([]ProgressStatus, len(l.progress))
 		for i := range l.progress {
 			p := &l.progress[i]
@@ -82,16 +89,14 @@ func (r *Raft) CommitIndex() Index { return r.log.commit }
 // DurableIndex returns the index through which this replica's log is durable.
 func (r *Raft) DurableIndex() Index { return r.log.durable }
 
-// Suspect reports whether the replica's log was cut and has not been repaired
-// yet.
+// Suspect reports whether the replica's log has lost entries and has not been repaired yet.
 func (r *Raft) Suspect() bool { return r.suspicion.on }
 
 // Membership returns the membership in effect. Its lists must not be modified.
 func (r *Raft) Membership() Membership { return *r.memberships.current() }
 
-// MembershipEntry returns the index and term from which the membership in effect
-// comes: its log entry, or the snapshot. The membership is unchanged as long as
-// they are.
+// MembershipEntry returns the index and term of the log entry or snapshot that established the current membership. If
+// they have not changed, neither has the membership.
 func (r *Raft) MembershipEntry() (Index, Term) {
 	m := &r.memberships.stack[len(r.memberships.stack)-1]
 	return m.Index, m.Term

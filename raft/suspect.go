@@ -2,55 +2,55 @@ package raft
 
 import "fmt"
 
-// A replica is suspect if its log was found cut at the start: entries that it has
-// acknowledged may be missing. Until the log is repaired, the replica neither
-// votes nor campaigns, and its replies are marked so that they do not count.
+// suspicion tracks the repair of a suspect replica. A replica is suspect if it finds at startup that its log may have
+// lost entries that it had acknowledged. Until the log is repaired, the replica neither votes nor campaigns, and it
+// marks its replies so that they count towards no quorum.
 //
-// The log is repaired when it durably equals the log of a current leader through
-// that leader's last index. To be sure that the leader is current, the replica
-// sends it a ReadIndexRequest with a special mark. The leader answers after a
-// majority without this replica has confirmed its leadership; the replies of a
-// suspect replica do not count for read rounds. The answer is the leader's last
-// index. It is at least the leader's commitIndex, and at least everything that
-// this replica can have acknowledged to that leader before the restart. So even
-// an old acknowledgement that arrives late is true again once the replica is
-// trusted.
+// The log is repaired when it durably matches the log of a current leader through that leader's last index. To be sure
+// that the leader is current, the replica sends it a ReadIndexRequest with suspectRequestBit set. The leader replies
+// with its last index, after a majority without this replica has confirmed its leadership. That index covers the
+// leader's commitIndex, and every entry that this replica can have acknowledged to that leader before the restart. So
+// after the repair, even a delayed acknowledgement from before the restart is correct.
 //
-// This is safe because of the vote. The leader that repairs the log was elected
-// by a majority without this replica. That majority shares another member with
-// every majority in which this replica was counted. Ignoring the replica's
-// acknowledgements is a second safeguard, and not a perfect one: a reply from
-// before the cut that arrives out of order may lift it early.
+// Safety rests on the rule that a suspect replica does not vote. The leader that repairs the log was elected by a
+// majority without this replica. That majority shares another member with every majority in which this replica was
+// counted. Ignoring the replica's acknowledgements is only a second safeguard: a reply from before the loss that
+// arrives out of order can make the leader count the replica again too early.
 type suspicion struct {
-	on      bool
-	asked   uint64 // ID of the request to this leader; 0 if none was sent
-	target  Index  // the leader's answer; 0 if there is none yet
-	matches Index  // the log equals this leader's through this index
+	on bool
+	// requestID is the ID of the request to the current leader, or 0 if none was sent.
+	requestID uint64
+	// target is the index with which the leader has replied, or 0 if there is no reply yet.
+	target Index
+	// matches is the index through which the log is known to match the current leader's.
+	matches Index
 }
 
 // newLeader discards the answers of an earlier leader.
 func (s *suspicion) newLeader() {
-	s.asked, s.target, s.matches = 0, 0, 0
+	s.requestID = 0
+	s.target = 0
+	s.matches = 0
 }
 
 // matched records that the log equals the current leader's through i.
 func (s *suspicion) matched(i Index) { s.matches = max(s.matches, i) }
 
-// confirmSuspect sends the request whenever the leader is heard, until it
-// answers.
-func (r *Raft) confirmSuspect() {
+// requestRepairTarget asks the leader how far a suspect log must be repaired. It is called whenever the leader sends
+// entries, a heartbeat or a snapshot, and repeats the request until the leader replies.
+func (r *Raft) requestRepairTarget() {
 	s := &r.suspicion
 	if !s.on || s.target != 0 {
 		return
 	}
-	if s.asked == 0 {
-		s.asked = r.forwarded.newID() | suspectQuestion
+	if s.requestID == 0 {
+		s.requestID = r.forwarded.newID() | suspectRequestBit
 	}
-	r.send(r.leader, &ReadIndexRequest{ID: s.asked})
+	r.send(r.leader, &ReadIndexRequest{ID: s.requestID})
 }
 
-func (r *Raft) suspectAnswered(b *ReadIndexReply) {
-	if s := &r.suspicion; s.on && b.ID == s.asked && b.Index > 0 {
+func (r *Raft) handleRepairTarget(b *ReadIndexReply) {
+	if s := &r.suspicion; s.on && b.ID == s.requestID && b.Index > 0 {
 		s.target = b.Index
 		r.maybeTrustLog()
 	}
@@ -64,19 +64,18 @@ func (r *Raft) maybeTrustLog() {
 	}
 }
 
-// checkCut compares the log with what this replica has acknowledged to the
-// leader. Acknowledged entries were durable. If they are missing, the log was cut
-// and the start did not detect it.
-func (r *Raft) checkCut(acknowledged Index) error {
+// checkLogLoss compares the log with the index that this replica has acknowledged to the leader. Acknowledged entries
+// were durable, so if they are missing, the log has suffered a loss that was not detected at startup.
+func (r *Raft) checkLogLoss(acknowledged Index) error {
 	if r.suspicion.on || acknowledged <= r.log.last {
 		return nil
 	}
 	return fmt.Errorf("%w: the leader has an acknowledgement of entry %d, the log ends at %d", ErrLogCut, acknowledged, r.log.last)
 }
 
-// updateSuspect is called at the leader. A follower that reports a cut log has lost
-// entries that it had acknowledged. If it was suspect already and now refuses an
-// entry that it has acknowledged since, its log was cut again.
+// updateSuspect records at the leader whether a follower is suspect. A newly suspect follower may have lost entries
+// that it had acknowledged, so its matchIndex is reset. The same holds if a suspect follower refuses an entry that it
+// has acknowledged during the repair, which means that it has lost entries again.
 func (r *Raft) updateSuspect(p *progress, b *AppendEntriesReply) {
 	if b.Suspect && (!p.suspect || !b.Success && b.RejectedPrev <= p.match) {
 		p.match = 0

@@ -12,7 +12,7 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 	}
 	l := r.leading
 	p := l.find(to)
-	if p == nil || p.suspect || !holds(r.memberships.current().Voters, to) {
+	if p == nil || p.suspect || !containsReplica(r.memberships.current().Voters, to) {
 		return fmt.Errorf("%w: %d is not another voter with an intact log", ErrUnknownReplica, to)
 	}
 	if p.damage > r.damage {
@@ -22,7 +22,9 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 		return nil
 	}
 	r.Wake()
-	l.transferee, l.transferElapsed, l.timeoutNowSent = to, 0, false
+	l.transferee = to
+	l.transferElapsed = 0
+	l.timeoutNowSent = false
 	r.continueTransfer(p)
 	r.afterStep()
 	return nil
@@ -58,7 +60,7 @@ func (r *Raft) handleTimeoutNow(m *Message, b *TimeoutNow) error {
 	if m.From != r.leader {
 		return fmt.Errorf("%w: TimeoutNow from %d, which is not the leader", ErrUnknownReplica, m.From)
 	}
-	if err := r.checkCut(b.Acknowledged); err != nil {
+	if err := r.checkLogLoss(b.Acknowledged); err != nil {
 		return err
 	}
 	if r.mayCampaign() {
@@ -75,7 +77,7 @@ func (r *Raft) handOver() {
 	var best *progress
 	for i := range r.leading.progress {
 		p := &r.leading.progress[i]
-		if !p.suspect && holds(r.memberships.current().Voters, p.member.Replica) && (best == nil || p.match > best.match) {
+		if !p.suspect && containsReplica(r.memberships.current().Voters, p.member.Replica) && (best == nil || p.match > best.match) {
 			best = p
 		}
 	}
