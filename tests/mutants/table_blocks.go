@@ -102,7 +102,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-members-not-recalled",
 			breaks:  "a repair tells a replica the members that it has forgotten",
-			changes: in("raft/snapshot.go", "r.memberships.recall(s)", ""),
+			changes: in("raft/snapshot.go", "r.memberships.initFromSnapshot(s)", ""),
 			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},
 	}

@@ -62,7 +62,7 @@ func commandMutants() []*mutant {
 		{
 			name:    "unnoticed-loss-of-quorum",
 			breaks:  "the changes of a host include sleeping leaders that have lost their quorum",
-			changes: in("raft/multiraft/elections.go", "w.noteChange(r) // a sleeping leader may have lost its quorum", ""),
+			changes: in("raft/multiraft/elections.go", "w.noteChange(r)", ""),
 			killers: by("./raft/multiraft", "TestChangesLeadToTheStatuses"),
 		},
 	}

@@ -145,7 +145,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-impatient",
 			breaks:  "a patch waits for an absent witness",
-			changes: in("raft/multiraft/patchranges.go", "absent && p.patient", "absent && false"),
+			changes: in("raft/multiraft/patchranges.go", "absent && p.waitForWitness", "absent && false"),
 			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
 		},
 		{

@@ -61,13 +61,13 @@ func nodeMutants() []*mutant {
 		{
 			name:    "a-stuck-worker-looks-alive",
 			breaks:  "a node does not report itself alive while one of its workers is stuck",
-			changes: in("raft/transport/line.go", "if !isStuck(l.t.handler) {", "if true {"),
+			changes: in("raft/transport/conn.go", "if !isStuck(pc.t.handler) {", "if true {"),
 			killers: by(multiraft, "TestAStuckWorkerOverTheRealTransport"),
 		},
 		{
 			name:    "slow-disks-are-deaths",
 			breaks:  "a node with a slow disk does not count as dead, and pauses of all disks do not make leaderships move around",
-			changes: in("raft/multiraft/progress.go", "min(2*g.factor, factorMax)", "1"),
+			changes: in("raft/multiraft/watchdog.go", "min(2*wd.factor, factorMax)", "1"),
 			killers: by(multiraft, "TestSlowDisksAreNotDeaths"),
 		},
 		{

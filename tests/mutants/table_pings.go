@@ -7,13 +7,13 @@ func pingMutants() []*mutant {
 		{
 			name:    "pings-go-one-way",
 			breaks:  "a node pings a peer that wants it",
-			changes: in("raft/transport/pace.go", "next := max(wish, l.theirs)", "next := wish"),
+			changes: in("raft/transport/pace.go", "next := max(requested, l.peerRequested)", "next := requested"),
 			killers: by(transport, "TestTheHigherWishSetsThePace"),
 		},
 		{
 			name:    "earlier-version-gets-no-pings",
 			breaks:  "beside an earlier version all nodes ping each other",
-			changes: in("raft/transport/partners.go", " || c.old:", ":"),
+			changes: in("raft/transport/partners.go", " || c.legacy:", ":"),
 			killers: by(transport, "TestBesideAnEarlierVersionAllArePartners"),
 		},
 		{
@@ -43,7 +43,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "slow-peer-gets-no-more-time",
 			breaks:  "a peer that was late may be quiet for longer",
-			changes: in("raft/transport/link.go", "return suspectAfter + l.strain.lateness(now)", "return suspectAfter"),
+			changes: in("raft/transport/link.go", "return suspectAfter + l.delays.lateness(now)", "return suspectAfter"),
 			killers: by(transport, "TestASlowPeerKeepsItsConnectionAndGetsMoreTime"),
 		},
 		{
@@ -55,7 +55,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "bytes-are-no-sign-of-life",
 			breaks:  "a peer is up while its pings wait behind its data",
-			changes: in("raft/transport/server.go", "if over != nil {", "if false {"),
+			changes: in("raft/transport/server.go", "if sock != nil {", "if false {"),
 			killers: by("./node", "TestASlowCopyFromTheLogEnds"),
 		},
 	}

@@ -37,7 +37,7 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-read-waits-for-a-tick",
 			breaks:  "a follower applies at once if a read waits for it",
-			changes: in("raft/multiraft/apply.go", "!r.core.Asleep() && !r.waits()", "!r.core.Asleep()"),
+			changes: in("raft/multiraft/apply.go", "!r.core.Asleep() && !r.hasPendingRequests()", "!r.core.Asleep()"),
 			killers: by(rsm, "TestFollowersApplyLazily"),
 		},
 		{

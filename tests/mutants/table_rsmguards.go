@@ -85,7 +85,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-hang-stops-all-groups",
 			breaks:  "a command that hangs stops only its group",
-			changes: in("raft/multiraft/progress.go", "\tg.relieveAppliers(limit)\n", ""),
+			changes: in("raft/multiraft/watchdog.go", "\twd.replaceSlowAppliers(limit)\n", ""),
 			killers: by(rsm, "TestCommandsThatHangStopOnlyTheirGroups"),
 		},
 		{

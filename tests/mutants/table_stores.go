@@ -19,7 +19,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "page-cache-trusted-by-a-cluster",
 			breaks:  "writes survive failed syncs, restarts and then a power failure on all nodes",
-			changes: in("raft/logstore/model.go", "m.durable, m.lacking = m.volatile, false //", "//"),
+			changes: in("raft/logstore/model.go", "\tm.durable = m.volatile\n\tm.syncFailed = false\n", ""),
 			killers: by("./tests/sim", "TestLongSeeds"),
 		},
 		{
@@ -31,7 +31,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "evidence-before-the-sync",
 			breaks:  "the evidence file never records more than is synced",
-			changes: in("raft/logstore/writer.go", "\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)", "\ts.evidence.note(evidence{seq: t.seq, votes: s.votes.state.number})\n\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)"),
+			changes: in("raft/logstore/writer.go", "\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)", "\ts.evidence.update(evidence{seq: t.seq, votes: s.votes.state.number})\n\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)"),
 			killers: by(logstore, "TestEvidenceIsNeverAheadOfTheSync"),
 		},
 		{
@@ -101,7 +101,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "snapshot-chunk-freed-early",
 			breaks:  "a chunk of a snapshot is intact until the handler asks for the next",
-			changes: in("raft/transport/snapshot_receive.go", "\t\treturn data, nil\n", "\t\ttr.takeBack()\n\t\treturn data, nil\n"),
+			changes: in("raft/transport/snapshot_receive.go", "\t\treturn data, nil\n", "\t\ttr.freeCurrent()\n\t\treturn data, nil\n"),
 			killers: by("./raft/transport", "TestHowLongAChunkIsValid"),
 		},
 		{
