@@ -37,6 +37,7 @@ func runEtcdMember(ctx context.Context, args []string) error {
 	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: *peer}}
 	config.AdvertisePeerUrls = config.ListenPeerUrls
 	config.InitialCluster = *cluster
+	config.QuotaBackendBytes = 8 << 30 // The default of 2 GiB is too small for YCSB.
 	etcd, err := embed.StartEtcd(config)
 	if err != nil {
 		return err

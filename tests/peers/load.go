@@ -45,17 +45,19 @@ type values struct {
 	buffer []byte
 	size   int
 	at     int
+	// step is the distance between the beginnings of two values.
+	step int
 }
 
 func newValues(size int) *values {
 	const spread = 4096 // values begin at as many places
-	v := &values{buffer: make([]byte, size+spread), size: size}
+	v := &values{buffer: make([]byte, size+spread), size: size, step: 61}
 	rand.NewChaCha8([32]byte{}).Read(v.buffer)
 	return v
 }
 
 func (v *values) next() []byte {
-	v.at = (v.at + 61) % (len(v.buffer) - v.size)
+	v.at = (v.at + v.step) % (len(v.buffer) - v.size)
 	return v.buffer[v.at : v.at+v.size : v.at+v.size]
 }
 

@@ -8,6 +8,8 @@
 //	go run . -duration 10s -rounds 5 -json run.json
 //	go run . -quick -systems 'flotilla,nats-*' -workloads 'put-*'
 //	go run . charts -json run.json -out charts     # draws what was measured
+//	go run . ycsb -kvrocks PATH                    # YCSB A to F, with more data than the caches
+//	go run . storage -before OLD_BINARY            # large values, short scans and FLUSHALL
 //
 // The systems stand in peer.go, the workloads in workload.go. GOMAXPROCS in the
 // environment holds for all servers written in Go, and for the client.
@@ -53,6 +55,10 @@ func main() {
 		exit(runBareMember(ctx, os.Args[2:]))
 	case "nats-member":
 		exit(runNATSMember(ctx, os.Args[2:]))
+	case "ycsb":
+		exit(runYCSB(ctx, os.Args[2:]))
+	case "storage":
+		exit(runStorage(ctx, os.Args[2:]))
 	case "charts":
 		exit(runCharts(os.Args[2:]))
 	}

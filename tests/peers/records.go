@@ -1,0 +1,101 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// recordKey returns the key of a record. As in YCSB, the order of keys has nothing to do with that of the records.
+func recordKey(record int) string { return fmt.Sprintf("user%020d", scramble(record)) }
+
+// scramble maps different numbers to different ones that look random.
+func scramble(n int) uint64 {
+	x := uint64(n+1) * 0x9e3779b97f4a7c15
+	return x ^ x>>29
+}
+
+// randomBytes is so large that neighbouring records share no bytes, which a server could compress.
+var randomBytes = sync.OnceValue(func() []byte { return newValues(64 << 20).buffer })
+
+func newRecordValues(size int) *values {
+	return &values{buffer: randomBytes(), size: size, step: size, at: rand.N(len(randomBytes()))}
+}
+
+// load writes the first records. A batch that fails is sent again, because a server may refuse writes while it compacts.
+func (s *single) load(ctx context.Context, records, valueBytes int) (took time.Duration, err error) {
+	const writers, batchBytes = 32, 32_000
+	batch := max(1, batchBytes/valueBytes)
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var taken atomic.Int64
+	var group sync.WaitGroup
+	begin := time.Now()
+	for range writers {
+		group.Go(func() {
+			values := newRecordValues(valueBytes)
+			for ctx.Err() == nil {
+				var keys []string
+				end := int(taken.Add(int64(batch)))
+				for record := end - batch; record < min(end, records); record++ {
+					keys = append(keys, recordKey(record))
+				}
+				if len(keys) == 0 {
+					return
+				}
+				if err := until(ctx, "load", func(ctx context.Context) error { return s.write(ctx, values, keys...) }); err != nil {
+					fail(err)
+				}
+			}
+		})
+	}
+	group.Wait()
+	return time.Since(begin), context.Cause(ctx)
+}
+
+// repeatCalls lets some callers repeat a call for a while, each as fast as it is answered.
+func repeatCalls(ctx context.Context, count int, duration time.Duration, call func() error) (numbers, error) {
+	callers := make([]caller, count)
+	var group sync.WaitGroup
+	begin := time.Now()
+	for i := range callers {
+		group.Go(func() {
+			c := &callers[i]
+			for sent := begin; ctx.Err() == nil && sent.Sub(begin) < duration; sent = time.Now() {
+				if err := call(); err != nil {
+					c.failed++
+					c.err = err
+					continue
+				}
+				c.latencies = append(c.latencies, time.Since(sent))
+			}
+		})
+	}
+	group.Wait()
+	return summarise(callers, time.Since(begin))
+}
+
+// zipfian has the cumulative weights of the ranks in YCSB's skewed distribution. rand.Zipf cannot have its exponent.
+type zipfian []float64
+
+func newZipfian(ranks int) zipfian {
+	const exponent = 0.99
+	z := make(zipfian, ranks)
+	sum := 0.0
+	for rank := range z {
+		sum += math.Pow(float64(rank+1), -exponent)
+		z[rank] = sum
+	}
+	return z
+}
+
+// rank returns the rank for a uniform number in [0, 1). Rank 0 is the most frequent.
+func (z zipfian) rank(uniform float64) int {
+	rank, _ := slices.BinarySearch(z, uniform*z[len(z)-1])
+	return rank
+}

@@ -1,0 +1,133 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	largeValueBytes = 100_000
+	// scannedRecords is the number of small records for the scans and for FLUSHALL.
+	scannedRecords = 480_000
+	scanCallers    = 4
+	shortScanKeys  = 50
+)
+
+// runStorage measures what large values, short scans and FLUSHALL cost a single node.
+func runStorage(ctx context.Context, args []string) error {
+	flags := flag.NewFlagSet("storage", flag.ContinueOnError)
+	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
+	before := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	gigabytes := flags.Float64("gb", 11, "the size of all large values, or 0 to leave them out")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	var errs []error
+	for _, p := range singleNodes(*binary, *before) {
+		fmt.Println(p.name)
+		if records := int(*gigabytes * 1e9 / largeValueBytes); records > 0 {
+			errs = append(errs, p.use(ctx, func(s *single) error { return s.measureLargeValues(ctx, records) }))
+		}
+		errs = append(errs, p.use(ctx, func(s *single) error {
+			if _, err := s.load(ctx, scannedRecords, ycsbRecordBytes); err != nil {
+				return err
+			}
+			return errors.Join(s.measureScanBytes(ctx), s.measureReadsBesideScans(ctx), s.measureFlush(ctx))
+		}))
+	}
+	return errors.Join(errs...)
+}
+
+func (s *single) measureLargeValues(ctx context.Context, records int) error {
+	var took time.Duration
+	written, err := s.countIO("wchar", func() (err error) {
+		took, err = s.load(ctx, records, largeValueBytes)
+		return err
+	})
+	if err == nil {
+		loaded := float64(records) * largeValueBytes
+		fmt.Printf("  large values: %.0f MB/s, %.1f bytes written for each byte\n", loaded/1e6/took.Seconds(), written/loaded)
+	}
+	return err
+}
+
+// measureScanBytes uses the command of the node's own build, because the client decides how much a scan fetches.
+func (s *single) measureScanBytes(ctx context.Context) error {
+	s.awaitCompactions(ctx)
+	sent, err := s.countIO("wchar", func() error {
+		if _, stderr, code := s.nodes.Run("scan", "--limit", fmt.Sprint(shortScanKeys), "--server", s.nodes.GRPC(0)); code != 0 {
+			return errors.New(stderr)
+		}
+		return nil
+	})
+	if err == nil {
+		fmt.Printf("  a short scan: %.0f bytes fetched for each byte shown\n", sent/shortScanKeys/ycsbRecordBytes)
+	}
+	return err
+}
+
+func (s *single) measureReadsBesideScans(ctx context.Context) error {
+	const duration = 10 * time.Second
+	anyKey := func() string { return recordKey(rand.N(scannedRecords)) }
+	var scans numbers
+	var scanErr error
+	var scanning sync.WaitGroup
+	scanning.Go(func() {
+		scans, scanErr = repeatCalls(ctx, scanCallers, duration, func() error { return s.scan(ctx, anyKey(), shortScanKeys) })
+	})
+	reads, err := repeatCalls(ctx, 1, duration, func() error { return s.read(ctx, anyKey()) })
+	scanning.Wait()
+	fmt.Printf("  GET beside %.0f scans/s: p99 %.0f ms, %d calls failed\n", scans.OpsPerS, reads.P99ms, scans.Failed+reads.Failed)
+	return errors.Join(err, scanErr)
+}
+
+// measureFlush restarts the node first, so that its caches hide no reads.
+func (s *single) measureFlush(ctx context.Context) error {
+	s.nodes.Stop(0)
+	s.nodes.Start(0)
+	s.nodes.Settle()
+	s.servers = servers{s.nodes.Process(0)}
+	s.awaitCompactions(ctx)
+	read, err := s.countIO("rchar", func() error { return s.redis.FlushAll(ctx).Err() })
+	if err == nil {
+		fmt.Printf("  FLUSHALL: reads %.0f %% of the data\n", 100*read/scannedRecords/ycsbRecordBytes)
+	}
+	return err
+}
+
+// awaitCompactions waits up to a minute until the server is idle.
+func (s *single) awaitCompactions(ctx context.Context) {
+	for range 6 {
+		if !s.servers.awaitRest(ctx) {
+			return
+		}
+	}
+}
+
+// countIO returns how much a counter in the server's /proc/PID/io grows during f. It includes files and sockets.
+func (s *single) countIO(counter string, f func() error) (float64, error) {
+	sample := func() (n float64, err error) {
+		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.servers[0].Cmd.Process.Pid))
+		if err == nil {
+			_, rest, _ := strings.Cut(string(text), counter+":")
+			_, err = fmt.Sscan(rest, &n)
+		}
+		return n, err
+	}
+	before, err := sample()
+	if err != nil {
+		return 0, err
+	}
+	if err := f(); err != nil {
+		return 0, err
+	}
+	after, err := sample()
+	return after - before, err
+}

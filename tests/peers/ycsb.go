@@ -1,0 +1,177 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// The workloads follow Cooper et al., "Benchmarking Cloud Serving Systems with YCSB" (2010). A record is one value,
+// so an update writes all of it.
+const (
+	ycsbRecordBytes = 1000
+	ycsbScanMax     = 100
+)
+
+// ycsbWorkload is a mix of two operations.
+type ycsbWorkload struct {
+	name string
+	// percent is the share of first.
+	percent       int
+	first, second func(*ycsbRun, context.Context) error
+	scans         bool
+}
+
+// ycsbWorkloads has those that insert records last.
+var ycsbWorkloads = []ycsbWorkload{
+	{name: "A", percent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
+	{name: "B", percent: 95, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
+	{name: "C", percent: 100, first: (*ycsbRun).readPopular},
+	{name: "F", percent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).readAndUpdate},
+	{name: "D", percent: 95, first: (*ycsbRun).readLatest, second: (*ycsbRun).insert},
+	{name: "E", percent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, scans: true},
+}
+
+// runYCSB prints a table of all workloads on single servers.
+func runYCSB(ctx context.Context, args []string) error {
+	flags := flag.NewFlagSet("ycsb", flag.ContinueOnError)
+	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
+	before := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	kvrocks := flags.String("kvrocks", "kvrocks", "the Kvrocks server, or empty to leave it out")
+	withEtcd := flags.Bool("etcd", true, "measure etcd too")
+	records := flags.Int("records", 8*cacheMiB<<20/ycsbRecordBytes, "the number of records; the default fills the caches eight times")
+	duration := flags.Duration("duration", time.Minute, "the time for each workload")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	if *records < 1 || *duration <= 0 {
+		return errors.New("records and duration must be positive")
+	}
+	all := singleNodes(*binary, *before)
+	if *kvrocks != "" {
+		all = append(all, singleKvrocks(*kvrocks))
+	}
+	if *withEtcd {
+		all = append(all, singlePeer{"etcd", startSingleEtcd})
+	}
+	fmt.Print("| operations/s (p99) | load |")
+	for _, w := range ycsbWorkloads {
+		fmt.Printf(" %s |", w.name)
+	}
+	fmt.Printf("\n|%s\n", strings.Repeat("---|", 2+len(ycsbWorkloads)))
+	var errs []error
+	for _, p := range all {
+		fmt.Printf("| %s |", p.name)
+		errs = append(errs, p.use(ctx, func(s *single) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
+		fmt.Println()
+	}
+	return errors.Join(errs...)
+}
+
+// ycsbRun is the state of the workloads on one server.
+type ycsbRun struct {
+	*single
+	// ranks has one element for each loaded record.
+	ranks zipfian
+	// inserts counts the inserts that have begun.
+	inserts atomic.Int64
+
+	// mu guards inserted, which lists the acknowledged inserts from the oldest to the newest.
+	mu       sync.Mutex
+	inserted []int
+}
+
+func newYCSBRun(s *single, records int) *ycsbRun {
+	return &ycsbRun{single: s, ranks: newZipfian(records)}
+}
+
+func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
+	took, err := r.load(ctx, len(r.ranks), ycsbRecordBytes)
+	if err != nil {
+		return err
+	}
+	fmt.Printf(" %.0f |", float64(len(r.ranks))/took.Seconds())
+	if r.servers.awaitRest(ctx) {
+		fmt.Fprintln(os.Stderr, "the server is still busy after the load")
+	}
+	for _, w := range ycsbWorkloads {
+		if w.scans && r.scan == nil {
+			fmt.Print(" |")
+			continue
+		}
+		callers := singleCallers
+		if w.scans {
+			callers = scanCallers
+		}
+		n, err := repeatCalls(ctx, callers, duration, func() error { return r.operate(ctx, w) })
+		if err != nil {
+			return fmt.Errorf("workload %s: %w", w.name, err)
+		}
+		if n.Failed > 0 {
+			fmt.Printf(" %d failed,", n.Failed)
+		}
+		fmt.Printf(" %.0f (%.0f ms) |", n.OpsPerS, n.P99ms)
+	}
+	return nil
+}
+
+func (r *ycsbRun) operate(ctx context.Context, w ycsbWorkload) error {
+	if rand.N(100) < w.percent {
+		return w.first(r, ctx)
+	}
+	return w.second(r, ctx)
+}
+
+// popularKey draws a loaded record. Its popularity does not depend on its age.
+func (r *ycsbRun) popularKey() string {
+	return recordKey(int(scramble(r.ranks.rank(rand.Float64())) % uint64(len(r.ranks))))
+}
+
+// latestKey draws a record. The newest one is the most popular.
+func (r *ycsbRun) latestKey() string {
+	age := r.ranks.rank(rand.Float64())
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if age < len(r.inserted) {
+		return recordKey(r.inserted[len(r.inserted)-1-age])
+	}
+	return recordKey(len(r.ranks) + len(r.inserted) - 1 - age)
+}
+
+func (r *ycsbRun) readPopular(ctx context.Context) error { return r.read(ctx, r.popularKey()) }
+
+func (r *ycsbRun) readLatest(ctx context.Context) error { return r.read(ctx, r.latestKey()) }
+
+func (r *ycsbRun) update(ctx context.Context) error {
+	return r.write(ctx, newRecordValues(ycsbRecordBytes), r.popularKey())
+}
+
+func (r *ycsbRun) readAndUpdate(ctx context.Context) error {
+	key := r.popularKey()
+	if err := r.read(ctx, key); err != nil {
+		return err
+	}
+	return r.write(ctx, newRecordValues(ycsbRecordBytes), key)
+}
+
+func (r *ycsbRun) insert(ctx context.Context) error {
+	record := len(r.ranks) + int(r.inserts.Add(1)) - 1
+	if err := r.write(ctx, newRecordValues(ycsbRecordBytes), recordKey(record)); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.inserted = append(r.inserted, record)
+	return nil
+}
+
+func (r *ycsbRun) shortScan(ctx context.Context) error {
+	return r.scan(ctx, r.popularKey(), 1+rand.N(ycsbScanMax))
+}
