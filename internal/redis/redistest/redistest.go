@@ -86,7 +86,7 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 		case <-ended:
 			return false
 		case <-late:
-			t.Fatalf("redis-server was not ready after 20 s:\n%s", s.printed())
+			t.Fatalf("redis-server was not ready in time:\n%s", s.printed())
 		case <-time.After(5 * time.Millisecond):
 		}
 	}

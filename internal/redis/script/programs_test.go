@@ -135,6 +135,8 @@ func TestProgramsLikeRedis(t *testing.T) {
 		{"redis.setresp(3) return redis.call('smembers', KEYS[1])", "1", "none"},
 		{"redis.setresp(3) return {redis.call('zscore', KEYS[1], 'y'), type(redis.call('get', 'none'))}", "1", "semaphore"},
 		{"return {type(redis.call('get', 'none')), redis.call('zscore', KEYS[1], 'y')}", "1", "semaphore"},
+		{"redis.call('geoadd', KEYS[1], 13, 38, 'a') return redis.call('geopos', KEYS[1], 'a')", "1", "places"},
+		{"redis.setresp(3) return redis.call('geopos', KEYS[1], 'a')[1][1].double * 1000", "1", "places"},
 		{"return redis.call('hget', KEYS[1], 'x')", "1", "semaphore"},
 		{"redis.call('set', 'before', 1) redis.call('hget', KEYS[1], 'x') redis.call('set', 'after', 1)", "1", "semaphore"},
 		{"return redis.call('mget', 'before', 'after')", "0"},

@@ -1,6 +1,7 @@
 package script
 
 import (
+	"strconv"
 	"strings"
 
 	lua "github.com/yuin/gopher-lua"
@@ -270,6 +271,12 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 			return lua.LString(reply.AppendDouble(nil, r.Float))
 		}
 		return c.tagged("double", lua.LNumber(r.Float))
+	case reply.KindDecimal:
+		if !resp3 {
+			return lua.LString(r.Text)
+		}
+		f, _ := strconv.ParseFloat(r.Text, 64) // A command has formatted it.
+		return c.tagged("double", lua.LNumber(f))
 	case reply.KindBool:
 		if !resp3 {
 			return lua.LNumber(r.N)
