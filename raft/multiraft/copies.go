@@ -25,7 +25,7 @@ var ErrCompacted = raft.ErrCompacted
 type copiedLog struct {
 	// mu guards the fields below.
 	mu sync.Mutex
-	// lowest holds the lowest index requested in the current period of copyRetention and in the previous one. 0 means
+	// lowest holds the first entry requested in the current period of copyRetention and in the previous one. 0 means
 	// that there was no request.
 	lowest [2]raft.Index
 	// since is the start of the current period.
@@ -42,7 +42,7 @@ func (h *copiedLog) keepAfter(after raft.Index, now time.Time) {
 	h.lastRequest = now
 	h.lastAfter = after
 	if h.lowest[0] == 0 || after < h.lowest[0] {
-		h.lowest[0] = after
+		h.lowest[0] = after + 1
 	}
 }
 
@@ -63,9 +63,9 @@ func (h *copiedLog) first(now time.Time, before raft.Index) raft.Index {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.forgetOld(now)
-	for _, after := range h.lowest {
-		if after != 0 {
-			before = min(before, after+1)
+	for _, needed := range h.lowest {
+		if needed != 0 {
+			before = min(before, needed)
 		}
 	}
 	return before

@@ -29,6 +29,8 @@ type turnInput struct {
 	reads     []read
 	// calls holds functions to run on the worker's goroutine.
 	calls []func()
+	// ifStopped holds functions to run if the worker stops before it has run calls.
+	ifStopped []func()
 }
 
 // reset empties the input. It keeps the memory, unless that has grown too much.
@@ -39,6 +41,7 @@ func (in *turnInput) reset() {
 	in.proposals = emptied(in.proposals)
 	in.reads = emptied(in.reads)
 	in.calls = emptied(in.calls)
+	in.ifStopped = emptied(in.ifStopped)
 }
 
 // keptCapMax is the largest capacity that emptied keeps.
@@ -96,6 +99,20 @@ func signal(wake chan struct{}) {
 func (b *inbox) propose(p proposal) bool { return add(b, &b.in.proposals, p) }
 func (b *inbox) read(rd read) bool       { return add(b, &b.in.reads, rd) }
 func (b *inbox) call(fn func()) bool     { return add(b, &b.in.calls, fn) }
+
+// callOr runs fn on the worker's goroutine. If the worker stops before that, it calls ifStopped instead.
+func (b *inbox) callOr(fn, ifStopped func()) {
+	b.mu.Lock()
+	if b.closed {
+		b.mu.Unlock()
+		ifStopped()
+		return
+	}
+	b.in.calls = append(b.in.calls, fn)
+	b.in.ifStopped = append(b.in.ifStopped, ifStopped)
+	b.mu.Unlock()
+	signal(b.wake)
+}
 
 // acked tells the worker that writes are durable.
 func (b *inbox) acked(acks []ack) {

@@ -27,9 +27,7 @@ func (h *Host) ChangeMembership(g raft.GroupID, epoch uint64, voters, learners [
 		done(ErrNoGroup)
 		return
 	}
-	if !r.worker.inbox.call(func() { r.proposeMembership(epoch, voters, learners, done) }) {
-		done(ErrStopped)
-	}
+	r.worker.inbox.callOr(func() { r.proposeMembership(epoch, voters, learners, done) }, func() { done(ErrStopped) })
 }
 
 func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member, done func(error)) {
@@ -71,9 +69,7 @@ func (w *worker) changeApplied(r *replica, res Result, done func(error)) {
 		return
 	}
 	change := jointChange{epoch: m.Epoch, since: w.h.now(), done: done}
-	if !w.inbox.call(func() { r.changes = append(r.changes, change) }) {
-		done(ErrUnknown)
-	}
+	w.inbox.callOr(func() { r.changes = append(r.changes, change) }, func() { done(ErrUnknown) })
 }
 
 // membershipApplied handles a membership that the replica has applied: a joint phase may have

@@ -60,6 +60,9 @@ func (w *worker) answerWaiting() {
 	for i := range in.reads {
 		w.h.answerRead(in.reads[i], 0, ErrStopped)
 	}
+	for _, answer := range in.ifStopped {
+		answer()
+	}
 	for _, r := range w.sorted() {
 		r.close()
 	}

@@ -380,6 +380,28 @@ func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
 	}
 }
 
+func TestAQueuedChangeOfMembersIsAnsweredAtClose(t *testing.T) {
+	w := newWorld(t, 1, nil)
+	w.group(2, 1, 1)
+	var got []error
+	w.nodes[1].host.ChangeMembership(2, 1, nil, nil, func(err error) { got = append(got, err) })
+	w.nodes[1].host.Close()
+	if len(got) != 1 || !errors.Is(got[0], ErrStopped) {
+		t.Errorf("got %v, want ErrStopped once", got)
+	}
+}
+
+func TestACopierAtTheBeginningKeepsTheWholeLog(t *testing.T) {
+	var copied copiedLog
+	now := time.Now()
+	for _, after := range []raft.Index{5, 0, 7} {
+		copied.keepAfter(after, now)
+	}
+	if first := copied.first(now, 100); first != 1 {
+		t.Errorf("the log is kept from entry %d", first)
+	}
+}
+
 func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
