@@ -130,7 +130,10 @@ func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, fr
 		from = nil
 		p.Done = false
 	}
-	return p, p.scanAnswers(r, from)
+	if err := p.scanAnswers(r, from); err != nil {
+		return p, err
+	}
+	return p, nil
 }
 
 func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {

@@ -120,7 +120,10 @@ func (m *Machine) decisionsOf(shard shardmap.ShardID) (all []*Decision) {
 // ReadDecisions reads the decisions of a shard. They are handed off with it.
 func ReadDecisions(view *statestore.View, shard shardmap.ShardID) (all []*Decision, err error) {
 	lo := binary.BigEndian.AppendUint32([]byte{kindDecision}, uint32(shard))
-	return all, eachDecision(view, lo, successor(lo), func(x *Decision) { all = append(all, x) })
+	if err := eachDecision(view, lo, successor(lo), func(x *Decision) { all = append(all, x) }); err != nil {
+		return nil, err
+	}
+	return all, nil
 }
 
 func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) error {
