@@ -43,8 +43,26 @@ MAKEFLAGS += --no-print-directory
 
 .PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed crowds switch-speed collections browser alerts alerts-recorded
 
-help: ## this list
-	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
+# make help lists these groups, and then all other targets that have a description.
+EVERYDAY   := build check test lint gate ci
+GATE_PARTS := unit readme api race process
+CI_PARTS   := modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
+BENCHMARKS := bench bench-peers backup-speed verify-speed switch-speed
+UPKEEP     := reference alerts-recorded profile release
+DESCRIBED   = $(shell sed -n 's/^\([a-z0-9-]*\):.*\#\# .*/\1/p' Makefile)
+describe    = echo '$(1)'; for name in $(2); do sed -n "s/^\($$name\):.*\#\# /  \1\t/p" Makefile; done | expand -t 20; echo
+
+help:
+	@$(call describe,Every day:,$(EVERYDAY))
+	@$(call describe,Parts of test and gate:,$(GATE_PARTS))
+	@$(call describe,Parts of ci:,$(CI_PARTS))
+	@$(call describe,Benchmarks:,$(BENCHMARKS))
+	@$(call describe,Generated files:,$(UPKEEP))
+	@$(call describe,Further proofs:,$(filter-out $(EVERYDAY) $(GATE_PARTS) $(CI_PARTS) $(BENCHMARKS) $(UPKEEP),$(DESCRIBED)))
+
+.PHONY: reference
+reference: ## docs/commands.md and docs/metrics.md
+	UPDATE_REFERENCE=1 $(GO) test -count=1 ./cmd/flotilla ./tests/compat -run '^(TestCommandReference|TestMetricsCompat)$$'
 
 build: ## the product, without cgo
 	GOFLAGS='$(OWN)' $(GO) build -o bin/flotilla ./cmd/flotilla
@@ -64,7 +82,7 @@ gate: $(GATE) ## the tests that every change passes beside make test; fails on a
 	@$(GATE) run -strict $(MAKE) api race process
 
 ci: $(GATE) ## all tests beyond the gate; fails on an unexpected skip. ".ci/install ci" installs their tools
-	@$(GATE) run -strict $(MAKE) --keep-going modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
+	@$(GATE) run -strict $(MAKE) --keep-going $(CI_PARTS)
 
 release: ## binaries, packages and images in dist/; PLATFORMS="linux/amd64" picks
 	$(call timed,release,GOFLAGS='$(OWN)' deploy/release)

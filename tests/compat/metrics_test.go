@@ -2,13 +2,16 @@ package compat
 
 import (
 	"crypto/tls"
+	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/reference"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
 )
@@ -17,7 +20,7 @@ import (
 var label = regexp.MustCompile(`[{,](\w+)="`)
 
 // TestMetricsCompat: dashboards and alerts find their series, with their types and
-// labels. Some series exist only with TLS, and some only after a call at the etcd port.
+// labels. Some series exist only with TLS, and some only after a call at the etcd port. The manual must list them all.
 func TestMetricsCompat(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		ca, files := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
@@ -32,7 +35,31 @@ func TestMetricsCompat(t *testing.T) {
 		call.Body.Close() // a refused call counts too
 		_, page := c.Get(0, "/metrics")
 		seriesIn(page).Compare(t, ".", "metrics.txt")
+		reference.Check(t, "../../docs/metrics.md", metricsReference(page))
 	})
+}
+
+// metricsReference returns the manual's page for the series in the text format of Prometheus.
+func metricsReference(page string) string {
+	var text strings.Builder
+	text.WriteString("# Metrics\n\nA node serves these series at `/metrics`, beside those of the Go runtime and the process. " +
+		"[Monitoring](monitoring.md) says which ones to watch.\n\n| name | type | labels | meaning |\n|---|---|---|---|\n")
+	offers := seriesIn(page)
+	for line := range strings.Lines(page) {
+		if !strings.HasPrefix(line, "# HELP flotilla_") {
+			continue
+		}
+		name, help, _ := strings.Cut(strings.TrimSpace(strings.TrimPrefix(line, "# HELP ")), " ")
+		var labels []string
+		for offer := range offers {
+			if series, label, has := strings.Cut(offer, " label "); has && (series == "metric "+name || series == "metric "+name+"_sum") {
+				labels = append(labels, label)
+			}
+		}
+		slices.Sort(labels)
+		fmt.Fprintf(&text, "| `%s` | %s | %s | %s |\n", name, offers["metric "+name], strings.Join(labels, ", "), reference.Cell(help))
+	}
+	return text.String()
 }
 
 // seriesIn reads the text format of Prometheus.
