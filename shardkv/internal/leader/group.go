@@ -193,6 +193,8 @@ func (g *Group) expired(in Expired) {
 		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.missing())))
 	case r.Kind == Run && r.withdraw():
 		g.fail(r, refusal(Busy, "other commands and writes on the same keys came first each time"))
+	case in.HasGrace && in.HasQuorum && r.state == running:
+		// The program has begun since hasBegun was checked.
 	case r.mayChange():
 		g.fail(r, &Refusal{Reason: Unknown, Text: text})
 	case !in.HasQuorum:

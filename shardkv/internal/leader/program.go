@@ -70,7 +70,8 @@ func (r *Request) withdraw() bool {
 	if r.state == running {
 		return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)
 	}
-	return r.state == waiting || r.state == closing
+	// A program that is still with the caller has not arrived. The group will ignore it then.
+	return r.state == withCaller || r.state == waiting || r.state == closing
 }
 
 // Refused reports whether the last run was refused, so that its changes must be discarded.

@@ -167,3 +167,13 @@ func TestARefusedPrepareLeavesNothing(t *testing.T) {
 		t.Error("a write of its other key waits")
 	}
 }
+
+func TestAProgramThatExpiresBeforeItArrivesIsRefused(t *testing.T) {
+	w := newWorld(t, 1)
+	c := w.newClient(Run, Wait)
+	c.Program = &Program{Request: &c.Request}
+	w.step(Expired{Request: &c.Request, HasQuorum: true})
+	if refusal, _ := c.answer.Err.(*Refusal); refusal == nil || refusal.Reason != Busy {
+		t.Errorf("got %v, want a refusal without effect", c.answer.Err)
+	}
+}
