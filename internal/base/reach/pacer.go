@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// unansweredFree is how many connections in a row an address may leave unanswered before the pauses begin.
-	unansweredFree = 3
+	// unansweredFree is how long an address may leave connections unanswered before the pauses begin. A pause is a
+	// quarter to a half of that time, up to pauseMax. So it adds little to a short restart behind a proxy.
+	unansweredFree = 500 * time.Millisecond
 	// headStartMax limits how long the address of a slow node is tried alone.
 	headStartMax = 5 * time.Second
 )
@@ -34,7 +35,8 @@ type pacer struct {
 
 // unanswered describes the connections to one address since its last response.
 type unanswered struct {
-	count int
+	// first and last are the times of the oldest and the newest of them.
+	first, last time.Time
 	// retryAt is the earliest time for the next connection.
 	retryAt time.Time
 	// err is the error that callers get until then.
@@ -58,15 +60,15 @@ func (p *pacer) accepted(addr string) {
 	if p.addrs == nil || len(p.addrs) >= targetsMax {
 		p.addrs = make(map[string]*unanswered)
 	}
+	now := time.Now()
 	u := p.addrs[addr]
-	if u == nil {
-		u = &unanswered{err: errUnanswered}
+	if u == nil || now.Sub(u.last) > 2*pauseMax {
+		u = &unanswered{first: now, err: errUnanswered}
 		p.addrs[addr] = u
 	}
-	u.count++
-	if u.count > unansweredFree {
-		pauses := backoff.Backoff{First: pauseMin, Most: pauseMax}
-		u.retryAt = time.Now().Add(pauses.Jittered(u.count-unansweredFree, rand.Uint64()))
+	u.last = now
+	if silence := now.Sub(u.first); silence > unansweredFree {
+		u.retryAt = now.Add(backoff.Backoff{First: silence / 2, Most: pauseMax}.Jittered(0, rand.Uint64()))
 	}
 }
 

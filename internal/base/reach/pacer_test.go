@@ -30,7 +30,7 @@ func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 			}
 			conn := connTo(t, in, firstIP, 0)
 			callForAMinute(t, conn)
-			if n := in.Connections(firstIP + ":7000"); n > 25 {
+			if n := in.Connections(firstIP + ":7000"); n > 35 {
 				t.Errorf("closes=%v: %d connections in a minute", closes, n)
 			}
 			overloaded.Close()
