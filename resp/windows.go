@@ -2,6 +2,7 @@ package resp
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,8 +17,6 @@ const (
 	// A request is large if its commands have more than largeCommandBytes each, or largeRequestBytes together.
 	largeCommandBytes = 16 << 10
 	largeRequestBytes = 256 << 10
-	// windowPartMax is the most that a request takes of a window, so that smaller ones can pass a huge one.
-	windowPartMax = admit.WindowBytes * 3 / 4
 )
 
 // windowBytes returns how much of the window a request and its answer take, or zero if they do not wait for it.
@@ -27,7 +26,7 @@ func (r *request) windowBytes() int {
 		return 0
 	}
 	if bytes := r.need + min(r.bytes, r.req.SizeVT()); bytes > large { // r.bytes includes guesses for values.
-		return min(bytes, windowPartMax)
+		return min(bytes, admit.WindowPartMax)
 	}
 	return 0
 }
@@ -39,11 +38,18 @@ type writeWindow struct {
 	failures atomic.Uint64
 }
 
-// windowOf returns the window of the group that has a request's first shard.
+// windowOf returns the window of a request's group. Requests for several groups share the window of group 0, so that
+// a group that is down does not fill the window of a healthy one.
 func (p *pipe) windowOf(r *request) *writeWindow {
 	var group raft.GroupID
-	if m := p.cluster.backend.Map(); m != nil && int(r.shards[0]) < len(m.Shards) {
+	if m := p.cluster.backend.Map(); m != nil && int(slices.Max(r.shards)) < len(m.Shards) {
 		group = m.Shards[r.shards[0]].Group
+		for _, shard := range r.shards {
+			if m.Shards[shard].Group != group {
+				group = 0
+				break
+			}
+		}
 	}
 	window, _ := p.replies.pool.windows.LoadOrStore(group, new(writeWindow))
 	return window.(*writeWindow)

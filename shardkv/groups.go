@@ -30,7 +30,7 @@ type group struct {
 	raisingLevel   atomic.Bool // the group's feature level is being raised
 	over           overSessions
 	folds          folds
-	largeResults   admit.Window
+	largeWrites    admit.Window
 	counts         counts
 	keyCount       keyCount
 	meter          meter

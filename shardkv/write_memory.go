@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -21,6 +22,8 @@ import (
 //	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller makes room, and asks again.
 //	a client of this port                  The write waits for a promise, unless other groups keep locks for it.
 //	operations                             They also wait for the group's window, because Raft does not see their size.
+//
+// The large requests of this port's clients wait for that window too. The other ports have their own.
 
 // writeRoom is what a write knows about the memory for its answer.
 type writeRoom struct {
@@ -72,16 +75,7 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 
 // startWithLargeResults starts operations once there is room for an answer of the given length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
-	others := c.group.otherShards(r)
-	start := func() {
-		command, err := machine.DecodeCommand(c.Command, new(machine.Write)) // The sender may have reused the memory of r.
-		if err != nil {
-			c.answer(invalid("%v", err))
-			return
-		}
-		c.start(command, others)
-	}
-	wanted := roomWanted{length: length, promise: c.from.isClient()}
+	wanted := roomWanted{length: length, window: length, promise: c.from.isClient()}
 	if r.Txn != nil && r.Txn.LocksElsewhere() {
 		if wanted.promise && c.isShortFor(length) {
 			c.answer(c.refuseShort())
@@ -92,12 +86,47 @@ func (c *call) startWithLargeResults(r *requests.Request, length int) {
 		_, prepares := r.Txn.Command.(*machine.Prepare)
 		wanted.atOnce = prepares && !r.Txn.Wait
 	}
-	c.awaitRoom(wanted, start)
+	c.awaitRoom(wanted, c.startLater(r))
+}
+
+// largeRequestBytes is the size above which the write of a client waits for the group's window.
+const largeRequestBytes = 256 << 10
+
+// isLargeRequest reports whether a call must wait for the window because of its own size. Steps of transactions do not,
+// because other groups may keep locks for them.
+func (c *call) isLargeRequest(r *requests.Request) bool {
+	return c.Bytes > largeRequestBytes && c.from.isClient() && r.Frame == nil && (c.Kind == leader.Write || c.Kind == leader.Run)
+}
+
+// startLargeRequest starts a write once it fits into the group's window. It keeps the memory of its message meanwhile.
+func (c *call) startLargeRequest(r *requests.Request) {
+	if deadline, has := c.from.ctx.Deadline(); has { // The request does not know how long it has waited for admission.
+		c.room.patience = min(c.room.patience, time.Until(deadline))
+	}
+	c.awaitRoom(roomWanted{window: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
+}
+
+// startLater returns a function that starts the call, even after the sender has reused the memory of r.
+func (c *call) startLater(r *requests.Request) func() {
+	others := c.group.otherShards(r)
+	return func() {
+		if c.Kind == leader.Run {
+			c.start(nil, others)
+			return
+		}
+		command, err := machine.DecodeCommand(c.Command, new(machine.Write))
+		if err != nil {
+			c.answer(invalid("%v", err))
+			return
+		}
+		c.start(command, others)
+	}
 }
 
 // roomWanted is what a write needs before it may go on.
 type roomWanted struct {
-	length int
+	// length is the size of the answer, and window is how much the write takes of the group's window.
+	length, window int
 	// promise is true if the memory for the answer is this node's concern.
 	promise bool
 	// atOnce is true if the write must be refused instead of waiting.
@@ -168,8 +197,8 @@ func (c *call) takeRoom(wanted roomWanted) (err error) {
 		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
 		c.room.promised = length + length/4 // The values may grow.
 	}
-	if err == nil && c.program == nil {
-		leave, err = owner.Enter(ctx, &c.group.largeResults, length)
+	if err == nil && wanted.window > 0 {
+		leave, err = owner.Enter(ctx, &c.group.largeWrites, wanted.window)
 	}
 	return err
 }

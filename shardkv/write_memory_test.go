@@ -1,10 +1,12 @@
 package shardkv
 
 import (
+	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -51,7 +53,7 @@ func TestOperationsWithLargeResultsWaitForTheWindow(t *testing.T) {
 		q := ask(wireGet(keyIn(0)), wirePut(markKey, "1"))
 		q.Owner = 7
 		for range 2 { // The second round shows that the write has left the window.
-			leave, err := b.connect().Enter(t.Context(), &b.server.group(raft.GroupID(q.Group)).largeResults, crowdedMemory)
+			leave, err := b.connect().Enter(t.Context(), &b.server.group(raft.GroupID(q.Group)).largeWrites, crowdedMemory)
 			b.must(err)
 			forwarded := b.submit(nil, q)
 			if len(forwarded) > 0 {
@@ -59,6 +61,22 @@ func TestOperationsWithLargeResultsWaitForTheWindow(t *testing.T) {
 			}
 			leave()
 			b.want(<-forwarded, flotillav1.Code_OK)
+		}
+	})
+}
+
+func TestLargeWritesOfClientsWaitForTheWindow(t *testing.T) {
+	serveCrowded(t, func(t *testing.T, b *crowded) {
+		for _, size := range []int{len(bulky), limits.ValueBytesMax + 1, len(bulky)} {
+			leave, err := b.connect().Enter(t.Context(), &b.server.group(rigGroup).largeWrites, crowdedMemory)
+			b.must(err)
+			large := b.submit(b.connect(), ask(wirePut(keyIn(0), strings.Repeat("x", size))))
+			b.want(<-b.submit(b.connect(), ask(wirePut(markKey, "1"))), flotillav1.Code_OK)
+			if len(large) > 0 {
+				t.Errorf("a write of %d bytes has passed a full window", size)
+			}
+			leave()
+			b.want(<-large, flotillav1.Code_OK)
 		}
 	})
 }

@@ -22,6 +22,9 @@ type Window struct {
 // WindowBytes is the size of a Window. A leader sends as much to a follower without waiting for an answer.
 const WindowBytes = 4 << 20
 
+// WindowPartMax is the most that a request should take of a window, so that smaller ones can pass a huge one.
+const WindowPartMax = WindowBytes * 3 / 4
+
 // Enter waits until a write fits into the window, or the window is empty. The caller may hold a promise, but must not
 // wait for one before it calls leave. The error is ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
 func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave func(), err error) {
@@ -79,8 +82,9 @@ func (w *Window) grant() {
 	}
 }
 
-// marginMax is the longest time by which the wait of a small request ends before the deadline of its call.
-const marginMax = 2 * time.Second
+// marginUsual is the time by which the wait of a small request ends before the deadline of its call. It is at least an
+// eighth and at most a quarter of the time left, because a busy client's deadline arrives late.
+const marginUsual = 2 * time.Second
 
 // BeforeDeadline returns a context for a wait that ends earlier than ctx. A client that times out cannot know that its
 // request had no effect, but one that is refused does. The margin leaves time to commit a request of the given length.
@@ -90,6 +94,6 @@ func BeforeDeadline(ctx context.Context, length int) (context.Context, context.C
 		return ctx, func() {}
 	}
 	quarter := time.Until(deadline) / 4
-	margin := min(quarter, marginMax) + min(quarter, limits.ExtraTime(length))
+	margin := max(min(quarter, marginUsual), quarter/2) + min(quarter, limits.ExtraTime(length))
 	return context.WithDeadline(ctx, deadline.Add(-margin))
 }
