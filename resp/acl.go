@@ -19,11 +19,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Access changes the users of the cluster, and collects what its nodes have refused; see the Access service.
+// Access changes the users of the cluster and collects the access denials of its nodes; see the Access service.
 type Access interface {
 	ChangeAccess(context.Context, *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error)
 	GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error)
-	// SawUnnamed is told of a client that works as default without a password, with the name in its certificate.
+	// SawUnnamed records a client that is logged in as the default user without a password.
 	SawUnnamed(certificateName string, from net.Addr)
 }
 
@@ -75,9 +75,11 @@ func runDelUser(j *job) {
 	}
 }
 
-// changeAccess changes the users with these names, and applies that to the clients of this node. If it returns nil, the reply is an error.
+// changeAccess changes the named users and applies the new rules to this node's clients. If it returns nil, the reply
+// is an error.
 func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *flotillav1.ChangeAccessResponse {
-	s, l := j.c.server, j.c.mailbox.login
+	s := j.c.server
+	l := j.c.mailbox.login
 	if s.options.Access == nil {
 		j.fail(errNoAccess)
 		return nil
@@ -93,7 +95,8 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	defer cancel()
 	r.Confirm = true
 	answer, err := s.options.Access.ChangeAccess(ctx, r)
-	if names := answer.GetUnconfirmedNodes(); len(names) > 0 { // the reply has no room for them
+	if names := answer.GetUnconfirmedNodes(); len(names) > 0 {
+		// The Redis reply cannot list these nodes, so log them.
 		s.options.Logger.Warn("resp: some nodes have not confirmed a change of users, and may use the old rules",
 			"nodes", strings.Join(names, ", "))
 	}
@@ -112,10 +115,11 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	return nil
 }
 
-// recordEvery is how often Options.Access hears again of a connection. It forgets clients after some days, and a connection may last longer.
+// recordEvery is how often a connection is reported to Options.Access again. Access forgets clients after some days,
+// and a connection may last longer.
 const recordEvery = time.Hour
 
-// recordUnnamed tells Options.Access of the connections that still work as default without a password.
+// recordUnnamed reports to Options.Access the connections that still use the default user without a password.
 func (s *Server) recordUnnamed() {
 	for _, c := range s.conns.all() {
 		if c.mailbox.login.recorded.Load() {
@@ -141,13 +145,14 @@ func (s *Server) followUsers(ended <-chan struct{}) {
 	}
 }
 
-// shown returns a user as clients of this node can log in.
+// shown returns u as the ACL commands display it, including the password from Options if that applies to u.
 func (s *Server) shown(u *access.User) *access.User {
 	if !s.passwords.StandFor(u) {
 		return u
 	}
 	shown := *u
-	shown.NoPass, shown.Passwords = false, s.passwords[:1]
+	shown.NoPass = false
+	shown.Passwords = s.passwords[:1]
 	return &shown
 }
 
@@ -168,7 +173,8 @@ func runGetUser(j *job) {
 	describe := func(s *access.Selector) []reply.Reply {
 		return wordsOf([]string{"commands", strings.Join(s.Commands(), " "), "keys", strings.Join(s.Keys(), " "), "channels", strings.Join(s.Channels(), " ")})
 	}
-	databases := func(s *access.Selector) []reply.Reply { // last and only if needed, because some libraries count the fields of Redis 7
+	// This field comes last and is omitted if empty, because some libraries expect the field count of Redis 7.
+	databases := func(s *access.Selector) []reply.Reply {
 		if s.Databases() == "" {
 			return nil
 		}
@@ -197,7 +203,8 @@ func runListUsers(j *job) {
 	j.reply(reply.Array(wordsOf(lines)...))
 }
 
-// hasArgsMax reports whether a subcommand has at most n arguments with its name. If not, the reply is an error.
+// hasArgsMax reports whether the call has at most n arguments, counting the command and subcommand names. If not, the
+// reply is an error.
 func (j *job) hasArgsMax(n int) bool {
 	name, _, _ := strings.Cut(j.cmd.Name, "|")
 	return len(j.args) <= n || j.failed("ERR unknown subcommand or wrong number of arguments for '"+clip(j.arg(1), unknownBytesMax)+"'. Try "+strings.ToUpper(name)+" HELP.")
@@ -247,7 +254,8 @@ const (
 )
 
 func runLog(j *job) {
-	count, forget := int64(10), len(j.args) == 3 && syntax.IsWord(j.arg(2), "reset")
+	count := int64(10)
+	forget := len(j.args) == 3 && syntax.IsWord(j.arg(2), "reset")
 	ok := j.hasArgsMax(3)
 	if ok && len(j.args) == 3 && !forget {
 		count, ok = j.integer(j.arg(2))
@@ -281,7 +289,8 @@ func runLog(j *job) {
 const passwordBitsMax = 4096
 
 func runGenPass(j *job) {
-	bits, ok := int64(256), j.hasArgsMax(3)
+	bits := int64(256)
+	ok := j.hasArgsMax(3)
 	if ok && len(j.args) == 3 {
 		bits, ok = j.integer(j.arg(2))
 	}
@@ -291,7 +300,8 @@ func runGenPass(j *job) {
 		j.fail("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to " + itoa(passwordBitsMax))
 	default:
 		random := make([]byte, (bits+7)/8)
-		rand.Read(random) // never fails
+		// rand.Read never fails.
+		rand.Read(random)
 		j.reply(reply.Text(hex.EncodeToString(random)[:(bits+3)/4]))
 	}
 }

@@ -7,24 +7,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// A command runs without asking if the connection stays within its allowance. Otherwise it needs a grant. If the gate
-// has none at once, the connection first finishes its earlier commands, so that it holds no promise while it waits.
-// A deep pipeline of small commands is then within the allowance again: on a full node it is slower, but does not fail.
+// A command runs without consulting the admission gate (package admit) while its connection stays within its memory
+// allowance. Otherwise it needs a grant. If none is available immediately, the connection first finishes its earlier
+// commands, so that it holds no promised memory while it waits. That also brings a deep pipeline of small commands back
+// within the allowance: on a node that is short of memory it slows down, but does not fail.
 
 // memoryWaitMax is how long a large command or reply waits for memory before it is refused.
 const memoryWaitMax = time.Minute
 
 // demand is the memory that a command needs.
 type demand struct {
-	// received is the size of what has arrived of the command.
+	// received is the number of bytes of the command that have arrived.
 	received int
-	// weight is what the command needs for certain; see weigh.
+	// weight is the memory that the command is known to need; see weigh.
 	weight int
-	// likely is what it will probably need when all has arrived. It may be zero.
+	// likely is the estimated weight of the complete command. It may be zero.
 	likely int
 }
 
-// ask is a wait at the gate. It has a goroutine of its own, so the connection can react to its client meanwhile.
+// ask is a pending request for memory at the admission gate. It waits in its own goroutine, so that the connection can
+// react to its client meanwhile.
 type ask struct {
 	cancel context.CancelFunc
 	// over is true once the result was delivered or is no longer wanted. The pipe's lock guards it.
@@ -34,7 +36,8 @@ type ask struct {
 // takeFunc is a method of admit.Owner that waits for a promise.
 type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
 
-// ask waits for a promise, and calls done with the pipe's lock, unless the pipe is abandoned or stop is called first.
+// ask requests a promise in the background. It calls done with p.mu held, unless the pipe is abandoned or stop is
+// called first.
 func (p *pipe) ask(take takeFunc, bytes int, done func(*admit.Promise, error)) *ask {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	a := &ask{cancel: cancel}
@@ -168,12 +171,13 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 	}
 }
 
-// mustAsk reports whether a command joins the queue of the gate. A small one rather waits a moment for the writer.
+// mustAsk reports whether a command must queue at the gate. A small command instead waits for the writer to free
+// memory, unless the writer is blocked.
 func (p *pipe) mustAsk(d demand) bool {
 	return p.output != outputFlows || d.weight > p.replies.owner.Allowance()
 }
 
-// askForGrant begins a wait that ends with a pinned grant, or sets fault.
+// askForGrant requests a grant in the background. It pins the grant on success, and sets *fault on failure.
 func (p *pipe) askForGrant(weight int, fault *string) *ask {
 	return p.ask(p.replies.owner.TakeEvenIfGone, weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
 		if err != nil {
@@ -184,7 +188,7 @@ func (p *pipe) askForGrant(weight int, fault *string) *ask {
 	})
 }
 
-// endGrants must be called before the reader waits for long in the middle of a command.
+// endGrants releases all grants. The reader must call it before a long wait in the middle of a command.
 func (p *pipe) endGrants() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

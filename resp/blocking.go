@@ -18,7 +18,8 @@ const waitingKeyBytes = 768
 
 func runBlocking(j *job) {
 	keys, timeout := j.cmd.Wait(j.args)
-	if len(keys) == 0 { // this call does not wait
+	if len(keys) == 0 {
+		// With these arguments the command does not block.
 		runAtLeader(j)
 		return
 	}
@@ -51,7 +52,7 @@ func runBlocking(j *job) {
 	}
 }
 
-// block returns the reply to a command that waits for up to timeout, 0 for ever.
+// block runs a blocking command and returns its reply. A timeout of 0 means no limit.
 func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	if j.c.server.blocked.enter(w) {
 		r, ok := j.runAndWait(w.call.args, w.call.receipt, true)
@@ -68,28 +69,32 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	j.c.follow()
 	r := j.wait(w, timeout)
 	stop()
-	// One large entry of a stream may wake a crowd of readers.
+	// One large stream entry may wake many readers. If the reply does not fit, read it again under admission control.
 	if size := r.Bytes(); w.call.cmd.Reads() && size > j.c.owner.Allowance() && !j.c.owner.Fits(size) {
 		r, _ = j.runAndWait(w.call.args, w.call.receipt, true)
 	}
-	j.c.pipe.arrival.received = time.Now() // the client wanted to wait, so this is no latency
+	// The client asked to block, so the wait does not count as latency.
+	j.c.pipe.arrival.received = time.Now()
 	return r
 }
 
-// receiptPause is the longest time for which a client waits without looking for its receipt.
+// receiptPause is the longest interval at which a blocked ONCE command checks for its receipt.
 const receiptPause = time.Second
 
-// blockOnce is block for a command with ONCE. The same command may also wait on a connection that the client has given up, and get
-// an element there. Wait queues do not notice that, so the command runs again from time to time. At the end it runs once more, which keeps
-// the null, so that the other one gets nothing after this reply.
+// blockOnce is like block for a command with ONCE. A duplicate of the command may still be blocked on a connection that
+// the client has abandoned, and may get an element there. Wait queues do not notice that, so the command is rerun
+// periodically. After a timeout it runs one last time and stores the null reply in the receipt, so that the duplicate
+// cannot take an element afterwards.
 func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
-	call, began := w.call, time.Now()
+	call := w.call
+	began := time.Now()
 	call.receipt = j.receipt()
 	call.receipt.Waits = true
 	for over := false; !over; {
 		pause := min(receiptPause, time.Duration(j.once.keepMs)*time.Millisecond/4)
 		if left := timeout - time.Since(began); timeout > 0 && left <= pause {
-			pause, over = max(left, 1), true
+			pause = max(left, 1)
+			over = true
 		}
 		w = w.again(call)
 		r = j.block(w, pause)
@@ -105,8 +110,8 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 	return r
 }
 
-// replyOrDisconnect replies to a blocking command. If the outcome is unknown, it closes the connection: programs with
-// job queues reconnect then, but end at an error.
+// replyOrDisconnect replies to a blocking command. If the outcome is unknown, it closes the connection, because job
+// queue workers reconnect after a disconnect but exit on an error reply.
 func (j *job) replyOrDisconnect(r reply.Reply) {
 	j.reply(r)
 	if r.IsError() && strings.HasPrefix(r.Text, errUnknownOutcome) {
@@ -144,8 +149,9 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	return r
 }
 
-// runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false, and the reply
-// is the error. receipt may be nil. signed is false for a question that the node asks by itself.
+// runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false and the reply
+// is the error. receipt may be nil. If signed is false, the command is the node's own, and the user's permissions are
+// not checked.
 func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (r reply.Reply, ok bool) {
 	c := catalog.FindAtLeader(args)
 	at, _ := c.KeysOf(args)
@@ -165,7 +171,7 @@ func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (
 	}
 	r, err := reply.Decode(responses[0].Results[0].GetValue())
 	if err != nil {
-		return reply.Error(errMisfit), false
+		return reply.Error(errBadResponse), false
 	}
 	return r, true
 }

@@ -218,10 +218,10 @@ func TestNewcomersComeLast(t *testing.T) {
 	for i := range widthMin + 3 {
 		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}}
 		w.newcomer = i == widthMin+2
-		w.places = []*queueEntry{{waiter: w, queue: q, seen: 1}}
-		q.places = append(q.places, w.places...)
+		w.entries = []*queueEntry{{waiter: w, queue: q, seen: 1}}
+		q.entries = append(q.entries, w.entries...)
 	}
-	want := append(slices.Clone(q.places[:widthMin]), q.places[widthMin+2])
+	want := append(slices.Clone(q.entries[:widthMin]), q.entries[widthMin+2])
 	if chosen := q.choose(false); !slices.Equal(chosen, want) {
 		t.Errorf("%d clients are chosen, want %d", len(chosen), len(want))
 	}
@@ -350,10 +350,10 @@ func TestNoElementForAClientThatIsGone(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for _, lost := range []chan struct{}{lost, nil} {
 		w := &waiter{conn: new(conn), call: list, lost: lost}
-		w.places = []*queueEntry{{waiter: w, queue: q}}
-		q.places = append(q.places, w.places...)
+		w.entries = []*queueEntry{{waiter: w, queue: q}}
+		q.entries = append(q.entries, w.entries...)
 	}
-	if chosen := q.choose(false); len(chosen) != 1 || chosen[0] != q.places[1] {
+	if chosen := q.choose(false); len(chosen) != 1 || chosen[0] != q.entries[1] {
 		t.Errorf("%d clients are chosen", len(chosen))
 	}
 }
@@ -375,7 +375,7 @@ func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		q := s.blocked.byKey["k"]
-		return len(q.places) == 2 && q.places[1].state == waiterLeaving
+		return len(q.entries) == 2 && q.entries[1].state == waiterLeaving
 	})
 	second.nc.Close()
 	wait.For(t, "the second client has left", func() bool { return s.Stats().Clients == 1 })

@@ -7,17 +7,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// Closure tells whether the cluster is frozen or a standby. The groups then refuse commands on keys by themselves.
-// But subscribers and blocked clients would wait for ever, while their messages and elements go to another cluster.
+// Closure reports whether the cluster is closed to clients because it is frozen or a standby. The groups then reject
+// commands on keys. The server must also disconnect subscribers and blocked clients, which would otherwise wait forever
+// for messages and elements that go to another cluster.
 type Closure interface {
-	// Refusal returns why clients belong at another cluster, or "" if they may stay. It must not block.
+	// Refusal returns why the cluster is closed to clients, or "" if it is open. It must not block.
 	Refusal() string
 }
 
-// closureCheckEvery is how often the server checks whether it has to dismiss waiting clients.
+// closureCheckEvery is how often the server checks whether it has to disconnect waiting clients.
 const closureCheckEvery = time.Second
 
-// closureFault returns an error line if clients belong at another cluster.
+// closureFault returns an error line if the cluster is closed to clients.
 func (s *Server) closureFault() string {
 	if s.options.Closure == nil {
 		return ""
@@ -28,7 +29,7 @@ func (s *Server) closureFault() string {
 	return ""
 }
 
-// failIfClosed replies with an error if clients belong at another cluster, and reports whether it did.
+// failIfClosed replies with an error if the cluster is closed to clients, and reports whether it did.
 func (j *job) failIfClosed() bool {
 	fault := j.c.server.closureFault()
 	if fault != "" {
@@ -37,8 +38,8 @@ func (j *job) failIfClosed() bool {
 	return fault != ""
 }
 
-// followClosure dismisses waiting clients while the cluster is closed, until ended is closed. Their libraries then
-// reconnect, and a load balancer leads them to the cluster that serves.
+// followClosure disconnects waiting clients whenever the cluster is closed. Their libraries then reconnect, and a load
+// balancer directs them to the active cluster. It returns when the channel ended is closed.
 func (s *Server) followClosure(ended <-chan struct{}) {
 	ticker := time.NewTicker(closureCheckEvery)
 	defer ticker.Stop()
@@ -78,8 +79,8 @@ func (c *conn) awaitsPublishers() bool {
 	return false
 }
 
-// needsPublishers reports whether subscriptions are for more than the Sentinel events of the finder port, which go on
-// while the cluster is closed.
+// needsPublishers reports whether any of the subscriptions depends on other clients. Only the Sentinel events of the
+// finder port do not: they continue while the cluster is closed.
 func (c *conn) needsPublishers(space pubsub.Space, names [][]byte) bool {
 	return slices.ContainsFunc(names, func(name []byte) bool { return c.finder == nil || !isForSentinel(space, name) })
 }

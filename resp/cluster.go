@@ -22,12 +22,14 @@ type machineClock struct{}
 
 func (machineClock) At(now time.Time) int64 { return now.UnixMilli() }
 
-// cluster is what the server has to know of the cluster.
+// cluster provides the cluster's time, shard count and feature level.
 type cluster struct {
 	backend Backend
 	clock   ClusterClock
-	shardsN atomic.Int64  // it never changes
-	levelN  atomic.Uint32 // feature level; it never falls
+	// shardsN caches the number of shards, which never changes.
+	shardsN atomic.Int64
+	// levelN caches the feature level, which never decreases.
+	levelN atomic.Uint32
 }
 
 // now is the time that decides when keys expire, with the precision of this machine's clock.
@@ -68,7 +70,7 @@ func (c *cluster) requestMax() (ops, bytes int) { return limits.OfRequest(c.leve
 // crosses reports whether a request may have keys in several shards.
 func (c *cluster) crosses() bool { return c.level() >= protocol.Level2 }
 
-// frameGroup is the group of a shard, 0 if the cluster takes neither frames nor spread requests.
+// frameGroup returns the group of a shard, or 0 if the cluster supports neither frames nor spread requests.
 func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
 	if m := c.backend.Map(); m != nil && m.Level >= protocol.Level3 {
 		return m.Shards[shard].Group
@@ -76,7 +78,8 @@ func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
 	return 0
 }
 
-// groups returns the groups that serve several shards. They decide which commands may share a request.
+// groups returns the groups that serve the shards, or nil for a single shard. The result determines which commands may
+// share a request.
 func (c *cluster) groups(shards []shardmap.ShardID) []raft.GroupID {
 	m := c.backend.Map()
 	if len(shards) < 2 || m == nil {

@@ -9,33 +9,43 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// command is a row of the command table. It has what COMMAND tells clients, and how the server runs the
-// command.
+// command is a row of the command table. It holds the metadata that COMMAND returns and the command's handler.
 type command struct {
-	*catalog.Entry                // may be a changed copy; see own
-	entry          *catalog.Entry // the catalog's own, by which the rules of users know the command
-	run            func(*job)
-	mode           commandMode
-	subs           []*command // subcommands
-	calls          *callCounts
+	// Entry is the command's metadata. It may be a modified copy of entry; see own.
+	*catalog.Entry
+	// entry is the original catalog entry, which identifies the command in ACL rules.
+	entry *catalog.Entry
+	run   func(*job)
+	mode  commandMode
+	// subs are the subcommands.
+	subs  []*command
+	calls *callCounts
 }
 
 // commandMode says when a command may run.
 type commandMode uint8
 
 const (
-	beforeAuth      commandMode = 1 << iota // allowed before AUTH
-	inMulti                                 // runs at once, even inside MULTI
-	notInMulti                              // refused inside MULTI
-	afterAnswers                            // runs after all earlier commands are answered
-	atLeaderInMulti                         // inside MULTI, it runs at the leader; see runAtLeader
-	wakesOthers                             // it may tell others of earlier commands; see wakeups.go
-	wraps                                   // it stands before another command; see once.go
+	// beforeAuth commands are allowed before AUTH.
+	beforeAuth commandMode = 1 << iota
+	// inMulti commands run immediately, even inside MULTI.
+	inMulti
+	// notInMulti commands are rejected inside MULTI.
+	notInMulti
+	// afterAnswers commands run after all earlier commands have completed.
+	afterAnswers
+	// atLeaderInMulti commands run at the leader if they are inside MULTI; see runAtLeader.
+	atLeaderInMulti
+	// wakesOthers commands may notify or unblock other clients; see wakeups.go.
+	wakesOthers
+	// wraps marks a prefix to another command; see once.go.
+	wraps
 )
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 
-// wakeup says what a call tells others, as part.wakeup has it. SORT and GEORADIUS tell something only if they store it.
+// wakeup returns the value of part.wakeup for a call. SORT and GEORADIUS can wake other clients only if they store
+// their result.
 func (c *command) wakeup(args [][]byte) string {
 	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
 	switch {
@@ -48,12 +58,14 @@ func (c *command) wakeup(args [][]byte) string {
 
 // commandTable holds all commands.
 type commandTable struct {
-	byName map[string]*command // in lower case
-	all    []*command          // in the order of the table
+	// byName is keyed by the lower-case name.
+	byName map[string]*command
+	// all lists the commands in the order in which they were added.
+	all []*command
 }
 
-// add adds a row. A later row replaces an earlier one with the same name, as for commands that scripts run in
-// another way.
+// add adds a row, replacing any earlier row with the same name. This lets the server override a command that scripts
+// run at the leader.
 func (t *commandTable) add(c *command) {
 	if before := t.byName[c.Name]; before != nil {
 		*before = *c
@@ -67,14 +79,15 @@ func (t *commandTable) add(c *command) {
 func own(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
 	e := catalog.Named(name)
 	c := *e
-	c.Summary, c.Runs = summary, false
+	c.Summary = summary
+	c.Runs = false
 	return &command{Entry: &c, entry: e, run: run, mode: mode, subs: subs}
 }
 
 // nameBytesMax is longer than the name of any command.
 const nameBytesMax = 32
 
-// find returns the command with a name in any case, nil if there is none.
+// find looks up a command by its case-insensitive name. It returns nil if there is none.
 func (t *commandTable) find(name []byte) *command {
 	var space [nameBytesMax]byte
 	lower, ok := appendLower(space[:0], name)
@@ -136,7 +149,7 @@ func wrongArity(name string) string {
 	return "ERR wrong number of arguments for '" + name + "' command"
 }
 
-// unknownBytesMax bounds the input of a client that an error repeats.
+// unknownBytesMax limits how much client input is quoted in an error.
 const unknownBytesMax = 128
 
 // unknownCommand is the error line for an unknown command, with the same text as in Redis.

@@ -37,8 +37,8 @@ func runCommandInfo(j *job) {
 	}
 }
 
-// describedMax limits the names of COMMAND INFO and COMMAND DOCS. It is twice the number of all commands, and each name
-// takes kilobytes in the reply.
+// describedMax limits the arguments of COMMAND INFO and COMMAND DOCS, because each one adds kilobytes to the reply. It
+// is twice the number of commands.
 const describedMax = 1024
 
 func (j *job) hasFewNames() bool {
@@ -83,7 +83,8 @@ func (c *command) info() reply.Reply {
 
 // details returns the tips and the key specifications.
 func (c *command) details() (tips, specs reply.Reply) {
-	tips, specs = reply.Set(wordsOf(c.entry.Tips)...), reply.Set()
+	tips = reply.Set(wordsOf(c.entry.Tips)...)
+	specs = reply.Set()
 	for i := range c.entry.Specs {
 		specs.Elems = append(specs.Elems, keySpec(&c.entry.Specs[i]))
 	}

@@ -12,11 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// parameter is a parameter of CONFIG that is no setting. CONFIG GET tells the truth about it. CONFIG SET accepts that, too.
+// parameter is a CONFIG parameter that, unlike a setting, reflects how the server really behaves. CONFIG SET always
+// accepts its current value.
 type parameter struct {
 	name  string
 	value func(*Server) string
-	fixed string // why CONFIG SET refuses another value; "" if it accepts any, without effect
+	// fixed is the reason why CONFIG SET rejects other values. If it is empty, any value is accepted and ignored.
+	fixed string
 }
 
 func parameters() []parameter {
@@ -28,7 +30,8 @@ func parameters() []parameter {
 		return func(*Server) string { return v }
 	}
 	return []parameter{
-		{"appendfsync", is("always"), ""}, // data is as safe as with the safest value, whatever the client asks for
+		// Writes are always synced, whatever value the client sets.
+		{"appendfsync", is("always"), ""},
 		{"appendonly", is("yes"), ""},
 		{"databases", is(strconv.Itoa(keyname.Databases)), errImmutable},
 		{"maxclients", func(s *Server) string { return itoa(int64(s.options.MaxClients)) }, running},
@@ -87,7 +90,8 @@ func runConfigGet(j *job) {
 		}
 	}
 	for _, p := range parameters() {
-		if p.name == "databases" && j.c.finder != nil { // as in Redis Cluster
+		if p.name == "databases" && j.c.finder != nil {
+			// Redis Cluster has only one database.
 			p.value = func(*Server) string { return "1" }
 		}
 		tell(p.name, func() string { return p.value(j.c.server) })
@@ -105,17 +109,21 @@ func lowerOf(b []byte) []byte {
 	return lower
 }
 
-// runConfigSet sets all or nothing.
+// runConfigSet applies either all of the given values or none.
 func runConfigSet(j *job) {
 	pairs := j.args[2:]
 	if len(pairs)%2 != 0 {
 		j.fail(wrongArity("config|set"))
 		return
 	}
-	all, settings, kept := parameters(), allSettings(), make(map[string]string)
-	var classes [][]byte // of notifications, if they are set
+	all := parameters()
+	settings := allSettings()
+	kept := make(map[string]string)
+	// classes holds the new value of notify-keyspace-events, if there is one.
+	var classes [][]byte
 	for i := 0; i < len(pairs); i += 2 {
-		value, name := string(pairs[i+1]), clip(pairs[i], unknownBytesMax)
+		value := string(pairs[i+1])
+		name := clip(pairs[i], unknownBytesMax)
 		failed := "CONFIG SET failed (possibly related to argument '" + name + "') - "
 		if s := findSetting(settings, pairs[i]); s != nil {
 			value, fault := s.check(value)
@@ -150,7 +158,8 @@ func runConfigSet(j *job) {
 	}
 	j.c.server.settings.set(kept)
 	for _, value := range classes {
-		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value)) // the client may subscribe at another node
+		// Tell all nodes, because the client may subscribe at another one.
+		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value))
 	}
 	if from, ok := syntax.ParseInt([]byte(kept[slowLogFrom])); ok {
 		j.c.server.stats.slowFrom.Store(from)

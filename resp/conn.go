@@ -31,14 +31,20 @@ type conn struct {
 	mailbox    *mailbox
 	redirected redirected
 
-	reviewed *access.Table // by the reader; see follow
-	unnamed  bool          // the client is default without a password, and Options.Access has not been told yet
+	// reviewed is the user table against which the reader last checked the connection; see follow.
+	reviewed *access.Table
+	// unnamed is true if the client uses the default user without a password and has not been reported to
+	// Options.Access yet.
+	unnamed bool
 
 	session connState
-	subs    *subscriber // nil without subscriptions; changed with the lock of the login
-	quits   bool        // disconnect after the replies
+	// subs is nil until the client subscribes. Changing it requires login.mu.
+	subs *subscriber
+	// quits is true if the connection closes after the pending replies.
+	quits bool
 
-	gone     chan struct{} // closed by giveUp
+	// gone is closed by giveUp and disconnect.
+	gone     chan struct{}
 	goneOnce sync.Once
 
 	profile profile
@@ -47,13 +53,14 @@ type conn struct {
 // port is what differs between the Redis port and the finder port.
 type port struct {
 	commands *commandTable
-	finder   *finder // nil at the Redis port
+	// finder is nil at the Redis port.
+	finder *finder
 }
 
-// roster is that of the finder port.
+// roster returns the current roster. It must be called only at the finder port.
 func (p *port) roster() *roster { return p.finder.roster.Load() }
 
-// mode is what HELLO and INFO call the server.
+// mode returns the server mode that HELLO and INFO report.
 func (p *port) mode() string {
 	if p.finder != nil {
 		return "cluster"
@@ -69,9 +76,11 @@ type connState struct {
 	name       string
 	library    string
 	libraryVer string
-	tx         *transaction // between MULTI and EXEC
-	watched    []watched
-	tracker    *tracker // nil unless the client caches keys
+	// tx is non-nil between MULTI and EXEC.
+	tx      *transaction
+	watched []watched
+	// tracker is nil unless client-side caching is on.
+	tracker *tracker
 
 	watchedMemory, trackerMemory reservation
 }
@@ -80,9 +89,11 @@ type connState struct {
 type mute uint8
 
 const (
-	muteNot  mute = iota
-	muteOff       // no replies until CLIENT REPLY ON
-	muteNext      // no reply to the next command
+	muteNone mute = iota
+	// muteOff suppresses replies until CLIENT REPLY ON.
+	muteOff
+	// muteNext suppresses the reply to the next command.
+	muteNext
 )
 
 func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
@@ -102,19 +113,20 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 		c.mailbox.roster = &at.finder.roster
 	}
 	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
-		c.mailbox.seeker = from.AddrPort().Addr().Unmap()
+		c.mailbox.clientAddr = from.AddrPort().Addr().Unmap()
 	}
 	c.output = newOutput(nc, c.pipe, s)
 	c.input = newInput(&c.output.socket, s)
-	c.pipe.input, c.pipe.stallTime = c.input, s.options.WriteTimeout/4
+	c.pipe.input = c.input
+	c.pipe.stallTime = s.options.WriteTimeout / 4
 	c.pipe.replies.recorder = recorder{stats: &s.stats, nc: nc, profile: &c.profile}
 	c.resetSession()
-	c.note(nil)
+	c.updateProfile(nil)
 	return c
 }
 
-// The memory of an idle connection, with the stacks of its goroutines and a blocked command, and what TLS adds to it.
-// BenchmarkIdleConnection measures the former.
+// connectionBytes is the memory of an idle connection, including its goroutine stacks and a blocked command; see
+// BenchmarkIdleConnection. tlsBytes is the additional memory for TLS.
 const (
 	connectionBytes = 32 << 10
 	tlsBytes        = 16 << 10
@@ -128,7 +140,7 @@ func (c *conn) reserve() error {
 	return c.owner.ReserveConnection(connectionBytes)
 }
 
-// nameOwner tells the gate what the client calls itself.
+// nameOwner reports the client's name to the admission gate.
 func (c *conn) nameOwner() { c.owner.SetName(cmp.Or(c.session.name, c.session.library)) }
 
 // resetSession sets the state of a new connection, except for its user.
@@ -138,16 +150,16 @@ func (c *conn) resetSession() {
 	c.endTracking()
 	c.session = connState{}
 	c.nameOwner()
-	c.speak(false)
+	c.setProtocol(false)
 }
 
-// subscribed reports whether the client gets messages, so that it may send only few commands in RESP 2.
+// subscribed reports whether the client has subscriptions. In RESP 2 that restricts the commands it may send.
 func (c *conn) subscribed() bool {
 	return c.subs != nil && c.subs.count(pubsub.Channels)+c.subs.count(pubsub.ShardChannels) > 0
 }
 
-// speak sets the version of the protocol.
-func (c *conn) speak(resp3 bool) {
+// setProtocol selects RESP 2 or RESP 3.
+func (c *conn) setProtocol(resp3 bool) {
 	c.session.resp3 = resp3
 	c.mailbox.resp3.Store(resp3)
 }
@@ -187,7 +199,7 @@ func (c *conn) giveUp() {
 	c.nc.Close()
 }
 
-// disconnect is giveUp for another goroutine that must not wait, because closing the connection may take long.
+// disconnect is like giveUp, but closes the socket in the background, because that may block.
 func (c *conn) disconnect() {
 	c.pipe.abandon()
 	c.goneOnce.Do(func() {
@@ -203,8 +215,8 @@ func (c *conn) dropSlow() {
 	c.giveUp()
 }
 
-// note updates what CLIENT LIST shows.
-func (c *conn) note(last *command) {
+// updateProfile updates what CLIENT LIST shows.
+func (c *conn) updateProfile(last *command) {
 	now := seen{
 		at: time.Now(), command: last, queued: -1, resp3: c.session.resp3, database: c.session.database,
 		name: c.session.name, library: c.session.library, version: c.session.libraryVer, redirect: c.redirect(),
@@ -223,7 +235,8 @@ func (c *conn) note(last *command) {
 // describe is the connection's line of CLIENT LIST.
 func (c *conn) describe(now time.Time) string {
 	s := c.profile.get()
-	name, version := "NULL", 2
+	name := "NULL"
+	version := 2
 	if s.command != nil {
 		name = s.command.Name
 	}

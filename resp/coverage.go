@@ -7,14 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
-// coverage says which keys a command on all keys tells of. Clients of the finder port add up the replies of all nodes.
-// So all nodes must divide the keys by the same rule, whatever their release is.
+// coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
+// replies of all nodes, so all nodes must partition the keys by the same rule, even if they run different releases.
 type coverage uint8
 
 const (
-	allKeys   coverage = iota
-	ownShards          // those in this node's share of the shards; the only rule that 0.3.0 knows
-	ownSlots           // those in this node's slots, as in Redis Cluster
+	allKeys coverage = iota
+	// ownShards covers this node's share of the shards. It is the only rule that release 0.3.0 supports.
+	ownShards
+	// ownSlots covers this node's hash slots, as in Redis Cluster.
+	ownSlots
 )
 
 // coverage returns the rule for the job's command. pattern may be nil.
@@ -26,14 +28,15 @@ func (j *job) coverage(pattern []byte) coverage {
 		return ownShards
 	case j.c.server.level() >= protocol.Level4:
 		return ownSlots
-	case hasLiteralTag(pattern) && j.c.mailbox.tellsOf(pattern):
-		return allKeys // some clients ask only this node. Those that ask all nodes may get a key twice
+	case hasLiteralTag(pattern) && j.c.mailbox.reportsKey(pattern):
+		// Some clients ask only the node that owns the tag. Clients that ask all nodes may get a key twice.
+		return allKeys
 	}
 	return ownShards
 }
 
-// lists reports whether a key belongs into the reply, if it is in a shard that the command reads.
-func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.mailbox.tellsOf(key) }
+// lists reports whether the reply should include a key that the scan has found.
+func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.mailbox.reportsKey(key) }
 
 // widenIfSlotsMoved restarts a scan of this node's slots as a scan of all keys if slots have moved since it began. A
 // slot may have moved to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must
@@ -43,7 +46,9 @@ func (j *job) widenIfSlotsMoved(s *keyScan) {
 	if began == nil || began == j.c.roster() {
 		return
 	}
-	now, from, to := j.c.roster(), 0, slots
+	now := j.c.roster()
+	from := 0
+	to := slots
 	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
 		from = hashslot.Of(s.prefix)
 		to = from + 1

@@ -386,10 +386,10 @@ func TestLargeTransactions(t *testing.T) {
 // TestNoFaultHidesAnEffect: if a part of a command has taken effect, no error says that it had none.
 func TestNoFaultHidesAnEffect(t *testing.T) {
 	for _, fault := range []string{
-		errReplyTooLarge, "UNSUPPORTED the request is larger than 8 MiB", errMisfit, unknownOutcome("no answer in time"), notApplied + "busy",
+		errReplyTooLarge, "UNSUPPORTED the request is larger than 8 MiB", errBadResponse, unknownOutcome("no answer in time"), notApplied + "busy",
 		"OOM no space left for new data", codeText(flotillav1.Code_INTERNAL, ""), codeText(flotillav1.Code_INVALID, "too large"),
 	} {
-		got := partly(fault)
+		got := partialFailure(fault)
 		if !strings.HasPrefix(got, errUnknownOutcome) && !strings.HasPrefix(got, "INTERNAL internal error") || strings.Count(got, "outcome unknown") > 1 {
 			t.Errorf("%q becomes %q", fault, got)
 		}

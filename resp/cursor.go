@@ -16,26 +16,31 @@ import (
 // Limits of the SCAN cursors of a node. If there are too many, the least recently used one is
 // dropped. Its scan then gets an error and has to start again.
 const (
-	cursorLife  = 10 * time.Minute
-	cursorsMax  = 16 << 10
-	cursorBytes = 128 // size of a cursor without its key
+	cursorLife = 10 * time.Minute
+	cursorsMax = 16 << 10
+	// cursorBytes is the size of a cursor without its key.
+	cursorBytes = 128
 )
 
-// position is where a scan continues: at key start of a shard. The key has the name that clients know.
+// position is the shard and the key at which a scan continues.
 type position struct {
 	order *shardOrder
-	next  int // the place of the shard in the order
+	// next is the index of the shard in order.shards.
+	next int
+	// start is the next key, without its database prefix.
 	start []byte
 
-	coverage coverage // a scan keeps it if the feature level rises
-	// roster assigns the slots that the scan has covered so far. It is nil unless the coverage is ownSlots.
+	// coverage is fixed when the scan begins, even if the feature level rises later.
+	coverage coverage
+	// roster is the slot assignment that the scan has used so far. It is nil unless the coverage is ownSlots.
 	roster *roster
 }
 
 // shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.
 type shardOrder struct {
-	shards  []uint32
-	cursors int // that have it; guarded by cursors.mu
+	shards []uint32
+	// cursors counts the cursors that use this order. It is guarded by cursors.mu.
+	cursors int
 }
 
 // orderOf returns an order of all shards. Scans that begin with the same map share it.
@@ -51,7 +56,7 @@ func (t *cursors) orderOf(m *shardmap.Map) *shardOrder {
 	return t.order
 }
 
-// hold counts the memory of a position, 1 or -1 times. That of an order counts once for all its cursors.
+// hold adds (times = 1) or subtracts (times = -1) the memory of a position. A shared shardOrder is counted once.
 func (t *cursors) hold(p position, times int) {
 	t.bytes += times * (cursorBytes + len(p.start))
 	if o := p.order; o != nil {
@@ -66,15 +71,19 @@ func (t *cursors) hold(p position, times int) {
 type cursors struct {
 	bytesMax int
 
-	mu     sync.Mutex
-	byID   map[uint64]*list.Element // values are *cursor
-	recent list.List                // most recently used first
+	mu sync.Mutex
+	// byID maps a cursor's ID to its element in recent.
+	byID map[uint64]*list.Element
+	// recent holds *cursor values, the most recently used first.
+	recent list.List
 	bytes  int
 	now    func() time.Time
 	self   func() raft.NodeID
 
-	order    *shardOrder // of the last scan that began here, or came from another node
-	revision uint64      // of its map; 0: not known
+	// order is the shard order of the last scan that was started here or adopted from another node.
+	order *shardOrder
+	// revision is the shard map revision from which order was computed, or 0 if that is unknown.
+	revision uint64
 }
 
 type cursor struct {
@@ -118,8 +127,8 @@ func (t *cursors) find(id uint64) (position, bool) {
 	return c.position, true
 }
 
-// export returns a cursor for another node, nil if there is none with that ID. This node will not see the scan's next
-// cursor. So this one is the first to be dropped for room, or a long scan would push out the cursors of others.
+// export returns a cursor for use by another node, or nil if the ID is unknown. This node will not see the scan's next
+// cursor, so it marks this one to be evicted first. Otherwise a long scan would evict the cursors of other scans.
 func (t *cursors) export(id uint64) *flotillav1.Cursor {
 	p, found := t.find(id)
 	if !found {
@@ -133,7 +142,8 @@ func (t *cursors) export(id uint64) *flotillav1.Cursor {
 	return &flotillav1.Cursor{Shards: p.order.shards, Next: uint32(p.next), Start: p.start}
 }
 
-// adopt returns the position in a cursor of another node, which may be nil, if it fits a cluster with so many shards.
+// adopt converts a cursor from another node to a position. It returns false if c is nil or does not match the number of
+// shards.
 func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
 	all := c.GetShards()
 	if len(all) != shards || uint64(c.GetNext()) >= uint64(shards) || uint64(slices.Max(all)) >= uint64(shards) {
@@ -141,8 +151,10 @@ func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.order == nil || !slices.Equal(all, t.order.shards) { // otherwise it needs no memory of its own
-		t.order, t.revision = &shardOrder{shards: all}, 0
+	if t.order == nil || !slices.Equal(all, t.order.shards) {
+		// The cached order differs, so it cannot be shared.
+		t.order = &shardOrder{shards: all}
+		t.revision = 0
 	}
 	return position{order: t.order, next: int(c.Next), start: c.Start}, true
 }
@@ -150,7 +162,8 @@ func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
 const (
 	// cursorBits is the size of a cursor. Some clients keep cursors as floating-point numbers, which have 53 bits.
 	cursorBits = 53
-	// cursorNodeMask selects the bits that are those of the node's ID, so that another node knows whom to ask.
+	// cursorNodeMask selects the cursor bits that are copied from the node ID, so that other nodes can find the
+	// cursor's owner.
 	cursorNodeMask = 1<<10 - 1
 )
 

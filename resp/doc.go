@@ -19,14 +19,14 @@
 //	session   review.go                  Who may log in? What if the rights of a client change?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
-//	          finder.go                  Which nodes take clients? Who hears if that changes?
+//	          finder.go                  Which nodes take clients? Who is notified if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
 //	          feed.go                    Which keys of the cluster change?
 //	          trackers.go                Which clients cache them?
-//	          notifications.go           Which subscribers hear of them?
-//	          sentinelchannels.go        Who may speak and listen on Sentinel's channels?
+//	          notifications.go           Which subscribers are notified?
+//	          sentinelchannels.go        Who may publish and subscribe on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
 //	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	          pipe.go, admission.go, reread.go, windows.go   How do reader, writer and cluster work at once? What waits for memory?
@@ -34,10 +34,10 @@
 //	          wakeups.go                 Which commands wait until earlier ones have taken effect?
 //	          request.go, split.go       Which commands may share a request? What replaces one that was refused?
 //	          frames.go                  How do small commands become the bytes of a frame, and operations again?
-//	replies   results.go                 How does an answer of the cluster become a reply?
+//	replies   results.go                 How does a response of the cluster become a reply?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go                   What is counted?
-//	          slot.go, inbox.go          What does the server know about one reply? Which messages wait?
+//	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
 //	input     input.go, internal/parser  What has the client sent, and when?
 //	          hangup.go                  Has the client gone?
 //	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
@@ -50,7 +50,7 @@
 // # The path of a command
 //
 //	socket -> input -> reader -> command -> pipe -> order -> Lane.Submit
-//	socket <- output <-------- replies <--- pipe <---------- its answer
+//	socket <- output <-------- replies <--- pipe <---------- its response
 //
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
 // a slot to the replies, and passes the command's operations to the order. The order decides which operations travel in
@@ -63,8 +63,8 @@
 // take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
 // for earlier writes; see wakeups.go.
 //
-// Most commands travel as they are. The leader of their keys runs them (package commands) and answers with
-// the reply. Some common commands on strings and expiry are operations of the cluster instead, which cost
+// Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
+// the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost
 // less; see directCommands. A request has either commands or operations. So EXEC sends commands if one of its
 // commands is not an operation.
 //
@@ -74,7 +74,7 @@
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.
 // PUBLISH waits until earlier commands on keys are answered.
 //
-// Invalidations for client-side caching and keyspace notifications take the same way. They come from one watch of all keys, which
+// Invalidations for client-side caching and keyspace notifications take the same path. They come from one watch of all keys, which
 // runs only while a client wants them.
 //
 // At the finder port the same server also answers CLUSTER and SENTINEL (docs/decisions/0023).
@@ -83,10 +83,10 @@
 // earlier commands are answered.
 //
 // So do commands that wait for a key, such as BLPOP. If one finds nothing, its client enters the queue of the key. The
-// node follows the key once for all of them, or polls it. When it changes, the queue sends the commands of the first clients
+// node watches the key once for all of them, or polls it. When it changes, the queue sends the commands of the first clients
 // in one request, with a [Lane] of its own. They run in the order in which the clients came, until there is nothing left. So it
 // does not matter which node leads the key's group, or whether the leader dies meanwhile: an element is taken only by a
-// request, and each request has effect once.
+// request, and each request takes effect once.
 //
 // The reader checks the rights of the client's user (package access) before a command runs or is queued, and again at EXEC. Commands
 // for a leader name the user, so that each key that they use is checked there. Names from scans and from the watch of all keys are filtered here.
@@ -125,12 +125,14 @@
 //
 // # Memory
 //
-// Each connection is an owner at the node's gate (package admit). A server without [Options.Admission] has a gate of its
-// own, which counts commands and replies against [Options.HeldBytesMax]. Work within the owner's allowance does not ask.
+// The node's admission gate (package admit) accounts for the memory of each connection, which it calls an owner. A
+// connection may use a small allowance freely. Beyond that it needs a promise, which is memory granted for a short time,
+// or a reservation. A server without [Options.Admission] has a private gate, which counts commands and replies against
+// [Options.HeldBytesMax].
 //
 //   - A large command gets a promise as soon as its length is announced. A deep pipeline gets one for each allowance.
-//   - A read whose answer does not fit runs again with a promise. Replies to writes are always kept.
-//   - What lasts as long as the client wants is reserved: the connection, subscriptions, tracking, watched keys, a queued
+//   - A read whose response does not fit runs again with a promise. Replies to writes are always kept.
+//   - Long-lived state needs a reservation: the connection, subscriptions, tracking, watched keys, a queued
 //     transaction and a blocked command.
 //   - A connection holds no promise while it waits at the gate.
 //
@@ -140,5 +142,5 @@
 //   - Keys have 1 to 65,535 bytes. In other databases than 0 it is 10 bytes less.
 //   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
 //   - SCAN returns at most 10,240 keys at a time, and KEYS up to 64 MiB.
-//   - CONFIG SET refuses what would change a promise. It keeps the settings that only tune Redis, see settings.go.
+//   - CONFIG SET refuses what would change a guarantee. It keeps the settings that only tune Redis, see settings.go.
 package resp

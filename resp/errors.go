@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// codeOf is the kind of an error of Submit.
+// codeOf returns the code of an error from Lane.Submit.
 func codeOf(err error) flotillav1.Code {
 	var coded interface{ Code() flotillav1.Code }
 	if errors.As(err, &coded) {
@@ -20,7 +20,7 @@ func codeOf(err error) flotillav1.Code {
 	return flotillav1.Code_UNKNOWN
 }
 
-// answerCode is the code of a request's answer.
+// answerCode returns the code of a request's response or error.
 func answerCode(resp *flotillav1.Response, err error) flotillav1.Code {
 	switch {
 	case err != nil:
@@ -31,13 +31,14 @@ func answerCode(resp *flotillav1.Response, err error) flotillav1.Code {
 	return resp.Code
 }
 
-// faultText is the error line for the answer to a request, "" if the request did not fail.
+// faultText returns the error line for a failed request, or "" if the request succeeded.
 func faultText(resp *flotillav1.Response, err error) string {
 	code, message := answerCode(resp, err), resp.GetMessage()
 	if err != nil {
 		message = err.Error()
 		if reason := errors.Unwrap(err); code == flotillav1.Code_UNKNOWN && reason != nil {
-			message = reason.Error() // the error line says that the outcome is unknown
+			// Use only the reason, because codeText adds that the outcome is unknown.
+			message = reason.Error()
 		}
 	}
 	switch {
@@ -64,14 +65,14 @@ func isNoSpace(resp *flotillav1.Response, err error) bool {
 // client knows this code, so all of them return the error to the program.
 const notApplied = "NOTAPPLIED "
 
-// phpredis, the usual client of PHP, returns false for an error that begins with ERR, and throws for others. So ERR is
-// for errors that redis-server gives, too. All others begin with one of these words.
+// phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for others.
+// So ERR is used only for errors that redis-server also returns. Other errors have one of these prefixes.
 const (
 	noSpace           = "OOM "
 	unsupported       = reply.Unsupported
 	errUnknownOutcome = "UNKNOWN outcome unknown: "
 	errInternal       = reply.Internal
-	errMisfit         = errInternal + ": the answer does not fit the request"
+	errBadResponse    = errInternal + ": the answer does not fit the request"
 )
 
 // unknownOutcome is the error line of a command that may have taken effect.
@@ -79,9 +80,9 @@ func unknownOutcome(reason string) string {
 	return errUnknownOutcome + reason + "; check the data before you repeat the command"
 }
 
-// partly is the error line of a command of which at least a part has taken effect. No such line may
-// read as "had no effect".
-func partly(fault string) string {
+// partialFailure returns the error line for a command that has at least partly taken effect. The line must not suggest
+// that the command had no effect.
+func partialFailure(fault string) string {
 	reason, failed := strings.CutPrefix(fault, notApplied)
 	switch {
 	case strings.HasPrefix(fault, errUnknownOutcome), strings.HasPrefix(fault, errInternal):
@@ -127,7 +128,7 @@ func codeText(code flotillav1.Code, message string) string {
 	return errInternal + ": " + message
 }
 
-// withoutCode removes the first word of an error line if it says no more than the others.
+// withoutCode strips a generic error code, such as ERR, from the start of an error line.
 func withoutCode(fault string) string {
 	code, text, _ := strings.Cut(fault, " ")
 	switch code + " " {

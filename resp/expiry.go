@@ -37,7 +37,8 @@ func runExpire(j *job) {
 		j.write(key, len(key), shapeCount, newDelete(key, false))
 		return
 	case ms <= 0:
-		e = expiry{atMS: 1} // deletes the key if the condition is met
+		// A time in the past deletes the key if the condition is met.
+		e = expiry{atMS: 1}
 	}
 	op := newExpire(key, e)
 	x := op.GetExpire()

@@ -12,13 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// Names tells which keys of the cluster change, for client-side caching and keyspace notifications.
+// Names reports which keys of the cluster change, for client-side caching and keyspace notifications.
 type Names interface {
 	// FollowNames calls tell with each change, until ctx ends or it fails. It begins with NamesResumed for each shard.
 	FollowNames(ctx context.Context, tell func(Change)) error
 }
 
-// Change is something that has happened in a shard.
+// Change is an event in a shard.
 type Change struct {
 	Kind     ChangeKind
 	Shard    int
@@ -26,7 +26,7 @@ type Change struct {
 	Key      string
 }
 
-// ChangeKind says what has happened.
+// ChangeKind is the type of a Change.
 type ChangeKind uint8
 
 // The kinds of changes. Only the first three have a key.
@@ -34,19 +34,26 @@ const (
 	KeyWritten ChangeKind = iota
 	KeyDeleted
 	KeyExpired
-	KeysCleared      // many keys may be gone
-	NamesInterrupted // changes may be late or missing from now on
-	NamesResumed     // all later changes are told
+	// KeysCleared means that many keys may have been deleted.
+	KeysCleared
+	// NamesInterrupted means that changes may be late or missing from now on.
+	NamesInterrupted
+	// NamesResumed means that all later changes will be reported.
+	NamesResumed
 )
 
 const (
-	feedBeginMax = time.Second           // for which a client waits until all shards are followed
-	feedKept     = time.Minute           // after the last client has gone, because others may come
-	feedPause    = time.Second           // after a failure, or until the cluster has the feature level
-	forgetAfter  = 10 * time.Millisecond // so that clients hear once of what happens in many shards
+	// feedBeginMax limits how long a client waits for the feed to cover all shards.
+	feedBeginMax = time.Second
+	// feedKept is how long the feed keeps running after its last client has left, in case others arrive.
+	feedKept = time.Minute
+	// feedPause is the retry interval after a failure, or while the cluster's feature level is too low.
+	feedPause = time.Second
+	// forgetAfter delays a full invalidation, so that events in many shards cause only one.
+	forgetAfter = 10 * time.Millisecond
 )
 
-// feed follows the names of changed keys while clients of this node want to know them. Others pay nothing.
+// feed watches the cluster for changed keys. It runs only while clients of this node need it.
 type feed struct {
 	*follow.Follower
 	names    Names
@@ -56,7 +63,8 @@ type feed struct {
 	stop     context.CancelFunc
 	running  sync.WaitGroup
 
-	mu     sync.Mutex // guards closed, and is held while a user from outside the server joins
+	// mu guards closed. It is held while a subscriber from outside the server joins.
+	mu     sync.Mutex
 	closed bool
 }
 
@@ -77,10 +85,11 @@ func newFeed(s *Server) *feed {
 
 var errNoNames = errors.New("the cluster does not tell of changes")
 
-// available reports whether the cluster tells of changes.
+// available reports whether the cluster supports watching all keys.
 func (f *feed) available() bool { return f.names != nil && f.cluster.level() >= protocol.Level3 }
 
-// wait waits until later changes are told, but not long if a group is down. The caller must have joined.
+// wait blocks until the feed covers all shards, or for feedBeginMax if a group is down. The caller must have called
+// Join.
 func (f *feed) wait(gone <-chan struct{}) {
 	if !f.available() {
 		return
@@ -92,8 +101,8 @@ func (f *feed) wait(gone <-chan struct{}) {
 	}
 }
 
-// addListener follows the changes for a subscriber at the gRPC port, if it wants notifications. That port outlasts the
-// server.
+// addListener joins the feed for a gRPC subscriber that wants keyspace notifications. It may be called after close,
+// because the gRPC port outlives the server.
 func (f *feed) addListener(names [][]byte, gone <-chan struct{}) (end func()) {
 	wants := func(name []byte) bool { return wantsNotifications(pubsub.Channels, string(name)) }
 	if !slices.ContainsFunc(names, wants) || !f.joinUnlessClosed() {
@@ -107,7 +116,7 @@ func (f *feed) addListener(names [][]byte, gone <-chan struct{}) (end func()) {
 	}
 }
 
-// joinUnlessClosed is Join for a user that may come after close.
+// joinUnlessClosed calls Join unless the feed is closed, and reports whether it did.
 func (f *feed) joinUnlessClosed() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -117,7 +126,7 @@ func (f *feed) joinUnlessClosed() bool {
 	return !f.closed
 }
 
-// close stops the feed for good. The server's connections must have ended.
+// close stops the feed permanently. The server's connections must have ended.
 func (f *feed) close() {
 	f.mu.Lock()
 	f.closed = true
@@ -142,8 +151,10 @@ func (f *feed) watch(ctx context.Context, begun func()) error {
 		if _, before := followed[c.Shard]; before || c.Kind != NamesResumed {
 			return
 		}
-		if followed[c.Shard] = struct{}{}; len(followed) == f.cluster.shards() {
-			f.trackers.forgetIfDue() // now, so that those who wait do not hear of it
+		followed[c.Shard] = struct{}{}
+		if len(followed) == f.cluster.shards() {
+			// Invalidate now, so that clients that are waiting for the feed to start get no needless invalidation.
+			f.trackers.forgetIfDue()
 			begun()
 		}
 	})

@@ -18,19 +18,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Peers is what a node knows of the others, for its finder port.
+// Peers provides the liveness of nodes to the finder port.
 type Peers interface {
 	// Self is this node.
 	Self() raft.NodeID
-	// Serves reports whether a node is heard, has its finder port open and is not about to stop. It may be asked of this node.
+	// Serves reports whether a node is reachable, has its finder port open and is not about to stop. The argument may
+	// be Self.
 	Serves(raft.NodeID) bool
-	// Alone reports whether this node hears no other one.
+	// Alone reports whether this node has lost contact with all other nodes.
 	Alone() bool
 }
 
 const (
-	finderPeriod = 50 * time.Millisecond // between two looks at the peers
-	returnAfter  = 10 * time.Second      // for which a node that was lost must serve before it gets its clients back
+	// finderPeriod is how often the finder checks the peers.
+	finderPeriod = 50 * time.Millisecond
+	// returnAfter is how long a node must be up after a failure before clients are sent to it again.
+	returnAfter = 10 * time.Second
 )
 
 // finder keeps the roster of the finder port up to date.
@@ -40,18 +43,22 @@ type finder struct {
 	hub     *pubsub.Hub
 	roster  atomic.Pointer[roster]
 
-	mu      sync.Mutex // guards what follows, and changes of roster
-	m       *shardmap.Map
-	listed  []listedNode // of m
+	// mu guards the following fields and serializes updates of roster.
+	mu sync.Mutex
+	m  *shardmap.Map
+	// listed caches listNodes(m).
+	listed  []listedNode
 	history map[raft.NodeID]presence
-	// allSteady says that every node took clients at the last look.
+	// allSteady is true if every node was accepting clients at the last check.
 	allSteady bool
 }
 
-// presence is what was seen of a node.
+// presence is the availability history of a node.
 type presence struct {
-	served bool      // it has served at some time
-	lost   time.Time // when it last did not serve after that
+	// served is true if the node has ever been seen serving.
+	served bool
+	// lost is the last time the node was seen down after having served.
+	lost time.Time
 }
 
 // follow updates the roster until closed.
@@ -74,13 +81,18 @@ func (f *finder) update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if m := f.backend.Map(); m != f.m {
-		f.m, f.listed = m, listNodes(m)
+		f.m = m
+		f.listed = listNodes(m)
 	} else if f.allSteady && f.allServe() {
-		return // the usual case, which must be cheap among hundreds of nodes
+		// Nothing has changed. This common case must be cheap with hundreds of nodes.
+		return
 	}
-	all, before, id := slices.Clone(f.listed), f.roster.Load(), f.peers.Self()
+	all := slices.Clone(f.listed)
+	before := f.roster.Load()
+	id := f.peers.Self()
 	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == id })
-	if self < 0 { // the node is being removed
+	if self < 0 {
+		// This node is being removed.
 		return
 	}
 	for _, i := range f.choose(all, self, now) {
@@ -98,13 +110,13 @@ func (f *finder) update(now time.Time) {
 	}
 }
 
-// allServe reports whether every listed node serves, and this one hears some of them.
+// allServe reports whether every listed node is serving and this node is not isolated.
 func (f *finder) allServe() bool {
 	fails := func(n listedNode) bool { return !f.peers.Serves(n.id) }
 	return !slices.ContainsFunc(f.listed, fails) && (len(f.listed) <= 2 || !f.peers.Alone())
 }
 
-// since is listedNode.since of a node. r may be nil.
+// since returns when a node began to accept clients, or zero if it accepts none. r may be nil.
 func (r *roster) since(id raft.NodeID) time.Time {
 	if r != nil {
 		byID := func(m listedNode, id raft.NodeID) int { return cmp.Compare(m.id, id) }
@@ -132,27 +144,33 @@ func listNodes(m *shardmap.Map) (all []listedNode) {
 
 // choose returns the nodes that take clients, at least one.
 func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
-	// If a node hears none of several others, it cannot serve, and is more likely cut off than the only one left.
+	// A node that has lost contact with several others cannot serve. It is more likely to be partitioned than to be the
+	// only survivor.
 	cutOff := len(all) > 2 && f.peers.Alone()
 	var steady, serving, others []int
 	history := make(map[raft.NodeID]presence, len(all))
 	for i := range all {
-		p, serves := f.history[all[i].id], !cutOff && f.peers.Serves(all[i].id)
+		p := f.history[all[i].id]
+		serves := !cutOff && f.peers.Serves(all[i].id)
 		switch {
 		case serves && now.Sub(p.lost) >= returnAfter:
 			steady = append(steady, i)
 			fallthrough
 		case serves:
-			// The first node of a new cluster learns of the others before it hears them. That is no loss.
-			serving, p.served = append(serving, i), p.served || i != self || len(all) > 2
+			// The first node of a new cluster learns about the others before it hears from them. That must not count as
+			// an outage.
+			serving = append(serving, i)
+			p.served = p.served || i != self || len(all) > 2
 		case p.served && (!cutOff || i == self):
 			p.lost = now
 		}
-		if history[all[i].id] = p; cutOff && i != self {
+		history[all[i].id] = p
+		if cutOff && i != self {
 			others = append(others, i)
 		}
 	}
-	f.history, f.allSteady = history, len(steady) == len(all)
+	f.history = history
+	f.allSteady = len(steady) == len(all)
 	for _, some := range [][]int{steady, serving, others} {
 		if len(some) > 0 {
 			return some
@@ -161,9 +179,9 @@ func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
 	return []int{self}
 }
 
-// switchMasters sends +switch-master to the subscribers whose master has changed. No connection breaks if a machine is lost, so
-// without it they would wait for their timeouts. If the old master takes no clients, +sdown goes first, as in Redis.
-// node-redis hears only that one, because its pattern for the other lacks the plus sign.
+// switchMasters sends +switch-master to the subscribers whose master has changed. Losing a machine does not close its
+// connections, so without this event clients would wait for their timeouts. If the old master is down, +sdown is sent
+// first, as in Redis. node-redis receives only +sdown, because it subscribes to switch-master without the plus sign.
 func (f *finder) switchMasters(before, now *roster) {
 	f.publish("+sdown", func(client netip.Addr) string {
 		old := before.master(client)
@@ -184,13 +202,15 @@ func (f *finder) switchMasters(before, now *roster) {
 // publish sends each subscriber of the finder port the message for its address, unless that is "".
 func (f *finder) publish(name string, messageFor func(client netip.Addr) string) {
 	message := func(who pubsub.Subscriber) string {
-		if s, is := who.(*subscriber); is && s.seeker.IsValid() {
-			return messageFor(s.seeker)
+		if s, is := who.(*subscriber); is && s.clientAddr.IsValid() {
+			return messageFor(s.clientAddr)
 		}
 		return ""
 	}
-	channel, messages := []byte(name), make(map[string]struct{})
-	f.hub.PublishHere(channel, nil, func(who pubsub.Subscriber, _ []byte) bool { // only to find out which messages there are
+	channel := []byte(name)
+	messages := make(map[string]struct{})
+	f.hub.PublishHere(channel, nil, func(who pubsub.Subscriber, _ []byte) bool {
+		// This first pass only collects the distinct messages, and delivers nothing.
 		messages[message(who)] = struct{}{}
 		return false
 	})
@@ -200,7 +220,7 @@ func (f *finder) publish(name string, messageFor func(client netip.Addr) string)
 	}
 }
 
-// runID has 40 hex digits, as in Redis.
+// runID returns a node's ID as 40 hex digits, as in Redis.
 func runID(cluster string, node uint64) string {
 	digits := strings.ReplaceAll(cluster, "-", "")
 	return fmt.Sprintf("%024.24s%016x", digits, node)

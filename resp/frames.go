@@ -6,9 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// A request with small commands has them as the bytes of a frame. The lane joins that with the frames of other
-// connections. The group answers or refuses each command by itself, and those that it refuses are sent again as
-// operations. At feature level 3, the lane sends the frame as a spread request, which may be refused as a whole.
+// Small commands are encoded into the frame of their request, and the lane merges the frames of many connections. The
+// group executes or refuses each command separately. Refused commands are resent as operations. At feature level 3, the
+// lane sends the frame as a spread request, which may be refused as a whole.
 
 // fitsFrame reports whether a part may be a command of a frame.
 func (p *part) fitsFrame() bool {
@@ -36,5 +36,6 @@ func (r *request) unframe() {
 	for _, c := range frame.All(r.req.Frame) {
 		r.req.Ops, _ = wire.AppendOps(r.req.Ops, c)
 	}
-	r.req.Frame, r.framed = nil, false
+	r.req.Frame = nil
+	r.framed = false
 }

@@ -9,10 +9,12 @@ import (
 // argWeight is what an argument adds to the weight of its command, besides its own bytes.
 const argWeight = 64
 
-// weigh returns the length for which a command asks the gate. bytes is the result of argsBytes.
+// weigh returns a command's weight, the size that it requests from the admission gate. bytes is the result of
+// argsBytes.
 func weigh(bytes, args int) int { return slotBytes + bytes + (argWeight-opBytes)*args }
 
-// grant is a promise for one large command, or for consecutive small ones. It ends when they are answered.
+// grant is memory that the admission gate has promised for one large command, or for consecutive small ones. It is
+// released when they complete.
 type grant struct {
 	promise *admit.Promise
 	// left is the weight of the commands that may still join.
@@ -26,7 +28,7 @@ type grants struct {
 	open []*grant
 	// current is the grant that the next command may join, or nil.
 	current *grant
-	// pinned is true if the next command is a user of current already, because it is arriving.
+	// pinned is true if current.users already counts the next command, which is still arriving.
 	pinned bool
 }
 
@@ -64,7 +66,7 @@ func (gs *grants) unpin() {
 	}
 }
 
-// join passes the pinned grant to a command, which must leave it. It returns nil if none is pinned.
+// join transfers the pinned grant to a command, which must call leave later. It returns nil if no grant is pinned.
 func (gs *grants) join(weight int) *grant {
 	if !gs.pinned {
 		return nil
@@ -86,7 +88,8 @@ func (gs *grants) leave(g *grant) {
 	}
 }
 
-// endAll ends the promises early, because the connection is going to wait. What its commands take shows in the heap.
+// endAll releases all promises early, because the connection is about to wait. The gate still sees the memory of its
+// commands as part of the heap.
 func (gs *grants) endAll() {
 	for _, g := range gs.open {
 		g.promise.End()

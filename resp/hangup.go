@@ -11,25 +11,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// The end of the input may mean that the client has gone, or that it has closed only its sending direction, as nc does.
-// Only a write tells them apart, and there is nothing to write before the read has run. So the server judges by
-// behavior. A client that closes right after sending, or that takes replies, probably waits for more. Of the others,
-// a few are served at a time, and the rest count as gone: their reads fail, and their writes still run.
+// EOF may mean that the client has disconnected, or that it has only half-closed the connection, as nc does. Only
+// writing to the socket can tell the two apart, but there is no reply to write until the command has run. So the server
+// uses a heuristic. A client that closes right after sending, or that is reading replies, is probably still there. All
+// other connections are "doubtful". The server serves a few of those at a time and treats the rest as disconnected:
+// their reads fail, but their writes still run.
 const (
 	// halfCloseTime is how soon after its last input a client such as nc closes its sending direction.
 	halfCloseTime = 100 * time.Millisecond
-	// verdictDelay lets a connection end by itself if it has nothing in progress.
+	// verdictDelay postpones the decision, so that a connection with nothing in progress can end normally.
 	verdictDelay = 10 * time.Millisecond
 	// doubtfulMax is the number of connections that are served although their clients have probably gone.
 	doubtfulMax = 4
 )
 
-// hangup closes the owner of a connection when its client has gone.
+// hangup detects that a client has disconnected, and then closes the connection's admit.Owner.
 type hangup struct {
 	owner *admit.Owner
 	// patience is how long a client that has probably only half closed may wait for its next reply.
 	patience time.Duration
-	// doubtful has an element for each doubtful connection of the server.
+	// doubtful is a server-wide semaphore that limits the doubtful connections.
 	doubtful chan struct{}
 	// isWriting reports whether a write to the client is in progress.
 	isWriting func() bool

@@ -10,10 +10,12 @@ import (
 
 // Limits of the messages that wait for a subscribed client, as in Redis. Beyond them, the client is disconnected.
 const (
-	inboxBytesMax  = 32 << 20
-	inboxBytesSoft = 8 << 20 // only for inboxSoftTime
+	inboxBytesMax = 32 << 20
+	// inboxBytesSoft may be exceeded for at most inboxSoftTime.
+	inboxBytesSoft = 8 << 20
 	inboxSoftTime  = time.Minute
-	messageBytes   = 64 // of a message in an inbox, without its bytes
+	// messageBytes is the overhead of a message in an inbox.
+	messageBytes = 64
 )
 
 // entryBytes is the memory that each receiver of a shared message needs for it.
@@ -25,21 +27,26 @@ type message struct {
 	holders atomic.Int32
 }
 
-// inbox has the messages that wait for a client. Messages may overtake replies that are not complete, but not
-// those that were announced. The pipe's lock guards it.
+// inbox queues the messages for a client. Messages may overtake incomplete replies, except for replies marked by
+// pipe.announce. The pipe's lock guards the inbox.
 type inbox struct {
 	pool     *pool
 	owner    *admit.Owner
 	messages []waitingMessage
-	bytes    int       // of these messages and those that the writer has taken
-	above    time.Time // since when bytes are above inboxBytesSoft; zero if they are not
-	over     bool      // the client is being disconnected, because it reads too slowly
+	// bytes is the size of the queued messages and of those being written.
+	bytes int
+	// above is when bytes rose above inboxBytesSoft, or zero if it is within that limit.
+	above time.Time
+	// over is true if the client is being disconnected for reading too slowly.
+	over bool
 
-	announced uint64 // confirmations that the reader has begun
-	confirmed uint64 // confirmations that the writer has taken
+	// announced counts the replies marked by pipe.announce.
+	announced uint64
+	// confirmed counts the announced replies that the writer has taken.
+	confirmed uint64
 }
 
-// waitingMessage waits until the writer has taken a number of confirmations.
+// waitingMessage is a queued message. It may be written once inbox.confirmed has reached behind.
 type waitingMessage struct {
 	*message
 	behind uint64
@@ -51,8 +58,9 @@ func (in *inbox) add(f *message) bool {
 		return true
 	}
 	size := len(f.bytes) + messageBytes
-	// An inbox may hold as much as is left for all of them, so the fullest ones are closed first. Beyond that,
-	// the limit falls slowly, so that one huge message does not close the subscribers of other channels.
+	// An inbox may hold as much as remains of the budget for all inboxes, so the fullest ones are closed first. Once
+	// the budget is used up, the limit falls slowly, so that one huge message does not disconnect the subscribers of
+	// other channels.
 	left := in.pool.share - int(in.pool.messages.Load())
 	limit := min(inboxBytesMax, max(left, (left+in.pool.share)/32, in.owner.Allowance()))
 	floods := left < -in.pool.share && size > limit && f.holders.Load() == 0
@@ -69,7 +77,7 @@ func (in *inbox) add(f *message) bool {
 	return true
 }
 
-// tooSlow reports whether a client may not have so many bytes in its inbox. A single message is always allowed.
+// tooSlow reports whether an inbox of the given size exceeds its limits. A single message is always allowed.
 func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 	switch {
 	case bytes <= inboxBytesSoft:

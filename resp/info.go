@@ -23,7 +23,8 @@ type infoSection struct {
 	lines func(*Server) []string
 	// atFinder takes the place of lines at the finder port, if it is set.
 	atFinder func(*Server, *roster) []string
-	extra    bool // only if it is asked for
+	// extra is true if INFO omits the section by default.
+	extra bool
 }
 
 func infoSections() []infoSection {
@@ -120,7 +121,7 @@ func clientLines(s *Server) []string {
 	}
 }
 
-// memoryLines tell of the node's process. The data is on disk.
+// memoryLines describes the memory of the node's process, not the data set, which is on disk.
 func memoryLines(s *Server) []string {
 	objects, total := usedMemory()
 	_, _, peak := processUsage()
@@ -145,7 +146,8 @@ func humanBytes(n uint64) string {
 	if n < 1<<10 {
 		return fmt.Sprintf("%dB", n)
 	}
-	size, unit := float64(n)/(1<<10), 0
+	size := float64(n) / (1 << 10)
+	unit := 0
 	for size >= 1<<10 && unit < 4 {
 		size /= 1 << 10
 		unit++
@@ -153,7 +155,7 @@ func humanBytes(n uint64) string {
 	return fmt.Sprintf("%.2f%c", size, "KMGTP"[unit])
 }
 
-// persistenceLines say that nothing waits to be saved: a write is on disk before it is answered.
+// persistenceLines reports no unsaved changes, because a write is on disk before it is acknowledged.
 func persistenceLines(s *Server) []string {
 	return []string{
 		"loading:0",
@@ -171,7 +173,9 @@ func persistenceLines(s *Server) []string {
 }
 
 func statsLines(s *Server) []string {
-	n, p, now := s.Stats(), s.pubsub.Stats(), time.Now()
+	n := s.Stats()
+	p := s.pubsub.Stats()
+	now := time.Now()
 	kbps := func(r *rate) float64 { return float64(r.now(now)) / 1024 }
 	return []string{
 		fmt.Sprintf("total_connections_received:%d", n.Connections),
@@ -209,7 +213,7 @@ func replicationLines(s *Server) []string {
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 
-// keyspaceLines counts the keys of the cluster, or with a roster this node's share of them.
+// keyspaceLines reports the key counts of the cluster or, if r is not nil, this node's share of them.
 func keyspaceLines(s *Server, r *roster) []string {
 	info := s.options.Backend.Info()
 	keys := [keyname.Databases]int64{info.Keys}

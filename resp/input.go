@@ -13,31 +13,39 @@ import (
 
 // input reads what a client sends, and splits it into commands.
 //
-// While the connection's reader waits for answers, a goroutine reads on. So the server knows when the commands of a long
-// pipeline have arrived, and counts the time for which they have waited. Otherwise it would receive the pipeline piece by
-// piece, and each piece would wait the full time for a shard that is down. Between startAhead and stopAhead, and between
-// watch and its stop, the parser belongs to that goroutine.
+// While the connection's reader waits for responses, another goroutine reads ahead. That tells the server when the
+// commands of a long pipeline arrived, so their waiting time can count against their timeout. Otherwise it would
+// receive the pipeline piece by piece, and each piece would wait the full timeout for a shard that is down. That
+// goroutine owns the parser between startAhead and stopAhead, and between watch and its stop function.
 type input struct {
 	*socket
-	parser  *parser.Parser
-	pool    *pool
-	idle    time.Duration // Options.IdleTimeout
-	closing *atomic.Bool  // the server is closing
-	drained bool          // the last read took all input there was
-	// awaited is what the gate was told that the client has yet to send of an admitted command.
+	parser *parser.Parser
+	pool   *pool
+	// idle is Options.IdleTimeout.
+	idle time.Duration
+	// closing is true once the server is shutting down.
+	closing *atomic.Bool
+	// drained is true if the last read consumed all available input.
+	drained bool
+	// awaited is the size last reported to the gate for an admitted command that the client is still sending.
 	awaited int
-	// refusal is the error line for the present command, if it is skipped for lack of memory.
+	// refusal is the error line for the current command, if it is skipped for lack of memory.
 	refusal string
 
-	timer   *time.Timer   // calls readAhead
-	stopped chan struct{} // readAhead has ended
-	pieces  []piece       // what was read ahead
-	held    int           // bytes counted in the pool
+	// timer starts readAhead.
+	timer *time.Timer
+	// stopped receives a value when readAhead returns.
+	stopped chan struct{}
+	// pieces records the arrival times of the input that was read ahead.
+	pieces []piece
+	// held is the number of bytes charged to the pool.
+	held int
 }
 
 // piece says when a piece of the input arrived.
 type piece struct {
-	from int64 // its first byte, counted from the beginning of the connection
+	// from is the offset of the piece's first byte in the connection's input.
+	from int64
 	at   time.Time
 }
 
@@ -77,7 +85,7 @@ func (in *input) read() (received time.Time, err error) {
 	return received, err
 }
 
-// optionsMax is the number of arguments after a large one that are taken for options, as in SET with EX.
+// optionsMax is how many arguments after a large one are assumed to be short options, as in SET with EX.
 const optionsMax = 4
 
 // demand returns the memory for the command that has not arrived completely, or zero if there is none.
@@ -96,7 +104,7 @@ func (in *input) demand() demand {
 	return d
 }
 
-// await tells the gate that a promise of so many bytes depends on the client's sending.
+// await reports to the gate how many promised bytes are held up until the client sends more.
 func (in *input) await(bytes int) {
 	if bytes != in.awaited {
 		in.owner.AddPending(bytes - in.awaited)
@@ -110,19 +118,20 @@ func (in *input) close() {
 	in.await(0)
 }
 
-// startAhead says that the reader is going to wait. It returns false if nothing is to be read meanwhile.
+// startAhead schedules reading ahead. The reader calls it before it waits. It returns false if nothing will be read.
 func (in *input) startAhead() bool {
 	if in == nil || in.closing.Load() {
 		return false
 	}
 	if in.idle > 0 {
-		in.nc.SetReadDeadline(time.Time{}) // a client that waits for replies is not idle
+		// A client that waits for replies is not idle.
+		in.nc.SetReadDeadline(time.Time{})
 	}
 	in.timer.Reset(aheadAfter)
 	return true
 }
 
-// stopAhead says that the reader goes on. The caller sets the deadline of the next read.
+// stopAhead stops reading ahead. The caller must set the deadline of the next read.
 func (in *input) stopAhead() {
 	if in.timer.Stop() {
 		return
@@ -130,7 +139,7 @@ func (in *input) stopAhead() {
 	in.interrupt(in.stopped)
 }
 
-// interrupt makes a goroutine that reads stop.
+// interrupt cancels the read of another goroutine and waits for that goroutine to stop.
 func (in *input) interrupt(stopped <-chan struct{}) {
 	in.nc.SetReadDeadline(time.Unix(1, 0))
 	<-stopped
@@ -147,9 +156,9 @@ func (in *input) readAhead() {
 	}
 }
 
-// readToPause reads until the client has sent nothing for quiet, twice in a row. One such read says little on a busy
-// machine: if this goroutine got no processor before the deadline, it has not even looked. It returns false if it
-// has reached the limit of reading ahead, or the time until.
+// readToPause reads until two consecutive reads time out after quiet. One timeout is not enough on a busy machine,
+// where the deadline may pass before this goroutine is scheduled. It returns false if it reaches the read-ahead limit
+// or the deadline until.
 func (in *input) readToPause(quiet time.Duration, until time.Time) bool {
 	for timeouts := 0; timeouts < 2; {
 		now := time.Now()
@@ -169,7 +178,8 @@ func (in *input) readToPause(quiet time.Duration, until time.Time) bool {
 	return true
 }
 
-// hasRoom reports whether more may be read ahead. Such input is freed only by running it, so memory must remain for that.
+// hasRoom reports whether more input may be read ahead. That memory is freed only by running the commands, so enough
+// must remain to run them.
 func (in *input) hasRoom() bool {
 	bytes := in.parser.Unparsed()
 	if bytes < in.owner.Allowance() {
@@ -220,7 +230,8 @@ func (in *input) hold(bytes int) {
 func (in *input) nextPiece() (at time.Time, another bool) {
 	parsed := in.parser.Total - int64(in.parser.Unparsed())
 	for len(in.pieces) > 0 && in.pieces[0].from < parsed {
-		at, another = in.pieces[0].at, true
+		at = in.pieces[0].at
+		another = true
 		in.pieces = in.pieces[1:]
 	}
 	if another {
@@ -229,17 +240,18 @@ func (in *input) nextPiece() (at time.Time, another bool) {
 	return at, another
 }
 
-// forgetPieces says that all complete commands have been parsed.
+// forgetPieces resets the read-ahead state. All complete commands must have been parsed.
 func (in *input) forgetPieces() {
 	in.pieces = nil
 	in.hold(0)
 }
 
-// watch reads on while a command blocks the client, to notice when the client is gone: lost is closed then. What
-// arrives is parsed later. stop ends the reading.
+// watch keeps reading while the client is blocked, and closes lost if the client disconnects. Any input is parsed
+// later. stop ends the reading.
 func (in *input) watch() (lost <-chan struct{}, stop func()) {
 	gone, done := make(chan struct{}), make(chan struct{})
-	in.nc.SetReadDeadline(time.Time{}) // a blocked client is not idle
+	// A blocked client is not idle.
+	in.nc.SetReadDeadline(time.Time{})
 	go func() {
 		defer close(done)
 		for left := watchBytesMax; left > 0; {
@@ -257,13 +269,15 @@ func (in *input) watch() (lost <-chan struct{}, stop func()) {
 	return gone, func() { in.interrupt(done) }
 }
 
-// socket is the connection to a client, with a deadline for writes. A client that sends has more time to read.
+// socket is the connection to a client. Its write deadline is extended whenever the client sends something.
 type socket struct {
 	hangup
 	nc    net.Conn
 	count *traffic
-	limit time.Duration // for a write
-	set   atomic.Int64  // when the deadline was last set, unix nanoseconds
+	// limit is the write timeout.
+	limit time.Duration
+	// set is when the deadline was last set, in Unix nanoseconds.
+	set atomic.Int64
 }
 
 func (s *socket) receive(b []byte) (int, error) {
@@ -296,9 +310,11 @@ func (s *socket) send(b []byte) (int, error) {
 // not set the deadline each time, because that can cost more than the write.
 func (s *socket) extendDeadline(now time.Time) {
 	at := now.UnixNano()
-	since := at - s.set.Load() // negative if the machine's clock was set back
+	// since is negative if the machine's clock was set back.
+	since := at - s.set.Load()
 	if s.limit > 0 && (since > int64(s.limit/4) || since < 0) {
-		s.nc.SetWriteDeadline(now.Add(s.limit)) // first, because the reader and the writer do this at the same time
+		// Set the deadline before recording it, because the reader and the writer call this concurrently.
+		s.nc.SetWriteDeadline(now.Add(s.limit))
 		s.set.Store(at)
 	}
 }

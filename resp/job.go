@@ -27,7 +27,7 @@ const (
 	errValueBytes = errTooLarge
 )
 
-// errUpgradeFirst refuses something that needs the highest feature level.
+// errUpgradeFirst returns the error line for a feature that needs a higher feature level.
 func errUpgradeFirst(what string) string {
 	return unsupported + "there is no " + what + " until the upgrade of the cluster is finished: run flotilla upgrade finish"
 }
@@ -37,19 +37,25 @@ var errKeyBytes = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyB
 // job is the command that a connection's reader is working on. A handler either sets the reply, or
 // adds parts whose results become the reply.
 type job struct {
-	c     *conn
-	cmd   *command
-	args  [][]byte
-	once  *once // nil unless ONCE stands before the command
-	slot  *slot
-	dst   *reply.Reply // the reply in slot, or an element of EXEC's reply
-	exec  *execute     // set while EXEC runs its commands
+	c    *conn
+	cmd  *command
+	args [][]byte
+	// once is nil unless the command has the prefix ONCE.
+	once *once
+	slot *slot
+	// dst points to the reply in slot, or to an element of EXEC's reply.
+	dst *reply.Reply
+	// exec is set while EXEC runs its commands.
+	exec  *execute
 	parts []part
 	spare spareOps
 
-	request  *request // set by EXEC: the request that is the whole command
-	selected int      // likewise: the database that it selects
-	apart    bool     // likewise: later commands wait for its answer, because it may use keys that it does not name
+	// request is the single request for a transaction. EXEC sets it and the following fields.
+	request *request
+	// selected is the database that is selected once the transaction has taken effect.
+	selected int
+	// apart is true if later commands must wait for the transaction, because it may use keys that it does not name.
+	apart bool
 }
 
 func (j *job) reply(r reply.Reply) { *j.dst = r }
@@ -57,15 +63,15 @@ func (j *job) fail(text string)    { *j.dst = reply.Error(text) }
 func (j *job) arg(i int) []byte    { return j.args[i] }
 func (j *job) is(w string) bool    { return j.cmd.Name == w }
 
-// accepts fails with the fault of a parser, if there is one.
+// accepts reports whether fault is empty. If not, fault becomes the error reply.
 func (j *job) accepts(fault string) bool { return fault == "" || j.failed(fault) }
 
 func (j *job) failed(t string) bool { j.fail(t); return false }
 
-// key is the key that argument i names, as it is stored.
+// key returns argument i as a stored key, which includes the database prefix.
 func (j *job) key(i int) []byte { return keyname.In(j.c.session.database, j.args[i]) }
 
-// stored returns keys as they are stored.
+// stored adds the prefix of the selected database to keys.
 func (j *job) stored(keys [][]byte) [][]byte {
 	names := make([][]byte, len(keys))
 	for i, key := range keys {
@@ -83,7 +89,7 @@ func (j *job) integer(arg []byte) (int64, bool) {
 	return n, ok
 }
 
-// shard is the shard of a key, as it is stored. If it returns false, the reply is an error.
+// shard returns the shard of a stored key. If it returns false, the reply is an error.
 func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	switch _, name := keyname.Split(key); {
 	case len(name) == 0 || len(key) > limits.KeyBytesMax:
@@ -101,8 +107,8 @@ func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 // shardsPause is the time between two attempts to learn the number of shards.
 const shardsPause = 20 * time.Millisecond
 
-// shards is the number of shards. A node that has just started learns it soon, so the command waits
-// for the request timeout before shards returns 0.
+// shards returns the number of shards. A node that has just started may not know it yet. In that case shards waits, and
+// returns 0 after the request timeout.
 func (j *job) shards() int {
 	until := j.c.pipe.arrival.received.Add(j.c.server.options.RequestTimeout)
 	for {
@@ -157,13 +163,13 @@ func (j *job) anyShard() ([]shardmap.ShardID, bool) {
 	return []shardmap.ShardID{shardmap.ShardID(j.c.id % uint64(n))}, true
 }
 
-// on returns a part without operations for shards.
+// on returns an empty part for the given shards.
 func (j *job) on(shards []shardmap.ShardID) part {
 	return part{shard: shards[0], also: shards[1:], groups: j.c.server.groups(shards)}
 }
 
-// each adds an operation for each key. They take effect together, unless there are more than a request
-// may have, or the cluster cannot do that yet. before sets the reply that the results complete.
+// each adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
+// level is too low. before is the initial reply, which the results fill in.
 func (j *job) each(keys [][]byte, s shape, write bool, before reply.Reply, newOp func(key []byte) *flotillav1.Op) {
 	keys = j.stored(keys)
 	shards, ok := j.shardsOf(keys)
@@ -180,7 +186,11 @@ func (j *job) each(keys [][]byte, s shape, write bool, before reply.Reply, newOp
 			ops[i] = newOp(key)
 		}
 		p := j.on(shards)
-		p.write, p.bytes, p.op, p.more, p.item.shape = write, bytes, ops[0], ops[1:], s
+		p.write = write
+		p.bytes = bytes
+		p.op = ops[0]
+		p.more = ops[1:]
+		p.item.shape = s
 		j.add(p)
 		return
 	}
@@ -215,12 +225,13 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*f
 // and answers with the encoded reply.
 func runAtLeader(j *job) {
 	var space [2]int
-	at, _ := j.cmd.AppendKeysOf(space[:0], j.args) // if the arguments are wrong, the leader answers with the error
+	// If the arguments are invalid, the leader returns the error.
+	at, _ := j.cmd.AppendKeysOf(space[:0], j.args)
 	j.sendToLeader(j.args, at, j.cmd.Reads(), j.cmd.wakeup(j.args))
 }
 
-// sendToLeader adds a command that the leader of its keys runs. at are the positions of the keys, and wakeup is what it
-// tells others.
+// sendToLeader adds a command that runs at the leader of its keys. at lists the positions of the keys in args. For
+// wakeup, see part.wakeup.
 func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 	if len(at) > 0 && at[0] != 1 {
 		j.slot.asked.key = args[at[0]]
@@ -229,18 +240,25 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 	if !reads {
 		receipt = j.receipt()
 	}
-	reads = reads && (j.exec == nil || !j.exec.watches) // conditions on keys in several shards are for writes only
+	// Only writes may have conditions on keys in several shards.
+	reads = reads && (j.exec == nil || !j.exec.watches)
 	op := reuse(&j.spare.run).set(j.c.session.database, args, at, reads)
 	j.c.mailbox.login.sign(op)
-	op.GetRun().Others, op.GetRun().Once = j.cmd.Others(args), receipt
+	op.GetRun().Others = j.cmd.Others(args)
+	op.GetRun().Once = receipt
 	op.GetRun().Quick = j.cmd.IsQuick() || j.slot.script != nil && j.exec == nil && j.slot.script.MayShare()
 	p, ok := j.partFor(op)
 	if !ok {
 		return
 	}
-	p.run, p.write, p.wakeup = true, !reads, wakeup
-	p.bytes, p.op, p.item.shape = argsBytes(args)+receipt.SizeVT(), op, shapeRun
-	if j.cmd.Group == "scripting" { // its source is neither data nor memory of this command
+	p.run = true
+	p.write = !reads
+	p.wakeup = wakeup
+	p.bytes = argsBytes(args) + receipt.SizeVT()
+	p.op = op
+	p.item.shape = shapeRun
+	if j.cmd.Group == "scripting" {
+		// A script's source is counted separately, because it is neither written data nor memory owned by this command.
 		p.source = len(args[1])
 		p.bytes -= p.source
 	}
@@ -263,7 +281,7 @@ func (j *job) partFor(run *flotillav1.Op) (p part, ok bool) {
 	return j.on(shards), true
 }
 
-// receipt returns what makes the job's command take effect once, nil without ONCE.
+// receipt returns the deduplication record for the job's command, or nil without ONCE.
 func (j *job) receipt() *flotillav1.Once {
 	if j.once == nil {
 		return nil
@@ -275,7 +293,9 @@ func (j *job) receipt() *flotillav1.Once {
 
 // add adds a part. Inside EXEC it goes into the transaction's request.
 func (j *job) add(p part) {
-	p.item.slot, p.item.dst, p.item.shard = j.slot, j.dst, p.shard
+	p.item.slot = j.slot
+	p.item.dst = j.dst
+	p.item.shard = p.shard
 	if j.exec != nil {
 		j.exec.commands = append(j.exec.commands, cmp.Or(p.wakeup, j.cmd.Name))
 		j.exec.wakesOthers = j.exec.wakesOthers || p.wakeup != ""
@@ -296,14 +316,20 @@ func (j *job) add(p part) {
 // execute collects the operations of a transaction in one request.
 type execute struct {
 	request *request
-	shards  []shardmap.ShardID // of its keys so far
-	bytes   int
-	reports int                 // bytes of the long replies that this node has made itself
-	watches bool                // the request has conditions
-	scripts map[string]struct{} // SHA1 of those whose source it has; see runEval
+	// shards lists the shards of the keys added so far.
+	shards []shardmap.ShardID
+	bytes  int
+	// reports is the total size of the long replies that this node has generated locally.
+	reports int
+	// watches is true if the request has conditions from WATCH.
+	watches bool
+	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
+	scripts map[string]struct{}
 
-	commands    []string // what they are, so that transactions with the same wake-ups can be recognized
-	wakesOthers bool     // one of them tells others something
+	// commands names the commands, so that transactions with the same wake-ups can be recognized.
+	commands []string
+	// wakesOthers is true if any command may notify or unblock other clients.
+	wakesOthers bool
 }
 
 func (e *execute) add(p *part) {
@@ -339,13 +365,13 @@ func (j *job) push(last bool) {
 	}
 }
 
-// partsKept is the largest table of parts kept between commands.
+// partsKept is the largest capacity of job.parts that is kept between commands.
 const partsKept = 64
 
-// always returns what a command does that always has the same reply.
+// always returns a handler that replies with r.
 func always(r reply.Reply) func(*job) { return func(j *job) { j.reply(r) } }
 
-// help returns what a subcommand HELP does.
+// help returns the handler of a HELP subcommand.
 func help(lines ...string) func(*job) {
 	return func(j *job) {
 		name, _, _ := strings.Cut(j.cmd.Name, "|")

@@ -17,13 +17,19 @@ import (
 
 // Limits of commands on all shards.
 const (
-	requestsAtOnce  = 64       // requests in flight for one command
-	scanRequestsMax = 1 << 10  // requests that one SCAN makes before it replies
-	scanCountMax    = 10 << 10 // largest effective COUNT of SCAN
-	scanCountFirst  = 10       // COUNT if none is given
-	keysAtOnce      = 2 << 10  // keys that KEYS reads with one request
-	keyBytes        = 32       // memory of a key in its reply, without the name
-	randomKeys      = 100      // keys among which RANDOMKEY chooses
+	// requestsAtOnce limits the requests in flight for one command.
+	requestsAtOnce = 64
+	// scanRequestsMax limits the requests that one SCAN makes before it replies.
+	scanRequestsMax = 1 << 10
+	// scanCountMax caps the COUNT option of SCAN.
+	scanCountMax     = 10 << 10
+	scanCountDefault = 10
+	// keysAtOnce is the number of keys that KEYS reads with one request.
+	keysAtOnce = 2 << 10
+	// keyBytes is the memory overhead of each key in a reply.
+	keyBytes = 32
+	// randomKeys is the number of keys among which RANDOMKEY chooses.
+	randomKeys = 100
 )
 
 const errCursor = "ERR unknown cursor: it has expired, or its node does not answer; start again with cursor 0"
@@ -57,8 +63,8 @@ type keyScan struct {
 
 func (s *keyScan) done() bool { return s.at.next >= len(s.at.order.shards) }
 
-// step reads up to limit keys with each of n requests. It passes the pages to each in order, until each returns stop.
-// The next step continues after the last page that was passed.
+// step sends up to n requests for up to limit keys each. It passes the pages in order to the callback, until that
+// returns true. The next step continues after the last page that was passed.
 func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool)) bool {
 	var runs [][]uint32
 	var requests []*flotillav1.Request
@@ -67,16 +73,19 @@ func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool
 		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
 		run, _ := shardscan.Cut(m, rest)
 		if len(runs) == 0 && len(s.at.start) > 0 {
-			scan.Start, run = keyname.In(s.db, s.at.start), run[:1]
+			scan.Start = keyname.In(s.db, s.at.start)
+			run = run[:1]
 		}
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
-		runs, requests, rest = append(runs, run), append(requests, shardscan.Ask(q, run, limit)), rest[len(run):]
+		runs = append(runs, run)
+		requests = append(requests, shardscan.Ask(q, run, limit))
+		rest = rest[len(run):]
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
 		pages, done, err := shardscan.Read(runs[i], resp)
 		if err != nil {
-			return j.failed(errMisfit)
+			return j.failed(errBadResponse)
 		}
 		if s.pass(j, pages, done, each) || done < len(runs[i]) {
 			break
@@ -85,14 +94,17 @@ func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool
 	return ok
 }
 
-// pass passes on the pages of a response for which so many shards were scanned. It reports whether it has stopped.
+// pass hands the pages of one response to the callback and advances the position. done is the number of shards that the
+// response covers. pass reports whether it stopped early.
 func (s *keyScan) pass(j *job, pages []shardscan.Page, done int, each func(keys [][]byte) (stop bool)) bool {
 	first := s.at.next
 	for _, page := range pages {
-		s.at.next, s.at.start = first+page.Index+1, nil
+		s.at.next = first + page.Index + 1
+		s.at.start = nil
 		if len(page.GetNext()) > 0 {
 			_, next := keyname.Split(page.GetNext())
-			if s.at.start = j.skipHidden(next); s.at.start != nil {
+			s.at.start = j.skipHidden(next)
+			if s.at.start != nil {
 				s.at.next--
 			}
 		}
@@ -104,7 +116,7 @@ func (s *keyScan) pass(j *job, pages []shardscan.Page, done int, each func(keys 
 	return false
 }
 
-// skipHidden returns where a scan of a shard goes on that has come to a name, nil if the client may read no further keys there.
+// skipHidden returns the first name at or after name that the client may read, or nil if there is none.
 func (j *job) skipHidden(name []byte) []byte {
 	if u := j.c.mailbox.login.restricted(); u != nil {
 		name, _ = u.NextReadable(j.c.session.database, name)
@@ -112,7 +124,7 @@ func (j *job) skipHidden(name []byte) []byte {
 	return name
 }
 
-// keysOf returns the names that clients know, of the keys that this one may read.
+// keysOf returns the keys of a page that the client may read, without their database prefix.
 func (j *job) keysOf(page *flotillav1.Result) [][]byte {
 	keys := make([][]byte, 0, len(page.GetPairs()))
 	for _, pair := range page.GetPairs() {
@@ -127,11 +139,12 @@ func (j *job) keysOf(page *flotillav1.Result) [][]byte {
 type scanOptions struct {
 	count   int
 	pattern []byte
-	kind    string // only keys with this type of value; empty: all
+	// kind is the TYPE option. If it is empty, all types match.
+	kind string
 }
 
 func (o *scanOptions) parse(j *job, args [][]byte) bool {
-	o.count = scanCountFirst
+	o.count = scanCountDefault
 	for i := 0; i < len(args); i += 2 {
 		if i+1 == len(args) {
 			return j.failed(errSyntax)
@@ -166,7 +179,8 @@ func (o *scanOptions) matches(key []byte) bool {
 // that a small database with many shards needs few calls.
 func runScan(j *job) {
 	id, err := strconv.ParseUint(string(j.arg(1)), 10, 64)
-	if n, ok := syntax.ParseInt(j.arg(1)); ok && n < 0 { // in Redis, these are behind the last key
+	if n, ok := syntax.ParseInt(j.arg(1)); ok && n < 0 {
+		// Redis treats a negative cursor as past the last key.
 		j.reply(reply.Array(reply.Text("0"), reply.Bulks(nil)))
 		return
 	}
@@ -183,7 +197,9 @@ func runScan(j *job) {
 		return
 	}
 	var keys [][]byte
-	found, width, looked := 0, 1, 0
+	found := 0
+	width := 1
+	looked := 0
 	for !s.done() && found < o.count && looked < scanRequestsMax {
 		resumes := s.at.start != nil
 		ok := s.step(j, width, o.count-found, func(page [][]byte) bool {
@@ -215,7 +231,7 @@ func runScan(j *job) {
 	j.reply(reply.Array(reply.Text(strconv.FormatUint(next, 10)), reply.Bulks(keys)))
 }
 
-// ofKind returns the keys that have a type of value. It asks the shards, because a scan does not tell.
+// ofKind returns the keys whose values have the given type. It queries the shards, because scans do not return types.
 func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 	if kind == "" || len(keys) == 0 {
 		return keys, true
@@ -246,7 +262,8 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 
 // share returns the shards that a command on all keys reads. If it returns false, the reply is an error.
 func (j *job) share(c coverage) (*shardOrder, bool) {
-	shards := j.shards() // waits for the first map
+	// This call waits for the first shard map.
+	shards := j.shards()
 	switch m := j.c.server.backend.Map(); {
 	case shards == 0 || m == nil:
 		return nil, j.failed(errNoShards)
@@ -269,8 +286,10 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 		s.at.order, ok = j.share(s.at.coverage)
 		return s, ok
 	}
-	// A load balancer may have sent the last step to another node. At the finder port that one has other keys.
-	if s.at, ok = j.c.server.cursors.find(id); !ok && j.c.finder == nil {
+	// A load balancer may have sent the previous step to another node, so fetch the cursor from there. That does not
+	// work at the finder port, where each node scans different keys.
+	s.at, ok = j.c.server.cursors.find(id)
+	if !ok && j.c.finder == nil {
 		s.at, ok = j.c.server.cursors.adopt(j.c.server.pubsub.Cursor(id, madeBy(id)), j.shards())
 	}
 	if !ok {
@@ -281,10 +300,12 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 
 // runKeys collects the keys of all shards. The memory for them is reserved as they come.
 func runKeys(j *job) {
-	pattern, db := j.arg(1), j.c.session.database
+	pattern := j.arg(1)
+	db := j.c.session.database
 	literal := keyname.In(db, glob.Prefix(pattern))
 	var keys [][]byte
-	size := 0 // of the reply
+	// size is the encoded size of the reply.
+	size := 0
 	held := 0
 	var reserved reservation
 	defer reserved.release(j.c.owner)
@@ -315,12 +336,14 @@ func runRandomKey(j *job) {
 	if !ok {
 		return
 	}
-	begin, found := rand.IntN(max(len(s.at.order.shards), 1)), [][]byte(nil)
+	begin := rand.IntN(max(len(s.at.order.shards), 1))
+	found := [][]byte(nil)
 	collect := func(page [][]byte) bool {
 		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.lists(s.at.coverage, key) })
 		return len(found) > 0
 	}
-	for _, s.at.next = range []int{begin, 0} { // from there to the end, then all
+	// The first round starts at the random shard. The second wraps around to the beginning.
+	for _, s.at.next = range []int{begin, 0} {
 		for width := 1; !s.done() && len(found) == 0; width = min(2*width, requestsAtOnce) {
 			if !s.step(j, width, randomKeys, collect) {
 				return
@@ -336,7 +359,8 @@ func runRandomKey(j *job) {
 
 // runDBSize counts shard by shard. The result is not a snapshot. It has only keys that the client may read.
 func runDBSize(j *job) {
-	total, all := int64(0), keyname.In(j.c.session.database, nil)
+	total := int64(0)
+	all := keyname.In(j.c.session.database, nil)
 	u := j.c.mailbox.login.restricted()
 	named := u != nil && !u.ReadsDatabase(j.c.session.database)
 	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
@@ -361,26 +385,28 @@ func runFlush(j *job) {
 	case j.is("flushall"):
 		clear.Prefix = nil
 	case j.c.session.database == 0 && j.c.server.crosses():
-		clear.Start = []byte{0} // the first name that a key can have: a clear without any limit is for all databases
+		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
+		clear.Start = []byte{0}
 	}
 	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clear}}
 	}, func(*flotillav1.Result) bool { return true })
 	if !ok {
-		j.fail(partly(j.dst.Text))
+		j.fail(partialFailure(j.dst.Text))
 		return
 	}
 	j.reply(reply.OK())
 }
 
-// shardTask is what eachShard has left to do in some shards.
+// shardTask is the remaining work of eachShard for some shards.
 type shardTask struct {
 	shards []uint32
-	start  []byte // if set, there is one shard
+	// start is the key at which to resume. If it is set, shards has one element.
+	start []byte
 }
 
-// eachShard runs an operation on every shard of the share, several at a time. If a result says that the
-// operation stopped before the last key, eachShard continues from there. It ends early if each returns false.
+// eachShard runs an operation on every shard that c covers, several at a time. If an operation stops before the last
+// key, eachShard resumes it from there. It ends early if the callback returns false.
 func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
 	order, ok := j.share(c)
 	if !ok {
@@ -388,7 +414,8 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 	}
 	begin := j.c.pipe.arrival.received
 	defer func() { j.c.pipe.arrival.received = begin }()
-	m, scans := j.c.server.backend.Map(), op(nil).GetScan() != nil
+	m := j.c.server.backend.Map()
+	scans := op(nil).GetScan() != nil
 	var tasks []shardTask
 	for rest := order.shards; ok && len(rest)+len(tasks) > 0; {
 		for len(rest) > 0 && len(tasks) < requestsAtOnce {
@@ -396,18 +423,20 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 			if scans {
 				run, _ = shardscan.Cut(m, rest)
 			}
-			tasks, rest = append(tasks, shardTask{shards: run}), rest[len(run):]
+			tasks = append(tasks, shardTask{shards: run})
+			rest = rest[len(run):]
 		}
 		n := min(len(tasks), requestsAtOnce)
 		var again []shardTask
 		again, ok = j.runTasks(tasks[:n], op, each)
 		tasks = append(tasks[n:], again...)
-		j.c.pipe.arrival.received = time.Now() // each step has the full time, because there may be many keys
+		// Each step gets the full timeout, because there may be many keys.
+		j.c.pipe.arrival.received = time.Now()
 	}
 	return ok
 }
 
-// runTasks makes one request for each task, and returns what is left of them.
+// runTasks makes one request for each task, and returns the unfinished tasks.
 func (j *job) runTasks(
 	tasks []shardTask, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool,
 ) (again []shardTask, ok bool) {
@@ -421,7 +450,7 @@ func (j *job) runTasks(
 		run := tasks[i].shards
 		pages, done, err := shardscan.Read(run, resp)
 		if err != nil {
-			return nil, j.failed(errMisfit)
+			return nil, j.failed(errBadResponse)
 		}
 		for _, page := range pages {
 			if !each(page.Result) {

@@ -9,23 +9,30 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// login is the user of a connection. It lasts as long as the client could log in again in the same way; see conn.review.
+// login is the authenticated user of a connection. It stays valid as long as the client's credentials do; see
+// conn.review.
 type login struct {
-	user atomic.Pointer[access.User] // as of the last review; nil before AUTH
-	// recorded says that Options.Access was told of the client, because it works as default without a password.
+	// user is the user as of the last review. It is nil before authentication.
+	user atomic.Pointer[access.User]
+	// recorded is true if the client was reported to Options.Access for using the default user without a password.
 	recorded atomic.Bool
 
-	mu      sync.Mutex // guards what follows, changes of user, and changes of the connection's subscriptions
-	proof   proof
-	editing bool         // the client is changing its own user
-	excused *access.User // what it has made of it. It stays connected with that, even if the user is off
-	leaves  bool         // it has deleted it. It still gets the reply
+	// mu guards the following fields. It is also held to change user or the connection's subscriptions.
+	mu    sync.Mutex
+	proof proof
+	// editing is true while the client is changing its own user.
+	editing bool
+	// editedUser is the result of that change. The client stays connected as this user, even if it is disabled.
+	editedUser *access.User
+	// deletedSelf is true if the client has deleted its own user. It still gets the reply.
+	deletedSelf bool
 }
 
-// proof is what a client has shown.
+// proof holds the credentials that a client has presented.
 type proof struct {
-	password  access.Password
-	certified bool // its certificate has the user's name
+	password access.Password
+	// certified is true if the client's certificate names the user.
+	certified bool
 }
 
 // name is the name of the user, for CLIENT LIST.
@@ -36,7 +43,7 @@ func (l *login) name() string {
 	return access.Default
 }
 
-// restricted returns the user if anything has to be checked, otherwise nil.
+// restricted returns the user if its permissions must be checked, or nil if it may do everything.
 func (l *login) restricted() *access.User {
 	switch u := l.user.Load(); {
 	case u == nil:
@@ -47,13 +54,13 @@ func (l *login) restricted() *access.User {
 	return nil
 }
 
-// sees reports whether the client may be told the name of a key.
+// sees reports whether the client may see the name of a key.
 func (l *login) sees(db int, name []byte) bool {
 	u := l.restricted()
 	return u == nil || u.May(catalog.Read, db, name)
 }
 
-// sign names the user in a command of the client, so that its leader checks each key that it uses.
+// sign attaches the user to a command, so that the leader checks access to each key that the command uses.
 func (l *login) sign(op *flotillav1.Op) {
 	if u := l.restricted(); u != nil {
 		run := op.GetRun()

@@ -7,15 +7,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
-// mailbox is how any goroutine sends a client something that is not a reply.
+// mailbox lets any goroutine send push messages to a client.
 type mailbox struct {
-	pipe   *pipe
-	login  *login
-	giveUp func()                  // disconnects the client, because it reads its messages too slowly
-	roster *atomic.Pointer[roster] // of the finder port; nil at the Redis port
-	seeker netip.Addr              // of a client of the finder port; otherwise invalid
+	pipe  *pipe
+	login *login
+	// giveUp disconnects a client that reads its messages too slowly.
+	giveUp func()
+	// roster is the finder port's roster, or nil at the Redis port.
+	roster *atomic.Pointer[roster]
+	// clientAddr is the client's IP address. It is valid only at the finder port.
+	clientAddr netip.Addr
 
-	resp3      atomic.Bool // how to encode messages
+	// resp3 is true if messages must be encoded in RESP 3.
+	resp3      atomic.Bool
 	subscribed atomic.Bool
 	closed     atomic.Bool
 }
@@ -23,13 +27,15 @@ type mailbox struct {
 // put adds a message to the client's inbox.
 func (m *mailbox) put(f *message) {
 	if !m.pipe.deliver(f) {
-		go m.giveUp() // closing the connection may take long
+		// Closing the connection may block.
+		go m.giveUp()
 	}
 }
 
-// tellsOf reports whether a key belongs into the client's lists and notifications. Cluster clients collect those from
-// all nodes, or ask the one that has the key's slot. The Redis port tells of all keys.
-func (m *mailbox) tellsOf(key []byte) bool {
+// reportsKey reports whether this node includes a key in the client's key listings and notifications. At the finder
+// port it includes only its own hash slots, because cluster clients ask all nodes or the slot's owner. At the Redis
+// port it includes all keys.
+func (m *mailbox) reportsKey(key []byte) bool {
 	if m.roster == nil {
 		return true
 	}

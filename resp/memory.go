@@ -18,19 +18,20 @@ const (
 	valueGuessMin   = 512
 )
 
-// pool is what the connections of a server know about their common memory.
+// pool accounts for the memory of all connections of a server.
 type pool struct {
 	gate *admit.Gate
 	// share is the most that one connection may hold. It is large, because many clients write a whole pipeline before
 	// they read the first reply.
 	share int
-	// held is the memory of all commands, replies and messages. It is the heap of a server with a gate of its own.
+	// held is the memory of all commands, replies and messages. Without Options.Admission, the server's private gate
+	// uses it as the heap size.
 	held atomic.Int64
 	// messages is the memory of all inboxes.
 	messages atomic.Int64
-	// offered is the sum of the offers to the reads in progress.
+	// offered is the sum of the response size limits that offer has given to requests in flight.
 	offered atomic.Int64
-	// windows has a *writeWindow for the ID of each group that has got a large write.
+	// windows maps the ID of each group that has received a large write to its *writeWindow.
 	windows sync.Map
 }
 
@@ -48,12 +49,13 @@ func (p *pool) holdMessage(bytes int) {
 	p.messages.Add(int64(bytes))
 }
 
-// writeOfferMax limits the offer to a write. One that may have a larger answer waits longer for a leader that has failed.
+// writeOfferMax limits the offer to a write. With a larger response limit, the write would wait longer for a failed
+// leader.
 const writeOfferMax = 512 << 10
 
-// offer returns how large an answer a request without a promise may bring in. Each one gets a part of what the others
-// have left. So a large read on a quiet node runs only once, and a crowd learns its sizes without getting the values.
-// The caller must withdraw the offer when the answer has arrived.
+// offer returns the response size limit for a request that has no promised memory. Each request gets a fraction of the
+// remaining budget. So a large read on an idle node runs only once, while many concurrent reads learn their sizes
+// without fetching the values. The caller must withdraw the offer when the response has arrived.
 func (p *pool) offer(write bool) int {
 	bytes := max(p.share/4-int(p.offered.Load()), 0) / 8
 	if write {
@@ -78,7 +80,7 @@ type memory struct {
 	expected, guess int
 	// writing is true while the writer has replies or messages.
 	writing bool
-	// pending is what the owner was last told that the client has yet to read.
+	// pending is the number of bytes last reported to owner as waiting for the client to read.
 	pending int
 	// closed is true if the pool no longer counts held.
 	closed bool
@@ -113,8 +115,8 @@ func (m *memory) estimate(n int) {
 	}
 }
 
-// reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction.
-// A promise will not do for that, because others would wait for its end. The zero value reserves nothing.
+// reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction. An
+// admit.Promise is unsuitable, because other connections would wait for it to end. The zero value reserves nothing.
 type reservation struct{ bytes int }
 
 // resize reserves or releases the difference to bytes. If it returns an error line, nothing has changed.
@@ -136,12 +138,13 @@ func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes 
 	return ""
 }
 
-// fit is like resize, but counts only whole allowances, so small work reserves nothing, and large work rarely asks.
+// fit is like resize, but rounds down to a multiple of the allowance. Small sizes reserve nothing, and large ones
+// rarely call the gate.
 func (r *reservation) fit(o *admit.Owner, bytes int) (fault string) {
 	return r.resize(o, bytes-bytes%o.Allowance())
 }
 
-// fitRequest is fit for a request that soon ends. One of them at a time may exceed the share of its connection.
+// fitRequest is like fit for a short-lived request. One such request at a time may exceed its connection's share.
 func (r *reservation) fitRequest(o *admit.Owner, bytes int) (fault string) {
 	return r.resizeWith(o.ReserveForRequest, o, bytes-bytes%o.Allowance())
 }

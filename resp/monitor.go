@@ -22,7 +22,8 @@ const (
 // monitors are the connections that have sent MONITOR. They get a line for each command that arrives at the node. One that
 // reads too slowly is disconnected, like a subscriber.
 type monitors struct {
-	count atomic.Int32 // so that commands need no lock while there is none
+	// count is len(conns). It lets commands skip the lock if there are no monitors.
+	count atomic.Int32
 	mu    sync.Mutex
 	conns map[*conn]struct{}
 }
@@ -71,19 +72,21 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 	f := &message{bytes: monitorLine(time.Now(), c.session.database, c.nc.RemoteAddr().String(), cmd, args)}
 	for to := range m.conns {
 		if to == c && cmd.Name == "reset" {
-			continue // it is no monitor any more
+			// RESET ends monitoring.
+			continue
 		}
 		if u := to.mailbox.login.restricted(); u != nil && !u.ReadsAll() && !showsTo(u, c, cmd, args) {
 			continue
 		}
 		if !to.pipe.deliver(f) {
-			go to.dropSlow() // closing the connection may take long
+			// Closing the connection may block.
+			go to.dropSlow()
 		}
 	}
 }
 
-// showsTo reports whether a monitor who may not read all keys sees a command of c. It must be able to read the keys, and arguments of scripts may be
-// anything.
+// showsTo reports whether a monitor with restricted user u may see a command of c. The user must be allowed to read all
+// of the command's keys. Scripts are never shown, because their arguments may contain anything.
 func showsTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
 	call, err := access.ParseCall(c.session.database, args)
 	if err != nil || cmd.Group == "scripting" || c.session.tx != nil && c.session.tx.database != call.Database {
@@ -95,7 +98,8 @@ func showsTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
 
 func monitorLine(now time.Time, database int, client string, cmd *command, args [][]byte) []byte {
 	b := fmt.Appendf(nil, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, database, client)
-	secret := 0 // arguments that follow and are passwords, or belong to one
+	// secret is the number of following arguments to redact.
+	secret := 0
 	if cmd.Name == "auth" {
 		secret = len(args)
 	}
@@ -131,7 +135,8 @@ func appendQuoted(b, arg []byte) []byte {
 		case c >= ' ' && c <= '~':
 			b = append(b, c)
 		case c == '\n' || c == '\r' || c == '\t' || c == '\a' || c == '\b':
-			quoted := strconv.QuoteRune(rune(c)) // such as '\n'
+			// QuoteRune returns the escape in single quotes, such as '\n'.
+			quoted := strconv.QuoteRune(rune(c))
 			b = append(b, quoted[1:len(quoted)-1]...)
 		default:
 			b = fmt.Appendf(b, `\x%02x`, c)

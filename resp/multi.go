@@ -14,9 +14,10 @@ import (
 // watchedMax is how many keys a transaction may watch.
 const watchedMax = 4 << 10
 
-// Commands such as COMMAND and INFO are short, and their replies are long. A transaction keeps all of them.
+// Short commands such as COMMAND and INFO have long replies, which a transaction must keep in memory. Replies longer
+// than reportBytesMin may add up to reportsBytesMax.
 const (
-	reportBytesMin  = 256 // a shorter reply does not count
+	reportBytesMin  = 256
 	reportsBytesMax = 8 << 20
 )
 
@@ -30,7 +31,7 @@ func transactionCommands() []*command {
 	}
 }
 
-// watched is a key, as it is stored, with the version that WATCH found.
+// watched is a stored key with the version that WATCH found.
 type watched struct {
 	key     []byte
 	shard   shardmap.ShardID
@@ -104,7 +105,7 @@ func runWatch(j *job) {
 	j.reply(reply.OK())
 }
 
-// watches reports whether a key is already watched. Its first version counts.
+// watches reports whether a key is already watched. Watching it again keeps the first version.
 func (c *conn) watches(key []byte) bool {
 	return slices.ContainsFunc(c.session.watched, func(w watched) bool { return string(w.key) == string(key) })
 }
@@ -116,7 +117,8 @@ func (e *execute) watch(j *job, keys []watched) {
 		p := part{shard: keys[0].shard, op: newGet(keys[0].key, true), item: item{slot: j.slot, dst: j.dst, shape: shapeNone}}
 		if e.request.run {
 			db, name := keyname.Split(keys[0].key)
-			p.write, p.op = true, newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
+			p.write = true
+			p.op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
 		}
 		e.add(&p)
 	}
@@ -132,7 +134,8 @@ func (e *execute) watch(j *job, keys []watched) {
 // runExec turns the transaction into one request with the versions of watched keys as
 // conditions. So it takes effect as a whole or not at all.
 func runExec(j *job) {
-	tx, keys := j.c.session.tx, j.c.session.watched
+	tx := j.c.session.tx
+	keys := j.c.session.watched
 	if tx == nil {
 		j.fail("ERR EXEC without MULTI")
 		return
@@ -148,7 +151,9 @@ func runExec(j *job) {
 	}
 	before := j.c.session.database
 	e := j.collect(tx.queued, keys)
-	j.selected, j.c.session.database = j.c.session.database, before // until the transaction has taken effect
+	// A queued SELECT applies only after the transaction has taken effect.
+	j.selected = j.c.session.database
+	j.c.session.database = before
 	if len(e.shards) == 0 && len(e.request.items) > 0 {
 		e.shards, _ = j.anyShard()
 	}
@@ -163,17 +168,21 @@ func runExec(j *job) {
 		if e.wakesOthers {
 			e.request.wakeup = strings.Join(e.commands, " ")
 		}
-		j.request, j.apart = e.request, apart
+		j.request = e.request
+		j.apart = apart
 	}
 }
 
-// mustLead reports whether the commands on keys in a transaction have to run at the leader, because one of them
-// has no operations, or because reads in several shards cannot have conditions.
-func (j *job) mustLead(queued []queued, keys []watched) bool {
+// needsLeader reports whether a transaction's commands on keys must run at the leader. That is the case if one of them
+// cannot be expressed as operations, or if a read-only transaction with WATCH spans shards, because such reads cannot
+// have conditions.
+func (j *job) needsLeader(queued []queued, keys []watched) bool {
 	if onlyPublishes(queued, keys) {
 		return false
 	}
-	reads, shards, db := len(keys) > 0, []shardmap.ShardID(nil), j.c.session.database
+	reads := len(keys) > 0
+	shards := []shardmap.ShardID(nil)
+	db := j.c.session.database
 	for _, w := range keys {
 		shards = append(shards, w.shard)
 	}
@@ -197,7 +206,8 @@ func (j *job) mustLead(queued []queued, keys []watched) bool {
 	return reads && len(distinct(shards)) > 1
 }
 
-// start runs the handler of the job's command. atLeader sends it to the leader as it is, even if it has operations.
+// start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could
+// be expressed as operations.
 func (j *job) start(atLeader bool) {
 	j.track()
 	if atLeader && j.cmd.Runs {
@@ -210,7 +220,7 @@ func (j *job) start(atLeader bool) {
 // collect runs the handlers of the queued commands. Commands on keys add operations to the request, the
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watched) *execute {
-	atLeader := j.mustLead(queued, keys)
+	atLeader := j.needsLeader(queued, keys)
 	e := &execute{request: newRequest(false, atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
 	e.request.sealed = true
 	elems := make([]reply.Reply, len(queued))

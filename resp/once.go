@@ -13,13 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// "ONCE id seconds command ..." is no command of its own, but a prefix. The reader takes it off, and the command goes its usual way to the
-// leader, which keeps a receipt; see flotillav1.Once.
+// "ONCE id seconds command ..." is a prefix rather than a command. The reader strips it and sends the inner command to
+// the leader, which stores a receipt to detect duplicates; see flotillav1.Once.
 
-// onceArgs is how many arguments stand before the command.
+// onceArgs is the number of arguments before the inner command.
 const onceArgs = 3
 
-// onceCommand is the row of ONCE. Its keys are those of the command that follows, which it looks up in a table.
+// onceCommand returns the table row for ONCE. Its keys are those of the inner command, which it looks up in t.
 func onceCommand(t *commandTable) *command {
 	c := own("once", "Run a command, unless it has run under this ID before", wraps, func(*job) {})
 	c.FindKeys = func(args [][]byte) ([]int, bool) {
@@ -36,7 +36,7 @@ func onceCommand(t *commandTable) *command {
 	return c
 }
 
-// unwrap makes the job that of the command after ONCE, or returns an error line.
+// unwrap replaces the job's command with the one that follows ONCE, or returns an error line.
 func (j *job) unwrap() (fault string) {
 	id, args := j.arg(1), j.args[onceArgs:]
 	seconds, isNumber := syntax.ParseInt(j.arg(2))
@@ -57,7 +57,8 @@ func (j *job) unwrap() (fault string) {
 	if cmd.is(wraps) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
 		return unsupported + "'" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
 	}
-	at, valid := cmd.KeysOf(args) // otherwise the command fails without an effect
+	// A command with invalid arguments fails later, without an effect.
+	at, valid := cmd.KeysOf(args)
 	if valid && len(at) == 0 {
 		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
 	}
@@ -68,14 +69,18 @@ func (j *job) unwrap() (fault string) {
 	return ""
 }
 
-// digestOf tells commands apart. EVAL and EVALSHA of one script are the same, because libraries fall back from one to the other.
+// digestOf returns a hash that identifies a command and its arguments. EVAL and EVALSHA of the same script have the
+// same hash, because libraries fall back from one to the other.
 func digestOf(cmd *command, args [][]byte) []byte {
-	h, first := sha256.New(), cmd.Name
+	h := sha256.New()
+	first := cmd.Name
 	switch first {
 	case "eval":
-		first, args = script.SHA1(args[1]), args[1:]
+		first = script.SHA1(args[1])
+		args = args[1:]
 	case "evalsha":
-		first, args = strings.ToLower(string(args[1])), args[1:]
+		first = strings.ToLower(string(args[1]))
+		args = args[1:]
 	}
 	for _, arg := range append([][]byte{[]byte(first)}, args[1:]...) {
 		h.Write(binary.AppendUvarint(nil, uint64(len(arg))))

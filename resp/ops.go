@@ -60,13 +60,14 @@ func reuse[T any](spare **T) *T {
 func newGet(key []byte, noValue bool) *flotillav1.Op { return new(getOp).set(key, noValue) }
 
 func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
-	o.get.Key, o.get.NoValue = key, noValue
+	o.get.Key = key
+	o.get.NoValue = noValue
 	o.as.Get = &o.get
 	o.op.Op = &o.as
 	return &o.op
 }
 
-// set also returns the Put, to which the caller may add options.
+// set initializes the operation. It also returns the Put, to which the caller may add options.
 func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
 	o.put.Key, o.put.Value = key, value
 	o.as.Put = &o.put
@@ -83,7 +84,8 @@ func newAppend(key, value []byte) *flotillav1.Op {
 }
 
 func (o *incrOp) set(key []byte, by int64) *flotillav1.Op {
-	o.incr.Key, o.incr.By = key, by
+	o.incr.Key = key
+	o.incr.By = by
 	o.as.Incr = &o.incr
 	o.op.Op = &o.as
 	return &o.op
@@ -98,9 +100,12 @@ func newRun(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
 	return new(runOp).set(db, args, keys, reads)
 }
 
-// set copies the list of arguments.
+// set initializes the operation. It copies the slice args, but not the arguments in it.
 func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
-	o.run.Args, o.run.Keys, o.run.Reads, o.run.Database = append(o.args[:0], args...), o.keys[:0], reads, uint32(db)
+	o.run.Args = append(o.args[:0], args...)
+	o.run.Keys = o.keys[:0]
+	o.run.Reads = reads
+	o.run.Database = uint32(db)
 	for _, at := range keys {
 		o.run.Keys = append(o.run.Keys, uint32(at))
 	}
@@ -109,7 +114,7 @@ func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.O
 	return &o.op
 }
 
-// onlyKey is the key of an operation as it is stored, nil if it has none or several.
+// onlyKey returns the stored key of an operation, or nil if it has no key or several.
 func onlyKey(op *flotillav1.Op) []byte {
 	run := op.GetRun()
 	if run == nil {
@@ -122,7 +127,7 @@ func onlyKey(op *flotillav1.Op) []byte {
 	return keyname.In(int(run.Database), run.Args[run.Keys[0]])
 }
 
-// opKeys are the keys of an operation, as they are stored.
+// opKeys returns the stored keys of an operation.
 func opKeys(op *flotillav1.Op) [][]byte {
 	run := op.GetRun()
 	if run == nil {
@@ -132,13 +137,13 @@ func opKeys(op *flotillav1.Op) [][]byte {
 	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.Of(run))
 }
 
-// once is what ONCE adds to a command.
+// once holds the parameters of a ONCE prefix.
 type once struct {
 	id, digest []byte
 	keepMs     int64
 }
 
-// bytes is its approximate size. o may be nil.
+// bytes returns the approximate size of o, which may be nil.
 func (o *once) bytes() int {
 	if o == nil {
 		return 0

@@ -8,28 +8,37 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// order decides which commands of a connection travel in which request, and when a request may be submitted. Nothing
-// else does. It has no lock and no clock, and submits nothing itself.
+// order batches the commands of a connection into requests, and decides when each request may be submitted. It has no
+// lock and no clock, and submits nothing itself.
 //
-// Commands on the same key take effect in the order in which the client has sent them, even if a group refuses one in a
-// frame. So a request waits for the one before it on each of its shards. Later commands are merged into a request that
-// waits, so that a long pipeline needs few of them. Commands that tell others of earlier ones are added later; see wakeups.
+// Commands on the same key take effect in the order in which the client sent them, even if a group refuses a command in
+// a frame. So a request waits for its predecessor on each of its shards. Later commands are merged into a waiting
+// request, so that a long pipeline needs few requests. Commands that can wake other clients may be held back first; see
+// wakeups.
 //
-// Small commands that need not wait for anything share a request with others of their group, whatever their shards are.
-// So one read of the socket makes one request for each group. It has a frame; see frames.go.
+// Small commands that need not wait share a request with other commands for the same group, regardless of their shards.
+// So one read from the socket produces one request per group, encoded as a frame; see frames.go.
 //
 // There is no deadlock, because all shards have their requests in the same order.
 type order struct {
-	timeouts  timeouts
-	wakeups   wakeups
-	tails     map[shardmap.ShardID]tail // of the shards that have requests
-	fresh     []*request                // they wait only for the next startFresh
-	open      map[frameKey]*request     // that commands of further shards may join, as long as they are not submitted
-	crossing  *request                  // the last one with keys in several shards, until it is answered
-	crossings uint64                    // how many there were
-	ops       int                       // operations in all requests
-	started   int                       // requests that wait for no other
-	spare     []*request                // for reuse
+	timeouts timeouts
+	wakeups  wakeups
+	// tails holds the last request of each shard that has any.
+	tails map[shardmap.ShardID]tail
+	// fresh lists the requests that wait only for the next call of startFresh.
+	fresh []*request
+	// open holds the unsubmitted requests that commands on other shards may still join.
+	open map[frameKey]*request
+	// crossing is the latest cross-shard request, until it completes.
+	crossing *request
+	// crossings counts the cross-shard requests so far.
+	crossings uint64
+	// ops is the number of operations that are queued or in flight.
+	ops int
+	// started is the number of requests that no longer wait for a predecessor.
+	started int
+	// spare holds completed requests for reuse.
+	spare []*request
 }
 
 func newOrder(timeout time.Duration) order {
@@ -45,23 +54,28 @@ type frameKey struct {
 
 // tail is the last request on a shard.
 type tail struct {
-	request  *request // nil if there is none
-	index    int      // of the shard in the request
-	crossing uint64   // order.crossings when a request with keys in several shards was last linked
+	// request is nil if the shard has no request.
+	request *request
+	// index is the position of the shard in request.shards.
+	index int
+	// crossing is the value of order.crossings when a cross-shard request was last queued on the shard.
+	crossing uint64
 }
 
-// extend makes r wait for the tail on the first of its shards that is not linked yet, and returns the new tail.
+// extend queues r behind t and returns the new tail. It must be called once for each of r.shards, in order.
 func (t tail) extend(r *request) tail {
 	if t.request != nil {
 		t.request.next[t.index] = r
 		r.behind++
 	}
-	t.request, t.index, r.next = r, len(r.next), append(r.next, nil)
+	t.request = r
+	t.index = len(r.next)
+	r.next = append(r.next, nil)
 	return t
 }
 
-// add adds a part to the last request on its shards, if it may join, or else to a new one. bytes is its size, together
-// with that of the answer.
+// add merges a part into the last request on its shards if possible, and otherwise starts a new request. bytes is the
+// size of the part plus that of its expected response.
 func (o *order) add(part *part, bytes int, at arrival) {
 	o.ops += 1 + len(part.more)
 	part.wakeup = o.wakeups.of(part)
@@ -82,7 +96,8 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		return
 	}
 	r := o.tails[part.shard].request
-	idle, key := r == nil, frameKey{part.group, part.write, part.run}
+	idle := r == nil
+	key := frameKey{part.group, part.write, part.run}
 	if idle && part.group != 0 {
 		r = o.open[key]
 	}
@@ -90,17 +105,21 @@ func (o *order) admit(part *part, bytes int, at arrival) {
 		r.add(part, bytes)
 		r.latest = at.received
 		if idle {
-			r.shards, r.spread = append(r.shards, part.shard), true
+			r.shards = append(r.shards, part.shard)
+			r.spread = true
 			o.tails[part.shard] = tail{}.extend(r)
 		}
 		return
 	}
 	r = o.reuseRequest(part.write, part.run)
-	r.wakeup, r.group, r.framed = part.wakeup, part.group, part.group != 0
+	r.wakeup = part.wakeup
+	r.group = part.group
+	r.framed = part.group != 0
 	r.shards = append(r.shards, part.shard)
 	r.add(part, bytes)
 	o.enqueue(r, at)
-	if idle && part.group != 0 && len(o.timeouts.lost) == 0 { // otherwise the shards may have different times left
+	// Shards share a request only if none has timed out. Otherwise their remaining timeouts may differ.
+	if idle && part.group != 0 && len(o.timeouts.lost) == 0 {
 		o.open[key] = r
 	}
 }
@@ -113,7 +132,9 @@ func (o *order) addCrossing(part *part, bytes int, at arrival) {
 	unsent := r != nil && r.behind > 0
 	if joins := unsent && r.accepts(part, bytes) && o.mayJoin(r, shards, part.groups); !joins {
 		r = newRequest(part.write, part.run)
-		r.wakeup, r.shards, r.groups = part.wakeup, shards, part.groups
+		r.wakeup = part.wakeup
+		r.shards = shards
+		r.groups = part.groups
 		r.add(part, bytes)
 		o.enqueue(r, at)
 		return
@@ -144,8 +165,8 @@ func (o *order) addRequest(r *request, at arrival) {
 	o.enqueue(r, at)
 }
 
-// isBulk reports whether a command does not wait for other kinds of wake-ups: during a bulk load, or because a shard is
-// down and each wait could take long.
+// isBulk reports whether a command may skip waiting for other kinds of wake-ups. It may during a bulk load, or if a
+// shard is down and each wait could be long.
 func (o *order) isBulk(at arrival) bool {
 	return o.ops >= bulkWakeupOps || o.timeouts.lostAfter(at.received) > 0
 }
@@ -173,7 +194,8 @@ func (o *order) release(ready []*request) []*request {
 func (o *order) mayJoin(r *request, shards []shardmap.ShardID, groups []raft.GroupID) bool {
 	for _, shard := range shards {
 		if t := o.tails[shard]; t.crossing == o.crossings && t.request != r {
-			return false // commands on this shard came in between
+			// Other commands were queued on this shard after r.
+			return false
 		}
 	}
 	return len(groups) > 0 && !slices.ContainsFunc(groups, func(g raft.GroupID) bool { return !slices.Contains(r.groups, g) })
@@ -181,17 +203,20 @@ func (o *order) mayJoin(r *request, shards []shardmap.ShardID, groups []raft.Gro
 
 // enqueue makes a request the last one on its shards.
 func (o *order) enqueue(r *request, at arrival) {
-	r.since, r.latest = at.counted(), at.received
+	r.since = at.counted()
+	r.latest = at.received
 	o.wakeups.made(r)
 	r.req.Shard = uint64(r.shards[0])
 	if r.crosses() {
-		o.crossing, o.crossings = r, o.crossings+1
+		o.crossing = r
+		o.crossings = o.crossings + 1
 	}
 	for _, shard := range r.shards {
 		o.link(shard, r)
 	}
 	if r.behind == 0 {
-		r.behind, o.fresh = 1, append(o.fresh, r)
+		r.behind = 1
+		o.fresh = append(o.fresh, r)
 	}
 }
 
@@ -203,7 +228,7 @@ func (o *order) link(shard shardmap.ShardID, r *request) {
 	o.tails[shard] = t
 }
 
-// startFresh appends the requests to submit that are new since the last call.
+// startFresh appends to ready the requests that were created since the last call and have no predecessor.
 func (o *order) startFresh(ready []*request) []*request {
 	clear(o.open)
 	return o.startFrom(0, ready)
@@ -217,7 +242,7 @@ func (o *order) startFrom(first int, ready []*request) []*request {
 	return ready
 }
 
-// unblock ends one wait of a request. If that was the last, it appends the request to ready.
+// unblock removes one dependency of a request. If none is left, it appends the request to ready.
 func (o *order) unblock(r *request, ready []*request) []*request {
 	r.behind--
 	if r.behind > 0 {
@@ -250,28 +275,31 @@ func (o *order) remove(r *request, ready []*request) []*request {
 	return o.release(ready)
 }
 
-// replace puts several requests in front of a refused one: one for each command, or for each shard if there is only one
-// command. It returns false if the request cannot be split.
+// replace splits a refused request into one request per command, or one per shard if it has only one command. It
+// returns false if the request cannot be split.
 //
-// A refused request had no effect, and may have been refused only for its size, for example if the answer would be too
-// large.
+// A refused request had no effect. It may have been refused only for its size or the size of its response.
 func (o *order) replace(r *request, shards int) bool {
-	if r.unframe(); r.sealed || len(r.items) == 1 && !r.items[0].divisible() {
+	r.unframe()
+	if r.sealed || len(r.items) == 1 && !r.items[0].divisible() {
 		return false
 	}
 	o.replaceBy(r, r.split(shards))
 	return true
 }
 
-// replaceBy puts requests with operations of r in front of those that wait for r.
+// replaceBy queues parts, which carry operations of r, between r and the requests that wait for r.
 func (o *order) replaceBy(r *request, parts []*request) {
-	waiting, tails := slices.Clone(r.next), make(map[shardmap.ShardID]tail, len(r.shards))
+	waiting := slices.Clone(r.next)
+	tails := make(map[shardmap.ShardID]tail, len(r.shards))
 	for i, shard := range r.shards {
 		tails[shard] = tail{r, i, o.tails[shard].crossing}
 	}
 	for _, one := range parts {
 		o.ops += one.ops
-		one.since, one.latest, one.req.Shard = r.since, r.latest, uint64(one.shards[0])
+		one.since = r.since
+		one.latest = r.latest
+		one.req.Shard = uint64(one.shards[0])
 		o.wakeups.replaced(r, one)
 		for _, shard := range one.shards {
 			tails[shard] = tails[shard].extend(one)
@@ -279,19 +307,20 @@ func (o *order) replaceBy(r *request, parts []*request) {
 	}
 	for i, shard := range r.shards {
 		t := tails[shard]
-		if t.request.next[t.index] = waiting[i]; waiting[i] == nil {
+		t.request.next[t.index] = waiting[i]
+		if waiting[i] == nil {
 			o.tails[shard] = t
 		}
 	}
 }
 
-// A connection keeps so many requests for reuse, if their frames are small.
+// A connection keeps up to requestsKept requests for reuse, if their frames have at most frameBytesKept bytes.
 const (
 	requestsKept   = 16
 	frameBytesKept = 4 << 10
 )
 
-// recycle keeps a request whose frame was answered. The lane has copied that, so nothing refers to the request.
+// recycle keeps a completed frame request for reuse. The lane has copied the frame, so nothing refers to the request.
 func (o *order) recycle(r *request) {
 	if !r.framed || len(o.spare) == requestsKept || cap(r.req.Frame) > frameBytesKept {
 		return
@@ -305,7 +334,7 @@ func (o *order) recycle(r *request) {
 	o.spare = append(o.spare, r)
 }
 
-// reuseRequest is newRequest with the memory of an earlier one.
+// reuseRequest is like newRequest, but uses a recycled request if there is one.
 func (o *order) reuseRequest(write, run bool) *request {
 	last := len(o.spare) - 1
 	if last < 0 {
@@ -315,19 +344,23 @@ func (o *order) reuseRequest(write, run bool) *request {
 	}
 	r := o.spare[last]
 	o.spare = o.spare[:last]
-	encoded, done := r.req.Frame[:0], r.attempt.done
+	encoded := r.req.Frame[:0]
+	done := r.attempt.done
 	*r = request{write: write, run: run, items: r.items[:0], shards: r.shards[:0], next: r.next[:0]}
-	r.req.Frame, r.req.Ops, r.attempt.done = encoded, r.opSpace[:0], done
+	r.req.Frame = encoded
+	r.req.Ops = r.opSpace[:0]
+	r.attempt.done = done
 	return r
 }
 
 // arrival says when the current commands of a connection have arrived.
 type arrival struct {
 	received time.Time
-	reached  time.Time // when the reader came to them, if they had been read ahead
+	// reached is when the reader began to process the commands, if they had been read ahead.
+	reached time.Time
 }
 
-// counted is when the time of the commands begins in statistics.
+// counted returns the start time of the commands for latency statistics.
 func (a *arrival) counted() time.Time {
 	if a.reached.After(a.received) {
 		return a.reached

@@ -12,26 +12,31 @@ import (
 // pieceBytesMax bounds a single write. A client that reads this much within the time limit is not disconnected.
 const pieceBytesMax = 256 << 10
 
-// blockedAfter is how long a write may take before the stand-in begins.
+// blockedAfter is how long a write may take before it counts as blocked and standIn runs.
 const blockedAfter = 20 * time.Millisecond
 
 // States of the current write.
 const (
 	writeNone int32 = iota
 	writeBegun
-	writeBlocked // the stand-in has begun
+	// writeBlocked means that standIn has started.
+	writeBlocked
 )
 
-// output writes the replies of a connection. A write fails if the client neither reads nor sends anything until the
-// deadline. While a write blocks, a stand-in submits requests instead of the writer. So commands run even if the client
-// reads no replies.
+// output writes the replies of a connection. A write fails if the client neither reads nor sends anything before the
+// deadline. While a write blocks, another goroutine (the stand-in) submits requests on behalf of the writer. So
+// commands run even if the client reads no replies.
 type output struct {
 	socket
-	pipe    *pipe
-	buffers *sync.Pool    // of *[]byte
-	state   atomic.Int32  // writeNone, ...
-	stand   *time.Timer   // calls standIn
-	ended   chan struct{} // closed when run has ended
+	pipe *pipe
+	// buffers holds *[]byte values.
+	buffers *sync.Pool
+	// state is writeNone, writeBegun or writeBlocked.
+	state atomic.Int32
+	// standInTimer calls standIn when a write blocks.
+	standInTimer *time.Timer
+	// ended is closed when run returns.
+	ended chan struct{}
 }
 
 func newOutput(nc net.Conn, p *pipe, s *Server) *output {
@@ -39,8 +44,8 @@ func newOutput(nc net.Conn, p *pipe, s *Server) *output {
 	o.socket = socket{nc: nc, limit: s.options.WriteTimeout, count: &s.stats.traffic}
 	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, doubtful: s.doubtful}
 	o.isWriting = func() bool { return o.state.Load() != writeNone }
-	o.stand = time.AfterFunc(time.Hour, o.standIn)
-	o.stand.Stop()
+	o.standInTimer = time.AfterFunc(time.Hour, o.standIn)
+	o.standInTimer.Stop()
 	return o
 }
 
@@ -91,9 +96,9 @@ func (o *output) Write(b []byte) (int, error) {
 	for written < len(b) {
 		o.extendDeadline(time.Now())
 		o.state.Store(writeBegun)
-		o.stand.Reset(blockedAfter)
+		o.standInTimer.Reset(blockedAfter)
 		n, err := o.send(b[written:min(len(b), written+pieceBytesMax)])
-		o.stand.Stop()
+		o.standInTimer.Stop()
 		if o.state.Swap(writeNone) == writeBlocked {
 			o.pipe.endStandIn()
 		}

@@ -31,8 +31,8 @@ func pubsubCommands() []*command {
 	}
 }
 
-// publish returns what PUBLISH or SPUBLISH does outside transactions. It waits until all earlier commands on keys
-// have taken effect, because subscribers may look for their results.
+// publish returns the handler of PUBLISH or SPUBLISH outside transactions. The handler waits until all earlier commands
+// on keys have taken effect, because subscribers may read their results.
 func publish(space pubsub.Space) func(*job) {
 	return func(j *job) {
 		if j.failIfClosed() {
@@ -42,7 +42,8 @@ func publish(space pubsub.Space) func(*job) {
 		p.addPending(s)
 		finish := func(receivers int) { p.completePending(s, dst, reply.Int(int64(receivers))) }
 		if !p.waitForKeys() {
-			finish(0) // the client is gone
+			// The client has disconnected.
+			finish(0)
 			return
 		}
 		j.c.server.pubsub.Publish(space, j.arg(1), j.arg(2), finish)
@@ -59,12 +60,12 @@ func onlyPublishes(queued []queued, watched []watched) bool {
 	return len(watched) == 0
 }
 
-// listens reports whether the client is subscribed and speaks RESP 2. It then cannot tell messages from other
+// inSubscribeMode reports whether the client is subscribed and uses RESP 2. It then cannot distinguish messages from
 // replies, and may send only commands whose replies look like messages.
-func (c *conn) listens() bool { return !c.session.resp3 && c.subscribed() }
+func (c *conn) inSubscribeMode() bool { return !c.session.resp3 && c.subscribed() }
 
-// whileListening reports whether a client that listens may send the command.
-func (c *command) whileListening() bool {
+// allowedInSubscribeMode reports whether a subscribed RESP 2 client may send the command.
+func (c *command) allowedInSubscribeMode() bool {
 	switch c.Name {
 	case "ping", "quit", "reset", "subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe":
 		return true
@@ -171,7 +172,7 @@ func (j *job) subscribedNames(space pubsub.Space, pattern []byte) [][]byte {
 	return j.c.server.pubsub.List(space, pattern)
 }
 
-// subscribers counts those of each name, at the same nodes as subscribedNames.
+// subscribers counts the subscribers of each name. It covers the same nodes as subscribedNames.
 func (j *job) subscribers(space pubsub.Space, names [][]byte) []uint64 {
 	if j.c.finder != nil {
 		return j.c.server.pubsub.CountHere(space, names)

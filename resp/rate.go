@@ -5,12 +5,15 @@ import (
 	"time"
 )
 
-// rate counts something, and how much of it there is per second.
+// rate is a counter that also tracks its increase per second.
 type rate struct {
-	total     atomic.Int64
-	second    atomic.Int64 // unix time of the last change
-	before    atomic.Int64 // the total when that second began
-	perSecond atomic.Int64 // in the time before
+	total atomic.Int64
+	// second is the Unix time of the last add.
+	second atomic.Int64
+	// before is the total at the start of that second.
+	before atomic.Int64
+	// perSecond is the average rate in the preceding interval.
+	perSecond atomic.Int64
 }
 
 func (r *rate) add(n int64, now time.Time) {
@@ -22,7 +25,7 @@ func (r *rate) add(n int64, now time.Time) {
 	r.total.Add(n)
 }
 
-// now returns how many there were in the last second.
+// now returns the rate during the last full second.
 func (r *rate) now(now time.Time) int64 {
 	switch now.Unix() - r.second.Load() {
 	case 0:
@@ -42,6 +45,7 @@ func (r *rate) reset() {
 // traffic is what all connections have received and sent.
 type traffic struct {
 	commands rate
-	received rate // bytes
-	sent     rate // bytes
+	// received and sent count bytes.
+	received rate
+	sent     rate
 }

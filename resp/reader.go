@@ -24,11 +24,11 @@ const lingerTime = 500 * time.Millisecond
 func (c *conn) serve() {
 	defer c.pipe.close()
 	defer c.input.hangup.stop()
-	if !c.shakeHands() {
+	if !c.doHandshake() {
 		c.nc.Close()
 		return
 	}
-	c.logInAnew()
+	c.logInImplicitly()
 	go c.output.run()
 	for c.readOnce() {
 	}
@@ -65,17 +65,18 @@ func (c *conn) readOnce() bool {
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
 		c.owner.CountRequests(int(commands))
-		c.note(last)
+		c.updateProfile(last)
 	}
 	if ends && !c.input.parser.Unfinished() {
-		c.quits = c.quits || commands > 0 || c.pipe.busy() // a client that does not wait for its replies may send more
+		// Linger before closing, because a client that does not wait for its replies may send more.
+		c.quits = c.quits || commands > 0 || c.pipe.busy()
 		return false
 	}
 	return more && (err == nil || c.mayIdle(err))
 }
 
-// runReceived runs the commands received so far. whole means that they are a pipeline of which a closing server must not
-// run only a part. more is false if the connection should end.
+// runReceived runs the commands received so far. If whole is true, they are a complete pipeline, which runs to its end
+// even if the server is closing. more is false if the connection should end.
 func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64) {
 	for {
 		args, err := c.input.parser.Next()
@@ -95,9 +96,11 @@ func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64
 			c.pipe.flush()
 			c.pipe.arrival.reached = time.Now()
 			if !whole && c.cutOff() {
-				return false, last, commands - 1 // as if it had not been read
+				// Treat the command as if it had not been read.
+				return false, last, commands - 1
 			}
-			if at.After(c.pipe.arrival.received) { // a blocking command may have set it to a later time
+			// Never move the time back: a blocking command may have advanced it.
+			if at.After(c.pipe.arrival.received) {
 				c.pipe.arrival.received = at
 			}
 		}
@@ -167,7 +170,7 @@ func (c *conn) protocolFault(err error) {
 	c.server.options.Logger.Debug("resp: protocol error", "client", c.nc.RemoteAddr(), "error", err)
 	c.quits = true
 	if s, _ := c.pipe.newSlot(demand{}); s != nil {
-		s.silent = c.session.mute != muteNot
+		s.silent = c.session.mute != muteNone
 		s.reply = reply.Error(err.Error())
 		c.pipe.push(s, nil, true)
 	}
@@ -196,10 +199,13 @@ func (c *conn) run(args [][]byte) bool {
 		return false
 	}
 	j := &c.job
-	j.slot, j.dst, j.args, j.once = s, &s.reply, args, nil
-	s.silent = c.session.mute != muteNot
+	j.slot = s
+	j.dst = &s.reply
+	j.args = args
+	j.once = nil
+	s.silent = c.session.mute != muteNone
 	if c.session.mute == muteNext {
-		c.session.mute = muteNot
+		c.session.mute = muteNone
 	}
 	if refusal != "" || args[0] == nil {
 		c.refuse(j, cmp.Or(refusal, errSkipped))
@@ -207,9 +213,13 @@ func (c *conn) run(args [][]byte) bool {
 		c.dispatch(j)
 	}
 	c.endCaching(j.cmd)
-	args = j.args // without ONCE
+	// dispatch may have stripped a ONCE prefix.
+	args = j.args
 	s.resp3 = c.session.resp3
-	s.asked.cmd, s.asked.arrived, s.asked.args, s.asked.database = j.cmd, c.pipe.arrival.counted(), int32(len(args)), uint8(c.session.database)
+	s.asked.cmd = j.cmd
+	s.asked.arrived = c.pipe.arrival.counted()
+	s.asked.args = int32(len(args))
+	s.asked.database = uint8(c.session.database)
 	if len(args) > 1 {
 		s.asked.first = args[1]
 	}
@@ -233,7 +243,8 @@ func (c *conn) dispatch(j *job) {
 	c.follow()
 	sent := j.args
 	cmd, fault := c.commands.lookup(sent)
-	if j.cmd = cmd; fault == "" && cmd.is(wraps) && c.authenticated() {
+	j.cmd = cmd
+	if fault == "" && cmd.is(wraps) && c.authenticated() {
 		fault = j.unwrap()
 	}
 	if fault == "" && !j.cmd.is(beforeAuth) {
@@ -245,7 +256,7 @@ func (c *conn) dispatch(j *job) {
 	}
 	cmd = j.cmd
 	switch {
-	case c.listens() && !cmd.whileListening():
+	case c.inSubscribeMode() && !cmd.allowedInSubscribeMode():
 		c.refuse(j, "ERR Can't execute '"+cmd.Name+"': "+errSubscribed)
 	case c.session.tx == nil || cmd.is(inMulti):
 		if moved := j.redirection(); moved != "" {
@@ -259,7 +270,8 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
-		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) { // the users have changed while the command waited
+		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) {
+			// The users changed while the command was waiting.
 			c.follow()
 			if fault := j.admit(); fault != "" {
 				c.refuse(j, fault)
@@ -291,7 +303,8 @@ func (c *conn) dispatch(j *job) {
 func (j *job) admit() (fault string) {
 	c := j.c
 	if c.reviewed.Provisional && (j.cmd.entry.InDatabase || j.is("exec")) && c.authenticated() {
-		if j.shards() == 0 && !j.is("exec") && c.session.tx == nil { // the users come with the shards
+		if j.shards() == 0 && !j.is("exec") && c.session.tx == nil {
+			// The user table arrives with the first shard map, which is still missing.
 			return errNoShards
 		}
 		c.follow()
@@ -342,10 +355,10 @@ func (c *conn) refuseUnread(args [][]byte) {
 		c.session.tx.fail()
 	}
 	switch c.session.mute {
-	case muteNot:
+	case muteNone:
 		c.pipe.refuse()
 	case muteNext:
-		c.session.mute = muteNot
+		c.session.mute = muteNone
 	}
 }
 
@@ -370,21 +383,22 @@ func (c *conn) readPipeline() bool {
 // cutOff reports whether the server has been closing for so long that no further command runs.
 func (c *conn) cutOff() bool {
 	late := c.server.closing.Load() && time.Now().After(c.server.readsUntil)
-	c.quits = c.quits || late // the client may still be sending
+	// Linger before closing, because the client may still be sending.
+	c.quits = c.quits || late
 	return late
 }
 
 // setQuietDeadline gives the current and the next read a short deadline.
 func (c *conn) setQuietDeadline() { c.nc.SetReadDeadline(time.Now().Add(c.server.quietTime)) }
 
-// handshaker is a connection that needs a handshake first, such as one of TLS.
+// handshaker is a connection that needs a handshake, such as a TLS connection.
 type handshaker interface {
 	HandshakeContext(ctx context.Context) error
 }
 
-// shakeHands returns false if the handshake fails. The timeout is for the whole handshake, so a
+// doHandshake returns false if the handshake fails. The timeout is for the whole handshake, so a
 // client cannot prolong it by sending a byte now and then.
-func (c *conn) shakeHands() bool {
+func (c *conn) doHandshake() bool {
 	h, ok := c.nc.(handshaker)
 	if !ok {
 		return true

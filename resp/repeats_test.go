@@ -80,7 +80,7 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	}
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
-		if found := invites(text); found != "" && (found != "MOVED" || name != "slots.go") { // clients of Redis Cluster repeat only that command
+		if found := invites(text); found != "" && (found != "MOVED" || name != "clustercommands.go") { // clients of Redis Cluster repeat only that command
 			t.Errorf("%s: after %q %s sends commands again", name, text, repeated[found])
 		}
 	}

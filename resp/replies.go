@@ -7,17 +7,22 @@ import (
 )
 
 const (
-	slotBytes     = 376 // memory of a slot
-	writeSlotsMax = 256 // replies that the writer takes at once
+	// slotBytes is the memory of a slot.
+	slotBytes = 376
+	// writeSlotsMax limits the replies that the writer takes at once.
+	writeSlotsMax = 256
 
-	// A larger reply with several values, for example to MGET, becomes an error. That of a write does not, because it may
-	// have taken the values out. Its group has limited it before it took effect.
+	// replyBytesMax limits a reply with several values, such as that of MGET. It does not apply to writes, which may
+	// already have removed the values. The group limits the reply to a write before the write takes effect.
 	replyBytesMax    = 64 << 20
 	errReplyTooLarge = unsupported + "the reply would be larger than 64 MiB; ask for fewer keys at a time"
 
-	packBytesMin = 8 << 20  // pack each time the connection holds this much more
-	packedBytes  = 64 << 10 // size of a packed slot
-	packValueMax = 4 << 10  // replies with larger values are not packed
+	// packBytesMin is the growth in a connection's memory that triggers packing.
+	packBytesMin = 8 << 20
+	// packedBytes is the target size of a packed slot.
+	packedBytes = 64 << 10
+	// packValueMax is the size of values above which a reply is not packed.
+	packValueMax = 4 << 10
 )
 
 // replies has a slot for each command of a connection, from its arrival until the writer has written the reply. So the
@@ -27,22 +32,30 @@ const (
 // connection, within its share of memory. Replies that wait for the writer are packed: many are encoded into one slot.
 type replies struct {
 	memory
-	grants   grants
-	ring     ring
-	open     int      // incomplete slots in the ring
-	pushed   uint32   // slots so far; it wraps around
-	inbox    *inbox   // nil until it is needed
-	recorder recorder // counts the commands with complete replies
-	refusing *slot    // the reply to refused commands, until the writer takes it
-	packAt   int      // pack when the connection holds this much
-	free     []*slot
-	answers  []byte // memory for those of frames. Slots point into it
+	grants grants
+	ring   ring
+	// open is the number of incomplete slots in the ring.
+	open int
+	// pushed counts the slots pushed so far. It wraps around.
+	pushed uint32
+	// inbox is created on first use.
+	inbox *inbox
+	// recorder collects statistics of completed commands.
+	recorder recorder
+	// refusing is the slot that consecutive refused commands share, until the writer takes it.
+	refusing *slot
+	// packAt is the value of held at which replies are packed next.
+	packAt int
+	free   []*slot
+	// answers is a buffer for the responses to frames. Slots point into it.
+	answers []byte
 }
 
 // answersKept limits replies.answers.
 const answersKept = 8 << 10
 
-// keep copies the answers to a frame. Otherwise a client that reads slowly would keep those of all other clients.
+// keep copies this connection's part of a frame response. Otherwise a slow client would keep the responses of all other
+// clients in memory.
 func (r *replies) keep(answers []byte) []byte {
 	if len(r.answers)+len(answers) > answersKept {
 		return bytes.Clone(answers)
@@ -75,7 +88,8 @@ func (r *replies) push(s *slot) {
 		return
 	}
 	r.pushed++
-	s.pushed, s.number = true, r.pushed
+	s.pushed = true
+	s.number = r.pushed
 	s.missing++
 	r.open++
 	r.ring.push(s)
@@ -94,7 +108,7 @@ func (r *replies) partDone(s *slot) {
 		s.grant = nil
 	}
 	if s.fault != "" && s.applied {
-		s.fault = partly(s.fault)
+		s.fault = partialFailure(s.fault)
 	}
 }
 
@@ -111,12 +125,12 @@ func (r *replies) valueRead(s *slot, n int) {
 	}
 }
 
-// refuse answers a command with an error, without a slot of its own: such replies in a row share one until the writer
-// takes it.
+// refuse replies to a command with an error. Consecutive refusals share one slot until the writer takes it.
 func (r *replies) refuse(fault string) {
 	if r.refusing == nil {
 		s := r.newSlot()
-		s.reply, s.weight = reply.Error(fault), slotBytes
+		s.reply = reply.Error(fault)
+		s.weight = slotBytes
 		r.hold(s.weight)
 		r.push(s)
 		r.partDone(s)
@@ -130,7 +144,8 @@ func (r *replies) setWriting(writing bool) {
 	r.reportPending()
 }
 
-// reportPending tells the gate how much memory waits for the client to read, unless that is little.
+// reportPending tells the gate how much memory is waiting for the client to read. Amounts within the allowance count as
+// 0.
 func (r *replies) reportPending() {
 	bytes := r.held
 	if r.inbox != nil {
@@ -246,21 +261,24 @@ func (r *replies) pack() {
 	r.packAt = r.held + packBytesMin
 }
 
-// slotsMin is the first size of a ring.
+// slotsMin is the initial size of a ring.
 const slotsMin = 16
 
 // ring holds slots in order.
 type ring struct {
-	slots      []*slot // slot i is slots[i&(len-1)]; the length is a power of two
-	head, tail uint64  // the first slot, and the one after the last
-	packed     uint64  // the slots before this one are packed
+	// slots holds slot i at index i&(len-1). Its length is a power of two.
+	slots []*slot
+	// head is the number of the first slot, and tail is one past the last.
+	head, tail uint64
+	// packed is the number of the first slot that pack has not processed.
+	packed uint64
 }
 
 func newRing() ring { return ring{slots: make([]*slot, slotsMin)} }
 
 func (r *ring) empty() bool { return r.head == r.tail }
 
-// at is where slot i is.
+// at returns the address of slot i.
 func (r *ring) at(i uint64) **slot { return &r.slots[i&uint64(len(r.slots)-1)] }
 
 // push adds a slot at the tail.

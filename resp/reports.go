@@ -2,8 +2,8 @@ package resp
 
 import "github.com/flotilla-kv/flotilla/internal/keys/reply"
 
-// report wraps the handler of a command that has no effect, and whose reply the node makes itself. Such a reply may
-// have megabytes. If it does not fit, it is dropped, and made again when there is memory for it.
+// report wraps the handler of a side-effect-free command whose reply is generated locally and may take megabytes. If
+// there is not enough memory, the reply is dropped and generated again when there is.
 func report(run func(*job)) func(*job) {
 	return func(j *job) {
 		run(j)

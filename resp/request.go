@@ -19,62 +19,93 @@ const (
 	mergeReadBytesMax  = 4 << 20
 	// mergeRunBytesMax is for commands that change collections. A small element can change a page of 2 KiB.
 	mergeRunBytesMax = 64 << 10
-	// mergeSourceBytesMax is for the sources of scripts. Each call has its own.
+	// mergeSourceBytesMax limits the total size of script sources. Each call carries its own copy.
 	mergeSourceBytesMax = 2 << 20
 )
 
 // part holds operations of a command that take effect together.
 type part struct {
-	shard    shardmap.ShardID
-	also     []shardmap.ShardID // further shards, if the keys lie in several
-	groups   []raft.GroupID     // of all these shards; not set if the part must be a request of its own
-	group    raft.GroupID       // of shard; not set if the part must not be in a frame
-	write    bool
-	run      bool   // the operation is a Run
-	wakeup   string // what it tells others, "" for nothing; equal for commands that need not wait for each other
-	bytes    int    // approximate size in a request, without source
-	source   int    // size of a script
-	item     item
-	op       *flotillav1.Op
-	more     []*flotillav1.Op      // operations after the first; mostly none
-	compares []*flotillav1.Compare // if one does not hold, the part has no effect
-	copied   bool                  // into a frame, so that nothing refers to its operations
+	shard shardmap.ShardID
+	// also lists the other shards, if the keys span several.
+	also []shardmap.ShardID
+	// groups lists the groups of all those shards. If it is nil, a cross-shard part gets its own request.
+	groups []raft.GroupID
+	// group is the group that serves shard, or 0 if the part must not go into a frame.
+	group raft.GroupID
+	write bool
+	// run is true if the operation is a Run.
+	run bool
+	// wakeup is the kind of wake-up, or "" if the part wakes no other client. Wake-ups of the same kind need not wait
+	// for each other; see wakeups.go.
+	wakeup string
+	// bytes is the approximate size in a request, excluding source.
+	bytes int
+	// source is the size of the script's source, if there is one.
+	source int
+	item   item
+	op     *flotillav1.Op
+	// more holds the operations after op. It is usually empty.
+	more []*flotillav1.Op
+	// compares are conditions that must all hold for the part to take effect.
+	compares []*flotillav1.Compare
+	// copied is true if the operations were encoded into a frame, so that they can be reused.
+	copied bool
 }
 
 // item says where the results of a part go.
 type item struct {
-	slot  *slot
-	dst   *reply.Reply // inside slot.reply
-	index int32        // in dst.List
+	slot *slot
+	// dst points to slot.reply or to one of its elements.
+	dst *reply.Reply
+	// index is the position of the first result in dst.List.
+	index int32
 	shape shape
-	first int32            // index of the first operation in the request
-	n     int32            // number of operations
-	guess int32            // estimated size of the value
-	shard shardmap.ShardID // the lowest of its keys
+	// first is the index of the part's first operation in the request.
+	first int32
+	// n is the number of operations.
+	n int32
+	// guess is the estimated size of each value.
+	guess int32
+	// shard is the lowest shard among the part's keys.
+	shard shardmap.ShardID
 }
 
-// request is a request and the commands in it.
+// request is a batch of commands that is submitted to the lane as one flotillav1.Request.
 type request struct {
 	shards []shardmap.ShardID
-	groups []raft.GroupID // of these shards, if other parts with keys in several shards may join
-	group  raft.GroupID   // of all its commands, if they may have several shards
-	spread bool           // they have
-	framed bool           // they are in req.Frame
-	ops    int            // of all commands
-	next   []*request     // for each of shards, the request that waits for this one; nil if none does
-	behind int            // shards on which it waits, plus 1 while it is in order.fresh
+	// groups lists the groups of the shards. It is set only if other cross-shard parts may join.
+	groups []raft.GroupID
+	// group is the common group of all commands. If it is 0, commands on other shards cannot join.
+	group raft.GroupID
+	// spread is true if the request combines single-shard commands on different shards.
+	spread bool
+	// framed is true if the commands are encoded in req.Frame.
+	framed bool
+	// ops is the total number of operations.
+	ops int
+	// next[i] is the request that waits for this one on shards[i], or nil.
+	next []*request
+	// behind is the number of shards on which the request has a predecessor, plus 1 while it is in order.fresh.
+	behind int
 	write  bool
-	run    bool // all operations are Runs
+	// run is true if all operations are Runs.
+	run    bool
 	wakeup string
-	place  *openWrite // among those that write and are no wake-ups
-	sealed bool       // must not be merged with other commands
+	// place is the request's position in the order of writes. It is nil for reads and wake-ups.
+	place *openWrite
+	// sealed is true if no other commands may be merged into the request.
+	sealed bool
 	bytes  int
-	source int           // size of its scripts
-	since  time.Time     // when the first command arrived
-	latest time.Time     // when the last one did
-	left   time.Duration // how long it may take, once it waits no more
-	items  []item
-	req    flotillav1.Request
+	// source is the total size of the script sources.
+	source int
+	// since is when the first command arrived.
+	since time.Time
+	// latest is when the last command arrived.
+	latest time.Time
+	// left is the timeout. It is set when the request is ready to be submitted.
+	left  time.Duration
+	items []item
+	req   flotillav1.Request
 	sending
 
 	shardSpace [requestSpace]shardmap.ShardID
@@ -95,7 +126,7 @@ func (r *request) first() *slot { return r.items[0].slot }
 // single reports whether a request has only one command.
 func (r *request) single() bool { return r.first() == r.items[len(r.items)-1].slot }
 
-// guessed returns the estimated size of the values in the answer.
+// guessed returns the estimated size of the values in the response.
 func (r *request) guessed() (bytes int) {
 	for i := range r.items {
 		bytes += int(r.items[i].guess) * int(r.items[i].n)
@@ -103,16 +134,17 @@ func (r *request) guessed() (bytes int) {
 	return bytes
 }
 
-// sending is what happens to a request after order has released it.
+// sending is the state of a request after order has released it.
 type sending struct {
 	pipe    *pipe
 	attempt attempt
-	delayed time.Duration // from since until it was submitted
+	// delayed is the time from the first command's arrival to the submit.
+	delayed time.Duration
 	state   requestState
-	// need is the size of the answer that was dropped, and promise is the memory for reading it again.
+	// need is the size of a response that was dropped for lack of memory. promise is the memory for the retry.
 	need    int
 	promise *admit.Promise
-	// offer is what the pool has offered to a read without a promise.
+	// offer is the response size limit from pool.offer, for a request without a promise.
 	offer int
 }
 
@@ -122,12 +154,14 @@ type requestState uint8
 const (
 	requestOpen requestState = iota
 	requestAnswered
-	requestApplied // answered, and it has taken effect
+	// requestApplied means that the request has completed and taken effect.
+	requestApplied
 )
 
 func newRequest(write, run bool) *request {
 	r := &request{write: write, run: run}
-	r.items, r.next = r.itemSpace[:0], r.nextSpace[:0]
+	r.items = r.itemSpace[:0]
+	r.next = r.nextSpace[:0]
 	r.req.Ops = r.opSpace[:0]
 	return r
 }
@@ -149,7 +183,8 @@ func (r *request) accepts(part *part, bytes int) bool {
 
 func (r *request) add(part *part, bytes int) {
 	it := part.item
-	it.first, it.n = int32(r.ops), int32(1+len(part.more))
+	it.first = int32(r.ops)
+	it.n = int32(1 + len(part.more))
 	if part.group != r.group {
 		r.group = 0
 	}
@@ -161,15 +196,17 @@ func (r *request) add(part *part, bytes int) {
 	} else {
 		r.req.Ops = append(append(r.req.Ops, part.op), part.more...)
 	}
-	r.items, r.ops = append(r.items, it), r.ops+int(it.n)
+	r.items = append(r.items, it)
+	r.ops = r.ops + int(it.n)
 	r.bytes += bytes
 	r.source += part.source
 	if part.compares != nil {
-		r.req.Compares, r.sealed = part.compares, true
+		r.req.Compares = part.compares
+		r.sealed = true
 	}
 }
 
-// takes reports whether a part of one shard may join a request. further means that the request does not have that shard yet.
+// takes reports whether a single-shard part may join the request. further is true if the part would add a new shard.
 func (r *request) takes(part *part, bytes int, further bool) bool {
 	if further || r.spread {
 		return r.behind > 0 && part.group != 0 && part.group == r.group && r.accepts(part, bytes)

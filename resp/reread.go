@@ -8,20 +8,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// The size of a reply is not known before the read has run. If there is no room for the answer, the leader or this node
-// drops it, and the read runs again with a promise. It keeps its place in the order, so no later write overtakes it.
-// A write takes the same way, but only the leader can drop its answer, before it has an effect.
+// The size of a reply is not known before the read has run. If there is no memory for the response, the leader or this
+// node drops it, and the read is retried once the admission gate has promised the memory. The read keeps its position
+// in the order, so no later write overtakes it. Writes are handled in the same way, except that only the leader can
+// drop the response, before the write takes effect.
 //
-// The connection's share never holds back the reply that the client gets next. So a client that reads gets all its
+// The per-connection memory limit never delays the client's next reply, so a client that keeps reading gets all its
 // values. If it stops reading, the dropped reads fail, so that the rest of its pipeline can run.
 
 // rereads are the dropped reads of a connection. The pipe's lock guards them.
 type rereads struct {
-	// dropped has those that wait for memory only, in the order of their commands.
+	// dropped lists the reads that wait only for memory, in command order.
 	dropped []*request
-	// asking is true while one more waits at the gate.
+	// asking is true while a read that was taken from dropped waits at the gate.
 	asking bool
-	// running is the size of the answers to those that have a promise.
+	// running is the expected size of the responses to the retries in flight.
 	running int
 }
 
@@ -41,13 +42,14 @@ func (q *rereads) pop() *request {
 	return r
 }
 
-// roomFor returns the limit of an answer that had the given size before. It may have grown a little since.
+// roomFor returns the size limit for retrying a response of need bytes. It allows for some growth.
 func roomFor(need int) int { return need + need/8 + 1<<10 }
 
-// room returns the size of an answer that is kept without asking. The admission of a command includes a short reply.
+// room returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
+// short reply.
 func (r *request) room() int { return roomFor(r.need) + len(r.items)<<10 + r.ops<<7 }
 
-// offerRoom limits the answer to a request that is about to be submitted. A frame has a limit of its own.
+// offerRoom sets the response size limit of a request before it is submitted. Frames have their own limit.
 func (p *pipe) offerRoom(r *request) {
 	if r.framed {
 		return
@@ -61,7 +63,7 @@ func (p *pipe) offerRoom(r *request) {
 	}
 }
 
-// missingRoom returns the size of an answer if it was or must be dropped, and otherwise zero.
+// missingRoom returns the size of a response if it was or must be dropped, and otherwise zero.
 func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
 	if need := resp.GetNeedBytes(); need > 0 || r.write {
 		return int(need)
@@ -84,7 +86,7 @@ func (p *pipe) hasShareFor(size int) bool {
 	return p.replies.held+p.rereads.running+size <= p.replies.pool.share
 }
 
-// drop makes a read wait for room for an answer of the given size.
+// drop queues a request to be retried when there is memory for a response of the given size.
 func (p *pipe) drop(r *request, size int) {
 	r.unframe()
 	p.replies.estimate(size / r.ops)
@@ -94,7 +96,8 @@ func (p *pipe) drop(r *request, size int) {
 		p.rereads.add(r)
 		return
 	}
-	each := r.split(p.cluster.shards()) // Otherwise the next reply would bring many others with it.
+	// Retry the commands separately, so that fetching the next reply does not also fetch many others.
+	each := r.split(p.cluster.shards())
 	for _, one := range each {
 		one.need = size/len(each) + 1
 	}
@@ -103,7 +106,7 @@ func (p *pipe) drop(r *request, size int) {
 	p.remove(r)
 }
 
-// remove takes an answered request out of the order. Those that have waited for it are submitted, unless they need room.
+// remove takes a completed request out of the order. Its successors are submitted, unless they must wait for memory.
 func (p *pipe) remove(r *request) {
 	before := len(p.next)
 	p.next = p.order.remove(r, p.next)
@@ -116,23 +119,25 @@ func (p *pipe) remove(r *request) {
 	p.next = p.next[:before+len(ready)]
 }
 
-// resume passes dropped reads to the writer as far as there is memory.
+// resume passes dropped reads to the writer for as long as memory is available.
 func (p *pipe) resume() {
 	q := &p.rereads
 	for len(q.dropped) > 0 && !q.asking && !p.abandoned() {
 		r := q.dropped[0]
-		allowed := p.hasShareFor(r.need) || p.holdsUp(r) || r.write && p.output == outputStalled
+		allowed := p.hasShareFor(r.need) || p.blocksNextReply(r) || r.write && p.output == outputStalled
 		if allowed {
 			if promise, ok := p.replies.owner.TryTake(r.need * admit.ReplyCopies); ok {
 				p.reread(q.pop(), promise)
 				continue
 			}
 		}
-		if p.output == outputStalled && !r.write { // Later writes may depend on this one.
+		if p.output == outputStalled && !r.write {
+			// Only reads fail here. A write must not, because later writes may depend on it.
 			p.failRead(q.pop(), errUnread)
 			continue
 		}
-		p.replies.grants.endAll() // Their commands may be queued behind this read.
+		// Release the grants, because their commands may be queued behind this read.
+		p.replies.grants.endAll()
 		if allowed && q.running == 0 {
 			p.askForRoom(q.pop())
 		}
@@ -140,9 +145,9 @@ func (p *pipe) resume() {
 	}
 }
 
-// holdsUp reports whether the next reply waits for the earliest dropped read. If nothing else is under way, it
-// does: a request with keys in several shards may be queued behind a later command.
-func (p *pipe) holdsUp(r *request) bool {
+// blocksNextReply reports whether the client's next reply depends on r, the earliest dropped read. It assumes so if
+// nothing else is in flight, because a cross-shard request may be queued behind a later command.
+func (p *pipe) blocksNextReply(r *request) bool {
 	next := p.replies.ring.first()
 	return next == r.first() || next.missing > 0 && !next.pending && p.order.started == len(p.rereads.dropped)
 }
@@ -177,8 +182,8 @@ func (p *pipe) reread(r *request, promise *admit.Promise) {
 	p.writer.Broadcast()
 }
 
-// takeBackRoom ends the offer or the promise of a request.
-func (p *pipe) takeBackRoom(r *request) {
+// releaseRoom ends the offer or the promise of a request.
+func (p *pipe) releaseRoom(r *request) {
 	p.replies.pool.withdraw(r.offer)
 	r.offer = 0
 	if r.promise != nil {

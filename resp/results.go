@@ -12,26 +12,43 @@ import (
 type shape uint8
 
 const (
-	shapeNone      shape = iota // nothing
-	shapeValue                  // the value or null
-	shapeElement                // the value or null, as an element of a list; for any number of Gets
-	shapeOK                     // OK, or null if the condition was not met
-	shapePrevious               // the previous value or null
-	shapeApplied                // 1, or 0 if the condition was not met
-	shapeAllNew                 // 1, or 0 if a compare of the request did not hold
-	shapeNumber                 // the integer or length after the operation
-	shapeCount                  // adds 1 if the key existed; for any number of operations
-	shapeExpire                 // 1 if the key existed and the condition was met, else 0
-	shapePersist                // 1 if the key had an expiry, else 0; for a Get and an Expire
-	shapeTTL                    // seconds left, -1 without an expiry, -2 if the key does not exist
-	shapePTTL                   // milliseconds left
-	shapeExpireAt               // unix seconds
-	shapePExpireAt              // unix milliseconds
-	shapeMemory                 // size of the key and its value, or null
-	shapeRun                    // the encoded reply of a Run
+	// shapeNone ignores the results.
+	shapeNone shape = iota
+	// shapeValue is the value, or null.
+	shapeValue
+	// shapeElement is one list element for each Get: the value, or null.
+	shapeElement
+	// shapeOK is OK, or null if the condition was not met.
+	shapeOK
+	// shapePrevious is the previous value, or null.
+	shapePrevious
+	// shapeApplied is 1, or 0 if the condition was not met.
+	shapeApplied
+	// shapeAllNew is 1, or 0 if a compare of the request did not hold.
+	shapeAllNew
+	// shapeNumber is the integer or the length after the operation.
+	shapeNumber
+	// shapeCount is the number of operations whose key existed.
+	shapeCount
+	// shapeExpire is 1 if the key existed and the condition was met, and 0 otherwise.
+	shapeExpire
+	// shapePersist is 1 if the key had an expiry, and 0 otherwise. The operations are a Get and an Expire.
+	shapePersist
+	// shapeTTL is the remaining seconds, -1 without an expiry, or -2 if the key does not exist.
+	shapeTTL
+	// shapePTTL is like shapeTTL, in milliseconds.
+	shapePTTL
+	// shapeExpireAt is the expiry time in Unix seconds.
+	shapeExpireAt
+	// shapePExpireAt is the expiry time in Unix milliseconds.
+	shapePExpireAt
+	// shapeMemory is the size of the key and its value, or null.
+	shapeMemory
+	// shapeRun is the encoded reply of a Run.
+	shapeRun
 )
 
-// hasValue reports whether the answer contains a value, whose size is not known in advance.
+// hasValue reports whether the response contains a value, whose size is not known in advance.
 func (s shape) hasValue() bool {
 	return s == shapeValue || s == shapeElement || s == shapePrevious || s == shapeRun
 }
@@ -43,7 +60,7 @@ const (
 	errOverflow   = "ERR increment or decrement would overflow"
 )
 
-// Errors of limits that Redis lacks.
+// Errors for limits that Redis does not have.
 const (
 	errTooLarge         = unsupported + "the string would be too long"
 	errPreviousTooLarge = unsupported + "a command that changes a key cannot reply more than 11 MiB; read the value with GET first"
@@ -64,12 +81,12 @@ func statusText(s flotillav1.Result_Status) string {
 	return ""
 }
 
-// fill sets the replies to all commands in a request from its answer.
+// fill sets the replies to all commands in a request from its response.
 func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Response, err error) {
 	fault := faultText(resp, err)
 	unmet := fault == "" && len(r.req.Compares) > 0 && !resp.Compared
 	if fault == "" && !unmet && len(resp.Results) != r.ops {
-		fault = errMisfit
+		fault = errBadResponse
 	}
 	if fault == "" && !unmet {
 		r.state = requestApplied
@@ -77,7 +94,7 @@ func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Respon
 	for i := range r.items {
 		it := &r.items[i]
 		s := it.slot
-		r.noteWay(it, resp)
+		r.recordPath(it, resp)
 		switch {
 		case s.fault != "":
 		case fault != "":
@@ -102,9 +119,10 @@ func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Respon
 	}
 }
 
-// noteWay notes where a command went, and whether it has written something.
-func (r *request) noteWay(it *item, resp *flotillav1.Response) {
-	s, shard := it.slot, r.shards[0]
+// recordPath records a command's shard and timings, and whether it has written anything.
+func (r *request) recordPath(it *item, resp *flotillav1.Response) {
+	s := it.slot
+	shard := r.shards[0]
 	if r.spread {
 		shard = it.shard
 	}
@@ -118,7 +136,8 @@ func (r *request) fail(replies *replies, fault string) {
 	r.state = requestAnswered
 	for i := range r.items {
 		s := r.items[i].slot
-		s.fault, s.reply = cmp.Or(s.fault, fault), reply.Reply{}
+		s.fault = cmp.Or(s.fault, fault)
+		s.reply = reply.Reply{}
 		replies.partDone(s)
 	}
 }
@@ -186,7 +205,8 @@ func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Res
 }
 
 func (it *item) fillValue(replies *replies, r *flotillav1.Result) {
-	value, there := r.GetValue(), r.GetStatus() != flotillav1.Result_ABSENT
+	value := r.GetValue()
+	there := r.GetStatus() != flotillav1.Result_ABSENT
 	if it.shape == shapePrevious {
 		there = r.GetExisted()
 	}
@@ -230,5 +250,5 @@ func (s shape) expiry(absent bool, at, now int64) int64 {
 	return at
 }
 
-// roundedSeconds does not overflow near the largest number.
+// roundedSeconds rounds ms to the nearest second without overflowing.
 func roundedSeconds(ms int64) int64 { return ms/1000 + ms%1000/500 }

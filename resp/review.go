@@ -9,13 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// gate knows who may log in.
+// gate authenticates clients.
 type gate struct {
-	users     *access.Users
-	passwords access.Given // those of Options
+	users *access.Users
+	// passwords holds the hashes of the passwords from Options.
+	passwords access.Given
 }
 
-// accepts reports whether a proof opens a user, which may be nil.
+// accepts reports whether the credentials are valid for u, which may be nil.
 func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
 	if p.certified {
 		return u != nil && u.On
@@ -23,7 +24,7 @@ func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
 	return g.passwords.Accepts(t, u, p.password)
 }
 
-// certificateName is the common name in the client's certificate, "" if it has shown none.
+// certificateName is the common name in the client's certificate, "" if it presented none.
 func (c *conn) certificateName() string {
 	if secure, is := c.nc.(interface{ ConnectionState() tls.ConnectionState }); is {
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
@@ -33,7 +34,7 @@ func (c *conn) certificateName() string {
 	return ""
 }
 
-// logIn makes a user that of the connection, if the proof opens it.
+// logIn authenticates the connection as the named user, and reports whether the credentials were valid.
 func (c *conn) logIn(name string, p proof) bool {
 	l := c.mailbox.login
 	l.mu.Lock()
@@ -46,14 +47,16 @@ func (c *conn) logIn(name string, p proof) bool {
 	l.user.Store(u)
 	c.owner.SetUser(name)
 	l.recorded.Store(false)
-	l.proof, l.excused, c.reviewed = p, nil, nil
+	l.proof = p
+	l.editedUser = nil
+	c.reviewed = nil
 	c.input.parser.Limited = false
 	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.StandFor(u)
 	return true
 }
 
-// logInAnew gives the connection the user that it has without AUTH: that of its certificate, or default.
-func (c *conn) logInAnew() {
+// logInImplicitly logs in without AUTH, as the user named in the client's certificate or else as the default user.
+func (c *conn) logInImplicitly() {
 	l := c.mailbox.login
 	l.mu.Lock()
 	l.user.Store(nil)
@@ -68,8 +71,8 @@ func (c *conn) logInAnew() {
 
 func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }
 
-// follow reviews the connection if the users have changed since its reader has last done so. The reader calls it before each command,
-// and when the client has begun to wait for something: a review by the server may have come just before that.
+// follow reviews the connection if the users have changed since the reader's last review. The reader calls it before
+// each command. It also calls it after the client blocks or subscribes, which a concurrent reviewAll may have missed.
 func (c *conn) follow() {
 	if t := c.server.users.Table(); t != c.reviewed {
 		c.reviewed = t
@@ -77,21 +80,24 @@ func (c *conn) follow() {
 	}
 }
 
-// review applies the latest rules to a connection. It ends one that could not log in again, or that has a subscription that it could not
-// make again. A blocked command that is no longer allowed gets an error. Unless thorough is set, it does not look further if the user is the same.
+// review applies the latest ACL rules to a connection. It disconnects the client if its credentials or subscriptions
+// are no longer allowed, and fails a blocked command that is no longer allowed. If the user is unchanged and thorough
+// is false, it checks only the credentials.
 func (c *conn) review(thorough bool) {
 	l := c.mailbox.login
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t, before := c.server.users.Table(), l.user.Load()
+	t := c.server.users.Table()
+	before := l.user.Load()
 	if before == nil {
 		return
 	}
 	u := t.UserOrNobody(before.Name)
 	if l.editing {
-		l.excused, l.leaves = u, t.User(u.Name) == nil
+		l.editedUser = u
+		l.deletedSelf = t.User(u.Name) == nil
 	}
-	if u != l.excused && !l.leaves && !c.server.accepts(t, u, l.proof) {
+	if u != l.editedUser && !l.deletedSelf && !c.server.accepts(t, u, l.proof) {
 		l.user.Store(access.Nobody(u.Name))
 		c.disconnect()
 		return
@@ -153,6 +159,6 @@ func (c *conn) record(r *access.Refusal) {
 	if c.session.tx != nil {
 		context = access.InMulti
 	}
-	c.note(c.job.cmd)
+	c.updateProfile(c.job.cmd)
 	c.server.users.Log.Add(r, context, c.describe(time.Now()))
 }

@@ -13,32 +13,38 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// FinderOffset is how much higher than a node's Redis port its finder port is.
+// FinderOffset is added to a node's Redis port number to get its finder port number.
 const FinderOffset = 2
 
-// listedNode is a node of the cluster, as clients are told of it.
+// listedNode is a node as it is advertised to clients.
 type listedNode struct {
 	id    raft.NodeID
 	runID string
 	host  string
-	port  int       // its Redis port
-	since time.Time // from when it takes clients; zero if it takes none
+	// port is the node's Redis port.
+	port int
+	// since is when the node began to accept clients, or zero if it accepts none.
+	since time.Time
 }
 
 func (m *listedNode) takesClients() bool { return !m.since.IsZero() }
 func (m *listedNode) finderPort() int    { return m.port + FinderOffset }
 
-// finderAddr has no brackets around an IPv6 address, as in Redis.
+// finderAddr returns the address of the finder port. As in Redis, an IPv6 address has no brackets.
 func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
 
-// roster says to which nodes clients are sent. Any node is a right one for any command, so it does no harm if the rosters of
-// nodes differ. A roster never changes.
+// roster is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
+// if nodes have different rosters.
 type roster struct {
-	all    []listedNode // in the order of their IDs
-	active []int        // those of all that take clients; never empty
-	self   int          // this node in all
+	// all lists the nodes, sorted by ID.
+	all []listedNode
+	// active holds the indexes of the nodes that accept clients. It is never empty.
+	active []int
+	// self is the index of this node.
+	self int
 
-	masterName string // the only one that Sentinel clients can ask for
+	// masterName is the only master name that Sentinel clients can ask for.
+	masterName string
 }
 
 func newRoster(all []listedNode, self int) *roster {
@@ -51,8 +57,8 @@ func newRoster(all []listedNode, self int) *roster {
 	return r
 }
 
-// master is the node for a Sentinel client: that with the highest hash of its ID and the client's address. So all nodes name the same one,
-// and only the clients of a lost node move.
+// master chooses the node for a Sentinel client by rendezvous hashing of the client's address. So all nodes choose the
+// same master, and only the clients of a failed node move.
 func (r *roster) master(client netip.Addr) *listedNode {
 	var best *listedNode
 	highest := uint64(0)
@@ -64,7 +70,8 @@ func (r *roster) master(client netip.Addr) *listedNode {
 	return best
 }
 
-// share is the part of some things, such as shards, that this node counts for clients that add up the replies of all.
+// share returns this node's range when a number of items, such as shards, is divided among the active nodes. It is for
+// clients that add up the replies of all nodes.
 func (r *roster) share(things int) (from, to int) {
 	i := slices.Index(r.active, r.self)
 	if i < 0 {
@@ -73,16 +80,16 @@ func (r *roster) share(things int) (from, to int) {
 	return i * things / len(r.active), (i + 1) * things / len(r.active)
 }
 
-// Slots have nothing to do with shards, so they are only spread evenly. With n nodes, each is the home of one nth of them, and
-// divides these into n parts, one kept for each node.
+// Hash slots are unrelated to shards and only spread clients evenly. With n nodes, each node is the "home" of 1/n of
+// the slots. Each home range is divided again into n parts, one associated with each node.
 //
-// Many clients fetch the map of slots again only after a MOVED. So while a node takes no clients, each home gives the part
-// that it keeps for this node to the next one, and answers MOVED there. When the node is back, the others answer MOVED for the part
-// that it keeps for itself. No node answers MOVED for its own part of its own slots, or for any other slots than these. So no
-// command goes in a circle, whatever the nodes believe.
+// Many clients refresh their slot map only after a MOVED, and the parts exist to trigger one. While node X is down,
+// each home reassigns its part for X to the next active node, and replies MOVED for it. When X is back, the other nodes
+// reply MOVED for X's own part of X's home range. No other slots are redirected, and X never redirects that part. So
+// redirects cannot form a cycle, even if the rosters differ.
 const slots = hashslot.Count
 
-// place returns a slot's home, and for which node it is kept.
+// place returns a slot's home node and the node with which the slot's part is associated.
 func (r *roster) place(slot int) (home, keptFor int) {
 	n := len(r.all)
 	part := slot * n * n / slots
@@ -114,17 +121,19 @@ func (r *roster) moved(slot int, connected time.Time) *listedNode {
 	return nil
 }
 
-// A connection is stuck if it gets MOVED for the same command so often in a row, and for so long. A pipeline must not look like that:
-// its later commands would run before those that were redirected.
+// A connection is stuck if it gets MOVED for the same command loopRepeats times in a row, over at least loopTime. The
+// limits must be too high for a pipeline to reach, or its later commands would run before the redirected ones.
 const (
 	loopRepeats = 100
 	loopTime    = 250 * time.Millisecond
 )
 
-// redirected is the last command of a connection that got MOVED. It finds clients that cannot follow it: phpredis 5 never connects again
-// to a node that has once refused it. It sends the command to another node instead, without a limit, so it would hang when that node is back.
+// redirected tracks the last command that got MOVED, to detect clients that cannot follow the redirect. phpredis 5
+// never reconnects to a node that has once refused a connection. It retries at another node without limit, so it would
+// hang once the first node is back.
 type redirected struct {
-	command uint64 // a hash of its arguments
+	// command is a hash of the command's arguments.
+	command uint64
 	repeats int
 	since   time.Time
 	loops   bool

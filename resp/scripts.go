@@ -92,7 +92,9 @@ func runEval(j *job) {
 	}
 	j.slot.script = s
 	at, _ := j.cmd.KeysOf(args)
-	reads, wakeup := j.cmd.Reads() || s.ReadOnly(), s.SHA // a script may contain any command
+	// A script may contain any command, so it counts as a wake-up.
+	reads := j.cmd.Reads() || s.ReadOnly()
+	wakeup := s.SHA
 	if reads {
 		wakeup = ""
 	}
@@ -100,13 +102,15 @@ func runEval(j *job) {
 		j.sendToLeader(args, at, reads, wakeup)
 		return
 	}
-	if _, sent := j.exec.scripts[s.SHA]; sent { // BullMQ sends thousands of calls together
+	if _, sent := j.exec.scripts[s.SHA]; sent {
+		// Send each source only once, because BullMQ puts thousands of calls into one transaction.
 		_, ending, _ := strings.Cut(j.cmd.Name, "_")
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+ending, "_")), []byte(s.SHA)
 	}
 	before := len(j.exec.request.items)
 	j.sendToLeader(args, at, reads, wakeup)
-	if len(j.exec.request.items) > before { // otherwise the call was refused
+	if len(j.exec.request.items) > before {
+		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}
 	}
 }
@@ -121,7 +125,7 @@ func runScriptLoad(j *job) {
 	j.reply(reply.Text(s.SHA))
 }
 
-// scriptsAtOnce is how many scripts SCRIPT EXISTS looks for at a time. Each may have to be asked for at all nodes.
+// scriptsAtOnce limits the concurrent lookups of SCRIPT EXISTS. Each lookup may query all nodes.
 const scriptsAtOnce = 64
 
 func runScriptExists(j *job) {

@@ -35,11 +35,11 @@ func runSentinelAddr(j *job) {
 		j.reply(reply.NullArray())
 		return
 	}
-	m := j.c.roster().master(j.c.mailbox.seeker)
+	m := j.c.roster().master(j.c.mailbox.clientAddr)
 	j.reply(reply.Array(reply.Text(m.host), reply.Text(strconv.Itoa(m.port))))
 }
 
-// ofMaster returns what a subcommand does that has the name of a master.
+// ofMaster returns the handler for a subcommand whose argument is a master name.
 func ofMaster(answer func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
 		if string(j.arg(2)) != j.c.roster().masterName {
@@ -52,14 +52,15 @@ func ofMaster(answer func(*job) reply.Reply) func(*job) {
 
 func (j *job) describeMaster() reply.Reply {
 	r := j.c.roster()
-	m := r.master(j.c.mailbox.seeker)
+	m := r.master(j.c.mailbox.clientAddr)
 	return texts("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
 		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
 		"num-other-sentinels", strconv.Itoa(len(j.describeSentinels().Elems)), "quorum", "1")
 }
 
 func (j *job) describeSentinels() reply.Reply {
-	r, list := j.c.roster(), reply.Array()
+	r := j.c.roster()
+	list := reply.Array()
 	for _, i := range r.active {
 		if m := &r.all[i]; i != r.self {
 			list.Elems = append(list.Elems, texts("name", m.runID, "ip", m.host, "port", strconv.Itoa(m.finderPort()), "runid", m.runID, "flags", "sentinel"))
@@ -68,7 +69,7 @@ func (j *job) describeSentinels() reply.Reply {
 	return list
 }
 
-// texts is a map of names and values.
+// texts returns a map reply from alternating names and values.
 func texts(words ...string) reply.Reply {
 	r := reply.Map()
 	for _, w := range words {

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// A Sentinel client connects, with its password, to any address that it hears on Sentinel's channels. So at the finder
-// port only the node itself speaks on them, and a user who may ask for the master may listen without a rule for
-// channels. At the Redis port they are channels like any other.
+// A Sentinel client sends its password to any address that is announced on Sentinel's channels. So at the finder port
+// only the node itself may publish on them. A user who may look up the master may subscribe to them without an ACL rule
+// for channels. At the Redis port they are ordinary channels.
 
-// sentinelChannels has the events of a Sentinel on which clients may act, with both words for a replica. node-redis
-// also listens to switch-master without a sign.
+// sentinelChannels holds the Sentinel events on which clients may act, spelled with both "slave" and "replica".
+// node-redis also subscribes to switch-master without a sign.
 var sentinelChannels = func() map[string]bool {
 	all := map[string]bool{"__sentinel__:hello": true, "switch-master": true}
 	const events = `+switch-master +sdown -sdown +odown -odown +reboot +reset-master +monitor -monitor
@@ -53,7 +53,7 @@ func hasRuleFor(u *access.User, space pubsub.Space, name []byte) bool {
 	return r == nil
 }
 
-// seeksMaster reports whether the client may use its connection as one to a Sentinel.
+// seeksMaster reports whether the client is at the finder port and may look up the Sentinel master.
 func (m *mailbox) seeksMaster(u *access.User) bool {
 	return m.roster != nil && u.PermitCommand(catalog.Named("sentinel|get-master-addr-by-name")) == nil
 }
@@ -63,7 +63,8 @@ func (m *mailbox) maySubscribe(u *access.User, space pubsub.Space, name []byte) 
 	return hasRuleFor(u, space, name) || m.seeksMaster(u) && isForSentinel(space, name)
 }
 
-// listensToSentinel reports whether the client may run a command for Sentinel's channels that its rules refuse.
+// listensToSentinel reports whether a command that the ACL rules deny is allowed anyway, because the client needs it to
+// follow Sentinel's channels.
 func (m *mailbox) listensToSentinel(u *access.User, command string, args [][]byte) bool {
 	if !m.seeksMaster(u) {
 		return false
@@ -83,6 +84,7 @@ func (m *mailbox) hears(message *pubsub.Message) bool {
 	case sentinelChannels[string(message.Channel)]:
 		return false
 	}
-	u := m.login.restricted() // a pattern may have been allowed only for Sentinel's channels
+	// Check the rules again, because the pattern may have been allowed only for Sentinel's channels.
+	u := m.login.restricted()
 	return u == nil || message.Space != pubsub.Patterns || hasRuleFor(u, pubsub.Patterns, message.Pattern)
 }

@@ -14,13 +14,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// setting is a parameter of Redis that tunes its memory or speed, but promises nothing. Programs set them and stop if that
-// is refused. So CONFIG SET checks a value as Redis does and keeps it until the node restarts. Only those of the slow log
-// and of ACL LOG have an effect.
+// setting is a Redis parameter that tunes memory or speed without changing any guarantee. Programs set such parameters
+// and exit if that fails. So CONFIG SET validates the value as Redis does, and keeps it until the node restarts. Only
+// the settings of the slow log and of ACL LOG have an effect.
 type setting struct {
-	names    []string // more than one if it has been renamed
-	standard string
-	check    func(value string) (kept, fault string)
+	// names holds the current name, followed by any older aliases.
+	names        []string
+	defaultValue string
+	check        func(value string) (kept, fault string)
 }
 
 func allSettings() []setting {
@@ -86,11 +87,12 @@ func allSettings() []setting {
 
 // The settings of the slow log.
 const (
-	slowLogFrom = "slowlog-log-slower-than" // microseconds; -1 for an empty log
+	// slowLogFrom is the threshold in microseconds. The value -1 disables the log.
+	slowLogFrom = "slowlog-log-slower-than"
 	slowLogMax  = "slowlog-max-len"
 )
 
-// findSetting returns the setting with one of its names, nil if there is none.
+// findSetting looks up a setting by its name or an alias. It returns nil if there is none.
 func findSetting(all []setting, name []byte) *setting {
 	at := slices.IndexFunc(all, func(s setting) bool {
 		return slices.ContainsFunc(s.names, func(n string) bool { return syntax.IsWord(name, n) })
@@ -103,8 +105,9 @@ func findSetting(all []setting, name []byte) *setting {
 
 // settings are the values that clients have set.
 type settings struct {
-	mu   sync.Mutex
-	kept map[string]string // by first name
+	mu sync.Mutex
+	// kept is keyed by setting.names[0].
+	kept map[string]string
 }
 
 func (s *settings) get(of *setting) string {
@@ -113,7 +116,7 @@ func (s *settings) get(of *setting) string {
 	if value, ok := s.kept[of.names[0]]; ok {
 		return value
 	}
-	return of.standard
+	return of.defaultValue
 }
 
 func (s *settings) set(values map[string]string) {
@@ -171,7 +174,7 @@ func bytesFrom(low int64) func(string) (string, string) {
 	}
 }
 
-// clamped changes a value that check accepts to the next one between low and high.
+// clamped wraps check so that it clamps accepted values to the range from low to high.
 func clamped(low, high int64, check func(string) (string, string)) func(string) (string, string) {
 	return func(value string) (kept, fault string) {
 		kept, fault = check(value)

@@ -25,9 +25,12 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 	r := &flotillav1.SlowRequest{EndMs: e.at.UnixMilli(), TookUs: e.took.Microseconds(), Door: "redis",
 		Client: e.client.String(), ClientName: e.name, Command: e.asked.cmd.Name, Key: key,
 		Database: uint32(e.asked.database), Failed: e.failed}
-	if p := e.asked.path; p.went {
+	if p := e.asked.path; p.wasSent {
 		shard := uint64(p.shard)
-		r.Shard, r.DelayedUs, r.SpentUs, r.LogUs = &shard, int64(p.delayedUs), int64(p.spentUs), int64(p.logUs)
+		r.Shard = &shard
+		r.DelayedUs = int64(p.delayedUs)
+		r.SpentUs = int64(p.spentUs)
+		r.LogUs = int64(p.logUs)
 	}
 	return r
 }
@@ -61,10 +64,13 @@ func runSlowLogGet(j *job) {
 		}
 	}
 	all, last := j.slowLog()
-	r, u := reply.Array(), j.c.mailbox.login.restricted()
-	hides := u != nil && !u.ReadsAll() // the first argument may be a key, or a script that names one
+	r := reply.Array()
+	u := j.c.mailbox.login.restricted()
+	// Hide the first argument from restricted users: it may be a key, or a script that names one.
+	hides := u != nil && !u.ReadsAll()
 	for i := range all[:min(count, int64(len(all)))] {
-		e, args := &all[i], reply.Array()
+		e := &all[i]
+		args := reply.Array()
 		for at, a := range e.args() {
 			if hides && at == 1 {
 				a = "(redacted)"
@@ -77,7 +83,7 @@ func runSlowLogGet(j *job) {
 	j.reply(r)
 }
 
-// slowLog returns as many of the last slow commands as the client has asked to keep, and the number of the next.
+// slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
 func (j *job) slowLog() ([]slowCommand, uint64) {
 	all, last := j.c.server.stats.slowLog.Items()
 	setting := findSetting(allSettings(), []byte(slowLogMax))

@@ -8,7 +8,7 @@ import (
 
 // A request that was refused, as a whole or in part, is replaced by smaller ones.
 
-// byShard returns a request with operations for each shard that has some of these commands of a frame.
+// byShard decodes the given commands of a frame into operations, and returns one request per shard.
 func (r *request) byShard(items []item) (requests []*request) {
 	r.unframe()
 	ofShard := make(map[shardmap.ShardID]*request)
@@ -20,7 +20,8 @@ func (r *request) byShard(items []item) (requests []*request) {
 		if to == nil {
 			to = newRequest(r.write, r.run)
 			to.shards = append(to.shardSpace[:0], it.shard)
-			ofShard[it.shard], requests = to, append(requests, to)
+			ofShard[it.shard] = to
+			requests = append(requests, to)
 		}
 		ops := r.req.Ops[it.first : it.first+it.n]
 		to.add(&part{op: ops[0], more: ops[1:], item: it}, r.bytes/len(r.items))
@@ -56,16 +57,18 @@ func (r *request) only(i, shards int) *request {
 		}
 		one.shards = distinct(one.shards)
 		if len(one.shards) == 0 {
-			one.shards = r.shards[:1:1] // a command without keys
+			// The command has no keys.
+			one.shards = r.shards[:1:1]
 		}
 	}
 	return one
 }
 
-// divide returns requests for the keys of a single command. The command is not atomic then.
+// divide splits a single command into requests by shard and size. The command is then no longer atomic.
 func (r *request) divide(shards int) []*request {
 	var requests []*request
-	last := make(map[shardmap.ShardID]*request) // of each shard
+	// last holds the latest request for each shard.
+	last := make(map[shardmap.ShardID]*request)
 	it := r.items[0]
 	it.slot.missing += len(r.req.Ops) - 1
 	for i, op := range r.req.Ops {
@@ -74,7 +77,8 @@ func (r *request) divide(shards int) []*request {
 		key, _ := wire.Key(op)
 		shard := shardmap.Shard(key, shards)
 		bytes := len(key) + opBytes
-		if it.shape.hasValue() { // they had no space in one answer, so they are large
+		if it.shape.hasValue() {
+			// The values did not fit into one response, so assume that they are large.
 			bytes += max(int(it.guess), limits.RequestResultBytesMax/len(r.req.Ops))
 		}
 		into := last[shard]

@@ -13,17 +13,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// callCounts counts the calls of a command. A call takes from its arrival to the complete reply, and so also waits for
-// the commands before it.
+// callCounts counts the calls of a command. Latency is measured from arrival to the complete reply, so it includes
+// waiting for earlier commands.
 type callCounts struct {
 	requests.Counter
-	queued requests.Counter               // inside MULTI; their EXEC is what the client waits for
-	before atomic.Pointer[requests.Count] // at the last CONFIG RESETSTAT; nil: there was none
+	// queued counts calls inside MULTI separately, because the client waits only for the EXEC.
+	queued requests.Counter
+	// before is the count at the last CONFIG RESETSTAT, or nil if there was none.
+	before atomic.Pointer[requests.Count]
 }
 
-// sinceReset is what INFO shows.
+// sinceReset returns the count since the last CONFIG RESETSTAT, for INFO.
 func (c *callCounts) sinceReset() requests.Count {
-	before := c.before.Load() // first, so that what was counted later is not less
+	// Load the baseline first, so that it cannot exceed the current count.
+	before := c.before.Load()
 	n := c.Count().Plus(c.queued.Count())
 	if before != nil {
 		n = n.Since(*before)
@@ -31,13 +34,13 @@ func (c *callCounts) sinceReset() requests.Count {
 	return n
 }
 
-// reset begins a new count for INFO. Other counts go on, because metrics must not decrease.
+// reset restarts the count for INFO. The underlying counters are not reset, because metrics must not decrease.
 func (c *callCounts) reset() {
 	n := c.Count().Plus(c.queued.Count())
 	c.before.Store(&n)
 }
 
-// kindOf is the kind of request that a command is.
+// kindOf returns the request kind under which a command is counted.
 func kindOf(c *command) requests.Kind {
 	switch {
 	case c.Has("blocking"):
@@ -66,7 +69,7 @@ func (s *Server) Requests() (all requests.Counts) {
 	return all
 }
 
-// errorCodesMax limits how many codes of errors are counted, because scripts can make up any.
+// errorCodesMax limits the distinct error codes that are counted, because scripts can return arbitrary ones.
 const errorCodesMax = 128
 
 // errorCounts counts error replies by their first word.
@@ -98,7 +101,8 @@ func (e *errorCounts) count() int64 {
 func (e *errorCounts) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.byCode, e.all = nil, 0
+	e.byCode = nil
+	e.all = 0
 }
 
 // recorder counts the commands of a connection.
@@ -118,10 +122,11 @@ func (r *recorder) record(slots []*slot) {
 	}
 }
 
-// alike returns how many of the first slots are of the same command and have arrived together. In a pipeline these are
-// mostly many.
+// alike returns the number of leading slots that have the same command and arrival time. Pipelines usually have long
+// runs of them.
 func alike(slots []*slot) int {
-	first, n := &slots[0].asked, 1
+	first := &slots[0].asked
+	n := 1
 	for ; n < len(slots); n++ {
 		if a := &slots[n].asked; a.cmd != first.cmd || a.queued != first.queued || a.arrived != first.arrived {
 			break
@@ -130,7 +135,7 @@ func alike(slots []*slot) int {
 	return n
 }
 
-// count counts slots that are alike.
+// count records slots that have the same command and arrival time.
 func (r *recorder) count(now time.Time, slots []*slot) {
 	a := &slots[0].asked
 	wrong, failed, refused := 0, 0, 0
@@ -151,7 +156,8 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 	switch {
 	case a.cmd == nil && refused > 0:
 		r.stats.refused.Add(0, refused, refused, 0)
-	case a.cmd == nil: // messages, or replies that were counted before
+	case a.cmd == nil:
+		// The slots hold messages, or packed replies that were already counted.
 	case a.queued:
 		a.cmd.calls.queued.Add(took, len(slots), wrong, failed)
 	default:
@@ -169,7 +175,8 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 type keysFound struct{ hits, misses int64 }
 
 func (k *keysFound) add(it *item, results []*flotillav1.Result) {
-	for i := 0; i < len(results) && it.shape != shapeRun; i++ { // of a Run only the leader knows
+	// Runs are skipped, because only the leader knows which keys they found.
+	for i := 0; i < len(results) && it.shape != shapeRun; i++ {
 		if results[i].GetStatus() == flotillav1.Result_ABSENT {
 			k.misses++
 		} else {
@@ -196,14 +203,18 @@ type stats struct {
 	connections atomic.Int64
 	rejected    atomic.Int64
 	traffic
-	hits, misses    atomic.Int64 // keys that reads of strings have found, and not found
+	// hits and misses count the keys that string reads did and did not find.
+	hits, misses    atomic.Int64
 	protocolErrors  atomic.Int64
 	slowSubscribers atomic.Int64
 	errors          errorCounts
-	refused         requests.Counter // commands that were not understood, or not allowed; never set to 0
-	slow            atomic.Uint64    // likewise
-	slowFrom        atomic.Int64     // microseconds from which on a command enters the slow log; -1 for none
-	slowLog         requests.Latest[slowCommand]
+	// refused counts invalid and forbidden commands. It is never reset.
+	refused requests.Counter
+	// slow counts the commands that took at least requests.SlowTime. It is never reset.
+	slow atomic.Uint64
+	// slowFrom is the slow log threshold in microseconds, or -1 if the log is disabled.
+	slowFrom atomic.Int64
+	slowLog  requests.Latest[slowCommand]
 }
 
 func (s *stats) reset() {
@@ -218,13 +229,20 @@ func (s *stats) reset() {
 
 // Stats are a server's counters since its start, or since the last CONFIG RESETSTAT.
 type Stats struct {
-	Clients         int    // open connections
-	Connections     int64  // accepted connections
-	Rejected        int64  // connections refused because of MaxClients
-	Commands        int64  // received commands
-	ProtocolErrors  int64  // connections closed because of malformed input
-	SlowSubscribers int64  // connections closed because they read their messages too slowly
-	Slow            uint64 // commands that took requests.SlowTime or longer, since the start
+	// Clients is the number of open connections.
+	Clients int
+	// Connections counts accepted connections.
+	Connections int64
+	// Rejected counts connections refused because of MaxClients.
+	Rejected int64
+	// Commands counts received commands.
+	Commands int64
+	// ProtocolErrors counts connections closed because of malformed input.
+	ProtocolErrors int64
+	// SlowSubscribers counts connections closed because they read their messages too slowly.
+	SlowSubscribers int64
+	// Slow counts commands that took requests.SlowTime or longer. It is never reset.
+	Slow uint64
 }
 
 // Stats returns the counters.
@@ -243,28 +261,33 @@ func (s *Server) Stats() Stats {
 	}
 }
 
-// slowArgBytes is what is kept of an argument, as in Redis.
+// slowArgBytes is the length to which the slow log truncates an argument, as in Redis.
 const slowArgBytes = requests.KeyBytesMax
 
-// slowCommand is a command that took long.
+// slowCommand is an entry of the slow log.
 type slowCommand struct {
-	asked      asked     // with the first slowArgBytes of arguments
-	firstBytes int       // that the first one had
-	at         time.Time // when the reply was complete
-	took       time.Duration
-	client     net.Addr
-	name       string // of the client
-	failed     bool
+	// asked describes the command. Its arguments are truncated to slowArgBytes.
+	asked asked
+	// firstBytes is the original length of the first argument.
+	firstBytes int
+	// at is when the reply was complete.
+	at     time.Time
+	took   time.Duration
+	client net.Addr
+	// name is the client's name.
+	name   string
+	failed bool
 }
 
-// addSlow adds commands to the slow log that have taken equally long.
+// addSlow adds commands with the same latency to the slow log.
 func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
 	slots = slots[max(0, len(slots)-requests.LatestMax):]
 	size := 0
 	for _, s := range slots {
 		size += min(len(s.asked.first), slowArgBytes) + min(len(s.asked.key), slowArgBytes)
 	}
-	kept := make([]byte, 0, size) // under overload every command comes here
+	// Use a single allocation, because under overload every command is slow.
+	kept := make([]byte, 0, size)
 	keep := func(arg []byte) []byte {
 		if arg == nil {
 			return nil
@@ -275,13 +298,15 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
 	}
 	e := slowCommand{at: now, took: took, client: r.nc.RemoteAddr(), name: r.profile.get().name}
 	for _, s := range slots {
-		e.asked, e.firstBytes, e.failed = s.asked, len(s.asked.first), s.errorText() != ""
+		e.asked = s.asked
+		e.firstBytes = len(s.asked.first)
+		e.failed = s.errorText() != ""
 		e.asked.first, e.asked.key = keep(s.asked.first), keep(s.asked.key)
 		r.stats.slowLog.Add(e)
 	}
 }
 
-// args returns the command with its first argument. The others are not known any more.
+// args returns the command with its first argument. The others were not kept.
 func (e *slowCommand) args() []string {
 	args := []string{e.asked.cmd.Name}
 	switch more := e.firstBytes - len(e.asked.first); {
@@ -319,16 +344,19 @@ func (p *profile) set(now seen) {
 
 // seen is what CLIENT LIST shows of a connection, as of its last read.
 type seen struct {
-	at       time.Time
-	command  *command
-	queued   int // commands queued by MULTI; -1 without MULTI
+	at      time.Time
+	command *command
+	// queued is the number of commands queued since MULTI, or -1 outside a transaction.
+	queued   int
 	resp3    bool
 	database int
 	name     string
 	library  string
 	version  string
-	redirect int64              // see conn.redirect
-	subs     [pubsub.Spaces]int // number of subscriptions
+	// redirect is the result of conn.redirect.
+	redirect int64
+	// subs is the number of subscriptions in each space.
+	subs [pubsub.Spaces]int
 }
 
 func (s seen) subscribed() bool { return s.subs != [pubsub.Spaces]int{} }

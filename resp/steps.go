@@ -13,14 +13,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Some commands need an answer before they know what to ask next, or ask all shards. They are rare, so the reader
-// runs them itself, step by step, after all earlier commands are answered. Their requests also go through the
+// Some commands need one response to build their next request, or query all shards. They are rare, so the reader runs
+// them synchronously, step by step, after all earlier commands have completed. Their requests still use the
 // connection's lane, because the outcome of an earlier command may be unknown.
 
-// stepTimeMin is the time for a step if the command has used up its time with earlier ones.
+// stepTimeMin is the timeout of a step if earlier steps have used up the command's time.
 const stepTimeMin = 20 * time.Millisecond
 
-// waitForAnswers waits until all earlier commands are answered. It returns false if the connection has been given up.
+// waitForAnswers waits until all earlier commands have completed. It returns false if the connection was abandoned.
 func (j *job) waitForAnswers() bool {
 	return j.c.pipe.waitForAnswers() || j.failed(errGivenUp)
 }
@@ -29,7 +29,8 @@ const errGivenUp = notApplied + "the connection is being closed"
 
 // runRequests runs requests at the same time. If some fail, the reply is the first error.
 func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Response, bool) {
-	if j.c.input.startAhead() { // That notices if the client goes away.
+	if j.c.input.startAhead() {
+		// Reading ahead detects a client that disconnects.
 		defer j.c.input.stopAhead()
 	}
 	owner := j.c.owner
@@ -42,7 +43,8 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		s.offer = j.c.server.pool.offer(!s.attempt.reads)
 		s.start(max(s.offer, owner.Allowance()))
 	}
-	fault, total := "", 0
+	fault := ""
+	total := 0
 	for range requests {
 		select {
 		case s := <-done:
@@ -70,7 +72,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 	return responses, true
 }
 
-// reread waits for a promise, and runs a step again whose answer was dropped.
+// reread waits for memory, and then retries a step whose response was dropped.
 func (j *job) reread(s *step) (fault string) {
 	promise, fault := j.awaitReplyMemory(s.need)
 	if fault != "" {
@@ -86,7 +88,7 @@ func (j *job) reread(s *step) (fault string) {
 	}
 }
 
-// awaitReplyMemory waits for a promise in the middle of a command.
+// awaitReplyMemory waits until the gate promises memory for a reply of the given size.
 func (j *job) awaitReplyMemory(size int) (_ *admit.Promise, fault string) {
 	j.c.pipe.endGrants()
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
@@ -105,11 +107,11 @@ type step struct {
 	resp    *flotillav1.Response
 	fault   string
 	done    chan *step
-	// offer is what the pool has offered for the answer, and need is the size of an answer that was dropped.
+	// offer is the response size limit from pool.offer. need is the size of a response that was dropped.
 	offer, need int
 }
 
-// start submits the request. room limits the answer.
+// start submits the request. room limits the size of the response.
 func (s *step) start(room int) {
 	s.attempt.req.ReplyBytes = uint64(room)
 	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin) + limits.ExtraTime(s.need))
@@ -130,9 +132,10 @@ func (s *step) answered(resp *flotillav1.Response, err error) {
 	if code := answerCode(resp, err); !s.attempt.wasDropped(resp, code) {
 		s.pipe.learn(s.shards(), code)
 	}
-	s.resp, s.fault = resp, faultText(resp, err)
+	s.resp = resp
+	s.fault = faultText(resp, err)
 	if s.fault == "" && len(resp.Results) != len(s.attempt.req.Ops) {
-		s.fault = errMisfit
+		s.fault = errBadResponse
 	}
 	s.done <- s
 }

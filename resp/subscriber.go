@@ -7,8 +7,9 @@ import (
 
 // Limits of the subscriptions of a connection.
 const (
-	subscriptionsMax     = 64 << 10
-	subscriptionBytes    = 256 // memory of one, without its name
+	subscriptionsMax = 64 << 10
+	// subscriptionBytes is the memory of one subscription, excluding its name.
+	subscriptionBytes    = 256
 	subscriptionBytesMax = 32 << 20
 
 	errSubscriptions = unsupported + "too many subscriptions on this connection"
@@ -16,7 +17,8 @@ const (
 	errSubscribed    = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
 )
 
-// subscriber has the subscriptions of a connection. Its reader uses all fields, and changes names with the lock of the login.
+// subscriber holds the subscriptions of a connection. The connection's reader owns it, and holds login.mu to change
+// names.
 type subscriber struct {
 	*mailbox
 	hub   *pubsub.Hub
@@ -36,7 +38,7 @@ func (s *subscriber) count(space pubsub.Space) int {
 	return len(s.names[pubsub.Channels]) + len(s.names[pubsub.Patterns])
 }
 
-// subscribe adds a subscription if there is none.
+// subscribe adds a subscription unless it already exists.
 func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	if _, there := s.names[space][name]; there {
 		return
@@ -105,7 +107,7 @@ func (s *subscriber) reserve(names [][]byte) (fault string) {
 	return ""
 }
 
-// encodings are a message in RESP 2 and 3. Subscribers make them when they are needed.
+// encodings caches the RESP 2 and RESP 3 encodings of a message. Each is created on first use.
 type encodings [2]*message
 
 // Deliver implements pubsub.Subscriber.
@@ -118,7 +120,8 @@ func (s *subscriber) Deliver(m *pubsub.Message) bool {
 		all = new(encodings)
 		m.Encoded = all
 	}
-	i, resp3 := 0, s.resp3.Load()
+	i := 0
+	resp3 := s.resp3.Load()
 	if resp3 {
 		i = 1
 	}

@@ -10,23 +10,25 @@ import (
 
 // timeouts decides how long the commands of a connection wait for their shards.
 //
-// A command has the full time from when it waits for no other, because a busy cluster may need long for each
-// command. There is one exception: the time that it has waited for a request that was then given up counts. So a
-// pipeline is answered in about the time of one command, even if many of its commands need a shard that is down.
-// Otherwise clients would time out and send the whole pipeline again.
+// A command's timeout starts when it no longer waits for another command, because a busy cluster may be slow for each
+// one. There is one exception: time spent behind a request that timed out does count. So a pipeline completes within
+// about one timeout, even if many of its commands need a shard that is down. Otherwise clients would time out and
+// resend the whole pipeline.
 //
-// A command that is received later has the full time, whatever has failed before. So after an outage has
-// ended, the first new command succeeds. input tells which commands of a long pipeline are later ones.
+// A command that arrives after a failure gets the full timeout, so the first new command after an outage succeeds. The
+// type input records when the commands of a long pipeline arrived.
 type timeouts struct {
 	full time.Duration
-	lost map[lostKey]time.Time // when the last request was given up, if none was answered since
+	// lost records when a request last timed out on a shard. The shard's next response clears the entry.
+	lost map[lostKey]time.Time
 }
 
-// lostKey says for which commands a failure counts. If a request with keys in several shards has failed, it is unknown
-// which of them has caused that. So it counts only for other such requests.
+// lostKey identifies the commands that a failure affects. If a cross-shard request fails, it is unknown which shard was
+// the cause, so the failure affects only other cross-shard requests.
 type lostKey struct {
-	shard  shardmap.ShardID
-	others bool // the command also has keys in other shards
+	shard shardmap.ShardID
+	// others is true if the command also has keys in other shards.
+	others bool
 }
 
 const (
@@ -34,22 +36,23 @@ const (
 	// because a healthy link is slow, and the commands behind it would have too little time themselves.
 	leastPart = 2
 
-	// A connection with bulkOps operations in progress is loading data in bulk. The client is
-	// still sending or expects to wait, and the cluster may be at its limit, so these commands
-	// have bulkTimes as long. If one fails nevertheless, or has begun before there were that many, the
-	// shard is probably down. Those behind it have one more short attempt, in case it was only slow.
+	// A connection with bulkOps operations in progress is loading data in bulk. The client is still sending or expects
+	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkTimes. If a command fails anyway,
+	// or one that started before the bulk load fails, the shard is probably down. The commands behind it get one more
+	// short attempt, in case the shard was only slow.
 	bulkOps   = opsMax * 3 / 4
 	bulkTimes = 4
 
-	// 1/shortPart of the full time is a short attempt. Each shard that is down may cost one, if a pipeline has another
-	// kind of wake-up for all of them.
+	// A short attempt gets 1/shortPart of the full timeout. A pipeline may spend one on each shard that is down, if it
+	// has a different kind of wake-up for each.
 	shortPart = 8
 )
 
-// left is how long a command may still take when it waits for no other. If it is 0, the command fails.
-// crosses means that it has keys in all of these shards. Otherwise there are several commands, each with one shard.
+// left returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails. crosses
+// is true if one command spans the shards, and false if each command uses a single shard.
 func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
-	full, waited := p.full, p.waited(shards, crosses, received)
+	full := p.full
+	waited := p.waited(shards, crosses, received)
 	switch {
 	case bulk && waited == 0:
 		return full * bulkTimes
@@ -62,8 +65,8 @@ func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.T
 	return 0
 }
 
-// leftForWakeup is how long a command may still take that has waited for earlier writes in all shards; see wakeups. If
-// one of them was given up, a short attempt shows whether the command's own shard is down, too.
+// leftForWakeup returns the remaining timeout of a wake-up, which has waited for earlier writes in all shards. If one
+// of those timed out, the wake-up still gets a short attempt, because its own shard may be up.
 func (p *timeouts) leftForWakeup(received time.Time) time.Duration {
 	waited := p.lostAfter(received)
 	if waited == 0 {
@@ -72,7 +75,7 @@ func (p *timeouts) leftForWakeup(received time.Time) time.Duration {
 	return max(p.full-waited, p.full/shortPart)
 }
 
-// lostAfter is how long after a command was received the last request was given up, in any shard, 0 if none was.
+// lostAfter returns the time from received to the latest timeout in any shard, or 0 if there was none since.
 func (p *timeouts) lostAfter(received time.Time) (waited time.Duration) {
 	for _, at := range p.lost {
 		waited = max(waited, at.Sub(received))
@@ -80,7 +83,8 @@ func (p *timeouts) lostAfter(received time.Time) (waited time.Duration) {
 	return waited
 }
 
-// waited is how long a command had been waiting when the last request that it waited for was given up.
+// waited returns the time from received to the latest timeout that affects the given shards, or 0 if there was none
+// since.
 func (p *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
 	if len(p.lost) == 0 {
 		return 0
@@ -113,7 +117,7 @@ func (p *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool,
 	}
 }
 
-// forget drops what no longer matters, because all commands that were received before are answered.
+// forget drops the failures that happened before received. All earlier commands must have completed.
 func (p *timeouts) forget(received time.Time) {
 	for at, since := range p.lost {
 		if received.After(since) {
@@ -122,7 +126,7 @@ func (p *timeouts) forget(received time.Time) {
 	}
 }
 
-// gaveUp reports whether a request failed but may succeed later. It was then retried for all of its time.
+// gaveUp reports whether code is a temporary failure, which means that the request was retried until it timed out.
 func gaveUp(code flotillav1.Code) bool {
 	switch code {
 	case flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_UNKNOWN,

@@ -7,63 +7,79 @@ import (
 	"time"
 )
 
-// A client may keep a value until it is told that the key has changed. Two rules make sure that it is told:
+// A client may cache a value until it receives an invalidation for the key. Two rules ensure that it receives one:
 //
-//   - A key is noted before its read is sent. So each write that the read does not see is told later than that.
-//   - What a client is told follows the replies to the reads that were noted before; see pipe.announce. Otherwise it could overtake
-//     an old value, which the client would then keep for ever.
+//   - A key is tracked before its read is sent. So every write that the read misses causes an invalidation.
+//   - An invalidation is sent after the replies to earlier tracked reads; see pipe.announce. Otherwise it could
+//     overtake a stale value, which the client would then cache forever.
 //
-// Telling a client too much only costs it a read. So if changes may be missing, each client is told of all its keys.
-// Lettuce fails on the short form for that, an invalidation without keys, so it is used only if names will not do.
+// A needless invalidation only costs the client a read. So if changes may have been missed, all tracked keys are
+// invalidated. Lettuce fails on a null invalidation, which means "all keys", so the keys are listed whenever possible.
 
-// Limits of the keys that a node notes. At the limit it invalidates others, as Redis does.
+// Limits of the keys that a node tracks. At the limit it invalidates arbitrary keys to make room, as Redis does.
 const (
-	trackedKeyBytes = 96 // memory of a key, without its name and its readers
+	// trackedKeyBytes is the memory of a tracked key, excluding its name and its readers.
+	trackedKeyBytes = 96
 	readerBytes     = 16
 
-	// A client that has to forget more names than this gets the short form. They fit into its inbox.
+	// forgottenBytesMax limits the key names in a full invalidation, so that they fit into the inbox. Above it, the
+	// client gets a null invalidation.
 	forgottenBytesMax = inboxBytesSoft / 2
-	nameBytes         = 16      // of a name in a message, without its text
-	namesAtOnce       = 1 << 10 // in one message
+	// nameBytes is the overhead of a key name in a message.
+	nameBytes = 16
+	// namesAtOnce limits the key names in one message.
+	namesAtOnce = 1 << 10
 )
 
 // tracker is a client with CLIENT TRACKING ON.
 type tracker struct {
 	own *mailbox
 	trackingOptions
-	id      uint64 // never used again
-	readIn  uint64 // a bit for each database in which it has read; guarded by the lock of trackers
-	caching bool   // CLIENT CACHING came before this command; only the reader uses it
+	// id identifies the tracker. IDs are never reused.
+	id uint64
+	// readIn has a bit for each database in which the client has read. It is guarded by trackers.mu.
+	readIn uint64
+	// caching is true if CLIENT CACHING preceded the current command. Only the reader uses it.
+	caching bool
 }
 
-// trackingOptions are those of CLIENT TRACKING ON. The reader changes them with the lock of trackers.
+// trackingOptions are the options of CLIENT TRACKING ON. The reader holds trackers.mu to change them.
 type trackingOptions struct {
-	redirect uint64   // the ID of the connection that gets the messages, 0 for the client's own
-	to       *mailbox // of that connection
-	prefixes []string // with bcast, at least one
+	// redirect is the ID of the connection that gets the invalidations, or 0 for the client's own.
+	redirect uint64
+	// to is the mailbox that gets the invalidations.
+	to *mailbox
+	// prefixes has at least one element if bcast is true.
+	prefixes []string
 
 	bcast, optIn, optOut, noLoop bool
 }
 
-// trackers knows which clients of this node may have which keys. Like Redis, it does not tell databases apart.
+// trackers records which clients of this node may have cached which keys. Like Redis, it does not distinguish
+// databases.
 type trackers struct {
 	bytesMax int
 
-	mu       sync.Mutex // guards the fields below
-	last     uint64
-	byID     map[uint64]*tracker
-	readers  map[string][]uint64 // by key; some may be gone
-	bytes    int                 // of readers
+	// mu guards the following fields.
+	mu   sync.Mutex
+	last uint64
+	byID map[uint64]*tracker
+	// readers maps a key to the IDs of the trackers that have read it. Some of them may have been removed.
+	readers map[string][]uint64
+	// bytes is the memory used by readers.
+	bytes    int
 	byPrefix map[string][]*tracker
-	forget   *time.Timer // nil unless clients are going to be told to forget everything
-	cleared  bool        // then they get the short form, as after FLUSHDB in Redis
+	// forget is non-nil while a full invalidation is scheduled.
+	forget *time.Timer
+	// cleared is true if the scheduled invalidation must be a null invalidation, as after FLUSHDB in Redis.
+	cleared bool
 }
 
 func newTrackers(bytesMax int) *trackers {
 	return &trackers{bytesMax: bytesMax, byID: make(map[uint64]*tracker), readers: make(map[string][]uint64), byPrefix: make(map[string][]*tracker)}
 }
 
-// set adds a client, or changes its options. It keeps its prefixes.
+// set adds a client, or changes its options. Existing prefixes are kept.
 func (all *trackers) set(t *tracker, o trackingOptions) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -90,7 +106,8 @@ func (all *trackers) remove(t *tracker) {
 		}
 	}
 	if len(all.byID) == 0 {
-		all.readers, all.bytes = make(map[string][]uint64), 0
+		all.readers = make(map[string][]uint64)
+		all.bytes = 0
 	}
 }
 
@@ -100,7 +117,7 @@ func (all *trackers) count() int {
 	return len(all.byID)
 }
 
-// read notes that a client is about to read a key.
+// read records that a client is about to read a key.
 func (all *trackers) read(t *tracker, db int, key []byte) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -109,7 +126,8 @@ func (all *trackers) read(t *tracker, db int, key []byte) {
 	if slices.Contains(ids, t.id) {
 		return
 	}
-	if len(ids) >= 2*len(all.byID) { // a key that never changes would collect all clients that there ever were
+	if len(ids) >= 2*len(all.byID) {
+		// Drop removed trackers, which would otherwise accumulate on a key that never changes.
 		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return all.byID[id] == nil })
 	}
 	all.setReaders(string(key), append(ids, t.id))
@@ -118,13 +136,14 @@ func (all *trackers) read(t *tracker, db int, key []byte) {
 	}
 	for other, ids := range all.readers {
 		all.setReaders(other, nil)
-		if all.tell(ids, other); all.bytes <= all.bytesMax {
+		all.tell(ids, other)
+		if all.bytes <= all.bytesMax {
 			return
 		}
 	}
 }
 
-// written tells a client of a key that it is about to write, if it may have it.
+// written invalidates a key for the client that is about to write it, if that client may have cached it.
 func (all *trackers) written(t *tracker, key []byte) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -138,12 +157,14 @@ func (all *trackers) written(t *tracker, key []byte) {
 func (all *trackers) setReaders(key string, ids []uint64) {
 	size := func(ids []uint64) int { return min(len(ids), 1)*(trackedKeyBytes+len(key)) + len(ids)*readerBytes }
 	all.bytes += size(ids) - size(all.readers[key])
-	if all.readers[key] = ids; len(ids) == 0 {
+	all.readers[key] = ids
+	if len(ids) == 0 {
 		delete(all.readers, key)
 	}
 }
 
-// changed tells the clients that may have a key. Those that have not named it, or only in other databases, hear of it only if they may read it.
+// changed invalidates a key for the clients that may have cached it. A client that tracks it by prefix, or has read
+// only in other databases, is notified only if it is allowed to read the key.
 func (all *trackers) changed(db int, key string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -173,8 +194,8 @@ func (all *trackers) changed(db int, key string) {
 	}
 }
 
-// mayBeOvertaken reports whether an invalidation on another connection may arrive before a value. Then the client stays noted, because the
-// change may be older than the value.
+// mayBeOvertaken reports whether a redirected invalidation may arrive before a pending reply. If so, the key must stay
+// tracked, because the value in that reply may be newer than the change.
 func (t *tracker) mayBeOvertaken() bool { return t.to != t.own && t.own.pipe.announces() }
 
 func (all *trackers) tell(ids []uint64, key string) {
@@ -185,7 +206,7 @@ func (all *trackers) tell(ids []uint64, key string) {
 	}
 }
 
-// forgetSoon tells all clients to forget all keys, after forgetAfter at the latest.
+// forgetSoon schedules an invalidation of all keys for all clients within forgetAfter.
 func (all *trackers) forgetSoon(cleared bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -195,7 +216,7 @@ func (all *trackers) forgetSoon(cleared bool) {
 	all.cleared = all.cleared || cleared && all.forget != nil
 }
 
-// forgetIfDue does now what forgetSoon has asked for.
+// forgetIfDue immediately sends the invalidation that forgetSoon has scheduled, if any.
 func (all *trackers) forgetIfDue() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -203,12 +224,14 @@ func (all *trackers) forgetIfDue() {
 		return
 	}
 	all.forget.Stop()
-	names, sizes := make(map[uint64][][]byte), make(map[*mailbox]int) // several may redirect to one connection
+	// Sizes are counted per mailbox, because several clients may redirect to one connection.
+	names, sizes := make(map[uint64][][]byte), make(map[*mailbox]int)
 	for key, ids := range all.readers {
 		name := []byte(key)
 		for _, id := range ids {
 			if t := all.byID[id]; t != nil {
-				if sizes[t.to] += len(key) + nameBytes; sizes[t.to] <= forgottenBytesMax {
+				sizes[t.to] += len(key) + nameBytes
+				if sizes[t.to] <= forgottenBytesMax {
 					names[id] = append(names[id], name)
 				}
 			}
@@ -218,7 +241,8 @@ func (all *trackers) forgetIfDue() {
 		}))
 	}
 	for id, t := range all.byID {
-		if all.cleared || t.bcast || sizes[t.to] > forgottenBytesMax { // the keys of bcast are not noted
+		if all.cleared || t.bcast || sizes[t.to] > forgottenBytesMax {
+			// Send a null invalidation. In bcast mode there is no list of keys to send.
 			t.tell()
 			continue
 		}
@@ -226,11 +250,12 @@ func (all *trackers) forgetIfDue() {
 			t.tell(some...)
 		}
 	}
-	all.forget, all.cleared = nil, false
+	all.forget = nil
+	all.cleared = false
 }
 
-// tell sends the invalidation of some keys, or without any that of all. In RESP 2, only a subscribed connection can
-// get it.
+// tell sends an invalidation for the given keys, or for all keys if none is given. In RESP 2, only a subscribed
+// connection can receive it.
 func (t *tracker) tell(keys ...[]byte) {
 	var b []byte
 	resp3 := t.to.resp3.Load()
@@ -251,7 +276,8 @@ func (t *tracker) tell(keys ...[]byte) {
 	if len(keys) == 0 {
 		b = appendNull(b, resp3)
 	} else {
-		b = appendPush(b, false, int64(len(keys))) // an array
+		// The keys form a plain array in both protocol versions.
+		b = appendPush(b, false, int64(len(keys)))
 	}
 	for _, key := range keys {
 		b = appendBulk(b, key)

@@ -14,19 +14,20 @@ const (
 	prefixBytesMax = 1 << 10
 )
 
-// track notes the keys of the job's command before it is sent, if the client caches them; see trackers.go.
+// track records the keys of the job's command before it is sent, if the client caches them; see trackers.go.
 func (j *job) track() {
 	t := j.c.session.tracker
 	if t == nil {
 		return
 	}
 	at, _ := j.cmd.KeysOf(j.args)
-	if waits, _ := j.cmd.Wait(j.args); len(at) == 0 || len(waits) > 0 && j.exec == nil { // messages must not wait for such a reply
+	if waits, _ := j.cmd.Wait(j.args); len(at) == 0 || len(waits) > 0 && j.exec == nil {
+		// Blocking commands are not tracked, because messages would have to wait for their replies.
 		return
 	}
 	reads := j.cmd.Reads() || j.cmd.Group == "scripting"
 	notes := reads && !t.bcast && (t.optIn && t.caching || !t.optIn && !t.caching)
-	// The feed tells of the client's own writes too, but only after their replies.
+	// The feed also reports the client's own writes, but only after their replies.
 	writes := !j.cmd.Reads() && !t.bcast && !t.noLoop && j.cmd.Has("write")
 	if notes || writes || reads && t.bcast {
 		j.c.pipe.announce(j.slot)
@@ -111,7 +112,8 @@ func (j *job) trackingOptions() (o trackingOptions, fault string) {
 			if u := j.c.mailbox.login.restricted(); to == nil || u != nil && to.mailbox.login.name() != u.Name {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
-			o.redirect, o.to = to.id, to.mailbox
+			o.redirect = to.id
+			o.to = to.mailbox
 		default:
 			return o, errSyntax
 		}
@@ -119,7 +121,7 @@ func (j *job) trackingOptions() (o trackingOptions, fault string) {
 	return o, ""
 }
 
-// bytes returns the memory of a tracker with these options. It keeps the prefixes of before, which may be nil.
+// bytes returns the memory of a tracker with these options, including the prefixes of before, which may be nil.
 func (o *trackingOptions) bytes(before *tracker) int {
 	bytes := subscriptionBytes
 	if before != nil {
@@ -131,7 +133,7 @@ func (o *trackingOptions) bytes(before *tracker) int {
 	return bytes
 }
 
-// refused returns an error line if the options contradict each other, or those that the client has. before may be nil.
+// refused returns an error line if the options conflict with each other or with those of before, which may be nil.
 func (o *trackingOptions) refused(before *tracker) (fault string) {
 	const offFirst = " before disabling tracking for this client, and then re-enabling it with a different mode."
 	var has []string
@@ -186,7 +188,8 @@ func runClientCaching(j *job) {
 func runClientGetRedir(j *job) { j.reply(reply.Int(j.c.redirect())) }
 
 func runClientTrackingInfo(j *job) {
-	flags, prefixes := reply.Set(reply.Text("off")), reply.Array()
+	flags := reply.Set(reply.Text("off"))
+	prefixes := reply.Array()
 	if t := j.c.session.tracker; t != nil {
 		flags = reply.Set()
 		add := func(is bool, word string) {

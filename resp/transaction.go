@@ -9,17 +9,20 @@ import (
 // transaction holds the commands after MULTI.
 type transaction struct {
 	cluster  *cluster
-	pool     *pool // counts bytes
+	pool     *pool
 	owner    *admit.Owner
 	reserved reservation
 	queued   []queued
 	bytes    int
-	args     int  // of all queued commands
-	database int  // that is selected after the queued commands
-	broken   bool // a command could not be queued, so EXEC must fail
+	// args is the total number of arguments of the queued commands.
+	args int
+	// database is the database that will be selected after the queued commands.
+	database int
+	// broken is true if a command could not be queued, so EXEC must fail.
+	broken bool
 }
 
-// queuedBytes is the size of a queued.
+// queuedBytes is the size of the struct queued.
 const queuedBytes = 40
 
 type queued struct {
@@ -62,7 +65,8 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		return errUsedUp
 	}
 	t.pool.held.Add(int64(size))
-	t.bytes, t.args = t.bytes+size, t.args+len(args)
+	t.bytes = t.bytes + size
+	t.args = t.args + len(args)
 	t.queued = append(t.queued, queued{cmd, cloneArgs(args), o})
 	return ""
 }
@@ -76,5 +80,7 @@ func (t *transaction) fail() {
 func (t *transaction) drop() {
 	t.pool.held.Add(-int64(t.bytes))
 	t.reserved.release(t.owner)
-	t.queued, t.bytes, t.args = nil, 0, 0
+	t.queued = nil
+	t.bytes = 0
+	t.args = 0
 }

@@ -16,18 +16,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Limits of a request for clients that wait.
+// Limits of the requests that a wait queue sends for blocked clients.
 const (
-	// widthMin rivals are in the first request after a change, although mostly only one of them gets something. So a few
-	// elements need only one request, and a client that has just come is served after those before it. If all of them
-	// get something, the next request has twice as many.
+	// widthMin is the number of competing clients in the first request after a change, although usually only one gets
+	// an element. So a few elements need only one request, and a new client is served after the earlier ones. If all of
+	// them get an element, the number doubles, up to widthMax.
 	widthMin = 4
 	widthMax = 256
 
 	// retryPause is the time before another attempt after a failure.
 	retryPause = 100 * time.Millisecond
-	// asideTime is how long others go first after a command has failed that needs more shards than they do.
-	asideTime = 10 * time.Second
+	// skipTime is how long a multi-key command is skipped after it has failed, so that it does not hold up commands
+	// that need fewer shards.
+	skipTime = 10 * time.Second
 )
 
 // waitingCall is a blocking command and what it waits for.
@@ -35,11 +36,16 @@ type waitingCall struct {
 	cmd      *catalog.Entry
 	args     [][]byte
 	database int
-	keys     []int            // positions of the keys for which it waits
-	names    [][]byte         // of these keys, as they are stored
-	kind     string           // of the values that it uses, as TYPE names it
-	rivals   string           // equal for commands of which only one can get an element; "" if the command takes nothing away
-	receipt  *flotillav1.Once // nil without ONCE
+	// keys lists the positions in args of the keys that the command waits for.
+	keys []int
+	// names holds the stored names of those keys.
+	names [][]byte
+	// kind is the value type that the command needs, as reported by TYPE.
+	kind string
+	// rivals is equal for commands that compete for the same elements. It is "" if the command consumes nothing.
+	rivals string
+	// receipt is nil without ONCE.
+	receipt *flotillav1.Once
 }
 
 // queueCall is a request with the commands of clients in a queue. Its first operation asks for the type of the key. If
@@ -47,25 +53,27 @@ type waitingCall struct {
 // its client gets the error.
 type queueCall struct {
 	queue   *waitQueue
-	places  []*queueEntry
-	peeks   bool   // it only looks whether there is something for these clients
-	changes uint64 // of the key when the request was made
+	entries []*queueEntry
+	// peeks is true if the request only checks whether the key has elements for the clients.
+	peeks bool
+	// changes is the value of queue.changes when the request was created.
+	changes uint64
 	attempt attempt
 }
 
-// next makes the next request, if there may be something for a client.
+// next starts the queue's next request, if the key may have an element for a client.
 func (q *waitQueue) next() {
 	if q.call != nil {
 		return
 	}
-	c := &queueCall{queue: q, changes: q.changes, places: q.choose(!q.read)}
-	if len(c.places) == 0 {
-		c.places = q.choose(q.read)
+	c := &queueCall{queue: q, changes: q.changes, entries: q.choose(!q.read)}
+	if len(c.entries) == 0 {
+		c.entries = q.choose(q.read)
 	}
-	if len(c.places) == 0 {
+	if len(c.entries) == 0 {
 		return
 	}
-	q.read = c.places[0].call.cmd.Reads()
+	q.read = c.entries[0].call.cmd.Reads()
 	c.peeks = q.peek && !q.read
 	db, name := keyname.Split([]byte(q.key))
 	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.all.cluster.shards()))}
@@ -74,7 +82,7 @@ func (q *waitQueue) next() {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
 		}
 	}
-	for _, p := range c.places {
+	for _, p := range c.entries {
 		if c.peeks {
 			break
 		}
@@ -88,7 +96,7 @@ func (q *waitQueue) next() {
 	q.all.calls = append(q.all.calls, &c.attempt)
 }
 
-// op is the command of a client, for the key of the queue only.
+// op returns the client's command as an operation. After its first run, the command is restricted to the queue's key.
 func (p *queueEntry) op() *flotillav1.Op {
 	args := p.call.args
 	if !p.newcomer {
@@ -97,26 +105,31 @@ func (p *queueEntry) op() *flotillav1.Op {
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
 	p.conn.mailbox.login.sign(op)
-	if receipt := p.call.receipt; receipt != nil { // it may belong to a key that was left out
-		op.GetRun().Once, op.GetRun().Others = receipt, [][]byte{receipt.Key}
+	if receipt := p.call.receipt; receipt != nil {
+		// Name the receipt's key explicitly, because it may have been removed from the command.
+		op.GetRun().Once = receipt
+		op.GetRun().Others = [][]byte{receipt.Key}
 	}
 	return op
 }
 
-// choose returns the clients whose commands run next. They are either all that only read, or the first of those that
-// compete for something. A client also waits for rivals before it whose commands are under way for another key.
+// choose returns the clients whose commands run next: all readers if reads is true, and otherwise the first consumers.
+// A client is skipped if an earlier competitor has a command in flight for another key.
 func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
-	due, before := make(map[string]bool), make(map[string]int) // of each kind of rivals
-	for _, p := range q.places {
+	// Both maps are keyed by waitingCall.rivals.
+	due, before := make(map[string]bool), make(map[string]int)
+	for _, p := range q.entries {
 		due[p.call.rivals] = due[p.call.rivals] || p.isDue()
 	}
-	now, bytes := time.Now(), 0
-	for _, p := range q.places {
+	now := time.Now()
+	bytes := 0
+	for _, p := range q.entries {
 		rivals := p.call.rivals
 		switch {
 		case p.call.cmd.Reads() != reads, !due[rivals], reads && !p.isDue(), p.newcomer && !p.isDue():
 			continue
-		case isClosed(p.lost), isClosed(p.conn.gone), now.Before(p.aside): // an element must not go to a client that is gone
+		case isClosed(p.lost), isClosed(p.conn.gone), now.Before(p.skipUntil):
+			// An element must not go to a client that has disconnected.
 			continue
 		case p.state == waiterCalled, p.state == waiterLeaving && !p.newcomer:
 			before[rivals] = widthMax
@@ -134,19 +147,20 @@ func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
 	return chosen
 }
 
-// isDue reports whether there may be something for a client. The queue of its first key runs a newcomer's command.
+// isDue reports whether the key may have an element for the client. A command that has not run yet is due only in the
+// queue of its first key.
 func (p *queueEntry) isDue() bool {
 	if p.newcomer {
-		return p == p.places[0]
+		return p == p.entries[0]
 	}
 	return p.seen < p.queue.changes
 }
 
-// answered is called with the answer.
+// answered handles the response to the request.
 func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 	fault := faultText(resp, err)
 	if fault == "" && len(resp.Results) != len(c.attempt.req.Ops) {
-		fault = errMisfit
+		fault = errBadResponse
 	}
 	c.queue.all.update(func() {
 		switch {
@@ -163,16 +177,18 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 	})
 }
 
-// endAfter ends a request whose answer had the given size. Clients cannot ask for the memory of what they wait for. So
-// after a large answer, the queue pauses until there is memory for another one.
+// endAfter ends a request whose response had the given size. Blocked clients cannot reserve memory for their replies in
+// advance. So after a large response, the queue pauses until there is memory for another one.
 func (c *queueCall) endAfter(size int) {
 	all := c.queue.all
 	if size <= admit.Small || all.gate.Anonymous().Fits(size) {
 		c.end()
 		return
 	}
-	go func() { // It ends with the server's context.
-		promise, _ := all.gate.Anonymous().Take(all.ctx, size*admit.ReplyCopies) // After a refusal the clients are served too.
+	// Canceling all.ctx ends this goroutine.
+	go func() {
+		// Ignore the error: the clients are served even if the gate refuses.
+		promise, _ := all.gate.Anonymous().Take(all.ctx, size*admit.ReplyCopies)
 		promise.End()
 		all.update(c.end)
 	}()
@@ -184,9 +200,9 @@ func (c *queueCall) peeked(results []*flotillav1.Result) {
 	for i := range results {
 		replies[i], _ = reply.Decode(results[i].GetValue())
 	}
-	for _, p := range c.places {
+	for _, p := range c.entries {
 		unfit := !p.newcomer && p.call.kind != "stream" && p.call.kind != replies[0].Text
-		if unfit || (!p.newcomer || len(p.places) == 1) && p.call.cmd.FindsNothing(p.call.args, replies) {
+		if unfit || (!p.newcomer || len(p.entries) == 1) && p.call.cmd.FindsNothing(p.call.args, replies) {
 			p.foundNothing(c.changes)
 		} else {
 			c.queue.peek = false
@@ -194,11 +210,11 @@ func (c *queueCall) peeked(results []*flotillav1.Result) {
 	}
 }
 
-// end lets queues make their next requests: first others that have waited for the same clients, because this key may
-// change all the time.
+// end starts the next requests. Other queues that have waited for the same clients go first, so that a key that changes
+// constantly cannot starve them.
 func (c *queueCall) end() {
-	for _, p := range c.places {
-		for _, other := range p.places {
+	for _, p := range c.entries {
+		for _, other := range p.entries {
 			other.queue.next()
 		}
 	}
@@ -212,11 +228,11 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 	kind, _ := reply.Decode(results[0].GetValue())
 	enough := true
 	q.served = false
-	for i, p := range c.places {
+	for i, p := range c.entries {
 		r, err := reply.Decode(results[i+1].GetValue())
 		switch {
 		case err != nil:
-			p.tell(reply.Error(errMisfit))
+			p.tell(reply.Error(errBadResponse))
 		case !p.newcomer && p.call.kind == "stream" && !q.read && kind.Text != "stream":
 			p.tell(reply.Error("UNBLOCKED the stream key no longer exists"))
 		case !p.newcomer && strings.HasPrefix(r.Text, "NOGROUP"):
@@ -229,7 +245,8 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 			p.tell(r)
 		}
 	}
-	q.alone, q.peek = false, !enough
+	q.alone = false
+	q.peek = !enough
 	if enough {
 		q.width = min(2*q.width, widthMax)
 	} else {
@@ -237,21 +254,22 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 	}
 }
 
-// foundNothing notes that there was nothing for a client, and so for its rivals, after so many changes.
+// foundNothing records that, as of the given change count, the key had no element for the client or its competitors.
 func (p *queueEntry) foundNothing(changes uint64) {
-	for _, other := range p.queue.places {
+	for _, other := range p.queue.entries {
 		if other == p || p.competes(other) {
 			other.seen = max(other.seen, changes)
 		}
 	}
-	if p.newcomer || !p.queue.call.peeks { // otherwise its command may be under way for another key
+	// A peek must not reset other waiters, whose commands may be in flight for another key.
+	if p.newcomer || !p.queue.call.peeks {
 		p.newcomer = false
-		p.goOn()
+		p.keepWaiting()
 	}
 }
 
-// goOn lets a client keep waiting after its command has run, unless its time is up.
-func (w *waiter) goOn() {
+// keepWaiting lets a client keep waiting after its command has run, unless its time is up.
+func (w *waiter) keepWaiting() {
 	switch w.state {
 	case waiterCalled:
 		w.state = waiterWaits
@@ -260,42 +278,46 @@ func (w *waiter) goOn() {
 	}
 }
 
-// fail decides what follows if a request fails. If a command has had no effect, its client keeps waiting, as if the key had
-// not changed.
+// fail handles a failed request. If a command had no effect, its client keeps waiting as if the key had not changed.
 func (c *queueCall) fail(fault string) {
-	noEffect, alone := strings.HasPrefix(fault, notApplied), len(c.places) == 1
+	noEffect := strings.HasPrefix(fault, notApplied)
+	alone := len(c.entries) == 1
 	unknown := strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
-	for _, p := range c.places {
+	for _, p := range c.entries {
 		p.failed = true
 		switch {
 		case c.peeks && !p.newcomer:
 		case unknown && !c.queue.read && !c.peeks, alone && !unknown && !noEffect:
 			p.tell(reply.Error(fault))
 		default:
-			p.goOn()
+			p.keepWaiting()
 		}
 	}
 	if run := c.attempt.req.Ops[1].GetRun(); noEffect && alone && len(run.Keys) > 1 {
-		c.places[0].aside = time.Now().Add(asideTime)
-		time.AfterFunc(asideTime, func() { c.queue.all.update(c.queue.next) })
+		c.entries[0].skipUntil = time.Now().Add(skipTime)
+		time.AfterFunc(skipTime, func() { c.queue.all.update(c.queue.next) })
 	}
 	c.queue.alone = true
-	for _, p := range slices.Clone(c.queue.places) {
-		if p.state == waiterLeaving && p.newcomer && p == p.places[0] { // its turn may come only after the outage
+	for _, p := range slices.Clone(c.queue.entries) {
+		if p.state == waiterLeaving && p.newcomer && p == p.entries[0] {
+			// Reply now, because this client's command might not run until the outage ends.
 			p.tell(reply.NullArray())
 		}
 	}
 }
 
-// polledMax is how many keys a request of a poll may have.
+// polledMax limits the keys in one poll request.
 const polledMax = 1000
 
-// poll looks at keys that are not followed, and less often at all others.
+// poll is the state of polling. Keys without a watch are polled often, and all others rarely.
 type poll struct {
-	lane    Lane
-	next    time.Time // when the timer fires; zero if there is none
-	checked time.Time // when all keys were polled
-	calls   int       // under way
+	lane Lane
+	// next is the time of the next poll, or zero if none is scheduled.
+	next time.Time
+	// checked is when all keys were last polled.
+	checked time.Time
+	// calls is the number of requests in flight.
+	calls int
 }
 
 // pollCall asks for the types of keys, all of one group.
@@ -311,12 +333,14 @@ func (all *waitQueues) schedulePoll(q *waitQueue) {
 	if q.follows {
 		pause = checkPause
 	}
-	at, p := time.Now().Add(pause), &all.poll
+	at := time.Now().Add(pause)
+	p := &all.poll
 	if all.ctx.Err() == nil && (p.next.IsZero() || at.Before(p.next)) {
 		p.next = at
 		time.AfterFunc(pause, func() {
 			all.update(func() {
-				if p.next.Equal(at) { // otherwise an earlier poll was scheduled since
+				if p.next.Equal(at) {
+					// This timer has not been superseded by an earlier one.
 					p.next = time.Time{}
 					all.pollNow()
 				}
@@ -326,7 +350,8 @@ func (all *waitQueues) schedulePoll(q *waitQueue) {
 }
 
 func (all *waitQueues) pollNow() {
-	m, p := all.cluster.backend.Map(), &all.poll
+	m := all.cluster.backend.Map()
+	p := &all.poll
 	if m == nil || p.calls > 0 {
 		all.scheduleAgain()
 		return
@@ -338,7 +363,7 @@ func (all *waitQueues) pollNow() {
 	}
 	calls := make(map[raft.GroupID]*pollCall)
 	for _, q := range all.byKey {
-		if len(q.places) == 0 || q.follows && !check {
+		if len(q.entries) == 0 || q.follows && !check {
 			continue
 		}
 		shard := shardmap.Shard([]byte(q.key), len(m.Shards))
@@ -353,7 +378,8 @@ func (all *waitQueues) pollNow() {
 		db, name := keyname.Split([]byte(q.key))
 		c.queues = append(c.queues, q)
 		op := newRun(db, catalog.Peek(name)[0], []int{1}, true)
-		if q.places[0].call.kind == "stream" { // it can change as long as it exists
+		if q.entries[0].call.kind == "stream" {
+			// A stream exists even without new entries, so its type is not enough to detect a change.
 			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true)
 		}
 		c.attempt.req.Ops = append(c.attempt.req.Ops, op)
@@ -364,7 +390,7 @@ func (all *waitQueues) pollNow() {
 // scheduleAgain schedules the next poll, if clients wait.
 func (all *waitQueues) scheduleAgain() {
 	for _, q := range all.byKey {
-		if len(q.places) > 0 {
+		if len(q.entries) > 0 {
 			all.schedulePoll(q)
 			if !q.follows {
 				return
@@ -373,7 +399,7 @@ func (all *waitQueues) scheduleAgain() {
 	}
 }
 
-// answered is called with the answer.
+// answered handles the response to the poll.
 func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 	failed := faultText(resp, err) != "" || len(resp.Results) != len(c.queues)
 	c.all.update(func() {
@@ -386,7 +412,7 @@ func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 			kind, _ := reply.Decode(found)
 			before := q.polled
 			q.polled = xxhash.Sum64(found)
-			if len(q.places) > 0 && kind.Text != "none" && (q.places[0].call.kind != "stream" || q.polled != before || q.follows) {
+			if len(q.entries) > 0 && kind.Text != "none" && (q.entries[0].call.kind != "stream" || q.polled != before || q.follows) {
 				q.changed(false)
 			}
 		}

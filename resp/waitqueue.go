@@ -13,10 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Changes tells when keys change.
+// Changes reports when keys change.
 type Changes interface {
-	// Follow calls changed when it has begun, and after each change of a key. It returns when ctx ends, or when it
-	// cannot tell any more.
+	// Follow calls changed once when the watch is established, and then after each change of the key. It returns when
+	// ctx ends or the watch fails.
 	Follow(ctx context.Context, key []byte, changed func()) error
 }
 
@@ -36,77 +36,107 @@ const (
 // waitQueues has the clients of this node that wait for keys. While nothing changes, they cost nothing. When a key
 // changes, its queue runs the commands of the first clients in one request, in the order in which the clients came.
 type waitQueues struct {
-	changes Changes // nil: poll
+	// changes watches keys. If it is nil, all keys are polled.
+	changes Changes
 	cluster *cluster
 	gate    *admit.Gate
-	limit   time.Duration // for a request
-	ctx     context.Context
-	close   context.CancelFunc
-	running sync.WaitGroup // the goroutines that follow keys
+	// limit is the request timeout.
+	limit time.Duration
+	ctx   context.Context
+	close context.CancelFunc
+	// running counts the goroutines that watch keys.
+	running sync.WaitGroup
 
-	mu     sync.Mutex // guards what follows, the queues and the waiters
+	// mu guards the following fields, the queues and the waiters.
+	mu     sync.Mutex
 	byKey  map[string]*waitQueue
 	byConn map[uint64]*waiter
 	turns  uint64
-	calls  []*attempt // to submit when mu is released
+	// calls lists the requests to submit once mu is released.
+	calls []*attempt
 
-	following int // keys
+	// following is the number of watched keys.
+	following int
 	poll      poll
 }
 
 // waitQueue has the clients that wait for a key, in the order of their commands.
 type waitQueue struct {
-	all     *waitQueues
-	key     string // as it is stored
+	all *waitQueues
+	// key includes the database prefix.
+	key     string
 	lane    Lane
-	places  []*queueEntry
-	changes uint64     // of the key, as far as is known; it may count too many
-	call    *queueCall // under way, or waiting after a failure; nil: none
-	width   int        // how many rivals a request may have
-	alone   bool       // the last request has failed, so the next one has only one client
-	peek    bool       // probably there is nothing for the clients, so the next request only looks
-	served  bool       // the last request has changed the key, so the next change may be that one
-	read    bool       // the last request had clients that only read; the next one prefers the others
+	entries []*queueEntry
+	// changes counts the observed changes of the key. It may overcount.
+	changes uint64
+	// call is the request that is in flight or pausing after a failure, or nil.
+	call *queueCall
+	// width limits the competing clients in one request.
+	width int
+	// alone is true if the last request failed, so the next one has only one client.
+	alone bool
+	// peek is true if the key probably has no elements for the clients, so the next request only checks for them.
+	peek bool
+	// served is true if the last request changed the key, so the next reported change may be the queue's own.
+	served bool
+	// read is true if the last request served readers, so the next one prefers consumers.
+	read bool
 
-	polled  uint64           // hash of what the last poll has found
-	follows bool             // the queue is told of changes; otherwise it is polled
-	watch   *follow.Follower // nil if the node follows too many keys
-	idle    *time.Timer      // removes the queue if no client waits
+	// polled is a hash of the last poll result.
+	polled uint64
+	// follows is true while the watch is established. Otherwise the key is polled.
+	follows bool
+	// watch is nil if the node already watches too many keys.
+	watch *follow.Follower
+	// idle removes the queue after it has been empty for queueLife.
+	idle *time.Timer
 }
 
-// waiter is a client that a blocking command has blocked.
+// waiter is a blocked client.
 type waiter struct {
-	conn     *conn
-	call     waitingCall
-	turn     uint64
-	places   []*queueEntry
-	state    waiterState
-	newcomer bool             // its command has not run yet; the queue of its first key runs it
-	failed   bool             // its command was sent, and had no effect
-	lost     <-chan struct{}  // closed if the client has disconnected
-	answer   chan reply.Reply // has room for the only one
-	unblock  chan string      // CLIENT UNBLOCK: the error, or "" for the reply after a timeout
+	conn    *conn
+	call    waitingCall
+	turn    uint64
+	entries []*queueEntry
+	state   waiterState
+	// newcomer is true if the command has not run yet. The queue of its first key will run it.
+	newcomer bool
+	// failed is true if a request for the command has failed.
+	failed bool
+	// lost is closed when the client disconnects.
+	lost <-chan struct{}
+	// answer is buffered and receives exactly one reply.
+	answer chan reply.Reply
+	// unblock receives the error line of CLIENT UNBLOCK, or "" to reply as after a timeout.
+	unblock chan string
 
-	unblocked bool // the client's reader has taken something from unblock
+	// unblocked is true once the reader has received from unblock.
+	unblocked bool
 }
 
-// queueEntry is the place of a waiter in a queue.
+// queueEntry is the entry of a waiter in a queue.
 type queueEntry struct {
 	*waiter
 	queue *waitQueue
-	at    int       // the position of the key in the command
-	seen  uint64    // queue.changes when there was last nothing for the client
-	aside time.Time // until then others go first, because a shard is down that only this command needs
+	// at is the position of the key in the command's arguments.
+	at int
+	// seen is the value of queue.changes when the key last had no element for the client.
+	seen uint64
+	// skipUntil is the time until which other clients go first, because a shard that only this command needs is down.
+	skipUntil time.Time
 }
 
-// waiterState says what happens to a waiter.
+// waiterState is the lifecycle state of a waiter.
 type waiterState uint8
 
 const (
-	waiterWaits   waiterState = iota
-	waiterCalled              // a request with its command is under way
-	waiterLeaving             // it waits only until its command has run
-	waiterGone                // it is in no queue
+	waiterWaits waiterState = iota
+	// waiterCalled means that a request with the waiter's command is in flight.
+	waiterCalled
+	// waiterLeaving means that the wait ends as soon as the command has run.
+	waiterLeaving
+	// waiterGone means that the waiter has been removed from all queues.
+	waiterGone
 )
 
 func newWaitQueues(c *cluster, o *Options) *waitQueues {
@@ -124,12 +154,12 @@ func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keys []int, names [][
 	return &waiter{conn: c, call: call, answer: make(chan reply.Reply, 1), unblock: make(chan string, 1)}
 }
 
-// again returns a waiter for the same client, which keeps its turn.
+// again returns a new waiter for the same client, with the same position in the queues.
 func (w *waiter) again(call waitingCall) *waiter {
 	return &waiter{conn: w.conn, call: call, turn: w.turn, answer: make(chan reply.Reply, 1), unblock: w.unblock}
 }
 
-// update changes queues, and then submits the requests that have become due.
+// update calls change with all.mu held, and then submits the requests that it has created.
 func (all *waitQueues) update(change func()) {
 	all.mu.Lock()
 	change()
@@ -141,8 +171,9 @@ func (all *waitQueues) update(change func()) {
 	}
 }
 
-// enter gives a client its turn. It returns false if the client must not run its command by itself, because others
-// wait for the same and come first. That is so only for clients with one key, and without a receipt that may have their reply.
+// enter assigns a client its position in the queues. It returns false if the client must not run its command directly,
+// because competing clients are ahead of it. That applies only to commands with one key and without ONCE, whose receipt
+// might already hold the reply.
 func (all *waitQueues) enter(w *waiter) (first bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -150,10 +181,11 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 	w.turn = cmp.Or(w.turn, all.turns)
 	for i, key := range w.call.names {
 		p := &queueEntry{waiter: w, queue: all.byKey[string(key)], at: w.call.keys[i]}
-		w.places = append(w.places, p)
+		w.entries = append(w.entries, p)
 		if p.queue != nil {
-			p.seen = p.queue.changes // the client's own command will see them
-			w.newcomer = len(w.call.names) == 1 && w.call.receipt == nil && slices.ContainsFunc(p.queue.places, p.competes)
+			// The client's own command will observe the changes so far.
+			p.seen = p.queue.changes
+			w.newcomer = len(w.call.names) == 1 && w.call.receipt == nil && slices.ContainsFunc(p.queue.entries, p.competes)
 		}
 	}
 	return !w.newcomer
@@ -164,27 +196,29 @@ func (p *queueEntry) competes(other *queueEntry) bool {
 	return p.call.rivals != "" && p.call.rivals == other.call.rivals
 }
 
-// join makes a client wait.
+// join adds a client to the queues of its keys.
 func (all *waitQueues) join(w *waiter) {
 	all.update(func() {
 		all.byConn[w.conn.id] = w
-		for i, p := range w.places {
+		for i, p := range w.entries {
 			q := all.byKey[string(w.call.names[i])]
 			if q == nil {
 				q = all.open(string(w.call.names[i]))
 			}
 			if q != p.queue {
-				p.queue, p.seen = q, 0
+				p.queue = q
+				p.seen = 0
 			}
-			if slices.ContainsFunc(q.places, func(other *queueEntry) bool { return other.waiter == w }) {
-				continue // the command names the key twice
+			if slices.ContainsFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w }) {
+				// The command names the key twice.
+				continue
 			}
 			q.idle.Stop()
-			behind := len(q.places)
-			for behind > 0 && q.places[behind-1].turn > w.turn {
+			behind := len(q.entries)
+			for behind > 0 && q.entries[behind-1].turn > w.turn {
 				behind--
 			}
-			q.places = slices.Insert(q.places, behind, p)
+			q.entries = slices.Insert(q.entries, behind, p)
 			all.schedulePoll(q)
 			q.next()
 		}
@@ -208,7 +242,8 @@ func (all *waitQueues) open(key string) *waitQueue {
 func (all *waitQueues) removeIdle(q *waitQueue) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if len(q.places) > 0 || all.byKey[q.key] != q { // the timer may fire twice, and there may be a new queue
+	if len(q.entries) > 0 || all.byKey[q.key] != q {
+		// The timer may fire twice, and the key may have a new queue by then.
 		return
 	}
 	delete(all.byKey, q.key)
@@ -218,11 +253,12 @@ func (all *waitQueues) removeIdle(q *waitQueue) {
 	}
 }
 
-// follow notes when the key changes.
+// follow watches the key for changes.
 func (q *waitQueue) follow(ctx context.Context, _ func()) error {
 	return q.all.changes.Follow(ctx, []byte(q.key), func() {
 		q.all.update(func() {
-			q.changed(q.follows) // the first call only says that it has begun
+			// The first call only signals that the watch is established.
+			q.changed(q.follows)
 			q.follows = true
 		})
 	})
@@ -236,8 +272,8 @@ func (q *waitQueue) pollInstead(error) {
 	})
 }
 
-// changed lets clients look for something. If it is not certain that the key has changed, the queue peeks first, because
-// commands that may take something are written to the log.
+// changed handles a possible change of the key. If the change is not certain, the queue peeks first, because consuming
+// commands are written to the log.
 func (q *waitQueue) changed(certain bool) {
 	q.changes++
 	if certain && !q.served {
@@ -247,12 +283,12 @@ func (q *waitQueue) changed(certain bool) {
 	q.next()
 }
 
-// leave ends the wait of a client and returns its reply, null if it has got nothing. If its command is under way, or has
-// not run yet, leave waits for that, unless requests fail or the client has disconnected.
+// leave ends a client's wait and returns its reply, which is null if it got no element. If its command is in flight or
+// has not run yet, leave waits for the result, unless requests fail or the client disconnects.
 func (all *waitQueues) leave(w *waiter) reply.Reply {
 	all.mu.Lock()
 	switch {
-	case w.state == waiterCalled, w.state == waiterWaits && w.newcomer && !w.failed && !w.places[0].queue.alone:
+	case w.state == waiterCalled, w.state == waiterWaits && w.newcomer && !w.failed && !w.entries[0].queue.alone:
 		w.state = waiterLeaving
 	case w.state == waiterWaits:
 		w.tell(reply.NullArray())
@@ -277,11 +313,11 @@ func (w *waiter) tell(r reply.Reply) {
 		return
 	}
 	w.state = waiterGone
-	for _, p := range w.places {
+	for _, p := range w.entries {
 		q := p.queue
 		delete(q.all.byConn, w.conn.id)
-		q.places = slices.DeleteFunc(q.places, func(other *queueEntry) bool { return other.waiter == w })
-		if len(q.places) == 0 {
+		q.entries = slices.DeleteFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w })
+		if len(q.entries) == 0 {
 			q.idle.Reset(queueLife)
 		}
 	}

@@ -24,50 +24,62 @@ const (
 	bulkWakeup    = "bulk"
 )
 
-// wakeups holds commands back. As long as none is held, it costs a comparison for each command.
+// wakeups delays commands until earlier writes have completed. While none is held, it costs one comparison per command.
 type wakeups struct {
-	writes     uint64       // requests that write and are no wake-ups, since the beginning
-	open       []*openWrite // those that are not answered, and some that are; the first one is not
-	spare      []*openWrite // for reuse
-	unanswered int          // wake-ups that are not answered
-	kind       string       // their kind; that of the latest, if they differ
-	latest     latestWakeup
+	// writes counts the write requests so far, excluding wake-ups.
+	writes uint64
+	// open lists those writes in order, starting at the oldest one that has not completed.
+	open []*openWrite
+	// spare holds completed entries for reuse.
+	spare []*openWrite
+	// unanswered is the number of wake-up requests that have not completed.
+	unanswered int
+	// kind is the kind of the latest wake-up request.
+	kind   string
+	latest latestWakeup
 
 	held []held
-	tags map[shardmap.ShardID]int // how many held commands use keys with a tag
-	past uint64                   // held commands also wait for all writes up to this one, because one of them was held
+	// tags counts the held commands for each key tag.
+	tags map[shardmap.ShardID]int
+	// past is the number of the last write that was released from held. Held commands also wait for all writes up to
+	// it.
+	past uint64
 }
 
-// latestWakeup is the latest wake-up. It is empty if the command has not exactly one key, or if all
-// wake-ups are answered.
+// latestWakeup describes the most recent wake-up. Its key is nil unless the command has exactly one key. It is cleared
+// when all wake-ups have completed.
 type latestWakeup struct {
 	key    []byte
 	wakeup string
 }
 
-// openWrite is a place in the order of writes. If a request is refused and replaced by several, they share it.
+// openWrite is a position in the order of writes. If a request is refused and replaced by several, they share it.
 type openWrite struct {
-	number   uint64
-	requests int // that are not answered
+	number uint64
+	// requests is the number of requests that have not completed.
+	requests int
 }
 
-// held is a command that waits for earlier writes, or for another one that does.
+// held is a command that waits for earlier writes, or for another held command.
 type held struct {
-	part    part
-	bytes   int
-	request *request // set instead of part if the command is a request of its own
+	part  part
+	bytes int
+	// request is set instead of part if the command is a request of its own.
+	request *request
 	at      arrival
 	wakeup  string
 	write   bool
-	behind  uint64 // the last write before it
-	tags    []shardmap.ShardID
+	// behind is the number of the last write before the command.
+	behind uint64
+	tags   []shardmap.ShardID
 }
 
-// tagsN is the number of different tags. Keys with the same text between braces have the same tag. If other keys have
-// it too, commands only wait longer.
+// tagsN is the number of hash buckets for key tags. Keys with the same {tag} share a bucket. A collision only makes
+// commands wait longer.
 const (
-	tagsN     = 1 << 24
-	tagOfNone = shardmap.ShardID(tagsN) // of commands without keys, which stay in order
+	tagsN = 1 << 24
+	// tagOfNone is the tag of commands without keys. It keeps them in order.
+	tagOfNone = shardmap.ShardID(tagsN)
 )
 
 func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
@@ -87,7 +99,7 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 	return slices.Compact(tags)
 }
 
-// of returns the kind of wake-up that a part is: its own, or that of the command to which it belongs.
+// of returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
 func (w *wakeups) of(p *part) string {
 	if !p.write || p.wakeup == "" && w.latest.key == nil {
 		return p.wakeup
@@ -104,11 +116,11 @@ func (w *wakeups) of(p *part) string {
 	return p.wakeup
 }
 
-// hold returns false if a command need not wait. Otherwise it keeps the command until release. bulk says that it does
-// not wait for other kinds of wake-ups. A command that is no wake-up need not ask as long as none is held.
+// hold reports whether a command must wait, and if so keeps it until release. If bulk is true, the command does not
+// wait for other kinds of wake-ups. While nothing is held, hold needs to be called only for wake-ups.
 func (w *wakeups) hold(c held, bulk bool) bool {
 	c.behind = w.writes
-	if len(w.held) == 0 && w.mayGo(&c, bulk) {
+	if len(w.held) == 0 && w.mayRelease(&c, bulk) {
 		return false
 	}
 	if c.request != nil {
@@ -134,8 +146,8 @@ func (w *wakeups) hold(c held, bulk bool) bool {
 	return true
 }
 
-// mayGo reports whether the first held command need not wait any longer.
-func (w *wakeups) mayGo(c *held, bulk bool) bool {
+// mayRelease reports whether the first held command need not wait any longer.
+func (w *wakeups) mayRelease(c *held, bulk bool) bool {
 	switch {
 	case c.wakeup == "":
 		return true
@@ -147,10 +159,11 @@ func (w *wakeups) mayGo(c *held, bulk bool) bool {
 
 // release returns the first held command if it need not wait any longer.
 func (w *wakeups) release(bulk bool) (c held, ok bool) {
-	if len(w.held) == 0 || !w.mayGo(&w.held[0], bulk) {
+	if len(w.held) == 0 || !w.mayRelease(&w.held[0], bulk) {
 		return held{}, false
 	}
-	c, w.held[0] = w.held[0], held{}
+	c = w.held[0]
+	w.held[0] = held{}
 	w.held = w.held[1:]
 	for _, tag := range c.tags {
 		w.tags[tag]--
@@ -159,13 +172,14 @@ func (w *wakeups) release(bulk bool) (c held, ok bool) {
 		}
 	}
 	if c.wakeup == "" && c.write {
-		w.past = w.writes + 1 // the number that it gets, if it makes a new request
+		// The write gets this number if it starts a new request.
+		w.past = w.writes + 1
 	}
 	return c, true
 }
 
-// now is what a command tells, as far as others have to wait for it. In a bulk load it does not wait for other kinds of
-// wake-ups, and shares their requests.
+// now returns the effective kind of a wake-up. During a bulk load, different kinds become bulkWakeup, so that they
+// share requests instead of waiting for each other.
 func (w *wakeups) now(what string, bulk bool) string {
 	if what != "" && bulk && w.unanswered > 0 && w.kind != what {
 		return bulkWakeup
@@ -173,7 +187,7 @@ func (w *wakeups) now(what string, bulk bool) string {
 	return what
 }
 
-// made notes a new request.
+// made records a new request.
 func (w *wakeups) made(r *request) {
 	switch {
 	case r.wakeup != "":
@@ -182,7 +196,8 @@ func (w *wakeups) made(r *request) {
 	case r.write:
 		w.writes++
 		if last := len(w.spare) - 1; last >= 0 {
-			r.place, w.spare = w.spare[last], w.spare[:last]
+			r.place = w.spare[last]
+			w.spare = w.spare[:last]
 		} else {
 			r.place = new(openWrite)
 		}
@@ -191,9 +206,10 @@ func (w *wakeups) made(r *request) {
 	}
 }
 
-// replaced notes a request that replaces a part of another one.
+// replaced records that the request one replaces a part of r.
 func (w *wakeups) replaced(r, one *request) {
-	one.wakeup, one.place = r.wakeup, r.place
+	one.wakeup = r.wakeup
+	one.place = r.place
 	if r.wakeup != "" {
 		w.unanswered++
 	} else if r.place != nil {
@@ -201,7 +217,7 @@ func (w *wakeups) replaced(r, one *request) {
 	}
 }
 
-// answered notes the answer to a request.
+// answered records that a request has completed.
 func (w *wakeups) answered(r *request) {
 	if r.wakeup != "" {
 		w.unanswered--
@@ -215,10 +231,12 @@ func (w *wakeups) answered(r *request) {
 		if len(w.spare) < requestsKept {
 			w.spare = append(w.spare, w.open[0])
 		}
-		if w.open[0] = nil; len(w.open) > requestsKept {
+		w.open[0] = nil
+		if len(w.open) > requestsKept {
 			w.open = w.open[1:]
 		} else {
-			w.open = slices.Delete(w.open, 0, 1) // which keeps its memory
+			// Shift the elements to keep the slice's capacity.
+			w.open = slices.Delete(w.open, 0, 1)
 		}
 	}
 }

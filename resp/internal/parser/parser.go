@@ -16,8 +16,10 @@ import (
 // gets a protocol error and the connection ends, because the rest of the input cannot be
 // understood.
 const (
-	inlineBytesMax = 64 << 10 // one line: an inline command or a length
-	ArgsMax        = 1 << 20  // arguments of a command, including its name
+	// inlineBytesMax limits one line, which is an inline command or a length.
+	inlineBytesMax = 64 << 10
+	// ArgsMax limits the arguments of a command, including its name.
+	ArgsMax = 1 << 20
 
 	// Larger commands, up to the limits of Redis, are skipped and refused. If the connection
 	// ended instead, some clients would send their whole pipeline again.
@@ -34,8 +36,10 @@ const (
 const (
 	chunkBytesMin = 4 << 10
 	ChunkBytesMax = 64 << 10
-	readBytesMin  = 1 << 10 // with less room than this, take a new chunk
-	spansKept     = 1 << 10 // a larger table of arguments is not kept for reuse
+	// readBytesMin is the free space below which a new chunk is allocated.
+	readBytesMin = 1 << 10
+	// spansKept is the capacity of the largest argument slice that is kept for reuse.
+	spansKept = 1 << 10
 )
 
 // protocolError is an error that ends the connection. The client gets its text.
@@ -71,29 +75,41 @@ type argBounds struct{ from, to uint32 }
 // the bytes received, not to announced lengths. Received bytes are never overwritten, because
 // the arguments of commands point to them.
 type Parser struct {
-	buf   []byte // received bytes; the rest of its capacity is room for the next read
-	start int    // first byte of the command being parsed
-	pos   int    // next byte to parse
-	seen  int    // there is no line end in buf[pos:seen]
+	// buf holds the received bytes. The next read goes into its spare capacity.
+	buf []byte
+	// start is the offset of the command being parsed.
+	start int
+	// pos is the offset of the next byte to parse.
+	pos int
+	// seen is how far the search for a line end has come: buf[pos:seen] contains none.
+	seen int
 
-	left    int // arguments to come; 0 between commands
-	bulk    int // length of the next argument; -1: its header has not been parsed
-	spans   []argBounds
-	args    [][]byte
-	skip    int   // bytes to skip
-	skipped bool  // the command is too large, and no argument of it is kept
-	chunk   int   // size of the next chunk
-	last    int   // size of the last read
-	Total   int64 // bytes received
-	Limited bool  // not authenticated yet
+	// left is the number of arguments still to parse. It is 0 between commands.
+	left int
+	// bulk is the length of the next argument, or -1 if its header has not been parsed.
+	bulk  int
+	spans []argBounds
+	args  [][]byte
+	// skip is the number of bytes still to discard.
+	skip int
+	// skipped is true if the current command is too large, so its arguments are discarded.
+	skipped bool
+	// chunk is the size of the next chunk.
+	chunk int
+	// last is the size of the last read.
+	last int
+	// Total is the number of bytes received.
+	Total int64
+	// Limited enables the lower limits for clients that have not authenticated.
+	Limited bool
 }
 
 func New() *Parser {
 	return &Parser{bulk: -1, chunk: chunkBytesMin}
 }
 
-// ReadBuffer returns the memory for the next read, which is never empty. It replaces a large chunk
-// after its command.
+// ReadBuffer returns a non-empty buffer for the next read. It replaces an oversized chunk once the command in it has
+// been parsed.
 func (p *Parser) ReadBuffer() []byte {
 	if cap(p.buf)-len(p.buf) < p.roomWanted() || p.start == len(p.buf) && cap(p.buf) > ChunkBytesMax {
 		p.renew()
@@ -101,8 +117,8 @@ func (p *Parser) ReadBuffer() []byte {
 	return p.buf[len(p.buf):cap(p.buf)]
 }
 
-// roomWanted is the least room for a read. The next pipeline is probably as long as the last, and its commands travel
-// together only if they come with one read.
+// roomWanted returns the minimum buffer size for a read. The next pipeline is probably as long as the last one, and its
+// commands are batched only if they arrive in one read.
 func (p *Parser) roomWanted() int {
 	if p.Unfinished() {
 		return readBytesMin
@@ -110,8 +126,8 @@ func (p *Parser) roomWanted() int {
 	return max(readBytesMin, min(p.last, p.chunk/2))
 }
 
-// renew takes a new chunk and moves the unfinished command there. The chunk has the usual size,
-// or twice that of the bytes received of the command, but not much more than its present argument needs.
+// renew allocates a new chunk and moves the unfinished command into it. For a large command the size doubles, but does
+// not grow far beyond the end of the current argument.
 func (p *Parser) renew() {
 	tail := p.buf[p.start:]
 	size := 2 * len(tail)
@@ -126,7 +142,7 @@ func (p *Parser) renew() {
 	p.start = 0
 }
 
-// Received says that a read has filled n bytes of room.
+// Received records that n bytes were read into the buffer from ReadBuffer.
 func (p *Parser) Received(n int) {
 	switch {
 	case n == cap(p.buf)-len(p.buf):
@@ -142,7 +158,7 @@ func (p *Parser) Received(n int) {
 // Unparsed is the number of received bytes that have not been parsed.
 func (p *Parser) Unparsed() int { return len(p.buf) - p.pos }
 
-// Unread is how much memory the bytes take that have not been parsed, with the room for more.
+// Unread returns the memory of the unparsed bytes, including the buffer's spare capacity.
 func (p *Parser) Unread() int { return cap(p.buf) - p.pos }
 
 // Next returns the next command with its name first, or nil if more bytes are needed. The slice
@@ -184,7 +200,7 @@ type Progress struct {
 	Args, Unknown int
 }
 
-// Progress describes the present command. It is zero if there is none, or if the command is being skipped.
+// Progress describes the current command. It is zero if there is none, or if the command is being skipped.
 func (p *Parser) Progress() Progress {
 	if p.left == 0 || p.skipped {
 		return Progress{}
@@ -200,13 +216,14 @@ func (p *Parser) Progress() Progress {
 // LimitChunk limits the size of the next chunk, which a connection keeps even if it is idle.
 func (p *Parser) LimitChunk(bytes int) { p.chunk = max(min(p.chunk, bytes), chunkBytesMin) }
 
-// Skip skips the present command, because it takes too much memory. It returns false if there is none.
+// Skip skips the current command, because it takes too much memory. It returns false if there is none.
 func (p *Parser) Skip() bool {
 	if p.left == 0 {
 		return false
 	}
 	if p.bulk > 0 {
-		p.skip, p.bulk = p.bulk, 0
+		p.skip = p.bulk
+		p.bulk = 0
 	}
 	p.skipped = true
 	p.start, p.seen = p.pos, p.pos
@@ -349,7 +366,9 @@ func (p *Parser) bulkHeader() (more bool, err error) {
 	case p.Limited && n > bulkBeforeAuthMax:
 		return false, errBulkUnauth
 	case p.skipped || n > limits.StringBytesMax || p.size()+int(n)+2 > limits.RequestBytesMax:
-		p.skip, p.skipped, p.bulk = int(n), true, 0
+		p.skip = int(n)
+		p.skipped = true
+		p.bulk = 0
 		return false, nil
 	}
 	p.bulk = int(n)

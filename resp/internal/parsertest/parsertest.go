@@ -9,12 +9,12 @@ import (
 // lineBytesMax is the longest line that the parser accepts.
 const lineBytesMax = 64 << 10
 
-// Inputs are inputs with the commands that they are and the error
-// that they end with.
+// Inputs lists test inputs with the commands and the error that parsing them should produce.
 var Inputs = []struct {
-	Name     string
-	Input    string
-	Commands string // quoted
+	Name  string
+	Input string
+	// Commands has the arguments of each command, formatted with %q.
+	Commands string
 	Err      string
 }{
 	{"array", "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", `["GET" "k"]`, ""},
@@ -58,7 +58,7 @@ var Inputs = []struct {
 	{"nested array", "*1\r\n*1\r\n$4\r\nPING\r\n", ``, "expected '$', got '*'"},
 }
 
-// Array is a command as clients send it.
+// Array encodes a command as a RESP array.
 func Array(args ...string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "*%d\r\n", len(args))

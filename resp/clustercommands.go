@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
-// clusterCommands are the commands with which clients of Redis Cluster learn the nodes. Only the finder port has them; roster.go says
-// who gets which slots.
+// clusterCommands returns the commands with which Redis Cluster clients discover the nodes. Only the finder port has
+// them. See roster.go for how hash slots are assigned.
 func clusterCommands() []*command {
 	const accepted = "Accepted and without effect"
 	return []*command{
@@ -39,8 +39,8 @@ func clusterCommands() []*command {
 	}
 }
 
-// redirection returns MOVED if the client should fetch the map of slots again, otherwise "". It is for single commands on keys of one slot,
-// because clients cannot follow it otherwise.
+// redirection returns a MOVED error if the client should refresh its slot map, and "" otherwise. Only standalone
+// commands on keys of one slot are redirected, because clients cannot follow other redirects.
 func (j *job) redirection() string {
 	c := j.c
 	if c.finder == nil || j.once != nil || c.session.watched != nil || j.cmd.is(inMulti) || j.cmd.Group == "pubsub" {
@@ -67,7 +67,8 @@ func runMyID(j *job) {
 }
 
 func runClusterSlots(j *job) {
-	r, list := j.c.roster(), reply.Array()
+	r := j.c.roster()
+	list := reply.Array()
 	for _, s := range r.ranges() {
 		m := &r.all[s.owner]
 		node := reply.Array(reply.Text(m.host), reply.Int(int64(m.finderPort())), reply.Text(m.runID), reply.Map())
@@ -77,14 +78,16 @@ func runClusterSlots(j *job) {
 }
 
 func runClusterShards(j *job) {
-	r, list := j.c.roster(), reply.Array()
+	r := j.c.roster()
+	list := reply.Array()
 	bounds := make([][]reply.Reply, len(r.all))
 	for _, s := range r.ranges() {
 		bounds[s.owner] = append(bounds[s.owner], reply.Int(int64(s.first)), reply.Int(int64(s.last)))
 	}
 	for _, i := range r.active {
 		m := &r.all[i]
-		node, port := texts("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online"), reply.Int(int64(m.finderPort()))
+		node := texts("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online")
+		port := reply.Int(int64(m.finderPort()))
 		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
 		if _, tls := j.c.nc.(handshaker); tls {
 			node.Elems = append(node.Elems, reply.Text("tls-port"), port)
@@ -103,7 +106,8 @@ func runClusterNodes(j *job) {
 	}
 	var b strings.Builder
 	for i := range r.all {
-		m, flags := &r.all[i], "master"
+		m := &r.all[i]
+		flags := "master"
 		if i == r.self {
 			flags = "myself,master"
 		}

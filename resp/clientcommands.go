@@ -11,7 +11,7 @@ import (
 
 const errClientName = "ERR Client names cannot contain spaces, newlines or special characters."
 
-// clientBytesMax is the longest name of a client or its library.
+// clientBytesMax limits the length of a client name or library name.
 const clientBytesMax = 1 << 10
 
 // clientCommand is the command CLIENT with its subcommands.
@@ -100,7 +100,7 @@ func runClientReply(j *job) {
 	c := j.c
 	switch mode := j.arg(2); {
 	case syntax.IsWord(mode, "on"):
-		c.session.mute = muteNot
+		c.session.mute = muteNone
 		j.slot.silent = false
 		j.reply(reply.OK())
 	case syntax.IsWord(mode, "off"):
@@ -125,6 +125,6 @@ func runClientSwitch(j *job) {
 }
 
 func runClientInfo(j *job) {
-	j.c.note(j.cmd)
+	j.c.updateProfile(j.cmd)
 	j.reply(reply.Verbatim(j.c.describe(time.Now()) + "\n"))
 }

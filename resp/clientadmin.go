@@ -82,11 +82,13 @@ func (j *job) killClients(chosen func(*conn) bool) (n int) {
 	return n
 }
 
-// pause makes the commands of all clients of this node wait, as CLIENT PAUSE asks. Commands on the connection
-// itself do not wait.
+// pause is the state of CLIENT PAUSE. It delays the commands of all clients of this node, except for commands in the
+// "connection" group.
 type pause struct {
-	until atomic.Int64 // unix milliseconds; 0 if there is none
-	all   atomic.Bool  // reads wait, too
+	// until is when the pause ends, in Unix milliseconds, or 0 if there is no pause.
+	until atomic.Int64
+	// all is true if reads are paused as well as writes.
+	all atomic.Bool
 }
 
 const pausePoll = 10 * time.Millisecond
@@ -150,7 +152,7 @@ func runClientList(j *job) {
 	if !ok {
 		return
 	}
-	j.c.note(j.cmd)
+	j.c.updateProfile(j.cmd)
 	all := j.c.server.conns.all()
 	slices.SortFunc(all, func(a, b *conn) int { return int(int64(a.id) - int64(b.id)) })
 	var b strings.Builder

@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// redisVersion is the version of Redis that the server behaves like. Clients decide by it which commands they send.
+// redisVersion is the Redis version that the server emulates. Clients use it to decide which commands to send.
 const redisVersion = "7.0.15"
 
-// helloVersion is the version that HELLO names. Jedis and redis-py refuse client-side caching below it.
+// helloVersion is the version that HELLO reports. Jedis and redis-py refuse client-side caching below it.
 const helloVersion = "7.4.0"
 
 // connectionCommands are the commands about the connection itself.
@@ -33,7 +33,7 @@ func connectionCommands() []*command {
 
 func runPing(j *job) {
 	switch n := len(j.args); {
-	case n <= 2 && j.c.listens():
+	case n <= 2 && j.c.inSubscribeMode():
 		j.reply(reply.Array(reply.Text("pong"), reply.Bulk(bytes.Join(j.args[1:], nil))))
 	case n == 1:
 		j.reply(reply.Status("PONG"))
@@ -51,11 +51,11 @@ func runQuit(j *job) {
 	j.reply(reply.OK())
 }
 
-// runReset also turns replies on again.
+// runReset resets the connection's state, including the mode of CLIENT REPLY.
 func runReset(j *job) {
 	j.c.server.monitors.remove(j.c)
 	j.c.resetSession()
-	j.c.logInAnew()
+	j.c.logInImplicitly()
 	j.slot.silent = false
 	j.reply(reply.Status("RESET"))
 }
@@ -65,8 +65,8 @@ const (
 	errTimeoutNegative = "ERR timeout is negative"
 )
 
-// runWait answers with the number of replicas that have a write. No write is answered before a majority of
-// its group's nodes has it, so a client need not wait. It learns that there is no replica like those of Redis.
+// runWait replies 0 immediately, because there are no replicas in the Redis sense. The client need not wait: a write is
+// acknowledged only after a majority of its group has stored it.
 func runWait(j *job) {
 	if _, ok := j.integer(j.arg(1)); !ok {
 		return
@@ -148,7 +148,7 @@ func runHello(j *job) {
 		j.c.session.name = name
 		j.c.nameOwner()
 	}
-	j.c.speak(version == 3)
+	j.c.setProtocol(version == 3)
 	j.reply(reply.Map(
 		reply.Text("server"), reply.Text("redis"),
 		reply.Text("version"), reply.Text(helloVersion),
@@ -173,7 +173,8 @@ func (j *job) helloOptions(args [][]byte) (name string, named, ok bool) {
 			if !isClientName(args[i+1]) {
 				return "", false, j.failed(errClientName)
 			}
-			name, named = string(args[i+1]), true
+			name = string(args[i+1])
+			named = true
 			i++
 		default:
 			return "", false, j.failed("ERR Syntax error in HELLO option '" + clip(args[i], unknownBytesMax) + "'")
@@ -184,7 +185,7 @@ func (j *job) helloOptions(args [][]byte) (name string, named, ok bool) {
 
 const errDatabase = "ERR DB index is out of range"
 
-// databaseOf parses the number of a database. If there is none, it returns the error.
+// databaseOf parses a database number. It returns an error line if the number is invalid.
 func databaseOf(arg []byte) (db int, fault string) {
 	n, ok := syntax.ParseInt(arg)
 	switch {
@@ -205,7 +206,8 @@ func runSelect(j *job) {
 		j.fail(fault)
 	case db != 0 && j.shards() == 0:
 		j.fail(errNoShards)
-	case db != 0 && !j.c.server.crosses(): // nodes of the old release do not know what such names mean
+	case db != 0 && !j.c.server.crosses():
+		// Nodes below feature level 2 do not understand the key prefixes of other databases.
 		j.fail(unsupported + "there is only database 0 until the upgrade of the cluster is finished: run flotilla upgrade finish")
 	default:
 		j.c.session.database = db
