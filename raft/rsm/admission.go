@@ -16,21 +16,22 @@ const startWait = time.Second
 
 var errNotAdmitted = errors.New("the two nodes have not admitted each other")
 
-// standing is what the greetings between this host and another node have decided.
+// standing is the outcome of the handshakes (greetings) between this host and another node.
 type standing struct {
 	// admitted is the boot number of the process whose messages and requests are accepted, or 0.
 	admitted uint64
 	// trusted is true if the process at the node's address may get messages.
 	trusted bool
-	// asked is true once an attempt to greet the node has ended, and trouble is the error of the latest one.
+	// asked is true once an attempt to greet the node has ended. lastErr is the error of the latest attempt.
 	asked   bool
-	trouble error
+	lastErr error
 }
 
 // isRefused reports whether the latest greeting has shown that the two nodes must not work together.
-func (s standing) isRefused() bool { return errors.As(s.trouble, new(refusal)) }
+func (s standing) isRefused() bool { return errors.As(s.lastErr, new(refusal)) }
 
-// starting reports whether the host still asks the other nodes about its directory. It serves nobody meanwhile.
+// starting reports whether the host is still validating its data directory with the other nodes. It serves no requests
+// until then.
 func (ps *peers) starting() bool {
 	select {
 	case <-ps.started:
@@ -63,8 +64,8 @@ func (ps *peers) awaitsAnswers(patient bool) bool {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
 	for _, p := range ps.known {
-		answered := p.asked && !errors.As(p.trouble, new(absence))
-		if patient && !answered || errors.Is(p.trouble, errIsTwin) {
+		answered := p.asked && !errors.As(p.lastErr, new(absence))
+		if patient && !answered || errors.Is(p.lastErr, errIsTwin) {
 			return true
 		}
 	}
@@ -76,14 +77,14 @@ func (ps *peers) noteGreeting(p *peer, err error) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	p.asked = true
-	p.trouble = err
+	p.lastErr = err
 	if err == nil || p.isRefused() {
 		p.trusted = err == nil
 	}
 	signal(ps.answered)
 }
 
-// admit accepts a process from now on, in place of earlier ones of its node.
+// admit accepts a node's process with the given boot number, replacing its earlier processes.
 func (ps *peers) admit(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -129,14 +130,14 @@ func (ps *peers) standingOf(node raft.NodeID) (s standing, known bool) {
 	return standing{}, false
 }
 
-// isConnecting reports whether a node has no stream yet, although nothing speaks against one.
+// isConnecting reports whether a node has no stream yet, but no attempt to connect has failed either.
 func (ps *peers) isConnecting(node raft.NodeID) bool {
 	s, known := ps.standingOf(node)
-	return known && (s.trouble == nil || errors.Is(s.trouble, errStarting)) && ps.stream(node) == nil
+	return known && (s.lastErr == nil || errors.Is(s.lastErr, errStarting)) && ps.stream(node) == nil
 }
 
-// guardedTransport sends only to trusted nodes. A node of another cluster may have admitted this host before it had
-// joined its own.
+// guardedTransport sends only to trusted nodes. The receiver's check is not enough: a node of another cluster may have
+// admitted this host before that node joined its cluster.
 type guardedTransport struct {
 	*transport.Transport
 	peers *peers

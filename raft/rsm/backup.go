@@ -85,7 +85,8 @@ func (g *Group) writeBackup(ctx context.Context, w io.Writer, snapshot *statesto
 		if _, err := w.Write(chunk); err != nil {
 			return err
 		}
-		if chunk, err = snapshot.Next(); err == io.EOF {
+		chunk, err = snapshot.Next()
+		if err == io.EOF {
 			return nil
 		} else if err != nil {
 			return err
@@ -93,7 +94,7 @@ func (g *Group) writeBackup(ctx context.Context, w io.Writer, snapshot *statesto
 	}
 }
 
-// VerifyBackup reads a whole backup, and returns the group that it was made of. The error matches
+// VerifyBackup reads a whole backup, and returns the group from which it was taken. The error matches
 // [ErrBadBackup] if Restore would refuse the data.
 func VerifyBackup(r io.Reader) (raft.GroupID, error) {
 	group, err := readBackupHead(r)
@@ -124,8 +125,8 @@ func readBackupHead(r io.Reader) (raft.GroupID, error) {
 	return raft.GroupID(binary.BigEndian.Uint64(fields[1:])), nil
 }
 
-// readBackupKeys visits the program's keys. The other records belong to the group that was backed up. The
-// keys can be trusted only after it has returned nil.
+// readBackupKeys visits the application's keys and skips the internal records of the source group. The keys can be
+// trusted only after it has returned nil.
 func readBackupKeys(r io.Reader, visit func(key, value []byte) error) error {
 	err := statestore.ReadStream(r, func(key, value []byte) error {
 		key, isData := bytes.CutPrefix(key, []byte{dataPrefix})

@@ -6,11 +6,11 @@ import (
 )
 
 const (
-	// changesSearchedMax is up to how many keys a search is quicker than a map.
+	// changesSearchedMax is the number of keys up to which a linear search is faster than a map.
 	changesSearchedMax = 8
 	// changesKeptMax is the longest list that the next command reuses.
 	changesKeptMax = 64
-	// smallValuesBytes is the memory that the values of a command share. Further ones are allocated.
+	// smallValuesBytes is the size of the buffer that a command's values share. Values that do not fit are allocated.
 	smallValuesBytes = 512
 )
 
@@ -20,17 +20,18 @@ type change struct {
 	value []byte
 }
 
-// changes are those of one command. A few small ones need no allocation. A value stays as it is until reset.
+// changes buffers the writes of one command. A few small writes need no allocation. Values stay valid until reset.
 type changes struct {
-	list   []change
-	places map[string]int // in list; nil while that is short
-	small  []byte
+	list []change
+	// indexes maps each key to its position in list. It is nil while list is short.
+	indexes map[string]int
+	small   []byte
 }
 
 // find returns the change of a key, or nil. It is valid until the next put.
 func (c *changes) find(key string) *change {
-	if c.places != nil {
-		if at, found := c.places[key]; found {
+	if c.indexes != nil {
+		if at, found := c.indexes[key]; found {
 			return &c.list[at]
 		}
 		return nil
@@ -43,7 +44,7 @@ func (c *changes) find(key string) *change {
 	return nil
 }
 
-// keep returns a copy of a value, which is not nil.
+// keep returns a non-nil copy of value.
 func (c *changes) keep(value []byte) []byte {
 	if c.small == nil {
 		c.small = make([]byte, 0, smallValuesBytes)
@@ -65,11 +66,11 @@ func (c *changes) put(key string, value []byte) {
 	if len(c.list) <= changesSearchedMax {
 		return
 	}
-	if c.places == nil {
-		c.places = make(map[string]int)
+	if c.indexes == nil {
+		c.indexes = make(map[string]int)
 	}
-	for at := len(c.places); at < len(c.list); at++ {
-		c.places[c.list[at].key] = at
+	for at := len(c.indexes); at < len(c.list); at++ {
+		c.indexes[c.list[at].key] = at
 	}
 }
 
@@ -89,5 +90,7 @@ func (c *changes) reset() {
 		c.list = nil
 	}
 	clear(c.list)
-	c.list, c.places, c.small = c.list[:0], nil, c.small[:0]
+	c.list = c.list[:0]
+	c.indexes = nil
+	c.small = c.small[:0]
 }

@@ -18,7 +18,7 @@ const (
 	phaseBytes     = 17
 )
 
-// stage says whether a group takes the program's commands.
+// stage says whether a group accepts the application's commands.
 type stage uint8
 
 const (
@@ -29,8 +29,8 @@ const (
 	stageAborted stage = 3
 )
 
-// phase is the record that control commands keep in the state. Each of them begins with the phase that
-// it asks for. A group that has applied none has the zero value.
+// phase is the record that control commands keep in the state. Each control command begins with the phase that it
+// requests. The phase is zero until the first one is applied.
 type phase struct {
 	stage stage
 	// restore is the random id of the latest restore.
@@ -125,7 +125,7 @@ var (
 	errInterrupted = errors.New("another restore has taken over, or a recovery has lost a part of this one")
 )
 
-// dispatch applies a new command of either kind. An error of the store is left in the state.
+// dispatch applies a new control or application command. It records a storage error in m.state.err.
 func (m *machine) dispatch(b *statestore.Batch, command []byte) (outcome []byte) {
 	refusal := m.phase.refusal()
 	switch {

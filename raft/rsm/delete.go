@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Delete deletes the group and its data at all nodes, for ever. Any node may call it, and it needs a
+// Delete permanently deletes the group and its data at all nodes. Any node may call it, and it needs a
 // majority. Nodes that are down delete their replicas when they are back. Afterwards the group's methods
 // and [Host.Group] return [ErrDeleted], so a new group needs a new id.
 //
@@ -28,8 +28,8 @@ func (g *Group) Delete(ctx context.Context) error {
 	return nil
 }
 
-// hasDeletedID reports whether a deletion forbids opening the group. If two lists of founders have made two groups with one
-// id, the deletion of one leaves the existing replicas of the other alone.
+// hasDeletedID reports whether a deletion forbids opening the group. If conflicting founder lists have created two
+// groups with the same ID, deleting one does not affect the existing replicas of the other.
 func (g *Group) hasDeletedID() bool {
 	h := g.host
 	return g.fate().deleted || h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recorded[g.id], h.options.Self)
@@ -43,8 +43,8 @@ func (g *Group) committed(replica raft.ReplicaID, p phase) {
 	}
 }
 
-// recordDeletion adds the deletion that a replica has applied to the ledger. The other members learn of it
-// from there, because the leader may be gone before it has told them of the commit.
+// recordDeletion records in the ledger that a replica has applied the group's deletion. The other members learn of it
+// through the ledger, because the leader may delete itself before it has announced the commit.
 func (g *Group) recordDeletion(replica raft.ReplicaID) {
 	applied, _, m, err := g.host.stores.states.Replica(g.key(replica)).Applied()
 	if err == nil && applied > 0 {

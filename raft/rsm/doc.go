@@ -36,10 +36,10 @@
 //
 // # Decisions
 //
-// A recovery or a deletion must reach replicas that the group's log no longer reaches. So it is also a
-// decision, which every node stores for ever in the file "decisions", and passes on to all others. A replica
-// that a decision excludes is fenced: it takes no commands and serves no reads. A recovery counts the earlier
-// ones that it knew of. If the latest has missed one, there are two histories, and both are fenced.
+// A recovery or a deletion must also reach replicas that no longer receive the group's log. So it is recorded as a
+// decision, which every node stores permanently in its ledger (the file "decisions") and forwards to all others. A
+// replica that a decision excludes is fenced: it accepts no commands and serves no reads. Each recovery records how
+// many earlier ones it knew of. If the latest has missed one, there are two histories, and both are fenced.
 //
 // # Formats
 //
@@ -65,20 +65,19 @@
 //
 // # Identity
 //
-// A cluster has no ID of its own, because no node is there first to choose one. Instead each directory
-// has a random ID, and a roster with those of all nodes that it has heard of. Two processes exchange
-// their rosters in a greeting, before any message or request. If they know a node with different
-// directories, they refuse each other. Otherwise both merge the rosters durably. Any two majorities of a
-// group share a node ID, so two histories of that group cannot mix. Options.Banned takes a node out of
-// this comparison.
+// A cluster has no ID of its own, because there is no first node to choose one. Instead each data directory has a
+// random ID, and a roster with the directory IDs of all nodes that it knows. Two processes exchange their rosters in a
+// handshake, the greeting, before any message or request. If the rosters disagree about a node's directory, the
+// processes refuse each other. Otherwise both merge the rosters durably. Any two majorities of a group share a node ID,
+// so two histories of that group cannot mix. Options.Banned excludes a node from this comparison.
 //
-// A directory also issues growing stamps: one at each start, which is the boot number, and one every two
+// A directory also issues increasing stamps: one at each start, which is the boot number, and one every two
 // seconds while it applies entries. It remembers the gap before each start. If another node has seen a
 // stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas become suspect,
 // as after a cut log.
 //
-// A starting host only asks. It is recorded and admitted once the nodes that it can reach have answered,
-// so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
+// A starting host only queries the other nodes. They record and admit it after all reachable nodes have responded, so a
+// wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
 //
 // # Between nodes
 //

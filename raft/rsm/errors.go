@@ -20,7 +20,7 @@ var (
 	ErrRestoring = errors.New("rsm: a restore of the group is not finished")
 	// ErrBadBackup means that a backup is damaged, incomplete, or of a later version.
 	ErrBadBackup = errors.New("rsm: bad backup")
-	// ErrTooLarge means that a command, or a key, the changes or the result of it, exceed a limit.
+	// ErrTooLarge means that a command, one of its keys, its changes or its result exceeds a limit.
 	ErrTooLarge = errors.New("rsm: too large")
 	// ErrUnknownCommand is for an ApplyFunc to return or wrap, if a later version of the program may know the command.
 	// The replica then halts before that command until the program is started again. It still votes and keeps the log.
@@ -34,7 +34,8 @@ var (
 // The error may come from another process, so only its text is left. errors.Is finds a sentinel error
 // by comparing texts. errors.As does not find your own types: put details into a result instead.
 type RejectedError struct {
-	texts []string // of the error, and of those that it wraps
+	// texts holds the messages of the error and of the errors that it wraps.
+	texts []string
 }
 
 // Error returns the text of the ApplyFunc's error.

@@ -12,22 +12,22 @@ import (
 var (
 	errSplit = errors.New("the group was recovered at two nodes that did not know of each other: " +
 		"recover it again at the node whose data you want to keep")
-	errExcluded   = fmt.Errorf("%w: the group was recovered without its replica", ErrNotMember)
-	errUnfinished = errors.New("the recovery at this node is not finished: if it was interrupted, repeat it")
-	errHearing    = errors.New("the node has just started, and is asking the others whether the group was recovered")
+	errExcluded         = fmt.Errorf("%w: the group was recovered without its replica", ErrNotMember)
+	errUnfinished       = errors.New("the recovery at this node is not finished: if it was interrupted, repeat it")
+	errSyncingDecisions = errors.New("the node has just started, and is asking the others whether the group was recovered")
 )
 
 // clearance remembers the checks that a group has passed at this node.
 type clearance struct {
-	// heard is true after the host's hearing.
+	// heard is true once the host has finished fetching decisions after its start; see decisionSync.
 	heard atomic.Bool
-	// floor is that of the latest recovery that this node has applied as the survivor.
+	// floor is the membership floor of the latest recovery that this node has applied as the survivor.
 	floor atomic.Uint64
 }
 
 func (g *Group) fate() fate { return g.host.ledger.fate(g.name()) }
 
-// refusal returns why no replica of the group serves, or nil.
+// refusal returns an error if no replica of the group may serve.
 func (f fate) refusal() error {
 	switch {
 	case f.deleted:
@@ -54,8 +54,8 @@ func (g *Group) fenced(replica raft.ReplicaID) error {
 	return nil
 }
 
-// hasApplied reports whether the survivor has applied its recovery. It has not after a crash in Recover, or if
-// its directory is a copy from before.
+// hasApplied reports whether the surviving replica has applied its recovery. That is not the case after a crash in
+// Recover, or if the directory was restored from an earlier copy.
 func (g *Group) hasApplied(recovery decision) bool {
 	if g.cleared.floor.Load() == uint64(recovery.floor) {
 		return true
@@ -79,23 +79,25 @@ func (g *Group) mayServe(l *local) error {
 	}
 	switch {
 	case g.cleared.heard.Load():
-	case l.leader == 0: // The replica may still be starting, so the host does not know whom to hear.
+	case l.leader == 0:
+		// The replica may still be starting, so the host does not know yet whose decisions it needs.
 		return cmp.Or(g.fenced(l.replica), errNoLeader)
-	case !g.host.hasHeard():
-		return cmp.Or(g.fenced(l.replica), errHearing)
+	case !g.host.decisionsSynced():
+		return cmp.Or(g.fenced(l.replica), errSyncingDecisions)
 	default:
 		g.cleared.heard.Store(true)
 	}
 	return g.fenced(l.replica)
 }
 
-// isCurrent reports whether a membership belongs to the only history of the group that may go on.
+// isCurrent reports whether a membership belongs to the only history of the group that may continue.
 func (g *Group) isCurrent(m raft.Membership) bool {
 	f := g.fate()
 	return !f.split && m.Floor == f.latest.floor
 }
 
-// checkJoin refuses a replica that no current membership can have added, because it would replace the one here.
+// checkJoin rejects a replica ID that the current membership cannot have added, because joining would replace the local
+// replica.
 func (g *Group) checkJoin(replica raft.ReplicaID) error {
 	f := g.fate()
 	if replica < f.latest.floor {
@@ -125,7 +127,7 @@ func (h *Host) enforce() {
 	}
 }
 
-// announceFence wakes the calls that wait for a replica, if that is now fenced.
+// announceFence wakes the calls that wait for the local replica if it has been fenced.
 func (g *Group) announceFence() {
 	old := g.local.Load()
 	err := g.fenced(old.replica)
@@ -137,7 +139,8 @@ func (g *Group) announceFence() {
 	}
 	next := *old
 	next.changed = make(chan struct{})
-	if g.local.CompareAndSwap(old, &next) { // Otherwise the calls were just woken.
+	// If the swap fails, another goroutine has just woken the calls.
+	if g.local.CompareAndSwap(old, &next) {
 		close(old.changed)
 	}
 }

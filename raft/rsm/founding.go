@@ -15,18 +15,19 @@ import (
 )
 
 const (
-	// otherFoundersText marks the answer of a node that has other founders. Release 0.4.0 has no status for that.
+	// otherFoundersText marks the response of a node with a different founder list. Release 0.4.0 has no status code
+	// for that.
 	otherFoundersText = "has opened the group with other founders"
-	// inquiryPause is the least time between two inquiries of a group.
+	// inquiryPause is the minimum interval at which a group compares its founders with other nodes.
 	inquiryPause = 500 * time.Millisecond
-	// inquiryPoll is how often an inquiry looks whether a node has finished connecting.
+	// inquiryPoll is how often an inquiry checks whether a node has finished connecting.
 	inquiryPoll = 10 * time.Millisecond
 )
 
 var errUnconfirmed = errors.New("the other nodes have not confirmed that this one is the only founder")
 
-// correctFounders replaces a replica that was made with other founders, if the group has never worked with those. The
-// caller holds replacing.
+// correctFounders replaces a replica that was created with a different founder list, provided that it was never used.
+// The caller must hold g.replacing.
 func (g *Group) correctFounders(wrong raft.ReplicaID) error {
 	h := g.host
 	records := h.raft.Recorded()
@@ -44,7 +45,9 @@ func (g *Group) correctFounders(wrong raft.ReplicaID) error {
 	case !unused:
 		return fmt.Errorf("it was founded by other nodes than %v, and has run with those: %v", g.founders.nodes, first)
 	case !slices.Contains(g.founders.nodes, h.options.Self):
-		g.misfounded = wrong // This list may be wrong too. Without the record, the node would seem to have left the group.
+		// Keep the old replica's record, because the new list may be wrong too. Without the record, the node would
+		// appear to have left the group.
+		g.misfounded = wrong
 		return nil
 	}
 	right := g.founders.member(1, h.options.Self).Replica
@@ -57,10 +60,11 @@ func (g *Group) correctFounders(wrong raft.ReplicaID) error {
 	return g.start(right, g.founders.membership())
 }
 
-// isUnused reports whether nobody can depend on a replica that does not run. One of several founders must not even have
-// voted. An only founder has elected itself, but must have had no commands and no other members.
+// isUnused reports whether a stopped replica can be discarded safely. One of several founders must not even have voted.
+// A sole founder has elected itself, but must have had no commands and no other members.
 func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error) {
-	s, key := &g.host.stores, g.key(replica)
+	s := &g.host.stores
+	key := g.key(replica)
 	stored, err := s.log.Load(key)
 	switch {
 	case err != nil, stored.Suspect, len(stored.Memberships) > 0:
@@ -89,7 +93,8 @@ func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error)
 	return empty && err == nil, err
 }
 
-// needsConfirmation reports whether a replica would begin a group all by itself. No election checks its founders then.
+// needsConfirmation reports whether a replica would start a new group as its sole founder. In that case no election
+// verifies the founder list.
 func (g *Group) needsConfirmation(replica raft.ReplicaID) bool {
 	if len(g.founders.nodes) > 1 || epochOf(replica) > 1 || len(g.host.peers.nodes())+len(g.host.options.Join) == 0 {
 		return false
@@ -125,7 +130,8 @@ func (g *Group) inquire() {
 	})
 }
 
-// findOtherFounders returns the answer of a node that disagrees, or nil. It asks all at once, because some may be silent.
+// findOtherFounders returns an error if one of the nodes has a different founder list. It queries them in parallel,
+// because some may not respond.
 func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
 	h := g.host
 	ctx, cancel := context.WithTimeout(h.life.ctx, startWait)

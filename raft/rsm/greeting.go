@@ -26,35 +26,37 @@ const (
 	greetingBytesMax = 2 << 20
 )
 
-// greeting is both the request and the answer with which two nodes compare their rosters.
+// greeting is the handshake message, used as both request and response, with which two nodes compare their rosters.
 type greeting struct {
 	Cluster []byte
 	To      raft.NodeID
 	Roster  roster
-	// Version is that of the sender's roster, and Has is the version of the recipient's that the sender has seen.
+	// Version is the version of the sender's roster. Has is the latest version of the recipient's roster that the
+	// sender has seen.
 	Version, Has uint64
 	// Brief is true if the roster has only the sender and the recipient.
 	Brief bool
 	// Connected lists the nodes to which the sender has a stream. It is empty in a brief greeting.
 	Connected []raft.NodeID `json:",omitempty"`
-	// Starting is true while the sender only asks. Nobody records it then, because its directory may be wrong.
+	// Starting is true while the sender is validating its directory. Other nodes do not record it yet, because the
+	// directory may be wrong.
 	Starting bool
-	// Twin is true in an answer if the sender hears another process of the recipient.
+	// Twin is true in a response if the sender is in contact with another process that has the recipient's node ID.
 	Twin bool
 }
 
 // versions says which rosters two processes have exchanged. The zero value means none.
 type versions struct{ ours, theirs uint64 }
 
-// refusal is why two nodes must not work together, until an operator has corrected a mistake.
+// refusal is an error that keeps two nodes from working together until an operator corrects a mistake.
 type refusal struct{ error }
 
-// absence is why a greeting has got no answer.
+// absence is the error of a greeting that did not reach its node.
 type absence struct{ error }
 
 var (
-	// errTwin puts a process off while this host hears another one of its node. errIsTwin is what that process gets.
-	// If this lasts, its transport ends it.
+	// errTwin temporarily rejects a process while another one with the same node ID is alive. The rejected process sees
+	// errIsTwin. If that persists, its transport stops it.
 	errTwin   = errors.New("another process of that node is running")
 	errIsTwin = errors.New("it hears another process of this node")
 
@@ -77,7 +79,7 @@ func greetings() *grpc.ServiceDesc {
 	}
 }
 
-// newGreeting returns a greeting for a node that has a version of the roster, or 0.
+// newGreeting returns a greeting for a node. has is the version of this host's roster that the node has seen, or 0.
 func (h *Host) newGreeting(to raft.NodeID, has uint64) *greeting {
 	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.starting()}
 	g.Roster, g.Version = h.stores.identity.copyFor(to, has)
@@ -110,7 +112,8 @@ func (h *Host) checkParties(cluster string, from, to raft.NodeID) error {
 	return nil
 }
 
-// serveGreeting answers even a node that it refuses, so that this node sees the evidence too.
+// serveGreeting handles a greeting. It returns its roster even to a node that it refuses, so that the caller can detect
+// the conflict too.
 func (h *Host) serveGreeting(request []byte) ([]byte, error) {
 	if err := h.life.enter(); err != nil {
 		return nil, err
@@ -120,7 +123,8 @@ func (h *Host) serveGreeting(request []byte) ([]byte, error) {
 	if err != nil {
 		return nil, grpcstatus.Error(codes.FailedPrecondition, err.Error())
 	}
-	if err = h.hear(g); err != nil {
+	err = h.handleGreeting(g)
+	if err != nil {
 		g.Has = 0
 	}
 	answer := h.newGreeting(g.Roster.Self, g.Has)
@@ -167,14 +171,15 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, opt
 		return errIsTwin
 	}
 	*known = versions{ours: ours.Version, theirs: theirs.Version}
-	if err := h.hear(theirs); err != nil || !ours.Starting {
+	if err := h.handleGreeting(theirs); err != nil || !ours.Starting {
 		return err
 	}
 	return errStarting
 }
 
-// hear admits the sender of a greeting, or returns why not. It ends the host if its own directory is the wrong one.
-func (h *Host) hear(g *greeting) error {
+// handleGreeting admits the sender of a greeting, or returns why it cannot. It stops the host if the greeting shows
+// that the host's own directory is wrong.
+func (h *Host) handleGreeting(g *greeting) error {
 	node, sender := g.Roster.Self, g.Roster.own()
 	if g.Brief && h.peers.admits(node, sender.Boot) != nil {
 		return errNotAdmitted
@@ -196,12 +201,14 @@ func (h *Host) hear(g *greeting) error {
 			delete(g.Roster.Nodes, node)
 		}
 		if h.peers.starting() {
-			h.peers.learnAll(&g.Roster) // These nodes may have evidence too.
+			// These nodes may also know whether this host's directory is wrong.
+			h.peers.learnAll(&g.Roster)
 		}
 		return errStarting
 	}
 	h.peers.admit(node, sender.Addr, sender.Boot)
-	for _, alive := range g.Connected { // This host may have forgotten them during a partition.
+	for _, alive := range g.Connected {
+		// This host may have forgotten the node during a partition.
 		n := g.Roster.Nodes[alive]
 		h.peers.learn(alive, n.Addr, n.Boot)
 	}
@@ -218,7 +225,7 @@ func (h *Host) hearsTwin(node raft.NodeID, boot uint64) bool {
 }
 
 // probeTwin reports whether a stream to another process of a node is open. The stream may have outlived a crash, so
-// probeTwin has that process pinged, and no longer counts it once it is silent.
+// probeTwin pings that process, and ignores it once it stops responding.
 func (h *Host) probeTwin(node raft.NodeID, boot uint64) bool {
 	s, _ := h.peers.standingOf(node)
 	if s.admitted == 0 || s.admitted == boot || h.peers.stream(node) == nil {

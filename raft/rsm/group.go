@@ -20,21 +20,27 @@ type Group struct {
 	founders founders
 	apply    ApplyFunc
 	slots    slots
-	applied  event // fires when the replica has applied entries
-	cleared  clearance
-	health   health
+	// applied fires when the replica has applied entries.
+	applied event
+	cleared clearance
+	health  health
 
-	local      atomic.Pointer[local] // never nil
-	lastLeader atomic.Uint64         // the node that has last answered a search; 0: none
-	replacing  sync.Mutex            // held while the replica is started or removed
-	misfounded raft.ReplicaID        // an unused replica of other founders, which does not run; guarded by replacing
+	// local is never nil.
+	local atomic.Pointer[local]
+	// lastLeader is the node that the last search for the leader found, or 0.
+	lastLeader atomic.Uint64
+	// replacing is held while the replica is started or removed.
+	replacing sync.Mutex
+	// misfounded is a stopped, unused replica that was created with a different founder list. It is guarded by
+	// replacing.
+	misfounded raft.ReplicaID
 }
 
 // Group opens the group with this id, which must not be 0. Call it once after each Open, at every node
 // that uses the group. It does not wait for other nodes.
 //
 // The group begins with a replica at each of the founders, and works once a majority of them has opened
-// it. All nodes must name the same founders, for ever: later changes of the members do not alter this
+// it. All nodes must always name the same founders: later changes of the members do not alter this
 // list. Any other node has no replica until [Group.AddMember] gives it one. A wrong list can be
 // corrected at the next start, unless the group has run with it.
 func (h *Host) Group(id raft.GroupID, founders []raft.NodeID, apply ApplyFunc) (*Group, error) {
@@ -84,9 +90,9 @@ func (h *Host) find(id raft.GroupID) (*Group, bool) {
 	return g.(*Group), true
 }
 
-// Propose has the group apply a command of up to 8 MiB, and returns the result. It works at any node,
-// member or not. It finds the leader, and tries again until ctx ends. The command takes effect at most
-// once, however often that happens. Another call is another command.
+// Propose submits a command of up to 8 MiB to the group, and returns its result. It works at any node, member or not.
+// It finds the leader and retries until ctx ends. The command takes effect at most once, however often it is retried.
+// Calling Propose again submits a new command.
 //
 // After an error that matches [ErrUnknownOutcome] the command may have taken effect, or may still do
 // so. After any other error it has none. An error of the ApplyFunc is returned as a [*RejectedError].
@@ -107,7 +113,8 @@ func checkCommandSize(command []byte) error {
 // propose proposes a command of the program, or a control command.
 func (g *Group) propose(ctx context.Context, version byte, command []byte) (result []byte, err error) {
 	t := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
-	if t.slot, t.number, err = g.slots.take(ctx); err != nil {
+	t.slot, t.number, err = g.slots.take(ctx)
+	if err != nil {
 		return nil, fmt.Errorf("rsm: group %d: %w: %d other proposals are waiting", g.id, err, slotsMax)
 	}
 	defer g.slots.release(t.slot)
@@ -150,7 +157,8 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 		index, err := g.readIndex(ctx, l)
 		if err == nil {
 			var final bool
-			if final, err = g.readAt(l.replica, index, read); final {
+			final, err = g.readAt(l.replica, index, read)
+			if final {
 				return err
 			}
 		}
@@ -212,10 +220,14 @@ func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View
 
 // Status is what a node knows about a group. It may be out of date.
 type Status struct {
-	Leader  raft.NodeID   // 0 if unknown
-	Members []raft.NodeID // the nodes that vote, ascending
-	Joining []raft.NodeID // those that AddMember has begun to add, ascending
-	Applied raft.Index    // how far this node has applied the log. Followers do that a little later
+	// Leader is the leader's node, or 0 if it is unknown.
+	Leader raft.NodeID
+	// Members lists the voting nodes in ascending order.
+	Members []raft.NodeID
+	// Joining lists the nodes that AddMember has begun to add, in ascending order.
+	Joining []raft.NodeID
+	// Applied is the last log index that this node has applied. Followers lag slightly behind the leader.
+	Applied raft.Index
 
 	// Term rises with each election.
 	Term raft.Term
@@ -227,8 +239,8 @@ type Status struct {
 	Behind map[raft.NodeID]uint64
 }
 
-// Status describes the group without asking other nodes. It is zero if this node has no replica, or
-// one that a recovery forbids to serve.
+// Status describes the group without asking other nodes. It is zero if this node has no replica, or if a recovery has
+// fenced the replica.
 func (g *Group) Status() Status {
 	s, ok := g.host.raft.Status(g.id)
 	if !ok || g.fenced(s.Key.Replica) != nil {

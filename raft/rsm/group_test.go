@@ -152,7 +152,7 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 		leads(0)
 		w.start(2)
 		leads(2)
-		time.Sleep(compareLook + upkeepEvery) // A restart makes the leaders compare the replicas once.
+		time.Sleep(comparePoll + upkeepEvery) // A restart makes the leaders compare the replicas once.
 		before := w.node(2).transport.Stats().MessagesReceived
 		time.Sleep(2 * upkeepEvery)
 		if got := w.node(2).transport.Stats().MessagesReceived - before; got != 0 {

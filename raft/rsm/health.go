@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// health has the problems of a group that this package finds itself.
+// health records the problems of a group that this package detects.
 type health struct {
 	// otherFounders is set if another node has opened the group with other founders.
 	otherFounders atomic.Pointer[error]
@@ -72,7 +72,7 @@ func (g *Group) refusedMember() error {
 	for _, node := range g.host.raft.Partners() {
 		// Status comes last, because it waits for the group's worker.
 		if s, _ := g.host.peers.standingOf(node); s.isRefused() && slices.Contains(g.Status().Members, node) {
-			return fmt.Errorf("node %d: %w", node, s.trouble)
+			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}
 	}
 	return nil
@@ -84,14 +84,14 @@ func (g *Group) reachesLeader() bool {
 	return leader == g.host.options.Self || g.host.peers.stream(leader) != nil
 }
 
-// mistake returns a known reason why the group may have no leader, or nil.
+// mistake returns a known configuration or data problem that may explain why the group has no leader, or nil.
 func (g *Group) mistake() error {
 	if reason := g.health.otherFounders.Load(); reason != nil {
 		return *reason
 	}
 	for node := range g.candidates() {
-		if s, _ := g.host.peers.standingOf(node); s.isRefused() || errors.Is(s.trouble, errIsTwin) {
-			return fmt.Errorf("node %d: %w", node, s.trouble)
+		if s, _ := g.host.peers.standingOf(node); s.isRefused() || errors.Is(s.lastErr, errIsTwin) {
+			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}
 	}
 	if g.health.suspect.Load() {
@@ -103,7 +103,7 @@ func (g *Group) mistake() error {
 	return nil
 }
 
-// explain adds what is known about the cause to the reason why a call has given up.
+// explain adds the likely root cause, if one is known, to the error of a failed call.
 func (g *Group) explain(reason error) error {
 	cause := g.host.raft.Suspended(g.id)
 	if cause == nil && (!g.reachesLeader() || g.unready() != nil) {
@@ -119,8 +119,8 @@ func (g *Group) explain(reason error) error {
 func (g *Group) unreached() error {
 	for node := range g.candidates() {
 		s, known := g.host.peers.standingOf(node)
-		if s.trouble != nil {
-			return fmt.Errorf("node %d: %w", node, s.trouble)
+		if s.lastErr != nil {
+			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}
 		if !known && node != g.host.options.Self {
 			return fmt.Errorf("the address of node %d is unknown", node)
@@ -129,7 +129,7 @@ func (g *Group) unreached() error {
 	return nil
 }
 
-// unready returns an error while the replica must not serve, although it may lead.
+// unready returns an error while the replica must not serve yet, even if it is the leader.
 func (g *Group) unready() error {
 	switch {
 	case g.host.peers.starting():

@@ -73,7 +73,7 @@ func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 		w.programs = outdatedAt(errRefused, 3)
 		w.tune = trimEarly
 		w.startAndMeet()
-		time.Sleep(compareLook)
+		time.Sleep(comparePoll)
 		w.must(w.proposeNew(1))
 		w.wantRead(3, 1)
 		time.Sleep(3 * time.Second) // The wrong state reaches the disk.
@@ -81,7 +81,7 @@ func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 		w.kill(3)
 		w.start(3)
 		w.wantRead(3, 1)
-		time.Sleep(compareLook)
+		time.Sleep(comparePoll)
 		w.wantRead(3, 2)
 		if whole, marked := w.node(1).stores.states.Level(), w.node(3).stores.states.Level(); whole != 1 || marked != 5 {
 			t.Errorf("the stores have the levels %d and %d: only a mark must shut out release 0.4.0", whole, marked)
@@ -95,9 +95,9 @@ func TestTwoReplicasThatDifferAreReported(t *testing.T) {
 		w.programs = outdatedAt(errRefused, 1)
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
-		w.wantProblem(2, 2*compareLook, "replicas differ")
+		w.wantProblem(2, 2*comparePoll, "replicas differ")
 		w.must(w.at(2).RemoveMember(w.within(callMax), 1))
-		w.wantProblem(2, 2*compareLook, "<nil>")
+		w.wantProblem(2, 2*comparePoll, "<nil>")
 	})
 }
 

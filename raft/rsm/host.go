@@ -29,18 +29,25 @@ type Host struct {
 	transport *transport.Transport
 	raft      *multiraft.Host
 	server    *grpc.Server
-	gossip    *gossip.Gossip // nil: off
-	peers     peers
-	ledger    ledger
-	hearing   hearing
+	// gossip is nil if gossip is disabled.
+	gossip       *gossip.Gossip
+	peers        peers
+	ledger       ledger
+	decisionSync decisionSync
 
-	recorded map[raft.GroupID]raft.ReplicaID // the replicas that Open has found; never modified
-	groups   sync.Map                        // raft.GroupID -> *Group
-	changed  chan struct{}                   // has an element if follow has work
-	tasks    chan struct{}                   // has an element for each goroutine that serves a request
+	// recorded holds the replicas that Open found on disk. It is never modified.
+	recorded map[raft.GroupID]raft.ReplicaID
+	// groups maps raft.GroupID to *Group.
+	groups sync.Map
+	// changed wakes the goroutine that runs follow.
+	changed chan struct{}
+	// tasks is a semaphore that limits the goroutines that serve requests.
+	tasks chan struct{}
 
-	closed   chan struct{} // closed when all parts are
-	closeErr error         // valid after that
+	// closed is closed when the shutdown is complete.
+	closed chan struct{}
+	// closeErr is the result of the shutdown.
+	closeErr error
 }
 
 // Open opens the directory and the port. It does not wait for other nodes. The host runs no group
@@ -83,7 +90,7 @@ func (h *Host) open() error {
 	if err := h.ledger.open(h.options.fs, h.options.Dir, &h.stores.identity); err != nil {
 		return err
 	}
-	h.hearing.began = time.Now()
+	h.decisionSync.began = time.Now()
 	if err := h.peers.open(h); err != nil {
 		return err
 	}
@@ -110,14 +117,15 @@ func (h *Host) open() error {
 	return nil
 }
 
-// listen opens the port, and completes an address with port 0.
+// listen opens the port. If the address has port 0, it fills in the chosen port.
 func (h *Host) listen() (err error) {
 	o := &h.options
 	listen := new(net.ListenConfig).Listen
 	if o.Network != nil {
 		listen = o.Network.Listen
 	}
-	if h.listener, err = listen(h.life.ctx, "tcp", o.Listen); err != nil {
+	h.listener, err = listen(h.life.ctx, "tcp", o.Listen)
+	if err != nil {
 		return err
 	}
 	if host, port, _ := net.SplitHostPort(o.Addr); port == "0" {
@@ -127,10 +135,11 @@ func (h *Host) listen() (err error) {
 	return err
 }
 
-// openRaft opens the stores and the transport, and multiraft between them.
+// openRaft opens the stores, the transport and the multiraft host.
 func (h *Host) openRaft(secured credentials.TransportCredentials) error {
 	o := &h.options
-	var opened atomic.Pointer[multiraft.Host] // the state store may flush before there is one
+	// The state store may call back before the multiraft host exists.
+	var opened atomic.Pointer[multiraft.Host]
 	err := h.stores.open(*o, h.life.fail, func() {
 		if host := opened.Load(); host != nil {
 			host.Flushed()
@@ -149,10 +158,12 @@ func (h *Host) openRaft(secured credentials.TransportCredentials) error {
 			return o.Network.DialContext(ctx, "tcp", addr)
 		}
 	}
-	if h.transport, err = transport.New(over); err != nil {
+	h.transport, err = transport.New(over)
+	if err != nil {
 		return err
 	}
-	h.transport.SetPartners(nil) // until there are groups
+	// No node needs to be pinged until there are groups.
+	h.transport.SetPartners(nil)
 	h.raft, err = multiraft.Open(multiraft.Options{
 		Self: o.Self, Log: h.stores.log, States: h.stores.states, Logger: o.Logger,
 		Transport:    guardedTransport{h.transport, &h.peers},
@@ -235,7 +246,8 @@ func (h *Host) Close() error {
 		ctx, cancel := context.WithTimeout(h.life.ctx, handOverMax)
 		h.life.leaving.Store(true)
 		h.transport.Leave()
-		_ = h.raft.Drain(ctx) // the groups that are left hold an election
+		// If the transfer fails, the remaining groups hold an election.
+		_ = h.raft.Drain(ctx)
 		cancel()
 		h.life.leave()
 	}
@@ -244,7 +256,7 @@ func (h *Host) Close() error {
 	return h.closeErr
 }
 
-// closeParts closes the parts that are open: first those that bring work, and the stores last.
+// closeParts closes the open components, starting with those that accept work and ending with the stores.
 func (h *Host) closeParts() (err error) {
 	if h.server != nil {
 		h.server.Stop()

@@ -22,21 +22,22 @@ const decidedMark = "decided"
 type identity struct {
 	log *logstore.Store
 
-	// mu guards all below. It is held until a change is durable, because no other node may hear of one before.
+	// mu guards the following fields. It is held until a change is durable, so that no other node can see it earlier.
 	mu     diskLock
 	roster roster
 	// version grows whenever the roster gains a directory or an address.
 	version uint64
 	// unsaved is true if the roster has changes that need not be durable at once.
 	unsaved bool
-	// suspect is true if this process has turned out to run on an older copy. It still tells its gaps, so that witnesses
-	// refuse it, but no longer stores them.
+	// suspect is true if the directory has turned out to be an older copy. The process still reports its gaps, so that
+	// nodes that have seen a later stamp refuse it, but it no longer stores them.
 	suspect bool
 	// decided is true if the directory has decidedMark.
 	decided bool
 }
 
-// diskLock is a mutex that may be held while the disk hangs. Unlike with sync.Mutex, virtual time passes meanwhile.
+// diskLock is a mutex that may be held while the disk hangs. Unlike sync.Mutex, it lets the virtual time of tests
+// advance while a goroutine waits for it.
 type diskLock chan struct{}
 
 func (l diskLock) Lock()   { l <- struct{}{} }
@@ -45,7 +46,7 @@ func (l diskLock) Unlock() { <-l }
 // expulsion is the reason why this host must stop, after another node has shown that its directory is wrong.
 type expulsion struct{ error }
 
-// errStarting puts a node off while it, or this one, still asks the others about its directory.
+// errStarting defers admission while either node is still validating its directory.
 var errStarting = errors.New("the node is starting, and asks the others whether its directory is the right one")
 
 // nextStamp follows the clock if it can, so that an older copy of a directory does not repeat a stamp.
@@ -96,7 +97,8 @@ func (i *identity) saveWith(id logstore.Identity) (err error) {
 	if i.suspect {
 		stored.Gaps = nil
 	}
-	if id.Roster, err = json.Marshal(stored); err != nil {
+	id.Roster, err = json.Marshal(stored)
+	if err != nil {
 		return err
 	}
 	i.unsaved = false
@@ -122,7 +124,8 @@ func (i *identity) markDecided() error {
 	return err
 }
 
-// changedLocked saves the roster if it has news, and otherwise leaves that to flush.
+// changedLocked saves the roster immediately if it has gained a directory or an address, as indicated by news.
+// Otherwise it leaves the saving to flush.
 func (i *identity) changedLocked(news bool) error {
 	if !news {
 		i.unsaved = true
@@ -177,8 +180,8 @@ func (i *identity) mayHave(node raft.NodeID, dir string) bool {
 	return known == "" || known == dir
 }
 
-// examine returns an error if the roster of another node contradicts this one. Otherwise it merges the two if accept is
-// set, and reports whether that has brought news.
+// examine returns an error if another node's roster contradicts this one. Otherwise, if accept is true, it merges the
+// two, and reports whether that added a directory or an address.
 func (i *identity) examine(other *roster, accept bool) (news bool, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -201,8 +204,8 @@ func (i *identity) examine(other *roster, accept bool) (news bool, err error) {
 	return news, i.changedLocked(news)
 }
 
-// replacedLocked expels a host that has taken the ID of another. It keeps the address of the witness, so that the next
-// start asks that node before it serves.
+// replacedLocked returns the expulsion for a host that uses another directory's node ID. It stores the address of the
+// node that revealed this, so that the next start asks that node before it serves.
 func (i *identity) replacedLocked(witness *roster) error {
 	i.roster.put(witness.Self, nodeRecord{Addr: witness.own().Addr})
 	reason := fmt.Errorf("node %d knows node %d with another directory: this one is new, or belongs to another cluster. "+
@@ -211,8 +214,8 @@ func (i *identity) replacedLocked(witness *roster) error {
 	return expulsion{errors.Join(reason, i.saveLocked())}
 }
 
-// outdatedLocked expels a host whose directory is an older copy. Once all replicas are suspect, the evidence has done its
-// work, and must not stop the next start.
+// outdatedLocked returns the expulsion for a host whose directory is an older copy. It marks all replicas as suspect,
+// which makes a restart safe, and then advances the stamp, so that the next start is not refused.
 func (i *identity) outdatedLocked(witness *roster) error {
 	reason := fmt.Errorf("the directory is an older copy: node %d has seen a later state of it. "+
 		"Put the right one back, or start the node again: its replicas then vote when leaders have caught them up", witness.Self)
@@ -225,7 +228,7 @@ func (i *identity) outdatedLocked(witness *roster) error {
 	return expulsion{errors.Join(reason, err)}
 }
 
-// noteAddr records the address of a node of release 0.4.0, which tells no roster.
+// noteAddr records the address of a node of release 0.4.0, which sends no roster.
 func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (news bool, err error) {
 	told := nodeRecord{Addr: addr, Boot: boot}
 	if err := told.check(node); err != nil {

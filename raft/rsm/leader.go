@@ -15,14 +15,15 @@ import (
 )
 
 const (
-	// The pause before a call tries again. It ends early if the replica learns of a leader.
+	// Bounds of the backoff between retries. A pause ends early if the replica learns of a leader.
 	pauseFirst = 2 * time.Millisecond
 	pauseMost  = 250 * time.Millisecond
-	// inquireAfter is after how many pauses without a leader a call suspects the list of founders.
+	// inquireAfter is the number of retries without a leader after which a call checks the founder list with other
+	// nodes.
 	inquireAfter = 6
 
-	// How long a node without a replica waits for an answer, because nothing tells it of an election.
-	// The time grows, so that a slow leader gets through.
+	// Bounds of the response timeout at a node without a replica, which does not learn of elections. The timeout grows,
+	// so that a slow leader eventually succeeds.
 	searchWaitFirst = 2 * time.Second
 	searchWaitMost  = 30 * time.Second
 )
@@ -79,7 +80,8 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 		}
 		a, lost := g.tryLeader(ctx, l, wait, g.request(op, body))
 		if lost {
-			unsure, wait = true, min(2*wait, searchWaitMost)
+			unsure = true
+			wait = min(2*wait, searchWaitMost)
 		}
 		switch a.status {
 		case statusOK:
@@ -92,8 +94,9 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 	}
 }
 
-// tryLeader makes one attempt. A member asks the leader that its replica knows, until that changes. Any
-// other node searches. lost reports whether a node may have got the request without telling the outcome.
+// tryLeader makes one attempt. A member sends the request to its known leader, and waits until that responds or is
+// replaced. Any other node searches for the leader. lost is true if the request may have arrived but its outcome is
+// unknown.
 func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r request) (a answer, lost bool) {
 	switch fence := g.fenced(l.replica); {
 	case l.replica == 0 || fence == errExcluded:
@@ -107,7 +110,7 @@ func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r r
 	return a, a.status == statusUnknown
 }
 
-// search asks one node after another, until one answers as the leader. It waits for each at most so long.
+// search tries one node after another until one responds as the leader. wait is the timeout for each node.
 func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a answer, lost bool) {
 	a = failure(statusRetry, errNoLeader)
 	for node := range g.candidates() {
@@ -120,8 +123,10 @@ func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a an
 		switch got := g.callWithin(ctx, wait, node, r); got.status {
 		case statusElsewhere:
 		case statusUnknown:
-			a, lost = got, true
-			g.host.transport.Ask(node) // so that further searches pass it by, if it is silent
+			a = got
+			lost = true
+			// Ping the node, so that later searches skip it if it is down.
+			g.host.transport.Ask(node)
 		default:
 			g.lastLeader.Store(uint64(node))
 			return got, lost
@@ -148,16 +153,22 @@ func (g *Group) candidates() iter.Seq[raft.NodeID] {
 	}
 }
 
-// call sends a request to a node, which may be this one. It waits for the answer until abandon is closed.
+// call sends a request to a node, which may be this one. It stops waiting for the response if abandon is closed.
 func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.NodeID, r request) answer {
-	h, answers := g.host, make(chan answer, 1)
+	h := g.host
+	answers := make(chan answer, 1)
 	var over *stream
 	if node == h.options.Self {
 		h.serve(r, func(a answer) { answers <- a })
-	} else if over = h.peers.stream(node); over == nil {
-		return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
-	} else if r.id = over.send(r, answers); r.id == 0 {
-		return failure(statusRetry, fmt.Errorf("the connection to node %d is busy or broken", node))
+	} else {
+		over = h.peers.stream(node)
+		if over == nil {
+			return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
+		}
+		r.id = over.send(r, answers)
+		if r.id == 0 {
+			return failure(statusRetry, fmt.Errorf("the connection to node %d is busy or broken", node))
+		}
 	}
 	select {
 	case a := <-answers:
@@ -172,7 +183,7 @@ func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.Nod
 	return failure(statusUnknown, fmt.Errorf("node %d has not answered", node))
 }
 
-// callWithin is call with a limit on the time.
+// callWithin is like call with a timeout.
 func (g *Group) callWithin(ctx context.Context, wait time.Duration, node raft.NodeID, r request) answer {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()

@@ -37,7 +37,7 @@ func nameOf(key raft.ReplicaKey) groupName {
 // decision is a recovery or a deletion of a group.
 type decision struct {
 	group groupName
-	// floor is that of the membership which the recovery begins, or which has applied the deletion.
+	// floor is the raft.Membership.Floor that the recovery sets, or that was current at the deletion.
 	floor raft.ReplicaID
 	// survivor is the replica from which the group is recovered. It is 0 in a deletion.
 	survivor raft.ReplicaID
@@ -76,14 +76,14 @@ func decodeDecisions(b []byte) (decisions []decision, err error) {
 	return decisions, nil
 }
 
-// fate is what follows from the decisions about a group. The zero value is that of an ordinary group.
+// fate is the state of a group according to its decisions. It is zero if the group was never recovered or deleted.
 type fate struct {
 	recoveries uint32
 	// latest is the recovery with the highest floor.
 	latest decision
 	// split is true if the latest recovery did not know of all others, so that there are two histories.
 	split bool
-	// deleted is true if the group was deleted, and not just by replicas that a recovery has excluded.
+	// deleted is true if the group was deleted. A deletion by replicas that a recovery has excluded does not count.
 	deleted bool
 }
 
@@ -114,8 +114,9 @@ type ledger struct {
 	// writing is held while the file is replaced. Its holder may read the fields below without mu.
 	writing sync.Mutex
 
-	mu sync.RWMutex // guards all below
-	// all only grows. Nodes pass it on in order, so a decision comes after those that its maker knew of.
+	// mu guards the following fields.
+	mu sync.RWMutex
+	// all is append-only. Nodes forward it in order, so each decision follows those that its author knew of.
 	all     []decision
 	byGroup map[groupName][]decision
 	// names has the keys of byGroup for each id.

@@ -7,15 +7,19 @@ import (
 	"sync/atomic"
 )
 
-// life is what all goroutines of a host share: the signal to end, and the count of those that still
-// use its parts.
+// life coordinates the shutdown of a host. It signals the end, and counts the goroutines that still use the host's
+// components.
 type life struct {
-	ctx     context.Context // done when the host ends. Its cause matches ErrClosed
-	cancel  context.CancelCauseFunc
-	leaving atomic.Bool // Close has begun
+	// ctx is canceled when the host ends. Its cause matches ErrClosed.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// leaving is true once Close has begun.
+	leaving atomic.Bool
 
-	mu     sync.RWMutex // guards closed, and adding to users
-	closed bool         // wait was called
+	// mu guards closed and calls of users.Add.
+	mu sync.RWMutex
+	// closed is true once wait has been called.
+	closed bool
 	users  sync.WaitGroup
 }
 
@@ -25,7 +29,7 @@ func (l *life) fail(err error) { l.cancel(fmt.Errorf("%w after a failure: %w", E
 // err returns why the host has ended, or nil.
 func (l *life) err() error { return context.Cause(l.ctx) }
 
-// enter keeps the host's parts open until leave. It fails if they are being closed.
+// enter keeps the host's components open until leave. It fails if they are being closed.
 func (l *life) enter() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -58,7 +62,7 @@ func (l *life) wait() {
 	l.users.Wait()
 }
 
-// signal puts an element into wake, unless there is one.
+// signal sends on wake without blocking.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:

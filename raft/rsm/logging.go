@@ -10,19 +10,19 @@ import (
 const (
 	// logWait is how long the host waits for a line of its log to be written.
 	logWait = time.Second
-	// overdueLinesMax limits the lines that nobody waits for. Further ones are dropped.
+	// overdueLinesMax limits the lines that are being written in the background. Further lines are dropped.
 	overdueLinesMax = 1024
 )
 
-// impatient keeps a handler that blocks from stopping the host, for example if nobody reads its pipe. While the handler
-// works, each line is written before the call returns, so none is lost if the program exits.
-type impatient struct {
+// timeoutHandler keeps a blocked log handler, such as one writing to a full pipe, from stalling the host. While the
+// handler works, each line is written before the call returns, so none is lost if the program exits.
+type timeoutHandler struct {
 	slog.Handler
-	// overdue counts the lines that are not written yet, and that nobody waits for.
+	// overdue counts the unwritten lines whose callers have stopped waiting.
 	overdue *atomic.Int64
 }
 
-func (i impatient) Handle(ctx context.Context, r slog.Record) error {
+func (i timeoutHandler) Handle(ctx context.Context, r slog.Record) error {
 	overdue := i.overdue.Load()
 	if overdue >= overdueLinesMax {
 		return nil
@@ -49,12 +49,12 @@ func (i impatient) Handle(ctx context.Context, r slog.Record) error {
 	return nil
 }
 
-func (i impatient) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return impatient{i.Handler.WithAttrs(attrs), i.overdue}
+func (i timeoutHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return timeoutHandler{i.Handler.WithAttrs(attrs), i.overdue}
 }
 
-func (i impatient) WithGroup(name string) slog.Handler {
-	return impatient{i.Handler.WithGroup(name), i.overdue}
+func (i timeoutHandler) WithGroup(name string) slog.Handler {
+	return timeoutHandler{i.Handler.WithGroup(name), i.overdue}
 }
 
 // warningsOnly drops the records below slog.LevelWarn.

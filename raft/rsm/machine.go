@@ -29,9 +29,11 @@ type ApplyFunc func(state *State, command []byte) (result []byte, err error)
 // The package comment shows the formats.
 const (
 	commandVersion = 1
-	slotBytes      = 4  // node and slot
-	serialBytes    = 16 // boot and number
-	headerBytes    = 1 + slotBytes + serialBytes
+	// slotBytes is the size of the node ID and the slot number.
+	slotBytes = 4
+	// serialBytes is the size of the boot number and the proposal number.
+	serialBytes = 16
+	headerBytes = 1 + slotBytes + serialBytes
 
 	dataPrefix = 'd'
 	slotPrefix = 's'
@@ -39,16 +41,18 @@ const (
 	outcomeResult     = 0
 	outcomeRejected   = 1
 	outcomeSuperseded = 2
-	outcomeLater      = 3 // is not stored, and not sent
+	// outcomeLater means that the command must be proposed again. It is neither stored nor sent.
+	outcomeLater = 3
 )
 
 const (
 	commandBytesMax = 8 << 20
-	resultBytesMax  = 1 << 20 // a slot keeps it until its next proposal
-	// entryBytesMax limits the changes and results of the commands that share an entry, so that the store takes them.
+	// resultBytesMax limits a result, which its slot stores until the next proposal.
+	resultBytesMax = 1 << 20
+	// entryBytesMax limits the changes and results of the commands that share an entry, so that they fit into one batch.
 	// Further commands of the entry are proposed again.
 	entryBytesMax = 64 << 20
-	// A rejection keeps so many errors of a chain, and so much of each text.
+	// A rejection keeps up to wrappedMax errors of a chain, and up to textBytesMax of each message.
 	wrappedMax   = 8
 	textBytesMax = 4 << 10
 )
@@ -60,7 +64,7 @@ type ticket struct {
 	boot, number uint64
 }
 
-// encodeCommand returns a command as the log has it.
+// encodeCommand returns the log encoding of a command.
 func encodeCommand(t ticket, command []byte) []byte {
 	b := append(make([]byte, 0, headerBytes+len(command)), commandVersion)
 	b = binary.BigEndian.AppendUint16(b, uint16(t.node))
@@ -70,7 +74,7 @@ func encodeCommand(t ticket, command []byte) []byte {
 	return append(b, command...)
 }
 
-// checkCommand refuses what encodeCommand cannot have returned.
+// checkCommand returns an error if b is not a valid encoded command.
 func checkCommand(b []byte) error {
 	switch {
 	case len(b) > 0 && b[0] == controlVersion:
@@ -87,12 +91,15 @@ func checkCommand(b []byte) error {
 // needs no work.
 type machine struct {
 	apply ApplyFunc
-	state State  // has no changes between commands
-	key   []byte // scratch
-	bytes int    // of the present entry
-	// serials are those that the machine has stored since Restored, by node and slot. They save reading the record.
+	// state has no pending changes between commands.
+	state State
+	// key is scratch space.
+	key []byte
+	// bytes is the size of the changes and results of the current entry.
+	bytes int
+	// serials caches the serials stored since the last call of Restored, keyed by node and slot.
 	serials map[[slotBytes]byte]*[serialBytes]byte
-	// phase is a copy of the stored one.
+	// phase caches the stored phase record.
 	phase phase
 	// onCommitted is called when changes have become visible. It must not block.
 	onCommitted func(phase)
@@ -104,15 +111,18 @@ func (m *machine) Committed(raft.Index)     { m.onCommitted(m.phase) }
 // Restored forgets the serials, because a snapshot may have later ones, and reads the phase.
 func (m *machine) Restored(r *statestore.Replica) (err error) {
 	m.serials = nil
-	m.state.err = nil // The damage that it has met may be repaired.
+	// The snapshot may have repaired the damage that caused the error.
+	m.state.err = nil
 	m.phase, err = readPhase(r.Get)
 	return err
 }
 
-// Apply gives each command its outcome as the result.
+// Apply applies the commands of an entry. The result of each command is its encoded outcome.
 func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	s := &m.state
-	s.get, s.newIter, s.stamp = b.Get, b.Iter, e.Stamp
+	s.get = b.Get
+	s.newIter = b.Iter
+	s.stamp = e.Stamp
 	defer func() { s.get, s.newIter = nil, nil }()
 	m.bytes = 0
 	for i, command := range e.Commands {
@@ -154,7 +164,8 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	return outcome, m.state.err
 }
 
-// recorded returns the outcome that the record at m.key gives to a serial, or nil if the serial is new.
+// recorded checks a serial against the slot record at m.key. It returns the outcome for a duplicate or superseded
+// serial, and nil for a new one.
 func (m *machine) recorded(b *statestore.Batch, serial []byte) (outcome []byte, err error) {
 	record, used, err := b.Get(m.key)
 	if err != nil || !used {
@@ -239,7 +250,8 @@ func decodeOutcome(b []byte) (result []byte, err error) {
 		if n <= 0 || size > uint64(len(b)-n) {
 			return nil, errOutcome
 		}
-		rejected.texts, b = append(rejected.texts, string(b[n:][:size])), b[n:][size:]
+		rejected.texts = append(rejected.texts, string(b[n:][:size]))
+		b = b[n:][size:]
 	}
 	return nil, rejected
 }

@@ -26,7 +26,7 @@ func (g *Group) AddMember(ctx context.Context, node raft.NodeID) error {
 
 // RemoveMember takes a node out of the group. The node deletes its replica, now or when it is back. Any
 // node may call it. It does nothing if the node is not a member, and refuses to remove the last one.
-// It waits while the others would have no majority that is up.
+// It waits until a majority of the remaining members is up.
 //
 // If ctx ends first, the node may still be removed.
 func (g *Group) RemoveMember(ctx context.Context, node raft.NodeID) error {
@@ -36,8 +36,8 @@ func (g *Group) RemoveMember(ctx context.Context, node raft.NodeID) error {
 	return nil
 }
 
-// memberStep takes one step from a committed membership. It returns done if none is left. Otherwise the
-// answer is that to the step.
+// memberStep performs the next step of a membership change, starting from the committed membership m. It returns the
+// response to that step, or done if no step is left.
 type memberStep func(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool)
 
 // changeMembers takes steps until none is left. Each change names the epoch that it was planned for, so
@@ -53,7 +53,8 @@ func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step member
 		}
 		a, _, err := g.askLeader(ctx, opMembership, nil)
 		if err != nil && reason != nil && r.ended(nil) != nil {
-			return r.ended(reason) // which says more than the question that was cut short
+			// The previous failure is more informative than the canceled query.
+			return r.ended(reason)
 		} else if err != nil {
 			return err
 		}
@@ -72,19 +73,21 @@ func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step member
 		case a.status == statusRefused:
 			return a.err()
 		case a.status == statusOK:
-			r, reason = g.retries(ctx), nil
+			r = g.retries(ctx)
+			reason = nil
 		case a.status == statusRetry || reason == nil:
 			reason = a.err()
 		}
 	}
 }
 
-// stepToAdd adds the node as a learner, or else starts its replica and lets it vote.
+// stepToAdd adds the node as a learner. If it already is one, stepToAdd starts its replica and promotes it to a voter.
 func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
 	if slices.ContainsFunc(m.Voters, on(node)) {
 		return answer{}, true
 	}
-	var learner raft.Member // zero: only ask whether the node is ready, so that a wrong id changes nothing
+	// With a zero learner, opJoin only checks that the node is ready. So a wrong node ID changes nothing.
+	var learner raft.Member
 	if i := slices.IndexFunc(m.Learners, on(node)); i >= 0 {
 		learner = m.Learners[i]
 	}
@@ -95,7 +98,8 @@ func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.Node
 	if learner.Replica == 0 {
 		m.Learners = append(m.Learners, g.founders.member(m.Epoch+1, node))
 	} else {
-		m.Voters, m.Learners = append(m.Voters, learner), slices.DeleteFunc(m.Learners, on(node))
+		m.Voters = append(m.Voters, learner)
+		m.Learners = slices.DeleteFunc(m.Learners, on(node))
 	}
 	return g.change(ctx, m), false
 }
@@ -104,14 +108,15 @@ func (g *Group) stepToRemove(ctx context.Context, m raft.Membership, node raft.N
 	if !slices.ContainsFunc(m.All(), on(node)) {
 		return answer{}, true
 	}
-	m.Voters, m.Learners = slices.DeleteFunc(m.Voters, on(node)), slices.DeleteFunc(m.Learners, on(node))
+	m.Voters = slices.DeleteFunc(m.Voters, on(node))
+	m.Learners = slices.DeleteFunc(m.Learners, on(node))
 	if len(m.Voters) == 0 {
 		return failure(statusRefused, errors.New("it is the last member")), false
 	}
 	return g.change(ctx, m), false
 }
 
-// change asks the leader once to replace the members of m's epoch by those of m.
+// change makes one attempt to change the membership to m. It succeeds only if m.Epoch is still the current epoch.
 func (g *Group) change(ctx context.Context, m raft.Membership) answer {
 	if m.Epoch >= epochMax {
 		return failure(statusRefused, errors.New("the group has had too many changes of members"))

@@ -63,7 +63,7 @@ func (t *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err er
 	return decodeOutcome(first.outcome)
 }
 
-// trial is what one call of an ApplyFunc has done.
+// trial holds the effects of one call of an ApplyFunc.
 type trial struct {
 	outcome []byte
 	changes []change

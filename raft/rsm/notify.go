@@ -20,7 +20,8 @@ func (g *Group) Watch(ctx context.Context, read func(*View) error) error {
 		return errors.New("rsm: Watch needs a function")
 	}
 	for {
-		applied, l := g.applied.next(), g.local.Load()
+		applied := g.applied.next()
+		l := g.local.Load()
 		called := false
 		err := g.Read(ctx, func(v *View) error {
 			called = true
@@ -89,12 +90,13 @@ func (g *Group) runJob(ctx context.Context, l *local, job func(context.Context) 
 // cutOffEvery is how often a leader with a job checks that it reaches a majority.
 const cutOffEvery = 500 * time.Millisecond
 
-// wakeIfCutOff makes an idle leader step down if it loses its majority. Otherwise it would sleep on, and its job
-// would never end.
+// wakeIfCutOff makes an idle leader step down if it loses its majority. Otherwise it would stay idle, and its job would
+// never be canceled.
 func (g *Group) wakeIfCutOff(ctx context.Context, l *local) {
 	for tick.Sleep(ctx, cutOffEvery) == nil {
 		if s, runs := g.host.raft.Status(g.id); runs && !s.HasQuorum {
-			_, _ = g.readIndex(ctx, l) // It only serves to wake the replica.
+			// The read is only a way to wake the replica.
+			_, _ = g.readIndex(ctx, l)
 		}
 	}
 }
@@ -110,7 +112,8 @@ func (g *Group) awaitChange(ctx context.Context, l *local) {
 
 // event wakes any number of goroutines. It allocates nothing while none waits.
 type event struct {
-	mu      sync.Mutex // guards waiting
+	// mu guards waiting.
+	mu      sync.Mutex
 	waiting chan struct{}
 }
 

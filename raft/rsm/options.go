@@ -22,11 +22,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// Options of a Host. Dir and Self are required, and an address in Peers or Addr.
+// Options configure a Host. Dir, Self, and this node's address in Peers or Addr are required.
 type Options struct {
 	// Dir holds the log and the state of all groups. Open creates it if necessary.
 	Dir string
-	// Self is this node's id, from 1 to 65535. It belongs to Dir for ever. If a node loses Dir, it must
+	// Self is this node's id, from 1 to 65535. It is permanently tied to Dir. If a node loses Dir, it must
 	// come back under a new id, because it has forgotten its votes. The others refuse the old one.
 	Self raft.NodeID
 	// Peers has the HOST:PORT of the nodes, and may include this one. Nodes tell each other the addresses
@@ -67,14 +67,18 @@ type Options struct {
 	appliers        int
 	checkFilesEvery time.Duration
 	forgetAfter     time.Duration
-	partBytes       int // of a restore
+	// partBytes overrides partBytesDefault.
+	partBytes int
 }
 
 const (
-	nodeMax         = math.MaxUint16 // the formats have two bytes for it
-	clusterBytesMax = 48             // what gossip carries
-	addrBytesMax    = 300            // more than a DNS name with a port
-	clusterDefault  = "rsm"
+	// nodeMax is the highest node ID that fits into the two bytes of the formats.
+	nodeMax = math.MaxUint16
+	// clusterBytesMax is the longest cluster name that gossip can carry.
+	clusterBytesMax = 48
+	// addrBytesMax is enough for any DNS name with a port.
+	addrBytesMax   = 300
+	clusterDefault = "rsm"
 )
 
 func (o Options) withDefaults() (Options, error) {
@@ -82,7 +86,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.Listen = cmp.Or(o.Listen, o.Addr)
 	o.Cluster = cmp.Or(o.Cluster, clusterDefault)
 	o.Logger = cmp.Or(o.Logger, slog.New(warningsOnly{slog.Default().Handler()}))
-	o.Logger = slog.New(impatient{o.Logger.Handler(), new(atomic.Int64)})
+	o.Logger = slog.New(timeoutHandler{o.Logger.Handler(), new(atomic.Int64)})
 	o.Banned = slices.Clone(o.Banned)
 	o.forgetAfter = cmp.Or(o.forgetAfter, forgetAfter)
 	if o.fs == nil {

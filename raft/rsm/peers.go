@@ -27,27 +27,34 @@ const (
 	forgetAfter = time.Hour
 	// recallEvery is how often a host asks whether the nodes that it has forgotten are back.
 	recallEvery = time.Minute
-	// regreetPause lets the news of many nodes share a greeting.
+	// regreetPause is the minimum interval between greetings to a node. It batches roster changes.
 	regreetPause = 100 * time.Millisecond
 )
 
 // peers are the other nodes, each with the stream for this node's requests.
 type peers struct {
-	host     *Host
-	started  chan struct{} // closed when the host may serve
-	answered chan struct{} // has an element if an attempt to greet a node has ended
+	host *Host
+	// started is closed when the host may serve.
+	started chan struct{}
+	// answered is signaled when an attempt to greet a node ends.
+	answered chan struct{}
 	logged   protocol.Refusals
 
-	mu    sync.RWMutex // guards known and its values
+	// mu guards known and its values.
+	mu    sync.RWMutex
 	known map[raft.NodeID]*peer
 }
 
 type peer struct {
 	standing
-	wake   chan struct{} // has an element if the node should be greeted again
-	fixed  bool          // the address is from Options.Peers
-	boot   uint64        // of the process that has told the address
-	stream *stream       // nil: not connected
+	// wake is signaled when the node should be greeted again.
+	wake chan struct{}
+	// fixed is true if the address is from Options.Peers.
+	fixed bool
+	// boot is the boot number of the process that announced the address.
+	boot uint64
+	// stream is nil while the node is not connected.
+	stream *stream
 }
 
 // open begins to connect to Options.Peers, and to the nodes of the roster.
@@ -74,7 +81,7 @@ func (ps *peers) open(h *Host) error {
 	return nil
 }
 
-// learn takes an address from gossip or from a third node, unless a later process of the node is known, or the present
+// learn records an address from gossip or from a third node, unless a later process of the node is known or the current
 // address works.
 func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
@@ -97,7 +104,7 @@ func (ps *peers) spread() {
 	ps.regreet(ps.nodes())
 }
 
-// regreet has the nodes greeted again soon.
+// regreet schedules another greeting to each of the nodes.
 func (ps *peers) regreet(nodes []raft.NodeID) {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
@@ -138,7 +145,8 @@ func (ps *peers) forget(node raft.NodeID) bool {
 	h := ps.host
 	needed := slices.Contains(h.raft.Partners(), node)
 	ps.mu.Lock()
-	if needed = needed || ps.known[node].fixed; !needed {
+	needed = needed || ps.known[node].fixed
+	if !needed {
 		delete(ps.known, node)
 		h.transport.RemovePeer(node)
 	}
@@ -149,8 +157,8 @@ func (ps *peers) forget(node raft.NodeID) bool {
 	return !needed
 }
 
-// recall exchanges a whole greeting with a random node now and then, while the host has forgotten others. The answer names
-// those that are alive. Without it, two nodes that have forgotten each other might never meet again.
+// recall periodically exchanges a full greeting with a random node while the host has forgotten some addresses. The
+// response lists the nodes that are alive. Otherwise two nodes that have forgotten each other might never reconnect.
 func (ps *peers) recall() {
 	h := ps.host
 	for tick.Sleep(h.life.ctx, min(recallEvery, h.options.forgetAfter)) == nil {
@@ -188,7 +196,7 @@ func (ps *peers) setStream(node raft.NodeID, s *stream) {
 	ps.known[node].stream = s
 }
 
-// keep runs one stream to a node after another, until the host ends or forgets the node.
+// keep maintains a stream to a node, reconnecting until the host ends or forgets the node.
 func (ps *peers) keep(node raft.NodeID, p *peer) {
 	pauses := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
 	reached := time.Now()
@@ -206,7 +214,7 @@ func (ps *peers) keep(node raft.NodeID, p *peer) {
 	}
 }
 
-// keepGreeting greets a node whenever there is news, until ctx ends or one of the two no longer accepts the other.
+// keepGreeting greets a node whenever p.wake is signaled, until ctx ends or either node refuses the other.
 func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, known versions) {
 	for {
 		select {
@@ -220,7 +228,8 @@ func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, kn
 			ps.noteGreeting(p, err)
 			return
 		}
-		_ = tick.Sleep(ctx, regreetPause) // The select notices the end.
+		// If ctx ends, the select above returns.
+		_ = tick.Sleep(ctx, regreetPause)
 	}
 }
 
@@ -230,9 +239,10 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	defer cancel()
 	var known versions
 	before, _ := ps.standingOf(node)
-	// After a failure, the next attempt waits for a connection. Others fail at once, so that the failure is known.
-	// An objection must not be reported for long after its node has stopped.
-	wait := before.trouble != nil && !before.isRefused() && !errors.Is(before.trouble, errIsTwin)
+	// After a connection failure, wait for the connection to become ready. Otherwise fail fast, so that a failure is
+	// recorded. That includes attempts after a refusal, which must not stay on record after the refusing node has
+	// stopped.
+	wait := before.lastErr != nil && !before.isRefused() && !errors.Is(before.lastErr, errIsTwin)
 	err := ps.host.greet(ctx, node, &known, grpc.WaitForReady(wait))
 	ps.noteGreeting(p, err)
 	if err != nil {
@@ -247,7 +257,8 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	var sending sync.WaitGroup
 	sending.Go(func() {
 		defer cancel()
-		_ = s.out.drain(ctx, opened) // the receiving side gets the reason too
+		// receiveAll returns the same error.
+		_ = s.out.drain(ctx, opened)
 	})
 	sending.Go(func() {
 		defer cancel()

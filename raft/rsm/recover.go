@@ -19,8 +19,8 @@ const (
 	// That is long enough for a host that has just started to connect, and for an election.
 	lossSurveys = 4
 	lossPause   = 1500 * time.Millisecond
-	// recoveryEpochs is by how much a recovery raises the epoch. It must exceed the changes of members that
-	// the survivor has missed.
+	// recoveryEpochs is the amount by which a recovery raises the epoch. It must exceed the number of membership
+	// changes that the survivor has missed.
 	recoveryEpochs = 1 << 14
 )
 
@@ -50,8 +50,8 @@ func (g *Group) PlanRecovery(ctx context.Context) (Loss, error) {
 // this replica lacks are lost, even if they were acknowledged. acceptLoss must be the token from
 // [Group.PlanRecovery], whose checks Recover repeats. Afterwards, call [Group.AddMember] for the other nodes.
 //
-// Switch the lost nodes off first. Their replicas stop serving as soon as they reach any node that knows
-// of the recovery. If a majority of them runs and reaches none, it takes commands that will be lost.
+// Shut down the lost nodes first. Their replicas stop serving as soon as they reach any node that knows of the
+// recovery. If a majority of them keeps running without reaching such a node, it accepts commands that will be lost.
 //
 // If ctx or the process ends first, the recovery may have begun. Plan it again.
 func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
@@ -60,7 +60,7 @@ func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
 		err = fmt.Errorf("the token %q does not accept the loss of the nodes %v: get one from PlanRecovery", acceptLoss, loss.Nodes)
 	}
 	if err == nil {
-		err = g.carryOut(ctx, recovery)
+		err = g.applyRecovery(ctx, recovery)
 	}
 	if err != nil {
 		return fmt.Errorf("rsm: recover group %d: %w", g.id, err)
@@ -68,9 +68,9 @@ func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
 	return nil
 }
 
-// carryOut records a recovery before it changes the replica, so that no crash leaves a recovered group whose
+// applyRecovery records a recovery before it changes the replica, so that no crash leaves a recovered group whose
 // old replicas are not fenced.
-func (g *Group) carryOut(ctx context.Context, recovery decision) error {
+func (g *Group) applyRecovery(ctx context.Context, recovery decision) error {
 	h := g.host
 	if err := h.life.enter(); err != nil {
 		return err
@@ -114,7 +114,7 @@ type evidence struct {
 	// members is the latest membership in this node's log.
 	members raft.Membership
 	fate    fate
-	// reports has the latest answer of each node, including this one.
+	// reports has the latest report of each node, including this one.
 	reports reports
 }
 
@@ -161,7 +161,7 @@ func (e evidence) check() error {
 	return nil
 }
 
-// checkNode returns what one node's report says against the recovery, or nil.
+// checkNode returns an error if a node's report rules out the recovery.
 func (e evidence) checkNode(node raft.NodeID) error {
 	r := e.reports[node]
 	switch {
@@ -190,8 +190,8 @@ func (e evidence) hasMajority(voters []raft.Member) bool {
 	return up > len(voters)/2
 }
 
-// best returns the node with the latest log of this replica's history. Among equals it is the one with the lowest
-// id, so that only one survivor succeeds if all of them try.
+// best returns the node with the most up-to-date log among the replicas that share this one's history. Ties go to the
+// lowest ID, so that only one survivor succeeds if all of them try.
 func (e evidence) best() raft.NodeID {
 	own := e.reports[e.self]
 	rivals := slices.DeleteFunc(e.reports.nodes(), func(node raft.NodeID) bool {

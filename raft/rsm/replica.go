@@ -25,7 +25,8 @@ const (
 
 // founders are the first members of a group.
 type founders struct {
-	nodes []raft.NodeID // ascending
+	// nodes is sorted in ascending order.
+	nodes []raft.NodeID
 	hash  uint32
 }
 
@@ -47,14 +48,14 @@ func newFounders(nodes []raft.NodeID) (founders, error) {
 	return founders{nodes, hash.Sum32() & hashMask}, nil
 }
 
-// member returns the member that the membership of an epoch adds on a node. So its id is higher than that
-// of any earlier replica of the group.
+// member returns the member that is added on a node in the given epoch. Its replica ID is higher than those of all
+// earlier epochs.
 func (f founders) member(epoch uint64, node raft.NodeID) raft.Member {
 	id := epoch<<epochShift | uint64(f.hash)<<hashShift | uint64(node)
 	return raft.Member{Replica: raft.ReplicaID(id), Node: node}
 }
 
-// owns reports whether member can have returned this replica for the node.
+// owns reports whether a replica ID belongs to this founder list and to the given node.
 func (f founders) owns(replica raft.ReplicaID, node raft.NodeID) bool {
 	return epochOf(replica) > 0 && f.member(epochOf(replica), node).Replica == replica
 }
@@ -70,18 +71,21 @@ func (f founders) membership() raft.Membership {
 	return m
 }
 
-// local is what this node has of a group. It is never modified, only replaced.
+// local is an immutable snapshot of this node's replica ID and leader for a group.
 type local struct {
-	replica raft.ReplicaID // 0: none
-	leader  raft.NodeID    // as the replica knows it; 0: unknown
-	changed chan struct{}  // closed when this value is replaced
+	// replica is 0 if this node has no replica.
+	replica raft.ReplicaID
+	// leader is the leader known to the replica, or 0.
+	leader raft.NodeID
+	// changed is closed when this value is replaced.
+	changed chan struct{}
 }
 
 func (g *Group) key(replica raft.ReplicaID) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: g.id, Replica: replica}
 }
 
-// setReplica publishes a new replica, or none. The caller holds replacing.
+// setReplica publishes a new replica ID, or 0 for none. The caller must hold g.replacing.
 func (g *Group) setReplica(replica raft.ReplicaID) {
 	close(g.local.Swap(&local{replica: replica, changed: make(chan struct{})}).changed)
 }
@@ -92,8 +96,10 @@ func (h *Host) leaderChanged(c multiraft.LeaderChange) {
 	if !ok {
 		return
 	}
-	old, next := g.local.Load(), &local{replica: c.Replica, leader: c.Leader.Node, changed: make(chan struct{})}
-	if old.replica == c.Replica && g.local.CompareAndSwap(old, next) { // otherwise the replica is being removed
+	old := g.local.Load()
+	next := &local{replica: c.Replica, leader: c.Leader.Node, changed: make(chan struct{})}
+	// Ignore the change if the replica is being removed.
+	if old.replica == c.Replica && g.local.CompareAndSwap(old, next) {
 		close(old.changed)
 	}
 	if next.leader != 0 && !g.health.unconfirmed.Load() {
@@ -108,8 +114,7 @@ func (h *Host) replicaRemoved(key raft.ReplicaKey) {
 	}
 }
 
-// resume starts the replica that the directory has, or the first one of a founder. The caller holds
-// replacing.
+// resume starts the replica found on disk, or creates one if this node is a founder. The caller must hold g.replacing.
 func (g *Group) resume() error {
 	if g.hasDeletedID() { // The decision has arrived while the group was being opened.
 		return ErrDeleted
@@ -125,15 +130,17 @@ func (g *Group) resume() error {
 		return nil
 	}
 	if g.host.stores.log.Highest(g.id) != 0 {
-		return nil // the node has left the group
+		// The node has left the group.
+		return nil
 	}
 	return g.start(g.founders.member(1, self).Replica, g.founders.membership())
 }
 
-// start starts a replica. The caller holds replacing.
+// start starts a replica. The caller must hold g.replacing.
 func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
 	g.health.unconfirmed.Store(g.needsConfirmation(replica))
-	g.setReplica(replica) // first, because it may learn of a leader before Start returns
+	// Publish the replica first, because it may learn of a leader before Start returns.
+	g.setReplica(replica)
 	err := g.host.raft.Start(multiraft.ReplicaSpec{
 		Group: g.id, Replica: replica, First: first, Lazy: true, HaltOnDamage: true, Isolated: true,
 		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine {
@@ -146,8 +153,8 @@ func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
 	return err
 }
 
-// join starts an empty replica that the group has added. A node has one member at a time, so an earlier
-// replica here was removed without learning of it.
+// join starts an empty replica that the group has added. A node has at most one replica of a group, so an older local
+// replica must have missed its own removal, and is deleted.
 func (g *Group) join(replica raft.ReplicaID) error {
 	g.replacing.Lock()
 	defer g.replacing.Unlock()
@@ -175,7 +182,7 @@ func (g *Group) retire(replica raft.ReplicaID) {
 	}
 }
 
-// remove deletes the replica, if there is one. The caller holds replacing.
+// remove deletes the replica, if there is one. The caller must hold g.replacing.
 func (g *Group) remove() error {
 	replica := cmp.Or(g.local.Load().replica, g.misfounded)
 	g.misfounded = 0

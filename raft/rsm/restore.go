@@ -45,7 +45,7 @@ type restorer struct {
 	partBytes int
 	// parts counts the commands that were proposed.
 	parts uint64
-	// pieces are those of the next command.
+	// pieces holds the encoded pieces of the next command.
 	pieces []byte
 }
 
@@ -81,7 +81,7 @@ func (r *restorer) add(ctx context.Context, key, value []byte) error {
 	return nil
 }
 
-// send proposes the pieces. With stageServing they are the last.
+// send proposes the buffered pieces. Passing stageServing completes the restore.
 func (r *restorer) send(ctx context.Context, next stage) error {
 	r.parts++
 	command := append(phase{stage: next, restore: r.id, parts: r.parts}.encode(), r.pieces...)

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// rosterMax limits the nodes in a roster. Beyond it, a node that is met replaces one that is gone.
+	// rosterMax limits the nodes in a roster. At the limit, a newly admitted node replaces one that is gone.
 	rosterMax = 2 * peersMax
-	// gapsMax is for how many starts a directory can be recognized as an older copy.
+	// gapsMax limits the stored gaps, and thus for how many restarts an older copy of a directory can be detected.
 	gapsMax = 64
 )
 
@@ -34,7 +34,7 @@ type nodeRecord struct {
 	Addr string `json:",omitempty"`
 	// Boot is the first stamp of the node's latest process.
 	Boot uint64 `json:",omitempty"`
-	// Stamp is the latest one that the node itself has told.
+	// Stamp is the latest stamp received directly from the node.
 	Stamp uint64 `json:",omitempty"`
 }
 
@@ -43,7 +43,7 @@ type gap struct{ After, Before uint64 }
 
 func (r *roster) own() nodeRecord { return r.Nodes[r.Self] }
 
-// check refuses a roster that no host can have made.
+// check returns an error if the roster is malformed.
 func (r *roster) check() error {
 	if own := r.own(); own.Dir == "" || own.Boot == 0 || len(r.Nodes) > rosterMax || len(r.Gaps) > gapsMax {
 		return errors.New("the list of nodes is incomplete or too long")
@@ -103,7 +103,8 @@ func (r *roster) drop(nodes []raft.NodeID) {
 	}
 }
 
-// hasSkipped reports whether a witness has seen this directory in a state that it has never had.
+// hasSkipped reports whether another node has seen a stamp that this directory never issued, which means that the
+// directory is an older copy.
 func (r *roster) hasSkipped(witness *roster) bool {
 	seen := witness.Nodes[r.Self]
 	if seen.Dir != r.own().Dir {
@@ -130,7 +131,8 @@ func (r *roster) merge(other *roster) (news bool) {
 	return news
 }
 
-// learn takes a record from hearsay, if that knows more. It keeps the stamp, which may be evidence against the node.
+// learn accepts a record from a third node if it is newer or more complete. It keeps the known stamp, which may later
+// expose an older copy of the directory.
 func (r *roster) learn(node raft.NodeID, told nodeRecord) (news bool) {
 	known := r.Nodes[node]
 	identifies := known.Dir == "" && told.Dir != ""

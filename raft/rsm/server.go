@@ -59,8 +59,10 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 	out := newOutbox[answer]()
 	serve := func(r request) {
 		h.serve(r, func(a answer) {
-			if a.id = r.id; !out.push(a) {
-				cancel(errors.New("rsm: too many answers are waiting")) // the caller asks again
+			a.id = r.id
+			if !out.push(a) {
+				// The caller retries on a new stream.
+				cancel(errors.New("rsm: too many answers are waiting"))
 			}
 		})
 	}
@@ -93,7 +95,8 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 		return ""
 	}
 	number := func(key string) uint64 {
-		n, _ := strconv.ParseUint(text(key), 10, 64) // after an error it is not a valid id
+		// A parse error yields an invalid ID, which is rejected below.
+		n, _ := strconv.ParseUint(text(key), 10, 64)
 		return n
 	}
 	from, boot = raft.NodeID(number(keyFrom)), number(keyBoot)
@@ -104,8 +107,8 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 	return from, boot, cmp.Or(err, h.peers.admits(from, boot))
 }
 
-// serve carries out a request of any node, without blocking. It calls done at most once, which must not
-// block either. Only if the host ends may there be no call.
+// serve handles a request from any node without blocking. It calls done exactly once, unless the host ends first. done
+// must not block.
 func (h *Host) serve(r request, done func(answer)) {
 	g, ok := h.find(r.group)
 	switch {
@@ -147,7 +150,7 @@ func (h *Host) runTask(task func() answer, done func(answer)) {
 	}
 }
 
-// answerTo returns the answer after an error of multiraft, or body after none.
+// answerTo converts an error from multiraft to a response. If err is nil, the response contains body.
 func answerTo(err error, body []byte) answer {
 	switch {
 	case err == nil:
@@ -164,7 +167,8 @@ func answerTo(err error, body []byte) answer {
 }
 
 func (g *Group) serveProposal(command []byte, done func(answer)) {
-	if err := checkCommand(command); err != nil { // in the log it would stop every replica
+	if err := checkCommand(command); err != nil {
+		// A malformed command in the log would stop every replica.
 		done(failure(statusRefused, err))
 		return
 	}
@@ -208,7 +212,8 @@ func (h *Host) await(start func(done func(error))) error {
 }
 
 func (g *Group) serveMembership() answer {
-	h, replica := g.host, g.local.Load().replica
+	h := g.host
+	replica := g.local.Load().replica
 	var index raft.Index
 	err := h.await(func(done func(error)) {
 		h.raft.ReadIndex(g.id, multiraft.ReadOptions{}, func(i raft.Index, err error) {
@@ -221,7 +226,8 @@ func (g *Group) serveMembership() answer {
 	}
 	applied, _, m, err := h.stores.states.Replica(g.key(replica)).Applied()
 	if err == nil && applied < index {
-		err = multiraft.ErrNoGroup // it was removed meanwhile
+		// The replica was removed in the meantime.
+		err = multiraft.ErrNoGroup
 	}
 	return answerTo(err, m.Encode())
 }
@@ -241,7 +247,8 @@ func (g *Group) serveChange(body []byte) answer {
 			up++
 		}
 	}
-	if up <= len(m.Voters)/2 { // the group would stop, and could not take the change back
+	if up <= len(m.Voters)/2 {
+		// The group would lose its quorum, and could not undo the change.
 		return failure(statusRetry, fmt.Errorf("only %d of the nodes %v are up", up, nodesOf(m.Voters)))
 	}
 	err = h.await(func(done func(error)) { h.raft.ChangeMembership(g.id, m.Epoch, m.Voters, m.Learners, done) })
@@ -258,7 +265,7 @@ func (g *Group) serveJoin(replica raft.ReplicaID) answer {
 	return answerTo(g.join(replica), nil)
 }
 
-// leadLagMax is by how many entries a replica may lag that takes over. Proposals wait while it gets them.
+// leadLagMax is how many entries the target of a leadership transfer may lag. Proposals wait while it catches up.
 const leadLagMax = 64
 
 func (g *Group) serveLead(replica raft.ReplicaID) answer {

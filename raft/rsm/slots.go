@@ -8,22 +8,28 @@ import (
 // slotsMax limits the proposals of one node that a group works on. Further ones wait.
 const slotsMax = 4096
 
-// slots are those of this node for one group; see the package comment.
+// slots allocates this node's proposal slots for one group; see the package comment.
 type slots struct {
-	taken chan struct{} // has an element for each slot in use
+	// taken is a semaphore that counts the slots in use.
+	taken chan struct{}
 
-	mu     sync.Mutex // guards all below
-	free   []uint16   // the latest is reused first, so that the group stores few records
-	made   uint16     // how many slots were ever used
-	number uint64     // of the latest proposal
+	// mu guards the following fields.
+	mu sync.Mutex
+	// free is a stack, so that few distinct slots are used and the group stores few records.
+	free []uint16
+	// made is the number of slots created so far.
+	made uint16
+	// number is the sequence number of the latest proposal.
+	number uint64
 }
 
-// take waits for a slot. The number is higher than all that the slot has had in this process.
+// take waits for a free slot. It also returns a sequence number that is higher than all earlier ones in this process.
 func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error) {
 	select {
 	case s.taken <- struct{}{}:
 	default:
-		select { // if the host ends, the holders leave
+		// There is no need to watch for the end of the host, because all slots are released then.
+		select {
 		case s.taken <- struct{}{}:
 		case <-ctx.Done():
 			return 0, 0, ctx.Err()
@@ -32,7 +38,8 @@ func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := len(s.free); n > 0 {
-		slot, s.free = s.free[n-1], s.free[:n-1]
+		slot = s.free[n-1]
+		s.free = s.free[:n-1]
 	} else {
 		slot = s.made
 		s.made++

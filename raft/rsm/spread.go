@@ -63,7 +63,7 @@ func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, broken fun
 			}
 		})
 	}
-	h.hearing.heard.Store(node, true)
+	h.decisionSync.heard.Store(node, true)
 	return nil
 }
 
@@ -86,32 +86,32 @@ func (h *Host) receiveDecisions(from messages) error {
 }
 
 const (
-	// hearingMax limits how long a host that has started waits for the decisions of nodes that do not answer. It
-	// cannot wait for ever, because a majority must be able to restart without the others.
-	hearingMax = 2 * time.Second
-	// slowHearingMax is that limit for nodes that have answered its greeting.
-	slowHearingMax = 10 * time.Second
+	// decisionSyncMax limits how long a starting host waits for the decisions of nodes that do not respond. It cannot
+	// wait forever, because a majority must be able to restart without the others.
+	decisionSyncMax = 2 * time.Second
+	// slowDecisionSyncMax is the same limit for nodes that have responded to the greeting.
+	slowDecisionSyncMax = 10 * time.Second
 )
 
-// hearing is the time after a start in which a host serves nothing, because its groups may have been
-// recovered without it.
-type hearing struct {
+// decisionSync tracks the fetching of other nodes' decisions after a start. The host serves nothing meanwhile, because
+// its groups may have been recovered without it.
+type decisionSync struct {
 	began time.Time
 	// heard has a key for each node whose decisions have arrived.
 	heard sync.Map
 }
 
-// hasHeard reports whether the hearing is over for the replicas that run now.
-func (h *Host) hasHeard() bool {
-	waited := time.Since(h.hearing.began)
-	if waited >= slowHearingMax {
+// decisionsSynced reports whether the host has the decisions of all known nodes, or has waited long enough for them.
+func (h *Host) decisionsSynced() bool {
+	waited := time.Since(h.decisionSync.began)
+	if waited >= slowDecisionSyncMax {
 		return true
 	}
 	return !slices.ContainsFunc(slices.Concat(h.peers.nodes(), h.raft.Partners()), func(node raft.NodeID) bool {
-		if _, heard := h.hearing.heard.Load(node); heard || node == h.options.Self {
+		if _, heard := h.decisionSync.heard.Load(node); heard || node == h.options.Self {
 			return false
 		}
 		s, _ := h.peers.standingOf(node)
-		return waited < hearingMax || s.asked && h.peers.isConnecting(node)
+		return waited < decisionSyncMax || s.asked && h.peers.isConnecting(node)
 	})
 }

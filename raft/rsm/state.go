@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Limits of one command. They decide its outcome, so all replicas must have the same.
+// Limits of one command. They decide its outcome, so all replicas must use the same values.
 const (
 	keyBytesMax     = 64<<10 - 1
 	changesBytesMax = 64 << 20
@@ -18,25 +18,32 @@ const (
 	changeOverheadBytes = 32
 )
 
-// View shows the keys and values of a group at one moment. It is valid only in the function that has
-// got it, and in one goroutine at a time. Values are copies, which the caller may keep and change.
+// View shows the keys and values of a group at one moment. It is valid only during the function to which it was passed,
+// and is not safe for concurrent use. Values are copies, which the caller may keep and change.
 //
 // Its methods return no errors. If the disk fails, they return nothing, and the function's work is
 // discarded: Read returns the error, and a replica that applies a command halts until it is repaired.
 type View struct {
-	get     func(key []byte) ([]byte, bool, error) // nil: the view is no longer valid
+	// get is nil once the view is no longer valid.
+	get     func(key []byte) ([]byte, bool, error)
 	newIter func(lo, hi []byte) *statestore.Iter
-	changes changes // of the command that is being applied
-	key     []byte  // scratch
-	err     error   // the first of the store
+	// changes holds the writes of the command that is being applied.
+	changes changes
+	// key is scratch space.
+	key []byte
+	// err is the first error from the store.
+	err error
 }
 
 // State is what a command reads and changes. It sees its own changes. The rules of View apply.
 type State struct {
 	View
-	stamp    int64 // unix ms
-	bytes    int   // of the changes
-	exceeded error // the first limit that the command has exceeded
+	// stamp is the command's time in Unix milliseconds.
+	stamp int64
+	// bytes is the size of the changes.
+	bytes int
+	// exceeded describes the first limit that the command has exceeded.
+	exceeded error
 }
 
 func (v *View) mustBeValid() {
@@ -92,7 +99,7 @@ func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 	}
 }
 
-// merge yields the stored keys as the changes leave them.
+// merge yields the stored keys with the changes applied.
 func merge(stored *statestore.Iter, changes []change, yield func(string, []byte) bool) {
 	for more := stored.First(); more || len(changes) > 0; {
 		var key string
@@ -134,7 +141,8 @@ func (s *State) change(key string, value []byte) {
 	case s.bytes > changesBytesMax:
 		s.exceeded = fmt.Errorf("%w: the command changes more than %d bytes", ErrTooLarge, changesBytesMax)
 	}
-	s.changes.put(key, value) // also beyond a limit, because a loop of the command may wait to see it
+	// Record the change even beyond a limit, because the command may loop until it sees the change.
+	s.changes.put(key, value)
 }
 
 // Time returns when the leader put the command into the log, in UTC and whole milliseconds. Use it in
@@ -145,7 +153,8 @@ func (s *State) Time() time.Time { return time.UnixMilli(s.stamp).UTC() }
 // reset forgets the changes.
 func (s *State) reset() {
 	s.changes.reset()
-	s.bytes, s.exceeded = 0, nil
+	s.bytes = 0
+	s.exceeded = nil
 }
 
 // writeTo adds the changes to a batch.

@@ -20,12 +20,14 @@ type stores struct {
 	log    *logstore.Store
 	states *statestore.Store
 
-	// logDamaged has an element if a read of the log has met damage that the file check has not seen yet.
+	// logDamaged is signaled when a read of the log finds damage that the file check has not seen yet.
 	logDamaged chan struct{}
 
 	identity identity
-	randomID string // of the directory
-	boot     uint64 // higher than that of every earlier process with this directory
+	// randomID identifies the data directory.
+	randomID string
+	// boot is this process's boot number. It increases with each start on the same directory.
+	boot uint64
 }
 
 // open opens the stores. After an error the caller must still call close.
@@ -52,7 +54,8 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 	s.randomID = own.Dir
 	s.boot = own.Boot
 	cache := pebble.NewCache(cacheBytes + statestore.MemTablesBytes)
-	defer cache.Unref() // the store has its own reference
+	// The store holds its own reference.
+	defer cache.Unref()
 	s.states, err = statestore.Open(statestore.Options{
 		Dir: stateDir, FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
 		Cache: cache, OnFlushed: onFlushed, OnDamage: onDamage, OnMended: onDamage, PrepareOnDamage: true,

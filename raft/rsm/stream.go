@@ -6,9 +6,12 @@ import "sync"
 type stream struct {
 	out *outbox[request]
 
-	mu      sync.Mutex               // guards all below
-	lastID  uint64                   // of a request
-	waiting map[uint64]chan<- answer // nil: the stream has ended
+	// mu guards the following fields.
+	mu sync.Mutex
+	// lastID is the ID of the latest request.
+	lastID uint64
+	// waiting maps request IDs to their response channels. It is nil once the stream has ended.
+	waiting map[uint64]chan<- answer
 }
 
 // send queues a request, and returns its id, or 0 if the stream is full or has ended. answers must have

@@ -15,11 +15,11 @@ import (
 // surveyWait limits how long a survey waits for a node.
 const surveyWait = 2 * time.Second
 
-// report is what a node has of a group. It is the answer to opInspect, as JSON.
+// report describes a node's replica of a group. It is the JSON response to opInspect.
 type report struct {
 	// Obstacle says why the node cannot describe a replica that it may have.
 	Obstacle string
-	// Reaches lists the members in the question that answer the node's pings.
+	// Reaches lists the members named in the request that answer the node's pings.
 	Reaches []raft.NodeID
 	// Usable is true if the group could be recovered from the node's replica.
 	Usable bool
@@ -33,7 +33,7 @@ type report struct {
 	Replica  raft.ReplicaID
 	Last     raft.Index
 	LastTerm raft.Term
-	// Floor and Survivor are those of the replica's membership. Only logs with the same ones can be compared.
+	// Floor and Survivor come from the replica's membership. Two logs are comparable only if both fields match.
 	Floor, Survivor raft.ReplicaID
 }
 
@@ -123,7 +123,7 @@ func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question req
 	return nil
 }
 
-// checkMembersKnowControl fails if a member that is up would stop at a control command.
+// checkMembersKnowControl returns an error if a live member is too old to apply control commands.
 func (g *Group) checkMembersKnowControl(ctx context.Context) error {
 	a, _, err := g.askLeader(ctx, opMembership, nil)
 	if err != nil {

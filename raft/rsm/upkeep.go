@@ -14,13 +14,14 @@ import (
 const (
 	upkeepEvery = 2 * time.Second
 	stampEvery  = 2 * time.Second
-	upkeepWait  = 500 * time.Millisecond // for an answer
+	// upkeepWait is the timeout of maintenance requests.
+	upkeepWait = 500 * time.Millisecond
 
 	// extraWitnesses is how many nodes get a host's stamps although they share no group with it.
 	extraWitnesses = 3
 )
 
-// upkeep looks at the replicas now and then, until the host ends. It wakes no group that is in order.
+// upkeep periodically checks the replicas until the host ends. It does not wake healthy idle groups.
 func (h *Host) upkeep() {
 	ctx := h.life.ctx
 	for tick.Sleep(ctx, upkeepEvery) == nil {
@@ -36,7 +37,8 @@ func (h *Host) upkeep() {
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
 				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
-				g.callWithin(ctx, upkeepWait, s.Leader.Node, lead) // the next round sees whether it has worked
+				// The next round checks whether the transfer succeeded.
+				g.callWithin(ctx, upkeepWait, s.Leader.Node, lead)
 			}
 		}
 	}
@@ -47,14 +49,14 @@ func (h *Host) upkeep() {
 func (h *Host) shouldLead(s multiraft.GroupStatus) bool {
 	voters := s.Membership.Voters
 	preferred := voters[uint64(s.Key.Group)%uint64(len(voters))]
-	// A member that this node does not reach may still be served by the present leader.
+	// A member that this node does not reach may still be served by the current leader.
 	unreached := slices.ContainsFunc(s.Members, func(m multiraft.MemberStatus) bool { return !m.Alive })
 	fit := s.Damage == raft.Whole && !s.Suspect && !h.raft.SlowDisk()
 	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !unreached && fit
 }
 
-// checkRemoved deletes the replica if the group has removed it. No leader tells that to a replica that
-// was away at the time.
+// checkRemoved deletes the replica if the group has removed it. A replica that was down during its removal is never
+// notified.
 func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 	a, _ := g.search(ctx, upkeepWait, g.request(opMembership, nil))
 	if a.status != statusOK {
@@ -66,8 +68,8 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 	}
 }
 
-// stampProgress gives the directory a new stamp whenever its replicas have moved on, and tells its witnesses. These can
-// then recognize an earlier copy of it.
+// stampProgress issues a new stamp whenever the replicas have applied entries, and sends it to the witnesses. They can
+// then detect an older copy of the directory.
 func (h *Host) stampProgress() {
 	var stamped uint64
 	for tick.Sleep(h.life.ctx, stampEvery) == nil {
@@ -83,8 +85,8 @@ func (h *Host) stampProgress() {
 	}
 }
 
-// witnesses returns the partners and some other connected nodes, because a host may be the only member of its groups. It
-// takes the IDs that follow its own, so that all nodes share the work.
+// witnesses returns the nodes that share a group with this host, plus a few others in case there are none. It picks the
+// IDs that follow its own, to spread the work over all nodes.
 func (h *Host) witnesses() []raft.NodeID {
 	partners := h.raft.Partners()
 	others := slices.DeleteFunc(h.peers.connected(), func(node raft.NodeID) bool { return slices.Contains(partners, node) })

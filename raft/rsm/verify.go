@@ -24,10 +24,10 @@ const (
 	checkFilesEvery = 7 * 24 * time.Hour
 	// compareEvery is the time between two comparisons of a group whose members keep running.
 	compareEvery = 24 * time.Hour
-	// compareAgainAfter replaces it after a comparison in which not all live replicas were equal.
+	// compareAgainAfter replaces compareEvery if not all live replicas were found equal.
 	compareAgainAfter = time.Minute
-	// compareLook is how often a host looks for comparisons that are due.
-	compareLook = 10 * time.Second
+	// comparePoll is how often a host looks for comparisons that are due.
+	comparePoll = 10 * time.Second
 	// compareRest lengthens compareAgainAfter by a multiple of the time that the comparison took.
 	compareRest = 10
 	// compareBytesPerSecond limits what the comparisons of one leader read at each replica.
@@ -49,14 +49,15 @@ func (h *Host) checkFiles() {
 
 // pass is one comparison of all keys of a group, at its leader.
 type pass struct {
-	// boots has the processes of the live members at the beginning. Another process may run another ApplyFunc.
+	// boots holds the boot numbers of the members that were live when the pass began. A restarted member may run a
+	// different ApplyFunc.
 	boots map[raft.ReplicaID]uint64
 	began time.Time
 	// next is the key at which the pass continues.
 	next []byte
 	// due is when the next pass begins at the latest. It is zero until this one has ended.
 	due time.Time
-	// unequal is true if a live replica was not found equal, and disputed if there was no majority either.
+	// unequal is true if a live replica was not found equal. disputed is true if no majority agreed either.
 	unequal, disputed bool
 }
 
@@ -65,7 +66,7 @@ type pass struct {
 func (h *Host) compareReplicas() {
 	ctx := h.life.ctx
 	var passes map[raft.GroupID]*pass
-	for tick.Sleep(ctx, compareLook) == nil {
+	for tick.Sleep(ctx, comparePoll) == nil {
 		passes = h.planPasses(passes)
 		pending := slices.Sorted(maps.Keys(passes))
 		for began := time.Now(); len(pending) > 0 && time.Since(began) < compareAgainAfter; {
@@ -110,14 +111,15 @@ func (p *pass) lacks(boots map[raft.ReplicaID]uint64) bool {
 	return false
 }
 
-// compareStep compares the next range of a group, and rests. It returns true if another step can follow at once.
+// compareStep compares the next range of a group, and then pauses to limit the rate. It returns true if another step can follow at once.
 func (h *Host) compareStep(id raft.GroupID, p *pass) (more bool) {
 	if !p.due.IsZero() || h.Err() != nil {
 		return false
 	}
 	c, err := h.raft.Compare(h.life.ctx, id, p.next)
 	if err != nil {
-		return false // The next look tries again.
+		// The next round retries.
+		return false
 	}
 	for _, v := range c.Replicas {
 		p.unequal = p.unequal || v.Finding != multiraft.Equal && p.boots[v.Member.Replica] != 0
@@ -170,8 +172,8 @@ func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
 	return peerCheckpoints{h.transport.CheckpointsOf(node)}
 }
 
-// peerCheckpoints presents a node of release 0.4.0 as one that reaches no checkpoint. Otherwise each snapshot would wait
-// for it as a witness.
+// peerCheckpoints makes a node of release 0.4.0, which has no checkpoints, appear halted. Otherwise each snapshot would
+// wait for that node to confirm it.
 type peerCheckpoints struct{ transport.Checkpoints }
 
 func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, r transport.PieceRequest) (transport.Piece, error) {

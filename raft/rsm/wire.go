@@ -17,38 +17,51 @@ import (
 type operation uint8
 
 const (
-	opPropose    operation = 1 // body: a command as the log has it. Answer: its outcome
-	opMembership operation = 2 // answer: the latest committed membership
-	opChange     operation = 3 // body: the next members, with the present epoch
-	opJoin       operation = 4 // body: the id of a replica to start(8), or 0 to ask whether the node is ready
-	opLead       operation = 5 // body: the id of a replica that wants to lead(8)
+	// opPropose carries an encoded command, and returns its outcome.
+	opPropose operation = 1
+	// opMembership returns the latest committed membership.
+	opMembership operation = 2
+	// opChange carries the new members with the current epoch.
+	opChange operation = 3
+	// opJoin carries the 8-byte ID of a replica to start, or 0 to ask whether the node is ready.
+	opJoin operation = 4
+	// opLead carries the 8-byte ID of a replica that wants to lead.
+	opLead operation = 5
 
-	opInspect operation = 16 // body: a membership. Answer: a report
+	// opInspect carries a membership, and returns a report.
+	opInspect operation = 16
 )
 
-// request is a call of one node at another.
+// request is a call from one node to another.
 type request struct {
-	id       uint64 // within its stream
-	op       operation
-	group    raft.GroupID
-	founders uint32 // their hash
+	// id is unique within a stream.
+	id    uint64
+	op    operation
+	group raft.GroupID
+	// founders is the hash of the group's founder list.
+	founders uint32
 	body     []byte
 }
 
-// status says what has become of a request. Except with statusOK, the body of the answer is the reason.
+// status is the outcome of a request. Unless it is statusOK, the response body is an error message.
 type status uint8
 
 const (
-	statusOK        status = 0
-	statusElsewhere status = 1 // no effect: the node does not lead the group, or has not opened it
-	statusRetry     status = 2 // no effect, but it may work later
-	statusRefused   status = 3 // no effect, and it is useless to try again
-	statusUnknown   status = 4 // it may have had an effect
+	statusOK status = 0
+	// statusElsewhere means that the node does not lead the group or has not opened it. The request had no effect.
+	statusElsewhere status = 1
+	// statusRetry means that the request had no effect, but may succeed later.
+	statusRetry status = 2
+	// statusRefused means that the request had no effect, and that a retry would fail too.
+	statusRefused status = 3
+	// statusUnknown means that the request may have taken effect.
+	statusUnknown status = 4
 )
 
-// answer is the answer to a request.
+// answer is the response to a request.
 type answer struct {
-	id     uint64 // of the request
+	// id is the ID of the request.
+	id     uint64
 	status status
 	body   []byte
 }
@@ -128,8 +141,10 @@ func receive(from messages) ([]byte, error) {
 }
 
 const (
-	messageBytes   = 1 << 20  // at which a message is full
-	outboxBytesMax = 64 << 20 // beyond it, push fails
+	// messageBytes is the size at which a message is full.
+	messageBytes = 1 << 20
+	// outboxBytesMax is the queue size above which push fails.
+	outboxBytesMax = 64 << 20
 )
 
 // record is a request or an answer.
@@ -138,11 +153,13 @@ type record interface {
 	appendTo([]byte) []byte
 }
 
-// outbox collects the records for a stream, so that those which come together share a message.
+// outbox queues the records for a stream and batches them into messages.
 type outbox[R record] struct {
-	wake chan struct{} // has an element if there are records
+	// wake is signaled when a record is queued.
+	wake chan struct{}
 
-	mu      sync.Mutex // guards all below
+	// mu guards the following fields.
+	mu      sync.Mutex
 	records []R
 	bytes   int
 }
@@ -156,7 +173,8 @@ func (o *outbox[R]) push(r R) bool {
 	if o.bytes > outboxBytesMax {
 		return false
 	}
-	o.records, o.bytes = append(o.records, r), o.bytes+r.size()
+	o.records = append(o.records, r)
+	o.bytes = o.bytes + r.size()
 	signal(o.wake)
 	return true
 }
@@ -169,7 +187,8 @@ func (o *outbox[R]) next() []byte {
 		size += o.records[n].size()
 	}
 	taken := o.records[:n]
-	o.records, o.bytes = o.records[n:], o.bytes-size
+	o.records = o.records[n:]
+	o.bytes = o.bytes - size
 	o.mu.Unlock()
 	message := make([]byte, 0, size)
 	for _, r := range taken {
@@ -184,7 +203,8 @@ func (o *outbox[R]) drain(ctx context.Context, to messages) error {
 	for {
 		select {
 		case <-o.wake:
-			runtime.Gosched() // lets other goroutines add their records
+			// Let other goroutines add their records to the batch.
+			runtime.Gosched()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
