@@ -1,4 +1,4 @@
-// Package bytesize reads and writes numbers of bytes as people do, such as 64MiB.
+// Package bytesize parses and formats human-readable sizes, such as 64MiB.
 package bytesize
 
 import (
@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Parse reads a number of bytes. It takes binary and decimal units in any case.
+// Parse parses a size. It accepts binary and decimal units, and ignores case.
 func Parse(text string) (int64, error) {
 	units := []struct {
 		name string
@@ -53,7 +53,8 @@ func Exact(bytes uint64) string {
 		if bytes == 0 || bytes%1024 != 0 {
 			break
 		}
-		bytes, unit = bytes/1024, next
+		bytes = bytes / 1024
+		unit = next
 	}
 	return fmt.Sprint(bytes, unit)
 }

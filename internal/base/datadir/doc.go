@@ -1,4 +1,4 @@
-// Package datadir has the guards that need both stores of a data directory: the log in DIR/log, and the state in
+// Package datadir has the checks that need both stores of a data directory: the log in DIR/log, and the state in
 // DIR/state. Flotilla's nodes and the hosts of package rsm share them.
 //
 // It refuses two stores that do not belong together, and lets a damaged log drop what the state has applied.

@@ -15,8 +15,8 @@ import (
 // the replica IDs happen to match, and otherwise delete it as a leftover. Releases before 0.5.0 ignore the file.
 const ownerPrefix = "OWNER-"
 
-// CheckOwner reports whether a state directory has the mark of a node, and returns an error if it has that of
-// another. randomID is empty if the log is new.
+// CheckOwner reports whether a state directory is marked as belonging to randomID. It returns an error if it belongs to
+// another node. randomID is empty if the log is new.
 func CheckOwner(fs vfs.FS, dir, randomID string) (marked bool, err error) {
 	names, err := fs.List(dir)
 	for _, name := range names {
@@ -35,7 +35,7 @@ func CheckOwner(fs vfs.FS, dir, randomID string) (marked bool, err error) {
 	return marked, err
 }
 
-// MarkOwner gives a state directory the mark of a node.
+// MarkOwner marks a state directory as belonging to randomID.
 func MarkOwner(fs vfs.FS, dir, randomID string) error {
 	return disk.WriteFile(fs, filepath.Join(dir, ownerPrefix+randomID), nil)
 }

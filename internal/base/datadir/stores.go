@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Replicas lists the replicas that have a log. Each gets it before it has any state.
+// Replicas lists the replicas that have a log. A replica's log is always created before its state.
 func Replicas(log *logstore.Store) (keys []raft.ReplicaKey) {
 	for _, record := range log.Replicas() {
 		keys = append(keys, record.ID)
@@ -40,8 +40,8 @@ func Files(log *logstore.Store, states *statestore.Store) func(context.Context, 
 	}
 }
 
-// Applied implements logstore.Options.Applied. The log opens before the state store, so the result opens that store
-// itself for a moment.
+// Applied implements logstore.Options.Applied. The log is opened before the state store, so the returned function
+// briefly opens that store itself.
 func Applied(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 	return func(replicas []raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 		states, err := OpenStatesQuietly(fs, dataDir, func() []raft.ReplicaKey { return replicas })
@@ -79,7 +79,8 @@ func flushState(ctx context.Context, states *statestore.Store, key raft.ReplicaK
 	return 0, fmt.Errorf("flush the state of group %d: %w", key.Group, err)
 }
 
-// OpenStatesQuietly opens a state store that reports to nobody. A node finds its marks later.
+// OpenStatesQuietly opens a state store without logging or callbacks. If the store marks any damage, the node finds the
+// marks when it opens the store later.
 func OpenStatesQuietly(fs vfs.FS, dataDir string, replicas func() []raft.ReplicaKey) (*statestore.Store, error) {
 	states, err := statestore.Open(statestore.Options{
 		Dir: filepath.Join(dataDir, "state"), FS: fs, Logger: slog.New(slog.DiscardHandler),

@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// Limits of the answers to a frame. Commands beyond them are refused.
+// Limits of the total size of the responses to a frame. Commands that would exceed them are refused.
 const (
-	ReadAnswersMax  = 4 << 20
-	WriteAnswersMax = 256 << 10 // they are recorded
+	ReadAnswersMax = 4 << 20
+	// WriteAnswersMax is lower, because responses to writes are stored for deduplication.
+	WriteAnswersMax = 256 << 10
 )
 
 const answerHead = 4
@@ -37,19 +38,23 @@ func (r *Result) Append(to []byte) []byte {
 	return binary.AppendVarint(binary.AppendVarint(append(to, r.Type), r.Number), r.Expires)
 }
 
-// Cut sets r to the first result of an answer, and shares its memory. ok is false if that is malformed.
+// Cut decodes the first result of a response into r, which then aliases the input. ok is false if the result is
+// malformed.
 func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 	d := decoder{b: answer}
-	status, flags := d.byte(), d.byte()
+	status := d.byte()
+	flags := d.byte()
 	*r = Result{Status: status, Existed: flags&existed != 0, Version: d.uint(), Value: d.bytes()}
 	if flags&hasMore != 0 {
-		r.Type, r.Number, r.Expires = d.byte(), d.int(), d.int()
+		r.Type = d.byte()
+		r.Number = d.int()
+		r.Expires = d.int()
 	}
 	return d.b, !d.failed
 }
 
-// BeginAnswer appends a refusal. To make it an answer, the caller appends results, and calls EndAnswer with the length
-// that to had.
+// BeginAnswer appends an empty response, which means that the command was refused. To return results instead, the
+// caller appends them and then calls EndAnswer with the original len(to).
 func BeginAnswer(to []byte) []byte { return append(to, 0, 0, 0, 0) }
 
 // EndAnswer completes the answer that begins at from.
@@ -61,8 +66,8 @@ func EndAnswer(answers []byte, from int) []byte {
 // Refusals returns the answers to n commands that are all refused.
 func Refusals(n int) []byte { return make([]byte, n*answerHead) }
 
-// CutAnswer returns the results of the first command, which are empty if it was refused. ok is false if the answer is
-// cut off.
+// CutAnswer returns the results of the first command, which are empty if it was refused. ok is false if the input is
+// truncated.
 func CutAnswer(answers []byte) (results, rest []byte, ok bool) {
 	if len(answers) < answerHead {
 		return nil, nil, false
@@ -76,7 +81,8 @@ func CutAnswer(answers []byte) (results, rest []byte, ok bool) {
 func CutAnswers(answers []byte, n int) (first, rest []byte, ok bool) {
 	rest = answers
 	for range n {
-		if _, rest, ok = CutAnswer(rest); !ok {
+		_, rest, ok = CutAnswer(rest)
+		if !ok {
 			return nil, nil, false
 		}
 	}

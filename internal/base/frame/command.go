@@ -8,10 +8,12 @@ import (
 
 // Limits of a frame. They keep one command from delaying the others.
 const (
-	CommandsMax     = 1 << 10
-	BytesMax        = 1 << 20
-	OpsMax          = 16       // of a command
-	CommandBytesMax = 16 << 10 // of a command's names and values, and of the values that a write answers
+	CommandsMax = 1 << 10
+	BytesMax    = 1 << 20
+	// OpsMax limits the operations of a command.
+	OpsMax = 16
+	// CommandBytesMax limits a command's keys and values, and also the values that a write returns.
+	CommandBytesMax = 16 << 10
 )
 
 // Kind says how the commands of a frame are carried out. 0 means operations that only read.
@@ -22,7 +24,8 @@ const (
 	Writes Kind = 1 << iota
 	Programs
 
-	Kinds = 4 // how many there are
+	// Kinds is the number of possible kinds.
+	Kinds = 4
 )
 
 // Further flags of a command.
@@ -33,16 +36,16 @@ const (
 
 const commandHead = 1 + 4 + 2
 
-// Head is what stands before the body of a command.
+// Head is the header of a command.
 type Head struct {
 	Kind  Kind
 	Shard uint32
-	// Follows says that the command before it has the same caller. If an earlier command of that caller for the same
-	// shard is refused, this one is too. So they stay in order.
+	// Follows is true if the previous command is from the same caller. If an earlier command of that caller for the
+	// same shard is refused, this one is refused too, which keeps them in order.
 	Follows bool
 }
 
-// Command is a command in the memory of its frame.
+// Command is a decoded command. It aliases the memory of its frame.
 type Command struct {
 	Head
 	Body  []byte
@@ -55,7 +58,7 @@ func (c Command) Skip() { *c.flags |= skipped }
 // IsSkipped reports whether the command has to be refused.
 func (c Command) IsSkipped() bool { return *c.flags&skipped != 0 }
 
-// Begin appends the head of a command. The caller appends the body, and calls End with the length that to had.
+// Begin appends the header of a command. The caller appends the body, and then calls End with the original len(to).
 func Begin(to []byte, h Head) []byte {
 	flags := byte(h.Kind)
 	if h.Follows {
@@ -73,13 +76,14 @@ func End(frame []byte, from int) []byte {
 // Join appends the commands of another caller.
 func Join(to, commands []byte) []byte {
 	from := len(to)
-	if to = append(to, commands...); len(commands) > 0 {
+	to = append(to, commands...)
+	if len(commands) > 0 {
 		to[from] &^= follows
 	}
 	return to
 }
 
-// All returns the commands of a frame, up to the first one that is cut off.
+// All returns the commands of a frame, up to the first one that is truncated.
 func All(frame []byte) iter.Seq2[int, Command] {
 	return func(yield func(int, Command) bool) {
 		for i, b := 0, frame; len(b) >= commandHead; i++ {
@@ -104,7 +108,9 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 		if i > 0 && c.Kind != kind || uint64(c.Shard) >= uint64(shards) {
 			return 0, 0
 		}
-		kind, commands, size = c.Kind, i+1, size+commandHead+len(c.Body)
+		kind = c.Kind
+		commands = i + 1
+		size = size + commandHead + len(c.Body)
 	}
 	if size != len(frame) || size > BytesMax || commands > CommandsMax {
 		return 0, 0
@@ -123,7 +129,7 @@ func (o *Order) Allows(h Head) bool {
 	return !slices.Contains(o.refused, h.Shard)
 }
 
-// Refuse notes that a command is refused, and appends that to the answers.
+// Refuse records that a command is refused, and appends the refusal to answers.
 func (o *Order) Refuse(h Head, answers []byte) []byte {
 	if !slices.Contains(o.refused, h.Shard) {
 		o.refused = append(o.refused, h.Shard)

@@ -1,10 +1,10 @@
-// Package frame is the format of frames. A frame has small commands of many callers for one group. They share one
-// request, one number, and one log command or one read index. Clients, leaders and the state machine work on its bytes,
-// so that a command needs no objects of its own.
+// Package frame defines the encoding of frames. A frame batches small commands of many callers for one group. They
+// share one request, one sequence number, and one log command or read index. Clients, leaders and the state machine
+// work directly on the bytes, so that a command needs no allocations.
 //
-// Each command takes effect as a whole, or is refused by itself. That happens whenever anything is unusual: a key is
-// locked, its shard has moved, its value is large, its user may not do it. The refusal has no reason. The caller sends
-// the command again in a request of its own, which waits or gets the right error.
+// Each command either takes effect atomically or is refused on its own. A command is refused whenever anything is
+// unusual: a key is locked, its shard has moved, its value is large, or its user lacks permission. A refusal carries no
+// reason. The caller resends the command as a separate request, which can wait or return the proper error.
 //
 // # Format
 //

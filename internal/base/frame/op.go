@@ -26,7 +26,7 @@ const (
 	Previous
 )
 
-// hasMore marks an operation or a result that has its rare fields.
+// hasMore marks an operation or a result whose optional fields are present.
 const hasMore = 128
 
 // The bits in the condition of an Expire.
@@ -62,19 +62,24 @@ func (o *Op) Append(to []byte) []byte {
 	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(to, o.TTL), o.ExpireAt), o.By)
 }
 
-// Cut sets o to the first operation of a body, and shares its memory. ok is false if that is malformed.
+// Cut decodes the first operation of body into o, which then aliases body. ok is false if the operation is malformed.
 func (o *Op) Cut(body []byte) (rest []byte, ok bool) {
 	d := decoder{b: body}
-	kind, flags := OpKind(d.byte()), d.byte()
+	kind := OpKind(d.byte())
+	flags := d.byte()
 	*o = Op{Kind: kind, Flags: Flags(flags &^ hasMore), Key: d.bytes(), Value: d.bytes()}
 	if flags&hasMore != 0 {
-		o.Condition, o.Version, o.Expected = d.byte(), d.uint(), d.bytes()
-		o.TTL, o.ExpireAt, o.By = d.int(), d.int(), d.int()
+		o.Condition = d.byte()
+		o.Version = d.uint()
+		o.Expected = d.bytes()
+		o.TTL = d.int()
+		o.ExpireAt = d.int()
+		o.By = d.int()
 	}
 	return d.b, !d.failed && kind >= Get && kind <= Expire
 }
 
-// IsUsual reports whether a frame may have the operation, apart from its key and its size.
+// IsUsual reports whether the operation's options are allowed in a frame. It does not check the key or the size.
 func (o *Op) IsUsual() bool {
 	if o.Kind == Put && (o.Condition > conditionMax || o.TTL != 0 && o.ExpireAt != 0) {
 		return false
@@ -93,7 +98,8 @@ type decoder struct {
 // take returns the next n bytes.
 func (d *decoder) take(n uint64) []byte {
 	if n > uint64(len(d.b)) {
-		d.b, d.failed = nil, true
+		d.b = nil
+		d.failed = true
 		return nil
 	}
 	v := d.b[:n:n]
@@ -111,7 +117,8 @@ func (d *decoder) byte() byte {
 func (d *decoder) uint() uint64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
-		d.b, d.failed = nil, true
+		d.b = nil
+		d.failed = true
 		return 0
 	}
 	d.b = d.b[n:]
@@ -123,7 +130,7 @@ func (d *decoder) int() int64 {
 	return int64(v>>1) ^ -int64(v&1)
 }
 
-// bytes returns nil for none.
+// bytes reads a length-prefixed byte string. It returns nil if the length is 0.
 func (d *decoder) bytes() []byte {
 	if n := d.uint(); n > 0 {
 		return d.take(n)

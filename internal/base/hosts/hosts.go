@@ -66,19 +66,20 @@ func reason(err error) string {
 
 // Finder finds this machine's own address. The zero value asks the operating system.
 type Finder struct {
-	Source     func(to netip.AddrPort) (netip.Addr, bool) // returns the source address of packets to an address; nil: asks the routing table
-	Interfaces func() []netip.Addr                        // returns the addresses of the interfaces; nil: of all interfaces that are up
+	// Source returns the source address of packets to an address. The default consults the routing table.
+	Source func(to netip.AddrPort) (netip.Addr, bool)
+	// Interfaces returns the addresses of the network interfaces. The default asks the operating system.
+	Interfaces func() []netip.Addr
 }
 
 // anywhere has addresses that are reserved for documentation (RFC 5737, RFC 3849). No machine has
 // them, so their route is the default route.
 var anywhere = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
 
-// Own returns the address at which others can reach a port that listens at all addresses of this
-// machine, or at all IPv4 addresses. It is the source address of packets to the others or, if there
-// are none or they cannot be resolved, of packets on the default route. If the others are on this
-// machine too, it is a loopback address. sure is false if there is no route. Own then returns the
-// address of some interface, or a loopback address.
+// Own returns the address at which other machines can reach a port that listens on all interfaces. That is the source
+// address of packets to the HOST:PORTs in others or, if none can be resolved, of packets on the default route. It is a
+// loopback address if all others are on this machine. If there is no route, sure is false, and Own returns the address
+// of some interface or a loopback address.
 func (f Finder) Own(ctx context.Context, others []string, onlyIPv4 bool) (own netip.Addr, sure bool) {
 	if f.Source == nil {
 		f.Source = routeSource
@@ -141,7 +142,7 @@ func lookupOthers(ctx context.Context, hostports []string) (addrs []netip.AddrPo
 // fixed address. No other machine can use it.
 var OwnName = netip.AddrFrom4([4]byte{127, 0, 1, 1})
 
-// NotHostPort returns the error for an address that is not a HOST:PORT. It says what an IPv6 address lacks.
+// NotHostPort returns the error for an address that is not a HOST:PORT. For IPv6 it mentions the brackets.
 func NotHostPort(addr string) error {
 	host := addr
 	if i := strings.LastIndexByte(addr, ':'); i >= 0 && !isIPv6(addr) {

@@ -1,4 +1,4 @@
-// Package keyname makes the names of keys that clients cannot choose.
+// Package keyname builds and parses the reserved key names, which clients cannot use.
 //
 // All of them begin with the same 8 bytes, and the server refuses such names from clients:
 //
@@ -6,8 +6,8 @@
 //	prefix 'p' owner end collection number   a page of a large collection, or a receipt; see package keyspace
 //	prefix 'r' owner end collection          says that the pages of a deleted collection are to be removed
 //
-// The owner is the key that has the collection. It stands there in a form without a zero byte followed by 1, so
-// the names of pages are in the order of their owners. A page is in the shard of its owner.
+// The owner is the key that holds the collection. It is escaped so that it never contains the terminator 00 01, which
+// makes pages sort in the order of their owners. A page is in the shard of its owner.
 package keyname
 
 import (
@@ -19,7 +19,8 @@ import (
 
 const (
 	prefix = "\xff\xfeflot\x00\xff"
-	after  = "\xff\xfeflot\x01" // the first name after all those with the prefix
+	// after is the lowest name above all names with the prefix.
+	after = "\xff\xfeflot\x01"
 
 	database = 'd'
 	page     = 'p'
@@ -30,13 +31,13 @@ const (
 	numberBytes     = 4
 )
 
-// end stands after an owner. Zero bytes of the owner itself are followed by escaped.
+// end terminates an encoded owner. Each zero byte within the owner is followed by the byte escaped.
 const (
 	end     = "\x00\x01"
 	escaped = 0xff
 )
 
-// More is how many bytes more than its owner the name of a page has, if the owner has no zero bytes.
+// More is the number of bytes that a page name adds to its owner's name, not counting escapes.
 const More = headBytes + len(end) + collectionBytes + numberBytes
 
 // Reserved reports whether clients cannot choose the name.
@@ -61,7 +62,7 @@ func is(name []byte, kind byte) bool {
 	return len(name) > headBytes && Reserved(name) && name[len(prefix)] == kind
 }
 
-// Hidden reports whether no client may see the name, because it is not that of a key.
+// Hidden reports whether a stored name is internal, so that no client may see it.
 func Hidden(name []byte) bool {
 	if is(name, database) {
 		db, plain := Split(name)
@@ -76,14 +77,14 @@ func Page(owner []byte, collection uint64, number uint32) []byte {
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, collection), number)
 }
 
-// Receipt is the name of what a command has left that must not run twice. It is that of a page whose collection and number are a hash
-// of the command's ID.
+// Receipt returns the name of the record that keeps a command from running twice. It is a page name whose collection
+// and number are a hash of the command's ID.
 func Receipt(owner, id []byte) []byte {
 	sum := sha256.Sum256(id)
 	return Page(owner, binary.BigEndian.Uint64(sum[:]), binary.BigEndian.Uint32(sum[collectionBytes:]))
 }
 
-// ownerMax is the limit of names that can own pages. The names of pages are up to twice as long.
+// ownerMax limits the length of keys that can own pages. Escaping can make a page name twice as long.
 const ownerMax = 32_000
 
 // HasPages reports whether a key can have pages.
@@ -105,7 +106,7 @@ func Rest(owner []byte, collection uint64) []byte {
 	return binary.BigEndian.AppendUint64(appendOwner(head(rest, len(owner)+More), owner), collection)
 }
 
-// SplitRest reads what Rest returned.
+// SplitRest is the inverse of Rest.
 func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
 	if !is(name, rest) || len(name) < headBytes+len(end)+collectionBytes {
 		return nil, 0, false
@@ -115,7 +116,7 @@ func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
 	return owner, binary.BigEndian.Uint64(name[at:]), ok
 }
 
-// Owner is the key whose shard the name is in: the owner of a page, otherwise the name itself.
+// Owner returns the key that determines a name's shard: the owner for a page, and otherwise the name itself.
 func Owner(name []byte) []byte {
 	after := collectionBytes
 	switch {
@@ -132,17 +133,17 @@ func Owner(name []byte) []byte {
 	return name
 }
 
-// PagesBetween is the range of the pages of all owners from one name on and before another.
+// PagesBetween returns the range of the pages whose owners are in [from, to).
 func PagesBetween(from, to []byte) (lo, hi []byte) {
 	return appendOwner(head(page, len(from)+len(end)), from), appendOwner(head(page, len(to)+len(end)), to)
 }
 
-// PagesWithPrefix is how the names of the pages of all owners with a prefix begin.
+// PagesWithPrefix returns the common prefix of the pages whose owners begin with prefix.
 func PagesWithPrefix(prefix []byte) []byte {
 	return bytes.TrimSuffix(appendOwner(head(page, len(prefix)+len(end)), prefix), []byte(end))
 }
 
-// appendOwner appends an owner so that the order stays the same, whatever follows.
+// appendOwner appends an escaped and terminated owner. The encoding preserves the sort order, whatever follows it.
 func appendOwner(to, owner []byte) []byte {
 	for {
 		zero := bytes.IndexByte(owner, 0)
@@ -154,7 +155,7 @@ func appendOwner(to, owner []byte) []byte {
 	}
 }
 
-// ownerIn reads what appendOwner appended.
+// ownerIn is the inverse of appendOwner.
 func ownerIn(b []byte) (owner []byte, ok bool) {
 	b, ok = bytes.CutSuffix(b, []byte(end))
 	if !ok || bytes.IndexByte(b, 0) < 0 {
@@ -163,14 +164,14 @@ func ownerIn(b []byte) (owner []byte, ok bool) {
 	return bytes.ReplaceAll(b, []byte{0, escaped}, []byte{0}), true
 }
 
-// Etcds is how the keys of all virtual etcds begin. They are in database 0.
+// Etcds is the prefix of the keys of all virtual etcd clusters. They are in database 0.
 const Etcds = "etcd:{"
 
-// Databases is how many databases there are.
+// Databases is the number of databases.
 const Databases = 16
 
-// In is the name under which a key of a database is stored. Those of database 0 have the names that clients choose. A
-// reserved name gives one that is Hidden, so it cannot be stored. So does a database that does not exist.
+// In returns the stored name of a key in a database. Keys of database 0 are stored unchanged. For a reserved name or an
+// invalid database, the result is Hidden and cannot be stored.
 func In(db int, name []byte) []byte {
 	if db == 0 && !Reserved(name) {
 		return name
@@ -178,7 +179,7 @@ func In(db int, name []byte) []byte {
 	return append(append(head(database, 1+len(name)), byte(db)), name...)
 }
 
-// Split returns the database of a key and the name that clients know.
+// Split is the inverse of In: it returns the database and the client-visible name of a stored key.
 func Split(name []byte) (db int, plain []byte) {
 	if !is(name, database) {
 		return 0, name
@@ -186,18 +187,20 @@ func Split(name []byte) (db int, plain []byte) {
 	return int(name[headBytes]), name[headBytes+1:]
 }
 
-// OtherDatabases is how the names of all keys begin that are not in database 0.
+// OtherDatabases returns the common prefix of all keys outside database 0.
 func OtherDatabases() []byte { return head(database, 0) }
 
 // Command is a Redis command of a request.
 type Command interface {
 	GetArgs() [][]byte
-	GetKeys() []uint32 // which arguments are keys
+	// GetKeys returns the positions of the keys in the arguments.
+	GetKeys() []uint32
 	GetDatabase() uint32
-	GetOthers() [][]byte // keys in other databases, as they are stored
+	// GetOthers returns the stored names of further keys, such as those in other databases.
+	GetOthers() [][]byte
 }
 
-// Of visits the keys of a command, as they are stored. It leaves out arguments that are not there.
+// Of yields the stored names of a command's keys. It skips positions that are out of range.
 func Of(c Command) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		args, db := c.GetArgs(), int(c.GetDatabase())

@@ -25,10 +25,10 @@
 //
 // EntryOpsMax and EntryDataBytesMax limit requests below feature level 3, and messages with records of a backup.
 //
-// "Refused" is an answer INVALID without any effect. The limits for users are in docs/sizing.md.
+// "Refused" means that the request fails with INVALID and has no effect. docs/sizing.md lists the user-visible limits.
 //
-// What a Redis command builds in memory is limited in package keyspace. How many large ones run at a time is in
-// shardkv/internal/batches, and how many parts a gRPC message may have in package wire.
+// Package keyspace limits what a Redis command builds in memory. shardkv/internal/batches limits how many large
+// commands run at a time, and package wire limits the parts of a gRPC message.
 //
 // # Requests, commands and entries
 //

@@ -8,18 +8,26 @@ import (
 
 // Limits of keys and values.
 const (
-	KeyBytesMax     = 65_535   // of the name under which a key is stored
-	ValueBytesMax   = 4 << 20  // of a record: a short string, or small elements of a collection
-	StringBytesMax  = 64 << 20 // of a string
-	ElementBytesMax = 64 << 20 // of an element of a collection; below feature level 3 it is ValueBytesMax
+	// KeyBytesMax limits a key, including its database prefix.
+	KeyBytesMax = 65_535
+	// ValueBytesMax limits a record, which holds a short string or small elements of a collection.
+	ValueBytesMax = 4 << 20
+	// StringBytesMax limits a string value.
+	StringBytesMax = 64 << 20
+	// ElementBytesMax limits an element of a collection. Below feature level 3, ValueBytesMax applies instead.
+	ElementBytesMax = 64 << 20
 )
 
 // Limits of a request.
 const (
-	RequestOpsMax         = 1 << 19  // operations and compares
-	RequestBytesMax       = 80 << 20 // keys and values
-	RequestResultBytesMax = 68 << 20 // values in the answer to a read
-	// ProgramResultBytesMax limits the replies of Redis commands that write. Scripts of job queues answer with a job twice.
+	// RequestOpsMax limits the number of operations and compares.
+	RequestOpsMax = 1 << 19
+	// RequestBytesMax limits the total size of keys and values.
+	RequestBytesMax = 80 << 20
+	// RequestResultBytesMax limits the values in the response to a read.
+	RequestResultBytesMax = 68 << 20
+	// ProgramResultBytesMax limits the replies of Redis commands that write. It has room for two elements, because job
+	// queue scripts return a job twice.
 	ProgramResultBytesMax = 2*ElementBytesMax + 4<<20
 	// RequestWorkBytesMax limits the values that a request reads and writes. Without it, ten thousand
 	// appends to one large value would block the group for minutes.
@@ -35,8 +43,8 @@ func OfRequest(level uint32) (ops, bytes int) {
 	return RequestOpsMax, RequestBytesMax
 }
 
-// ExtraTime is how much longer than a small request one of this size may take. A slow disk or network writes 2 MiB
-// in a second.
+// ExtraTime returns the additional timeout for a request of the given size. It assumes that a slow disk or network
+// handles 2 MiB/s.
 func ExtraTime(bytes int) time.Duration { return time.Duration(bytes>>20) * 500 * time.Millisecond }
 
 // OfString returns how many bytes a string can have in a cluster of a feature level.
@@ -58,16 +66,21 @@ func OfReplies(level uint32) int {
 
 // Limits of a request into which the client merges the operations of a Batch.
 const (
-	MergedOpsMax    = 128
-	MergedValuesMax = 16        // results that have a value
-	MergedBytesMax  = 256 << 10 // keys and values of the request
+	MergedOpsMax = 128
+	// MergedValuesMax limits the results that contain a value.
+	MergedValuesMax = 16
+	// MergedBytesMax limits the total size of keys and values.
+	MergedBytesMax = 256 << 10
 )
 
-// Limits of a command in the log of a group. The log joins small commands into one entry. One over PieceBytes
-// takes several entries from level 3 on.
+// Limits of a command in the log of a group. Small commands share a log entry. From level 3 on, a command larger than
+// PieceBytes is split over several entries.
 const (
-	CommandOpsMax   = 1 << 21   // operations and compares
-	CommandBytesMax = 272 << 20 // encoded; room for such replies, and an element in both trees of a sorted set
+	// CommandOpsMax limits the number of operations and compares.
+	CommandOpsMax = 1 << 21
+	// CommandBytesMax limits the encoded size. It has room for ProgramResultBytesMax, plus an element in both trees of
+	// a sorted set.
+	CommandBytesMax = 272 << 20
 	PieceBytes      = 2 << 20
 )
 
@@ -81,22 +94,32 @@ func OfCommand(level uint32) int {
 
 // Limits of an entry in the log of a group.
 const (
-	EntryOpsMax         = 16_384                  // operations and compares
-	EntryProgramsMax    = 256                     // requests with Redis commands that take effect together
-	EntryDataBytesMax   = 8 << 20                 // keys and values
-	EntryResultBytesMax = EntryBytesMax - 1<<20   // values in the answer
-	EntryWorkBytesMax   = 64 << 20                // values that all commands of an entry read, write and answer; the last may exceed it
-	EntryBytesMax       = MessageBytesMax - 4<<20 // encoded
+	// EntryOpsMax limits the number of operations and compares.
+	EntryOpsMax = 16_384
+	// EntryProgramsMax limits the requests with Redis commands that take effect together.
+	EntryProgramsMax = 256
+	// EntryDataBytesMax limits the total size of keys and values.
+	EntryDataBytesMax = 8 << 20
+	// EntryResultBytesMax limits the values in the response.
+	EntryResultBytesMax = EntryBytesMax - 1<<20
+	// EntryWorkBytesMax limits the values that the commands of an entry read, write and return. The last command may
+	// exceed it.
+	EntryWorkBytesMax = 64 << 20
+	// EntryBytesMax limits the encoded size.
+	EntryBytesMax = MessageBytesMax - 4<<20
 )
 
 // This compiles only if an entry has room for its data, and for 64 bytes that encode each operation.
 const _ = uint(EntryBytesMax - EntryDataBytesMax - 64*EntryOpsMax)
 
-// Limits of what nodes tell each other.
+// Limits of messages between nodes.
 const (
-	MessageBytesMax = 16 << 20  // of a gRPC message, unless it has a request or its answer. The map of 65,536 shards is one
-	ReceiveBytesMax = 304 << 20 // of any gRPC message
-	AddressBytesMax = 255       // of a node's HOST:PORT
+	// MessageBytesMax limits a gRPC message other than a request or its response. A map of 65,536 shards must fit.
+	MessageBytesMax = 16 << 20
+	// ReceiveBytesMax limits any gRPC message.
+	ReceiveBytesMax = 304 << 20
+	// AddressBytesMax limits a node's HOST:PORT.
+	AddressBytesMax = 255
 )
 
 // Limits of ONCE.
@@ -107,10 +130,12 @@ const (
 	OnceDigestBytes   = 16
 )
 
-// Limits of users. Nodes get all of them with each shard map, and store that with each segment of their log.
+// Limits of users. Each shard map contains all users, and nodes store the map with each segment of their log.
 const (
 	UserNameBytesMax = 256
-	UserBytesMax     = 64 << 10 // of its rules
-	UsersMax         = 10_000
-	UsersBytesMax    = 2 << 20 // of all names and rules
+	// UserBytesMax limits the rules of one user.
+	UserBytesMax = 64 << 10
+	UsersMax     = 10_000
+	// UsersBytesMax limits the names and rules of all users together.
+	UsersBytesMax = 2 << 20
 )

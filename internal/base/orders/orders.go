@@ -11,14 +11,16 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// header has the ID of a stamp in decimal digits, and as a second value its number if it has one.
+// header is the gRPC metadata key of a stamp. Its values are the decimal ID and, if the stamp is numbered, After.
 const header = "flotilla-order"
 
 // Stamp is what all attempts of one order carry.
 type Stamp struct {
-	ID       uint64 // not 0
+	// ID identifies the order. It is never 0.
+	ID       uint64
 	Numbered bool
-	After    uint64 // if Numbered, the number of the latest order that the sender has heard of
+	// After is the number of the latest order known to the sender. It is valid only if Numbered is true.
+	After uint64
 }
 
 // New returns the stamp of a new order.
@@ -38,13 +40,15 @@ func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A
 		if ctx.Err() != nil {
 			return answer, status.FromContextError(ctx.Err()).Err()
 		}
-		s.Numbered, s.After = true, latest
+		s.Numbered = true
+		s.After = latest
 	}
 }
 
 // Of returns the stamp of an attempt or of an incoming call, if it has one.
 func Of(ctx context.Context) (s Stamp, stamped bool) {
-	if s, stamped = ctx.Value(stampKey{}).(Stamp); stamped {
+	s, stamped = ctx.Value(stampKey{}).(Stamp)
+	if stamped {
 		return s, true
 	}
 	values := metadata.ValueFromIncomingContext(ctx, header)
@@ -52,13 +56,15 @@ func Of(ctx context.Context) (s Stamp, stamped bool) {
 		return s, false
 	}
 	id, err := strconv.ParseUint(values[0], 10, 64)
-	if s.ID, s.Numbered = id, len(values) > 1; s.Numbered && err == nil {
+	s.ID = id
+	s.Numbered = len(values) > 1
+	if s.Numbered && err == nil {
 		s.After, err = strconv.ParseUint(values[1], 10, 64)
 	}
 	return s, err == nil && id != 0
 }
 
-// PassOn adds the stamp of ctx, if it has one, to the calls that are made with the result.
+// PassOn returns a context whose outgoing calls carry the stamp of ctx, if there is one.
 func PassOn(ctx context.Context) context.Context {
 	s, stamped := Of(ctx)
 	if !stamped {
@@ -71,7 +77,7 @@ func PassOn(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, pairs...)
 }
 
-// Overtaken returns the answer that makes the sender try again with the number of the latest order.
+// Overtaken returns the error that makes the sender try again with the number of the latest order.
 func Overtaken(latest uint64) error {
 	s, err := status.New(codes.Aborted, "the order must be sent again with a newer number").
 		WithDetails(wrapperspb.UInt64(latest))

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Kind is what a request is for.
+// Kind is the category of a request.
 type Kind uint8
 
 // The kinds of requests.
@@ -15,18 +15,21 @@ const (
 	Write
 	Script
 	Transaction
-	Blocking // may wait for a key, as BLPOP does. The wait does not count as latency
+	// Blocking requests may wait for a key, as BLPOP does. The wait does not count as latency.
+	Blocking
 	PubSub
-	Other // about the connection or the server, or not understood
-	Kinds // how many there are
+	// Other covers invalid requests and those about the connection or the server.
+	Other
+	// Kinds is the number of kinds.
+	Kinds
 )
 
 func (k Kind) String() string {
 	return [Kinds]string{"read", "write", "script", "transaction", "blocking", "pubsub", "other"}[k]
 }
 
-// Latencies are counted in the buckets of the node's other histograms. The first has those up to shortest, each following one those up to twice as long
-// as the one before, and the last has the rest.
+// Latencies use the same buckets as the node's other histograms. The first upper bound is shortest, each further bound
+// doubles, and the last bucket is unbounded.
 const (
 	shortest = 50 * time.Microsecond
 	buckets  = 20
@@ -43,8 +46,8 @@ type Counter struct {
 	wrong, failed atomic.Uint64
 }
 
-// Add counts n requests that took equally long. Of these, wrong were refused because of what they asked, and failed
-// because the cluster could not carry them out.
+// Add counts n requests with the same latency. wrong is how many of them were invalid, and failed is how many the
+// cluster could not carry out.
 func (c *Counter) Add(latency time.Duration, n, wrong, failed int) {
 	c.latencies[bucketOf(latency)].Add(uint64(n))
 	c.nanos.Add(uint64(max(latency, 0)) * uint64(n))
@@ -56,7 +59,7 @@ func (c *Counter) Add(latency time.Duration, n, wrong, failed int) {
 	}
 }
 
-// Count returns the present values.
+// Count returns the current values.
 func (c *Counter) Count() Count {
 	n := Count{Time: time.Duration(c.nanos.Load()), Wrong: c.wrong.Load(), Failed: c.failed.Load()}
 	for i := range c.latencies {
@@ -68,9 +71,12 @@ func (c *Counter) Count() Count {
 // Count has the values of a Counter.
 type Count struct {
 	Latencies [buckets]uint64
-	Time      time.Duration // of all requests together
-	Wrong     uint64        // requests that were refused because of what they asked
-	Failed    uint64        // requests that the cluster could not carry out
+	// Time is the sum of all latencies.
+	Time time.Duration
+	// Wrong counts the requests that were rejected as invalid.
+	Wrong uint64
+	// Failed counts the requests that the cluster could not carry out.
+	Failed uint64
 }
 
 // All is the number of requests.
@@ -100,7 +106,7 @@ func (c Count) Since(before Count) Count {
 // Counts has a count for each kind.
 type Counts [Kinds]Count
 
-// Plus returns the sum of two.
+// Plus returns the sum of c and other for each kind.
 func (c Counts) Plus(other Counts) Counts {
 	for k := range c {
 		c[k] = c[k].Plus(other[k])

@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// sampleTime is the time that a sample covers. Samples of all nodes end at its multiples, so that they can be added.
+	// sampleTime is the interval that a sample covers. Samples are aligned to it, so that those of different nodes can
+	// be added.
 	sampleTime = 10 * time.Second
 	samplesMax = 360
 )
@@ -19,12 +20,14 @@ const (
 type History struct {
 	counts func() Counts
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the following fields.
+	mu      sync.Mutex
 	samples []*flotillav1.Requests
-	last    Counts // at the end of the last sample
+	// last holds the counts at the end of the last sample.
+	last Counts
 }
 
-// NewHistory returns a History of what counts returns.
+// NewHistory returns a History that samples the function counts.
 func NewHistory(counts func() Counts) *History { return &History{counts: counts, last: counts()} }
 
 // Follow takes samples until ctx ends.
@@ -47,8 +50,10 @@ func (h *History) addSample(end int64) {
 	defer h.mu.Unlock()
 	now := h.counts()
 	sample := sampleOf(&now, &h.last)
-	sample.EndMs, h.last = end, now
-	if len(h.samples) > 0 && h.samples[len(h.samples)-1].EndMs >= end { // the clock was set back
+	sample.EndMs = end
+	h.last = now
+	if len(h.samples) > 0 && h.samples[len(h.samples)-1].EndMs >= end {
+		// The clock was set back.
 		h.samples = slices.DeleteFunc(h.samples, func(s *flotillav1.Requests) bool { return s.EndMs >= end })
 	}
 	if len(h.samples) == samplesMax {

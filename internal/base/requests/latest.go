@@ -7,20 +7,22 @@ import (
 )
 
 const (
-	// SlowTime is how long a request takes at least that counts as slow, as in Redis.
+	// SlowTime is the latency at which a request counts as slow, as in Redis.
 	SlowTime = 10 * time.Millisecond
 	// LatestMax is how many slow requests a port keeps, as Redis does.
 	LatestMax = 128
-	// KeyBytesMax is what is kept of a key.
+	// KeyBytesMax is the length to which the key of a slow request is truncated.
 	KeyBytesMax = 128
 )
 
 // Latest keeps the last LatestMax items.
 type Latest[T any] struct {
-	mu     sync.Mutex
-	ring   []T
-	oldest int    // in a full ring
-	added  uint64 // ever
+	mu   sync.Mutex
+	ring []T
+	// oldest is the index of the oldest item.
+	oldest int
+	// added counts all items ever added.
+	added uint64
 }
 
 // Add adds an item.
@@ -49,5 +51,6 @@ func (l *Latest[T]) Items() (items []T, added uint64) {
 func (l *Latest[T]) Forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ring, l.oldest = nil, 0
+	l.ring = nil
+	l.oldest = 0
 }

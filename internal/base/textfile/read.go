@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// bytesMax is far more than any file has that is meant for [Read].
+// bytesMax is the size limit of [Read]. It is far above any legitimate file.
 const bytesMax = 64 << 20
 
 // Read is os.ReadFile for a file that an operator has named. If that is a device or a disk image by mistake, it returns

@@ -14,7 +14,8 @@ type Secret struct {
 	// Typed is what the author of the file sees: the text without a byte-order mark, and without blanks and
 	// empty lines around it. It is Exact if the file is not text, for example if it has random bytes.
 	Typed string
-	// Oddities are what the author may have overlooked, as in "it has 2 lines". A plain line has none.
+	// Oddities lists properties of the file that its author may have overlooked, such as "has 2 lines". It is empty for
+	// a single plain line.
 	Oddities []string
 }
 
@@ -49,7 +50,7 @@ func NewSecret(content []byte) Secret {
 	return s
 }
 
-// Forms returns Exact and Typed, and then what Exact may be if another program saves the same text.
+// Forms returns Exact, Typed, and the values that Exact could have if another editor had saved the same text.
 func (s Secret) Forms() []string {
 	forms := []string{s.Exact, s.Typed}
 	for _, text := range []string{s.Typed, strings.ReplaceAll(s.Typed, "\n", "\r\n")} {
@@ -60,5 +61,6 @@ func (s Secret) Forms() []string {
 
 // isBinary reports whether a character cannot have been typed.
 func isBinary(r rune) bool {
-	return !unicode.IsPrint(r) && !unicode.IsSpace(r) && !unicode.Is(unicode.Cf, r) // Cf joins emoji
+	// Category Cf includes the joiners in emoji.
+	return !unicode.IsPrint(r) && !unicode.IsSpace(r) && !unicode.Is(unicode.Cf, r)
 }

@@ -23,7 +23,8 @@ func Decode(content []byte) (string, error) {
 	text := string(content)
 	if order := orderOf(content); order != nil && len(content)%2 == 0 {
 		text = fromUTF16(content, order)
-		if strings.Contains(text, "\ufffd") { // for what is no character
+		if strings.Contains(text, "\ufffd") {
+			// The decoder has replaced invalid UTF-16.
 			return "", ErrNotText
 		}
 	}
@@ -48,7 +49,8 @@ func orderOf(content []byte) binary.ByteOrder {
 	case len(content) < 2:
 		return nil
 	}
-	var other [2]bool // whether bytes at even and at odd positions are not 0
+	// other[0] and other[1] are true if a non-zero byte occurs at an even or an odd offset.
+	var other [2]bool
 	for i, b := range content {
 		other[i%2] = other[i%2] || b != 0
 	}

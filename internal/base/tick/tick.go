@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// began is the whole minute before the start of the process, from which the ticks are counted. So the nodes of a
-// cluster tick together if their clocks agree, and the pings of a node's partners find it awake. It has a monotonic
-// reading: setting the clock later shifts no tick.
+// began is the origin of all ticks: the start of the process, rounded down to a minute. So nodes with synchronized
+// clocks tick together, and pings arrive while a node is awake anyway. It has a monotonic reading, so later clock
+// changes do not shift the ticks.
 var began = func() time.Time {
 	now := time.Now()
 	return now.Add(-now.Sub(now.Truncate(time.Minute)))
@@ -54,5 +54,6 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// untilNext also takes a negative time, because virtual time may begin before the process.
+// untilNext returns the time from now to the next multiple of every. now may be negative, because the virtual time of a
+// test may begin before the process.
 func untilNext(now, every time.Duration) time.Duration { return every - (now%every+every)%every }

@@ -18,9 +18,11 @@ type failures struct {
 	logger *slog.Logger
 	now    func() time.Time
 
-	mu     sync.Mutex // guards what follows
+	// mu guards the following fields.
+	mu     sync.Mutex
 	logged time.Time
-	since  int // number of failures since then
+	// since counts the failures that were suppressed since the last log line.
+	since int
 }
 
 // note records the result of a handshake. It ignores callers that hang up at once, because they
@@ -37,7 +39,8 @@ func (f *failures) note(what, addr string, err error) {
 		return
 	}
 	more := f.since
-	f.logged, f.since = now, 0
+	f.logged = now
+	f.since = 0
 	f.mu.Unlock()
 	f.logger.Warn(what, "addr", addr, "error", err, "not_logged_before", more)
 }

@@ -12,17 +12,22 @@ import (
 	"time"
 )
 
-// Times of following the files.
+// Intervals at which the files are checked for changes.
 const (
-	lookInterval  = time.Second      // shortest time between two checks by handshakes
-	watchInterval = 10 * time.Second // between two checks by Watch
+	// lookInterval is the minimum time between checks that handshakes trigger.
+	lookInterval = time.Second
+	// watchInterval is the time between checks by Watch.
+	watchInterval = 10 * time.Second
 )
 
 // Paths are the paths of the files. Give all three or none.
 type Paths struct {
-	CA   string // one or more certificates to trust
-	Cert string // the process's certificate, followed by the intermediates that signed it
-	Key  string // the private key of the certificate
+	// CA contains one or more certificates to trust.
+	CA string
+	// Cert contains the process's certificate, followed by any intermediates.
+	Cert string
+	// Key contains the certificate's private key.
+	Key string
 }
 
 // Given reports whether any path is set, that is, whether to use TLS.
@@ -46,8 +51,9 @@ type Options struct {
 	Paths Paths
 	// Host is the host at which others reach this process. The certificate has to name it. Empty
 	// for a process that only calls others.
-	Host   string
-	Logger *slog.Logger // nil: no log
+	Host string
+	// Logger may be nil, which disables logging.
+	Logger *slog.Logger
 }
 
 // Files provides TLS from the three files, and follows their changes. It is safe for concurrent
@@ -56,16 +62,21 @@ type Files struct {
 	options Options
 	logger  *slog.Logger
 	now     func() time.Time
-	calls   failures // of handshakes that this process has begun
-	callers failures // of handshakes that others have begun
+	// calls logs failed outgoing handshakes.
+	calls failures
+	// callers logs failed incoming handshakes.
+	callers failures
 
 	current atomic.Pointer[set]
 	changes atomic.Uint64
-	looked  atomic.Int64 // when the files were last checked, unix nanoseconds
+	// looked is when the files were last checked, in Unix nanoseconds.
+	looked atomic.Int64
 
-	mu        sync.Mutex // held while the files are checked; guards what follows
-	stamps    [3]os.FileInfo
-	complaint string // why the files are invalid now; "": they are in use
+	// mu is held while the files are checked. It guards the following fields.
+	mu     sync.Mutex
+	stamps [3]os.FileInfo
+	// loadError says why the files on disk are invalid. It is empty if they are in use.
+	loadError string
 	warned    warning
 }
 
@@ -83,8 +94,10 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	}
 	f := &Files{options: options, logger: options.Logger, now: now}
 	f.logger = cmp.Or(f.logger, slog.New(slog.DiscardHandler))
-	f.calls.logger, f.calls.now = f.logger, now
-	f.callers.logger, f.callers.now = f.logger, now
+	f.calls.logger = f.logger
+	f.calls.now = now
+	f.callers.logger = f.logger
+	f.callers.now = now
 	f.stamps = stampsOf(options.Paths)
 	s, err := readSet(options, now())
 	if err != nil {
@@ -100,19 +113,20 @@ func load(options Options, now func() time.Time) (*Files, error) {
 func (f *Files) latest() *set {
 	now := f.now()
 	since := time.Duration(now.UnixNano() - f.looked.Load())
-	if (since >= lookInterval || since < 0) && f.mu.TryLock() { // < 0: the clock was set back
-		f.look(now)
+	// since is negative if the clock was set back.
+	if (since >= lookInterval || since < 0) && f.mu.TryLock() {
+		f.reload(now)
 		f.mu.Unlock()
 	}
 	return f.current.Load()
 }
 
-// look uses the files if they have changed and are valid. The caller holds mu.
-func (f *Files) look(now time.Time) {
+// reload switches to the files on disk if they have changed and are valid. The caller must hold f.mu.
+func (f *Files) reload(now time.Time) {
 	// The stamps must be taken before the files are read: a file that changes in between is then
 	// read again next time.
 	stamps := stampsOf(f.options.Paths)
-	if f.complaint == "" && sameStamps(stamps, f.stamps) {
+	if f.loadError == "" && sameStamps(stamps, f.stamps) {
 		f.looked.Store(now.UnixNano())
 		return
 	}
@@ -120,18 +134,18 @@ func (f *Files) look(now time.Time) {
 	s, err := readSet(f.options, now)
 	f.looked.Store(now.UnixNano())
 	if err != nil {
-		if f.complaint != err.Error() {
-			f.complaint = err.Error()
+		if f.loadError != err.Error() {
+			f.loadError = err.Error()
 			f.logger.Error("the new TLS files are invalid, the previous ones stay in use: correct the files", "error", err)
 		}
 		return
 	}
 	before := f.current.Swap(s)
-	if f.complaint != "" || !before.says(s) {
+	if f.loadError != "" || !before.equal(s) {
 		f.changes.Add(1)
 		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339))
 	}
-	f.complaint = ""
+	f.loadError = ""
 }
 
 // stampsOf returns the file information of the files; nil for a file that does not exist.
@@ -188,7 +202,8 @@ type lifeStage uint8
 
 const (
 	stageFresh lifeStage = iota
-	stageSoon            // less than a tenth of its life is left
+	// stageSoon means that less than a tenth of the certificate's lifetime is left.
+	stageSoon
 	stageExpired
 )
 
@@ -214,17 +229,19 @@ type ClientCertificates bool
 
 // Which clients a server accepts.
 const (
-	Anybody   ClientCertificates = false
-	Certified ClientCertificates = true // only those with a certificate that a CA of the CA file has signed
+	Anybody ClientCertificates = false
+	// Certified accepts only clients with a certificate signed by a trusted CA.
+	Certified ClientCertificates = true
 )
 
-// AskingConfig is ServerConfig for a server that checks the certificates of those clients that show one. It offers protocols in the
-// order in which it prefers them.
+// AskingConfig is like ServerConfig, but client certificates are optional and verified if present. protocols lists the
+// ALPN protocols in order of preference.
 func (f *Files) AskingConfig(protocols []string) *tls.Config {
 	c := f.ServerConfig(Certified)
 	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		asking := f.latest().mutual.Clone()
-		asking.ClientAuth, asking.NextProtos = tls.VerifyClientCertIfGiven, protocols
+		asking.ClientAuth = tls.VerifyClientCertIfGiven
+		asking.NextProtos = protocols
 		return asking, nil
 	}
 	return c

@@ -41,7 +41,8 @@ func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 // the client has read the alert.
 type callerConn struct {
 	net.Conn
-	heard atomic.Bool // the server has sent data, so it has accepted the certificate
+	// heard is true once the server has sent data, which means that it has accepted the certificate.
+	heard atomic.Bool
 }
 
 // Read records that the server has sent data.

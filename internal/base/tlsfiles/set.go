@@ -25,16 +25,19 @@ const fileBytesMax = 1 << 20
 type set struct {
 	certificate tls.Certificate
 	leaf        *x509.Certificate
-	expires     time.Time // of the certificate or, if earlier, of a CA that it depends on
-	caPEM       []byte
+	// expires is when the certificate or a CA that it depends on expires, whichever is first.
+	expires time.Time
+	caPEM   []byte
 
-	mutual *tls.Config // both ends show certificates
-	open   *tls.Config // only the server shows one
-	grpc   credentials.TransportCredentials
+	// mutual requires certificates from both ends.
+	mutual *tls.Config
+	// open requires only the server's certificate.
+	open *tls.Config
+	grpc credentials.TransportCredentials
 }
 
-// says reports whether two sets are equivalent.
-func (s *set) says(other *set) bool {
+// equal reports whether two sets have the same certificate and CAs.
+func (s *set) equal(other *set) bool {
 	return s.leaf.Equal(other.leaf) && bytes.Equal(s.caPEM, other.caPEM)
 }
 
@@ -98,7 +101,8 @@ func readPEM(path string) ([]byte, error) {
 		return content, nil
 	}
 	var plain bytes.Buffer
-	for line := range strings.Lines(text) { // PEM does not allow blanks before its first and last line
+	for line := range strings.Lines(text) {
+		// PEM does not allow spaces before its BEGIN and END lines.
 		plain.WriteString(strings.TrimSpace(line) + "\n")
 	}
 	return plain.Bytes(), nil

@@ -1,6 +1,5 @@
-// Package version says which build this is. [Number] is the release, and stands nowhere else. The rest
-// comes from what Go records in each binary, or from the linker if a release is built from a source
-// archive, where Go finds no commit.
+// Package version identifies this build. [Number] is the only definition of the release number. The rest comes from the
+// build information that Go embeds, or from the linker if a release is built from a source archive without a commit.
 package version
 
 import (
@@ -15,10 +14,10 @@ const Number = "0.5.0"
 
 const module = "github.com/flotilla-kv/flotilla"
 
-// shortCommit is how much of a commit's hash names it in texts.
+// shortCommit is the length of an abbreviated commit hash.
 const shortCommit = 8
 
-// dirty ends the name of a commit if the source differed from it.
+// dirty is appended to the commit if the source had uncommitted changes.
 const dirty = "-dirty"
 
 // commit is the source's commit if the linker sets it, with "-dirty" if the source differs:
@@ -28,10 +27,14 @@ var commit string
 
 // Build describes this build.
 type Build struct {
-	Commit   string // hash, or the 12 digits that a module's version has; empty if unknown
-	Modified bool   // the source differed from the commit
-	Go       string // go1.26.8
-	Platform string // linux/amd64
+	// Commit is the full hash, the 12 digits of a pseudo-version, or empty if it is unknown.
+	Commit string
+	// Modified is true if the source had uncommitted changes.
+	Modified bool
+	// Go is the toolchain version, such as go1.26.8.
+	Go string
+	// Platform is the OS and architecture, such as linux/amd64.
+	Platform string
 }
 
 // Current returns this build.
@@ -40,8 +43,8 @@ func Current() Build {
 	return describe(info, commit)
 }
 
-// describe finds the commit. Programs of others may contain this package. Their own commit, which
-// the settings then name, says nothing about it.
+// describe determines the build's commit. If this module is a dependency of another program, it ignores the VCS
+// settings, which describe that program.
 func describe(info *debug.BuildInfo, linked string) Build {
 	linked, modified := strings.CutSuffix(linked, dirty)
 	b := Build{Commit: linked, Modified: modified, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
@@ -79,7 +82,7 @@ func pseudoCommit(version string) string {
 	return ""
 }
 
-// String is the build in one word, as nodes tell it to each other: 0.5.0+5168846c, or 0.5.0 if
+// String is the build in one word, as nodes report it to each other: 0.5.0+5168846c, or 0.5.0 if
 // the commit is unknown.
 func (b Build) String() string {
 	if b.Commit == "" {
@@ -88,7 +91,7 @@ func (b Build) String() string {
 	return Number + "+" + b.Short()
 }
 
-// Short is the commit as a person names it. It ends in "-dirty" if the source differed.
+// Short returns the abbreviated commit. It ends in "-dirty" if the source had uncommitted changes.
 func (b Build) Short() string {
 	short := b.Commit[:min(len(b.Commit), shortCommit)]
 	if b.Modified {

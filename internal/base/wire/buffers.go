@@ -5,13 +5,14 @@ import (
 	"sync"
 )
 
-// buffers is the memory in which messages are encoded and decoded. gRPC's own pool clears each buffer that it hands out, and
-// has none between 32 KiB and 1 MiB. So it clears a megabyte for most batches of requests.
+// buffers is a buffer pool for encoding and decoding messages. gRPC's own pool zeroes each buffer and has no size class
+// between 32 KiB and 1 MiB, so it would zero a megabyte for most batches of requests.
 type buffers struct {
-	sized [pooledBitsMax + 1]sync.Pool // of *[]byte, by the logarithm of their capacity
+	// sized[i] holds *[]byte values with capacity 1<<i.
+	sized [pooledBitsMax + 1]sync.Pool
 }
 
-// pooledBitsMax is the logarithm of the largest buffer that is reused.
+// pooledBitsMax is log2 of the size of the largest pooled buffer.
 const pooledBitsMax = 22
 
 var pool buffers
@@ -31,7 +32,7 @@ func (p *buffers) Get(length int) *[]byte {
 	return &b
 }
 
-// Put takes back what Get has returned.
+// Put returns a buffer from Get to the pool.
 func (p *buffers) Put(b *[]byte) {
 	if size := uint(cap(*b)); bits.OnesCount(size) == 1 && size <= 1<<pooledBitsMax {
 		p.sized[bits.TrailingZeros(size)].Put(b)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"google.golang.org/grpc/encoding"
-	_ "google.golang.org/grpc/encoding/proto" // the standard codec
+	_ "google.golang.org/grpc/encoding/proto" // Registers the standard codec.
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
@@ -15,11 +15,12 @@ import (
 // messages without reflection.
 //
 // A decoded message shares the memory that it was received in, which saves several allocations
-// for each request of a batch. Answers of the KV service are copied, because callers may keep a
+// for each request of a batch. Responses of the KV service are copied, because callers may keep a
 // value for a long time.
 type Codec struct {
 	standard encoding.CodecV2
-	// partsBytesMax limits the memory of the parts of a message. It is zero in the codec of a client.
+	// partsBytesMax limits the decoded size of a message's parts: its nested messages and list elements. It is zero in
+	// the codec of a client.
 	partsBytesMax int
 }
 
@@ -81,7 +82,8 @@ func Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return encoding.GetCodecV2("proto").Marshal(v)
 	}
-	size, options := proto.Size(m), proto.MarshalOptions{UseCachedSize: true}
+	size := proto.Size(m)
+	options := proto.MarshalOptions{UseCachedSize: true}
 	if mem.IsBelowBufferPoolingThreshold(size) {
 		b, err := options.Marshal(m)
 		return mem.BufferSlice{mem.SliceBuffer(b)}, err

@@ -36,7 +36,8 @@ func AppendCommand(to []byte, head frame.Head, ops ...*flotillav1.Op) []byte {
 	if run := ops[0].GetRun(); run != nil {
 		size := run.SizeVT()
 		to = slices.Grow(to, size)[:len(to)+size]
-		_, _ = run.MarshalToSizedBufferVT(to[len(to)-size:]) // it fails for no content
+		// Marshaling into a buffer of the right size cannot fail.
+		_, _ = run.MarshalToSizedBufferVT(to[len(to)-size:])
 		return frame.End(to, from)
 	}
 	var o frame.Op
@@ -54,7 +55,7 @@ func flagIf[T ~byte](set bool, flag T) T {
 	return 0
 }
 
-// flatten sets to. It returns false if frames have no such operation.
+// flatten converts op to a frame operation in *to. It returns false if frames do not support the operation.
 func flatten(op *flotillav1.Op, to *frame.Op) bool {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
@@ -95,7 +96,8 @@ func AppendOps(to []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok boo
 	}
 	var o frame.Op
 	for body := c.Body; len(body) > 0; {
-		if body, ok = o.Cut(body); !ok {
+		body, ok = o.Cut(body)
+		if !ok {
 			return to, false
 		}
 		to = append(to, expand(&o))
@@ -148,12 +150,13 @@ func AppendAnswer(to []byte, results []*flotillav1.Result) []byte {
 	return frame.EndAnswer(to, from)
 }
 
-// AppendResults appends the results in the answer to a command, which share its memory. It overwrites the results that
-// are in the spare capacity of to. ok is false if the answer is malformed.
+// AppendResults decodes the response to a command and appends its results, which alias the input. It reuses the Result
+// objects in the spare capacity of to. ok is false if the response is malformed.
 func AppendResults(to []*flotillav1.Result, answer []byte) (_ []*flotillav1.Result, ok bool) {
 	var r frame.Result
 	for len(answer) > 0 {
-		if answer, ok = r.Cut(answer); !ok {
+		answer, ok = r.Cut(answer)
+		if !ok {
 			return to, false
 		}
 		to = slices.Grow(to, 1)[:len(to)+1]
@@ -161,8 +164,13 @@ func AppendResults(to []*flotillav1.Result, answer []byte) (_ []*flotillav1.Resu
 			to[len(to)-1] = new(flotillav1.Result)
 		}
 		w := to[len(to)-1]
-		w.Status, w.Type, w.Existed = flotillav1.Result_Status(r.Status), uint32(r.Type), r.Existed
-		w.Version, w.Value, w.Number, w.ExpireAtMs = r.Version, r.Value, r.Number, r.Expires
+		w.Status = flotillav1.Result_Status(r.Status)
+		w.Type = uint32(r.Type)
+		w.Existed = r.Existed
+		w.Version = r.Version
+		w.Value = r.Value
+		w.Number = r.Number
+		w.ExpireAtMs = r.Expires
 	}
 	return to, true
 }

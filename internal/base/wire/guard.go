@@ -9,10 +9,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// An empty message takes two bytes on the wire, and up to some hundred in memory. So a limit on the size of what a
-// server receives does not protect it. It estimates what the parts of a large message will take before it decodes them.
+// An empty nested message takes two bytes on the wire, but up to several hundred in memory. So a limit on the encoded
+// size does not protect a server. Before decoding a large message, it estimates the memory of the message's parts: its
+// nested messages and list elements.
 const (
-	// guardedBytesMin is the smallest message that is estimated, and clientBytesMin the same for a client's request.
+	// Messages smaller than guardedBytesMin are not checked. For client requests the threshold is clientBytesMin.
 	guardedBytesMin = 256 << 10
 	clientBytesMin  = 64 << 10
 	// PartsBytesMax is the limit at a node's gRPC port. It has room for the largest transaction.
@@ -63,8 +64,7 @@ func PartsBytes(encoded []byte, m proto.Message, limit int) (int, error) {
 	return limit - left, nil
 }
 
-// weigh subtracts from left what the parts of a message take in memory. It ends where the message is malformed,
-// because decoding does so too.
+// weigh subtracts the decoded size of a message's parts from *left. Like the decoder, it stops at malformed input.
 func weigh(b []byte, message protoreflect.MessageDescriptor, levels int, left *int) {
 	if levels == 0 {
 		*left = -1
@@ -89,7 +89,8 @@ func weigh(b []byte, message protoreflect.MessageDescriptor, levels int, left *i
 		case f.Kind() == protoreflect.BytesKind || f.Kind() == protoreflect.StringKind:
 			*left -= 24
 		default:
-			*left -= 8 * size // numbers of one byte each
+			// Assume the worst case: each byte decodes to an 8-byte number.
+			*left -= 8 * size
 		}
 		b = b[head+size:]
 	}

@@ -4,9 +4,11 @@ import flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 
 // Kind is a kind of operation.
 type Kind struct {
-	Name   string // as in kv.proto
+	// Name is the operation's name in kv.proto.
+	Name   string
 	Writes bool
-	Keyed  bool // it names one key; others work on a range, or are Redis commands
+	// Keyed is true if the operation names one key. Other operations work on a range or are Redis commands.
+	Keyed bool
 }
 
 var (
@@ -21,7 +23,8 @@ var (
 	opClear   = Kind{Name: "clear", Writes: true}
 	opRun     = Kind{Name: "run", Writes: true}
 	opRunRead = Kind{Name: "run"}
-	opUnknown = Kind{Writes: true} // it may
+	// An unknown operation is assumed to write.
+	opUnknown = Kind{Writes: true}
 )
 
 // Fields returns what both ends of a connection must know about an operation: its kind; its key, or

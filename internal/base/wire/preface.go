@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Dialer is the kind of program that has opened a connection. A server must choose its windows before the first call
-// names a user agent. So nodes identify themselves earlier, by the size of their own window.
+// Dialer is the kind of program that has opened a connection. A server must choose its flow-control windows before the
+// first call reveals the user agent. So nodes identify themselves earlier, by the size of their own window.
 type Dialer int
 
 const (
@@ -36,7 +36,8 @@ func ReadPreface(from io.Reader) (Dialer, []byte, error) {
 	if _, err := io.ReadFull(from, text); err != nil {
 		return OtherDialer, nil, err
 	}
-	if string(text) != prefaceText { // gRPC answers before it hangs up, which tells a client with TLS what is wrong.
+	if string(text) != prefaceText {
+		// Let gRPC handle it. It responds before it closes the connection, which shows a TLS client what is wrong.
 		return OtherDialer, text, nil
 	}
 	if _, err := io.ReadFull(from, header); err != nil {

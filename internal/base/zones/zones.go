@@ -1,8 +1,8 @@
-// Package zones has the arithmetic of zones that the planner and the reports on a cluster must agree on.
+// Package zones has the zone placement rule that the planner and the cluster reports share.
 package zones
 
-// Fit reports whether so many voters can be placed so that the loss of any one zone leaves a majority. nodes
-// has the number of nodes in each zone.
+// Fit reports whether the given number of voters can be placed so that a majority survives the loss of any one zone.
+// nodes holds the number of nodes in each zone.
 func Fit(voters int, nodes map[string]int) bool {
 	places := 0
 	for _, n := range nodes {

@@ -7,8 +7,7 @@ import (
 	"unicode/utf16"
 )
 
-// Ways returns the content of files in which people have saved text, by how they did it. The text has "\n" at
-// the end of lines.
+// Ways returns text as various editors would save it, keyed by a description. Lines in text must end with "\n".
 func Ways(text string) map[string][]byte {
 	windows := strings.ReplaceAll(text, "\n", "\r\n")
 	return map[string][]byte{
