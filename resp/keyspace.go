@@ -337,7 +337,7 @@ func runRandomKey(j *job) {
 		return
 	}
 	begin := rand.IntN(max(len(s.at.order.shards), 1))
-	found := [][]byte(nil)
+	var found [][]byte
 	collect := func(page [][]byte) bool {
 		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.lists(s.at.coverage, key) })
 		return len(found) > 0

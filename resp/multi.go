@@ -181,7 +181,7 @@ func (j *job) needsLeader(queued []queued, keys []watched) bool {
 		return false
 	}
 	reads := len(keys) > 0
-	shards := []shardmap.ShardID(nil)
+	var shards []shardmap.ShardID
 	db := j.c.session.database
 	for _, w := range keys {
 		shards = append(shards, w.shard)

@@ -209,7 +209,7 @@ func (o *order) enqueue(r *request, at arrival) {
 	r.req.Shard = uint64(r.shards[0])
 	if r.crosses() {
 		o.crossing = r
-		o.crossings = o.crossings + 1
+		o.crossings++
 	}
 	for _, shard := range r.shards {
 		o.link(shard, r)

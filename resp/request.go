@@ -197,7 +197,7 @@ func (r *request) add(part *part, bytes int) {
 		r.req.Ops = append(append(r.req.Ops, part.op), part.more...)
 	}
 	r.items = append(r.items, it)
-	r.ops = r.ops + int(it.n)
+	r.ops += int(it.n)
 	r.bytes += bytes
 	r.source += part.source
 	if part.compares != nil {

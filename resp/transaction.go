@@ -65,8 +65,8 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		return errUsedUp
 	}
 	t.pool.held.Add(int64(size))
-	t.bytes = t.bytes + size
-	t.args = t.args + len(args)
+	t.bytes += size
+	t.args += len(args)
 	t.queued = append(t.queued, queued{cmd, cloneArgs(args), o})
 	return ""
 }

@@ -174,7 +174,7 @@ func (o *outbox[R]) push(r R) bool {
 		return false
 	}
 	o.records = append(o.records, r)
-	o.bytes = o.bytes + r.size()
+	o.bytes += r.size()
 	signal(o.wake)
 	return true
 }
@@ -188,7 +188,7 @@ func (o *outbox[R]) next() []byte {
 	}
 	taken := o.records[:n]
 	o.records = o.records[n:]
-	o.bytes = o.bytes - size
+	o.bytes -= size
 	o.mu.Unlock()
 	message := make([]byte, 0, size)
 	for _, r := range taken {

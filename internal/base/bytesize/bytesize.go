@@ -53,7 +53,7 @@ func Exact(bytes uint64) string {
 		if bytes == 0 || bytes%1024 != 0 {
 			break
 		}
-		bytes = bytes / 1024
+		bytes /= 1024
 		unit = next
 	}
 	return fmt.Sprint(bytes, unit)

@@ -110,7 +110,7 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 		}
 		kind = c.Kind
 		commands = i + 1
-		size = size + commandHead + len(c.Body)
+		size += commandHead + len(c.Body)
 	}
 	if size != len(frame) || size > BytesMax || commands > CommandsMax {
 		return 0, 0
