@@ -19,7 +19,7 @@ func respMutants() []*mutant {
 		{
 			name:    "each-command-waits-for-a-shard-that-is-down",
 			breaks:  "a pipeline is answered within about the time limit of one command",
-			changes: in("resp/timeouts.go", "full, waited := p.full, p.waited(shards, crosses, received)", "full, waited := p.full, time.Duration(0)"),
+			changes: in("resp/timeouts.go", "waited := p.waited(shards, crosses, received)", "waited := time.Duration(0)"),
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{
@@ -98,7 +98,7 @@ func respMutants() []*mutant {
 		{
 			name:    "last-to-wait-is-served-first",
 			breaks:  "clients that wait for a key are served in the order in which they came",
-			changes: in("resp/waitqueue.go", "q.places = slices.Insert(q.places, behind, p)", "q.places = slices.Insert(q.places, 0, p)"),
+			changes: in("resp/waitqueue.go", "q.entries = slices.Insert(q.entries, behind, p)", "q.entries = slices.Insert(q.entries, 0, p)"),
 			killers: by(resp, "TestWorkersTakeTurns"),
 		},
 		{

@@ -7,7 +7,7 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-serves-before-it-has-heard",
 			breaks:  "replicas that return after a recovery form no second group",
-			changes: in("raft/rsm/fence.go", "case !g.host.hasHeard():", "case false:"),
+			changes: in("raft/rsm/fence.go", "case !g.host.decisionsSynced():", "case false:"),
 			killers: by(rsm, "TestLostReplicasThatReturnFormNoSecondGroup"),
 		},
 		{
