@@ -6,16 +6,18 @@ import (
 	"time"
 )
 
-// alarm calls the router's Tick when it is due. It may do so too early.
+// alarm calls the router's Tick when it is due. It may also fire early, which is harmless.
 type alarm struct {
-	mu   sync.Mutex // guards at
-	at   time.Time  // of the next call; zero: none
+	// mu guards at.
+	mu sync.Mutex
+	// at is when the alarm fires next, or zero if it is not set.
+	at   time.Time
 	poke chan struct{}
 }
 
 func newAlarm() *alarm { return &alarm{poke: make(chan struct{}, 1)} }
 
-// set moves the next call forward to at, if it is later than that. A zero time has no effect.
+// set makes the alarm fire no later than at. A zero time has no effect.
 func (a *alarm) set(at time.Time) {
 	if at.IsZero() {
 		return

@@ -68,8 +68,8 @@ func (c *Client) batch(ctx context.Context, what string, ops []Op, options []Rea
 	return results, nil
 }
 
-// runParts sends the parts of a batch. If one is refused, its values may be too large together, so it sends the operations of that
-// part one by one. It returns how many requests have ended, and the errors of those that failed.
+// runParts sends the parts of a batch. If a part is refused as invalid, its values may be too large in total, so its
+// operations are retried one by one. runParts returns the number of requests and the errors of those that failed.
 func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []ReadOption, ops []Op, results []OpResult) (ended int, failures []error) {
 	requests := make([]*flotillav1.Request, len(parts))
 	for i, part := range parts {
@@ -79,7 +79,8 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 		part := parts[i]
 		if len(part.at) > 1 && errors.Is(a.err, ErrInvalid) && !errors.Is(a.err, ErrUnknownOutcome) && part.canFollow(parts[i+1:]) {
 			n, failed := c.runParts(ctx, part.single(), options, ops, results)
-			ended, failures = ended+n, append(failures, failed...)
+			ended += n
+			failures = append(failures, failed...)
 			continue
 		}
 		ended++
@@ -92,16 +93,21 @@ func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []Rea
 
 // batchPart is one request of a batch, with operations on one shard.
 type batchPart struct {
-	shard    shardmap.ShardID
-	at       []int // positions in the batch
-	wire     []*flotillav1.Op
-	values   int
-	bytes    int
-	commands bool // a request has either commands or other operations
-	changes  bool // it may change keys
+	shard shardmap.ShardID
+	// at holds the position of each operation in the batch.
+	at   []int
+	wire []*flotillav1.Op
+	// values counts the operations that may return a value.
+	values int
+	bytes  int
+	// commands is true if the operations are Redis commands, which cannot share a request with other operations.
+	commands bool
+	// changes is true if the part may write.
+	changes bool
 }
 
-// canFollow reports whether a part can run after later ones although operations on a shard take effect in order.
+// canFollow reports whether the part can be retried after the later parts without reordering conflicting operations on
+// its shard.
 func (p *batchPart) canFollow(later []*batchPart) bool {
 	return !slices.ContainsFunc(later, func(l *batchPart) bool { return l.shard == p.shard && (l.changes || p.changes) })
 }
@@ -121,8 +127,10 @@ func splitBatch(ops []Op, database, shards int) []*batchPart {
 	open := make(map[shardmap.ShardID]*batchPart)
 	for i, op := range ops {
 		shard, alone := op.shard(database, shards)
-		part, command := open[shard], op.wire.GetRun() != nil
-		values, bytes := returnsValue(op.wire), wire.Bytes(op.wire)
+		part := open[shard]
+		command := op.wire.GetRun() != nil
+		values := returnsValue(op.wire)
+		bytes := wire.Bytes(op.wire)
 		if part == nil || alone || part.commands != command || len(part.at) >= limits.MergedOpsMax || part.values+values > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
 			part = &batchPart{shard: shard, commands: command}
 			parts = append(parts, part)
@@ -139,6 +147,7 @@ func splitBatch(ops []Op, database, shards int) []*batchPart {
 	return parts
 }
 
+// returnsValue returns 1 if the result of op may contain a value, and 0 otherwise.
 func returnsValue(op *flotillav1.Op) int {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get, *flotillav1.Op_Run:
@@ -170,8 +179,8 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 	return a.err
 }
 
-// doAll sends requests and waits for all answers or the end of the context. Requests to the same
-// shard take effect in order. They share the links, so the default deadline of each allows for the size of all.
+// doAll sends requests and waits for all responses or the end of the context. Requests to the same shard take effect in
+// order. They share connections, so their default deadline is based on their total size.
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
 	calls := make([]*pending, 0, len(requests))

@@ -32,8 +32,7 @@ func ask[T any](ctx context.Context, c collection, convert func(Reply) (T, error
 	return v, nil
 }
 
-// count runs a command on some elements of a key, and returns the number that it replies. Without elements it
-// does nothing.
+// count runs a command on some elements of a key, and returns its integer reply. It sends nothing if elements is empty.
 func count[T string | []byte](ctx context.Context, c collection, name string, elements []T) (int64, error) {
 	if len(elements) == 0 {
 		return 0, nil
@@ -49,8 +48,8 @@ func anys[T any](list []T) []any {
 	return all
 }
 
-// inTurn returns the fields of a map, in order, each with its value.
-func inTurn(fields map[string][]byte) []any {
+// flattenFields returns alternating names and values, sorted by name.
+func flattenFields(fields map[string][]byte) []any {
 	var all []any
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		all = append(all, name, fields[name])
@@ -58,7 +57,7 @@ func inTurn(fields map[string][]byte) []any {
 	return all
 }
 
-// fieldsOf makes a map of names and values that come in turn.
+// fieldsOf converts a reply of alternating names and values into a map.
 func fieldsOf(r Reply) (map[string][]byte, error) {
 	list, err := r.bytes()
 	if err != nil {

@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// Databases is how many databases a cluster has. They are those of Redis clients.
+// Databases is the number of databases in a cluster. Redis clients see the same databases.
 const Databases = keyname.Databases
 
-// Database returns a client for a database, from 0 to 15. It has the same methods, and uses the same connections, until
-// one of the two is closed. Its keys are others than those of the same name in other databases. A new client uses
-// database 0.
+// Database returns a client for database n, from 0 to 15. Each database is a separate key space. The returned client
+// shares its connections with c, and closing either closes both. New returns a client for database 0.
 func (c *Client) Database(n int) *Client {
 	if n < 0 || n > Databases {
-		n = Databases // all requests are refused
+		// With this invalid number, all requests are refused.
+		n = Databases
 	}
 	return &Client{shared: c.shared, database: n}
 }
@@ -30,7 +30,7 @@ func (c *Client) stored(q *flotillav1.Request) (*flotillav1.Request, error) {
 	if c.database != 0 {
 		q = proto.Clone(q).(*flotillav1.Request)
 	}
-	n := names{database: c.database}
+	n := keyMapper{database: c.database}
 	for _, cmp := range q.GetCompares() {
 		n.key(&cmp.Key)
 	}
@@ -42,14 +42,15 @@ func (c *Client) stored(q *flotillav1.Request) (*flotillav1.Request, error) {
 	return q, n.fault()
 }
 
-// names changes names to those under which a database stores keys. Those of database 0 stay as they are, because
-// others may read them at the same time.
-type names struct {
+// keyMapper rewrites keys in place to the names under which a database stores them. It never writes for database 0,
+// because such requests are not cloned and may be read concurrently.
+type keyMapper struct {
 	database int
-	reserved bool // there was a name that no key can have
+	// reserved is true if a key with the reserved prefix was seen.
+	reserved bool
 }
 
-func (n *names) fault() error {
+func (n *keyMapper) fault() error {
 	switch {
 	case n.database >= Databases:
 		return fmt.Errorf("%w: there are only the databases 0 to %d", ErrInvalid, Databases-1)
@@ -60,20 +61,20 @@ func (n *names) fault() error {
 }
 
 // key changes a key, or a bound of a range. An empty one stays empty.
-func (n *names) key(name *[]byte) {
+func (n *keyMapper) key(name *[]byte) {
 	if len(*name) > 0 {
 		n.prefix(name)
 	}
 }
 
-func (n *names) prefix(name *[]byte) {
+func (n *keyMapper) prefix(name *[]byte) {
 	n.reserved = n.reserved || keyname.Reserved(*name)
 	if n.database != 0 {
 		*name = keyname.In(n.database, *name)
 	}
 }
 
-func (n *names) op(op *flotillav1.Op) {
+func (n *keyMapper) op(op *flotillav1.Op) {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		n.key(&o.Get.Key)
@@ -104,8 +105,8 @@ func (n *names) op(op *flotillav1.Op) {
 	}
 }
 
-// plain returns the name that a key has in its database.
-func plain(stored []byte) []byte {
+// userKey removes the database prefix from a stored key.
+func userKey(stored []byte) []byte {
 	_, name := keyname.Split(stored)
 	return name
 }

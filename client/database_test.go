@@ -80,7 +80,7 @@ func TestEveryOperationIsKnown(t *testing.T) {
 		if kind, _, _, _ := wire.Fields(op); kind.Name != string(kinds.Get(i).Name()) || kind.Keyed != (key != nil) || wire.Bytes(op) != size {
 			t.Errorf("package wire describes %s as %+v with %d bytes, not %d", kinds.Get(i).Name(), *kind, wire.Bytes(op), size)
 		}
-		n := names{database: 3}
+		n := keyMapper{database: 3}
 		n.op(op)
 		if key != nil && !bytes.Equal(body.Get(key).Bytes(), keyname.In(3, []byte("k"))) {
 			t.Errorf("%s in database 3 uses key %q", kinds.Get(i).Name(), body.Get(key).Bytes())

@@ -8,13 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// transferFactor limits how much longer than usual the client waits while much data arrives.
+// transferFactor is the maximum number of timeouts for which the client waits during a large transfer.
 const transferFactor = 30
 
-// deadline is when a call ends, as Options.Clock will show it. The router keeps it, which saves a timer.
+// deadline is when a call times out, according to Options.Clock. The router enforces it, so a call needs no timer.
 type deadline struct {
 	at time.Time
-	// latest is routing.Call.DeadlineMax.
+	// latest is how far a large transfer may extend the deadline; see routing.Call.DeadlineMax.
 	latest time.Time
 }
 
@@ -28,13 +28,15 @@ func (c *Client) deadlineOf(ctx context.Context, bytes int) deadline {
 		return deadline{at: at}
 	}
 	d := deadline{at: c.options.Clock().Add(c.options.Timeout).Add(limits.ExtraTime(bytes))}
-	if c.options.Dialer == Dialer(c.dialer) { // The ports of a node have their own limits.
+	// A client inside a node gets no extension, because the node's ports have their own time limits.
+	if c.options.Dialer == Dialer(c.dialer) {
 		d.latest = d.at.Add(transferFactor * min(c.options.Timeout, time.Hour))
 	}
 	return d
 }
 
-// bounded adds Options.Timeout to a context without a deadline. It is not for calls that may carry much data.
+// bounded adds Options.Timeout to a context without a deadline. Do not use it for calls that may transfer a lot of
+// data.
 func (c *Client) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
@@ -42,7 +44,7 @@ func (c *Client) bounded(ctx context.Context) (context.Context, context.CancelFu
 	return context.WithTimeout(ctx, c.options.Timeout)
 }
 
-// whileReceiving calls wait with a bounded context, and again if that has timed out while a long message was arriving.
+// whileReceiving calls wait with a bounded context. It retries after a timeout if a large message was still arriving.
 func (c *Client) whileReceiving(ctx context.Context, wait func(context.Context) error) (err error) {
 	for range transferFactor {
 		before := c.dialer.longMessages.Load()

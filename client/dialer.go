@@ -15,13 +15,13 @@ const (
 	forMaps    reach.Purpose = "maps"
 )
 
-// clusterDialer takes the place of a program's GRPCDialer. It also reaches nodes whose addresses do not work from here,
-// through Options.Servers.
+// clusterDialer replaces the GRPCDialer in Options. If a node's address is unreachable, it connects to that node
+// through one of Options.Servers.
 type clusterDialer struct {
 	connector *reach.Connector
-	// receiving is called now and then while a long message arrives from an address.
+	// receiving is called periodically while a large message arrives from an address.
 	receiving func(addr string)
-	// longMessages grows while a long message arrives on any connection.
+	// longMessages is incremented periodically while a large message arrives on any connection.
 	longMessages atomic.Int64
 }
 
@@ -30,7 +30,7 @@ func newClusterDialer(o Options, receiving func(addr string)) *clusterDialer {
 	if !ok {
 		d = &GRPCDialer{Credentials: o.Credentials}
 	}
-	options := reach.Options{Servers: o.Servers, Credentials: d.credentials(), DialOptions: d.dialOptions(), Patience: dialPatience}
+	options := reach.Options{Servers: o.Servers, Credentials: d.credentials(), DialOptions: d.dialOptions(), Patience: dialWait}
 	options.Resumable = []string{flotillav1.KV_Batch_FullMethodName, flotillav1.KV_Watch_FullMethodName, flotillav1.Cluster_WatchMap_FullMethodName}
 	return &clusterDialer{connector: reach.New(options), receiving: receiving}
 }

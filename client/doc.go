@@ -90,5 +90,5 @@
 // pure state machine. This package calls it under a lock, and sends and receives afterwards.
 // There is one connection to each node. Requests that are queued while a message is being sent
 // go into the next message together. Large requests get a second connection, and urgent ones a third
-// if the first is crowded. Watches share another connection with the stream of shard maps.
+// if the first is congested. Watches share another connection with the stream of shard maps.
 package client

@@ -33,9 +33,8 @@ var (
 	ErrBusy = errors.New("busy")
 	// ErrUnavailable means that no node could serve the request in time.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrOtherCluster means that the known nodes now belong to another cluster, for
-	// example because theirs was made anew. Such an error also matches ErrUnavailable,
-	// but does not go away. Make a new client.
+	// ErrOtherCluster means that the known nodes now belong to another cluster, for example because the cluster was
+	// recreated. Such an error also matches ErrUnavailable, but is permanent. Make a new client.
 	ErrOtherCluster = errors.New("the nodes belong to another cluster than this client")
 	// ErrSessionExpired means that the client's session ended before the write was
 	// answered, or that the client's clock differs a lot from the cluster's.
@@ -43,7 +42,7 @@ var (
 	// ErrInvalid means that the request is wrong, for example too large.
 	ErrInvalid = errors.New("invalid request")
 	// ErrDenied means that the user may not do this. The text names the rule that is missing. The user is
-	// Options.User, or else the common name of the client's certificate, or default without TLS.
+	// Options.User, or else the common name of the client's certificate, or "default" without TLS.
 	ErrDenied = errors.New("permission denied")
 	// ErrWrongType means that the key holds a value of another type than the operation needs, such as
 	// a hash instead of a string.
@@ -65,19 +64,19 @@ var (
 	ErrNotAnInteger = errors.New("value is not an integer")
 	// ErrOverflow means that the result of Incr does not fit into 64 bits.
 	ErrOverflow = errors.New("increment would overflow")
-	// ErrTooLarge means that the value would become larger than StringBytesMax, or that it is too
-	// large to be returned by a write: that can return 11 MiB.
+	// ErrTooLarge means that the value would become larger than StringBytesMax, or that it exceeds the 11 MiB that a
+	// write can return.
 	ErrTooLarge = errors.New("value too large")
 	// ErrInternal means that a server failed because of a bug or damaged data.
 	ErrInternal = errors.New("internal error")
-	// ErrClosed means that the client has been closed, or the Watcher, Mirror or Subscription.
+	// ErrClosed means that the Client, Watcher, Mirror or Subscription has been closed.
 	ErrClosed = errors.New("client closed")
 	// ErrLocked means that TryLock has found a holder of the lock, or a waiter.
 	ErrLocked = errors.New("the lock is taken")
 	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
 	ErrNotHeld = errors.New("the lock is not held")
-	// ErrMissed means that a Subscription was interrupted, and works again. Messages may have been lost meanwhile.
-	// Some from just before may come again, if they reach the new node late.
+	// ErrMissed means that a Subscription was interrupted and has resumed. Messages may have been lost. Messages from
+	// just before the interruption may be delivered twice, if they reach the new node late.
 	ErrMissed = errors.New("the subscription was interrupted, so messages may be missing")
 )
 
@@ -103,14 +102,15 @@ func (e *ConditionError) Error() string {
 // Is makes the error match ErrConditionFailed.
 func (e *ConditionError) Is(target error) bool { return target == ErrConditionFailed }
 
-// CommandError is the error that a Redis command replied. The command changed nothing. Only if it ran a
-// script, the changes that the script made before the error remain.
+// CommandError is the error reply of a Redis command. The command changed nothing, except that a script keeps the
+// changes that it made before the error.
 type CommandError struct {
-	Code    string // such as ERR, WRONGTYPE or NOGROUP
+	// Code is the first word of the reply, such as ERR, WRONGTYPE or NOGROUP.
+	Code    string
 	Message string
 }
 
-// commandError takes an error reply apart.
+// commandError parses an error reply.
 func commandError(text string) *CommandError {
 	code, message, _ := strings.Cut(text, " ")
 	return &CommandError{Code: code, Message: message}

@@ -11,8 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// explained is an error with a text of its own that matches other errors. Their texts
-// would repeat each other.
+// explained is an error that wraps other errors but has its own text, because joining their texts would be repetitive.
 type explained struct {
 	text string
 	is   []error
@@ -21,8 +20,8 @@ type explained struct {
 func (e *explained) Error() string   { return e.text }
 func (e *explained) Unwrap() []error { return e.is }
 
-// callError is the error of a call that had no effect. Code is the response code closest
-// to it, for callers that pass answers on, such as the Redis port of a node.
+// callError is the error of a call that had no effect. Code returns the closest response code, for callers that forward
+// responses, such as the Redis port of a node.
 type callError struct {
 	err  error
 	code flotillav1.Code
@@ -71,7 +70,7 @@ func explain(f *routing.Failure) error {
 	return &explained{label(ErrInternal.Error(), detail), []error{ErrInternal}}
 }
 
-// invalidOrDenied is the error for the message of an answer INVALID.
+// invalidOrDenied converts the message of an INVALID response into an error.
 func invalidOrDenied(message string) error {
 	if strings.HasPrefix(message, wire.Denied) {
 		return &explained{message, []error{ErrDenied}}
@@ -82,8 +81,8 @@ func invalidOrDenied(message string) error {
 	return &explained{label(ErrInvalid.Error(), message), []error{ErrInvalid}}
 }
 
-// interrupted is the error of something that was not done when its context ended: ended
-// is the context's error, why says what was missing, and is has more errors to match.
+// interrupted returns the error for an operation whose context ended first. ended is the context's error, and why
+// describes what the operation was waiting for. The result also matches the remaining arguments.
 func interrupted(ended error, why string, is ...error) error {
 	what := "cancelled"
 	if errors.Is(ended, context.DeadlineExceeded) {
@@ -92,7 +91,7 @@ func interrupted(ended error, why string, is ...error) error {
 	return &explained{label(what, why), append([]error{ended}, is...)}
 }
 
-// label puts what in front of a text that does not say so itself.
+// label returns "what: text", or only text if the two are equal.
 func label(what, text string) string {
 	if text == what {
 		return text
@@ -104,7 +103,8 @@ func label(what, text string) string {
 func detailOf(f *routing.Failure) string {
 	code := flotillav1.Code(f.Last)
 	switch {
-	case f.Message == "" || f.Message == ErrUnknownOutcome.Error(): // says no more than the code
+	case f.Message == "" || f.Message == ErrUnknownOutcome.Error():
+		// The message adds nothing to the code.
 		return f.Last.String()
 	case f.Reason != routing.ReasonDeadline, f.Last == routing.CauseNoSpace, f.Last == routing.CauseNoMap, f.Last == routing.CauseForeign, f.Last == routing.CauseLocked,
 		code == flotillav1.Code_NO_QUORUM, code == flotillav1.Code_UNKNOWN:

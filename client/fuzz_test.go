@@ -35,7 +35,7 @@ func FuzzAnswers(f *testing.F) {
 		if proto.Unmarshal(b, p) != nil {
 			return
 		}
-		if r, err := single(answer{response: p}); err == nil {
+		if r, err := singleResult(answer{response: p}); err == nil {
 			_ = statusError("key", r)
 			itemOf("key", r)
 			if p := pageOf(r, &flotillav1.Scan{Start: []byte("k")}); p.err == nil && p.next != nil && string(p.next) <= "k" {

@@ -5,11 +5,12 @@ import (
 	"sync"
 )
 
-// gate limits the calls in progress and their total size. Waiting calls pass it in order.
+// gate is a semaphore that limits the number and total size of the calls in progress. It admits waiters in FIFO order.
 type gate struct {
 	callsMax, bytesMax int
 
-	mu           sync.Mutex // guards the fields below
+	// mu guards the fields below.
+	mu           sync.Mutex
 	calls, bytes int
 	waiting      []*gateWaiter
 	closed       bool
@@ -17,18 +18,19 @@ type gate struct {
 
 type gateWaiter struct {
 	bytes int
-	in    chan struct{} // closed when the call has passed, or the gate is closed
+	// in is closed when the call is admitted or the gate is closed.
+	in chan struct{}
 }
 
 func newGate(callsMax, bytesMax int) *gate {
 	return &gate{callsMax: callsMax, bytesMax: bytesMax}
 }
 
-// weight is the size that a request counts with. A request above the limit can pass, but
-// only alone.
+// weight returns the size that is charged for a request. It is capped at the limit, so that an oversized request can
+// still run alone.
 func (g *gate) weight(bytes int) int { return min(bytes, g.bytesMax) }
 
-// try passes the gate if it can do so without waiting.
+// try admits a call if that is possible without waiting.
 func (g *gate) try(bytes int) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -44,8 +46,8 @@ func (g *gate) enter(weight int) bool {
 	return true
 }
 
-// pass passes the gate even if it is full. It is for renewals of locks, and for steps that end a
-// transaction: the calls that fill the gate may be waiting for its locks.
+// pass admits a call even if the gate is full. It is for lock renewals and for steps that end a transaction, because
+// the calls that fill the gate may be waiting for that transaction's locks.
 func (g *gate) pass(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -53,7 +55,7 @@ func (g *gate) pass(bytes int) {
 	g.bytes += g.weight(bytes)
 }
 
-// wait passes the gate as soon as there is room. After an error, the caller has not passed.
+// wait blocks until the call is admitted. After an error, the caller must not call leave.
 func (g *gate) wait(ctx context.Context, bytes int) error {
 	g.mu.Lock()
 	if g.closed {
@@ -84,7 +86,7 @@ func (g *gate) entered() error {
 	return nil
 }
 
-// giveUp leaves the queue. If the call has just passed, it leaves the gate again.
+// giveUp removes a waiter whose context has ended. If it was admitted concurrently, giveUp releases its share.
 func (g *gate) giveUp(ctx context.Context, w *gateWaiter) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -105,7 +107,7 @@ func tooMany(ctx context.Context) error {
 	return interrupted(ctx.Err(), "too many calls of this client are in progress")
 }
 
-// leave ends a call that has passed.
+// leave releases the share of an admitted call.
 func (g *gate) leave(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

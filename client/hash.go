@@ -16,7 +16,7 @@ func (h Hash) Get(ctx context.Context, field string) ([]byte, error) {
 	return ask(ctx, h.collection, Reply.Bytes, "HGET", h.key, field)
 }
 
-// MultiGet returns the values of those fields that exist, as of one time.
+// MultiGet atomically reads the given fields, and returns those that exist.
 func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte, error) {
 	found := make(map[string][]byte, len(fields))
 	if len(fields) == 0 {
@@ -27,7 +27,7 @@ func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte
 	case err != nil:
 		return nil, err
 	case len(values) != len(fields):
-		return nil, errMisfit
+		return nil, errUnexpectedReply
 	}
 	for i, value := range values {
 		if value != nil {
@@ -58,7 +58,7 @@ func (h Hash) MultiPut(ctx context.Context, fields map[string][]byte) error {
 	if len(fields) == 0 {
 		return nil
 	}
-	_, err := h.do(ctx, "HSET", append([]any{h.key}, inTurn(fields)...)...)
+	_, err := h.do(ctx, "HSET", append([]any{h.key}, flattenFields(fields)...)...)
 	return err
 }
 

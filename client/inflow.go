@@ -8,22 +8,24 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A message counts as still arriving if so many bytes have come in without completing one, for so long.
+// A large message is considered to be arriving if inflowBytes have been received, and no message has been completed in
+// the inflowPeriod after that.
 const (
 	inflowBytes  = 16 << 10
 	inflowPeriod = 500 * time.Millisecond
 )
 
-// inflow delivers the messages of a connection. While a long one arrives, the node's signs of life would be stuck behind
-// it, so inflow delivers its own.
+// inflow delivers the messages of a connection. The node's signs of life (empty messages) would be stuck behind a large
+// message, so inflow generates them itself while one is arriving.
 type inflow struct {
-	// receiving is called before each of these signs, unless it is nil.
+	// receiving, if not nil, is called before each generated sign of life.
 	receiving func()
-	// bytes have arrived since the last delivery.
+	// bytes counts the bytes received since the last delivery.
 	bytes atomic.Int64
 
-	mu sync.Mutex // It orders the deliveries, and guards the following fields.
-	// to is nil after the connection has failed.
+	// mu serializes the deliveries, and guards the fields below.
+	mu sync.Mutex
+	// to is the callback that receives the deliveries. It is nil after the connection has failed.
 	to func([]*flotillav1.Response, error)
 	// since is when bytes reached inflowBytes, or zero.
 	since time.Time

@@ -14,14 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// An exchange is a stream for one message of large requests. A node that has no memory for a message does not read it,
-// and so can only end its stream. With a stream of its own, that fails no other request. The stream's deadline also
-// tells the node to refuse the message before the callers give up, so they learn that it had no effect.
-
 // exchangesMax limits the exchanges of a link. Each takes some memory at the node, even while it waits.
 const exchangesMax = 32
 
-// exchange is such a stream.
+// exchange is a gRPC stream that carries a single message of large requests. A node that has no memory for a message
+// does not read it, and can refuse it only by ending the stream. With one stream per message, that fails no other
+// request. The stream's deadline also tells the node to refuse the message before the callers give up, so they learn
+// that it had no effect.
 type exchange struct {
 	link     *link
 	ids      []uint64
@@ -34,7 +33,8 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 	defer receivers.Wait()
 	open := make(chan struct{}, exchangesMax)
 	for ctx.Err() == nil {
-		open <- struct{}{} // All exchanges end with ctx.
+		// This cannot block for ever, because all exchanges end with ctx.
+		open <- struct{}{}
 		x := &exchange{link: l}
 		requests := x.pack(l.large.next(ctx))
 		if len(requests) == 0 {
@@ -46,14 +46,16 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 		receivers.Go(func() {
 			if err == nil {
 				x.receive(stream)
-			} else { // The status is dropped, because another cluster at the address says nothing about earlier requests.
+			} else {
+				// Drop the gRPC status. If another cluster now has the address, the router must not conclude that the
+				// link's earlier requests had no effect.
 				x.fail(errors.New(readable(err).Error()))
 			}
 			cancel()
 			<-open
 		})
-		// gRPC queues the first message at once, but takes the empty one only when that has left. So messages do not
-		// compete for a slow link. If sending fails, the receiver learns why.
+		// gRPC buffers the first message immediately, but blocks on the empty second one until the first has been sent.
+		// This keeps exchanges from competing for a slow link. If sending fails, the receiver gets the error.
 		if err == nil && stream.Send(&flotillav1.BatchRequest{ClusterId: conn.cluster, Requests: requests}) == nil {
 			_ = stream.Send(new(flotillav1.BatchRequest))
 		}
@@ -97,14 +99,14 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 	}
 }
 
-// fail ends the link, unless the stream has only reached its deadline. Its calls have then ended too.
+// fail ends the link, unless the stream has merely reached its deadline. In that case its calls have timed out too.
 func (x *exchange) fail(err error) {
 	if status.Code(err) != codes.DeadlineExceeded && time.Now().Before(x.deadline) {
 		x.link.received(nil, foreign(err))
 	}
 }
 
-// refuse answers requests that the node has not read.
+// refuse gives the router an error response for each request that the node has not read.
 func (x *exchange) refuse(code flotillav1.Code, why string, ids ...uint64) {
 	x.link.client.step(func(r *routing.Router, now time.Time) {
 		for _, id := range ids {

@@ -14,17 +14,19 @@ import (
 // one for large requests, which others must not wait for, and one for urgent requests, which must not wait for others.
 
 const (
-	// crowdedBytes is the size of a message that makes a link expect waits on its first connection.
-	crowdedBytes = admit.Small / 2
-	// sideDials is how often a link tries to get a further connection.
+	// congestedBytes is the message size above which a link expects its first connection to be throttled.
+	congestedBytes = admit.Small / 2
+	// sideDials limits the attempts to open the connection for large requests.
 	sideDials = 5
 )
 
-// side holds the requests for a further connection of a link.
+// side queues the requests for one of a link's additional connections.
 type side struct {
-	poke chan struct{} // It has an element if there may be requests.
+	// poke signals that the queue may be non-empty.
+	poke chan struct{}
 
-	mu    sync.Mutex // It guards the following fields.
+	// mu guards the fields below.
+	mu    sync.Mutex
 	queue []*flotillav1.Request
 	// since has the time at which each request was queued.
 	since []time.Time
@@ -33,7 +35,8 @@ type side struct {
 func (s *side) push(q *flotillav1.Request) {
 	s.mu.Lock()
 	at := len(s.queue)
-	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small { // Other groups keep locks until it arrives.
+	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small {
+		// A Decide goes first, because other groups hold locks until it arrives.
 		at = 0
 	}
 	s.queue = slices.Insert(s.queue, at, q)
@@ -47,9 +50,12 @@ func (s *side) next(ctx context.Context) (requests []*flotillav1.Request, since 
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		n, _ := messageLength(s.queue)
-		requests, since = append(requests, s.queue[:n]...), s.since[:n]
-		clear(s.queue[:n]) // They may be large.
-		s.queue, s.since = s.queue[n:], s.since[n:]
+		requests = append(requests, s.queue[:n]...)
+		since = s.since[:n]
+		// Drop the references, because the requests may be large.
+		clear(s.queue[:n])
+		s.queue = s.queue[n:]
+		s.since = s.since[n:]
 		s.mu.Unlock()
 		if n > 0 {
 			return requests, since
@@ -92,7 +98,8 @@ func (l *link) pumpLarge(ctx context.Context, first Conn) {
 	if err == nil {
 		defer closeWith(ctx, conn)()
 	} else {
-		conn = first // The node may take no more connections.
+		// The node may be at its connection limit, so share the first connection.
+		conn = first
 	}
 	switch direct, is := conn.(*grpcConn); {
 	case is:
@@ -111,7 +118,8 @@ func (l *link) pumpUrgent(ctx context.Context, first *grpcConn) {
 		return
 	}
 	conn, err := l.dial(ctx)
-	if err != nil { // The node may take no more connections. A stream of their own helps too.
+	if err != nil {
+		// The node may be at its connection limit. A separate stream on the first connection also helps.
 		conn, err = openBatch(ctx, first.cc, first.cluster, l.received)
 	}
 	if err == nil {
@@ -136,7 +144,8 @@ func (l *link) sendAll(ctx context.Context, conn Conn, from *side) {
 
 func (l *link) dialSide(ctx context.Context) (Conn, error) {
 	conn, err := l.dial(ctx)
-	for tries := 1; err != nil && tries < sideDials && ctx.Err() == nil; tries++ { // The node may be busy.
+	// Retry, because the node may only be busy.
+	for tries := 1; err != nil && tries < sideDials && ctx.Err() == nil; tries++ {
 		conn, err = l.dial(ctx)
 	}
 	return conn, err

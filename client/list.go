@@ -55,14 +55,14 @@ func (l List) PopRightWait(ctx context.Context) ([]byte, error) {
 	return ask(ctx, l.collection, second, "BRPOP", l.key, 0)
 }
 
-// second is the element in a reply that begins with the key.
+// second returns the element from a [key, element] reply.
 func second(r Reply) ([]byte, error) {
 	list, err := r.bytes()
 	switch {
 	case err != nil:
 		return nil, err
 	case len(list) != 2:
-		return nil, errMisfit
+		return nil, errUnexpectedReply
 	}
 	return list[1], nil
 }

@@ -28,11 +28,11 @@ const (
 	lockTTLMin     = 100 * time.Millisecond
 	// lockValueBytesMax keeps the queue small, which the node reads for each waiter.
 	lockValueBytesMax = 4 << 10
-	// unlockGrace is how long Unlock or a claim goes on after its context has ended.
+	// unlockGrace is how long Unlock or a claim continues after its context has ended.
 	unlockGrace = time.Second
 )
 
-// lockPauses are the pauses after requests of a lock that have failed.
+// lockPauses is the backoff after a failed request for a lock.
 var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Most: 250 * time.Millisecond}
 
 // LockTTL sets how long others have to wait if the holder dies. The default is 10 s, and the minimum 100 ms.
@@ -44,30 +44,36 @@ func LockTTL(ttl time.Duration) LockOption { return func(s *lockSpec) { s.ttl = 
 // LockValue sets what Client.Holder tells others about the holder, such as its address. The limit is 4 KiB.
 func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = value } }
 
-// Lock is a named lock that was acquired. The client renews it until Unlock. It locks no key: it binds only those who
-// ask for the same name. All methods are safe for concurrent use.
+// Lock is an acquired named lock. The client renews it until Unlock. It is advisory: it locks no key, and excludes only
+// callers that ask for the same name. All methods are safe for concurrent use.
 //
-// A lock cannot stop its holder. A process may stand still after it has looked at Context, and write when another one
-// has long had the lock. Only a check at the receiver protects a write: Held for keys of the cluster, and Token for
-// anything else.
+// A lock cannot stop a former holder. A process may be paused after it has checked Context, and write long after
+// another process has acquired the lock. Only a check at the receiver protects a write: use Held for keys of the
+// cluster, and Token for anything else.
 type Lock struct {
 	client *Client
 	spec   lockSpec
-	key    string // of its place in the queue; no other Lock ever has it
-	token  uint64
-	ctx    context.Context // its cause matches ErrNotHeld
-	end    context.CancelCauseFunc
+	// key is the unique key of this lock's entry in the queue.
+	key   string
+	token uint64
+	// ctx is cancelled when the lock ends, with a cause that matches ErrNotHeld.
+	ctx context.Context
+	end context.CancelCauseFunc
 
 	// version is the latest known version of key. Only renew changes it.
 	version uint64
 	// claimed is set before the claim is sent.
 	claimed atomic.Bool
 
-	unlocks  atomic.Int64 // calls of Unlock
-	vanished atomic.Bool  // the first has found no key
+	// unlocks counts the calls of Unlock.
+	unlocks atomic.Int64
+	// vanished is true if the first call of Unlock found the key missing.
+	vanished atomic.Bool
 
-	mu      sync.Mutex // guards renewed
-	renewed time.Time  // when the last write of key that has succeeded was sent. Its TTL counts from a later time
+	// mu guards renewed.
+	mu sync.Mutex
+	// renewed is when the last successful write of key was sent. The TTL starts later, so this errs on the safe side.
+	renewed time.Time
 }
 
 var (
@@ -90,9 +96,9 @@ var (
 //
 // To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
 //
-// Each holder or waiter has a key that begins with name, and is in the shard of the key name. That key itself is not
-// used, so a lock may have the name of the key that it guards. A Mirror leaves these keys out, but Scan, Watch and
-// Clear treat them like any others. If they are deleted, the holder loses the lock, and the waiters queue up again.
+// Each holder or waiter has a key that begins with name, in the shard to which name hashes. The key that equals name is
+// not used, so a lock may have the name of the key that it guards. A Mirror omits lock keys, but Scan, Watch and Clear
+// treat them like any others. If they are deleted, the holder loses the lock, and the waiters queue up again.
 func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
 	return c.lock(ctx, lockSpec{name: name, waits: true}, options)
 }
@@ -116,15 +122,17 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 	}
 	for tries := 0; err == nil; tries++ {
 		var l *Lock
-		if l, err = c.acquire(ctx, spec); err == nil {
+		l, err = c.acquire(ctx, spec)
+		if err == nil {
 			return l, nil
 		}
-		if ctx.Err() == nil && passing(err) {
+		if ctx.Err() == nil && isTransient(err) {
 			err = tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
 		}
 	}
 	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
-		err = unknown.Cause // a place that may exist expires, so the caller has nothing to find out
+		// The caller need not resolve the outcome: if a queue entry was created, it expires.
+		err = unknown.Cause
 	}
 	return nil, fmt.Errorf("lock %q: %w", clip(spec.name), err)
 }
@@ -140,8 +148,8 @@ func (s *lockSpec) check() error {
 	return err
 }
 
-// passing reports whether an error may go away if the call is repeated.
-func passing(err error) bool {
+// isTransient reports whether an error may go away if the call is retried.
+func isTransient(err error) bool {
 	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
 		return !errors.Is(unknown.Cause, ErrClosed)
 	}
@@ -159,14 +167,14 @@ func (l *Lock) Token() uint64 { return l.token }
 // lock at the moment when the transaction takes effect, whatever any clock says.
 func (l *Lock) Held() Compare { return Exists(l.key) }
 
-// Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, and a fifth of the
-// TTL before the lock can expire. context.Cause then tells the same as Err. It has the values of the context that was
-// given to Client.Lock, but does not end with that one.
+// Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, or a fifth of the TTL
+// before the lock can expire. context.Cause then returns the same error as Err. The context has the values of the one
+// given to Client.Lock, but is not cancelled with it.
 //
 // It also ends if the lock's key is deleted, for example by Clear. The client watches the key once it has held the lock
-// for 50 ms, so that normally takes milliseconds. It takes half a second if the client polls: below feature level 5,
-// beyond 256 held locks, or if it gets no watch. A watch that gets no answer adds 4 s. Another caller may get the lock
-// in that time.
+// for 50 ms, so it normally notices a deletion within milliseconds. It needs half a second if it has to poll: below
+// feature level 5, with more than 256 held locks, or if no watch is available. An unresponsive watch adds 4 s. Another
+// caller may acquire the lock in that time.
 //
 // Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
 // A context that is derived from it learns that a moment later.
@@ -179,25 +187,25 @@ type lockContext struct {
 
 // Done implements context.Context.
 func (c lockContext) Done() <-chan struct{} {
-	c.lock.left()
+	c.lock.checkExpiry()
 	return c.Context.Done()
 }
 
 // Err implements context.Context.
 func (c lockContext) Err() error {
-	c.lock.left()
+	c.lock.checkExpiry()
 	return c.Context.Err()
 }
 
-// Err returns nil while the lock is held, and looks at the clock for that. Afterwards the error matches ErrNotHeld,
-// and says why. A lock that has ended never comes back.
+// Err returns nil while the lock is held, which it checks against the clock. Afterwards the error matches ErrNotHeld
+// and gives the reason. A lock that has ended is never held again.
 func (l *Lock) Err() error {
-	l.left()
+	l.checkExpiry()
 	return context.Cause(l.ctx)
 }
 
-// left returns how long the lock lasts without a renewal. It ends the lock if that time is up.
-func (l *Lock) left() time.Duration {
+// checkExpiry returns how long the lock lasts without a renewal. It ends the lock if that time is up.
+func (l *Lock) checkExpiry() time.Duration {
 	now := l.client.options.Clock()
 	l.mu.Lock()
 	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
@@ -213,11 +221,11 @@ func (l *Lock) left() time.Duration {
 	return left
 }
 
-// keep renews the lock until it ends.
-func (l *Lock) keep() {
+// keepAlive renews the lock until it ends.
+func (l *Lock) keepAlive() {
 	closing := context.AfterFunc(l.client.ctx, func() { l.end(errLockClosed) })
 	defer closing()
-	lapse := time.AfterFunc(l.left(), func() { l.end(errLockLapsed) })
+	lapse := time.AfterFunc(l.checkExpiry(), func() { l.end(errLockLapsed) })
 	defer lapse.Stop()
 	period := l.spec.ttl / 4
 	for sent, failures := l.renewed, 0; ; {
@@ -237,13 +245,14 @@ func (l *Lock) keep() {
 		l.mu.Lock()
 		l.renewed = sent
 		l.mu.Unlock()
-		lapse.Reset(l.left())
+		lapse.Reset(l.checkExpiry())
 	}
 }
 
 // renew extends the TTL of the lock's key.
 func (l *Lock) renew() error {
-	claimed, condition := l.claimed.Load(), IfPresent()
+	claimed := l.claimed.Load()
+	condition := IfPresent()
 	if !claimed { // The claim may overtake this write, and must not be undone by it.
 		condition = IfVersion(l.version)
 	}
@@ -252,18 +261,19 @@ func (l *Lock) renew() error {
 	return err
 }
 
-// Unlock ends Context, and then lets the next waiter have the lock. It goes on for a second after ctx has ended, so
-// that a deferred call also works while the program shuts down. It may be called more than once.
+// Unlock cancels Context, and then passes the lock to the next waiter. It keeps trying for a second after ctx has
+// ended, so that a deferred call also works while the program shuts down. It may be called more than once.
 //
-// The error matches ErrNotHeld if the lock was lost before: its context had ended, or its key was gone. Another caller
-// may then have had it meanwhile. If an answer is lost, a missing key goes unnoticed. After any other error the lock
-// expires by itself.
+// The error matches ErrNotHeld if the lock had already been lost: its context had ended, or its key was gone. Another
+// caller may have held it since. Unlock cannot detect a missing key if a response is lost. After any other error the
+// lock expires by itself.
 func (l *Lock) Unlock(ctx context.Context) error {
-	l.left()
+	l.checkExpiry()
 	l.end(errUnlocked)
 	l.unlocks.Add(1)
 	missing, err := l.leave(ctx)
-	if missing && l.unlocks.Load() == 1 { // otherwise another call may have deleted it
+	// If Unlock was called more than once, another call may have deleted the key.
+	if missing && l.unlocks.Load() == 1 {
 		l.vanished.Store(true)
 	}
 	if cause := context.Cause(l.ctx); cause != errUnlocked {
@@ -277,8 +287,8 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	return nil
 }
 
-// leave deletes the lock's key. Repeating that does no harm. missing says that the key is gone, and that no attempt of
-// this call can have deleted it.
+// leave deletes the lock's key, and is idempotent. missing is true if the key was already gone, and no attempt of this
+// call can have deleted it.
 func (l *Lock) leave(ctx context.Context) (missing bool, err error) {
 	ctx, stop := l.client.bounded(ctx)
 	defer stop()
@@ -290,7 +300,7 @@ func (l *Lock) leave(ctx context.Context) (missing bool, err error) {
 			return sure && !result.Existed, nil
 		}
 		sure = sure && !errors.Is(err, ErrUnknownOutcome)
-		if !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+		if !isTransient(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
 			return false, err
 		}
 	}

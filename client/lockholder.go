@@ -12,15 +12,18 @@ import (
 
 // Holder describes who holds a lock.
 type Holder struct {
-	Token uint64 // see Lock.Token; 0 if nobody holds the lock
-	Value []byte // see LockValue
+	// Token is the holder's fencing token (see Lock.Token), or 0 if nobody holds the lock.
+	Token uint64
+	// Value is what the holder has set with LockValue.
+	Value []byte
 }
 
 // handoverMax is how long observers wait for the next caller to claim a lock, before they report it as free. It is
 // longer than the pause of a waiter that polls.
 const handoverMax = time.Second
 
-// holderAt returns the holder of a lock, given its first place. handover is true if that has yet to claim the lock.
+// holderAt returns the holder of a lock, given the first entry of its queue. handover is true if that entry has not
+// claimed the lock yet.
 func holderAt(first lockqueue.Place) (h Holder, handover bool) {
 	if !first.Claimed {
 		return Holder{}, first.Token != 0
@@ -32,9 +35,9 @@ func holderAt(first lockqueue.Place) (h Holder, handover bool) {
 // While the lock passes to the next caller, Holder waits for up to a second. If that caller has died, nobody holds the
 // lock, but nobody can get it either until the caller's TTL is over: Holder says ErrNotFound, and TryLock ErrLocked.
 //
-// It does not name a caller whose TryLock fails with ErrLocked, or one that has given up or died while it waited, unless
-// that is a client of 0.4.0. A holder that has died counts until its lock expires. So may a caller that was cut off
-// just as it got the lock.
+// Holder never returns a caller whose TryLock fails with ErrLocked, or one that gave up or died while waiting, unless
+// that caller uses release 0.4.0. A dead holder is reported until its lock expires. The same may happen for a caller
+// that lost its connection just as it acquired the lock.
 func (c *Client) Holder(ctx context.Context, name string) (Holder, error) {
 	h, err := c.holder(ctx, name)
 	if err == nil && h.Token == 0 {
@@ -60,8 +63,8 @@ func (c *Client) holder(ctx context.Context, name string) (Holder, error) {
 	}
 }
 
-// WatchHolder yields what Holder would return, at first and after each change. The Token is 0 while nobody holds it. If
-// the loop is slow, it skips to the latest holder. It yields an error and ends when ctx does, or as a Mirror would.
+// WatchHolder yields the current holder, and then each new one. Token is 0 while nobody holds the lock. If the loop is
+// slow, it skips to the latest holder. It ends with an error when ctx ends, or for the reasons given at Mirror.Err.
 func (c *Client) WatchHolder(ctx context.Context, name string) iter.Seq2[Holder, error] {
 	return func(yield func(Holder, error) bool) {
 		if err := c.watchHolder(ctx, name, func(h Holder) bool { return yield(h, nil) }); err != nil {
@@ -80,16 +83,16 @@ func (c *Client) watchHolder(ctx context.Context, name string, yield func(Holder
 		return err
 	}
 	defer m.Close()
-	var told *Holder
+	var yielded *Holder
 	for {
 		h, changed, err := mirroredHolder(ctx, m, prefix)
 		if err != nil {
 			return err
 		}
-		if (told == nil || h.Token != told.Token) && !yield(h) {
+		if (yielded == nil || h.Token != yielded.Token) && !yield(h) {
 			return nil
 		}
-		told = &h
+		yielded = &h
 		select {
 		case <-changed:
 		case <-ctx.Done():

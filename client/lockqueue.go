@@ -12,11 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
-// A lock is a queue of places; package lockqueue has their format. A waiter watches only the place before its own. When
-// that is gone, it asks for the place before its own again, because another waiter may have left. If there is none, it
-// claims the lock, and watches its own place from then on.
+// A lock is a queue with one key, called a place, for each holder or waiter. Package lockqueue defines the format. A
+// waiter watches only its predecessor. When that is deleted, the waiter looks for a predecessor again, because the
+// deleted place may have been that of a waiter that gave up. If there is none, it claims the lock, and watches its own
+// place from then on.
 
-// lockNameBytesMax leaves room in a key for the name twice.
+// lockNameBytesMax is small enough for a key to contain the name twice.
 const lockNameBytesMax = 1 << 10
 
 const (
@@ -26,7 +27,7 @@ const (
 	holderWatchesMax = 256
 )
 
-// queuePrefix returns how the keys of a lock begin.
+// queuePrefix returns the common prefix of a lock's keys.
 func queuePrefix(name string) (string, error) {
 	if name == "" || len(name) > lockNameBytesMax {
 		return "", fmt.Errorf("%w: the name has %d bytes, want 1 to %d", ErrInvalid, len(name), lockNameBytesMax)
@@ -39,13 +40,13 @@ func queuePrefix(name string) (string, error) {
 }
 
 // placeBefore reads the place just before a token or, if there is none, the first place. Its Token is 0 if the queue is
-// empty. A scan is no snapshot, but it sees all places that are older than it and stay.
+// empty. The scan is not a snapshot, but it sees every place that exists for its whole duration.
 func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (key string, p lockqueue.Place, err error) {
 	prefix, err := queuePrefix(name)
 	if err != nil {
 		return "", p, err
 	}
-	// Nodes send one place for each page, but those of 0.4.0 send all.
+	// Current nodes filter each page down to one place. Nodes of release 0.4.0 send all, so filter here too.
 	search := lockqueue.Search{PrefixBytes: len(prefix), Before: token}
 	for item, err := range c.Scan(ctx, Prefix(prefix), scanOption(func(s *scanSpec) { s.placeBefore = token })) {
 		if err != nil {
@@ -76,15 +77,17 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	l.token = put.Version
 	l.version = put.Version
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	if !c.background(l.keep) {
+	if !c.background(l.keepAlive) {
 		l.end(errLockClosed)
 	}
 	if err := l.awaitTurn(ctx); err != nil {
 		l.end(errUnlocked)
-		l.leave(ctx) // or else the place expires
+		// If this fails, the place expires.
+		l.leave(ctx)
 		return nil, err
 	}
-	c.background(l.watchPlace) // If the client is closed, keep ends the lock.
+	// If the client is closed, keepAlive ends the lock.
+	c.background(l.watchPlace)
 	return l, nil
 }
 
@@ -113,9 +116,10 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 			return nil
 		case err == nil:
 			tries = 0
-		case ctx.Err() != nil || !passing(err):
+		case ctx.Err() != nil || !isTransient(err):
 			return err
-		default: // the place is kept through an outage
+		default:
+			// Keep the place in the queue during an outage.
 			tick.Sleep(waiting, lockPauses.Jittered(tries, l.client.options.Rand()))
 		}
 	}
@@ -139,22 +143,23 @@ func (l *Lock) step(ctx context.Context) (claimed bool, err error) {
 	}
 }
 
-// claim shows observers that the place holds the lock. They may see that before the answer arrives, so claim goes on
-// for a while after ctx has ended.
+// claim marks the place as the holder. Observers may see the mark before the response arrives, so claim continues for a
+// while after ctx has ended.
 func (l *Lock) claim(ctx context.Context) error {
 	ctx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()
 	l.claimed.Store(true)
 	for tries := 0; ; tries++ {
 		_, err := l.writePlace(ctx, true, IfPresent())
-		if err == nil || l.Err() != nil || !passing(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+		if err == nil || l.Err() != nil || !isTransient(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
 			return err
 		}
 	}
 }
 
-// writePlace writes the lock's key again, ahead of the other calls of the client. The condition must keep a late write
-// from bringing the key back. writePlace ends the lock if the key is gone. version is that of the key, or 0 if unknown.
+// writePlace rewrites the lock's key, with priority over the client's other calls. The condition must prevent a delayed
+// write from recreating the key. writePlace ends the lock if the key is gone. It returns the key's version, or 0 if
+// that is unknown.
 func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption) (version uint64, err error) {
 	place := lockqueue.Place{Token: l.token, Claimed: claimed, Value: l.spec.value}
 	k := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
@@ -170,7 +175,8 @@ func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption
 	return result.GetVersion(), err
 }
 
-// watchPlace ends the lock as soon as its key is gone. After a lasting error it leaves that to the next renewal.
+// watchPlace ends the lock as soon as its key is gone. After a permanent error it stops, and only renewals detect a
+// deletion.
 func (l *Lock) watchPlace() {
 	if tick.Sleep(l.ctx, holderWatchDelay) != nil {
 		return
@@ -181,7 +187,7 @@ func (l *Lock) watchPlace() {
 			l.end(errLockDeleted)
 			return
 		}
-		if !passing(err) || tick.Sleep(l.ctx, lockPauses.Wait(tries)) != nil {
+		if !isTransient(err) || tick.Sleep(l.ctx, lockPauses.Wait(tries)) != nil {
 			return
 		}
 	}
@@ -190,15 +196,16 @@ func (l *Lock) watchPlace() {
 // awaitGone waits until a key was deleted, has expired, or was in the range of a clear.
 func (c *Client) awaitGone(ctx context.Context, key string, watch func(context.Context, string) error) error {
 	return c.watchOrPoll(ctx, func() error { return watch(ctx, key) }, func() (gone bool, err error) {
-		if _, err = c.Get(ctx, key); errors.Is(err, ErrNotFound) {
+		_, err = c.Get(ctx, key)
+		if errors.Is(err, ErrNotFound) {
 			return true, nil
 		}
 		return false, err
 	})
 }
 
-// watchAsHolder is like watchUntilGone, but leaves scarce watches to waiters. A node of 0.4.0 has only 1,024, and a
-// waiter of that version cannot poll.
+// watchAsHolder is like watchUntilGone, but returns errNoWatch if watches are scarce, to save them for waiters. A node
+// of release 0.4.0 allows only 1,024 watches, and a waiter of that release cannot poll.
 func (c *Client) watchAsHolder(ctx context.Context, key string) error {
 	watches := c.holderWatches.Add(1)
 	defer c.holderWatches.Add(-1)
@@ -217,14 +224,14 @@ func (c *Client) watchUntilGone(ctx context.Context, key string) error {
 		return err
 	}
 	defer w.Close()
-	for there := false; ; {
+	for exists := false; ; {
 		e, err := w.Next(ctx)
 		switch {
 		case err != nil:
 			return err
 		case e.Kind == EventReset || e.Kind == EventPut:
-			there = e.Kind == EventPut
-		case e.Kind != EventComplete || !there:
+			exists = e.Kind == EventPut
+		case e.Kind != EventComplete || !exists:
 			return nil
 		}
 	}

@@ -17,8 +17,8 @@ import (
 // passwordBytesMax keeps the metadata of a call within what gRPC accepts.
 const passwordBytesMax = 4 << 10
 
-// errNoLogins is why a client with a login takes no map of an older cluster. A node of release 0.3.0 would ignore the
-// login, and give the client the rights of another user.
+// errNoLogins is returned when a client with a login rejects the map of an older cluster. A node of release 0.3.0 would
+// ignore the login, and give the client the rights of another user.
 var errNoLogins = errors.New("a user and password need a finished upgrade to release 0.4.0: " +
 	"run flotilla upgrade finish")
 
@@ -34,9 +34,10 @@ func (o *Options) addLogin() error {
 		return fmt.Errorf("client: Options.User may have %d bytes, and Password %d",
 			limits.UserNameBytesMax, passwordBytesMax)
 	}
-	with, each := *dialer, login{cmp.Or(o.User, "default"), o.Password}
-	with.Options = append(slices.Clip(with.Options), grpc.WithPerRPCCredentials(each))
-	o.Dialer = &with
+	withLogin := *dialer
+	perRPC := login{cmp.Or(o.User, "default"), o.Password}
+	withLogin.Options = append(slices.Clip(withLogin.Options), grpc.WithPerRPCCredentials(perRPC))
+	o.Dialer = &withLogin
 	return nil
 }
 
@@ -44,11 +45,13 @@ func (o *Options) addLogin() error {
 type login struct{ user, password string }
 
 func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
-	if reach.IsProbe(ctx) { // The name stays, because a node accounts a connection to the user of its first call.
+	if reach.IsProbe(ctx) {
+		// A probe omits the password. It keeps the name, because a node charges a connection to the user of its first
+		// call.
 		l.password = ""
 	}
 	return map[string]string{wire.LoginUser: l.user, wire.LoginPassword: l.password}, nil
 }
 
-// RequireTransportSecurity allows plain text, as the Redis port of such a cluster does.
+// RequireTransportSecurity allows logins without TLS, as the Redis port does.
 func (login) RequireTransportSecurity() bool { return false }

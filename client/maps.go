@@ -20,14 +20,17 @@ import (
 )
 
 const (
-	mapRetryMin     = 20 * time.Millisecond
-	mapRetryMax     = time.Second
-	mapFirstTimeout = 3 * time.Second // for the first map of a watch, at first
-	refreshTimeout  = time.Second     // for one GetMap, at first
-	mapLongest      = 8               // times these limits at most
+	mapRetryMin = 20 * time.Millisecond
+	mapRetryMax = time.Second
+	// mapFirstTimeout is the initial timeout for the first map of a watch.
+	mapFirstTimeout = 3 * time.Second
+	// refreshTimeout is the initial timeout for one GetMap.
+	refreshTimeout = time.Second
+	// mapTimeoutFactorMax limits how far these two timeouts grow.
+	mapTimeoutFactorMax = 8
 
-	// The pause between two GetMap grows from refreshPauseMin to refreshPauseMax while the map stays the same. Each
-	// needs a connection, and all clients of an overloaded node ask at once.
+	// The pause between GetMap calls grows from refreshPauseMin to refreshPauseMax while the map stays the same. Each
+	// call needs a connection, and all clients of an overloaded node ask at once.
 	refreshPauseMin = 100 * time.Millisecond
 	refreshPauseMax = 4 * time.Second
 )
@@ -37,22 +40,31 @@ const (
 type mapWatch struct {
 	servers []string
 	dialer  *clusterDialer
-	// conns are those of the client's watches if they use the same dialer. That saves the node a connection.
-	conns   *watchConns
-	logsIn  bool
-	logger  *slog.Logger
-	behind  chan struct{}
-	first   timeLimit // for the first map of a watch
-	refresh timeLimit // for one GetMap
+	// conns is shared with the client's key watches if they use the same dialer. That saves the node a connection.
+	conns  *watchConns
+	logsIn bool
+	logger *slog.Logger
+	// behind signals that Refresh was called.
+	behind chan struct{}
+	// first is the timeout for the first map of a watch.
+	first timeLimit
+	// refresh is the timeout for one GetMap.
+	refresh timeLimit
 
-	mu      sync.Mutex // guards the fields below
+	// mu guards the fields below.
+	mu      sync.Mutex
 	current *shardmap.Map
-	digest  uint64 // of current
+	// digest is the digest of the current map.
+	digest  uint64
 	changed chan struct{}
-	asked   bool   // Refresh was called
-	wanted  uint64 // the revision given to Refresh
-	watched string // address of the node that is watched
-	err     error  // of the last attempt
+	// asked is true if a call of Refresh has not been handled yet.
+	asked bool
+	// wanted is the revision that was passed to Refresh.
+	wanted uint64
+	// watched is the address of the node that is being watched.
+	watched string
+	// err is the error of the last failed attempt to get a map.
+	err error
 }
 
 func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
@@ -69,20 +81,20 @@ func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 	}
 }
 
-// timeLimit limits attempts. It doubles after each attempt that has used it up, until one succeeds: a slow link may
-// need longer for a large map.
+// timeLimit is an adaptive timeout. It doubles after each attempt that times out, and is reset by a success. A slow
+// link may need the extra time for a large map.
 type timeLimit struct {
 	least    time.Duration
 	doubling int
 }
 
-func (l *timeLimit) now() time.Duration { return min(l.least<<l.doubling, mapLongest*l.least) }
+func (l *timeLimit) now() time.Duration { return min(l.least<<l.doubling, mapTimeoutFactorMax*l.least) }
 
 func (l *timeLimit) learn(ok bool, took time.Duration) {
 	switch {
 	case ok:
 		l.doubling = 0
-	case took >= l.now() && l.now() < mapLongest*l.least:
+	case took >= l.now() && l.now() < mapTimeoutFactorMax*l.least:
 		l.doubling++
 	}
 }
@@ -108,7 +120,8 @@ func (w *mapWatch) Refresh(after uint64) {
 		w.mu.Unlock()
 		return
 	}
-	w.wanted, w.asked = after, true
+	w.wanted = after
+	w.asked = true
 	w.mu.Unlock()
 	select {
 	case w.behind <- struct{}{}:
@@ -116,8 +129,8 @@ func (w *mapWatch) Refresh(after uint64) {
 	}
 }
 
-// trouble is why there is no map yet.
-func (w *mapWatch) trouble() error {
+// lastFailure returns why there is no map yet, or nil if there is one.
+func (w *mapWatch) lastFailure() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.current != nil {
@@ -131,7 +144,8 @@ func (w *mapWatch) run(ctx context.Context) {
 	var refresher sync.WaitGroup
 	refresher.Go(func() { w.refreshes(ctx) })
 	defer refresher.Wait()
-	pauses, waits := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}, 0
+	pauses := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}
+	waits := 0
 	for turn := 0; ctx.Err() == nil; turn++ {
 		addr := pickServer(w.known(), turn)
 		began := time.Now()
@@ -160,7 +174,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 	if err != nil {
 		return false, err
 	}
-	defer w.conns.give(conn, true) // The next attempt gets a new connection.
+	defer w.conns.release(conn, true) // The next attempt gets a new connection.
 	cc := conn.WatchConn.(grpcWatchConn).cc
 	base := w.version()
 	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest)}
@@ -170,7 +184,8 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 	first := time.AfterFunc(w.first.now(), cancel)
 	defer first.Stop()
 	if request.AfterRevision > 0 {
-		first.Stop() // there need not be a newer one
+		// The client has a map, and there may be no newer one to wait for.
+		first.Stop()
 	}
 	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
 	if err != nil {
@@ -182,7 +197,8 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 		if err != nil {
 			return got, err
 		}
-		if base, err = w.update(base, m); err != nil {
+		base, err = w.update(base, m)
+		if err != nil {
 			return got, err
 		}
 		got = true
@@ -241,7 +257,7 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 
 var errOtherCluster = errors.New("the node belongs to another cluster")
 
-// update returns the map in a message, which may be a change of base. It keeps the map if it is newer.
+// update decodes the map in a message, which may be a delta against base. It stores the map if it is newer.
 func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (mapcodec.Version, error) {
 	v, err := base.Next(wire)
 	if err != nil {
@@ -258,7 +274,9 @@ func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (map
 	if w.current != nil && v.Map.Revision <= w.current.Revision {
 		return v, nil
 	}
-	w.current, w.digest, w.err = v.Map, v.Digest, nil
+	w.current = v.Map
+	w.digest = v.Digest
+	w.err = nil
 	close(w.changed)
 	w.changed = make(chan struct{})
 	return v, nil
@@ -308,7 +326,8 @@ func (w *mapWatch) known() []string {
 
 // target returns the node that one of the known addresses should lead to.
 func (w *mapWatch) target(addr string) Target {
-	to, m := Target{Addr: addr}, w.Current()
+	to := Target{Addr: addr}
+	m := w.Current()
 	if m == nil || slices.Contains(w.servers, addr) {
 		return to
 	}

@@ -21,31 +21,37 @@ import (
 // A mirror usually lags by a few milliseconds, so it may not have a write that has just returned. While it cannot reach
 // the cluster, it keeps its keys and lags further; Age tells how far. It never goes back in time.
 //
-// The keys of one shard are always as they were at one moment. So Items shows all changes that a transaction has made
-// in a shard, or none. Shards are independent of each other: a mirror may show a transaction in one shard and not yet in
+// The keys of one shard always form a consistent snapshot. So Items shows all changes that a transaction has made in a
+// shard, or none. Shards are independent of each other: a mirror may show a transaction in one shard and not yet in
 // another, or a later write without an earlier one. If that matters, put a tag in braces into the prefix, as in
 // "config{app}/". All its keys are then in one shard.
 //
-// A string of more than 4 MiB that changes while its shard loads may be ahead and then go back for a moment; see Event.
-// Collections have their Type but no Value. Virtual etcds and the keys of Client.Lock are left out.
+// A string of more than 4 MiB that changes while its shard loads may briefly show a newer value and then an older one;
+// see Event. Collections have their Type but no Value. Virtual etcds and the keys of Client.Lock are omitted.
 //
-// A node of 0.4.0 may send a transaction in parts, and may begin a mirror without one that was just acknowledged.
+// A node of release 0.4.0 may send a transaction in parts, and the initial keys may lack a transaction that was just
+// acknowledged.
 type Mirror struct {
 	watcher  *Watcher
 	database int
-	keeps    func(Event) bool   // whether the key of an EventPut belongs into the mirror
-	loading  map[int]shardItems // shards between an EventReset and its EventComplete. Only advance uses it
-	ended    chan struct{}      // closed when follow has returned
+	// keeps reports whether the key of an EventPut belongs in the mirror.
+	keeps func(Event) bool
+	// loading holds the shards that are between an EventReset and its EventComplete. Only advance uses it.
+	loading map[int]shardItems
+	// ended is closed when follow has returned.
+	ended chan struct{}
 
-	mu     sync.RWMutex       // guards what follows
-	shards map[int]shardItems // those that have been loaded
-	// current has the set in which each shard was last confirmed.
+	// mu guards the fields below.
+	mu sync.RWMutex
+	// shards holds the keys of the shards that have been loaded.
+	shards map[int]shardItems
+	// current maps each shard to the shardSet that records when it was last confirmed to be up to date.
 	current map[int]*shardSet
 	changed chan struct{}
 	err     error
 }
 
-// shardItems are the keys of a shard. It may be nil if there are none.
+// shardItems holds the keys of a shard. It may be nil if there are none.
 type shardItems map[string]Item
 
 // Mirror loads all keys with a prefix, which must fit into memory, and returns when it has them. They include every
@@ -69,10 +75,11 @@ func isOrdinary(e Event) bool {
 
 func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bool) (*Mirror, error) {
 	began := &shardSet{confirmed: time.Now()}
-	if _, err := c.WaitMap(ctx); err != nil { // the watch would not heed ctx
+	// Wait here, because the watch's own context is not cancelled with ctx.
+	if _, err := c.WaitMap(ctx); err != nil {
 		return nil, err
 	}
-	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix), whole: true}, []WatchOption{WithState()})
+	w, err := c.newWatcher(context.WithoutCancel(ctx), watchSpec{prefix: []byte(prefix), forMirror: true}, []WatchOption{WithState()})
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +90,8 @@ func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bo
 	for shard := range w.delivered {
 		m.current[int(shard)] = began
 	}
-	if err = m.load(ctx); err == nil && !c.background(m.follow) {
+	err = m.load(ctx)
+	if err == nil && !c.background(m.follow) {
 		err = ErrClosed
 	}
 	if err != nil {
@@ -98,7 +106,7 @@ func (m *Mirror) load(ctx context.Context) error {
 	for len(m.shards) < len(m.watcher.delivered) {
 		err := m.watcher.client.whileReceiving(ctx, m.advance)
 		if errors.Is(err, context.DeadlineExceeded) {
-			return interrupted(err, "the keys could not be loaded"+m.watcher.lastTrouble(), ErrUnavailable)
+			return interrupted(err, "the keys could not be loaded"+m.watcher.failureSuffix(), ErrUnavailable)
 		}
 		if err != nil {
 			return err

@@ -19,8 +19,8 @@ type readOption func(*flotillav1.Request)
 
 func (o readOption) applyRead(q *flotillav1.Request) { o(q) }
 
-// Lease has no effect on released nodes: the read is linearizable, and costs the same. Only builds for
-// tests let the leader answer by a lease, without asking its followers.
+// Lease has no effect on released nodes: the read is linearizable, and costs as much as a default read. Only test
+// builds let the leader serve it under a lease, without asking its followers.
 func Lease() ReadOption {
 	return readOption(func(q *flotillav1.Request) { q.Consistency = flotillav1.Consistency_LEASE })
 }
@@ -31,9 +31,8 @@ func Follower() ReadOption {
 	return readOption(func(q *flotillav1.Request) { q.Follower = true })
 }
 
-// Stale lets any replica answer at once if its data is no older than bound. Otherwise the read
-// works as with Follower. The answer may miss writes of the last bound. The bound is rounded up
-// to milliseconds.
+// Stale lets any replica respond immediately if its data is no older than bound. Otherwise the read works as with
+// Follower. The result may miss writes that are more recent than bound. The bound is rounded up to milliseconds.
 func Stale(bound time.Duration) ReadOption {
 	return readOption(func(q *flotillav1.Request) {
 		q.Consistency = flotillav1.Consistency_STALE
@@ -88,7 +87,8 @@ func TTL(d time.Duration) PutOption {
 	return func(p *flotillav1.Put) {
 		p.TtlMs = millis(d)
 		if d < 0 {
-			p.TtlMs = -1 // see applyPut
+			// applyPut converts this into an expiry in the past.
+			p.TtlMs = -1
 		}
 	}
 }
@@ -113,7 +113,8 @@ func applyPut(p *flotillav1.Put, options []PutOption) {
 		o(p)
 	}
 	if p.TtlMs < 0 && p.ExpireAtMs == 0 {
-		p.TtlMs, p.ExpireAtMs = 0, longAgo
+		p.TtlMs = 0
+		p.ExpireAtMs = longAgo
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// Outcome says whether a write took effect. It is 0 next to an error.
+// Outcome says whether a write took effect. Client.Outcome returns the zero value only with an error.
 type Outcome uint8
 
 // The outcomes.
@@ -22,8 +22,8 @@ const (
 	Applied
 	// NotApplied means that the write did not take effect and never will.
 	NotApplied
-	// Refused means that the conditions of the write did not hold. It changed nothing and never will. Of a
-	// transaction, the operations given to Else took effect.
+	// Refused means that the conditions of the write did not hold. It changed nothing and never will. If the write was
+	// a transaction, the operations given to Else took effect.
 	Refused
 )
 
@@ -59,7 +59,7 @@ func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 	c.step(func(r *routing.Router, _ time.Time) { r.Forget(w) })
 	switch p.GetOutcome() {
 	case flotillav1.OutcomeState_APPLIED:
-		if refusedWhole(p) {
+		if conditionsFailed(p) {
 			return Refused, nil
 		}
 		return Applied, nil
@@ -71,8 +71,8 @@ func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 	return 0, fmt.Errorf("outcome: %w: the answer has no outcome", ErrInternal)
 }
 
-// refusedWhole reports whether the conditions of a write did not hold, as its recorded answer says.
-func refusedWhole(p *flotillav1.Response) bool {
+// conditionsFailed reports whether the recorded response to a write shows that its conditions did not hold.
+func conditionsFailed(p *flotillav1.Response) bool {
 	if !p.GetCompared() {
 		return true
 	}

@@ -9,14 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Locks and blocking commands use a watch only to learn when to look again. If they get no watch, they poll.
+// Locks and blocking commands use a watch only to learn when to check a key again. If no watch is available, they poll.
 
 var errNoWatch = errors.New("no watch is available")
 
-// retriesBeforePolling is how often a stream that does not begin is replaced. A silent one is not replaced at all.
+// retriesBeforePolling is how often a watch stream that fails to start is retried before the caller polls. A stream
+// that times out is not retried.
 const retriesBeforePolling = 4
 
-// rewatchPauses are the times of polling between two attempts to get a watch. An attempt may cost new connections.
+// rewatchPauses determines how long to poll before trying a watch again. Each try may open new connections.
 var rewatchPauses = backoff.Backoff{First: time.Second, Most: 8 * time.Second}
 
 var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Most: 500 * time.Millisecond}
@@ -24,15 +25,16 @@ var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Most: 500 * time.
 // endIfBusy is the WatchOption of a caller that can poll.
 func endIfBusy(s *watchSpec) { s.endsIfBusy = true }
 
-// watchOrPoll runs watch. As long as that fails with errNoWatch, it calls poll for a while, and tries again unless
-// poll is done.
+// watchOrPoll runs watch. If that fails with errNoWatch, it calls poll repeatedly for a while, and then tries watch
+// again. It returns when watch has any other result, or when poll is done or fails.
 func (c *Client) watchOrPoll(ctx context.Context, watch func() error, poll func() (done bool, err error)) error {
 	for tries, polls := 0, 0; ; tries++ {
 		began := time.Now()
 		if err := watch(); !errors.Is(err, errNoWatch) {
 			return err
 		}
-		if time.Since(began) > rewatchPauses.Most { // The watch has worked, so this is a new failure.
+		if time.Since(began) > rewatchPauses.Most {
+			// The watch worked for a while, so reset the backoff.
 			tries, polls = 0, 0
 		}
 		for again := time.Now().Add(rewatchPauses.Jittered(tries, c.options.Rand())); time.Now().Before(again); polls++ {

@@ -159,9 +159,9 @@ func TestAFullConnectionGetsNoFurtherWatch(t *testing.T) {
 		}
 		taken = append(taken, conn)
 	}
-	conns.give(taken[0], true)
+	conns.release(taken[0], true)
 	for _, conn := range taken[1:] {
-		conns.giveWorking(conn)
+		conns.releaseHealthy(conn)
 	}
 	conns.close()
 	if d.dials.Load() != 3 || d.closes.Load() != 3 {

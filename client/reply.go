@@ -13,10 +13,10 @@ import (
 type Reply struct{ value reply.Reply }
 
 var (
-	errNull    = &explained{"nothing found", []error{ErrNotFound}}
-	errNoList  = errors.New("the reply is not a list")
-	errIsAList = errors.New("the reply is a list")
-	errMisfit  = fmt.Errorf("%w: the reply does not fit the command", ErrInternal)
+	errNull            = &explained{"nothing found", []error{ErrNotFound}}
+	errNoList          = errors.New("the reply is not a list")
+	errIsAList         = errors.New("the reply is a list")
+	errUnexpectedReply = fmt.Errorf("%w: the reply does not fit the command", ErrInternal)
 )
 
 // IsNull reports whether the reply is null, as for a key, field or member that does not exist.
@@ -29,10 +29,11 @@ func (r Reply) Bytes() ([]byte, error) {
 	switch v := &r.value; v.Kind {
 	case reply.KindNull, reply.KindNullArray:
 		return nil, errNull
-	case reply.KindError: // of one element, such as scripts return
+	case reply.KindError:
+		// An element of a list can be an error, for example in the reply of a script.
 		return nil, commandError(v.Text)
 	case reply.KindBulk:
-		return thereIs(v.Data), nil
+		return nonNil(v.Data), nil
 	case reply.KindStatus, reply.KindText, reply.KindVerbatim, reply.KindBigNumber, reply.KindDecimal:
 		return []byte(v.Text), nil
 	case reply.KindInt, reply.KindBool:
@@ -78,8 +79,7 @@ func (r Reply) Float() (float64, error) {
 	return f, nil
 }
 
-// List returns the elements of a list, set or map, as RESP 2 has them: the keys and values of a map come in
-// turn.
+// List returns the elements of a list, set or map. As in RESP2, the keys and values of a map alternate.
 func (r Reply) List() ([]Reply, error) {
 	switch v := &r.value; v.Kind {
 	case reply.KindNull, reply.KindNullArray:
@@ -99,7 +99,7 @@ func (r Reply) List() ([]Reply, error) {
 	return nil, errNoList
 }
 
-// each makes a reply of every n elements.
+// each converts each group of n elements into one Reply.
 func each[T any](elements []T, n int, of func([]T) reply.Reply) []Reply {
 	replies := make([]Reply, 0, len(elements)/n)
 	for ; len(elements) >= n; elements = elements[n:] {
@@ -128,7 +128,8 @@ func (r Reply) Strings() ([]string, error) {
 func (r Reply) bytes() ([][]byte, error) {
 	switch r.value.Kind {
 	case reply.KindBulks, reply.KindBulkMap, reply.KindBulkSet:
-		return r.value.List, nil // there may be a million
+		// Avoid a conversion, because the list may be huge.
+		return r.value.List, nil
 	}
 	return groups(r, 1, func(e []Reply) ([]byte, error) {
 		if e[0].IsNull() {
@@ -145,7 +146,7 @@ func groups[T any](r Reply, n int, convert func([]Reply) (T, error)) ([]T, error
 		return nil, err
 	}
 	if len(list)%n != 0 {
-		return nil, errMisfit
+		return nil, errUnexpectedReply
 	}
 	all := make([]T, 0, len(list)/n)
 	for ; len(list) > 0; list = list[n:] {

@@ -8,10 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// A call with its request and response takes more than a kilobyte. Allocating that costs more than its way through a
-// frame, so the most frequent calls reuse it.
+// A call with its request and response takes more than a kilobyte. Allocating that costs more than sending the call in
+// a frame, so the most frequent kinds of calls are pooled.
 
-// framePendings are for calls that bring a frame.
+// framePendings pools the calls that have a Request.Frame.
 var framePendings = sync.Pool{New: func() any { return &pending{call: routing.Call{Memory: new(flotillav1.Response)}} }}
 
 // newPending returns the call for a request that is submitted.
@@ -24,16 +24,17 @@ func newPending(q *flotillav1.Request) *pending {
 	return p
 }
 
-// release ends a submitted call that was delivered.
+// release returns a delivered call to framePendings if it came from there and is reusable.
 func (p *pending) release() {
 	if memory := p.call.Memory; memory != nil && p.call.Reusable() {
-		*p, memory.Frame = pending{}, nil
+		*p = pending{}
+		memory.Frame = nil
 		p.call.Memory = memory
 		framePendings.Put(p)
 	}
 }
 
-// keyCall is all that a get or a put needs.
+// keyCall holds all memory that a Get or a Put needs, in one allocation.
 type keyCall struct {
 	pending
 	request flotillav1.Request
@@ -54,14 +55,20 @@ var keyCalls = sync.Pool{New: func() any { return new(keyCall) }}
 
 func newKeyCall() *keyCall {
 	k := keyCalls.Get().(*keyCall)
-	k.ops[0], k.request.Ops, k.call.Request = &k.op, k.ops[:], &k.request
-	k.results[0], k.response.Results, k.call.Memory = &k.result, k.results[:0], &k.response
+	k.ops[0] = &k.op
+	k.request.Ops = k.ops[:]
+	k.call.Request = &k.request
+	k.results[0] = &k.result
+	k.response.Results = k.results[:0]
+	k.call.Memory = &k.response
 	return k
 }
 
 func newGet(key string, options []ReadOption) *keyCall {
 	k := newKeyCall()
-	k.get.Key, k.asGet.Get, k.op.Op = append(k.key[:0], key...), &k.get, &k.asGet
+	k.get.Key = append(k.key[:0], key...)
+	k.asGet.Get = &k.get
+	k.op.Op = &k.asGet
 	for _, o := range options {
 		o.applyRead(&k.request)
 	}
@@ -70,18 +77,21 @@ func newGet(key string, options []ReadOption) *keyCall {
 
 func newPut(key string, value []byte, options []PutOption) *keyCall {
 	k := newKeyCall()
-	k.put.Key, k.put.Value, k.asPut.Put, k.op.Op = append(k.key[:0], key...), value, &k.put, &k.asPut
+	k.put.Key = append(k.key[:0], key...)
+	k.put.Value = value
+	k.asPut.Put = &k.put
+	k.op.Op = &k.asPut
 	applyPut(&k.put, options)
 	return k
 }
 
-// run is Client.named. The result is valid until release, and its value for ever.
+// run is like Client.doChecked. The result is valid until release, but its value stays valid afterwards.
 func (k *keyCall) run(ctx context.Context, c *Client, operation, key string) (*flotillav1.Result, error) {
 	p, err := c.await(ctx, &k.pending)
-	return succeeded(operation, key, answer{p, err})
+	return checkedResult(operation, key, answer{p, err})
 }
 
-// release gives the memory to another call, unless a connection may still be sending the request.
+// release returns k to the pool, unless a connection may still be sending the request.
 func (k *keyCall) release() {
 	if k.call.Reusable() {
 		*k = keyCall{}

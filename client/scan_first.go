@@ -9,16 +9,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Any shard may have the first key of a scan, so all must be asked. A scan with a limit asks them in three waves. Once
-// it has as many keys as the limit, no later key matters. So the last of these ends the range for the next wave, and
-// most shards return nothing. That costs two more round trips.
+// Any shard may have the first key of a scan, so all must be asked. A scan with a limit of n asks them in three waves.
+// Once it has n keys, no key after the nth can be in the result. That key becomes the end of the range for the next
+// wave, so most shards return nothing. The price is two more round trips.
 
 // waveShardsMin is the number of shards below which waves are not worth their round trips.
 const waveShardsMin = 64
 
 // readFirstPages reads the first page of every shard. Only shards with keys get a cursor.
 func (s *merge) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
-	n, limit := len(shards), s.spec.limit
+	n := len(shards)
+	limit := s.spec.limit
 	if n == 1 {
 		return s.readWave(ctx, m, shards, s.clamp(scanPageMax))
 	}
@@ -92,7 +93,7 @@ func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, 
 	return nil
 }
 
-// firstPages has the cursors of the shards in a run that may have keys.
+// firstPages is the result of readRun. It has a cursor for each shard that may have keys.
 type firstPages struct {
 	cursors []*cursor
 	err     error
@@ -113,7 +114,8 @@ func (s *merge) readRun(ctx context.Context, run []uint32, size int) (first firs
 				return firstPages{err: p.err}
 			}
 			if len(p.items) > 0 || p.next != nil {
-				shard, size := shardmap.ShardID(run[result.Index]), s.clamp(min(size*4, scanPageMax))
+				shard := shardmap.ShardID(run[result.Index])
+				size := s.clamp(min(size*4, scanPageMax))
 				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, size: size})
 			}
 		}

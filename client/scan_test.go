@@ -115,7 +115,7 @@ func TestScanOfARoutingKeyAsksOneShard(t *testing.T) {
 			}
 		})
 		for prefix, want := range map[string]bool{"a{b}": true, "a{b": false, "{}x": false, "a{}{b}": false, "ab": false, "{x}{y": true} {
-			if namesRoutingKey([]byte(prefix)) != want {
+			if hasCompleteTag([]byte(prefix)) != want {
 				t.Errorf("prefix %q: %v", prefix, !want)
 			}
 		}

@@ -14,7 +14,7 @@ type traffic struct {
 	inflow          inflow
 }
 
-// newTraffic returns counters that call receiving now and then while a long message arrives, unless it is nil.
+// newTraffic returns new counters. If receiving is not nil, it is called periodically while a large message arrives.
 func newTraffic(receiving func()) *traffic {
 	return &traffic{inflow: inflow{receiving: receiving, to: func([]*flotillav1.Response, error) {}}}
 }
@@ -29,13 +29,14 @@ func (t *traffic) countMessage() {
 	t.inflow.deliver(nil, nil)
 }
 
-// silenceTimer gives up a stream whose next message does not come within watchSilence. On a slow link a large message
-// takes longer than that. So the timer starts again while the connection receives large messages, up to transferFactor times.
+// silenceTimer cancels a stream whose next message does not arrive within watchSilence. A large message can take longer
+// on a slow link, so the timer restarts while the connection receives large messages, for up to transferFactor periods.
 type silenceTimer struct {
 	traffic *traffic
 	giveUp  func()
 
-	mu    sync.Mutex // It guards the following fields.
+	// mu guards the fields below.
+	mu    sync.Mutex
 	timer *time.Timer
 	// periodsLeft is 0 while the timer is stopped.
 	periodsLeft int

@@ -26,7 +26,7 @@ func (c *Client) Stream(key string, options ...ReadOption) Stream {
 
 // Add adds an entry at the end and returns its ID.
 func (s Stream) Add(ctx context.Context, fields map[string][]byte) (id string, err error) {
-	return ask(ctx, s.collection, Reply.Text, "XADD", append([]any{s.key, "*"}, inTurn(fields)...)...)
+	return ask(ctx, s.collection, Reply.Text, "XADD", append([]any{s.key, "*"}, flattenFields(fields)...)...)
 }
 
 // Range returns the entries with IDs from first to last, inclusive, but at most limit of them. If limit is not
@@ -111,9 +111,10 @@ func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Durat
 
 const claimDefault = 100
 
-// claimed is a reply of XAUTOCLAIM, which looks at some entries only.
+// claimed is one page of results of XAUTOCLAIM.
 type claimed struct {
-	next    string // where to continue, 0-0 at the end
+	// next is the ID at which to continue, or "0-0" after the last page.
+	next    string
 	entries []StreamEntry
 }
 
@@ -123,7 +124,7 @@ func claimPage(r Reply) (page claimed, err error) {
 	case err != nil:
 		return page, err
 	case len(parts) < 2:
-		return page, errMisfit
+		return page, errUnexpectedReply
 	}
 	page.next, err = parts[0].Text()
 	if err == nil {
@@ -142,14 +143,14 @@ func entries(r Reply) ([]StreamEntry, error) {
 	})
 }
 
-// firstEntries are the entries in a reply that has them by stream.
+// firstEntries returns the entries of the first stream in a reply of XREAD or XREADGROUP.
 func firstEntries(r Reply) ([]StreamEntry, error) {
 	streams, err := pairs(r, func(_, all Reply) ([]StreamEntry, error) { return entries(all) })
 	switch {
 	case err != nil:
 		return nil, err
 	case len(streams) == 0:
-		return nil, errMisfit
+		return nil, errUnexpectedReply
 	}
 	return streams[0], nil
 }
@@ -162,7 +163,7 @@ func pairs[T any](r Reply, convert func(a, b Reply) (T, error)) ([]T, error) {
 		case err != nil:
 			return v, err
 		case len(pair) != 2:
-			return v, errMisfit
+			return v, errUnexpectedReply
 		}
 		return convert(pair[0], pair[1])
 	})

@@ -22,7 +22,8 @@ import (
 type Message struct {
 	Channel string
 	Payload []byte
-	Pattern string // the one that has matched, after SubscribePatterns
+	// Pattern is the pattern that matched the channel. It is set only for SubscribePatterns.
+	Pattern string
 }
 
 // Publish sends a message to the subscribers of a channel, and returns how many subscriptions have got it. It is the
@@ -39,23 +40,28 @@ func (c *Client) Publish(ctx context.Context, channel string, payload []byte) (r
 // Subscription gets the messages of some channels. Make it with Client.Subscribe or Client.SubscribePatterns. All
 // methods are safe for concurrent use.
 //
-// Between two interruptions, messages arrive at most once, and those of one publisher on one channel in order. They are
-// not stored. If the node fails, or the program falls too far behind (about 32 MiB, or a minute), the client subscribes
-// again, and Next returns ErrMissed once. Messages from just before may then come again. Messages are also lost, and
-// without notice, while the publisher's node cannot reach the subscriber's. If every message counts, use a Stream or a
-// Watcher.
+// While the subscription is not interrupted, messages arrive at most once, and those of one publisher on one channel
+// arrive in order. They are not stored. If the node fails, or the program falls too far behind (about 32 MiB, or a
+// minute), the client subscribes again, and Next returns ErrMissed once. Messages from just before the interruption may
+// then be repeated. Messages are also lost silently while the publisher's node cannot reach the subscriber's node. If
+// every message counts, use a Stream or a Watcher.
 type Subscription struct {
 	client             *Client
 	channels, patterns [][]byte
 
-	ctx        context.Context // its cause is why the subscription has ended
-	end        context.CancelCauseFunc
-	begun      chan struct{} // closed when a node has confirmed it for the first time
+	// ctx is cancelled when the subscription ends, with the reason as its cause.
+	ctx context.Context
+	end context.CancelCauseFunc
+	// begun is closed when a node first confirms the subscription.
+	begun      chan struct{}
 	deliveries chan delivery
-	ended      chan struct{} // closed when run has returned
+	// ended is closed when run has returned.
+	ended chan struct{}
 
-	mu      sync.Mutex // guards trouble
-	trouble error      // why the last attempt has ended
+	// mu guards lastFailure.
+	mu sync.Mutex
+	// lastFailure is why the last attempt ended.
+	lastFailure error
 }
 
 // delivery is a result of Next.
@@ -64,8 +70,8 @@ type delivery struct {
 	err     error
 }
 
-// Subscribe subscribes to channels. They are those of PUBLISH and SUBSCRIBE at the Redis port, and belong to no
-// database. It returns when the subscription counts at all nodes, so it gets what is published from then on.
+// Subscribe subscribes to channels. Channels are shared with PUBLISH and SUBSCRIBE at the Redis port, and belong to no
+// database. Subscribe returns when all nodes know of the subscription, so it receives everything published afterwards.
 //
 // ctx limits only this call. The subscription lasts until it or the client is closed.
 func (c *Client) Subscribe(ctx context.Context, channels ...string) (*Subscription, error) {
@@ -122,7 +128,7 @@ func (s *Subscription) begin(ctx context.Context) error {
 	s.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return interrupted(ctx.Err(), cmp.Or(s.trouble, errSilent).Error(), ErrUnavailable)
+	return interrupted(ctx.Err(), cmp.Or(s.lastFailure, errSilent).Error(), ErrUnavailable)
 }
 
 var (
@@ -136,10 +142,12 @@ func (s *Subscription) run() {
 	defer close(s.ended)
 	closing := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
 	defer closing()
-	pauses, last := backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}, ""
+	pauses := backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}
+	last := ""
 	for tries := 0; ; tries++ {
 		if at := s.tryAll(last); at != "" {
-			tries, last = 0, at
+			tries = 0
+			last = at
 		}
 		if tick.Sleep(s.ctx, pauses.Jittered(tries, s.client.options.Rand())) != nil {
 			return
@@ -147,9 +155,9 @@ func (s *Subscription) run() {
 	}
 }
 
-// tryAll asks one node after another, until one has served the subscription for a while. It returns that node's
-// address, or "". It ends the subscription if it is useless to try again. A denial counts only if no other node
-// accepts, because a node may not have heard of a new user or password yet.
+// tryAll tries the nodes in turn until one serves the subscription. When that stream ends, it returns the node's
+// address. It returns "" if no node served it, and ends the subscription after a permanent error. ErrDenied is
+// permanent only if no other node accepts, because a node may not know of a new user or password yet.
 func (s *Subscription) tryAll(last string) (servedAt string) {
 	m := s.client.Map()
 	nodes := subscriptionNodes(m, s.client.options.PreferZone, last)
@@ -161,11 +169,12 @@ func (s *Subscription) tryAll(last string) (servedAt string) {
 			return ""
 		}
 		s.mu.Lock()
-		s.trouble = fmt.Errorf("node %d at %s: %w", n.ID, n.Addr, err)
+		s.lastFailure = fmt.Errorf("node %d at %s: %w", n.ID, n.Addr, err)
 		s.mu.Unlock()
 		switch {
 		case errors.Is(err, errOldNode), errors.Is(err, ErrOtherCluster):
-			if unfit++; unfit == len(nodes) {
+			unfit++
+			if unfit == len(nodes) {
 				s.end(err)
 			}
 		case errors.Is(err, ErrInvalid):
@@ -213,7 +222,7 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
-	defer func() { s.client.watchConns.give(conn, context.Cause(ctx) == errSilent) }()
+	defer func() { s.client.watchConns.release(conn, context.Cause(ctx) == errSilent) }()
 	over, able := conn.WatchConn.(grpcWatchConn)
 	if !able {
 		return false, errNoSubscriptions
@@ -224,24 +233,26 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 	stream, err := flotillav1.NewChannelsClient(over.cc).Subscribe(ctx, q)
 	for err == nil {
 		var p *flotillav1.SubscribeResponse
-		if p, err = stream.Recv(); err != nil {
+		p, err = stream.Recv()
+		if err != nil {
 			break
 		}
-		silence.stop() // the code below waits for Next
+		// Stop the timer, because the code below blocks until Next is called.
+		silence.stop()
 		if !served {
 			served = true
 			s.confirmed()
 		}
 		for _, m := range p.GetMessages() {
-			s.deliver(delivery{message: Message{string(m.Channel), thereIs(m.Payload), string(m.Pattern)}})
+			s.deliver(delivery{message: Message{string(m.Channel), nonNil(m.Payload), string(m.Pattern)}})
 		}
 		silence.start()
 	}
 	return served, cmp.Or(context.Cause(ctx), subscriptionError(err))
 }
 
-// confirmed ends the wait of Subscribe. Each later time it reports a gap, which is over by then: so a program that
-// reads its data again after ErrMissed misses no later change.
+// confirmed handles a node's confirmation. The first one unblocks Subscribe, and later ones deliver ErrMissed. The
+// subscription is active again by then, so a program that reloads its data after ErrMissed misses no later change.
 func (s *Subscription) confirmed() {
 	select {
 	case <-s.begun:
@@ -274,8 +285,8 @@ func subscriptionError(err error) error {
 	return readable(err)
 }
 
-// Next waits for the next message, also while the cluster is out of reach. After ErrMissed, and after the error of
-// ctx, the subscription goes on. Any other error has ended it: ErrClosed, or a lasting one such as ErrDenied.
+// Next waits for the next message, even while the cluster is unreachable. The subscription continues after ErrMissed
+// and after the error of ctx. Any other error, such as ErrClosed or ErrDenied, means that it has ended.
 func (s *Subscription) Next(ctx context.Context) (Message, error) {
 	if err := cmp.Or(context.Cause(s.ctx), ctx.Err()); err != nil {
 		return Message{}, err

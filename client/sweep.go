@@ -35,11 +35,13 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 	defer cancel()
 	end, _ := ctx.Deadline()
 	counting, stop := context.WithTimeout(ctx, time.Until(end)/2)
-	n, _ := c.Count(counting, options...) // a shard deletes a range without looking at its keys
+	// Count separately, because a shard deletes a range without looking at its keys.
+	n, _ := c.Count(counting, options...)
 	stop()
 	_, err := c.sweep(ctx, options, func(s *scanSpec, start []byte) *flotillav1.Request {
 		if c.database == 0 && len(start) == 0 && c.Map().Level >= protocol.Level2 {
-			start = []byte{0} // before all keys: a clear without any limit is for all databases
+			// A clear without bounds would affect all databases, so start at the smallest possible key.
+			start = []byte{0}
 		}
 		return writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: s.end, Prefix: s.prefix}}})
 	})
@@ -66,7 +68,8 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *sc
 	var runs [][]uint32
 	var requests []*flotillav1.Request
 	add := func(run []uint32, start []byte) {
-		runs, requests = append(runs, run), append(requests, shardscan.Ask(ask(&spec, start), run, 0))
+		runs = append(runs, run)
+		requests = append(requests, shardscan.Ask(ask(&spec, start), run, 0))
 	}
 	for scans := ask(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
 		run := shards[:1]
@@ -78,7 +81,8 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *sc
 	}
 	total := uint64(0)
 	for len(requests) > 0 {
-		asked, answers := runs, c.doAll(ctx, requests)
+		asked := runs
+		answers := c.doAll(ctx, requests)
 		runs, requests = nil, nil
 		for i, run := range asked {
 			pages, done, err := pagesOf(run, answers[i])
@@ -87,7 +91,7 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *sc
 			}
 			for _, page := range pages {
 				total += page.GetCount()
-				if next := plain(page.GetNext()); len(next) > 0 {
+				if next := userKey(page.GetNext()); len(next) > 0 {
 					add(run[page.Index:][:1], next)
 				}
 			}

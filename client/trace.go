@@ -15,8 +15,8 @@ import (
 
 const tracerName = "github.com/flotilla-kv/flotilla/client"
 
-// trace sends a call in a span. If the span is recorded, the answer says how long the parts took at the node, and
-// they become spans too. So nodes need no collector, and it does not matter whether the clocks agree.
+// trace runs a call in a span. If the span is recorded, the response includes the node's timings, which become child
+// spans. So nodes need no collector, and clock skew does not matter.
 func (c *Client) trace(ctx context.Context, p *pending) (r *flotillav1.Response, err error) {
 	q := p.call.Request
 	ctx, span := c.startSpan(ctx, nameOf(q))
@@ -52,18 +52,19 @@ func endSpan(span trace.Span, err error) {
 	span.End()
 }
 
-// tracePart makes the span of a part that is over.
+// tracePart records a child span for a completed phase.
 func (c *Client) tracePart(ctx context.Context, name string, from, to time.Time, about ...attribute.KeyValue) context.Context {
 	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithTimestamp(from), trace.WithAttributes(about...))
 	span.End(trace.WithTimestamp(to))
 	return ctx
 }
 
-// traceNode makes the spans of what a node has done between two times. The way there and the way back are taken to be
-// equally long.
+// traceNode records the spans for a node's work on a request that was in flight from began to ended. It assumes equal
+// network latency in both directions.
 func (c *Client) traceNode(ctx context.Context, began, ended time.Time, r *flotillav1.Response) {
 	if r.GetNode() == 0 {
-		return // a release that does not tell
+		// Nodes of older releases report no timings.
+		return
 	}
 	micros := func(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }
 	spent := min(micros(r.GetSpentUs()), ended.Sub(began))
@@ -94,4 +95,5 @@ func nameOf(q *flotillav1.Request) string {
 	return "UNKNOWN"
 }
 
-const commandBytesMax = 32 // of a Redis command's name
+// commandBytesMax is the length of the longest Redis command name that is used as a span name.
+const commandBytesMax = 32

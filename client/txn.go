@@ -14,9 +14,11 @@ import (
 // Op is an operation of a transaction or a batch. Make it with GetOp, PutOp, DeleteOp,
 // AppendOp, IncrOp or CommandOp.
 type Op struct {
-	key  string // the first one, if a command has several
+	// key is the operation's key, or the first key of a command.
+	key  string
 	wire *flotillav1.Op
-	err  error // why it cannot be sent
+	// err is set if the operation is invalid and cannot be sent.
+	err error
 }
 
 // GetOp reads a key.
@@ -53,7 +55,7 @@ type OpResult struct {
 	Existed bool
 	// Number is the new integer after IncrOp, or the new length after AppendOp.
 	Number int64
-	// Reply is what the command of a CommandOp replied. Of Item, only Key is set then.
+	// Reply is the reply to a CommandOp. In that case, Key is the only field of Item that is set.
 	Reply Reply
 	// Err is nil, ErrNotFound (GetOp), a *ConditionError, ErrNotAnInteger, ErrOverflow, ErrTooLarge,
 	// ErrWrongType or a *CommandError (CommandOp). In a Batch it can also be the error of the request
@@ -88,9 +90,9 @@ func ValueIs(key string, value []byte) Compare {
 // order, otherwise those given to Else. They run in one step, so no client sees only some of them. Make
 // it with Client.Txn. It must not be used concurrently.
 //
-// An operation that fails does not undo the others, as in MULTI of Redis. If an IncrOp takes 30 from one
-// key, and a second one finds "20.50" in another key, the 30 are gone, and Commit returns no error. Look
-// at [TxnResult.Err], or prevent it with [Txn.AllOrNothing].
+// As in Redis's MULTI, an operation that fails does not undo the others. Suppose that one IncrOp subtracts 30 from a
+// key, and a second fails because its key holds "20.50". The subtraction still takes effect, and Commit returns no
+// error. Check [TxnResult.Err], or prevent this with [Txn.AllOrNothing].
 //
 // Any keys can be used together. If one replica group serves them all, a transaction costs one log
 // write, as a Put does. Otherwise it takes three steps, each with a log write: lock the keys (prepare),
@@ -98,8 +100,7 @@ func ValueIs(key string, value []byte) Compare {
 // keys that are often used together a common tag in braces, such as "cart{7}" and "order{7}". They are
 // then in the same shard.
 //
-// A transaction that only reads returns all values as of one time. Without conditions it normally
-// needs no log write.
+// A read-only transaction returns a consistent snapshot. Without conditions it normally needs no log write.
 //
 // If one of the operations is a CommandOp, all must be. Such a transaction has no Else. With Exists,
 // ValueIs or Lock.Held it takes one more request, which reads their keys first. The result of a GetOp has the
@@ -112,7 +113,7 @@ type Txn struct {
 	then          []Op
 	otherwise     []Op
 	skipsVersions bool
-	whole         bool // see AllOrNothing
+	allOrNothing  bool
 }
 
 // Txn returns an empty transaction. Nothing happens before Txn.Commit.
@@ -260,7 +261,7 @@ func opResult(op Op, r *flotillav1.Result) OpResult {
 	case *flotillav1.Op_Get:
 		result.Err = statusError(op.key, r)
 		if result.Err == nil {
-			result.Item.Value = thereIs(r.GetValue())
+			result.Item.Value = nonNil(r.GetValue())
 		}
 	case *flotillav1.Op_Delete:
 		if r.GetStatus() != flotillav1.Result_ABSENT {

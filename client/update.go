@@ -16,19 +16,20 @@ import (
 // Update runs f as a serializable transaction on any keys. If f returns nil, all its writes take effect in one step.
 // If it returns an error or panics, none does, and Update returns that error as it is.
 //
-// All reads of f see the keys as of one time. If another client changes one of them before the writes take effect,
-// Update calls f again. So f must have no effects besides those on tx, and must begin anew with what it stores outside.
-// Update fails with ErrBusy if that goes on until ctx ends, or for Options.Timeout if ctx has no deadline. For a key
-// that many clients change at once, Incr or Eval is quicker.
+// All reads of f see one consistent snapshot. If another client changes a key that f has read before the writes take
+// effect, Update calls f again. So f must have no side effects except on tx, and must reset any outer variables that it
+// sets. Update fails with ErrBusy if conflicts continue until ctx ends, or for Options.Timeout if ctx has no deadline.
+// For a key that many clients change at once, Incr or Eval is faster.
 //
-// If the answer to the writes is lost, Update asks the cluster what has happened, for up to Options.Timeout and even
-// if ctx has ended. So nil means that the writes took effect once, and an error means that they did not. Only if that
-// question gets no answer either does the error match ErrUnknownOutcome.
+// If the response to the commit is lost, Update queries the outcome for up to Options.Timeout, even if ctx has ended.
+// So nil means that the writes took effect once, and an error means that they did not. The only exception is
+// ErrUnknownOutcome, which means that the query failed too.
 func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 	if f == nil {
 		return fmt.Errorf("update: %w: the function is nil", ErrInvalid)
 	}
-	retrying, cancel := c.bounded(ctx) // Each request has its own default deadline, which allows for its size.
+	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
+	retrying, cancel := c.bounded(ctx)
 	defer cancel()
 	var expected []string
 	for tries := 0; ; tries++ {
@@ -55,22 +56,29 @@ var (
 	errTxOptions = fmt.Errorf("%w: Tx.Put takes no condition, and no Previous: use Tx.Get", ErrInvalid)
 )
 
-// Tx is one attempt of Client.Update. Only its function may use it, and not concurrently.
+// Tx is one attempt of Client.Update. It is valid only inside the function passed to Update, and must not be used
+// concurrently.
 type Tx struct {
-	client     *Client
-	ctx        context.Context
-	expected   []string          // keys that the last attempt has read; the first read takes them along
-	keys       map[string]*txKey // all that were read or written
+	client *Client
+	ctx    context.Context
+	// expected lists the keys that the previous attempt read. The first read prefetches them.
+	expected []string
+	// keys holds all keys that were read or written.
+	keys       map[string]*txKey
 	writes     []Op
 	conditions []*flotillav1.Compare
-	err        error // why the attempt must not commit, even if the function ignores it
+	// err is why the attempt must not commit, even if the function ignores the error.
+	err error
 }
 
 // txKey is what an attempt knows of a key.
 type txKey struct {
-	read    *flotillav1.Result // nil if it was not read. All results of an attempt held at the time of the last one
-	used    bool               // the function has seen read, so the attempt depends on it
-	written *Item              // the last write, nil if there is none. Its Value is nil after a delete
+	// read is nil if the key was not read. All results of an attempt were current at the time of its latest read.
+	read *flotillav1.Result
+	// used is true if the function has seen the result, so that the commit depends on it.
+	used bool
+	// written is the last write, or nil if there is none. Its Value is nil after a delete.
+	written *Item
 }
 
 func (tx *Tx) key(name string) *txKey {
@@ -94,7 +102,8 @@ func (tx *Tx) Get(key string) (Item, error) {
 	switch {
 	case k.written == nil:
 		k.used = true
-		item, err = itemOf(key, k.read), statusError(key, k.read)
+		item = itemOf(key, k.read)
+		err = statusError(key, k.read)
 	case k.written.Value == nil:
 		err = ErrNotFound
 	default:
@@ -103,7 +112,7 @@ func (tx *Tx) Get(key string) (Item, error) {
 	if err != nil {
 		return Item{}, fmt.Errorf("get %q: %w", clip(key), err)
 	}
-	item.Value = thereIs(bytes.Clone(item.Value))
+	item.Value = nonNil(bytes.Clone(item.Value))
 	return item, nil
 }
 
@@ -117,7 +126,8 @@ func (tx *Tx) Prefetch(keys ...string) error {
 	expected := tx.expected
 	tx.expected = nil
 	err := tx.read(tx.missing(slices.Concat(missing, expected)))
-	if errors.Is(err, ErrInvalid) && len(expected) > 0 { // together they may be too large for one answer
+	if errors.Is(err, ErrInvalid) && len(expected) > 0 {
+		// With the prefetched keys, the response may have been too large.
 		err = tx.read(missing)
 	}
 	if err != nil {
@@ -140,7 +150,7 @@ func (tx *Tx) readKeys() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(tx.keys)), unread)
 }
 
-// read reads new keys, and the versions of the known ones as of the same time.
+// read reads new keys, and checks in the same snapshot whether the keys read earlier have changed.
 func (tx *Tx) read(fresh []string) error {
 	known := tx.readKeys()
 	names := slices.Concat(known, fresh)
@@ -170,17 +180,19 @@ func (tx *Tx) read(fresh []string) error {
 
 // Put writes a key when the transaction commits. It takes the options TTL, ExpireAt and KeepTTL, and copies value.
 func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
-	value = thereIs(bytes.Clone(value))
+	value = nonNil(bytes.Clone(value))
 	op := PutOp(key, value, options...)
 	if tx.err == nil && mayFail(op.wire) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
 	}
-	tx.writes, tx.key(key).written = append(tx.writes, op), &Item{Key: key, Value: value}
+	tx.writes = append(tx.writes, op)
+	tx.key(key).written = &Item{Key: key, Value: value}
 }
 
 // Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
 func (tx *Tx) Delete(key string) {
-	tx.writes, tx.key(key).written = append(tx.writes, DeleteOp(key)), &Item{Key: key}
+	tx.writes = append(tx.writes, DeleteOp(key))
+	tx.key(key).written = &Item{Key: key}
 }
 
 // Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They do not see its writes.
@@ -214,7 +226,8 @@ func (tx *Tx) commit() error {
 			unchanged = append(unchanged, VersionIs(name, k.read.GetVersion()).wire)
 		}
 	}
-	if len(tx.writes) == 0 { // its reads held together at the time of the last one
+	if len(tx.writes) == 0 {
+		// The reads were consistent at the time of the last one, so only the conditions remain to be checked.
 		return tx.check(unchanged)
 	}
 	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, unchanged), then: tx.writes}
@@ -231,7 +244,8 @@ func (tx *Tx) commit() error {
 	return errConflict
 }
 
-// check reads whether the conditions of Require hold, together with the given versions.
+// check reads keys to verify the conditions of Require and the given version compares. It does nothing if Require was
+// not called.
 func (tx *Tx) check(unchanged []*flotillav1.Compare) error {
 	if len(tx.conditions) == 0 {
 		return nil
@@ -241,7 +255,7 @@ func (tx *Tx) check(unchanged []*flotillav1.Compare) error {
 		return err
 	}
 	if k := firstUnmet(tx.conditions, keys); k != nil {
-		return &ConditionError{Found: k.item, Present: k.there}
+		return &ConditionError{Found: k.item, Present: k.exists}
 	}
 	if firstUnmet(unchanged, keys) != nil {
 		return errConflict

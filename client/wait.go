@@ -13,12 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// A command that waits, such as BLPOP, runs like any other. If its reply is null, it runs again when one of
-// its keys has changed, until its timeout.
+// A blocking command, such as BLPOP, first runs like any other. If its reply is null, the client runs it again whenever
+// one of its keys changes, until the command's timeout.
 
 const (
-	// answerGrace is how long such a command may still run when its context has ended. It may just have taken
-	// an element away, which only its answer tells.
+	// answerGrace is how long to wait for a blocking command's response after its context has ended. The command may
+	// just have removed an element, which would be lost without the response.
 	answerGrace = 2 * time.Second
 	// waitKeysMax limits the keys for which one command waits, because each needs a watch.
 	waitKeysMax = 256
@@ -46,7 +46,8 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 	for _, at := range keys {
 		watches.Go(func() { c.follow(waiting, string(op.wire.GetRun().Args[at]), changed, &polls) })
 	}
-	var over <-chan time.Time // nil: never
+	// Without a timeout the channel stays nil, and never fires.
+	var over <-chan time.Time
 	if timeout > 0 {
 		over = time.After(timeout)
 	}
@@ -65,19 +66,21 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 			}
 			return Reply{reply.Null()}, nil
 		case <-ctx.Done():
-			return Reply{}, nothingCame(ctx)
+			return Reply{}, waitInterrupted(ctx)
 		}
 	}
 }
 
-func nothingCame(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
+func waitInterrupted(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
 
-// follow signals whenever a key may have changed. If the watch ends, it tells why. It sets polls once it has polled.
+// follow sends nil on changed whenever the key may have changed, and the error when the watch ends. It sets polls if it
+// falls back to polling.
 func (c *Client) follow(ctx context.Context, key string, changed chan<- error, polls *atomic.Bool) {
 	signal := func() {
 		select {
 		case changed <- nil:
-		default: // the command will run anyway
+		default:
+			// A signal is already pending.
 		}
 	}
 	watch := func() error { return c.watchChanges(ctx, key, signal) }
@@ -109,17 +112,17 @@ func (c *Client) watchChanges(ctx context.Context, key string, signal func()) er
 	return err
 }
 
-// runToEnd runs a command, and waits for the answer a little longer than ctx says.
+// runToEnd runs a command, and waits for the response until answerGrace after ctx has ended.
 func (c *Client) runToEnd(ctx context.Context, op Op) (Reply, error) {
 	if ctx.Err() != nil {
-		return Reply{}, nothingCame(ctx)
+		return Reply{}, waitInterrupted(ctx)
 	}
 	longer, cancel := withGrace(ctx, answerGrace)
 	defer cancel()
 	return c.run(longer, op, nil)
 }
 
-// withGrace returns a context that ends so much later than ctx. If ctx has ended, the time counts from now.
+// withGrace returns a context that outlives ctx by grace. If ctx has already ended, the grace period starts now.
 func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	release := func() {}

@@ -57,12 +57,13 @@ type Event struct {
 	Version uint64
 	Key     string
 	Value   []byte
-	Expires time.Time // zero if the key does not expire
+	// Expires is when the key expires, or zero if it does not.
+	Expires time.Time
 	// End and Prefix are set by EventClear only.
 	End, Prefix string
-	// Database is that of the key. Only WatchNames reports others than the client's.
+	// Database is the key's database. Only WatchNames reports databases other than the client's.
 	Database int
-	// Type is that of the value after an EventPut.
+	// Type is the type of the value after an EventPut.
 	Type Type
 }
 
@@ -76,12 +77,13 @@ type watchSpec struct {
 	version     uint64
 	token       []byte
 	tokenGiven  bool
-	names       bool // see WatchNames
+	// names is true for WatchNames.
+	names bool
 	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it, or if its streams do not begin.
 	// Otherwise it keeps trying.
 	endsIfBusy bool
-	// whole is true for the watch of a Mirror, which takes items instead of calling Next.
-	whole bool
+	// forMirror is true for the watch of a Mirror, which calls nextItem instead of Next.
+	forMirror bool
 }
 
 // FromVersion begins after the given version of a key, which a Get or an Event has returned.
@@ -102,12 +104,16 @@ func WithState() WatchOption {
 }
 
 const (
-	watchQueue     = 16              // messages that wait for Next; each is at most 256 KiB and one value
-	watchSilence   = 4 * time.Second // before a silent node is given up; nodes send something at least every two seconds
-	watchStood     = time.Second     // a stream that lasted this long is replaced without a wait
-	watchWaitMin   = 4 * time.Millisecond
-	watchWaitMax   = 500 * time.Millisecond
-	watchMapPeriod = 100 * time.Millisecond // between looks for the owner of a shard that has none
+	// watchQueue limits the messages that are buffered for Next. Each has at most 256 KiB plus one value.
+	watchQueue = 16
+	// watchSilence is the timeout for a stream's next message. Nodes send one at least every two seconds.
+	watchSilence = 4 * time.Second
+	// watchStableAfter is how long a stream must last to reset the backoff.
+	watchStableAfter = time.Second
+	watchWaitMin     = 4 * time.Millisecond
+	watchWaitMax     = 500 * time.Millisecond
+	// watchMapPeriod is the interval between lookups for a shard that has no owner.
+	watchMapPeriod = 100 * time.Millisecond
 )
 
 // Watcher is a watch of a key or prefix. It continues when shards move, leaders change or
@@ -118,35 +124,47 @@ const (
 // then sends an EventReset and the current keys.
 type Watcher struct {
 	client *Client
-	about  watchSpec
-	ctx    context.Context // ends with the watch
-	stop   context.CancelFunc
-	items  chan watchItem
-	back   chan watchBack // shards whose stream has ended
-	ended  chan struct{}  // closed after the last item
-	ready  chan struct{}  // closed when unready is 0
+	spec   watchSpec
+	// ctx is cancelled when the watch ends.
+	ctx   context.Context
+	stop  context.CancelFunc
+	items chan watchItem
+	// back returns shards from their streams to the watchPlacer.
+	back chan watchBack
+	// ended is closed after the last item has been queued.
+	ended chan struct{}
+	// ready is closed when unready reaches 0.
+	ready chan struct{}
 
-	mu      sync.Mutex // guards the fields below
-	unready int        // shards that begin with WatchFrom_NOW and have not begun
-	err     error      // why the watch ended
-	trouble string     // how a stream last ended
+	// mu guards unready, err and lastFailure.
+	mu sync.Mutex
+	// unready counts the shards with WatchFrom_NOW whose watch has not begun.
+	unready int
+	// err is why the watch ended.
+	err error
+	// lastFailure describes how the last stream ended; see failureSuffix.
+	lastFailure string
 
 	watchPosition
 }
 
-// watchPosition is how far Next has come. Only the goroutine that calls Next uses it, and
-// before the watch is ready, hasBegun under mu.
+// watchPosition is the position of Next. Until the watch is ready, hasBegun updates it under Watcher.mu. After that,
+// only the goroutine that calls Next uses it.
 type watchPosition struct {
-	batch     watchItem // the events that Next returns one by one
+	// batch holds the events that Next returns one by one.
+	batch     watchItem
 	delivered map[shardmap.ShardID]delivered
-	shards    int    // of the cluster
-	cluster   string // its ID
+	// shards is the number of shards in the cluster.
+	shards int
+	// cluster is the cluster's ID.
+	cluster string
 }
 
-// delivered is how far Next has come in a shard.
+// delivered is the position of Next in one shard.
 type delivered struct {
 	version uint64
-	partial bool // between EventReset and EventComplete
+	// partial is true between an EventReset and its EventComplete.
+	partial bool
 }
 
 // watchItem is a message for Next: events of one shard. After them, the shard has been
@@ -186,14 +204,14 @@ func (c *Client) WatchPrefix(ctx context.Context, prefix string, options ...Watc
 	return w, nil
 }
 
-func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []WatchOption) (*Watcher, error) {
+func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []WatchOption) (*Watcher, error) {
 	for _, o := range options {
-		o(&about)
+		o(&spec)
 	}
-	n := names{database: c.database}
-	n.key(&about.key)
-	if about.key == nil && !about.names {
-		n.prefix(&about.prefix)
+	n := keyMapper{database: c.database}
+	n.key(&spec.key)
+	if spec.key == nil && !spec.names {
+		n.prefix(&spec.prefix)
 	}
 	if err := n.fault(); err != nil {
 		return nil, err
@@ -205,13 +223,13 @@ func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []Watc
 	if err != nil {
 		return nil, err
 	}
-	shards, err := about.shards(m)
+	shards, err := spec.shards(m)
 	if err != nil {
 		return nil, err
 	}
 	w := &Watcher{
 		client: c,
-		about:  about,
+		spec:   spec,
 		items:  make(chan watchItem, watchQueue),
 		back:   make(chan watchBack),
 		ready:  make(chan struct{}),
@@ -225,7 +243,7 @@ func (c *Client) newWatcher(ctx context.Context, about watchSpec, options []Watc
 	w.ctx, w.stop = context.WithCancel(ctx)
 	for _, s := range shards {
 		w.delivered[s.id] = delivered{version: s.version, partial: s.start == flotillav1.WatchFrom_STATE}
-		if s.start == flotillav1.WatchFrom_NOW && !about.names {
+		if s.start == flotillav1.WatchFrom_NOW && !spec.names {
 			w.unready++
 		}
 	}
@@ -262,18 +280,19 @@ func (w *Watcher) waitReady(ctx context.Context) error {
 		return w.why()
 	case <-bounded.Done():
 		w.Close()
-		if w.about.endsIfBusy && ctx.Err() == nil {
+		if w.spec.endsIfBusy && ctx.Err() == nil {
 			return errNoWatch
 		}
-		return interrupted(bounded.Err(), "the watch could not begin"+w.lastTrouble(), ErrUnavailable)
+		return interrupted(bounded.Err(), "the watch could not begin"+w.failureSuffix(), ErrUnavailable)
 	}
 }
 
-// lastTrouble says how a stream last ended, ": ..." or nothing.
-func (w *Watcher) lastTrouble() string {
+// failureSuffix returns a suffix for error messages that says how the last stream ended. It is empty or starts with ":
+// ".
+func (w *Watcher) failureSuffix() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.trouble
+	return w.lastFailure
 }
 
 // shards returns the shards to watch, and where to begin in each.
@@ -284,13 +303,15 @@ func (s *watchSpec) shards(m *shardmap.Map) ([]*watchShard, error) {
 	case s.key != nil && len(s.key) == 0:
 		return nil, fmt.Errorf("%w: the key is empty", ErrInvalid)
 	}
-	first, n := shardmap.ShardID(0), len(m.Shards)
+	first := shardmap.ShardID(0)
+	n := len(m.Shards)
 	if s.key != nil {
 		first, n = shardmap.Shard(s.key, n), 1
-	} else if namesRoutingKey(s.prefix) {
+	} else if hasCompleteTag(s.prefix) {
 		first, n = shardmap.Shard(s.prefix, n), 1
 	}
-	all, shards := make([]watchShard, n), make([]*watchShard, n)
+	all := make([]watchShard, n)
+	shards := make([]*watchShard, n)
 	for i := range all {
 		all[i] = watchShard{id: first + shardmap.ShardID(i), start: s.start, version: s.version}
 		shards[i] = &all[i]
@@ -317,7 +338,8 @@ func (w *Watcher) Next(ctx context.Context) (Event, error) {
 			return w.pop(), nil
 		}
 		var err error
-		if w.batch, err = w.nextItem(ctx); err != nil {
+		w.batch, err = w.nextItem(ctx)
+		if err != nil {
 			return Event{}, err
 		}
 		if len(w.batch.events) == 0 {
@@ -393,11 +415,14 @@ const tokenVersion = 2
 // effect of the event, so that no event is lost or handled twice. Token must not be called
 // concurrently with Next.
 func (w *Watcher) Token() []byte {
-	// version 1 | hash of the cluster's ID 4 | hash of key or prefix 4 | shards of the
-	// cluster uv | for each shard watched, ascending, uv: the version + 1, or 0 if its
-	// keys have to be read again
+	// A token consists of:
+	//   - tokenVersion (1 byte)
+	//   - the hash of the cluster's ID (4 bytes)
+	//   - the hash of the key or prefix (4 bytes)
+	//   - the number of shards in the cluster (uvarint)
+	//   - for each watched shard in ascending order, its version + 1, or 0 if its keys must be read again (uvarint)
 	b := binary.BigEndian.AppendUint32([]byte{tokenVersion}, hashOf(w.cluster))
-	b = binary.BigEndian.AppendUint32(b, w.about.hash())
+	b = binary.BigEndian.AppendUint32(b, w.spec.hash())
 	b = binary.AppendUvarint(b, uint64(w.shards))
 	for id := range shardmap.ShardID(w.shards) {
 		if at, watched := w.delivered[id]; watched && at.partial {
@@ -465,17 +490,20 @@ func (s *watchSpec) readToken(shards []*watchShard, m *shardmap.Map) error {
 
 // eventOf decodes an event.
 func eventOf(shard shardmap.ShardID, p *flotillav1.WatchEvent) (Event, error) {
-	e := Event{Shard: int(shard), Version: p.GetVersion(), Key: string(plain(p.GetKey())), Value: p.GetValue(), Expires: expiry(p.GetExpireAtMs())}
+	e := Event{Shard: int(shard), Version: p.GetVersion(), Key: string(userKey(p.GetKey())), Value: p.GetValue(), Expires: expiry(p.GetExpireAtMs())}
 	e.Database, _ = keyname.Split(p.GetKey())
 	switch p.GetKind() {
 	case flotillav1.WatchEvent_PUT:
-		e.Value, e.Type = thereIs(e.Value), typeOf(p.GetType())
+		e.Value = nonNil(e.Value)
+		e.Type = typeOf(p.GetType())
 	case flotillav1.WatchEvent_DELETE:
 		e.Kind = EventDelete
 	case flotillav1.WatchEvent_EXPIRED:
 		e.Kind = EventExpired
 	case flotillav1.WatchEvent_CLEAR:
-		e.Kind, e.End, e.Prefix = EventClear, string(plain(p.GetEnd())), string(plain(p.GetPrefix()))
+		e.Kind = EventClear
+		e.End = string(userKey(p.GetEnd()))
+		e.Prefix = string(userKey(p.GetPrefix()))
 	default:
 		return Event{}, fmt.Errorf("%w: unknown kind of event: %v", ErrInternal, p.GetKind())
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/reach"
 )
 
-// WatchDialer is plumbing for nodes: a Dialer that supports watches.
+// WatchDialer is a Dialer that supports watches. It exists for nodes, and applications do not need it.
 type WatchDialer interface {
 	// DialWatches returns a connection for watches to a node. It may connect later, with
 	// the first watch.
@@ -34,8 +34,7 @@ type WatchStream interface {
 var _ WatchDialer = (*GRPCDialer)(nil)
 
 const (
-	// watchConnUsersMax is the number of streams from which the next one gets another connection. A node lets a
-	// connection have 1,024, and gRPC makes further ones wait.
+	// watchConnUsersMax limits the streams on one connection. A node allows 1,024, and gRPC blocks any beyond that.
 	watchConnUsersMax = 1000
 	// watchConnIdleMax is how long a connection without streams stays open for the next watch.
 	watchConnIdleMax = 10 * time.Second
@@ -43,7 +42,8 @@ const (
 
 // watchConns are the connections that watches share, usually one for each node.
 type watchConns struct {
-	mu     sync.Mutex // guards byAddr and the fields users and idle of each connection
+	// mu guards byAddr, and the fields users and idle of each connection.
+	mu     sync.Mutex
 	byAddr map[string][]*watchConn
 }
 
@@ -71,7 +71,9 @@ func (s *watchConns) acquire(d WatchDialer, to Target) (*watchConn, error) {
 		s.byAddr[to.Addr] = append(s.byAddr[to.Addr], conn)
 	}
 	if over, is := conn.WatchConn.(grpcWatchConn); is {
-		if cc, checks := over.cc.(*reach.Conn); checks { // It may have been made for a server, or for an earlier node.
+		if cc, checks := over.cc.(*reach.Conn); checks {
+			// Update the expected node. The connection may have been made for an address in Options.Servers, or for a
+			// node that had the address before.
 			cc.Expect(to.reach())
 		}
 	}
@@ -97,8 +99,8 @@ func (c *watchConn) stopIdling() {
 	}
 }
 
-// give returns a connection, and closes it if it has no other user. If the node was silent on it, no later watch uses it.
-func (s *watchConns) give(conn *watchConn, silent bool) {
+// release undoes acquire, and closes the connection if it has no other user. If silent is true, no later watch uses it.
+func (s *watchConns) release(conn *watchConn, silent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	conn.users--
@@ -107,8 +109,8 @@ func (s *watchConns) give(conn *watchConn, silent bool) {
 	}
 }
 
-// giveWorking returns a connection that has not failed. It stays open for a while even without users.
-func (s *watchConns) giveWorking(conn *watchConn) {
+// releaseHealthy undoes acquire for a connection that has not failed. It stays open for a while even without users.
+func (s *watchConns) releaseHealthy(conn *watchConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	conn.users--

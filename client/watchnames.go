@@ -11,9 +11,9 @@ import (
 // WatchNames watches which keys change in all databases, for programs that keep a cache. It costs less than WatchPrefix, because
 // events have no values and the current keys are never sent. It needs feature level 3, and cannot be resumed from a token.
 //
-// It returns at once. The watch of each shard begins with an EventComplete, and reports all changes from then on. An EventReset means
-// that it is interrupted, for example by an election. Changes are late then, and some may be missing until the next EventComplete.
-// An EventClear does not say which keys are gone.
+// It returns immediately. The watch of each shard begins with an EventComplete, and reports all changes from then on.
+// An EventReset means that the shard's watch is interrupted, for example by an election. Until the next EventComplete,
+// changes may be delayed or missing. An EventClear does not say which keys were deleted.
 func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {
 	return c.WatchNamesWithPrefix(ctx, "")
 }
@@ -34,13 +34,14 @@ func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watc
 	return w, nil
 }
 
-// interrupt tells that a shard's watch of names has failed.
+// interrupt queues the EventReset with which WatchNames reports that a shard's watch has failed.
 func (s *watchStream) interrupt(sh *watchShard) {
 	sh.continuous = false
 	s.mark(sh, EventReset)
 }
 
-// resume tells that a shard's watch of names has begun, unless it has only gone to another stream.
+// resume queues the EventComplete with which WatchNames reports that a shard's watch has begun. It does nothing if the
+// shard has only changed streams without an interruption.
 func (s *watchStream) resume(sh *watchShard) {
 	if !sh.continuous {
 		sh.continuous = true
@@ -48,7 +49,7 @@ func (s *watchStream) resume(sh *watchShard) {
 	}
 }
 
-// mark queues an event without a key. It does not get lost if the stream has ended.
+// mark queues an event without a key, even if the stream has ended.
 func (s *watchStream) mark(sh *watchShard, kind EventKind) {
 	select {
 	case s.watcher.items <- watchItem{shard: sh.id, events: []Event{{Kind: kind, Shard: int(sh.id), Version: sh.version}}, through: sh.version}:

@@ -18,36 +18,47 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// watchShard is the position of a watch in one shard. While the shard is in a stream, only that
-// stream uses it, otherwise only the watchPlacer.
+// watchShard is the position of a watch in one shard. It is owned by the shard's stream, or by the watchPlacer while
+// there is no stream.
 type watchShard struct {
-	id      shardmap.ShardID
-	start   flotillav1.WatchFrom_Start // how the next stream begins
-	version uint64                     // with WatchFrom_AFTER: the last version queued for Next
-	begun   bool                       // in the current stream
+	id shardmap.ShardID
+	// start is where the next stream begins.
+	start flotillav1.WatchFrom_Start
+	// version is the last version that was queued for Next, if start is WatchFrom_AFTER.
+	version uint64
+	// begun is true once the current stream has begun to serve the shard.
+	begun   bool
 	begunAt time.Time
-	tries   int // streams since the last event
-	foreign int // streams in a row that met a node of another cluster
+	// tries counts the failed streams since the last event.
+	tries int
+	// foreign counts the consecutive streams that reached a node of another cluster.
+	foreign int
 	retryAt time.Time
 
-	continuous bool // of a watch of names: the last mark was an EventComplete
-	// held has the events through version that a Mirror must not get yet. They stay if the stream changes.
+	// continuous is true if WatchNames has queued an EventComplete, and no EventReset since.
+	continuous bool
+	// held buffers events up to version until their transactions are complete. Only a Mirror needs it. The events are
+	// kept if the shard changes streams.
 	held []Event
 }
 
 // watchBack returns shards from a stream to the watchPlacer.
 type watchBack struct {
-	stream  *watchStream
-	shards  []*watchShard
-	wait    bool // before the next stream
-	stopped bool // by the watchPlacer, so nothing has failed
-	last    bool // the stream has ended
+	stream *watchStream
+	shards []*watchShard
+	// wait is true if the next stream should start after a backoff.
+	wait bool
+	// stopped is true if the watchPlacer stopped the stream, so nothing has failed.
+	stopped bool
+	// last is true if the stream has ended.
+	last bool
 }
 
 // watchPlacer puts the shards of a watch into streams: one stream for each group that owns some.
 type watchPlacer struct {
 	*Watcher
-	idle    []*watchShard // in no stream
+	// idle lists the shards that have no stream.
+	idle    []*watchShard
 	streams map[*watchStream]struct{}
 }
 
@@ -76,19 +87,22 @@ func (g *watchPlacer) takeBack(b watchBack) {
 	if b.last {
 		delete(g.streams, b.stream)
 	}
-	now, tries := time.Now(), 0
+	now := time.Now()
+	tries := 0
 	for _, s := range b.shards {
-		if s.begun && s.start == flotillav1.WatchFrom_AFTER && now.Sub(s.begunAt) > watchStood {
+		if s.begun && s.start == flotillav1.WatchFrom_AFTER && now.Sub(s.begunAt) > watchStableAfter {
 			s.tries = 0
 		}
 		tries = max(tries, s.tries)
-		s.begun, s.retryAt = false, now
+		s.begun = false
+		s.retryAt = now
 	}
 	g.idle = append(g.idle, b.shards...)
 	if b.stopped {
 		return
 	}
-	var wait time.Duration // the same for all, so that they share the next stream
+	// All shards wait equally long, so that they share the next stream.
+	var wait time.Duration
 	if b.wait || tries > 1 {
 		wait = g.backoff(tries)
 	}
@@ -98,13 +112,13 @@ func (g *watchPlacer) takeBack(b watchBack) {
 	}
 }
 
-// backoff returns a wait that doubles with each try. It takes off up to half at random.
+// backoff returns an exponential backoff, which jitter reduces by up to half.
 func (g *watchPlacer) backoff(tries int) time.Duration {
 	return backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}.Jittered(tries, g.client.options.Rand())
 }
 
-// startStreams starts streams for idle shards. If the group already has a stream, it stops that one, and
-// the next stream takes all shards. It returns when to call it again. 0 means when a stream
+// startStreams starts streams for idle shards. If a group already has a stream, that stream is stopped, so that the
+// next one covers all its shards. The result is the delay until the next call, or 0 if none is needed before a stream
 // returns shards.
 func (g *watchPlacer) startStreams() (next time.Duration) {
 	now := time.Now()
@@ -183,8 +197,10 @@ type watchStream struct {
 	shards  map[shardmap.ShardID]*watchShard
 	ctx     context.Context
 	stop    context.CancelFunc
-	silent  atomic.Bool // the node sent nothing for too long
-	served  bool        // a shard has begun
+	// silent is true if the node sent nothing for too long.
+	silent atomic.Bool
+	// served is true once the node has begun to serve any shard.
+	served bool
 
 	// holding lists the shards that may have held events, perhaps more than once.
 	holding []shardmap.ShardID
@@ -201,18 +217,18 @@ func (s *watchStream) run() {
 	b := watchBack{stream: s, wait: wait, stopped: stopped, last: true}
 	for _, sh := range s.shards {
 		b.shards = append(b.shards, sh)
-		if s.watcher.about.names && !stopped {
+		if s.watcher.spec.names && !stopped {
 			s.interrupt(sh)
 		}
-		if s.watcher.about.endsIfBusy && !stopped && !sh.begun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
+		if s.watcher.spec.endsIfBusy && !stopped && !sh.begun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
 			s.watcher.fail(errNoWatch)
 		}
 	}
 	s.watcher.back <- b
 }
 
-// read reads the stream until it ends. wait tells to pause before the next stream, because no
-// better node is known. stopped means that the watchPlacer ended the stream.
+// read reads the stream until it ends. wait is true if the next stream should back off, because no better node is
+// known. stopped is true if the watchPlacer ended the stream.
 func (s *watchStream) read() (wait, stopped bool) {
 	w := s.watcher
 	to := w.leaderOf(s)
@@ -225,30 +241,30 @@ func (s *watchStream) read() (wait, stopped bool) {
 	}
 	conn, err := w.client.watchConns.acquire(w.client.options.Dialer.(WatchDialer), target)
 	if err != nil {
-		s.note(target, nil, err)
-		s.left(to, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
+		s.recordFailure(target, nil, err)
+		s.reportEnd(to, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
 		return true, false
 	}
 	last, err := s.receive(conn, target)
 	if silent := s.silent.Load(); !silent && (last != nil || s.ctx.Err() != nil) {
-		w.client.watchConns.giveWorking(conn)
+		w.client.watchConns.releaseHealthy(conn)
 	} else {
-		w.client.watchConns.give(conn, silent)
+		w.client.watchConns.release(conn, silent)
 	}
-	s.note(target, last, err)
+	s.recordFailure(target, last, err)
 	switch {
 	case s.ctx.Err() != nil && !s.silent.Load():
 		return false, true
-	case last.GetCode() == flotillav1.Code_BUSY && w.about.endsIfBusy:
+	case last.GetCode() == flotillav1.Code_BUSY && w.spec.endsIfBusy:
 		w.fail(errNoWatch)
 		return true, false
-	case errors.Is(err, errNotRead) || errors.Is(err, errStringNotRead):
+	case errors.Is(err, errQueueFull) || errors.Is(err, errStringNotRead):
 		return true, false
 	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || s.foreign(errors.Is(err, ErrOtherCluster)):
 		w.fail(err)
 		return true, false
 	}
-	return s.left(to, last), false
+	return s.reportEnd(to, last), false
 }
 
 // foreignTries is how many streams in a row may meet a node of another cluster before the watch
@@ -271,8 +287,8 @@ func (s *watchStream) foreign(met bool) (hopeless bool) {
 	return hopeless
 }
 
-// note records how the stream ended, for the error of a watch that cannot begin.
-func (s *watchStream) note(at Target, last *flotillav1.WatchResponse, err error) {
+// recordFailure records how the stream ended, for the error of a watch that cannot begin.
+func (s *watchStream) recordFailure(at Target, last *flotillav1.WatchResponse, err error) {
 	why := ""
 	switch {
 	case last.GetMessage() != "":
@@ -289,13 +305,14 @@ func (s *watchStream) note(at Target, last *flotillav1.WatchResponse, err error)
 	w := s.watcher
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.trouble = fmt.Sprintf(": node %d at %s: %s", at.Node, at.Addr, why)
+	w.lastFailure = fmt.Sprintf(": node %d at %s: %s", at.Node, at.Addr, why)
 }
 
-// left tells the router how the stream ended. It returns whether to wait before the next one.
-func (s *watchStream) left(at routing.Target, last *flotillav1.WatchResponse) (wait bool) {
+// reportEnd tells the router how the stream ended. It returns whether to wait before the next one.
+func (s *watchStream) reportEnd(at routing.Target, last *flotillav1.WatchResponse) (wait bool) {
 	if len(s.shards) == 0 {
-		return false // each was returned with a reason
+		// All shards have already been returned individually.
+		return false
 	}
 	code := last.GetCode()
 	s.watcher.client.step(func(r *routing.Router, _ time.Time) {
@@ -307,7 +324,10 @@ func (s *watchStream) left(at routing.Target, last *flotillav1.WatchResponse) (w
 // receive processes messages until the stream ends. last is the message that says why, if there
 // is one.
 func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.WatchResponse, err error) {
-	silence := conn.newSilenceTimer(func() { s.silent.Store(true); s.stop() })
+	silence := conn.newSilenceTimer(func() {
+		s.silent.Store(true)
+		s.stop()
+	})
 	defer silence.stop()
 	stream, err := conn.Watch(s.ctx, s.request(to))
 	for err == nil {
@@ -317,7 +337,8 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 		if err != nil {
 			break
 		}
-		silence.stop() // the code below may wait for Next
+		// Stop the timer, because the code below may block until Next is called.
+		silence.stop()
 		switch p.GetCode() {
 		case flotillav1.Code_OK:
 		case flotillav1.Code_INVALID:
@@ -336,7 +357,7 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 				return nil, err
 			}
 		}
-		if s.watcher.about.whole && !p.GetUnfinished() {
+		if s.watcher.spec.forMirror && !p.GetUnfinished() {
 			err = s.release(current)
 		}
 	}
@@ -353,12 +374,14 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 }
 
 func (s *watchStream) request(to Target) *flotillav1.WatchRequest {
-	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.about.key, Prefix: s.watcher.about.prefix, Names: s.watcher.about.names}
+	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.spec.key, Prefix: s.watcher.spec.prefix, Names: s.watcher.spec.names}
 	all := make([]flotillav1.WatchFrom, len(s.shards))
 	q.Shards = make([]*flotillav1.WatchFrom, 0, len(all))
 	for _, sh := range s.shards {
 		from := &all[len(q.Shards)]
-		from.Shard, from.Start, from.Version = uint64(sh.id), sh.start, sh.version
+		from.Shard = uint64(sh.id)
+		from.Start = sh.start
+		from.Version = sh.version
 		q.Shards = append(q.Shards, from)
 	}
 	return q
@@ -385,14 +408,15 @@ func (s *watchStream) part(to Target, p *flotillav1.WatchPart) error {
 			return s.gap(sh, p.GetVersion())
 		}
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup())) })
-		if s.watcher.about.names && !sh.begun { // it may be served nowhere for long
+		if s.watcher.spec.names && !sh.begun {
+			// Report an interruption, because it may be long before any group serves the shard.
 			s.interrupt(sh)
 		}
 		s.giveBack(sh, false)
 		return nil
 	case flotillav1.WatchPart_COMPACTED:
 		sh.start = flotillav1.WatchFrom_STATE
-		if s.watcher.about.names {
+		if s.watcher.spec.names {
 			sh.start = flotillav1.WatchFrom_NOW
 			s.interrupt(sh)
 		}
@@ -425,11 +449,12 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 			r.Watching(s.group, routing.Target{Node: to.Node, Addr: to.Addr})
 		})
 	}
-	sh.begun, sh.begunAt = true, time.Now()
+	sh.begun = true
+	sh.begunAt = time.Now()
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:
 		sh.start, sh.version = flotillav1.WatchFrom_AFTER, version
-		if !s.watcher.about.names {
+		if !s.watcher.spec.names {
 			s.watcher.hasBegun(sh.id, version)
 		}
 	case flotillav1.WatchFrom_STATE:
@@ -442,31 +467,33 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 		}
 		s.hold(sh, nil) // An earlier stream may have left events.
 	}
-	if s.watcher.about.names {
+	if s.watcher.spec.names {
 		s.resume(sh)
 	}
 	return nil
 }
 
-// changes queues events after the shard's version. Earlier ones are repetitions.
+// changes queues the events after the shard's version. Earlier ones are duplicates.
 func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() > sh.version {
 		return s.gap(sh, p.GetAfter())
 	}
 	before := sh.version
 	var events []Event
-	for _, told := range p.GetEvents() {
-		if told.GetVersion() <= sh.version {
+	for _, received := range p.GetEvents() {
+		if received.GetVersion() <= sh.version {
 			continue
 		}
-		e, err := eventOf(sh.id, told)
+		e, err := eventOf(sh.id, received)
 		if err != nil {
 			return err
 		}
-		if told.GetType() == largestring.Type {
-			now, err := s.readString(&e)
-			if err == nil && now != e.Version { // what was written then is not known any more
-				sh.start, err = flotillav1.WatchFrom_STATE, errStringNotRead
+		if received.GetType() == largestring.Type {
+			version, err := s.readString(&e)
+			if err == nil && version != e.Version {
+				// The event's value has been overwritten, so the shard's keys must be loaded again.
+				sh.start = flotillav1.WatchFrom_STATE
+				err = errStringNotRead
 			}
 			if err != nil {
 				sh.version = before
@@ -477,7 +504,7 @@ func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
 		sh.version = e.Version
 	}
 	sh.version = max(sh.version, p.GetVersion())
-	if s.watcher.about.whole {
+	if s.watcher.spec.forMirror {
 		s.hold(sh, events)
 	} else if err := s.push(sh, events, false); err != nil {
 		sh.version = before
@@ -493,17 +520,18 @@ func (s *watchStream) state(sh *watchShard, p *flotillav1.WatchPart) error {
 		return s.gap(sh, p.GetVersion())
 	}
 	var events []Event
-	for _, told := range p.GetEvents() {
-		e, err := eventOf(sh.id, told)
+	for _, received := range p.GetEvents() {
+		e, err := eventOf(sh.id, received)
 		if err != nil {
 			return err
 		}
-		if told.GetType() == largestring.Type {
-			now, err := s.readString(&e)
+		if received.GetType() == largestring.Type {
+			version, err := s.readString(&e)
 			if err != nil {
 				return err
 			}
-			if now == 0 { // a later event says what became of it
+			if version == 0 {
+				// The string was deleted or replaced, which a later event will report.
 				continue
 			}
 		}
@@ -518,21 +546,23 @@ func (s *watchStream) state(sh *watchShard, p *flotillav1.WatchPart) error {
 	if err := s.push(sh, []Event{{Kind: EventComplete, Shard: int(sh.id), Version: sh.version}}, false); err != nil {
 		return err
 	}
-	sh.start, sh.tries = flotillav1.WatchFrom_AFTER, 0
+	sh.start = flotillav1.WatchFrom_AFTER
+	sh.tries = 0
 	return nil
 }
 
-// readString reads the value of an event for a string that is too large for a watch to send. It returns the version that the key has
-// now, 0 if that is no string any more.
+// readString fetches the value for an event whose string is too large for a watch to send. It returns the key's current
+// version, or 0 if the key no longer holds a string.
 func (s *watchStream) readString(e *Event) (version uint64, err error) {
-	result, err := s.watcher.client.named(s.ctx, "get", e.Key, readRequest(nil, getOp([]byte(e.Key))))
+	result, err := s.watcher.client.doChecked(s.ctx, "get", e.Key, readRequest(nil, getOp([]byte(e.Key))))
 	switch {
 	case errors.Is(err, ErrNotFound) || errors.Is(err, ErrWrongType):
 		return 0, nil
 	case err != nil:
-		return 0, fmt.Errorf("%w: %v", errStringNotRead, err) // whatever it is, the next stream tries again
+		// The cause is not wrapped, so that the next stream retries after any error.
+		return 0, fmt.Errorf("%w: %v", errStringNotRead, err)
 	}
-	e.Value = thereIs(result.GetValue())
+	e.Value = nonNil(result.GetValue())
 	return result.GetVersion(), nil
 }
 
@@ -540,10 +570,10 @@ var errStringNotRead = errors.New("a large string has changed or could not be re
 
 var errWatchGap = errors.New("changes are missing")
 
-var errNotRead = errors.New("the queue is full before the watch is ready")
+var errQueueFull = errors.New("the queue is full before the watch is ready")
 
-// push queues events for Next and waits if the queue is full. Before Watch has returned, Next is
-// not called. The stream then ends instead, and another one begins later.
+// push queues events for Next, and blocks if the queue is full. Before Watch has returned, nothing drains the queue. So
+// in that case a full queue ends the stream, and another stream begins later.
 func (s *watchStream) push(sh *watchShard, events []Event, partial bool) error {
 	return s.queue(watchItem{shard: sh.id, events: events, through: sh.version, partial: partial})
 }
@@ -558,7 +588,7 @@ func (s *watchStream) queue(item watchItem) error {
 	select {
 	case <-w.ready:
 	default:
-		return errNotRead
+		return errQueueFull
 	}
 	select {
 	case w.items <- item:

@@ -8,19 +8,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// On a slow link, a request may still be queued behind others when its attempt times out, and so may its response.
-// Sending it again would only lengthen the queue. So the timeout starts again with each late response to an earlier
-// request, and with each sign of life. A node that has failed sends neither, and is given up as quickly as ever.
+// On a slow link, a request or its response may still be queued behind others when the attempt times out. A retry would
+// only lengthen the queue. So the timeout restarts with each late response to an earlier request, and with each sign of
+// life. A failed node sends neither, so its attempts time out as usual.
 
 // largeBytes is the size above which every client sends a request over a second connection, which has its own queue.
 const largeBytes = 1 << 20
 
-// backlog has the times of the last request on a connection whose response was late.
+// backlog describes a connection's most recent late response: when its request was sent, and when it arrived.
 type backlog struct {
 	sent, arrived time.Time
 }
 
-// backlog returns that of the connection which the current attempt uses.
+// backlog returns the backlog of the connection that the current attempt uses.
 func (c *Call) backlog() *backlog {
 	if c.Bytes > largeBytes {
 		return &c.attempt.link.largeBacklog
@@ -33,8 +33,8 @@ func (r *Router) attemptTimeout(c *Call) time.Duration {
 	return r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.loggedBytes())
 }
 
-// lateAfter is the time after which a response is late. Groups answer in any order, so a request that was sent less
-// than this after another one may be ahead of it.
+// lateAfter returns the latency from which a response counts as late. It is also the tolerance for reordering: groups
+// respond in any order, so a request may overtake one that was sent up to this much earlier.
 func (r *Router) lateAfter() time.Duration { return r.options.AttemptTimeout / 4 }
 
 // noteServed records that a node has carried out the current attempt of a call.
@@ -53,7 +53,8 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	if b := c.backlog(); b.sent.Sub(c.attempt.sent) < r.lateAfter() {
 		progress = b.arrived
 	}
-	if sign := c.attempt.link.signOfLife; sign.After(progress) && !c.Urgent { // Its next attempt passes the queue.
+	// An urgent call ignores signs of life, because its next attempt bypasses the queue.
+	if sign := c.attempt.link.signOfLife; sign.After(progress) && !c.Urgent {
 		progress = sign
 	}
 	end := earlier(progress.Add(r.attemptTimeout(c)), c.Deadline)
@@ -64,19 +65,20 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	return true
 }
 
-// SignOfLife says that a node has sent an empty message. It does that while it makes requests wait.
+// SignOfLife records an empty message from a node. A node sends such messages while it delays requests.
 func (r *Router) SignOfLife(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
 		l.signOfLife = now
 	}
 }
 
-// waitedInVain reports whether a large write that was refused has too little time left for another attempt. That would
-// probably be under way at the deadline, and then the caller would not know that it had no effect.
+// tooLateToRetry reports whether a large write that was refused has too little time left for another attempt. That
+// attempt would probably be in flight at the deadline, which would turn a definite failure into an unknown outcome.
 //
-// An attempt needs as long as the last one has waited, or else the time to commit its bytes. The latter counts only as
-// far as the call has been refused, so that a short overload does not end a call with a short timeout.
-func (c *Call) waitedInVain(now time.Time) bool {
+// The estimate for an attempt is the duration of the last one or the time to commit its bytes, whichever is longer. The
+// commit time is capped at the time since the refusals began, so that a brief overload does not end a call that has a
+// short timeout.
+func (c *Call) tooLateToRetry(now time.Time) bool {
 	refused := c.kind == kindWrite && c.history.last == Cause(flotillav1.Code_BUSY) && c.attempt.id != 0
 	if !refused || c.Bytes <= frame.CommandBytesMax {
 		return false

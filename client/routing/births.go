@@ -7,32 +7,33 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// sessions decides which session numbers a write. Usually one session numbers the writes to
-// all groups.
+// sessions chooses the session for each write. Usually the writes to all groups share one session.
 //
-// A group refuses a session whose birth is far from the group's time. The client's clock may
-// be wrong by any amount, and after a fault of the clocks groups may differ by hours. So a
-// refusal has the group's time, and the next session is born by that. If other groups have
-// accepted the refused session, the group gets sessions of its own. Otherwise two groups
-// with different times would take turns to replace the session, at every write.
+// A group refuses a session whose birth (its creation time) is far from the group's time. The client's clock may be
+// wrong by any amount, and after a clock fault groups may differ by hours. So a refusal includes the group's time, from
+// which the next session takes its birth. If other groups have accepted the refused session, the refusing group gets
+// separate sessions. Otherwise two groups with different times would force a new session at every write.
 type sessions struct {
 	options *Options
-	common  succession
-	own     map[raft.GroupID]*succession
+	common  sessionSeries
+	own     map[raft.GroupID]*sessionSeries
 }
 
-// succession is a series of sessions, each of which replaces the one before. All are born by the
-// same clock.
-type succession struct {
-	clock   clock
-	current *session // nil: the next write begins one
+// sessionSeries is a series of sessions, each of which replaces the previous one. All take their birth from the same
+// clock.
+type sessionSeries struct {
+	clock clock
+	// current is nil if the next write has to start a new session.
+	current *session
 }
 
-// clock is a group's time as a refusal said it. It advances with the monotonic clock, so that
-// it does not matter if the client's wall clock is put right.
+// clock tracks the time that a group reported in a refusal. It advances with the monotonic clock, so corrections of the
+// client's wall clock do not affect it.
 type clock struct {
-	ms int64     // unix milliseconds
-	at time.Time // when a group sent ms; zero: none has, and Options.Births counts
+	// ms is the reported time in Unix milliseconds.
+	ms int64
+	// at is when the report arrived. If it is zero, there was no report, and Options.Births supplies the time.
+	at time.Time
 }
 
 func (s *sessions) read(c clock, now time.Time) int64 {
@@ -42,37 +43,39 @@ func (s *sessions) read(c clock, now time.Time) int64 {
 	return c.ms + now.Sub(c.at).Milliseconds()
 }
 
-func (s *sessions) successionOf(group raft.GroupID) *succession {
+func (s *sessions) seriesOf(group raft.GroupID) *sessionSeries {
 	if l := s.own[group]; l != nil {
 		return l
 	}
 	return &s.common
 }
 
-// next returns the session that numbers the next write to a group.
+// next returns the session for the next write to a group.
 func (s *sessions) next(now time.Time, group raft.GroupID) *session {
-	l := s.successionOf(group)
+	l := s.seriesOf(group)
 	if ms := s.read(l.clock, now); l.current == nil || l.current.old(ms, s.options.RenewAfter) {
 		l.current = newSession(s.options.Rand(), ms)
 	}
 	return l.current
 }
 
-// refused replaces a session that a group has refused. groupMS is the group's time; 0 means
-// that the answer did not have it, because the server's release is 0.1.0.
+// refused replaces a session that a group has refused. groupMS is the group's time. It is 0 for servers of release
+// 0.1.0, which do not send it.
 func (s *sessions) refused(now time.Time, group raft.GroupID, refused *session, groupMS int64) {
-	l := s.successionOf(group)
+	l := s.seriesOf(group)
 	switch {
 	case l.current != refused:
-		return // replaced since
+		// The session has already been replaced.
+		return
 	case groupMS == 0 && !refused.accepted:
-		l.clock = clock{} // no group has confirmed it
+		// No group has confirmed this clock, so fall back to the client's.
+		l.clock = clock{}
 	case groupMS == 0:
-		// The session has ended. The clock is right.
+		// The session was accepted before, so it has merely expired and the clock is right.
 	case l == &s.common && refused.accepted:
-		l = &succession{}
+		l = &sessionSeries{}
 		if s.own == nil {
-			s.own = make(map[raft.GroupID]*succession)
+			s.own = make(map[raft.GroupID]*sessionSeries)
 		}
 		s.own[group] = l
 		fallthrough
@@ -82,7 +85,7 @@ func (s *sessions) refused(now time.Time, group raft.GroupID, refused *session, 
 	l.current = nil
 }
 
-// find returns the session of a write, if it may still number others.
+// find returns the session of a write, or nil if that session has been replaced.
 func (s *sessions) find(w WriteID) *session {
 	is := func(c *session) bool { return c != nil && c.id == w.Client && c.birthMS == w.BirthMS }
 	if is(s.common.current) {
@@ -98,5 +101,5 @@ func (s *sessions) find(w WriteID) *session {
 
 // drop forgets groups that are not in the map.
 func (s *sessions) drop(gone func(raft.GroupID) bool) {
-	maps.DeleteFunc(s.own, func(group raft.GroupID, _ *succession) bool { return gone(group) })
+	maps.DeleteFunc(s.own, func(group raft.GroupID, _ *sessionSeries) bool { return gone(group) })
 }

@@ -8,25 +8,25 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A node sends reads on behalf of its clients. If such a client has gone, the router ends its slow reads, and tells
-// their leaders, which would otherwise work for nobody. Writes go on.
+// A node sends reads on behalf of its clients, which Request.Owner identifies. If a client disconnects, the router
+// cancels its slow reads and tells the leaders to stop working on them. Writes are not cancelled.
 
-// goneCheck is how long a read is in flight before the router asks for its owner, and how often it asks.
+// goneCheck is how long a read must be in flight before the router checks its owner, and the interval between checks.
 const goneCheck = 100 * time.Millisecond
 
 // mayBeDropped reports whether a call is a read that can wait at its leader, and that only its owner needs.
 func (c *Call) mayBeDropped() bool {
-	return c.Request.GetOwner() != 0 && c.kind == kindRead && !c.internal && runs(c.Request)
+	return c.Request.GetOwner() != 0 && c.kind == kindRead && !c.internal && hasRedisCommands(c.Request)
 }
 
-// watchOwner makes sure that dropGone looks at a call that is in flight.
+// watchOwner schedules dropGone if the call is one that it may cancel.
 func (r *Router) watchOwner(now time.Time, c *Call) {
 	if r.options.Gone != nil && r.goneAt.IsZero() && c.mayBeDropped() {
 		r.goneAt = now.Add(goneCheck)
 	}
 }
 
-// dropGone ends the reads whose owners have gone, if it is time to look for them.
+// dropGone cancels the reads whose owners have disconnected. It does nothing before Router.goneAt.
 func (r *Router) dropGone(now time.Time) {
 	if r.goneAt.IsZero() || now.Before(r.goneAt) {
 		return

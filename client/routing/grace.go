@@ -6,34 +6,35 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A node may work on Redis commands for long, so its silence about them means nothing. But a machine that has lost its
-// power is silent too. So the router probes the node now and then: it sends an empty request, which every node refuses at
-// once. If nothing arrives from the node, the call goes to another one.
+// Redis commands may run for a long time, so a missing response does not show that a node has failed. To tell a slow
+// command from a dead machine, the router periodically probes the node with an empty request, which every node refuses
+// immediately. If nothing arrives from the node, the call is retried at another one.
 
-// probePauseMin is the time between two probes of a node, and how long it has to answer. So a node that fails costs a
-// call about as much as other calls; see Options.AttemptTimeout.
+// probePauseMin is the initial interval between probes, and the timeout of each. With this value, a failed node is
+// detected about as quickly as with Options.AttemptTimeout.
 const probePauseMin = time.Second
 
-// probePause grows with each node that was silent, because a busy machine may answer late.
+// probePause returns the probe interval. It doubles with each attempt that timed out, because a busy machine may
+// respond late.
 func (c *Call) probePause() time.Duration {
 	return probePauseMin << min(c.history.silences, silencesMax)
 }
 
-// mayTakeLong reports whether the node that was asked may work on the call until the deadline, and longer.
+// mayTakeLong reports whether the current attempt may run up to and beyond the call's deadline.
 func (c *Call) mayTakeLong() bool { return c.Request.GetGraceMs() > 0 && !c.attempt.local }
 
-// prolong gives a call more time if its deadline has passed while a node works on its Redis commands.
-func (r *Router) prolong(now time.Time, c *Call) {
+// startGrace extends a deadline by Request.GraceMs if it passes while a node runs the call's Redis commands.
+func (r *Router) startGrace(now time.Time, c *Call) {
 	if c.Request.GetGraceMs() == 0 || c.state != stateInFlight || now.Before(c.Deadline) {
 		return
 	}
-	if c.latest.IsZero() {
-		c.latest = c.Deadline.Add(time.Duration(c.Request.GetGraceMs()) * time.Millisecond)
+	if c.graceEnd.IsZero() {
+		c.graceEnd = c.Deadline.Add(time.Duration(c.Request.GetGraceMs()) * time.Millisecond)
 	}
-	c.Deadline = c.latest
+	c.Deadline = c.graceEnd
 }
 
-// mayStillWork reports whether a call goes on waiting for a node that may work on it, and probes the node.
+// mayStillWork reports whether a long-running call should keep waiting for its node. It sends a probe if one is due.
 func (r *Router) mayStillWork(now time.Time, c *Call) bool {
 	if c.state != stateInFlight || !c.mayTakeLong() || !now.Before(c.Deadline) {
 		return false
@@ -51,17 +52,20 @@ func (r *Router) mayStillWork(now time.Time, c *Call) bool {
 	return true
 }
 
-// takeoverTime is how long a call that was prolonged waits for another node to work on it, if the first one has failed.
+// takeoverTime is how long a call in its grace period may look for another node after an attempt has failed.
 const takeoverTime = 5 * time.Second
 
-// curtail leaves a call that was prolonged only takeoverTime, because no node works on it any more.
-func (r *Router) curtail(now time.Time, c *Call) {
+// shortenGrace limits the rest of a call's grace period to takeoverTime, because its attempt has failed.
+func (r *Router) shortenGrace(now time.Time, c *Call) {
 	grace := time.Duration(c.Request.GetGraceMs()) * time.Millisecond
-	if !c.latest.IsZero() && now.Before(c.latest.Add(probePauseMin-grace)) { // the node did not work on it: its answer was only late
-		c.Deadline, c.latest = now, now
+	if !c.graceEnd.IsZero() && now.Before(c.graceEnd.Add(probePauseMin-grace)) {
+		// The attempt failed just after the original deadline. The node was not running the commands, and its refusal
+		// was merely late. So the call gets no grace period.
+		c.Deadline = now
+		c.graceEnd = now
 		return
 	}
-	if at := now.Add(takeoverTime); !c.latest.IsZero() && at.Before(c.Deadline) {
+	if at := now.Add(takeoverTime); !c.graceEnd.IsZero() && at.Before(c.Deadline) {
 		c.Deadline = at
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Wait before connecting again to a node that could not be reached.
+// These are the bounds of the backoff before reconnecting to an unreachable node.
 const (
 	reconnectMin = 20 * time.Millisecond
 	reconnectMax = 500 * time.Millisecond
@@ -15,26 +15,35 @@ const (
 // link is the state of the connection to one node. While it is down, calls go to other
 // nodes or wait for their timer.
 type link struct {
-	target  Target
-	state   linkState
-	waiting []*Call // for the connection to be made
+	target Target
+	state  linkState
+	// waiting lists the calls that wait for the connection to be established.
+	waiting []*Call
 
-	delay   time.Duration // before the next attempt to connect; 0: the last one did not fail
-	retryAt time.Time     // no attempt to connect before this
-	cause   Cause         // why calls fail until retryAt
-	message string        // that goes with cause
+	// delay is the current reconnect backoff. A response resets it to 0.
+	delay time.Duration
+	// retryAt is the earliest time to reconnect.
+	retryAt time.Time
+	// cause and message are the error with which attempts fail until retryAt.
+	cause   Cause
+	message string
 
-	received time.Time // when anything last arrived
-	silence  time.Time // when a request timed out, if nothing has arrived since
-	probed   time.Time // when the last probe was sent; see grace.go
-	missed   bool      // a local read has timed out, and nothing has arrived since
-	ending   bool      // the router has asked for a disconnect
+	// received is when the last message arrived.
+	received time.Time
+	// silence is when a request first timed out since the last message arrived, or zero.
+	silence time.Time
+	// probed is when the last probe was sent; see grace.go.
+	probed time.Time
+	// missed is true if a local read has timed out since the last message arrived.
+	missed bool
+	// ending is true if the router has asked the driver to disconnect.
+	ending bool
 
-	// smallBacklog and largeBacklog say whether the two connections to the node still work off a queue.
+	// smallBacklog and largeBacklog track queueing on the connections for small and for large requests.
 	smallBacklog, largeBacklog backlog
-	// signOfLife is when the node last said that it makes requests wait.
+	// signOfLife is when the node last signalled that it is delaying requests.
 	signOfLife time.Time
-	// transferred is when much data last arrived.
+	// transferred is when a large transfer from the node last made progress.
 	transferred time.Time
 }
 
@@ -56,8 +65,8 @@ func (r *Router) link(to Target) *link {
 	return l
 }
 
-// retarget chooses the node that the next connection must lead to, because an address can pass to another node. While
-// the map has several nodes at the address, they take turns after each failure.
+// retarget chooses the node ID that the next connection expects, because another node can take over an address. If the
+// map has several nodes at the address, each failure moves on to the next of them.
 func (r *Router) retarget(l *link) {
 	nodes := r.routes.nodesAt(l.target.Addr)
 	if i := slices.Index(nodes, l.target.Node); len(nodes) > 0 && (i < 0 || l.delay > 0) {
@@ -65,7 +74,8 @@ func (r *Router) retarget(l *link) {
 	}
 }
 
-// endIfDisplaced ends a connection whose address has passed to another node. A tunnel would still lead to the old one.
+// endIfDisplaced closes a connection if another node has taken over its address. A tunnelled connection would still
+// lead to the old node.
 func (r *Router) endIfDisplaced(l *link) {
 	if l.state == linkUp && !l.ending && r.routes.displaced(l.target) {
 		l.ending = true
@@ -89,7 +99,10 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 		return
 	}
 	l.state = linkUp
-	l.received, l.silence, l.missed, l.ending = now, time.Time{}, false, false
+	l.received = now
+	l.silence = time.Time{}
+	l.missed = false
+	l.ending = false
 	r.endIfDisplaced(l)
 	waiting := l.waiting
 	l.waiting = nil
@@ -121,12 +134,14 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 		g.skip(l.target)
 	}
 	lost := CauseLost
-	l.cause, l.message = CauseUnsent, l.target.Addr
+	l.cause = CauseUnsent
+	l.message = l.target.Addr
 	if cause != nil {
 		l.message += ": " + cause.Error()
 	}
 	if errors.Is(cause, ErrForeign) {
-		lost, l.cause = CauseForeign, CauseForeign
+		lost = CauseForeign
+		l.cause = CauseForeign
 	}
 	for _, id := range unsent {
 		if c := r.inFlight[id]; c != nil && c.attempt.link == l {
@@ -135,7 +150,8 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	}
 	sent := r.sentOver(l)
 	for _, c := range sent {
-		if c.state == stateInFlight { // the failure of one step of a transaction ends the others
+		// The call may have ended during this loop, because one failed step of a transaction ends the other steps.
+		if c.state == stateInFlight {
 			r.failed(now, c, lost, l.message)
 		}
 	}
@@ -144,8 +160,8 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 			r.failed(now, c, l.cause, l.message)
 		}
 	}
-	// If only the link was cut, the other members will name the same leader, and a node can reach that through a third
-	// one. So it connects while it asks them, which saves several round trips.
+	// If only this link was cut, the other members will name the same leader, which a node can still reach through a
+	// third node. Reconnecting while the members are being asked saves several round trips.
 	if r.options.Self != nil && wasHealthy && len(sent) > 0 && lost == CauseLost {
 		r.connect(l)
 	}
@@ -154,7 +170,9 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 // Heard says that something arrived from a node.
 func (r *Router) Heard(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
-		l.received, l.silence, l.missed = now, time.Time{}, false
+		l.received = now
+		l.silence = time.Time{}
+		l.missed = false
 	}
 }
 

@@ -15,9 +15,11 @@ import (
 
 // part is what a call does in one shard.
 type part struct {
-	wire   *flotillav1.TxnPart
-	places [2][]int     // of the wire's ops and of its otherwise-ops in the call
-	group  raft.GroupID // that has the shard in the current attempt
+	wire *flotillav1.TxnPart
+	// indexes holds the position in the caller's request of each of wire.Ops (0) and wire.Otherwise (1).
+	indexes [2][]int
+	// group is the shard's owner in the current attempt.
+	group raft.GroupID
 }
 
 func (p *part) shard() shardmap.ShardID { return shardmap.ShardID(p.wire.Shard) }
@@ -46,14 +48,14 @@ func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 		p.wire.Compares = append(p.wire.Compares, c)
 	}
 	for branch, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
-		for place, op := range ops {
+		for i, op := range ops {
 			key, keyed := wire.Key(op)
 			if !keyed {
 				ok = false
 				continue
 			}
 			p := in(key)
-			p.places[branch] = append(p.places[branch], place)
+			p.indexes[branch] = append(p.indexes[branch], i)
 			if branch == 0 {
 				p.wire.Ops = append(p.wire.Ops, op)
 			} else {
@@ -65,7 +67,7 @@ func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 	return parts, ok
 }
 
-// overLimit says that the results are too large, with the words of a group.
+// overLimit returns the error message for results that are too large. Groups use the same text.
 func overLimit(most int) string {
 	return fmt.Sprintf("the results pass %d bytes: ask for less at once", most)
 }
@@ -80,7 +82,8 @@ func valueBytes(results []*flotillav1.Result) (n int) {
 // tooLarge says which limit of a feature level a request exceeds. It returns "" if it exceeds none.
 func tooLarge(q *flotillav1.Request, level uint32) string {
 	opsMax, bytesMax := limits.OfRequest(level)
-	if len(q.GetPrograms()) > 0 && level >= protocol.Level3 { // it has what a request has changed
+	if len(q.GetPrograms()) > 0 && level >= protocol.Level3 {
+		// The request holds the changes made by Redis commands, which have their own limits.
 		opsMax, bytesMax = limits.CommandOpsMax, limits.CommandBytesMax
 	}
 	bytes := opsBytes(q.GetOps()) + opsBytes(q.GetOtherwise())
@@ -96,7 +99,7 @@ func tooLarge(q *flotillav1.Request, level uint32) string {
 	return ""
 }
 
-// branchOf is the index in part.places of the operations that ran.
+// branchOf returns the element of part.indexes that describes the operations that ran.
 func branchOf(compared bool) int {
 	if compared {
 		return 0
@@ -108,11 +111,12 @@ func branchOf(compared bool) int {
 // there was one for each operation.
 func collect(into []*flotillav1.Result, parts []*part, compared bool, results []*flotillav1.Result) bool {
 	for _, p := range parts {
-		for _, place := range p.places[branchOf(compared)] {
+		for _, i := range p.indexes[branchOf(compared)] {
 			if len(results) == 0 {
 				return false
 			}
-			into[place], results = results[0], results[1:]
+			into[i] = results[0]
+			results = results[1:]
 		}
 	}
 	return len(results) == 0

@@ -8,11 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// A caller limits the answer with Request.ReplyBytes. A larger answer is replaced by a response with
-// NeedBytes. The router delivers that without a retry, because only the caller can make room. A write has then had
-// no effect, and its caller submits it under a new number.
+// A caller limits the size of the response with Request.ReplyBytes. A larger response is replaced by one that only has
+// NeedBytes. The router delivers that without a retry, because only the caller can reserve more memory. A write has had
+// no effect in this case, and its caller submits it again under a new number.
 
-// replyLimit returns the limit for an attempt. A write has none once it may have had an effect.
+// replyLimit returns the response size limit for an attempt. It is 0 (unlimited) once a write may have had an effect.
 func (c *Call) replyLimit() uint64 {
 	if c.history.possible || c.party != nil && (c.party.txn.doubt || c.party.txn.decided) {
 		return 0
@@ -20,7 +20,7 @@ func (c *Call) replyLimit() uint64 {
 	return c.Request.GetReplyBytes()
 }
 
-// loggedBytes returns how much a group may have to store for a call. That includes the answer to a write.
+// loggedBytes returns how many bytes a group may have to store for a call, including the response to a write.
 func (c *Call) loggedBytes() int {
 	if c.kind != kindWrite {
 		return c.Bytes
@@ -28,19 +28,19 @@ func (c *Call) loggedBytes() int {
 	return c.Bytes + int(min(c.Request.GetReplyBytes(), limits.RequestBytesMax))
 }
 
-// askForRoomOfAll ends a transaction, because the results of one group have the given length. Those of the other groups
-// may be as large.
+// askForRoomOfAll ends a transaction with NeedBytes because one group's results have the given length. The estimate
+// assumes that the results of the other groups are equally large.
 func (r *Router) askForRoomOfAll(now time.Time, t *transaction, length int) {
 	r.askForRoom(now, t.call, max(length, min(length*len(t.parties), limits.EntryResultBytesMax)))
 }
 
-// lacksRoom reports whether the call is a read whose caller has no room for an answer of the given length.
+// lacksRoom reports whether the call is a read whose Request.ReplyBytes is less than length.
 func (c *Call) lacksRoom(length int) bool {
 	limit := c.Request.GetReplyBytes()
 	return limit > 0 && c.kind == kindRead && uint64(length) > limit
 }
 
-// askForRoom ends a call whose answer has the given length, which is too large for its caller.
+// askForRoom ends a call by telling its caller that the response needs length bytes.
 func (r *Router) askForRoom(now time.Time, c *Call, length int) {
 	p := &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(length)}
 	if c.isUnframed() {

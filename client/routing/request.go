@@ -10,17 +10,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// kind is what a request does. It decides what a lost answer means.
+// kind is what a request does. It decides what a lost response means.
 type kind uint8
 
 const (
-	kindRead    kind = iota
-	kindWrite        // numbered; may have had an effect if its answer is lost
-	kindOutcome      // asks about a number, closes it or resolves it; safe to repeat
+	kindRead kind = iota
+	// kindWrite requests are numbered. If the response is lost, they may have had an effect.
+	kindWrite
+	// kindOutcome requests query, close or resolve a number. They are idempotent.
+	kindOutcome
 )
 
 func kindOf(q *flotillav1.Request) kind {
-	if q.GetOutcome() != nil || q.GetTxn() != nil { // nodes send Resolve and Ask to each other
+	// A submitted Txn is a Resolve or an Ask, which nodes send to each other.
+	if q.GetOutcome() != nil || q.GetTxn() != nil {
 		return kindOutcome
 	}
 	if len(q.GetPrograms()) == 0 && onlyReads(q.GetOps()) && onlyReads(q.GetOtherwise()) {
@@ -33,20 +36,24 @@ func onlyReads(ops []*flotillav1.Op) bool {
 	return !slices.ContainsFunc(ops, wire.Writes)
 }
 
-// runs reports whether a request has Redis commands.
-func runs(q *flotillav1.Request) bool { return len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil }
+// hasRedisCommands reports whether a request consists of Run operations.
+func hasRedisCommands(q *flotillav1.Request) bool {
+	return len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil
+}
 
-// home is the shard under whose number a request with Redis commands runs: one in the group with the highest
-// ID among those of its keys. The leader of that group commits the changes in all groups. If a group with a higher ID
-// has lately run other commands on such keys, it runs these too.
-// across says that the keys are in several groups.
+// home returns the shard in which a request with Redis commands is numbered and run. It picks a shard of the group with
+// the highest ID among the owners of the keys. That group's leader commits the changes in all groups. A write across
+// groups goes to a group with an even higher ID if commands with the same first key were recently redirected there.
+// across is true if the keys are in several groups. ok is false if the shard does not exist.
 func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, across, ok bool) {
-	shards, found := len(r.routes.owners), false
+	shards := len(r.routes.owners)
+	found := false
 	see := func(key []byte) {
 		s := shardmap.Shard(key, shards)
 		across = across || found && r.routes.owner(s) != r.routes.owner(home)
 		if !found || r.routes.owner(s) > r.routes.owner(home) {
-			home, found = s, true
+			home = s
+			found = true
 		}
 	}
 	for _, c := range q.GetCompares() {
@@ -97,7 +104,8 @@ func appendShards(to []shardmap.ShardID, q *flotillav1.Request, shards int) (_ [
 			continue
 		}
 		key, keyed := wire.Key(op)
-		to, ok = append(to, shardmap.Shard(key, shards)), ok && keyed
+		to = append(to, shardmap.Shard(key, shards))
+		ok = ok && keyed
 	}
 	slices.Sort(to)
 	return slices.Compact(to), ok
@@ -113,7 +121,8 @@ func shardOf(q *flotillav1.Request, shards int) (id shardmap.ShardID, ok bool) {
 		if found && s != id {
 			split = true
 		}
-		id, found = s, true
+		id = s
+		found = true
 	}
 	for _, c := range q.GetCompares() {
 		see(c.GetKey())

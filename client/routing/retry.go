@@ -11,45 +11,58 @@ import (
 
 // Limits of a call's attempts.
 const (
-	redirectsMax = 3 // attempts without a wait, between two waits
-	renewalsMax  = 4 // new sessions for a call; two groups with different times need up to three
-	silencesMax  = 4 // doublings of the attempt timeout
+	// redirectsMax limits consecutive retries without a backoff.
+	redirectsMax = 3
+	// renewalsMax limits the new sessions for one call. Two groups with different clocks need up to three.
+	renewalsMax = 4
+	// silencesMax limits how often the attempt timeout doubles.
+	silencesMax = 4
 
 	failureWaitMin = 4 * time.Millisecond
 	failureWaitMax = 100 * time.Millisecond
 	busyWaitMin    = time.Millisecond
 	busyWaitMax    = 100 * time.Millisecond
 
-	// lockWaitMin is the least time for another attempt after one that did not get a lock. With less time, the
-	// deadline would come before the answer, and the caller would not know that the write had no effect.
+	// lockWaitMin is the time that must be left for a retry after a lock conflict. With less, the deadline would pass
+	// before the response arrives, and the caller would not know that the write had no effect.
 	lockWaitMin = 200 * time.Millisecond
 )
 
-// history is what a call's attempts have met so far. It decides what to try next,
-// and what to tell the caller if nothing helps.
+// history summarizes a call's attempts so far. It determines the next attempt, and the error if the call fails.
 type history struct {
-	attempts int    // messages sent
-	message  string // that came with last
-	last     Cause  // why the last attempt failed
-	possible bool   // an attempt that has ended may have had an effect
+	// attempts counts the requests that were sent.
+	attempts int
+	// message and last describe why the last attempt failed.
+	message string
+	last    Cause
+	// possible is true if an attempt that has ended may have had an effect.
+	possible bool
 	// damage is the last message of a replica that has refused the call because of damaged data.
 	damage string
 	// extended is true if the deadline was moved because of a transfer.
 	extended bool
 
-	notLocal    bool // it must not be a local read, for example because one has failed
-	needsLeader bool // only the leader can run the commands, because they use keys of other groups
-	renewals    int  // new sessions
+	// notLocal is true if the call must not be a local read, for example because a local read has failed.
+	notLocal bool
+	// needsLeader is true if only the leader can run the commands, because they use keys of other groups.
+	needsLeader bool
+	// renewals counts how often the call needed a new session.
+	renewals int
 
-	waited time.Duration // for a local read that failed; the next attempt gets so much less time
+	// waited is the time spent on a failed local read. It is deducted from the next attempt's timeout.
+	waited time.Duration
 
-	// busySince is when the first of the latest refusals in a row arrived.
+	// busySince is when the current series of "busy" responses began.
 	busySince time.Time
 
-	redirects int // attempts without a wait since the last wait
-	failures  int // waits after failures
-	busies    int // waits after "busy" in a row
-	silences  int // attempts without an answer in time
+	// redirects counts the immediate retries since the last backoff.
+	redirects int
+	// failures counts the backoffs after failures.
+	failures int
+	// busies counts the consecutive backoffs after "busy" responses.
+	busies int
+	// silences counts the attempts that timed out.
+	silences int
 }
 
 // failed decides what follows a failed attempt.
@@ -58,7 +71,8 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 	c.state = stateWaiting
 	rule := ruleFor(cause)
 	h := &c.history
-	h.last, h.message = cause, message
+	h.last = cause
+	h.message = message
 	if strings.HasPrefix(message, protocol.Damaged) {
 		h.damage = message
 	}
@@ -72,15 +86,16 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 	if rule.refresh {
 		r.refresh()
 	}
-	if c.ends(cause) {
+	if c.endsStep(cause) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
-	if c.isFrame() && rule.next == stepFollowMove && !h.possible { // most of its commands have not moved
+	if c.isFrame() && rule.next == stepFollowMove && !h.possible {
+		// The frame does not follow its shard, because most of its commands are for shards that have not moved.
 		r.dissolve(now, c)
 		return
 	}
-	r.curtail(now, c)
+	r.shortenGrace(now, c)
 	switch rule.next {
 	case stepGiveUp:
 		r.giveUp(now, c, cause)
@@ -160,16 +175,17 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	h.redirects = 0
 	c.state = stateWaiting
 	at := now.Add(delay)
-	if c.waitedInVain(now) || at.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(at) < lockWaitMin {
+	if c.tooLateToRetry(now) || at.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(at) < lockWaitMin {
 		at = c.Deadline
 	}
 	r.timers.set(c, at)
 	if rule.refresh {
-		r.park(c) // a new map ends the wait
+		// A new map ends the wait early.
+		r.park(c)
 	}
 }
 
-// jitter returns the wait that follows so many others.
+// jitter returns a randomized backoff. before is the number of earlier backoffs.
 func (r *Router) jitter(least, most time.Duration, before int) time.Duration {
 	return backoff.Backoff{First: least, Most: most}.Jittered(before, r.options.Rand())
 }
@@ -201,7 +217,8 @@ func (r *Router) renumber(now time.Time, c *Call) {
 	c.number.finish()
 	c.numbered = false
 	if c.isFrame() {
-		c.cargo.inDoubt = false // that was about the old number
+		// The unknown outcome concerned the old number.
+		c.frameState.inDoubt = false
 	}
 	r.start(now, c)
 }

@@ -13,14 +13,14 @@ const (
 	causeNone    Cause = -1
 	CauseLost    Cause = -2  // the connection broke after the request had been handed to it
 	CauseUnsent  Cause = -3  // there was no connection, or it broke before the request left
-	CauseSilent  Cause = -4  // no answer in time
+	CauseSilent  Cause = -4  // the attempt timed out
 	CauseNoMap   Cause = -5  // no shard map yet
 	CauseNobody  Cause = -6  // no group serves the shard yet, or its nodes have no address
 	CauseWindow  Cause = -7  // too many writes to the shard are unanswered
 	CauseForeign Cause = -8  // the node belongs to another cluster, and refused all requests
 	CauseNoSpace Cause = -9  // the group's nodes have no space for new data
 	CauseLocked  Cause = -10 // a transaction has locked a key
-	CauseClosed  Cause = -11 // the groups gave the transaction up, because the client had sent nothing for too long
+	CauseClosed  Cause = -11 // the groups aborted the transaction, because the client was silent for too long
 
 	causeLeaderOnly Cause = -12 // a replica works, but only the leader can answer this local read
 )
@@ -85,22 +85,25 @@ func (c Cause) leadsElsewhere() bool {
 type step uint8
 
 const (
-	stepDeliver      step = iota // deliver the answer
-	stepFollowLeader             // ask the leader that the answer names, or else another member
-	stepFollowMove               // ask the group that the answer names
-	stepOtherMember              // ask another member of the group
-	stepWait                     // ask again later
-	stepRenumber                 // ask again in a new session, if no attempt can have had an effect
-	stepRehome                   // ask again under a number of the shard that the answer names
+	stepDeliver      step = iota // deliver the response
+	stepFollowLeader             // retry at the leader that the response names, or else at another member
+	stepFollowMove               // retry at the group that the response names
+	stepOtherMember              // retry at another member of the group
+	stepWait                     // retry after a backoff
+	stepRenumber                 // retry in a new session, if no attempt can have had an effect
+	stepRehome                   // retry with a new number in the shard that the response names
 	stepGiveUp                   // end the call: another attempt would not help
 )
 
 // rule says what follows from a cause.
 type rule struct {
-	next     step
-	possible bool // the attempt may have had an effect, or may still have one
-	busy     bool // the node works, but cannot take the request now
-	refresh  bool // the shard map is out of date
+	next step
+	// possible is true if the attempt may have had an effect, or may still have one.
+	possible bool
+	// busy is true if the node is healthy, but cannot accept the request now.
+	busy bool
+	// refresh is true if the shard map is out of date.
+	refresh bool
 }
 
 // ruleFor returns the rule for a cause.

@@ -13,18 +13,21 @@ import (
 
 // WriteID identifies a numbered write. An Outcome request asks about one.
 type WriteID struct {
-	Client  uint64
-	BirthMS int64 // unix milliseconds; part of the client's ID
+	Client uint64
+	// BirthMS is the session's creation time in Unix milliseconds. Together with Client, it identifies the session.
+	BirthMS int64
 	Shard   shardmap.ShardID
 	Seq     uint64
 }
 
-// The writes in a frame share its number. Their IDs have inFrame in the highest bits of Seq, which no session reaches,
-// and below that the index of their command. So a program that stores the fields of an ID has all of it.
+// The writes in a frame share its number. To tell them apart, WriteID.Seq has the marker inFrame in its highest bits,
+// which no real number reaches, followed by the index of the command. A program that stores the exported fields of a
+// WriteID therefore loses nothing.
 const (
 	inFrame      = 0x1f << 59
 	commandShift = 48
-	allCommands  = 0x7ff // instead of an index, if the frame has travelled as operations: they have one outcome
+	// allCommands replaces the index if all commands have the same outcome; see belowlevel4.go.
+	allCommands = 0x7ff
 )
 
 func (w WriteID) ofCommand(index int) WriteID {
@@ -32,7 +35,8 @@ func (w WriteID) ofCommand(index int) WriteID {
 	return w
 }
 
-// askAboutCommand turns a question about a write in a frame into the form that groups know.
+// askAboutCommand rewrites an Outcome request for a write in a frame. It unpacks Seq into the frame's number and the
+// command's index, which groups expect in separate fields.
 func (c *Call) askAboutCommand() {
 	if seq := c.Request.GetOutcome().GetSeq(); seq&inFrame == inFrame {
 		c.Request = proto.CloneOf(c.Request)
@@ -47,23 +51,27 @@ func (c *Call) askAboutCommand() {
 // forgets a session an hour after its birth, so the router changes to a new one before
 // that. Calls numbered in the old session stay there.
 type session struct {
-	id       uint64
-	birthMS  int64
-	accepted bool // a group has carried out one of its writes
+	id      uint64
+	birthMS int64
+	// accepted is true once a group has executed one of the session's writes.
+	accepted bool
 	shards   map[shardmap.ShardID]*numbers
 
-	last   uint64        // number that was given. All shards share one series of even numbers; watermarks are odd
-	recent []givenNumber // ascending: all that their shard's lowest has not passed, and some others
+	// last is the most recently issued number. All shards share one series of even numbers. Watermarks are odd.
+	last uint64
+	// recent lists issued numbers in ascending order. Those below their shard's lowest are removed lazily.
+	recent []issuedNumber
 }
 
-type givenNumber struct {
-	seq uint64
-	of  *numbers
+type issuedNumber struct {
+	seq    uint64
+	window *numbers
 }
 
-func (g givenNumber) passed() bool { return g.seq < g.of.lowest() }
+// passed reports whether the shard's lowest has moved past the number.
+func (g issuedNumber) passed() bool { return g.seq < g.window.lowest() }
 
-// watermark returns a number that the session never gives, and below which no caller waits for an answer in any shard.
+// watermark returns a bound below which no caller waits for a response in any shard. It never equals an issued number.
 func (s *session) watermark() uint64 {
 	for len(s.recent) > 1 && s.recent[0].passed() {
 		s.recent = s.recent[1:]
@@ -91,7 +99,7 @@ type number struct {
 	session *session
 	shard   shardmap.ShardID
 	seq     uint64
-	// borrowed says that it is the number of a frame. Other callers may still need its answer.
+	// borrowed is true if the number belongs to the call's frame, whose response other callers may still need.
 	borrowed bool
 }
 
@@ -101,11 +109,15 @@ func (n number) id() WriteID {
 
 // fill writes the number into a message, with the current lowest and watermark.
 func (n number) fill(s *flotillav1.Session) {
-	s.ClientId, s.BirthMs, s.Seq = n.session.id, n.session.birthMS, n.seq
-	of := n.session.shards[n.shard]
-	s.Lowest, s.Watermark = of.lowest(), n.session.watermark()
-	if len(of.held) == 1 { // lowest acknowledges all earlier answers
-		of.unacked = 0
+	s.ClientId = n.session.id
+	s.BirthMs = n.session.birthMS
+	s.Seq = n.seq
+	window := n.session.shards[n.shard]
+	s.Lowest = window.lowest()
+	s.Watermark = n.session.watermark()
+	if len(window.held) == 1 {
+		// Lowest acknowledges all earlier responses.
+		window.unacked = 0
 	}
 }
 
@@ -129,40 +141,42 @@ func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
 	}
 	s.last += 2
 	if len(s.recent) == cap(s.recent) {
-		waited := slices.DeleteFunc(s.recent, givenNumber.passed)
+		waited := slices.DeleteFunc(s.recent, issuedNumber.passed)
 		s.recent = slices.Grow(waited, len(waited)+recentSpare)
 	}
-	s.recent = append(s.recent, givenNumber{s.last, n})
+	s.recent = append(s.recent, issuedNumber{s.last, n})
 	return number{session: s, shard: shard, seq: s.last}, true
 }
 
-// Limits of a session's numbers in one shard. The shard keeps every answer from lowest
-// on.
+// These constants limit a session's numbers in one shard. The shard keeps the response for every number at or above
+// numbers.lowest.
 const (
-	// windowMax bounds the numbers from lowest on. When it is reached, new writes wait
-	// for an answer to an old one.
+	// windowMax limits how many numbers are held. At the limit, new writes wait until the oldest one ends.
 	windowMax = 4096
-	// abandonedMax bounds how long lowest waits for a write whose caller gave up. Until
-	// lowest passes that write, Outcome can find its answer.
+	// abandonedMax is how many numbers may be held before lowest skips a write whose caller gave up. Until then, an
+	// Outcome request can find that write's response.
 	abandonedMax = 256
 )
 
-// recentSpare is for how many numbers session.recent gets room at least, so that few writes allocate.
+// recentSpare is the minimum spare capacity of session.recent after it grows, so that few writes allocate.
 const recentSpare = 32
 
 type numberState uint8
 
 const (
-	numberOpen      numberState = iota // the call goes on
+	numberOpen      numberState = iota // the call is in progress
 	numberAbandoned                    // the caller gave up and does not know the outcome
-	numberFinished                     // the caller will not ask for the answer again
+	numberFinished                     // the caller will not ask for the response again
 )
 
 // numbers are a session's numbers in one shard.
 type numbers struct {
-	held    []heldNumber // ascending, from the lowest that is waited for
-	last    uint64       // that was given
-	unacked int          // bytes of answers that the shard keeps at least until the next write
+	// held lists the numbers in ascending order, starting at the lowest one whose response is still needed.
+	held []heldNumber
+	// last is the most recently issued number.
+	last uint64
+	// unacked is the size of the responses that the shard keeps at least until the next write.
+	unacked int
 }
 
 type heldNumber struct {
@@ -183,7 +197,8 @@ func (n *numbers) open(seq uint64) bool {
 	if len(n.held) >= windowMax {
 		return false
 	}
-	n.held, n.last = append(n.held, heldNumber{seq, numberOpen}), seq
+	n.held = append(n.held, heldNumber{seq, numberOpen})
+	n.last = seq
 	n.advance()
 	return true
 }
@@ -197,8 +212,7 @@ func (n *numbers) setState(seq uint64, s numberState) {
 	}
 }
 
-// forget gives up the answers to abandoned writes, because the shard has no room for more
-// answers.
+// forget releases the responses to abandoned writes. It is called when the shard may have no room for more responses.
 func (n *numbers) forget() {
 	for i := range n.held {
 		if n.held[i].state == numberAbandoned {

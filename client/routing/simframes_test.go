@@ -43,8 +43,8 @@ func (s *simulation) checkAttempt(q *flotillav1.Request) {
 	}
 }
 
-// bringsFrame picks some of the calls that level 3 can carry out as one request.
-func (s *simulation) bringsFrame(q *flotillav1.Request, shards []shardmap.ShardID) bool {
+// choosesFrame picks some of the calls that level 3 can carry out as one request.
+func (s *simulation) choosesFrame(q *flotillav1.Request, shards []shardmap.ShardID) bool {
 	if m := s.router.Map(); m == nil || m.Level != protocol.Level3 || len(q.Compares) > 0 || q.Follower {
 		return false
 	}

@@ -341,7 +341,7 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
 	}
-	if c.framed = s.bringsFrame(q, shards); c.framed {
+	if c.framed = s.choosesFrame(q, shards); c.framed {
 		q = s.frameOf(c, q)
 	}
 	c.call = &Call{Request: q, Deadline: s.now.Add(time.Duration(200+s.random.IntN(6000)) * time.Millisecond), Owner: c}

@@ -4,8 +4,9 @@ import "time"
 
 // timer is when Tick has to look at a call.
 type timer struct {
-	at    time.Time
-	place int // in the heap, from 1; 0: not in it
+	at time.Time
+	// position is the call's index in the heap plus one, or 0 if the call is not in the heap.
+	position int
 }
 
 // timers is a binary heap of calls by the time of their timer. It holds each call once,
@@ -15,23 +16,23 @@ type timers struct{ heap []*Call }
 // set sets the timer of a call, and adds the call if it is not in the heap.
 func (t *timers) set(c *Call, at time.Time) {
 	c.timer.at = at
-	if c.timer.place == 0 {
+	if c.timer.position == 0 {
 		t.heap = append(t.heap, c)
-		c.timer.place = len(t.heap)
+		c.timer.position = len(t.heap)
 	}
-	t.down(t.up(c.timer.place - 1))
+	t.down(t.up(c.timer.position - 1))
 }
 
 // remove removes a call, if it is in the heap.
 func (t *timers) remove(c *Call) {
-	if c.timer.place == 0 {
+	if c.timer.position == 0 {
 		return
 	}
-	at, last := c.timer.place-1, len(t.heap)-1
+	at, last := c.timer.position-1, len(t.heap)-1
 	t.swap(at, last)
 	t.heap[last] = nil
 	t.heap = t.heap[:last]
-	c.timer.place = 0
+	c.timer.position = 0
 	if at < last {
 		t.down(t.up(at))
 	}
@@ -56,7 +57,7 @@ func (t *timers) next() time.Time {
 
 func (t *timers) swap(i, j int) {
 	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
-	t.heap[i].timer.place, t.heap[j].timer.place = i+1, j+1
+	t.heap[i].timer.position, t.heap[j].timer.position = i+1, j+1
 }
 
 func (t *timers) up(i int) int {

@@ -17,17 +17,25 @@ import (
 // Each attempt groups the parts by the newest routes, has new numbers, and takes steps: calls
 // that the router makes itself.
 type transaction struct {
-	call   *Call
-	parts  []*part // ascending by shard
+	call *Call
+	// parts is sorted by shard.
+	parts  []*part
 	method method
 
-	// Of the current attempt:
-	parties []*party // ascending by group. The last is the home
-	ordered bool     // prepare one group after another, and wait for locked keys
-	probes  bool     // prepare nothing until all groups have answered something
-	attempt int      // changes when the attempt ends
-	doubt   bool     // a Decide that has ended may have had an effect
-	decided bool     // the home has committed
+	// The fields from parties to decided describe the current attempt.
+
+	// parties is sorted by group. The last one is the home group, which decides the transaction.
+	parties []*party
+	// ordered is true if the groups are prepared one at a time and wait for locked keys.
+	ordered bool
+	// probes is true if no group may be prepared until all have recently responded.
+	probes bool
+	// attempt is incremented when an attempt ends.
+	attempt int
+	// doubt is true if a failed Decide may have had an effect.
+	doubt bool
+	// decided is true once the home group has committed.
+	decided bool
 
 	reads reading
 }
@@ -36,33 +44,44 @@ type transaction struct {
 type method uint8
 
 const (
-	methodCommit   method = iota // Prepare and Decide; see commit.go
-	methodTogether               // reads as of one time; see together.go
-	methodEach                   // stale reads, each on its own
+	// methodCommit uses two-phase commit; see commit.go.
+	methodCommit method = iota
+	// methodSnapshot reads a consistent snapshot without locks; see multiread.go.
+	methodSnapshot
+	// methodEach sends an independent stale read to each shard.
+	methodEach
 )
 
 // party is a group that takes part in an attempt.
 type party struct {
-	txn      *transaction
-	group    raft.GroupID
-	parts    []*part // ascending by shard. The last leads: its shard numbers the steps
-	number   number
-	step     *Call // in progress; nil: none
-	alive    *Call // the last Prepare that was only repeated
-	done     bool  // the group has prepared, or its parts have been read
-	compared bool  // the compares of its parts hold
-	touched  bool  // a Prepare may have reached the group
-	bytes    int   // the most that the values in the group's results can have together
+	txn   *transaction
+	group raft.GroupID
+	// parts is sorted by shard.
+	parts  []*part
+	number number
+	// step is the step in progress, or nil.
+	step *Call
+	// alive is the keep-alive Prepare in progress, or nil.
+	alive *Call
+	// done is true once the group has prepared.
+	done bool
+	// compared is true if all compares of the parts succeeded.
+	compared bool
+	// touched is true if a Prepare may have reached the group.
+	touched bool
+	// bytes is an upper bound on the total size of the values in the group's results.
+	bytes int
 }
 
+// lead returns the party's highest shard, by which its steps are routed and numbered.
 func (p *party) lead() shardmap.ShardID { return p.parts[len(p.parts)-1].shard() }
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
-// atHome reports whether the part at a place was in the same group as the number of the call, in the last attempt.
-func (t *transaction) atHome(place int) bool {
+// atHome reports whether t.parts[i] belonged to the home group in the last attempt.
+func (t *transaction) atHome(i int) bool {
 	return slices.ContainsFunc(t.parts, func(lead *part) bool {
-		return lead.shard() == t.call.number.shard && lead.group == t.parts[place].group
+		return lead.shard() == t.call.number.shard && lead.group == t.parts[i].group
 	})
 }
 
@@ -87,9 +106,9 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 		return
 	}
 	c.txn = &transaction{call: c, parts: parts, method: methodOf(c)}
-	c.places = c.placeSpace[:0]
+	c.laneShards = c.laneShardsBuf[:0]
 	for _, p := range parts {
-		c.places = append(c.places, p.shard())
+		c.laneShards = append(c.laneShards, p.shard())
 	}
 	r.begin(now, c)
 }
@@ -98,10 +117,11 @@ func noShard(shard uint64, shards int) string {
 	return fmt.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shards)
 }
 
-// refuse ends a call that is wrong.
+// refuse ends a call whose request is invalid.
 func (r *Router) refuse(now time.Time, c *Call, reason Reason, why string) {
 	f := r.failure(c, reason)
-	f.Last, f.Message = Cause(flotillav1.Code_INVALID), why
+	f.Last = Cause(flotillav1.Code_INVALID)
+	f.Message = why
 	r.finish(now, c, nil, f)
 }
 
@@ -112,25 +132,30 @@ func methodOf(c *Call) method {
 	case c.Request.GetConsistency() == flotillav1.Consistency_STALE:
 		return methodEach
 	}
-	return methodTogether
+	return methodSnapshot
 }
 
-// startAttempt starts an attempt.
+// startAttempt assigns the parts to their current groups and sends the first steps.
 func (r *Router) startAttempt(now time.Time, t *transaction) {
 	c := t.call
-	if !r.gather(t) {
+	if !r.findParties(t) {
 		r.failed(now, c, CauseNobody, "")
 		return
 	}
-	if slices.ContainsFunc(t.participants(), (*party).answersPrograms) { // a shard has moved, or the map is out of date
-		f := r.failure(c, ReasonDeadline) // the caller has to repeat it elsewhere, and not wait here
-		f.Last, f.Message, f.Possible = Cause(flotillav1.Code_BUSY), "another group has to decide", false
+	if slices.ContainsFunc(t.participants(), (*party).answersPrograms) {
+		// A shard has moved, or the map is out of date. Waiting would not help: the caller has to run the commands
+		// again in another group.
+		f := r.failure(c, ReasonDeadline)
+		f.Last = Cause(flotillav1.Code_BUSY)
+		f.Message = "another group has to decide"
+		f.Possible = false
 		r.refresh()
 		r.finish(now, c, nil, f)
 		return
 	}
 	c.state = stateStepping
-	t.ordered = t.ordered || c.Bytes > len(t.parties)*limits.PieceBytes // large parts would keep all groups busy at once
+	// Prepare large parts one at a time, or they would keep all groups busy at once.
+	t.ordered = t.ordered || c.Bytes > len(t.parties)*limits.PieceBytes
 	r.timers.set(c, c.Deadline)
 	switch t.method {
 	case methodCommit:
@@ -145,8 +170,8 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 	}
 }
 
-// gather finds the groups that take part. It returns false if a shard has none.
-func (r *Router) gather(t *transaction) bool {
+// findParties groups the parts by their owners. It returns false if a shard has no known owner.
+func (r *Router) findParties(t *transaction) bool {
 	t.forgetAttempt()
 	for _, part := range t.parts {
 		owner := r.routes.owner(part.shard())
@@ -165,7 +190,7 @@ func (r *Router) gather(t *transaction) bool {
 	return true
 }
 
-// number takes the numbers of an attempt. It returns false if a shard has none to give.
+// number assigns a write number to each party. It returns false if a shard's window is full.
 func (r *Router) number(now time.Time, t *transaction) bool {
 	for i, p := range t.parties {
 		var ok bool
@@ -199,18 +224,18 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 		q.ReplyBytes = p.txn.call.Request.GetReplyBytes()
 	}
 	c := &Call{
-		Request:     q,
-		Deadline:    p.txn.call.Deadline,
-		DeadlineMax: p.txn.call.DeadlineMax,
-		Bytes:       p.txn.call.Bytes,
-		kind:        kind,
-		shard:       p.lead(),
-		number:      p.number,
-		numbered:    kind == kindWrite,
-		internal:    true,
-		party:       p,
-		history:     history{last: causeNone, notLocal: !p.txn.fetchesValues()},
+		Request:      q,
+		Deadline:     p.txn.call.Deadline,
+		DeadlineMax:  p.txn.call.DeadlineMax,
+		Bytes:        p.txn.call.Bytes,
+		kind:         kind,
+		shard:        p.lead(),
+		internal:     true,
+		numbering:    numbering{number: p.number, numbered: kind == kindWrite},
+		txnRole:      txnRole{party: p},
+		callProgress: newProgress(),
 	}
+	c.history.notLocal = !p.txn.fetchesValues()
 	r.timers.set(c, c.Deadline)
 	return c
 }
@@ -219,7 +244,8 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 func (r *Router) dropSteps(p *party) {
 	r.drop(p.step)
 	r.drop(p.alive)
-	p.step, p.alive = nil, nil
+	p.step = nil
+	p.alive = nil
 }
 
 func (r *Router) drop(c *Call) {
@@ -230,13 +256,13 @@ func (r *Router) drop(c *Call) {
 	}
 }
 
-// pinned reports whether a step must go to the group that the attempt has for it.
+// pinned reports whether a step must go to its party's group, and must not follow a shard that moves.
 func (c *Call) pinned() bool {
 	return c.party != nil && c.Request.Txn != nil && !c.party.txn.decided
 }
 
-// ends reports whether a cause ends a step, because the transaction has to decide what follows.
-func (c *Call) ends(cause Cause) bool {
+// endsStep reports whether a failure is passed to the step's transaction instead of being retried.
+func (c *Call) endsStep(cause Cause) bool {
 	switch {
 	case c.party == nil:
 		return false
@@ -254,8 +280,8 @@ func (c *Call) prepares() bool {
 	return c.party != nil && c.Request.GetTxn().GetStep() == flotillav1.Txn_PREPARE
 }
 
-// holdsUp reports whether a step that has to wait would keep keys locked in other groups, although it
-// has had no effect. Then the attempt is given up.
+// holdsUp reports whether backing off would needlessly keep keys locked in other groups. In that case the transaction
+// aborts its attempt instead. It cannot do so once a Decide may have had an effect.
 func (c *Call) holdsUp(rule rule) bool {
 	if c.party == nil || rule.busy {
 		return false
@@ -268,14 +294,15 @@ func (c *Call) holdsUp(rule rule) bool {
 
 // stepEnded continues a transaction after a step.
 func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Failure) {
-	party, t := c.party, c.party.txn
+	party := c.party
+	t := c.party.txn
 	if c.Request.Times && p != nil && len(t.call.Steps) < stepsMax {
 		t.call.Steps = append(t.call.Steps, stepOf(c, now, p))
 	}
 	if party.alive == c {
 		party.alive = nil
 		if f != nil && f.Last == CauseClosed && !t.uncertain() {
-			r.again(now, t, CauseClosed, f.Message)
+			r.retryTxn(now, t, CauseClosed, f.Message)
 		}
 		return
 	}
@@ -302,12 +329,13 @@ func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
 		c.party.touched = c.party.touched || f.Possible
 	}
 	h := &t.call.history
-	h.last, h.message = f.Last, f.Message
+	h.last = f.Last
+	h.message = f.Message
 	switch {
 	case f.Reason != reasonStep:
 		r.finish(now, t.call, nil, r.failure(t.call, f.Reason))
 	case !t.doubt:
-		r.again(now, t, f.Last, f.Message)
+		r.retryTxn(now, t, f.Last, f.Message)
 	case flotillav1.Code(f.Last) == flotillav1.Code_SESSION_EXPIRED:
 		r.finish(now, t.call, nil, r.failure(t.call, ReasonSessionExpired))
 	default:
@@ -315,9 +343,11 @@ func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
 	}
 }
 
-// again gives the attempt up, and makes another at once or after a wait.
-func (r *Router) again(now time.Time, t *transaction, cause Cause, message string) {
-	c, h, rule := t.call, &t.call.history, ruleFor(cause)
+// retryTxn aborts the current attempt, and starts another immediately or after a backoff.
+func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message string) {
+	c := t.call
+	h := &t.call.history
+	rule := ruleFor(cause)
 	expired := flotillav1.Code(cause) == flotillav1.Code_SESSION_EXPIRED
 	if expired {
 		h.renewals++
@@ -325,7 +355,8 @@ func (r *Router) again(now time.Time, t *transaction, cause Cause, message strin
 	renewals := renewalsMax * len(t.parties)
 	rerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
 	r.release(now, t)
-	h.last, h.message = cause, message
+	h.last = cause
+	h.message = message
 	t.ordered = t.ordered || rule.busy
 	t.probes = !rule.busy && !expired && rule.next != stepFollowMove
 	if rule.refresh {
@@ -352,21 +383,22 @@ func (t *transaction) uncertain() bool {
 	return step != nil && step.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE && step.uncertain()
 }
 
-// trouble adds to a call's history what its steps in progress have met.
-func (t *transaction) trouble(h *history) {
+// addStepHistory adds the attempts and errors of the steps in progress to h.
+func (t *transaction) addStepHistory(h *history) {
 	for _, p := range t.parties {
 		if p.step == nil {
 			continue
 		}
 		h.attempts += p.step.history.attempts
 		if last := p.step.history.last; last != causeNone {
-			h.last, h.message = last, p.step.history.message
+			h.last = last
+			h.message = p.step.history.message
 			h.damage = p.step.history.damage
 		}
 	}
 }
 
-// conclude clears up after the last attempt of a call.
+// conclude cleans up after the last attempt of a transaction.
 func (r *Router) conclude(now time.Time, t *transaction) {
 	if !t.uncertain() {
 		r.release(now, t)
@@ -381,14 +413,16 @@ func (r *Router) conclude(now time.Time, t *transaction) {
 	t.forgetAttempt()
 }
 
-// forgetAttempt forgets the attempt.
+// forgetAttempt resets the state of the current attempt without notifying any group.
 func (t *transaction) forgetAttempt() {
-	t.parties, t.doubt, t.decided = nil, false, false
+	t.parties = nil
+	t.doubt = false
+	t.decided = false
 	t.attempt++
 }
 
-// movedShard is the shard that a group says has moved. If several were asked for, the answer
-// has to name it.
+// movedShard returns the shard to which a MOVED response refers. If the request had several shards, the response must
+// name one of them.
 func movedShard(c *Call, p *flotillav1.Response) (shardmap.ShardID, bool) {
 	asked := c.Request.GetTxn().GetParts()
 	if len(asked) < 2 {

@@ -6,14 +6,14 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A caller knows the size of its request, but not that of the response, which may take minutes on a slow link. So a call
-// with a DeadlineMax outlasts its Deadline while much data arrives from its node. That ends as soon as the call has to
-// pause for another reason.
+// A caller knows the size of its request, but not that of the response, which may take minutes on a slow link. So the
+// deadline of a call with DeadlineMax is extended while a large transfer from its node makes progress. The extensions
+// stop once the call has to back off.
 
-// transferBytes is the size of a response that counts as much data.
+// transferBytes is the size from which a response counts as a large transfer.
 const transferBytes = 16 << 10
 
-// Receiving says that much data is arriving from a node.
+// Receiving records that a large transfer from a node is making progress.
 func (r *Router) Receiving(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
 		l.transferred = now
@@ -21,14 +21,14 @@ func (r *Router) Receiving(now time.Time, addr string) {
 	}
 }
 
-// noteTransfer is Receiving for a complete response.
+// noteTransfer calls Receiving if a complete response is large.
 func (r *Router) noteTransfer(now time.Time, c *Call, p *flotillav1.Response) {
 	if !c.DeadlineMax.IsZero() && p.SizeVT() >= transferBytes {
 		r.Receiving(now, c.attempt.link.target.Addr)
 	}
 }
 
-// extend moves the deadline of a call that has reached it during a transfer. If so, it sets the timer again.
+// extend postpones a deadline that expires during a large transfer, and resets the timer. It reports whether it did.
 func (r *Router) extend(now time.Time, c *Call) bool {
 	if now.Before(c.Deadline) || !now.Before(c.DeadlineMax) {
 		return false
@@ -37,7 +37,8 @@ func (r *Router) extend(now time.Time, c *Call) bool {
 	switch c.state {
 	case stateInFlight:
 		progress = c.attempt.link.transferred
-	case stateHeld, stateCarried, stateFilling, stateStepping: // It waits for other calls, which have their own deadlines.
+	case stateHeld, stateInFrame, stateFilling, stateStepping:
+		// The call waits for other calls, which have their own deadlines.
 		progress = r.transferred
 	}
 	end := earlier(progress.Add(r.options.AttemptTimeout), c.DeadlineMax)

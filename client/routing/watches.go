@@ -38,7 +38,7 @@ func (r *Router) Leader(now time.Time, group raft.GroupID) Target {
 	return g.leaderOr(r.usable(now))
 }
 
-// Watching says that a member serves a watch of a group. Only a leader does.
+// Watching records that a member serves a watch, which shows that it is the group's leader.
 func (r *Router) Watching(group raft.GroupID, at Target) {
 	if g := r.routes.group(group); g != nil {
 		g.answered(at)
@@ -53,8 +53,7 @@ func (r *Router) WatchMoved(shard shardmap.ShardID, from, to raft.GroupID) {
 	}
 }
 
-// WatchEnded says how a watch of a group ended at a member: with the code of a response,
-// or without a response (OK).
+// WatchEnded records that a watch ended at a member. code is that of the response, or OK if there was no response.
 func (r *Router) WatchEnded(group raft.GroupID, at Target, code flotillav1.Code, leader raft.NodeID, addr string) {
 	g := r.routes.group(group)
 	if g == nil {

@@ -31,7 +31,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "interrupted-watch-keeps-caches",
 			breaks:  "caches hear of it if changes may be late",
-			changes: in("client/watchstream.go", "if s.watcher.about.names && !stopped {", "if false {"),
+			changes: in("client/watchstream.go", "if s.watcher.spec.names && !stopped {", "if false {"),
 			killers: append(by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{

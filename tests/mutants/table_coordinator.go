@@ -61,13 +61,13 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "values-of-different-moments",
 			breaks:  "values that are read together were there together",
-			changes: in("client/routing/together.go", "len(t.parties) == 1, s.checking && !s.changed:", "true:"),
+			changes: in("client/routing/multiread.go", "len(t.parties) == 1, s.checking && !s.changed:", "true:"),
 			killers: by(routing, "TestAReadOfSeveralGroupsIsChecked"),
 		},
 		{
 			name:    "transaction-starts-with-one-place",
 			breaks:  "a transaction starts when it is the first in all its shards",
-			changes: in("client/routing/lane.go", "case c.firstIn < len(c.places):", "case c.firstIn != 1:"),
+			changes: in("client/routing/lane.go", "case c.firstIn < len(c.laneShards):", "case c.firstIn != 1:"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
 		},
 		{
@@ -79,7 +79,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "old-steps-come-back",
 			breaks:  "a step of an attempt that has ended is not sent again",
-			changes: in("client/routing/links.go", "if c.state == stateInFlight { // the", "if true { // the"),
+			changes: in("client/routing/links.go", "if c.state == stateInFlight {", "if true {"),
 			killers: by(routing, "TestALostConnectionEndsAllStepsOnce"),
 		},
 		{

@@ -4,7 +4,7 @@ package main
 func frameMutants() []*mutant {
 	const (
 		routing, server = "./client/routing", "./shardkv"
-		frames, carry   = "client/routing/frames.go", "client/routing/carry.go"
+		frames, parts   = "client/routing/frames.go", "client/routing/frameparts.go"
 		machine         = "shardkv/internal/machine/"
 		keepsPlace      = "TestACallThatHasEndedKeepsItsPlaceInTheFrame"
 	)
@@ -17,7 +17,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "local-read-confirms-the-leader",
 			breaks:  "an answer that a follower may have given says nothing about the leader",
-			changes: in("client/routing/router.go", " && !asked.stays", ""),
+			changes: in("client/routing/router.go", " && !asked.selfLeads", ""),
 			killers: by(routing, "TestAReadThatStaysConfirmsNoLeader"),
 		},
 		{
@@ -178,7 +178,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-repeats-an-abandoned-write",
 			breaks:  "a write is not sent again after its caller has given up",
-			changes: in(carry, "f.state != stateFilling {", "f.state != stateFilling && !inDoubt {"),
+			changes: in(parts, "f.state != stateFilling {", "f.state != stateFilling && !inDoubt {"),
 			killers: by(routing, keepsPlace),
 		},
 		{
@@ -190,13 +190,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-outcome-of-another-command",
 			breaks:  "a caller finds the outcome of its own write",
-			changes: in(carry, "ofCommand(c.framing.first)", "ofCommand(0)"),
+			changes: in(parts, "ofCommand(c.framing.first)", "ofCommand(0)"),
 			killers: by(routing, keepsPlace),
 		},
 		{
 			name:    "frame-forgotten-while-in-doubt",
 			breaks:  "the outcome of a write can be asked for",
-			changes: in("client/routing/router.go", " || c.isFrame() && c.cargo.inDoubt {", " {"),
+			changes: in("client/routing/router.go", " || c.isFrame() && c.frameState.inDoubt {", " {"),
 			killers: by(routing, keepsPlace),
 		},
 		{
@@ -214,13 +214,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "chain-passes-a-refused-call",
 			breaks:  "the calls of a lane take effect in order, also in a frame",
-			changes: in(carry, "Follows: follows}", "Follows: follows && false}"),
+			changes: in(parts, "Follows: follows}", "Follows: follows && false}"),
 			killers: by(routing, "TestSimulation"),
 		},
 		{
 			name:    "chain-sends-its-refused-calls-at-once",
 			breaks:  "the same after the group has refused them",
-			changes: in(carry, "case c.Lane != nil:", "case false:"),
+			changes: in(parts, "case c.Lane != nil:", "case false:"),
 			killers: by(routing, "TestTheRefusedCallsOfAChainGoOnInOrder"),
 		},
 		{
@@ -232,13 +232,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "refused-command-boards-again",
 			breaks:  "a Redis command that was refused in a frame travels by itself",
-			changes: in(frames, "c.Lane != nil && c.Lane.Serial //", "false //"),
+			changes: in(frames, "c.Lane != nil && c.Lane.Serial\n", "false\n"),
 			killers: by(routing, "TestASerialLaneSendsOperationsWithoutAFrame"),
 		},
 		{
 			name:    "frame-below-its-level",
 			breaks:  "nodes of release 0.3.0 get no frames",
-			changes: in("client/routing/spread.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
+			changes: in("client/routing/belowlevel4.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
 			killers: by(routing, "TestFewCallsNeedNoFrame"),
 		},
 	}

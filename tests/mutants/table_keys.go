@@ -115,7 +115,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "follower-vouches-for-its-leader",
 			breaks:  "a transaction that waits for all leaders to answer asks the leaders",
-			changes: in("client/routing/together.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
+			changes: in("client/routing/multiread.go", "t.method != methodCommit && !t.reads.checking", "!t.reads.checking"),
 			killers: by(routing, "TestATransactionAsksLeadersWhetherTheyAnswer"),
 		},
 		{
@@ -127,7 +127,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "all-reads-are-trials",
 			breaks:  "a replica that has failed gets one read, until it has answered that",
-			changes: in("client/routing/localreads.go", "a.trial, p.until = true, now.Add(localTimeout)", "a.trial = true"),
+			changes: in("client/routing/localreads.go", "\tp.until = now.Add(localTimeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
@@ -157,7 +157,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "large-answers-kept",
 			breaks:  "a client acknowledges large answers at once",
-			changes: in("client/routing/acknowledge.go", "if of.unacked < unackedMax ||", "if true ||"),
+			changes: in("client/routing/acknowledge.go", "if window.unacked < unackedMax ||", "if true ||"),
 			killers: by(routing, "TestLargeAnswersAreAcknowledged"),
 		},
 		{

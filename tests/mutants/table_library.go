@@ -24,7 +24,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-context-trusts-its-timer",
 			breaks:  "a holder that was paused learns at once that it has lost the lock",
-			changes: in("client/lock.go", "\tc.lock.left()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
+			changes: in("client/lock.go", "\tc.lock.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
 			killers: by("./tests/virtual", "TestAPausedHolder"),
 		},
 		{

@@ -180,7 +180,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-lock-needs-a-watch",
 			breaks:  "a lock is granted even if no watch can begin",
-			changes: in("client/watchstream.go", "s.watcher.about.endsIfBusy && ", "false && "),
+			changes: in("client/watchstream.go", "s.watcher.spec.endsIfBusy && ", "false && "),
 			killers: by("./client", "TestCallersPollIfWatchesFail"),
 		},
 		{

@@ -43,13 +43,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "unframed-chain-in-doubt-is-repacked",
 			breaks:  "a write takes effect at most once",
-			changes: in("client/routing/spread.go", " > 0 && !c.history.possible", " > 0"),
+			changes: in("client/routing/belowlevel4.go", " > 0 && !c.history.possible", " > 0"),
 			killers: by(routing, "TestSimulation"),
 		},
 		{
 			name:    "unframed-chain-has-conditions",
 			breaks:  "the outcome of a write says whether its own condition has held",
-			changes: in("client/routing/spread.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
+			changes: in("client/routing/belowlevel4.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
 			killers: by(routing, "TestWhatAnUnframedChainLeavesOut"),
 		},
 		{
@@ -73,13 +73,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "serial-lane-passes-unknown-writes",
 			breaks:  "a write with an unknown outcome cannot take effect after a later call",
-			changes: in("client/routing/lane.go", "l.Serial && !slices.ContainsFunc(c.places, l.hasQueue) {", "l.Serial {"),
+			changes: in("client/routing/lane.go", "l.Serial && !slices.ContainsFunc(c.laneShards, l.hasQueue) {", "l.Serial {"),
 			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
 		},
 		{
 			name:    "commands-keep-order-only-in-their-home",
 			breaks:  "a command with an unknown outcome cannot take effect after a later one on any of its keys",
-			changes: in("client/routing/router.go", "if c.Lane != nil && runs(c.Request) {", "if false {"),
+			changes: in("client/routing/router.go", "if c.Lane != nil && hasRedisCommands(c.Request) {", "if false {"),
 			killers: by(routing, "TestAnUnknownRequestIsClosedInAllItsShards"),
 		},
 		{
@@ -91,7 +91,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "wrong-owner-is-asked-for-ever",
 			breaks:  "a client finds a shard that is served",
-			changes: in("client/routing/routes.go", "case to == 0: //", "case to == 0 && false: //"),
+			changes: in("client/routing/routes.go", "case to == 0:", "case to == 0 && false:"),
 			killers: by(routing, "TestMovedToAGroupThatKnowsNothing"),
 		},
 		{

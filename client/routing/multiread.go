@@ -7,31 +7,37 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// Reads of several shards return values that were there at one time, without a log entry and
-// without a lock. Each group reads its keys. When all have answered, each is asked whether one of
-// its keys has changed since. If none has, all values were there when the last group had read.
+// A read of several shards returns a consistent snapshot without a log entry or a lock. First each group reads its
+// keys. When all have responded, each is asked whether any of its keys has changed since. If none has, all values were
+// current at the time of the last group's read.
 //
-// Under constant writes this may go on, so after changedMax failed attempts the keys are locked. Values
-// that are too large for a transaction that locks are read again until the deadline.
+// Under constant writes this may never succeed, so after changedMax failed attempts the read locks the keys. If the
+// values are too large for a locking transaction, the read is retried until the deadline.
 const changedMax = 3
 
-// changing is why a large read is repeated.
+// changing is the error message of a large read that keeps conflicting with writes.
 const changing = "other clients wrote the keys each time before all had been read"
 
-// reading is how far a transaction that only reads has come.
+// reading is the progress of a read-only transaction.
 type reading struct {
-	results  []*flotillav1.Result
-	writes   map[uint64]uint64 // by shard: the write count that the results are from
-	left     int               // groups that have not answered the last messages
-	checking bool              // those ask whether keys have changed since they were read
-	changed  bool              // a key has changed since it was read
-	repeats  int               // how often a key had changed, so that the read began again
-	bytes    int               // of values in results
+	results []*flotillav1.Result
+	// writes holds each shard's write count at the time of the read.
+	writes map[uint64]uint64
+	// left counts the groups that have not responded in the current phase.
+	left int
+	// checking is true in the second phase, which checks whether keys have changed.
+	checking bool
+	// changed is true if a key has changed since it was read.
+	changed bool
+	// repeats counts the restarts that changed keys have caused.
+	repeats int
+	// bytes is the total size of the values in results.
+	bytes int
 	// missing is the size of the answers that groups have held back because of Request.ReplyBytes.
 	missing int
 }
 
-// read asks all groups for their keys. For stale reads that is all.
+// read starts the first phase, in which all groups read their keys. Stale reads have no second phase.
 func (r *Router) read(now time.Time, t *transaction) {
 	q := t.call.Request
 	t.reads = reading{results: make([]*flotillav1.Result, len(q.GetOps())), writes: make(map[uint64]uint64), repeats: t.reads.repeats}
@@ -39,7 +45,8 @@ func (r *Router) read(now time.Time, t *transaction) {
 }
 
 func (r *Router) sendReads(now time.Time, t *transaction) {
-	attempt, parties := t.attempt, t.parties
+	attempt := t.attempt
+	parties := t.parties
 	t.reads.left = len(parties)
 	for _, p := range parties {
 		if q := t.call.Request; t.method == methodEach {
@@ -56,12 +63,13 @@ func (r *Router) sendReads(now time.Time, t *transaction) {
 			})
 		}
 		if t.attempt != attempt {
-			return // the step has failed at once
+			// The step failed immediately and ended the attempt.
+			return
 		}
 	}
 }
 
-// ask makes the parts of a message: reads, or the question whether their keys have changed.
+// ask builds the parts of a request for the current phase: reads first, and then checks for changes.
 func (s *reading) ask(parts []*part) []*flotillav1.TxnPart {
 	if !s.checking {
 		return wires(parts)
@@ -73,8 +81,8 @@ func (s *reading) ask(parts []*part) []*flotillav1.TxnPart {
 	return checks
 }
 
-// fetchesValues reports whether the transaction's steps only read values at present, so that they may be local reads.
-// All other steps are for leaders, also those that only ask whether a leader answers.
+// fetchesValues reports whether the transaction's current steps only read values, and so may be local reads. All other
+// steps, including probes, must go to leaders.
 func (t *transaction) fetchesValues() bool { return t.method != methodCommit && !t.reads.checking }
 
 // readAnswered continues a read after an answer.
@@ -109,7 +117,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 		case s.repeats < changedMax:
 			r.startAttempt(now, t)
 		case s.bytes > limits.EntryResultBytesMax:
-			r.again(now, t, Cause(flotillav1.Code_BUSY), changing)
+			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), changing)
 		default:
 			t.method = methodCommit
 			r.startAttempt(now, t)

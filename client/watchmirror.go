@@ -6,13 +6,13 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// The watch of a Mirror differs from others in two ways. Each of its items has only whole transactions, and further
-// items say how current the shards are.
+// The watch of a Mirror differs from others in two ways. Its items contain only complete transactions, and additional
+// items (confirmations) say how up to date the shards are.
 
 // confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond
 
-// confirmation says that earlier items had all writes to some shards that were acknowledged before a time.
+// confirmation states that the preceding items contain all writes to its shards that were acknowledged before its time.
 type confirmation struct {
 	shards *shardSet
 	time   time.Time
@@ -34,8 +34,8 @@ func (s *watchStream) hold(sh *watchShard, events []Event) {
 	}
 }
 
-// release queues the events that were held. It is called after a message that leaves no transaction unfinished. current
-// is the time up to which that message has brought the stream.
+// release queues the held events. It is called after a message that leaves no transaction unfinished. With that
+// message, the stream is up to date as of the time current.
 func (s *watchStream) release(current time.Time) error {
 	for _, id := range s.holding {
 		// A shard that has left the stream may have done so in the middle of a transaction.

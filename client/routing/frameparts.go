@@ -10,82 +10,93 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// A frame is a call that carries others, its parts. They share its number and its attempts, but each has its own
-// deadline and its own outcome.
+// A frame is an internal call that combines other calls, its parts. The parts share the frame's number and attempts,
+// but each has its own deadline and outcome.
 
-// cargo is what only a frame has.
-type cargo struct {
-	parts   []*Call // that have not ended, in the order of their commands
-	skips   []*Call // parts that the next attempt must skip
-	bytes   int     // of the parts, while it fills
-	round   uint64  // in which it has left, 0 if in none
-	inDoubt bool    // a part has ended without knowing its outcome
+// frameState holds the fields that a call needs only if it is a frame.
+type frameState struct {
+	// parts lists the calls that have not ended, in the order of their commands.
+	parts []*Call
+	// skips lists the parts that have ended, and that the next attempt must skip.
+	skips []*Call
+	// bytes is the total size of the parts that were added.
+	bytes int
+	// round is the number of the round in which the frame was sent, or 0 if it was sent outside a round.
+	round uint64
+	// inDoubt is true if a part has ended with an unknown outcome.
+	inDoubt bool
 }
 
-func (c *Call) isFrame() bool { return c.cargo != nil }
+func (c *Call) isFrame() bool { return c.frameState != nil }
 
-// carry adds a part to a frame, which has the latest of their deadlines.
-func (c *Call) carry(part *Call) {
+// addPart adds a part to a frame. The frame takes the latest deadline of its parts.
+func (c *Call) addPart(part *Call) {
 	if part.DeadlineMax.After(c.DeadlineMax) {
 		c.DeadlineMax = part.DeadlineMax
 	}
 	if part.Deadline.After(c.Deadline) {
 		c.Deadline = part.Deadline
 	}
-	c.cargo.parts = append(c.cargo.parts, part)
-	part.state, part.framing.into = stateCarried, c
+	c.frameState.parts = append(c.frameState.parts, part)
+	part.state = stateInFrame
+	part.framing.into = c
 }
 
 // encode makes the request of a frame from its parts.
 func (c *Call) encode() {
-	encoded, n := make([]byte, 0, c.cargo.bytes+commandBytes*len(c.cargo.parts)), 0
+	encoded := make([]byte, 0, c.frameState.bytes+commandBytes*len(c.frameState.parts))
+	n := 0
 	var before *Lane
-	for _, part := range c.cargo.parts {
-		if part.bringsFrame() {
+	for _, part := range c.frameState.parts {
+		if part.isPreframed() {
 			encoded = frame.Join(encoded, part.Request.Frame)
 		} else {
 			follows := before != nil && before == part.Lane
-			head := frame.Head{Kind: c.framing.stage.kind, Shard: uint32(part.shard), Follows: follows}
+			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), Follows: follows}
 			encoded = wire.AppendCommand(encoded, head, part.Request.Ops...)
 		}
-		part.framing.first, n, before = n, n+part.framing.commands, part.Lane
+		part.framing.first = n
+		n += part.framing.commands
+		before = part.Lane
 	}
-	c.Request, c.framing.commands = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.cargo.parts)}, n
+	c.Request = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.frameState.parts)}
+	c.framing.commands = n
 }
 
-// commandBytes is more than most commands take besides their names and values.
+// commandBytes is a generous estimate of a command's encoded size, excluding its keys and values.
 const commandBytes = 16
 
-// dropPart removes a part that has ended from its frame, and ends a frame that has no other. No later attempt has the
-// part, because its caller has given up. The attempts of a frame may differ: the recorded answer says which commands
-// have run. For an unframed one, see mustRepack.
+// dropPart removes a part that has ended from its frame, and ends the frame if no part is left. Later attempts skip the
+// part, because its caller has given up. The attempts of a frame may safely differ, because the recorded response says
+// which commands ran.
 func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 	f := part.framing.into
 	if f.state == stateDone {
 		return
 	}
-	f.cargo.inDoubt = f.cargo.inDoubt || inDoubt
-	f.cargo.parts = slices.DeleteFunc(f.cargo.parts, func(c *Call) bool { return c == part })
-	if len(f.cargo.parts) == 0 {
+	f.frameState.inDoubt = f.frameState.inDoubt || inDoubt
+	f.frameState.parts = slices.DeleteFunc(f.frameState.parts, func(c *Call) bool { return c == part })
+	if len(f.frameState.parts) == 0 {
 		r.finish(now, f, nil, r.failure(f, ReasonCancelled))
 	} else if f.state != stateFilling {
-		f.cargo.skips = append(f.cargo.skips, part)
+		f.frameState.skips = append(f.frameState.skips, part)
 	}
 }
 
 // skipDropped makes the next attempt of a frame skip the parts that were dropped. All commands keep their indexes,
 // because callers may ask for their outcome.
 func (c *Call) skipDropped() {
-	if !c.isFrame() || len(c.cargo.skips) == 0 || c.isUnframed() {
+	if !c.isFrame() || len(c.frameState.skips) == 0 || c.isUnframed() {
 		return
 	}
 	skipped := make([]bool, c.framing.commands)
-	for _, part := range c.cargo.skips {
+	for _, part := range c.frameState.skips {
 		for i := range part.framing.commands {
 			skipped[part.framing.first+i] = true
 		}
 	}
-	c.cargo.skips, c.Request = nil, &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
+	c.frameState.skips = nil
+	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
 	for i, one := range frame.All(c.Request.Frame) {
 		if skipped[i] {
 			one.Skip()
@@ -93,32 +104,38 @@ func (c *Call) skipDropped() {
 	}
 }
 
-// endParts ends the parts of a frame that has got an answer, or has failed.
+// endParts ends the parts of a frame that has received a response or has failed.
 func (r *Router) endParts(now time.Time, f *Call, p *flotillav1.Response, failure *Failure) {
 	if failure == nil {
 		r.answerParts(now, f, p)
 		return
 	}
-	for _, c := range f.cargo.parts {
+	for _, c := range f.frameState.parts {
 		own := *failure
 		own.Write = c.writeID()
 		r.finish(now, c, nil, &own)
 	}
 }
 
-// answerParts gives the parts of a frame their answers.
+// answerParts splits the response to a frame among its parts.
 func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
-	left, at := p.GetFrame(), 0
-	for _, c := range f.cargo.parts {
+	left := p.GetFrame()
+	at := 0
+	for _, c := range f.frameState.parts {
 		_, rest, _ := frame.CutAnswers(left, c.framing.first-at)
 		answers, rest, ok := frame.CutAnswers(rest, c.framing.commands)
-		left, at = rest, c.framing.first+c.framing.commands
+		left = rest
+		at = c.framing.first + c.framing.commands
 		to := c.newResponse()
-		to.Compared, to.Group, to.Replayed, to.SpentUs, to.LogUs = true, p.Group, p.Replayed, p.SpentUs, p.LogUs
+		to.Compared = true
+		to.Group = p.Group
+		to.Replayed = p.Replayed
+		to.SpentUs = p.SpentUs
+		to.LogUs = p.LogUs
 		switch results, _, _ := frame.CutAnswer(answers); {
-		case c.bringsFrame() && c.lacksRoom(len(answers)):
+		case c.isPreframed() && c.lacksRoom(len(answers)):
 			to.Frame = frame.Shorten(answers, int(c.Request.ReplyBytes))
-		case c.bringsFrame():
+		case c.isPreframed():
 			to.Frame = slices.Clip(answers)
 		case ok && len(results) == 0:
 			r.refusedInFrame(now, c)
@@ -130,7 +147,8 @@ func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
 			setResults(to, results)
 			ok = len(to.Results) == len(c.Request.Ops)
 		}
-		if c.framing.answered = ok; ok {
+		c.framing.answered = ok
+		if ok {
 			r.finish(now, c, to, nil)
 			continue
 		}
@@ -152,11 +170,12 @@ func (c *Call) newResponse() *flotillav1.Response {
 		results  [1]*flotillav1.Result
 		result   flotillav1.Result
 	})
-	m.results[0], m.response.Results = &m.result, m.results[:0]
+	m.results[0] = &m.result
+	m.response.Results = m.results[:0]
 	return &m.response
 }
 
-// setResults decodes the answer to a command. The values get memory of their own, because callers keep them.
+// setResults decodes the response to a command. It copies the values, because callers keep them.
 func setResults(to *flotillav1.Response, answer []byte) {
 	to.Results, _ = wire.AppendResults(to.Results, answer)
 	for _, result := range to.Results {
@@ -167,20 +186,21 @@ func setResults(to *flotillav1.Response, answer []byte) {
 // dissolve ends a frame that has had no effect. Its parts are sent one by one, because one bad request must not fail
 // its neighbours.
 func (r *Router) dissolve(now time.Time, f *Call) {
-	parts := f.cargo.parts
-	f.cargo.parts = nil
+	parts := f.frameState.parts
+	f.frameState.parts = nil
 	r.finish(now, f, nil, &Failure{Reason: ReasonInvalid})
 	for _, c := range parts {
 		r.refusedInFrame(now, c)
 	}
 }
 
-// refusedInFrame follows a call of which no command has taken effect in a frame, or ever will.
+// refusedInFrame handles a call whose commands did not take effect in their frame, and never will. A caller that
+// encoded the frame itself receives the refusals. Any other call is retried as a single request.
 func (r *Router) refusedInFrame(now time.Time, c *Call) {
 	c.framing.into = nil
-	r.leaveStage(now, c)
+	r.leaveBatcher(now, c)
 	switch {
-	case c.bringsFrame():
+	case c.isPreframed():
 		r.finish(now, c, &flotillav1.Response{Compared: true, Frame: frame.Refusals(c.framing.commands)}, nil)
 	case c.Lane != nil:
 		r.holdAgain(now, c)

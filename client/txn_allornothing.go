@@ -19,24 +19,26 @@ import (
 )
 
 // AllOrNothing makes the operations take effect only if none of them fails. Otherwise Commit changes nothing, and
-// returns an *OpError. It is no failure if a GetOp or DeleteOp finds no key.
+// returns an *OpError. A GetOp or DeleteOp of a missing key does not count as a failure.
 //
 // Commit then reads the keys first, finds out whether the operations would succeed, and commits them on condition that
 // these keys have not changed. If one has, it begins again, and fails with ErrBusy when its time is up. So the user
 // must be allowed to read the keys, and keys that many clients write at once are slow.
 //
-// Such a transaction takes no CommandOp: use Client.Eval, with a script that checks before it writes. After
-// ErrUnknownOutcome, Client.Outcome tells Applied for Then and Else alike, and Refused if nothing has changed.
+// Such a transaction cannot have a CommandOp: use Client.Eval, with a script that checks before it writes. After
+// ErrUnknownOutcome, Client.Outcome returns Applied if either Then or Else ran, and Refused if nothing changed.
 func (t *Txn) AllOrNothing() *Txn {
-	t.whole = true
+	t.allOrNothing = true
 	return t
 }
 
 // OpError says which operation of a transaction has failed. errors.Is and errors.As find the reason.
 type OpError struct {
-	Index int // among the operations of Then, or of Else if a condition was false
+	// Index is the position among the operations of Then, or of Else if a condition was false.
+	Index int
 	Key   string
-	Err   error // as in OpResult
+	// Err is the operation's error, as in OpResult.Err.
+	Err error
 }
 
 // Error names the operation, its key and the reason.
@@ -47,8 +49,8 @@ func (e *OpError) Error() string {
 // Unwrap returns the reason.
 func (e *OpError) Unwrap() error { return e.Err }
 
-// Err returns an *OpError for the first operation that has failed, nil if none has. The others have taken effect all
-// the same. It is no failure if a GetOp finds no key.
+// Err returns an *OpError for the first operation that failed, or nil. The other operations have still taken effect. A
+// GetOp of a missing key does not count as a failure.
 func (r TxnResult) Err() error {
 	for i, result := range r.Results {
 		if result.Err != nil && !errors.Is(result.Err, ErrNotFound) {
@@ -59,36 +61,39 @@ func (r TxnResult) Err() error {
 }
 
 var (
-	errWholeCommands = fmt.Errorf("%w: a transaction with AllOrNothing takes no CommandOp", ErrInvalid)
-	errContended     = fmt.Errorf("%w: other clients have changed the keys each time", ErrBusy)
-	errUnforeseen    = fmt.Errorf("%w: with AllOrNothing it cannot follow a write of its key with ExpireAt", ErrInvalid)
+	errAllOrNothingCommands = fmt.Errorf("%w: a transaction with AllOrNothing takes no CommandOp", ErrInvalid)
+	errContended            = fmt.Errorf("%w: other clients have changed the keys each time", ErrBusy)
+	errUnpredictable        = fmt.Errorf("%w: with AllOrNothing it cannot follow a write of its key with ExpireAt", ErrInvalid)
 )
 
-// conflictPauses limit the random pause before a transaction begins again, because a key that it has read has changed.
+// conflictPauses bounds the random pause before a transaction is retried after a conflict.
 var conflictPauses = backoff.Backoff{First: time.Millisecond, Most: 50 * time.Millisecond}
 
 func (t *Txn) hasCommands() bool {
 	return slices.ContainsFunc(slices.Concat(t.then, t.otherwise), func(op Op) bool { return op.wire.GetRun() != nil })
 }
 
-// readsFirst reports whether the client has to decide what the transaction does. Beside Redis commands, nodes compare
-// only versions.
+// readsFirst reports whether the client has to read keys and evaluate the transaction itself. That is needed for
+// AllOrNothing. It is also needed for Exists or ValueIs together with Redis commands, where nodes compare only
+// versions.
 func (t *Txn) readsFirst() bool {
 	notOfVersion := func(c *flotillav1.Compare) bool {
 		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
 	}
-	return t.whole || slices.ContainsFunc(t.compares, notOfVersion) && t.hasCommands()
+	return t.allOrNothing || slices.ContainsFunc(t.compares, notOfVersion) && t.hasCommands()
 }
 
 // commitAfterReading is Commit for a transaction that reads first.
 func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
-	if t.whole && t.hasCommands() {
-		return TxnResult{}, errWholeCommands
+	if t.allOrNothing && t.hasCommands() {
+		return TxnResult{}, errAllOrNothingCommands
 	}
-	if _, err := (&Txn{then: t.then, otherwise: t.otherwise}).request(); err != nil { // whichever branch will run
+	// Validate both branches, although only one will be sent.
+	if _, err := (&Txn{then: t.then, otherwise: t.otherwise}).request(); err != nil {
 		return TxnResult{}, err
 	}
-	retrying, cancel := t.client.bounded(ctx) // Each request has its own default deadline, which allows for its size.
+	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
+	retrying, cancel := t.client.bounded(ctx)
 	defer cancel()
 	for tries := 0; ; tries++ {
 		keys, unchanged, err := t.readFirst(ctx)
@@ -101,7 +106,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 			ops = t.otherwise
 		}
 		for i, op := range ops {
-			if err := t.foresee(op, keys[op.key]); err != nil {
+			if err := t.predict(op, keys[op.key]); err != nil {
 				return TxnResult{}, &OpError{Index: i, Key: op.key, Err: err}
 			}
 		}
@@ -122,9 +127,9 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	}
 }
 
-// readFirst reads the keys that decide what the transaction does, as of one time. unchanged holds as long as they
-// stay so.
-func (t *Txn) readFirst(ctx context.Context) (keys map[string]*foreseen, unchanged []*flotillav1.Compare, err error) {
+// readFirst reads a snapshot of the keys that determine the transaction's result. The compares in unchanged are true as
+// long as none of these keys is modified.
+func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, unchanged []*flotillav1.Compare, err error) {
 	var gets []Op
 	asked := make(map[string]*flotillav1.Get)
 	ask := func(key string, value bool) {
@@ -139,7 +144,7 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*foreseen, unchang
 		ask(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
 	}
 	for _, op := range slices.Concat(t.then, t.otherwise) {
-		if t.whole && mayFail(op.wire) {
+		if t.allOrNothing && mayFail(op.wire) {
 			ask(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
 	}
@@ -150,20 +155,20 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*foreseen, unchang
 	if err != nil {
 		return nil, nil, err
 	}
-	keys = make(map[string]*foreseen, len(gets))
+	keys = make(map[string]*predictedKey, len(gets))
 	for i, r := range results {
-		keys[gets[i].key] = &foreseen{
-			item:  itemOf(gets[i].key, r),
-			there: r.GetVersion() != 0,
-			other: r.GetType() != 0 && r.GetType() != largestring.Type,
-			size:  max(len(r.GetValue()), int(r.GetNumber())),
+		keys[gets[i].key] = &predictedKey{
+			item:      itemOf(gets[i].key, r),
+			exists:    r.GetVersion() != 0,
+			nonString: r.GetType() != 0 && r.GetType() != largestring.Type,
+			size:      max(len(r.GetValue()), int(r.GetNumber())),
 		}
 		unchanged = append(unchanged, VersionIs(gets[i].key, r.GetVersion()).wire)
 	}
 	return keys, unchanged, nil
 }
 
-// readAll reads keys as of one time.
+// readAll reads a consistent snapshot of keys.
 func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotillav1.Result, error) {
 	p, err := c.do(ctx, readRequest(nil, gets...))
 	if err == nil && len(p.GetResults()) != len(gets) {
@@ -173,7 +178,7 @@ func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotill
 }
 
 // firstUnmet returns the key of the first condition that is false, nil if all are true.
-func firstUnmet(compares []*flotillav1.Compare, keys map[string]*foreseen) *foreseen {
+func firstUnmet(compares []*flotillav1.Compare, keys map[string]*predictedKey) *predictedKey {
 	for _, c := range compares {
 		if k := keys[string(c.GetKey())]; !k.meets(c) {
 			return k
@@ -182,7 +187,7 @@ func firstUnmet(compares []*flotillav1.Compare, keys map[string]*foreseen) *fore
 	return nil
 }
 
-// mayFail reports whether the success of an operation depends on what its key has.
+// mayFail reports whether the success of an operation depends on the state of its key.
 func mayFail(op *flotillav1.Op) bool {
 	if p := op.GetPut(); p != nil {
 		return p.GetCondition() != flotillav1.Put_ALWAYS || p.GetPrevious()
@@ -193,41 +198,43 @@ func mayFail(op *flotillav1.Op) bool {
 	return true
 }
 
-// foreseen is what a key will have when an operation of the transaction gets to it.
-type foreseen struct {
-	item    Item // with the value only if an operation looks at it, and without a version after a write
-	there   bool
-	other   bool // it is no string
-	size    int
-	unknown bool // it was written with a time at which it expires, which may have come
+// predictedKey is the state that a key will have when the transaction's next operation runs.
+type predictedKey struct {
+	// item has a value only if an operation needs it. After a write it has no version.
+	item      Item
+	exists    bool
+	nonString bool
+	size      int
+	// unknown is true if the key was written with an expiry time, which may already have passed.
+	unknown bool
 }
 
-func (k *foreseen) hasValue(value []byte) bool {
-	return k.there && !k.other && string(k.item.Value) == string(value)
+func (k *predictedKey) hasValue(value []byte) bool {
+	return k.exists && !k.nonString && string(k.item.Value) == string(value)
 }
 
-func (k *foreseen) hasVersion(version uint64) bool {
-	return k.there == (version != 0) && k.item.Version == version
+func (k *predictedKey) hasVersion(version uint64) bool {
+	return k.exists == (version != 0) && k.item.Version == version
 }
 
-func (k *foreseen) meets(c *flotillav1.Compare) bool {
+func (k *predictedKey) meets(c *flotillav1.Compare) bool {
 	switch c.GetTarget() {
 	case flotillav1.Compare_EXISTS:
-		return k.there
+		return k.exists
 	case flotillav1.Compare_ABSENT:
-		return !k.there
+		return !k.exists
 	case flotillav1.Compare_VERSION:
 		return k.hasVersion(c.GetVersion())
 	}
 	return k.hasValue(c.GetValue())
 }
 
-func (k *foreseen) allows(p *flotillav1.Put) bool {
+func (k *predictedKey) allows(p *flotillav1.Put) bool {
 	switch p.GetCondition() {
 	case flotillav1.Put_IF_ABSENT:
-		return !k.there
+		return !k.exists
 	case flotillav1.Put_IF_PRESENT:
-		return k.there
+		return k.exists
 	case flotillav1.Put_IF_VERSION:
 		return k.hasVersion(p.GetVersion())
 	case flotillav1.Put_IF_VALUE:
@@ -236,23 +243,23 @@ func (k *foreseen) allows(p *flotillav1.Put) bool {
 	return true
 }
 
-func (k *foreseen) write(value []byte, size int) {
-	*k = foreseen{item: Item{Key: k.item.Key, Value: value}, there: true, size: size}
+func (k *predictedKey) write(value []byte, size int) {
+	*k = predictedKey{item: Item{Key: k.item.Key, Value: value}, exists: true, size: size}
 }
 
-// foresee returns the error that an operation would have, or else notes what it leaves. k is nil if no operation on
-// the key can fail. The rules are those of the state machine; a test compares them.
-func (t *Txn) foresee(op Op, k *foreseen) error {
+// predict returns the error with which an operation would fail, or else applies its effect to k. k is nil if no
+// operation on the key can fail. The rules must match those of the state machine, which a test verifies.
+func (t *Txn) predict(op Op, k *predictedKey) error {
 	put, del := op.wire.GetPut(), op.wire.GetDelete()
 	previous := put.GetPrevious() || del.GetPrevious()
 	switch {
-	case k == nil || !t.whole:
+	case k == nil || !t.allOrNothing:
 		return nil
 	case k.unknown && mayFail(op.wire):
-		return errUnforeseen
-	case !k.allows(put), k.there && del.GetVersion() != 0 && !k.hasVersion(del.GetVersion()):
-		return &ConditionError{Found: k.item, Present: k.there}
-	case k.other && (previous || put == nil && del == nil):
+		return errUnpredictable
+	case !k.allows(put), k.exists && del.GetVersion() != 0 && !k.hasVersion(del.GetVersion()):
+		return &ConditionError{Found: k.item, Present: k.exists}
+	case k.nonString && (previous || put == nil && del == nil):
 		return ErrWrongType
 	case previous && k.size > limits.EntryResultBytesMax:
 		return ErrTooLarge
@@ -263,7 +270,7 @@ func (t *Txn) foresee(op Op, k *foreseen) error {
 		k.write(put.GetValue(), len(put.GetValue()))
 		k.unknown = unknown
 	case *flotillav1.Op_Delete:
-		*k = foreseen{item: Item{Key: op.key}}
+		*k = predictedKey{item: Item{Key: op.key}}
 	case *flotillav1.Op_Append:
 		most := limits.ValueBytesMax
 		if keyname.HasPages(keyname.In(t.client.database, []byte(op.key))) {
@@ -279,11 +286,11 @@ func (t *Txn) foresee(op Op, k *foreseen) error {
 	return nil
 }
 
-// add is foresee for an IncrOp.
-func (k *foreseen) add(by int64) error {
+// add predicts the result of an IncrOp.
+func (k *predictedKey) add(by int64) error {
 	n, _ := strconv.ParseInt(string(k.item.Value[:min(len(k.item.Value), 21)]), 10, 64)
 	switch {
-	case k.there && strconv.FormatInt(n, 10) != string(k.item.Value):
+	case k.exists && strconv.FormatInt(n, 10) != string(k.item.Value):
 		return ErrNotAnInteger
 	case by > 0 && n > math.MaxInt64-by, by < 0 && n < math.MinInt64-by:
 		return ErrOverflow

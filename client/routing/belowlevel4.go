@@ -1,0 +1,136 @@
+package routing
+
+import (
+	"bytes"
+	"math"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// This file is needed only for clusters below feature level 4, whose groups do not accept frames.
+//
+// The router "unframes" a frame: it sends the commands as the operations of one ordinary request. It then "reframes"
+// the results into the response that the frame would have had. Commands in several shards become a spread request,
+// which needs level 3. A call stays unframed if the level rises, so that all attempts with its number are identical.
+//
+// An ordinary request takes effect atomically, so it may contain the commands of only one caller: either a preframed
+// call or a chain of a lane.
+
+// hasFrames reports whether the groups accept frames.
+func (r *Router) hasFrames() bool { return r.routes.current.Level >= protocol.Level4 }
+
+// levelAllowsBatching reports whether the feature level lets a call share a request with others.
+func (r *Router) levelAllowsBatching(c *Call) bool {
+	return r.hasFrames() || c.Lane != nil && c.fitsUnframedChain()
+}
+
+// admitUnframed admits a preframed call. All its commands fail if the group refuses the request.
+func (r *Router) admitUnframed(now time.Time, c *Call) {
+	if !c.unframe() {
+		r.refuse(now, c, ReasonInvalid, "the frame is malformed")
+		return
+	}
+	r.beginInGroup(now, c)
+}
+
+func (c *Call) isUnframed() bool { return c.framing.opCounts != nil }
+
+// unframe replaces the call's request by one with the operations of its frame. It returns false if a command is
+// malformed or skipped. The router's own frames have no such commands.
+func (c *Call) unframe() bool {
+	c.findLaneShards()
+	q := &flotillav1.Request{Spread: len(c.laneShards) > 1, GraceMs: c.Request.GraceMs}
+	q.Owner = c.Request.Owner
+	q.ReplyBytes = c.Request.ReplyBytes
+	counts := make([]int, 0, c.framing.commands)
+	// Clone the frame, because a connection may hold the operations after the call has ended.
+	for _, one := range frame.All(bytes.Clone(c.Request.Frame)) {
+		ops, ok := wire.AppendOps(q.Ops, one)
+		if !ok || one.IsSkipped() {
+			return false
+		}
+		counts = append(counts, len(ops)-len(q.Ops))
+		q.Ops = ops
+	}
+	c.Request = q
+	c.shard = c.laneShards[len(c.laneShards)-1]
+	c.framing.opCounts = counts
+	c.framing.alone = true
+	return true
+}
+
+// reframe encodes the results of an unframed call as the response to a frame. It stops at the first command whose
+// results are missing.
+func (c *Call) reframe(p *flotillav1.Response) {
+	results := p.Results
+	p.Results = nil
+	p.Frame = make([]byte, 0, answersBytes(results))
+	for _, n := range c.framing.opCounts {
+		if n > len(results) {
+			return
+		}
+		p.Frame = wire.AppendAnswer(p.Frame, results[:n])
+		results = results[n:]
+	}
+}
+
+// answersBytes estimates the size of results in the response to a frame.
+func answersBytes(results []*flotillav1.Result) (sum int) {
+	for _, result := range results {
+		sum += commandBytes + len(result.GetValue())
+	}
+	return sum
+}
+
+// fitsUnframedChain reports whether a call's operations can share an ordinary request with others. Redis commands
+// cannot, because they may be slow. Conditional writes cannot, because the group records one outcome for the whole
+// request, which does not say whose condition failed.
+func (c *Call) fitsUnframedChain() bool {
+	return !hasRedisCommands(c.Request) && !slices.ContainsFunc(c.Request.GetOps(), isConditional)
+}
+
+func isConditional(op *flotillav1.Op) bool {
+	e := op.GetExpire()
+	return op.GetPut().GetCondition() != 0 || op.GetDelete().GetVersion() != 0 ||
+		e.GetIfNone() || e.GetIfAny() || e.GetIfLater() || e.GetIfSooner()
+}
+
+// chainOpsMax limits the operations of a chain. A frame needs no limit, because the group can refuse individual
+// commands whose values do not fit.
+func (r *Router) chainOpsMax(k kind) int {
+	switch {
+	case r.hasFrames():
+		return math.MaxInt
+	case k == kindRead:
+		return limits.MergedValuesMax
+	}
+	return limits.MergedOpsMax
+}
+
+// mustRepack reports whether an unframed chain has writes that have ended and must not be sent again. Once an attempt
+// may have had an effect, such writes stay in the request: their callers were told that the outcome is unknown, and the
+// recorded results must match the request.
+func (c *Call) mustRepack() bool {
+	return c.isFrame() && c.isUnframed() && c.numbered && len(c.frameState.skips) > 0 && !c.history.possible
+}
+
+// repack starts an unframed chain again, with the parts that are left and under a new number.
+func (r *Router) repack(now time.Time, f *Call) {
+	if f.frameState.inDoubt {
+		f.number.abandon()
+	} else {
+		f.number.finish()
+	}
+	f.numbered = false
+	f.frameState.inDoubt = false
+	f.frameState.skips = nil
+	f.encode()
+	f.unframe()
+	r.start(now, f)
+}
