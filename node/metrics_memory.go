@@ -25,5 +25,5 @@ func (c memoryCollector) Collect(to chan<- prometheus.Metric) {
 	export(gauge, "memory_waiters", float64(s.MemoryWaiters), "Requests that wait for memory.")
 	export(gauge, "processor_waiters", float64(s.ProcessorWaiters), "Long reads that wait for a processor.")
 	export(counter, "admission_refusals_total", float64(s.Refusals), "Requests, connections and watches that were refused, or gave up waiting, for lack of memory or processors.")
-	export(counter, "admission_evictions_total", float64(s.Evictions), "Connections that were closed because their client stalled while others waited for its memory.")
+	export(counter, "admission_evictions_total", float64(s.Evictions), "Clients that were disconnected or refused because they stalled while others waited for their memory.")
 }
