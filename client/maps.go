@@ -210,6 +210,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 func (w *mapWatch) refreshes(ctx context.Context) {
 	pauses := backoff.Backoff{First: refreshPauseMin, Most: refreshPauseMax, Factor: 1.5}
 	fruitless := 0
+	var before *shardmap.Map
 	for turn := 0; ; turn++ {
 		idleSince := time.Now()
 		select {
@@ -217,7 +218,6 @@ func (w *mapWatch) refreshes(ctx context.Context) {
 			return
 		case <-w.behind:
 		}
-		before := w.Current()
 		if time.Since(idleSince) > refreshPauseMax {
 			fruitless = 0
 		}
@@ -229,7 +229,8 @@ func (w *mapWatch) refreshes(ctx context.Context) {
 				w.failed(err)
 			}
 		}
-		if w.Current() != before {
+		if now := w.Current(); now != before {
+			before = now
 			fruitless = 0
 		}
 		if tick.Sleep(ctx, pauses.Wait(fruitless)) != nil {

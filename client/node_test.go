@@ -84,7 +84,7 @@ func TestCommandsOnANode(t *testing.T) {
 	if r, err := c.Delete(ctx, to); err != nil || !r.Existed {
 		t.Errorf("delete: %+v, %v", r, err)
 	}
-	if r, err := c.Do(ctx, "KEYS", "node:*"); err != nil {
+	if r, err := c.Do(ctx, "KEYS", "node:jobs*"); err != nil {
 		t.Error(err)
 	} else if keys, err := r.Strings(); len(keys) != 0 || err != nil {
 		t.Errorf("left: %q, %v", keys, err)

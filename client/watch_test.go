@@ -425,6 +425,7 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 		if _, err := c.Watch(context.Background(), "k"); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "node 1 ") || !strings.Contains(err.Error(), "too many watches") {
 			t.Errorf("everybody refuses: %v", err)
 		}
+		time.Sleep(time.Second) // Its last request may still be on its way, and would take the next script.
 		if _, err := c.Watch(context.Background(), ""); !errors.Is(err, ErrInvalid) {
 			t.Errorf("an empty key: %v", err)
 		}
