@@ -22,6 +22,19 @@ const (
 type clientPool struct {
 	clients []*client.Client
 	turn    atomic.Uint64
+	// moment is the latest moment that any of the clients has seen.
+	moment atomic.Int64
+}
+
+// ShareMoment implements routing.Options.ShareMoment. A backup must not have a program's write without its earlier
+// ones, even if they came over different connections to this node.
+func (d *dialer) ShareMoment(moment int64) int64 {
+	shared := &d.node.servers.pool.moment
+	for {
+		if latest := shared.Load(); latest >= moment || shared.CompareAndSwap(latest, moment) {
+			return max(latest, moment)
+		}
+	}
 }
 
 // next returns the client for a new connection.

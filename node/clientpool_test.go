@@ -4,6 +4,7 @@ import (
 	"sync"
 	"testing"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 )
 
@@ -34,6 +35,22 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 		}
 		if turns := n.servers.pool.turn.Load(); len(used) != clients || turns < clients+connections {
 			t.Errorf("%d clients took %d turns", len(used), turns)
+		}
+	})
+}
+
+func TestTheClientsOfANodeShareTheirMoment(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		const ahead = 1 << 62 // No group believes this, so only the clients can pass it on.
+		cl.adjust = func(_ int, o *Options) { o.Cores = 2 * coresPerClient }
+		clients := cl.found(1)[0].servers.pool.clients
+		get := []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("k")}}}}
+		moments := make(chan int64, 1)
+		for i, moment := range []int64{ahead, 0} {
+			clients[i].Submit(&flotillav1.Request{Ops: get, Moment: moment}, func(r *flotillav1.Response, _ error) { moments <- r.GetMoment() })
+			if got := <-moments; got != ahead {
+				t.Errorf("client %d knows the moment %d", i, got)
+			}
 		}
 	})
 }
