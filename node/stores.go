@@ -128,7 +128,7 @@ func (n *Node) explain(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNewerVersion):
 		return fmt.Errorf("data dir %s needs a newer version of flotilla: start that version again, the data is intact: %w", n.options.DataDir, err)
-	case pebble.IsCorruptionError(err):
+	case statestore.IsDamage(err):
 		return fmt.Errorf("data dir %s is damaged: %w", n.options.DataDir, err)
 	}
 	return err

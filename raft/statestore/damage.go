@@ -2,6 +2,7 @@ package statestore
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -13,7 +14,10 @@ import (
 
 // IsDamage reports whether a read failed because the disk returned something other than what was written. The store
 // then stops or marks the replica: see Options.OnDamage.
-func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
+func IsDamage(err error) bool {
+	_, inBlob := errors.AsType[blobDamage](err)
+	return inBlob || pebble.IsCorruptionError(err)
+}
 
 // damageError is an error for which IsDamage is true.
 type damageError struct{ error }

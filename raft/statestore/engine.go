@@ -62,7 +62,7 @@ type engine interface {
 }
 
 // rawIter iterates over keys in order. Key and Value are valid until the next
-// move.
+// move. Value may have to read a blob file, and then Error says whether that has failed.
 type rawIter interface {
 	First() bool
 	Last() bool

@@ -6,11 +6,14 @@ import "cmp"
 // First, Last or a Seek method first. Key and Value are valid until the next
 // move. Only one goroutine may use it at a time.
 //
-// After a move has failed, all further moves fail, and Error and Close return the cause.
+// After a move has failed, all further moves fail, and Error and Close return the cause. A move to a key whose value is
+// unreadable fails too.
 type Iter struct {
 	replica *Replica
 	raw     rawIter
 	seek    []byte // scratch for whole keys
+	// value is the value of the current key.
+	value []byte
 	// err is the first failure. Pebble forgets it with the next seek.
 	err error
 	// batch is the batch that the iterator reads, or nil.
@@ -43,9 +46,13 @@ func (i *Iter) SeekGE(key []byte) bool { return i.err == nil && i.moved(i.raw.Se
 // SeekLT moves to the last key less than key.
 func (i *Iter) SeekLT(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekLT(i.whole(key))) }
 
-// moved records why a move has found no key, and returns found.
+// moved reads the value after a move, and records a failure. It reports whether there is a current key.
 func (i *Iter) moved(found bool) bool {
+	i.value = nil
 	if found {
+		i.value = i.raw.Value()
+	}
+	if found && (i.value != nil || i.raw.Error() == nil) {
 		return true
 	}
 	i.err = i.raw.Error()
@@ -61,13 +68,13 @@ func (i *Iter) whole(key []byte) []byte {
 }
 
 // Valid reports whether the iterator is at a key.
-func (i *Iter) Valid() bool { return i.raw.Valid() }
+func (i *Iter) Valid() bool { return i.err == nil && i.raw.Valid() }
 
 // Key returns the current key.
 func (i *Iter) Key() []byte { return i.raw.Key()[prefixBytes:] }
 
 // Value returns the current value.
-func (i *Iter) Value() []byte { return i.raw.Value() }
+func (i *Iter) Value() []byte { return i.value }
 
 // Error returns the error that stopped the iterator, or nil if it reached the
 // end.

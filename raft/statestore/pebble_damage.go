@@ -141,7 +141,7 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 	for _, file := range files {
 		d, err := e.locate(file)
 		if err != nil {
-			return fmt.Errorf("locate the damage in %s: %w", e.tablePath(file), err)
+			return fmt.Errorf("locate the damage in %s: %w", e.damagedPath(file, d), err)
 		}
 		located[file] = d
 	}
@@ -155,7 +155,7 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 			changed = changed.with(d.spans...)
 		}
 		if !before[file].exists() {
-			e.damage.log.Error("a file is damaged", "file", e.tablePath(file), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
+			e.damage.log.Error("a file is damaged", "file", e.damagedPath(file, d), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
 			signal(e.damage.found)
 		}
 	}
@@ -210,7 +210,7 @@ func (e *pebbleEngine) settleMarks() error {
 func (e *pebbleEngine) causeOf(id raft.ReplicaKey) error {
 	for file, d := range e.damage.known.Load().files {
 		if d.spans.overlaps(spanOf(id)) {
-			return fmt.Errorf("%s: %w", e.tablePath(file), d.cause)
+			return fmt.Errorf("%s: %w", e.damagedPath(file, d), d.cause)
 		}
 	}
 	return errHole

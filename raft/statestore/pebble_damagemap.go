@@ -35,6 +35,16 @@ func (m *damageMap) inFiles() spans {
 	return spans{}.with(all...)
 }
 
+// inTables returns the spans of all table files.
+func (m *damageMap) inTables() (all spans) {
+	for _, d := range m.files {
+		if !d.inBlob {
+			all = all.with(d.spans...)
+		}
+	}
+	return all
+}
+
 func (e *pebbleEngine) unreadable() spans {
 	m := e.damage.known.Load()
 	return m.inFiles().with(m.holes...)

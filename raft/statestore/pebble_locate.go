@@ -26,8 +26,10 @@ type fileDamage struct {
 	// spans include the readable key on each side of a damaged block. An iterator reads one key beyond its bounds,
 	// and so does an excise.
 	spans spans
-	// filter is true if the Bloom filter is damaged, which loses no record.
+	// filter is true if the Bloom filter or the list of separated values is damaged, which loses no record.
 	filter bool
+	// inBlob is true for a blob file. Its spans do not include the keys on each side.
+	inBlob bool
 	// offsets are the positions of damaged blocks.
 	offsets []int64
 	// cause is the first failure.
@@ -67,6 +69,9 @@ func hasRightCRC(withTrailer []byte) bool {
 
 // locate reads the live tables of a file from the disk.
 func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
+	if f, isBlob := e.liveBlob(file); isBlob {
+		return e.locateInBlob(f)
+	}
 	tables := e.tablesIn(file)
 	if len(tables) == 0 {
 		return fileDamage{}, nil // An old view has read a file that was replaced since.
@@ -91,6 +96,9 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	}
 	if !unusable {
 		l.checkFilter()
+		if l.failed(readValueList(reader, func(*colblk.ReferenceLivenessBlockDecoder) {})) {
+			l.found.filter = true
+		}
 		l.found.spans = e.withDeletions(l.found.spans)
 	}
 	return l.found, cmp.Or(e.closedErr(), l.err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -65,8 +66,14 @@ func (e *pebbleEngine) recheck() (err error) {
 	files := slices.Collect(maps.Keys(e.damage.known.Load().files))
 	unlocated := e.damage.unlocated.list()
 	for _, id := range unlocated {
-		for _, t := range e.tablesOver(spanOf(id)) {
+		tables := e.tablesOver(spanOf(id))
+		for _, t := range tables {
 			files = append(files, fileNumber(t))
+		}
+		for _, f := range e.blobsOf(tables) {
+			if _, err := e.scrubBlob(f.number, filecheck.Unmetered); err != nil {
+				return err
+			}
 		}
 	}
 	slices.Sort(files)
@@ -80,32 +87,42 @@ func (e *pebbleEngine) recheck() (err error) {
 	}
 	fails := func(s span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
 	for file, d := range e.damage.known.Load().files {
-		if !slices.ContainsFunc(d.spans, fails) {
+		switch {
+		case slices.ContainsFunc(d.spans, fails):
+		case d.inBlob:
+			err = errors.Join(err, e.rewriteValues(file, d.spans))
+		default:
 			err = errors.Join(err, e.rewriteFile(file))
 		}
 	}
 	return errors.Join(err, e.damage.inTurn(e.settleMarks))
 }
 
-// rewriteFile compacts the tables of a file. A compaction only moves a table that overlaps no other, so one key of each
-// table is written again first.
+// rewriteFile compacts the tables of a damaged file.
 func (e *pebbleEngine) rewriteFile(file uint64) error {
 	for _, t := range e.tablesIn(file) {
-		key := t.Smallest.UserKey
-		err := e.damage.inTurn(func() error {
-			if !slices.ContainsFunc(e.tablesIn(file), func(now pebble.SSTableInfo) bool { return now.FileNum == t.FileNum }) {
-				return nil // The key's replica may have been destroyed.
-			}
-			return e.rewriteKey(key)
-		})
-		if err == nil {
-			err = e.compactSoon(span{key, keyAfter(key)})
-		}
-		if err != nil {
+		if err := e.rewriteTable(t); err != nil {
 			return err
 		}
 	}
 	return e.damage.inTurn(func() error { return e.examine(file) })
+}
+
+// rewriteTable compacts a table, if it is still live. A compaction only moves a table that overlaps no other, so one of its
+// keys is written again first.
+func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
+	key, live := t.Smallest.UserKey, false
+	err := e.damage.inTurn(func() error {
+		live = slices.ContainsFunc(tablesOf(e.db), func(now pebble.SSTableInfo) bool { return now.FileNum == t.FileNum })
+		if !live {
+			return nil // The key's replica may have been destroyed.
+		}
+		return e.rewriteKey(key)
+	})
+	if err != nil || !live {
+		return err
+	}
+	return e.compactSoon(span{key, keyAfter(key)})
 }
 
 // compactSoon compacts a span. It does not wait for long, because Pebble's own compactions come first, and one that

@@ -42,7 +42,7 @@ func getCopy(from pebble.Reader, holes spans, key []byte) ([]byte, bool, error) 
 	value, closer, err := from.Get(key)
 	switch {
 	case err == nil:
-		return append([]byte{}, value...), true, closer.Close()
+		return copyAndClose(value, closer)
 	case errors.Is(err, pebble.ErrNotFound):
 		return nil, false, holes.checkAbsent(key)
 	case IsDamage(err):
@@ -60,8 +60,16 @@ func getUnfiltered(open func(*pebble.IterOptions) (*pebble.Iterator, error), hol
 	if !iter.First() {
 		return nil, false, cmp.Or(iter.Close(), holes.checkAbsent(key))
 	}
-	value := append([]byte{}, iter.Value()...)
-	return value, true, iter.Close()
+	return copyAndClose(iter.Value(), iter)
+}
+
+// copyAndClose returns a copy of a value that Pebble has found. If it was unreadable, only Close says so.
+func copyAndClose(value []byte, source io.Closer) ([]byte, bool, error) {
+	value = append([]byte{}, value...)
+	if err := source.Close(); err != nil {
+		return nil, false, err
+	}
+	return value, true, nil
 }
 
 // checkAbsent returns an error if a key that Pebble does not have lies in one of these holes.
@@ -93,7 +101,8 @@ func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
 			err = e.readTable(tables[i], func(reader *sstable.Reader) error {
 				return iterate(reader, nil, nil, func(it sstable.Iterator) {
 					if kv := it.SeekGE(prefix, 0); kv != nil && bytes.Equal(kv.K.UserKey, prefix) {
-						record = append([]byte{}, kv.InPlaceValue()...)
+						value, _, _ := kv.Value(nil) // A separated record counts as unreadable.
+						record = append([]byte{}, value...)
 					}
 				})
 			})

@@ -26,6 +26,7 @@ func (e *pebbleEngine) replace(target span, files []string) error {
 
 func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
+	signal(e.separation.due)
 	return err
 }
 
@@ -97,7 +98,7 @@ func (e *pebbleEngine) widen(s span) (_ span, err error) {
 		return s, nil
 	}
 	for range widenTriesMax {
-		for _, bad := range e.damage.known.Load().inFiles() {
+		for _, bad := range e.damage.known.Load().inTables() {
 			if bad.overlaps(s) {
 				s = span{lower(s.lo, bad.lo), higher(s.hi, bad.hi)}
 			}

@@ -84,7 +84,8 @@ func calledBy(function string) bool {
 	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
 	for {
 		frame, more := frames.Next()
-		if found := strings.HasSuffix(frame.Function, "/pebble/v2."+function); found || !more {
+		found := strings.HasSuffix(frame.Function, "."+function) && strings.Contains(frame.Function, "/pebble/v2")
+		if found || !more {
 			return found
 		}
 	}
@@ -110,8 +111,7 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
 		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
 			// The excise must not continue; see widen. If the store contains damage, this block was readable a moment ago.
-			e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseBlind, info.Details))
-			select {}
+			e.halt(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseBlind, info.Details))
 		}
 		file, isTable := numberIn(e.fs, info.Path)
 		if !isTable || !e.contains() {

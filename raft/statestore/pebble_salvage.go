@@ -140,10 +140,17 @@ func (e *pebbleEngine) keepFiles(tables []pebble.SSTableInfo) {
 		}
 	}
 	check(disk.MakeDir(e.fs, dir))
+	var paths []string
 	for _, t := range tables {
-		link := e.fs.PathJoin(dir, fileName(t))
+		paths = append(paths, e.tablePath(fileNumber(t)))
+	}
+	for _, f := range e.blobsOf(tables) {
+		paths = append(paths, e.blobPath(f.number))
+	}
+	for _, path := range paths {
+		link := e.fs.PathJoin(dir, e.fs.PathBase(path))
 		if _, err := e.fs.Stat(link); err != nil {
-			check(vfs.LinkOrCopy(e.fs, e.tablePath(fileNumber(t)), link))
+			check(vfs.LinkOrCopy(e.fs, path, link))
 		}
 	}
 	check(disk.SyncDir(e.fs, dir))

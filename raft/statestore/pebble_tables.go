@@ -35,9 +35,19 @@ func (e *pebbleEngine) tablePath(file uint64) string {
 	return e.fs.PathJoin(e.damage.dir, "pebble", fmt.Sprintf("%06d.sst", file))
 }
 
+// damagedPath returns the path of a damaged table file or blob file.
+func (e *pebbleEngine) damagedPath(file uint64, d fileDamage) string {
+	if d.inBlob {
+		return e.blobPath(file)
+	}
+	return e.tablePath(file)
+}
+
 // numberIn returns the number in the path of one of Pebble's table files.
-func numberIn(fs vfs.FS, path string) (file uint64, ok bool) {
-	digits, ok := strings.CutSuffix(fs.PathBase(path), ".sst")
+func numberIn(fs vfs.FS, path string) (file uint64, ok bool) { return numberBefore(".sst", fs, path) }
+
+func numberBefore(extension string, fs vfs.FS, path string) (file uint64, ok bool) {
+	digits, ok := strings.CutSuffix(fs.PathBase(path), extension)
 	file, err := strconv.ParseUint(digits, 10, 64)
 	return file, ok && err == nil
 }
@@ -51,8 +61,11 @@ func tablesOf(db *pebble.DB) []pebble.SSTableInfo {
 	return slices.Concat(levels...)
 }
 
-// tablesIn lists the live tables of a file.
+// tablesIn lists the live tables of a table file, or those that have values in a blob file.
 func (e *pebbleEngine) tablesIn(file uint64) []pebble.SSTableInfo {
+	if f, isBlob := e.liveBlob(file); isBlob {
+		return f.usersAmong(tablesOf(e.db))
+	}
 	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return fileNumber(t) != file })
 }
 
@@ -115,7 +128,7 @@ func (e *pebbleEngine) readTable(t pebble.SSTableInfo, read func(*sstable.Reader
 
 // iterate calls move with an iterator over [lo, hi) of a file, and returns the error of its last move.
 func iterate(reader *sstable.Reader, lo, hi []byte, move func(sstable.Iterator)) error {
-	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
+	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, handlesOnly())
 	if err != nil {
 		return err
 	}
@@ -181,9 +194,13 @@ var inconsistentFile = regexp.MustCompile(`(?m)^L\d: (\d+): `)
 
 // openDB opens Pebble. If the store contains damage, it accepts files that are truncated or missing, and returns them.
 func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err error) {
+	blobs, err := e.replaceMissingBlobs(dir)
+	if err != nil {
+		return nil, nil, err
+	}
 	db, refusal := e.stop.Open(dir, e.options)
 	if refusal == nil || !e.contains() {
-		return db, nil, refusal
+		return db, blobs, refusal
 	}
 	var missing []uint64
 	for _, match := range inconsistentFile.FindAllStringSubmatch(refusal.Error(), -1) {
@@ -210,44 +227,69 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 	}
 	e.options.DisableConsistencyCheck = true
 	db, err = e.stop.Open(dir, e.options)
-	return db, damaged, err
+	return db, append(damaged, blobs...), err
 }
 
 // manifestIsCurrent reports whether the manifest names all files that are newer than a missing one. If not, it may
 // have lost its end. The data would then be in those files, and opening the store would delete them.
 func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
+	tables, blobs, readErr := e.namedFiles(dir)
+	names, err := e.fs.List(dir)
+	return readErr == nil && err == nil && !slices.ContainsFunc(names, func(name string) bool {
+		file, hasData := numberIn(e.fs, name)
+		if !hasData {
+			file, hasData = blobNumberIn(e.fs, name)
+		}
+		return hasData && file > slices.Min(missing) && !tables[file] && !blobs[file]
+	})
+}
+
+// namedFiles returns the numbers of the files that the manifest names. It changes nothing on the disk.
+func (e *pebbleEngine) namedFiles(dir string) (tables, blobs map[uint64]bool, err error) {
 	options := e.options.Clone()
-	options.FS = listingFS{e.fs, missing}
+	options.FS = e.fs
 	options.ReadOnly = true
 	options.DisableConsistencyCheck = true
 	options.DisableTableStats = true
 	db, err := e.stop.Open(dir, options)
 	if err != nil {
-		return false
+		return nil, nil, err
 	}
-	defer db.Close()
-	named := make(map[uint64]bool)
-	for _, t := range tablesOf(db) {
-		named[fileNumber(t)] = true
+	tables, blobs = make(map[uint64]bool), make(map[uint64]bool)
+	version := db.DebugCurrentVersion()
+	for level := range version.Levels {
+		for t := range version.Levels[level].All() {
+			tables[uint64(t.TableBacking.DiskFileNum)] = true
+		}
 	}
-	names, err := e.fs.List(dir)
-	return err == nil && !slices.ContainsFunc(names, func(name string) bool {
-		file, isTable := numberIn(e.fs, name)
-		return isTable && file > slices.Min(missing) && !named[file]
-	})
+	for f := range version.BlobFiles.All() {
+		blobs[uint64(f.Physical.FileNum)] = true
+	}
+	return tables, blobs, db.Close()
 }
 
-// listingFS also lists some table files that do not exist.
-type listingFS struct {
-	vfs.FS
-	missing []uint64
-}
-
-// List implements vfs.FS.
-func (fs listingFS) List(dir string) ([]string, error) {
-	names, err := fs.FS.List(dir)
-	for _, file := range fs.missing {
-		names = append(names, fmt.Sprintf("%06d.sst", file))
+// replaceMissingBlobs creates an empty file for each missing blob file, and returns their numbers. Pebble would open
+// without them, and panic at the first read.
+func (e *pebbleEngine) replaceMissingBlobs(dir string) (missing []uint64, err error) {
+	if !e.separation.enabled.Load() {
+		return nil, nil
 	}
-	return names, err
+	_, blobs, _ := e.namedFiles(dir) // If this fails, the store is new or will not open.
+	for file := range blobs {
+		if _, err := e.fs.Stat(e.blobPath(file)); isNotExist(err) {
+			missing = append(missing, file)
+		}
+	}
+	if len(missing) == 0 {
+		return nil, nil
+	}
+	if !e.contains() || !e.manifestIsCurrent(dir, missing) {
+		return nil, fmt.Errorf("%s is missing", e.blobPath(slices.Min(missing)))
+	}
+	for _, file := range missing {
+		if err := disk.WriteFile(e.fs, e.blobPath(file), nil); err != nil {
+			return nil, err
+		}
+	}
+	return missing, nil
 }

@@ -15,10 +15,10 @@ import (
 // Reclaim frees the disk space of deleted and replaced values. Pebble does so
 // eventually, but only after more writes than a full disk has space for.
 //
-// Reclaim compacts one replica after the other, some files at a time. It ends
+// Reclaim compacts one replica after the other, some files at a time, and then rewrites blob files. It ends
 // when enough returns true, when the disk has no space for the compaction itself,
 // or when the store closes. If one is running already, a second call returns at
-// once. With onlyDeleted it does nothing unless Pebble holds deletions that have
+// once. With onlyDeleted it compacts nothing unless Pebble holds deletions that have
 // not been compacted yet.
 func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 	e, ok := s.engine.(*pebbleEngine)
@@ -32,6 +32,9 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 	defer end()
 	if err := e.flushUntil(ctx.Done()); err != nil || ctx.Err() != nil { // deletions in memory do not free any space
 		return err
+	}
+	if e.separation.enabled.Load() {
+		defer e.reclaimBlobs(func() bool { return enough() || ctx.Err() != nil })
 	}
 	if onlyDeleted && e.db.Metrics().Keys.TombstoneCount == 0 {
 		return nil

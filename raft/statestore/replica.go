@@ -53,8 +53,8 @@ func (r *Replica) NewIter(lo, hi []byte) *Iter {
 }
 
 // EstimateBytes returns about how much room the keys in [lo, hi) and their values take on the disk. A nil bound means
-// no bound. It reads only indexes. It does not see what is still in memory, and includes what is deleted but not yet
-// compacted.
+// no bound. It reads indexes, and the keys of some large values. It does not see what is still in memory, and includes
+// what is deleted but not yet compacted.
 func (r *Replica) EstimateBytes(lo, hi []byte) (int64, error) {
 	return r.engine.estimateBytes(r.bounds(lo, hi))
 }

@@ -43,6 +43,13 @@ func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
 		}
 		files = append(files, filecheck.File{Path: path, Bytes: int64(t.Size), Number: number, Check: check})
 	}
+	for _, f := range e.blobsOf(tables) {
+		check := func(_ context.Context, meter filecheck.Meter) (filecheck.Finding, error) {
+			return e.scrubBlob(f.number, meter)
+		}
+		files = append(files, filecheck.File{Path: e.blobPath(f.number), Bytes: f.bytes, Number: f.number, Check: check})
+	}
+	slices.SortFunc(files, func(a, b filecheck.File) int { return cmp.Compare(a.Number, b.Number) })
 	if group == 0 {
 		files = append(files, e.startFiles()...)
 	}
@@ -186,7 +193,7 @@ func scrubSharedBlocks(reader *sstable.Reader) error {
 	if err != nil {
 		return err
 	}
-	handles := []block.Handle{layout.RangeDel, layout.Properties}
+	handles := []block.Handle{layout.RangeDel, layout.Properties, layout.BlobReferenceIndex}
 	for _, filter := range layout.Filter {
 		handles = append(handles, filter.Handle)
 	}

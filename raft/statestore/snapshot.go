@@ -80,7 +80,11 @@ func (s *Snapshot) fill() error {
 		s.iter, s.chunks, s.valid = iter, 0, iter.First()
 	}
 	for ; s.valid && len(s.stream.pending) < ChunkBytes; s.valid = s.iter.Next() {
-		s.stream.record(s.iter.Key()[prefixBytes:], s.iter.Value())
+		value := s.iter.Value()
+		if err := s.iter.Error(); err != nil {
+			return err
+		}
+		s.stream.record(s.iter.Key()[prefixBytes:], value)
 	}
 	if !s.valid {
 		if err := errors.Join(s.iter.Error(), s.closeIter()); err != nil {

@@ -16,6 +16,9 @@ func spanOf(id raft.ReplicaKey) span {
 	return span{prefix, successor(prefix)}
 }
 
+// allKeys returns the keys of all replicas.
+func allKeys() span { return span{[]byte{0}, bytes.Repeat([]byte{0xff}, prefixBytes)} }
+
 // keyAfter returns the smallest key that is greater than key, in new memory.
 func keyAfter(key []byte) []byte { return append(slices.Clip(key), 0) }
 

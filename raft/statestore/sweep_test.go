@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -46,6 +47,8 @@ type sweepRig struct {
 	store *Store
 	truth *Store
 	ids   marks
+	// separatedFrom is the size from which values are in blob files.
+	separatedFrom int
 	// badSector is a block whose reads fail.
 	badSector atomic.Pointer[tableBlock]
 	// observe is called before each change to the disk.
@@ -60,8 +63,8 @@ type tableBlock struct {
 
 func (b tableBlock) String() string { return fmt.Sprintf("%s: %s at %d", b.path, b.kind, b.Offset) }
 
-func newSweepRig(t *testing.T, seed int) *sweepRig {
-	w := &sweepRig{t: t, rng: rand.New(rand.NewPCG(1, 1)), fs: vfs.NewCrashableMem(), truth: OpenModel(NewModel(), nil)}
+func newSweepRig(t *testing.T, seed, separatedFrom int) *sweepRig {
+	w := &sweepRig{t: t, separatedFrom: separatedFrom, rng: rand.New(rand.NewPCG(1, 1)), fs: vfs.NewCrashableMem(), truth: OpenModel(NewModel(), nil)}
 	for g := range sweepRows {
 		w.ids.add(key(uint64(g), 1))
 	}
@@ -106,7 +109,8 @@ func (w *sweepRig) options() Options {
 	}))
 	return Options{
 		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 8 << 20, OnDamage: func(raft.ReplicaKey) {}, Replicas: w.ids.list,
-		OnFatal: func(err error) { w.t.Errorf("%s: the store has stopped: %v", w.name, err) },
+		separatedBytesMin: w.separatedFrom,
+		OnFatal:           func(err error) { w.t.Errorf("%s: the store has stopped: %v", w.name, err) },
 	}
 }
 
@@ -190,6 +194,21 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 		add("footer", l.Footer)
 		add("truncated", l.Properties)
 		add("missing", l.Footer)
+		add("value list", l.BlobReferenceIndex)
+	}
+	for _, f := range w.engine().blobFiles() {
+		path := w.engine().blobPath(f.number)
+		reader, err := w.engine().openBlob(f.number, func(f vfs.File) vfs.File { return f })
+		w.must(err)
+		values, err := reader.blocks()
+		w.must(err)
+		for _, h := range values {
+			all = append(all, tableBlock{"values", path, h})
+		}
+		footer := block.Handle{Offset: uint64(f.bytes - blobFooterBytes), Length: blobFooterBytes}
+		all = append(all, tableBlock{"blob index", path, reader.file.IndexHandle()}, tableBlock{"blob footer", path, footer},
+			tableBlock{"truncated", path, footer}, tableBlock{"missing", path, footer})
+		reader.close()
 	}
 	return all
 }
@@ -385,6 +404,8 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 	case n == 3:
 		err := w.engine().compactSoon(span{[]byte{0}, []byte{1}})
 		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
+	case n == 7:
+		w.engine().reclaimBlobs(w.engine().damage.reports.blocked.Load)
 	case n <= 6:
 		w.crashDuring(func() { w.repair(id) })
 	default:
@@ -421,10 +442,15 @@ func (w *sweepRig) heal() {
 	w.expect(len(w.store.Damaged()) == 0 && !slices.Contains(names, keptDir) && !slices.Contains(names, damageMapName), "left over: %v", names)
 }
 
-// sweepTest runs a test in virtual time.
-func sweepTest(t *testing.T, seed int, test func(*sweepRig)) {
+// sweepTest runs a test in virtual time, with all values in tables.
+func sweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed, math.MaxInt, test) }
+
+// blobSweepTest is sweepTest with the values of groups 3 and 6 in blob files.
+func blobSweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed, 1000, test) }
+
+func runSweep(t *testing.T, seed, separatedFrom int, test func(*sweepRig)) {
 	bubble.Test(t, func(t *testing.T) {
-		w := newSweepRig(t, seed)
+		w := newSweepRig(t, seed, separatedFrom)
 		defer w.close()
 		test(w)
 	})
@@ -433,6 +459,11 @@ func sweepTest(t *testing.T, seed int, test func(*sweepRig)) {
 // Each block is damaged in turn, in an open or a closed store. From the third round on, other blocks are damaged too.
 // The quick size takes each fifth block, and one of each kind.
 func TestDamageOfEachBlock(t *testing.T) {
+	t.Run("tables", func(t *testing.T) { damageEachBlock(t, sweepTest, "top index") })
+	t.Run("blob files", func(t *testing.T) { damageEachBlock(t, blobSweepTest, "values") })
+}
+
+func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRig)), neededKind string) {
 	var count int
 	lastOfKind := map[string]int{}
 	sweepTest(t, 0, func(w *sweepRig) {
@@ -440,7 +471,7 @@ func TestDamageOfEachBlock(t *testing.T) {
 			lastOfKind[b.kind] = i
 			count++
 		}
-		w.nth("top index", 0)
+		w.nth(neededKind, 0)
 		w.nth("range deletions", 0)
 	})
 	for seed := range count * size.Of(t, 1, 8) {

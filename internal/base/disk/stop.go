@@ -62,6 +62,14 @@ func (s *Stop) Failed() <-chan struct{} { return s.failed }
 // last receive.
 func (s *Stop) Full() <-chan struct{} { return s.full }
 
+// NoteFull fills the channel of Full. It does not block.
+func (s *Stop) NoteFull() {
+	select {
+	case s.full <- struct{}{}:
+	default:
+	}
+}
+
 // Err returns the first failure, or nil.
 func (s *Stop) Err() error {
 	s.mu.Lock()
@@ -80,10 +88,7 @@ func (s *Stop) Listener() pebble.EventListener {
 		BackgroundError: func(err error) {
 			var full *FullError
 			if errors.As(err, &full) {
-				select {
-				case s.full <- struct{}{}:
-				default:
-				}
+				s.NoteFull()
 				return
 			}
 			if !errors.Is(err, pebble.ErrCancelledCompaction) {

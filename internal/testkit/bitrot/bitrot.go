@@ -29,6 +29,12 @@ func Tables(dataDir string) []string {
 	return paths
 }
 
+// Blobs lists the files with a node's large values.
+func Blobs(dataDir string) []string {
+	paths, _ := filepath.Glob(filepath.Join(dataDir, "state", "pebble", "*.blob")) // The pattern is valid.
+	return paths
+}
+
 // Bit is a bit in a file.
 type Bit struct {
 	Path   string
@@ -52,14 +58,14 @@ func (b Bit) Flip() error {
 // sampleBytes is how much of a value Find looks for. Compression may split even a random value.
 const sampleBytes = 16
 
-// Find returns one bit for each occurrence of a value in a node's tables. A long value must be random.
+// Find returns one bit for each occurrence of a value in a node's tables and blob files. A long value must be random.
 func Find(t testing.TB, dataDir string, value []byte) (bits []Bit) {
 	t.Helper()
 	if len(value) > 4*sampleBytes {
 		// Pebble searches a damaged block for the flipped bit, so an early one saves time.
 		value = value[2*sampleBytes:][:sampleBytes]
 	}
-	for _, path := range Tables(dataDir) {
+	for _, path := range append(Tables(dataDir), Blobs(dataDir)...) {
 		content := read(t, path)
 		for _, rest, found := bytes.Cut(content, value); found; _, rest, found = bytes.Cut(rest, value) {
 			bits = append(bits, Bit{Path: path, Offset: int64(len(content) - len(rest) - len(value)), Mask: 1})

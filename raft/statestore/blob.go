@@ -1,0 +1,144 @@
+package statestore
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+const (
+	// separatedBytesMin is the size from which a value goes to a blob file. Scans of smaller ones would be three times
+	// slower there.
+	separatedBytesMin = 4 << 10
+	// referenceDepthMax is how many blob files may have values of one table. Beyond that, a compaction copies the
+	// values. Each reference takes about 60 bytes of memory.
+	referenceDepthMax = 1000
+	// garbageMax is the share of dead values in all blob files above which Pebble rewrites the emptiest file.
+	garbageMax = 0.2
+	// garbageMaxReclaiming replaces garbageMax during Reclaim.
+	garbageMaxReclaiming = 0.02
+)
+
+// separation decides how Pebble uses blob files. Pebble asks under its lock, so nothing here may block.
+type separation struct {
+	// bytesMin is separatedBytesMin, except in tests.
+	bytesMin int
+	// enabled is true from feature level 5 on. Older releases would panic at a damaged blob file or a full disk.
+	enabled atomic.Bool
+	// rewrites is true while Pebble may rewrite blob files. A failure clears it, because Pebble would retry at once.
+	rewrites atomic.Bool
+	// reclaiming is true while Reclaim waits for rewrites.
+	reclaiming atomic.Bool
+	// rewriting is the number of the file that is being rewritten, or 0. Pebble rewrites one at a time.
+	rewriting atomic.Uint64
+	// due wakes garbageLoop.
+	due chan struct{}
+}
+
+func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {
+	s := &e.separation
+	policy := pebble.ValueSeparationPolicy{
+		Enabled: s.enabled.Load(), MinimumSize: s.bytesMin, MaxBlobReferenceDepth: referenceDepthMax, TargetGarbageRatio: garbageMax,
+	}
+	if len(e.damage.known.Load().files) > 0 {
+		policy.MaxBlobReferenceDepth = math.MaxInt // A compaction that copies no value cannot fail at a damaged one.
+	}
+	switch {
+	case !s.rewrites.Load():
+		policy.TargetGarbageRatio = 1
+	case s.reclaiming.Load():
+		policy.TargetGarbageRatio = garbageMaxReclaiming
+	}
+	return policy
+}
+
+// compressBlobsOnly is for all levels except the last. Their tables are soon merged into others, but their blob files stay.
+func compressBlobsOnly() *sstable.CompressionProfile {
+	profile := *sstable.NoCompression // It keeps its name, because Pebble refuses unknown ones.
+	profile.ValueBlocks = sstable.SnappyCompression.ValueBlocks
+	profile.MinReductionPercent = sstable.SnappyCompression.MinReductionPercent
+	return &profile
+}
+
+// blobFile is a live blob file.
+type blobFile struct {
+	// id is how tables refer to the file. A rewrite keeps it, and changes the number.
+	id uint64
+	// number is in the name of the file. No table file has the same one.
+	number uint64
+	bytes  int64
+}
+
+func (e *pebbleEngine) blobPath(file uint64) string {
+	return e.fs.PathJoin(e.damage.dir, "pebble", fmt.Sprintf("%06d.blob", file))
+}
+
+// blobNumberIn returns the number in the path of a blob file.
+func blobNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
+	return numberBefore(".blob", fs, path)
+}
+
+// pinVersion returns Pebble's list of files, which stays valid until release is called. Nothing else says which blob
+// files are live. current must be db.DebugCurrentVersion, whose result has a type that cannot be named here.
+func pinVersion[V comparable](db *pebble.DB, current func() V) (version V, release func()) {
+	for {
+		version = current()
+		pin, _ := db.NewIter(nil) // It cannot fail without options.
+		release = func() { _ = pin.Close() }
+		if version == current() {
+			return version, release
+		}
+		release()
+	}
+}
+
+// blobFiles lists the live blob files.
+func (e *pebbleEngine) blobFiles() (files []blobFile) {
+	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
+	defer release()
+	for f := range version.BlobFiles.All() {
+		files = append(files, blobFile{id: uint64(f.FileID), number: uint64(f.Physical.FileNum), bytes: int64(f.Physical.Size)})
+	}
+	return files
+}
+
+// liveBlob returns the blob file with a number. ok is false for a table file, and for a file that is no longer used.
+func (e *pebbleEngine) liveBlob(number uint64) (_ blobFile, ok bool) {
+	for _, f := range e.blobFiles() {
+		if f.number == number {
+			return f, true
+		}
+	}
+	return blobFile{}, false
+}
+
+// blobsOf lists the live blob files that have values of some tables.
+func (e *pebbleEngine) blobsOf(tables []pebble.SSTableInfo) []blobFile {
+	used := make(map[uint64]bool)
+	for _, t := range tables {
+		for _, id := range t.GetBlobReferenceFiles() {
+			used[uint64(id)] = true
+		}
+	}
+	return slices.DeleteFunc(e.blobFiles(), func(f blobFile) bool { return !used[f.id] })
+}
+
+// referenceIn returns the position of the file among the references of a table, or -1.
+func (f blobFile) referenceIn(t pebble.SSTableInfo) int {
+	for i, id := range t.GetBlobReferenceFiles() {
+		if uint64(id) == f.id {
+			return i
+		}
+	}
+	return -1
+}
+
+// usersAmong returns the tables that have values in the file. It changes its argument.
+func (f blobFile) usersAmong(tables []pebble.SSTableInfo) []pebble.SSTableInfo {
+	return slices.DeleteFunc(tables, func(t pebble.SSTableInfo) bool { return f.referenceIn(t) < 0 })
+}

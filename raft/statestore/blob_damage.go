@@ -1,0 +1,134 @@
+package statestore
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+)
+
+// locateInBlob finds the keys whose values a blob file has lost. The file has no keys, so it reads the tables that refer
+// to it. Damage to which no table refers does not count.
+func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
+	l := &locator{lastRead: -1}
+	err := e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
+		reader, err := e.openBlob(f.number, func(file vfs.File) vfs.File {
+			l.File = filecheck.Uncached(file, func(int) error { return e.closedErr() })
+			return l
+		})
+		if err == nil {
+			defer reader.close()
+			_, err = reader.blocks()
+		}
+		unusable := l.failed(err)
+		lost := make(map[blob.BlockID]bool)
+		isLost := func(id blob.BlockID) bool {
+			if _, known := lost[id]; !known {
+				lost[id] = unusable || l.failed(reader.checkBlock(id))
+			}
+			return lost[id]
+		}
+		for _, t := range f.usersAmong(tables) {
+			keys, err := e.lostKeys(t, f, isLost)
+			if err != nil {
+				return err
+			}
+			l.found.spans = l.found.spans.with(keys...)
+		}
+		return nil
+	})
+	l.found.inBlob = true
+	return l.found, cmp.Or(e.closedErr(), err, l.err)
+}
+
+// lostKeys returns the keys of a table whose values are in lost blocks of a blob file. Neighbors in one replica share a span.
+func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (keys []span, err error) {
+	reference, lastLost := f.referenceIn(t), false
+	visit := func(key []byte, value blob.Handle, follows bool) {
+		lost := int(value.BlobFileID) == reference && isLost(value.BlockID)
+		switch last := len(keys) - 1; {
+		case !lost:
+		case follows && lastLost && splitPrefix(key) == splitPrefix(keys[last].lo):
+			keys[last].hi = keyAfter(key)
+		default:
+			keys = append(keys, span{bytes.Clone(key), keyAfter(key)})
+		}
+		lastLost = lost
+	}
+	if err := e.eachSeparated(t, boundsOf(t), visit); !IsDamage(err) {
+		return keys, err
+	}
+	// The table is damaged too, and gets its own spans.
+	own, err := e.locate(fileNumber(t))
+	if err != nil {
+		return nil, err
+	}
+	e.damage.reports.add(fileNumber(t), own.cause, false)
+	readable := spans{boundsOf(t)}
+	for _, s := range own.spans {
+		readable = readable.without(s)
+	}
+	for _, s := range readable {
+		if e.eachSeparated(t, s, visit) != nil {
+			keys = append(keys, s)
+		}
+	}
+	return keys, nil
+}
+
+// scrubBlob reads a blob file from the disk.
+func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found filecheck.Finding, ended error) {
+	if err := e.beginScrub(); err != nil {
+		return found, err
+	}
+	defer e.scrubs.running.Done()
+	reader, cause := e.openBlob(number, func(f vfs.File) vfs.File {
+		return filecheck.Uncached(f, func(bytes int) error {
+			ended = cmp.Or(e.closedErr(), meter(bytes))
+			return ended
+		})
+	})
+	if cause == nil {
+		cause = reader.checkAll()
+		reader.close()
+	}
+	if cause == nil || ended != nil {
+		return found, ended
+	}
+	return e.handleUnreadable(number, cause, found), nil
+}
+
+// rewriteValues removes damage from a blob file if Pebble can still read all live keys in its spans, because their
+// values are cached or were overwritten.
+func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
+	for _, s := range damaged {
+		keys := [][]byte{s.lo}
+		e.scanLive(s, func(key, _ []byte) bool {
+			keys = append(keys, bytes.Clone(key))
+			return len(keys) <= rangeKeysMax
+		})
+		for _, key := range slices.CompactFunc(keys, bytes.Equal) {
+			err := e.damage.inTurn(func() error {
+				if !e.damage.known.Load().files[file].spans.contains(key) {
+					return nil // The key's replica may have been destroyed.
+				}
+				return e.rewriteKey(key)
+			})
+			if err := errors.Join(err, e.closedErr()); err != nil {
+				return err
+			}
+		}
+	}
+	for _, s := range damaged {
+		if err := e.compactSoon(s); err != nil {
+			return err
+		}
+	}
+	return e.damage.inTurn(func() error { return e.examine(file) })
+}

@@ -1,0 +1,111 @@
+package statestore
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// freshBlob writes all rows again, and returns the second block of the only blob file. It has rows of group 3.
+func (w *sweepRig) freshBlob() tableBlock {
+	w.writeRows(1)
+	w.compact()
+	time.Sleep(2 * garbagePause)
+	return w.nth("values", 1)
+}
+
+func TestAReadFindsDamageInABlobFile(t *testing.T) {
+	blobSweepTest(t, 0, func(w *sweepRig) {
+		id := key(3, 1)
+		w.flipCold(w.freshBlob())
+		b := w.store.Replica(id).NewBatch()
+		it := b.Iter(nil, nil)
+		for ok := it.First(); ok; ok = it.Next() {
+			w.expect(len(it.Value()) == 1500, "%s has %d bytes", it.Key(), len(it.Value()))
+		}
+		b.SetApplied(1000, 1, membership())
+		w.expect(IsDamage(it.Close()) && IsDamage(b.Commit()), "the batch has not noticed the damage")
+		time.Sleep(time.Second)
+		w.restartOn(power(w.fs))
+		ranges := w.store.Replica(id).Unreadable()
+		w.expect(len(ranges) == 1 && slices.Equal(w.store.Damaged(), []raft.ReplicaKey{id}), "%q of %v are unreadable", ranges, w.store.Damaged())
+		for _, row := range w.readable(id) {
+			w.expect(!span{ranges[0].Lo, ranges[0].Hi}.contains(rowKey(row)), "row %d is readable", row)
+		}
+		w.heal()
+	})
+}
+
+func TestARewriteWaitsForTheRepair(t *testing.T) {
+	blobSweepTest(t, 0, func(w *sweepRig) {
+		b := w.freshBlob()
+		w.flipCold(b)
+		w.commit(key(6, 1), func(b *Batch) { b.DeleteRange(nil, nil) })
+		w.must(w.store.Flush())
+		w.compact()
+		time.Sleep(3 * garbagePause)
+		r := w.store.Replica(key(3, 1))
+		w.expect(r.Damaged(), "the rewrite has not found the damage")
+		w.must(patchFrom(w.truth.Replica(r.id), r, r.Unreadable()[0]))
+		time.Sleep(3 * garbagePause)
+		_, err := w.fs.Stat(b.path)
+		w.expect(isNotExist(err) && !r.Damaged(), "the damaged file is still there")
+
+		// The new file has another number than the tables use for it.
+		w.flipCold(w.nth("values", 2))
+		w.scrub()
+		w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
+		w.heal()
+	})
+}
+
+func TestDamagedValuesThatAreCachedOrOverwrittenNeedNoRepair(t *testing.T) {
+	for _, cached := range []bool{false, true} {
+		blobSweepTest(t, 0, func(w *sweepRig) {
+			b := w.freshBlob()
+			if cached {
+				w.check(true)
+			}
+			w.flip(b, 0)
+			w.scrub()
+			w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
+			if !cached {
+				w.writeRows(1)
+			}
+			time.Sleep(2 * recheckFirst)
+			w.restartOn(power(w.fs))
+			w.scrub()
+			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
+			w.check(true)
+		})
+	}
+}
+
+func TestABlobFileWithTheContentOfAnother(t *testing.T) {
+	blobSweepTest(t, 0, func(w *sweepRig) {
+		older := fileText(w.t, w.fs, w.freshBlob().path)
+		path := w.freshBlob().path
+		w.close()
+		w.must(disk.WriteFile(w.fs, path, older))
+		w.open()
+		w.check(false)
+		w.heal()
+	})
+}
+
+func TestOpenRefusesAMissingBlobFileBesideAnUnknownOne(t *testing.T) {
+	blobSweepTest(t, 0, func(w *sweepRig) {
+		path := w.freshBlob().path
+		w.close()
+		w.must(w.fs.Rename(path, "state/pebble/000999.blob"))
+		_, err := Open(w.options())
+		w.expect(errors.As(err, new(*DamagedError)), "Open has returned %v", err)
+		w.must(w.fs.Rename("state/pebble/000999.blob", path))
+		w.open()
+		w.check(true)
+	})
+}

@@ -1,0 +1,166 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// blobFS keeps the failures of blob files away from the places where Pebble mishandles them:
+//
+//	failure                          Pebble alone                       with blobFS
+//	a missing file or a bad footer   panics                             the read fails, and is reported
+//	a bad block in a read            sends no event                     likewise
+//	a bad block in a rewrite         panics                             the rewrite does not begin
+//	no room for a write              leaves the file until a restart    the file is removed
+//	no room for the last write       panics                             the write waits
+//	a failed sync or close           panics                             the store stops
+type blobFS struct {
+	vfs.FS
+	engine *pebbleEngine
+}
+
+// rewriteWrites is Pebble's category for the result of a rewrite.
+const rewriteWrites vfs.DiskWriteCategory = "pebble-blob-file-rewrite"
+
+// lastWriteRetry is the pause before the last write to a blob file is tried again on a full disk.
+const lastWriteRetry = 100 * time.Millisecond
+
+// blobDamage is an error for which IsDamage is true. It does not wrap its cause, so that Pebble does not recognize it.
+type blobDamage struct {
+	path  string
+	cause error
+}
+
+func (d blobDamage) Error() string { return fmt.Sprintf("%s: %v", d.path, d.cause) }
+
+// Unwrap implements vfs.FS.
+func (fs blobFS) Unwrap() vfs.FS { return fs.FS }
+
+// Open implements vfs.FS.
+func (fs blobFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
+	number, isBlob := blobNumberIn(fs, name)
+	if !isBlob {
+		return fs.FS.Open(name, options...)
+	}
+	f, err := openCheckedBlob(fs.FS, name, options...)
+	if err != nil {
+		return nil, fs.engine.blobReadFailed(number, err)
+	}
+	return reportingBlob{f, fs.engine}, nil
+}
+
+// reportingBlob is a blob file that Pebble reads.
+type reportingBlob struct {
+	*checkedBlob
+	engine *pebbleEngine
+}
+
+func (f reportingBlob) ReadAt(p []byte, at int64) (int, error) {
+	if slices.Contains(f.engine.damage.known.Load().files[f.number].offsets, at) {
+		return 0, f.engine.blobReadFailed(f.number, damageError{errKnownDamage})
+	}
+	n, err := f.checkedBlob.ReadAt(p, at)
+	if err != nil {
+		return n, f.engine.blobReadFailed(f.number, err)
+	}
+	return n, nil
+}
+
+// blobReadFailed reports a failed read, and returns the error for Pebble.
+func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
+	if calledBy("(*FileRewriter).CopyBlock") { // The block was readable a moment ago; see checkRewrite.
+		e.halt(fmt.Errorf("rewrite %s: %w", e.blobPath(file), err))
+	}
+	if !IsDamage(err) {
+		return err
+	}
+	e.reportDamage(file, e.blobPath(file), err)
+	if calledBy("(*DB).compactAndWrite") {
+		e.rest(retryPause)
+	}
+	return blobDamage{e.blobPath(file), err}
+}
+
+// reportDamage passes damage on to locateLoop, or stops a store that does not contain it.
+func (e *pebbleEngine) reportDamage(file uint64, path string, cause error) {
+	if e.contains() {
+		e.damage.reports.add(file, cause, false)
+	} else {
+		e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w", path, cause))
+	}
+}
+
+// halt stops the store, and blocks a goroutine of Pebble that must not continue. See disk.Stop.
+func (e *pebbleEngine) halt(err error) {
+	e.stop.Fail(err)
+	select {}
+}
+
+// Create implements vfs.FS.
+func (fs blobFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == rewriteWrites {
+		if err := fs.engine.checkRewrite(); err != nil {
+			return nil, fmt.Errorf("%w: %w", errRewriteRefused, err)
+		}
+	}
+	f, err := fs.FS.Create(name, category)
+	if _, isBlob := blobNumberIn(fs, name); err != nil || !isBlob {
+		return f, err
+	}
+	return &createdBlob{File: f, fs: fs, name: name}, nil
+}
+
+// createdBlob is a blob file that Pebble writes.
+type createdBlob struct {
+	vfs.File
+	fs   blobFS
+	name string
+	// abandoned is true after a write has failed for lack of room.
+	abandoned bool
+}
+
+func (f *createdBlob) Write(p []byte) (written int, err error) {
+	for {
+		n, err := f.File.Write(p[written:])
+		written += n
+		if _, full := errors.AsType[*disk.FullError](err); !full {
+			return written, f.haltOn(err)
+		}
+		if !calledBy("(*fileBufferedWritable).Finish") {
+			f.abandoned = true
+			return written, err
+		}
+		f.fs.engine.stop.NoteFull()
+		time.Sleep(lastWriteRetry)
+	}
+}
+
+func (f *createdBlob) Sync() error     { return f.haltOn(f.File.Sync()) }
+func (f *createdBlob) SyncData() error { return f.haltOn(f.File.SyncData()) }
+
+func (f *createdBlob) SyncTo(length int64) (fullSync bool, err error) {
+	fullSync, err = f.File.SyncTo(length)
+	return fullSync, f.haltOn(err)
+}
+
+func (f *createdBlob) Close() error {
+	err := f.File.Close()
+	if f.abandoned {
+		return errors.Join(err, f.fs.Remove(f.name))
+	}
+	return f.haltOn(err)
+}
+
+// haltOn returns only if err is nil or the file is no longer needed.
+func (f *createdBlob) haltOn(err error) error {
+	if err != nil && !f.abandoned {
+		f.fs.engine.halt(fmt.Errorf("write %s: %w", f.name, err))
+	}
+	return nil
+}

@@ -1,0 +1,178 @@
+package statestore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/sstable/colblk"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Pebble frees the room of dead values by rewriting a blob file without them. Each table file lists the values that it
+// needs. After a range was cut out of a table, that list is too long: a rewrite would free nothing, and be repeated for
+// ever. So the store first compacts such tables.
+
+const (
+	// garbagePause is the time from an excise or a failed rewrite to the next attempt.
+	garbagePause = 10 * time.Second
+	// reclaimPoll is how often Reclaim looks whether the rewrites have ended.
+	reclaimPoll = 50 * time.Millisecond
+)
+
+var (
+	errRewriteRefused = errors.New("the blob file cannot be rewritten now")
+	errCutTable       = errors.New("a range was cut out of a table that refers to it")
+)
+
+// listenForRewrites adds the events of rewrites to a listener. Pebble does not pass their errors to BackgroundError.
+func (e *pebbleEngine) listenForRewrites(l *pebble.EventListener) {
+	s := &e.separation
+	l.BlobFileRewriteBegin = func(info pebble.BlobFileRewriteInfo) { s.rewriting.Store(uint64(info.Input.DiskFileNum)) }
+	l.BlobFileRewriteEnd = func(info pebble.BlobFileRewriteInfo) {
+		s.rewriting.Store(0)
+		if info.Err == nil || errors.Is(info.Err, pebble.ErrCancelledCompaction) {
+			return
+		}
+		s.rewrites.Store(false)
+		signal(s.due)
+		if !errors.Is(info.Err, errRewriteRefused) {
+			l.BackgroundError(info.Err)
+		}
+	}
+}
+
+// checkRewrite makes the reads of the rewrite that is about to begin, because Pebble cannot give up in the middle.
+func (e *pebbleEngine) checkRewrite() error {
+	if err := e.beginScrub(); err != nil {
+		return err
+	}
+	defer e.scrubs.running.Done()
+	return e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
+		f, live := e.liveBlob(e.separation.rewriting.Load())
+		if !live {
+			return pebble.ErrCancelledCompaction
+		}
+		needed, err := e.neededBlocks(f, f.usersAmong(tables))
+		if err != nil {
+			return err
+		}
+		if e.damage.known.Load().files[f.number].exists() {
+			return errKnownDamage
+		}
+		err = e.checkBlocks(f, needed)
+		if IsDamage(err) {
+			e.reportDamage(f.number, e.blobPath(f.number), err)
+		}
+		return err
+	})
+}
+
+// neededBlocks returns the blocks of a blob file that some tables need.
+func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (needed []blob.BlockID, err error) {
+	for _, t := range tables {
+		if t.Virtual {
+			return nil, errCutTable
+		}
+		err := e.readTable(t, func(reader *sstable.Reader) error {
+			return readValueList(reader, func(list *colblk.ReferenceLivenessBlockDecoder) {
+				for _, values := range sstable.DecodeBlobRefLivenessEncoding(list.LivenessAtReference(f.referenceIn(t))) {
+					needed = append(needed, values.BlockID)
+				}
+			})
+		})
+		if IsDamage(err) {
+			e.reportDamage(fileNumber(t), e.tablePath(fileNumber(t)), err)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return needed, nil
+}
+
+// readValueList calls use with a table file's list of separated values, if it has one.
+func readValueList(reader *sstable.Reader, use func(*colblk.ReferenceLivenessBlockDecoder)) error {
+	if !reader.Attributes.Has(sstable.AttributeBlobValues) {
+		return nil
+	}
+	content, err := reader.ReadBlobRefIndexBlock(context.Background(), block.NoReadEnv)
+	if err != nil {
+		return err
+	}
+	defer content.Release()
+	var list colblk.ReferenceLivenessBlockDecoder
+	list.Init(content.BlockData())
+	use(&list)
+	return nil
+}
+
+func (e *pebbleEngine) checkBlocks(f blobFile, blocks []blob.BlockID) error {
+	reader, err := e.openBlob(f.number, func(f vfs.File) vfs.File { return f })
+	if err != nil {
+		return err
+	}
+	defer reader.close()
+	for _, id := range blocks {
+		if err := reader.checkBlock(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// garbageLoop removes what keeps Pebble from rewriting blob files, until the store closes.
+func (e *pebbleEngine) garbageLoop() {
+	e.onEach(e.separation.due, func() {
+		if e.separation.enabled.Load() && e.rest(garbagePause) && e.stop.Try(e.resumeRewrites) != nil && e.stop.Err() == nil {
+			signal(e.separation.due) // The disk is full or a table is damaged, which has been reported.
+		}
+	})
+}
+
+// resumeRewrites compacts the cut tables that have separated values, and lets Pebble rewrite blob files again.
+func (e *pebbleEngine) resumeRewrites() (err error) {
+	for _, t := range tablesOf(e.db) {
+		switch {
+		case !t.Virtual || len(t.GetBlobReferenceFiles()) == 0:
+		case e.isClosing():
+			return ErrClosed
+		case e.unreadable().overlaps(boundsOf(t)):
+			err = errKnownDamage
+		default:
+			err = cmp.Or(e.rewriteTable(t), err)
+		}
+	}
+	e.separation.rewrites.Store(true)
+	if e.hasGarbage() {
+		return cmp.Or(e.flushMemTables(), err) // Pebble looks for work after each flush.
+	}
+	return err
+}
+
+// hasGarbage reports whether the blob files have more dead values than Reclaim leaves.
+func (e *pebbleEngine) hasGarbage() bool {
+	blobs := e.db.Metrics().BlobFiles
+	return float64(blobs.ReferencedValueSize) < (1-garbageMaxReclaiming)*float64(blobs.ValueSize)
+}
+
+// reclaimBlobs has blob files rewritten until few dead values are left, a rewrite fails, or done returns true.
+func (e *pebbleEngine) reclaimBlobs(done func() bool) {
+	if done() {
+		return
+	}
+	s := &e.separation
+	s.reclaiming.Store(true)
+	defer s.reclaiming.Store(false)
+	_ = e.stop.Try(func() error {
+		_ = e.resumeRewrites() // garbageLoop repeats what has failed.
+		for s.rewrites.Load() && !done() && e.hasGarbage() && e.rest(reclaimPoll) {
+		}
+		return nil
+	})
+}

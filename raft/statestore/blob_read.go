@@ -1,0 +1,204 @@
+package statestore
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/sstable/colblk"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// A blob file has blocks of values, an index block and a footer. The footer begins with the checksum of its other bytes.
+const (
+	blobFooterBytes        = 38
+	blobFooterNumberAt     = 22
+	blobIndexHeaderBytes   = 4
+	blobIndexOffsetsColumn = 1
+)
+
+// checkedBlob is a blob file whose reads return the right bytes or an error for which IsDamage is true. Each read must
+// be the footer, or one block with its trailer.
+type checkedBlob struct {
+	vfs.File
+	number   uint64
+	footerAt int64
+}
+
+func openCheckedBlob(fs vfs.FS, path string, options ...vfs.OpenOption) (*checkedBlob, error) {
+	f, err := fs.Open(path, options...)
+	if isNotExist(err) || errors.Is(err, syscall.EIO) {
+		return nil, damageError{err}
+	}
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	if err == nil && info.Size() < blobFooterBytes {
+		err = damageError{errors.New("the file is too short")}
+	}
+	if err != nil {
+		_ = f.Close()
+		return nil, err
+	}
+	number, _ := blobNumberIn(fs, path)
+	return &checkedBlob{File: f, number: number, footerAt: info.Size() - blobFooterBytes}, nil
+}
+
+func (f *checkedBlob) ReadAt(p []byte, at int64) (int, error) {
+	n, err := f.File.ReadAt(p, at)
+	switch {
+	case err != nil:
+	case at == f.footerAt && len(p) == blobFooterBytes:
+		err = f.checkFooter(p)
+	case !hasRightCRC(p):
+		err = errors.New("checksum mismatch")
+	}
+	if err != nil {
+		return n, damageError{fmt.Errorf("block at offset %d: %w", at, err)}
+	}
+	return n, nil
+}
+
+func (f *checkedBlob) checkFooter(footer []byte) error {
+	sum, last := block.Checksummer{Type: block.ChecksumTypeCRC32c}, len(footer)-1
+	if sum.Checksum(footer[4:last], footer[last]) != binary.LittleEndian.Uint32(footer) {
+		return errors.New("checksum mismatch in the footer")
+	}
+	if number := binary.LittleEndian.Uint64(footer[blobFooterNumberAt:]); number != f.number {
+		return fmt.Errorf("the file has the content of number %d", number)
+	}
+	return nil
+}
+
+// blobReader reads a blob file without the block cache. It does not report damage.
+type blobReader struct {
+	file    *blob.FileReader
+	fetcher blob.ValueFetcher
+}
+
+// openBlob opens a blob file. Its reads go through the result of wrap.
+func (e *pebbleEngine) openBlob(number uint64, wrap func(vfs.File) vfs.File) (*blobReader, error) {
+	f, err := openCheckedBlob(e.fs, e.blobPath(number))
+	if err != nil {
+		return nil, err
+	}
+	r := new(blobReader)
+	readable, err := sstable.NewSimpleReadable(wrap(f))
+	if err == nil {
+		r.file, err = blob.NewFileReader(context.Background(), readable, blob.FileReaderOptions{})
+	}
+	if err != nil {
+		_ = f.Close()
+		return nil, err
+	}
+	only := newSoleBlob(r.file, pebble.BlobFileInfo{}.BlobFileID, pebble.BlobFileInfo{}.DiskFileNum)
+	r.fetcher.Init(only, only, block.NoReadEnv)
+	return r, nil
+}
+
+func (r *blobReader) close() {
+	_ = r.fetcher.Close() // Nothing was written.
+	_ = r.file.Close()
+}
+
+// checkBlock reads the block to which a table refers.
+func (r *blobReader) checkBlock(id blob.BlockID) error {
+	_, _, err := r.fetcher.Fetch(context.Background(), 0, id, 0)
+	return err
+}
+
+// blocks lists all blocks of values, including those to which no table refers any more.
+func (r *blobReader) blocks() ([]block.Handle, error) {
+	content, err := r.file.ReadIndexBlock(context.Background(), block.NoReadEnv, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer content.Release()
+	var index colblk.BlockDecoder
+	index.Init(content.BlockData(), blobIndexHeaderBytes)
+	offsets := colblk.DecodeColumn(&index, blobIndexOffsetsColumn, index.Rows()+1, colblk.DataTypeUint, colblk.DecodeUnsafeUints)
+	handles := make([]block.Handle, index.Rows())
+	for i := range handles {
+		handles[i] = block.Handle{Offset: offsets.At(i), Length: offsets.At(i+1) - offsets.At(i) - block.TrailerLen}
+	}
+	return handles, nil
+}
+
+// checkAll reads the whole file.
+func (r *blobReader) checkAll() error {
+	handles, err := r.blocks()
+	for _, h := range handles {
+		content, err := r.file.ReadValueBlock(context.Background(), block.NoReadEnv, nil, h)
+		if err != nil {
+			return err
+		}
+		content.Release()
+	}
+	return err
+}
+
+// eachSeparated calls visit for each record in a span of a table whose value is in a blob file. In the handle,
+// BlobFileID is the position of that file among the table's references. follows is true if the record before was
+// visited too.
+func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, follows bool)) error {
+	s = s.within(boundsOf(t))
+	if s.isEmpty() {
+		return nil
+	}
+	return e.readTable(t, func(reader *sstable.Reader) error {
+		return iterate(reader, s.lo, s.hi, func(it sstable.Iterator) {
+			follows := false
+			for kv := it.SeekGE(s.lo, 0); kv != nil; kv = it.Next() {
+				if kv.V.IsBlobValueHandle() {
+					v := kv.V.LazyValue()
+					at := blob.DecodeHandleSuffix(v.ValueOrHandle)
+					visit(kv.K.UserKey, blob.Handle{BlobFileID: v.Fetcher.BlobFileID - 1, ValueLen: uint32(v.Len()), BlockID: at.BlockID}, follows)
+				}
+				follows = kv.V.IsBlobValueHandle()
+			}
+		})
+	})
+}
+
+// The following types implement interfaces of Pebble whose methods have internal types. Those cannot be named here, so
+// the constructors infer them from their arguments.
+
+// soleBlob gives a blob.ValueFetcher the same file for each ID.
+type soleBlob[ID, Number ~uint64] struct{ file *blob.FileReader }
+
+func newSoleBlob[ID, Number ~uint64](file *blob.FileReader, _ ID, _ Number) soleBlob[ID, Number] {
+	return soleBlob[ID, Number]{file}
+}
+
+// Lookup implements blob.FileMapping.
+func (soleBlob[ID, Number]) Lookup(ID) (Number, bool) { return 0, true }
+
+// GetValueReader implements blob.ReaderProvider.
+func (s soleBlob[ID, Number]) GetValueReader(context.Context, Number) (blob.ValueReader, func(), error) {
+	return s.file, func() {}, nil
+}
+
+// byPosition names blob files by their position among the references of a table, plus one. Zero means no file.
+type byPosition[ID ~uint64] struct{}
+
+func newByPosition[ID ~uint64](ID) byPosition[ID] { return byPosition[ID]{} }
+
+// BlobFileIDByID implements sstable.BlobReferences.
+func (byPosition[ID]) BlobFileIDByID(position blob.ReferenceID) ID { return ID(position) + 1 }
+
+// IDByBlobFileID implements sstable.BlobReferences.
+func (byPosition[ID]) IDByBlobFileID(id ID) (blob.ReferenceID, bool) {
+	return blob.ReferenceID(id - 1), true
+}
+
+// handlesOnly is for an iterator over a table that does not read separated values.
+func handlesOnly() sstable.TableBlobContext {
+	return sstable.TableBlobContext{References: newByPosition(blob.Handle{}.BlobFileID)}
+}

@@ -1,0 +1,352 @@
+package statestore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"path"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/slowdisk"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// loadRig is a store of level 5 on a disk that counts bytes.
+type loadRig struct {
+	*testing.T
+	*Store
+	disk    *slowdisk.FS
+	options Options
+	index   raft.Index
+}
+
+func newLoadRig(t *testing.T, fs vfs.FS, change ...func(*Options)) *loadRig {
+	l := &loadRig{T: t, disk: &slowdisk.FS{FS: fs}}
+	l.options = testOptions(t, l.disk)
+	for _, f := range change {
+		f(&l.options)
+	}
+	l.Store = openTest(t, l.options)
+	l.must(l.Prepare(protocol.Level5))
+	return l
+}
+
+// loadTest runs a test in virtual time.
+func loadTest(t *testing.T, test func(*loadRig), change ...func(*Options)) {
+	bubble.Test(t, func(t *testing.T) {
+		l := newLoadRig(t, vfs.NewMem(), change...)
+		defer func() { closeTest(t, l) }()
+		test(l)
+	})
+}
+
+func withoutBlobs(o *Options) { o.separatedBytesMin = math.MaxInt }
+
+func (l *loadRig) must(err error) {
+	l.Helper()
+	if err != nil {
+		l.Fatal(err)
+	}
+}
+
+func (l *loadRig) pebble() *pebbleEngine { return l.engine.(*pebbleEngine) }
+
+// reopen empties the caches.
+func (l *loadRig) reopen() {
+	closeTest(l, l)
+	l.Store = openTest(l, l.options)
+}
+
+func (l *loadRig) compact() {
+	l.must(l.Flush())
+	l.must(l.pebble().db.Compact(l.Context(), allKeys().lo, allKeys().hi, false))
+}
+
+func numbered(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
+
+// noise returns values of a size that cannot be compressed.
+func noise(size int) func(int) []byte {
+	return func(n int) []byte {
+		value := make([]byte, size)
+		_, _ = rand.NewChaCha8([32]byte{byte(n), byte(n >> 8), byte(n >> 16)}).Read(value)
+		return value
+	}
+}
+
+func (l *loadRig) commit(group uint64, change func(*Batch)) {
+	l.index++
+	b := l.Replica(key(group, 1)).NewBatch()
+	change(b)
+	b.SetApplied(l.index, 1, membership())
+	l.must(b.Commit())
+}
+
+// load writes the first keys in random order.
+func (l *loadRig) load(group uint64, keys int, value func(int) []byte) {
+	for _, n := range rand.New(rand.NewPCG(1, uint64(l.index))).Perm(keys) {
+		l.commit(group, func(b *Batch) { b.Set(numbered(n), value(n)) })
+	}
+}
+
+// deleteEach deletes each nth of the first keys.
+func (l *loadRig) deleteEach(nth, keys int) {
+	l.commit(2, func(b *Batch) {
+		for n := 0; n < keys; n += nth {
+			b.Delete(numbered(n))
+		}
+	})
+}
+
+// verify checks all values of a group, and returns their number.
+func (l *loadRig) verify(group uint64, value func(int) []byte) (keys int) {
+	it := l.Replica(key(group, 1)).NewIter(nil, nil)
+	for ok := it.First(); ok; ok = it.Next() {
+		var n int
+		if _, err := fmt.Sscanf(string(it.Key()), "key%d", &n); err != nil || !bytes.Equal(it.Value(), value(n)) {
+			l.Errorf("%s has a wrong value", it.Key())
+		}
+		keys++
+	}
+	l.must(it.Close())
+	return keys
+}
+
+// stored returns the size of the files with data, once the background work has ended.
+func (l *loadRig) stored() (size int) {
+	time.Sleep(6 * garbagePause)
+	names, err := l.disk.List("state/pebble")
+	l.must(err)
+	for _, name := range names {
+		if path.Ext(name) == ".sst" || path.Ext(name) == ".blob" {
+			info, err := l.disk.Stat("state/pebble/" + name)
+			l.must(err)
+			size += int(info.Size())
+		}
+	}
+	return size
+}
+
+func (l *loadRig) atMost(what string, got, limit int) {
+	l.Helper()
+	if got > limit {
+		l.Errorf("%s: %d, want at most %d", what, got, limit)
+	}
+}
+
+func never() bool { return false }
+
+func TestLargeValuesAreWrittenOnce(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.load(2, 100, noise(100_000))
+		l.compact()
+		l.atMost("bytes written", int(l.disk.Written.Load()), 11_000_000)
+		copyTo(l.T, l.Replica(key(2, 1)), l.Replica(key(3, 1)))
+		l.atMost("keys that a snapshot lacks", 100-l.verify(3, noise(100_000)), 0)
+	})
+}
+
+func TestNoBlobFilesWhileAnUpgradeCanBeUndone(t *testing.T) {
+	l := &loadRig{T: t, Store: openTest(t, testOptions(t, vfs.NewMem()))}
+	defer closeTest(t, l)
+	for _, level := range []uint32{protocol.Level4, protocol.Level5} {
+		l.must(l.Prepare(level))
+		l.load(2, 4, noise(100_000))
+		l.compact()
+		if n := len(l.pebble().blobFiles()); n > 0 != (level == protocol.Level5) {
+			t.Errorf("%d blob files at level %d", n, level)
+		}
+	}
+}
+
+func TestSeparatedDocumentsAreCompressed(t *testing.T) {
+	for _, size := range []int{5000, 100_000} {
+		document := func(n int) (text []byte) {
+			for rng := rand.New(rand.NewPCG(1, uint64(n))); len(text) < size; {
+				text = fmt.Appendf(text, `{"id":%d,"state":"shipped","currency":"EUR","cents":%d},`, rng.IntN(1e6), rng.IntN(1e4))
+			}
+			return text
+		}
+		storedBy := func(l *loadRig) int {
+			l.load(2, 2_000_000/size, document)
+			l.compact()
+			return l.stored()
+		}
+		var inTables int
+		loadTest(t, func(l *loadRig) { inTables = storedBy(l) }, withoutBlobs)
+		loadTest(t, func(l *loadRig) { l.atMost("bytes stored", storedBy(l), min(inTables*21/20, 1_000_000)) })
+	}
+}
+
+func TestDeadValuesAreFreed(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.load(2, 300, noise(10_000))
+		l.compact()
+		l.deleteEach(10, 300)
+		l.must(l.Reclaim(false, never))
+		l.atMost("bytes after Reclaim", l.stored(), 2_800_000)
+		l.deleteEach(2, 300)
+		l.compact()
+		l.atMost("bytes without Reclaim", l.stored(), 1_900_000)
+		l.reopen()
+		l.atMost("lost keys", 150-l.verify(2, noise(10_000)), 0)
+	})
+}
+
+// Virtual time stands still if the store rewrites a file again and again.
+func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.load(2, 10, noise(separatedBytesMin))
+		l.load(3, 1500, noise(separatedBytesMin))
+		l.load(4, 10, noise(separatedBytesMin))
+		l.compact()
+		time.Sleep(2 * garbagePause)
+		l.must(l.Replica(key(3, 1)).Destroy())
+		estimate, err := l.Replica(key(2, 1)).EstimateBytes(nil, nil)
+		l.must(err)
+		l.atMost("the estimate of a neighbor", int(estimate), 60_000)
+		l.atMost("bytes stored", l.stored(), 120_000)
+		l.atMost("lost keys", 20-l.verify(2, noise(separatedBytesMin))-l.verify(4, noise(separatedBytesMin)), 0)
+	}, func(o *Options) { o.MemTableBytes = 64 << 20 })
+}
+
+func TestEstimatesOfSeparatedValues(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.load(2, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })
+		l.must(l.Flush())
+		for range 2 {
+			for _, keys := range []int{5, 30, 90} {
+				got, err := l.Replica(key(2, 1)).EstimateBytes(numbered(10), numbered(10+keys))
+				if want := int64(keys * 21_000); err != nil || got < want*8/10 || got > want*12/10 {
+					l.Errorf("%d keys take %d bytes, want about %d: %v", keys, got, want, err)
+				}
+			}
+			l.compact()
+		}
+	})
+}
+
+// churn makes the store write a blob file and rewrite it. Afterwards it has the odd ones of 12 keys.
+func (l *loadRig) churn() error {
+	l.load(2, 12, noise(10_000))
+	if err := l.Flush(); err != nil {
+		return err
+	}
+	l.deleteEach(2, 12)
+	return l.Reclaim(false, never)
+}
+
+func TestPowerCutsWithBlobFiles(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		mem := vfs.NewCrashableMem()
+		var mu sync.Mutex
+		var cuts []*vfs.MemFS
+		var armed atomic.Bool
+		l := newLoadRig(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if armed.Load() && op.Kind != errorfs.OpFileWrite {
+				cuts = append(cuts, power(mem))
+			}
+			return nil
+		})))
+		armed.Store(true)
+		l.must(l.churn())
+		l.atMost("bytes stored", l.stored(), 70_000)
+		closeTest(t, l)
+		var last raft.Index
+		for i, cut := range cuts {
+			l := newLoadRig(t, cut)
+			index, err := l.Replica(key(2, 1)).Index()
+			if keys := l.verify(2, noise(10_000)); err != nil || index < last || keys != map[raft.Index]int{12: 12, 13: 6}[index] {
+				t.Errorf("cut %d has left %d keys at index %d: %v", i, keys, index, err)
+			}
+			last = index
+			closeTest(t, l)
+		}
+		l.atMost("commits that the last cut has lost", int(l.index-last), 0)
+	})
+}
+
+// The disk is full for some seconds from the nth operation on.
+func TestAFullDiskWithBlobFiles(t *testing.T) {
+	for n, full := int64(1), true; full && !t.Failed(); n++ {
+		bubble.Test(t, func(t *testing.T) {
+			var left atomic.Int64
+			var since atomic.Pointer[time.Time]
+			fs := errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
+				if !needsRoom(op) || path.Ext(op.Path) != ".blob" {
+					return nil
+				}
+				if left.Add(-1) == 0 {
+					since.Store(new(time.Now()))
+				}
+				if began := since.Load(); began != nil && time.Since(*began) < 3*time.Second {
+					return syscall.ENOSPC
+				}
+				return nil
+			}))
+			space := disk.NewSpace(fs, "state", quiet())
+			l := newLoadRig(t, space.FS(fs))
+			defer closeTest(t, l)
+			space.Opened()
+			left.Store(n)
+			l.must(l.churn())
+			l.atMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.stored(), 70_000)
+			l.atMost("lost keys", 6-l.verify(2, noise(10_000)), 0)
+			full = since.Load() != nil
+		})
+	}
+}
+
+func TestAFailedSyncOfABlobFileStopsTheStore(t *testing.T) {
+	for _, inRewrite := range []bool{false, true} {
+		var files atomic.Int64
+		fatal := make(chan error, 1)
+		l := newLoadRig(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
+			switch {
+			case path.Ext(op.Path) != ".blob":
+			case op.Kind == errorfs.OpCreate:
+				files.Add(1)
+			case (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) && files.Load() > 1 == inRewrite:
+				return syscall.EIO
+			}
+			return nil
+		})), func(o *Options) { o.OnFatal = func(err error) { fatal <- err } })
+		_ = l.churn()
+		if err := l.Close(); !errors.Is(err, syscall.EIO) || !errors.Is(<-fatal, syscall.EIO) {
+			t.Errorf("in a rewrite %v: %v", inRewrite, err)
+		}
+	}
+}
+
+// Each shard is cleared in a batch of its own, as FLUSHALL may do it.
+func TestClearingReadsLittle(t *testing.T) {
+	const shards, shardBytes = 8, 480_000
+	for _, size := range []int{1000, 40_000} {
+		loadTest(t, func(l *loadRig) {
+			keys := shardBytes / size
+			l.load(2, shards*keys, noise(size))
+			l.compact()
+			l.reopen()
+			time.Sleep(time.Second)
+			before := l.disk.Read.Load()
+			for shard := range shards {
+				l.commit(2, func(b *Batch) { b.DeleteRange(numbered(shard*keys), numbered((shard+1)*keys)) })
+			}
+			l.atMost("bytes read", int(l.disk.Read.Load()-before), shards*shardBytes/50)
+			l.atMost("keys left", l.verify(2, noise(size)), 0)
+		})
+	}
+}

@@ -1,0 +1,117 @@
+package statestore
+
+import (
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
+)
+
+// Pebble estimates a range by the blocks that it touches, and adds a proportional part of each table's separated values.
+// But one block may stand for hundreds of megabytes, which would count for each shard with a key in it. So if a table is
+// small beside its separated values, the store reads its records, which have the lengths of the values.
+
+// countedFrom is how many times as large as a table its separated values must be for that.
+const countedFrom = 4
+
+// separatedSize is the size of a table's separated values.
+type separatedSize struct{ stored, uncompressed float64 }
+
+func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
+	s := span{lo, hi}
+	if s.isEmpty() {
+		return 0, nil
+	}
+	if !e.separation.enabled.Load() {
+		return e.estimateByBlocks(s)
+	}
+	var bytes int64
+	err := e.stop.Try(func() (err error) { // It needs Pebble's lock, which a failed store keeps.
+		bytes, err = e.estimateWithBlobs(s)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return bytes, nil
+}
+
+func (e *pebbleEngine) estimateByBlocks(s span) (int64, error) {
+	n, err := e.db.EstimateDiskUsage(s.lo, s.hi)
+	e.reportError(err)
+	return int64(n), err
+}
+
+// estimateTriesMax limits how often an estimate begins again because a compaction has replaced its tables.
+const estimateTriesMax = 3
+
+func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
+	for range estimateTriesMax {
+		sizes, byBlocks := e.separatedSizes(s)
+		if byBlocks {
+			break
+		}
+		if bytes, ok := e.estimateByRecords(s, sizes); ok {
+			return bytes, nil
+		}
+	}
+	return e.estimateByBlocks(s)
+}
+
+// separatedSizes has an entry for each table that overlaps a span. byBlocks is true if Pebble's estimate is good enough.
+func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, byBlocks bool) {
+	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
+	defer release()
+	if version.BlobFiles.Count() == 0 {
+		return nil, true
+	}
+	sizes, byBlocks = make(map[pebble.TableNum]separatedSize), true
+	keys := pebble.KeyRange{Start: s.lo, End: s.hi}
+	for level := range version.Levels {
+		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
+			size := separatedSize{stored: float64(t.EstimatedReferenceSize())}
+			for _, reference := range t.BlobReferences {
+				size.uncompressed += float64(reference.ValueSize)
+			}
+			if t.Virtual { // Pebble has scaled only one of the two sizes.
+				size.stored = 0
+				for _, reference := range t.BlobReferences {
+					file, _ := version.BlobFiles.LookupPhysical(reference.FileID)
+					size.stored += float64(reference.ValueSize) * float64(file.Size) / float64(file.ValueSize)
+				}
+			}
+			sizes[t.TableNum] = size
+			byBlocks = byBlocks && !size.mustCount(pebble.SSTableInfo{TableInfo: t.TableInfo(), Virtual: t.Virtual}, s)
+		}
+	}
+	return sizes, byBlocks
+}
+
+// mustCount reports whether the records of a table have to be read to estimate a span.
+func (size separatedSize) mustCount(t pebble.SSTableInfo, s span) bool {
+	bounds := boundsOf(t)
+	return size.stored > countedFrom*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
+}
+
+// estimateByRecords returns false if a table is newer than sizes, or cannot be read.
+func (e *pebbleEngine) estimateByRecords(s span, sizes map[pebble.TableNum]separatedSize) (_ int64, ok bool) {
+	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter(s.lo, s.hi), pebble.WithApproximateSpanBytes())
+	var bytes float64
+	for _, t := range slices.Concat(levels...) {
+		size, known := sizes[t.FileNum]
+		if !known {
+			return 0, false
+		}
+		if !size.mustCount(t, s) {
+			bytes += float64(t.ApproximateSpanBytes) * (1 + size.stored/float64(t.Size))
+			continue
+		}
+		perByte := (size.stored + float64(t.Size)) / size.uncompressed
+		var counted float64
+		if e.eachSeparated(t, s, func(_ []byte, value blob.Handle, _ bool) { counted += perByte * float64(value.ValueLen) }) != nil {
+			return 0, false
+		}
+		bytes += max(counted, float64(t.ApproximateSpanBytes))
+	}
+	return int64(bytes), err == nil
+}
