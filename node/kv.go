@@ -41,6 +41,8 @@ func (n *Node) kvOptions() shardkv.Options {
 		Send:      n.send,
 		Scripts:   n.scripts,
 		Gate:      n.admission,
+		Cores:     n.options.Cores,
+		WriteRate: n.stores.states.WriteRate,
 		Users:     n.users,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {

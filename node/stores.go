@@ -67,6 +67,7 @@ func (n *Node) openStores(filesMax int) error {
 
 		MemTableBytes: uint64(memTableBytes(n.budget)),
 		HotBytes:      hot,
+		Cores:         n.options.Cores,
 		OpenFilesMax:  filesMax,
 		OnDamage:      n.replicaDamaged,
 		Replicas:      func() []raft.ReplicaKey { return datadir.Replicas(s.log) },
@@ -87,6 +88,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err := n.openLevels(); err != nil {
 		return n.unopened(err)
 	}
+	n.metrics.registry.MustRegister(storeCollector{s.states})
 	n.noteOldMarks()
 	n.noteMendedLog()
 	s.room.opened()

@@ -65,8 +65,12 @@ type Options struct {
 	Users *access.Users
 	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
 	// must have none.
-	Gate   *admit.Gate
-	Logger *slog.Logger
+	Gate *admit.Gate
+	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
+	Cores int
+	// WriteRate is statestore.Store.WriteRate. If it or Gate is nil, writes are not slowed down.
+	WriteRate func() int64
+	Logger    *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64
 	// Manual servers have no goroutines. The caller drives them with RunOnce.

@@ -8,26 +8,70 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
+// prefetchReads lets the keys of many reads wait for the disk together.
+func (g *group) prefetchReads(batch []*read) {
+	if !g.replica.WaitsForDisk() {
+		return
+	}
+	keys := g.replica.NewPrefetcher()
+	for _, r := range batch {
+		switch {
+		case r.call.answered.Load():
+		case r.program != nil:
+			g.announceProgram(&keys, r.program)
+		case r.frame != nil:
+			g.announceFrame(&keys, r.frame)
+		default:
+			g.announceOps(&keys, r.request.Ops)
+			for i := range r.parts {
+				g.announceOps(&keys, r.parts[i].Query.Ops)
+			}
+		}
+	}
+	keys.Flush()
+}
+
 // prefetchFrame tells the store the first key of each command in a frame of operations.
 func (g *group) prefetchFrame(commands []byte) {
 	keys := g.replica.NewPrefetcher()
-	var first frame.Op
-	for _, c := range frame.All(commands) {
-		first.Cut(c.Body)
-		g.announce(&keys, shardmap.ShardID(c.Shard), first.Key)
-	}
+	g.announceFrame(&keys, commands)
 	keys.Flush()
 }
 
 // prefetchProgram does the same for a frame of programs.
 func (g *group) prefetchProgram(p *batches.Program) {
 	keys := g.replica.NewPrefetcher()
-	for i := range p.Parts {
-		if part := &p.Parts[i]; len(part.Keys) > 0 {
-			g.announce(&keys, shardmap.ShardID(part.Shard), part.Keys[0])
+	g.announceProgram(&keys, p)
+	keys.Flush()
+}
+
+func (g *group) announceFrame(keys *statestore.Prefetcher, commands []byte) {
+	var first frame.Op
+	for _, c := range frame.All(commands) {
+		first.Cut(c.Body)
+		g.announce(keys, shardmap.ShardID(c.Shard), first.Key)
+	}
+}
+
+func (g *group) announceProgram(keys *statestore.Prefetcher, p *batches.Program) {
+	if len(p.Parts) == 0 {
+		for _, key := range p.Keys {
+			g.announce(keys, g.server.shardOf(key), key)
 		}
 	}
-	keys.Flush()
+	for i := range p.Parts {
+		if part := &p.Parts[i]; len(part.Keys) > 0 {
+			g.announce(keys, shardmap.ShardID(part.Shard), part.Keys[0])
+		}
+	}
+}
+
+func (g *group) announceOps(keys *statestore.Prefetcher, ops []machine.Op) {
+	for i := range ops {
+		if o := &ops[i]; !o.HasSpan() {
+			g.announce(keys, g.server.shardOf(o.Key), o.Key)
+		}
+	}
 }
 
 func (g *group) announce(keys *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {

@@ -48,6 +48,19 @@ func (r *read) isSlow() bool {
 	return (r.apart.long || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
 }
 
+// shortScanKeys is the limit up to which a scan of one shard costs no more than a frame.
+const shortScanKeys = 64
+
+// isLongScan reports whether a read may look at many shards or keys. The scan of a named lock is urgent, and mostly short.
+func (r *read) isLongScan() bool {
+	for i := range r.request.Ops {
+		if o := &r.request.Ops[i]; o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > shortScanKeys) {
+			return !r.places.Filters()
+		}
+	}
+	return r.further != nil
+}
+
 // answerApart hands the read to a new goroutine. The caller must not use it any more.
 func (r *read) answerApart(n needs) {
 	c := r.call
@@ -102,6 +115,9 @@ func (r *read) runApart(n needs) error {
 		return err
 	}
 	r.apart.claim = claim
+	if owner == nil && r.isLongScan() {
+		owner = s.options.Gate.Anonymous()
+	}
 	if r.apart.long {
 		end, err := takeTurn(ctx, owner)
 		if err != nil {

@@ -1,7 +1,9 @@
 package shardkv
 
 import (
+	"cmp"
 	"context"
+	"runtime"
 	"sync"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -10,6 +12,11 @@ import (
 // readQueue holds reads until a reader takes them, those of one group together. The host's
 // limit on reads bounds it.
 type readQueue struct {
+	// readers is the number of goroutines that take reads.
+	readers int
+	// atDisk has an element for each further goroutine that answers reads, because they wait for the disk.
+	atDisk chan struct{}
+
 	mu      sync.Mutex // guards what follows
 	byGroup map[raft.GroupID][]*read
 	order   []raft.GroupID // groups with reads, the longest waiting first
@@ -20,8 +27,37 @@ type readQueue struct {
 // readBatchMax limits how many reads are answered from one view.
 const readBatchMax = 512
 
-func newReadQueue() *readQueue {
-	return &readQueue{byGroup: make(map[raft.GroupID][]*read), arrived: make(chan struct{}, readers)}
+const (
+	readersMin = 4
+	// diskReadersOfCore is how many further goroutines may answer reads for each core while reads wait for the disk.
+	diskReadersOfCore = 32
+	// readerBytes is the memory that a goroutine takes before it asks whether its answer fits.
+	readerBytes = 2 << 20
+)
+
+func newReadQueue(o Options) *readQueue {
+	cores, affordable := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)), o.Gate.Share(16)/readerBytes
+	readers := max(min(cores, affordable/2), readersMin)
+	return &readQueue{
+		readers: readers,
+		atDisk:  make(chan struct{}, max(min(cores*diskReadersOfCore, affordable-readers), 0)),
+		byGroup: make(map[raft.GroupID][]*read),
+		arrived: make(chan struct{}, readers),
+	}
+}
+
+// handOff answers reads of one group in a new goroutine, so that reads from memory do not wait behind them. It returns
+// false if there are too many such goroutines.
+func (q *readQueue) handOff(batch []*read) bool {
+	select {
+	case q.atDisk <- struct{}{}:
+	default:
+		return false
+	}
+	return batch[0].group.server.runners.run(func() { // If the server is stopping, nobody needs the slot.
+		answerFromView(batch)
+		<-q.atDisk
+	})
 }
 
 // push queues a read. It returns false if the queue is closed.
@@ -68,6 +104,7 @@ func (q *readQueue) pop() []*read {
 	if len(batch) > readBatchMax {
 		q.byGroup[id] = batch[readBatchMax:]
 		q.order = append(q.order, id)
+		signal(q.arrived)
 		return batch[:readBatchMax:readBatchMax]
 	}
 	delete(q.byGroup, id)

@@ -135,6 +135,7 @@ func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, 
 	b := &bench{T: t, id: id}
 	options := Options{
 		Pull:      pull,
+		Cores:     2,
 		ClusterID: func() string { return "cluster" },
 		Self:      func() raft.NodeID { return self },
 		Shards:    func() int { return 4 },
@@ -710,7 +711,7 @@ func TestAStreamThatIsNotRead(t *testing.T) {
 				}
 			}
 		}
-		if bytes > int(b.server.streamBytesMax)+(readers+1)*limits.ValueBytesMax || busy < 70 {
+		if bytes > int(b.server.streamBytesMax)+(b.server.reads.readers+1)*limits.ValueBytesMax || busy < 70 {
 			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busy)
 		}
 		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}

@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"sync/atomic"
@@ -30,6 +31,8 @@ type writeRoom struct {
 	replyRoom
 	// timeout is the time for a write that does not wait. patience is how long the caller waits from its arrival.
 	timeout, patience time.Duration
+	// throttled is true if the write has yet to pass the throttle.
+	throttled bool
 	// end gives back what the write has waited for.
 	end atomic.Pointer[func()]
 }
@@ -106,6 +109,16 @@ func (c *call) startLargeRequest(r *requests.Request) {
 	c.awaitRoom(roomWanted{window: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
 }
 
+// isThrottled reports whether a request has to wait because compactions are behind. Small writes pass, because they may
+// renew a lease, and so do steps for which other groups keep locks. Many small writes come as frames, which wait.
+func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
+	rate := c.server.throttle.Rate
+	if rate == nil || rate() == 0 {
+		return false
+	}
+	return r.Changes() && r.Bytes > unaskedBytes && !decidesForOthers(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
+}
+
 // startLater returns a function that starts the call, even after the sender has reused the memory of r.
 func (c *call) startLater(r *requests.Request) func() {
 	others := c.group.otherShards(r)
@@ -172,7 +185,7 @@ func (c *call) awaitRoom(wanted roomWanted, then func()) {
 	}
 }
 
-// takeRoom waits for the promise and the window. The caller must release the room, even after an error.
+// takeRoom waits for the throttle, the promise and the window. The caller must release the room, even after an error.
 func (c *call) takeRoom(wanted roomWanted) (err error) {
 	s, length := c.server, wanted.length
 	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience/2)) // The rest is for the commit.
@@ -191,6 +204,12 @@ func (c *call) takeRoom(wanted roomWanted) (err error) {
 		c.from.addWaiting(-1)
 	}))
 	owner := s.options.Gate.ByTag(c.owner)
+	if c.room.throttled {
+		c.room.throttled = false
+		if err := cmp.Or(owner, s.options.Gate.Anonymous()).Pass(ctx, &s.throttle, c.Bytes); err != nil {
+			return err
+		}
+	}
 	if wanted.promise {
 		c.releaseMessage() // Nobody may hold a promise while waiting for another one.
 		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies

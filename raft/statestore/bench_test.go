@@ -3,8 +3,10 @@ package statestore
 import (
 	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -88,4 +90,33 @@ func BenchmarkViewGet(b *testing.B) {
 			}
 		}
 	})
+}
+
+// BenchmarkGetFromFiles reads random keys that are in the page cache, but mostly in neither cache of the store.
+func BenchmarkGetFromFiles(b *testing.B) {
+	const keys, keysOfView = 100_000, 4
+	o := testOptions(b, vfs.Default)
+	o.Dir, o.MemTableBytes, o.HotBytes, o.Cache = b.TempDir(), 16<<20, 4<<20, pebble.NewCache(16<<20)
+	defer o.Cache.Unref()
+	s := openTest(b, o)
+	defer closeTest(b, s)
+	r := s.Replica(key(2, 1))
+	for _, n := range rand.Perm(keys) {
+		put(b, r, 1, fmt.Sprintf("%s=%s", numbered(n), noise(1000)(n)))
+	}
+	if err := s.Reclaim(false, never); err != nil {
+		b.Fatal(err)
+	}
+	b.ReportAllocs()
+	var value []byte
+	for b.Loop() {
+		v, err := r.View()
+		for i := 0; i < keysOfView && err == nil; i++ {
+			value, _, err = v.GetInto(numbered(rand.N(keys)), value)
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+		closeTest(b, v)
+	}
 }

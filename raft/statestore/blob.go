@@ -38,6 +38,8 @@ type separation struct {
 	rewriting atomic.Uint64
 	// due wakes garbageLoop.
 	due chan struct{}
+	// deleted has the ranges that garbageLoop has not looked at since their deletion.
+	deleted deletedSpans
 }
 
 func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {

@@ -23,6 +23,8 @@ const (
 	garbagePause = 10 * time.Second
 	// reclaimPoll is how often Reclaim looks whether the rewrites have ended.
 	reclaimPoll = 50 * time.Millisecond
+	// reclaimWaitMax is how long Reclaim waits for them. They may be stuck behind a compaction that finds no room.
+	reclaimWaitMax = 10 * time.Second
 )
 
 var (
@@ -129,19 +131,24 @@ func (e *pebbleEngine) checkBlocks(f blobFile, blocks []blob.BlockID) error {
 // garbageLoop removes what keeps Pebble from rewriting blob files, until the store closes.
 func (e *pebbleEngine) garbageLoop() {
 	e.onEach(e.separation.due, func() {
-		if e.separation.enabled.Load() && e.rest(garbagePause) && e.stop.Try(e.resumeRewrites) != nil && e.stop.Err() == nil {
+		if !e.separation.enabled.Load() || !e.rest(garbagePause) || e.stop.Err() != nil {
+			return
+		}
+		_ = e.stop.Try(e.compactDeleted) // Later compactions or Reclaim free what is left.
+		if e.stop.Try(func() error { return e.resumeRewrites(e.isClosing) }) != nil {
 			signal(e.separation.due) // The disk is full or a table is damaged, which has been reported.
 		}
 	})
 }
 
-// resumeRewrites compacts the cut tables that have separated values, and lets Pebble rewrite blob files again.
-func (e *pebbleEngine) resumeRewrites() (err error) {
+// resumeRewrites compacts the cut tables that have separated values, and lets Pebble rewrite blob files again. It
+// gives up if done returns true.
+func (e *pebbleEngine) resumeRewrites(done func() bool) (err error) {
 	for _, t := range tablesOf(e.db) {
 		switch {
 		case !t.Virtual || len(t.GetBlobReferenceFiles()) == 0:
-		case e.isClosing():
-			return ErrClosed
+		case done():
+			return context.Canceled
 		case e.unreadable().overlaps(boundsOf(t)):
 			err = errKnownDamage
 		default:
@@ -156,9 +163,12 @@ func (e *pebbleEngine) resumeRewrites() (err error) {
 }
 
 // hasGarbage reports whether the blob files have more dead values than Reclaim leaves.
-func (e *pebbleEngine) hasGarbage() bool {
-	blobs := e.db.Metrics().BlobFiles
-	return float64(blobs.ReferencedValueSize) < (1-garbageMaxReclaiming)*float64(blobs.ValueSize)
+func (e *pebbleEngine) hasGarbage() bool { return garbageShare(e.db.Metrics()) > garbageMaxReclaiming }
+
+// garbageShare returns the share of dead values in all blob files.
+func garbageShare(m *pebble.Metrics) float64 {
+	all, live := float64(m.BlobFiles.ValueSize), float64(m.BlobFiles.ReferencedValueSize)
+	return max(all-live, 0) / max(all, 1)
 }
 
 // reclaimBlobs has blob files rewritten until few dead values are left, a rewrite fails, or done returns true.
@@ -170,8 +180,11 @@ func (e *pebbleEngine) reclaimBlobs(done func() bool) {
 	s.reclaiming.Store(true)
 	defer s.reclaiming.Store(false)
 	_ = e.stop.Try(func() error {
-		_ = e.resumeRewrites() // garbageLoop repeats what has failed.
-		for s.rewrites.Load() && !done() && e.hasGarbage() && e.rest(reclaimPoll) {
+		_ = e.resumeRewrites(done) // garbageLoop repeats what has failed.
+		for range int(reclaimWaitMax / reclaimPoll) {
+			if !s.rewrites.Load() || done() || !e.hasGarbage() || !e.rest(reclaimPoll) {
+				break
+			}
 		}
 		return nil
 	})

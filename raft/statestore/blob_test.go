@@ -221,6 +221,17 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 	}, func(o *Options) { o.MemTableBytes = 64 << 20 })
 }
 
+func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.pebble().rangeFew = 0
+		l.load(2, 30, noise(100_000))
+		l.compact()
+		l.commit(2, func(b *Batch) { b.DeleteRange(numbered(5), nil) })
+		l.atMost("bytes stored", l.stored(), 700_000)
+		l.atMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
+	})
+}
+
 func TestEstimatesOfSeparatedValues(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })

@@ -345,7 +345,7 @@ func TestCommitsGoOnDuringAFlush(t *testing.T) {
 	if err := <-flushed; err != nil {
 		t.Fatal(err)
 	}
-	buffers.slots = make(chan struct{}, drainsAtOnce)
+	buffers.slots = make(chan struct{}, 1)
 	if index, err := r.DurableApplied(); err != nil || index != 1 {
 		t.Fatalf("durable is %d, %v: what was committed during the flush is not of it", index, err)
 	}
@@ -385,7 +385,7 @@ func TestCommitsGoOnWhileAFlushWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.engine.(*pebbleEngine).buffers.slots = make(chan struct{}, drainsAtOnce)
+	s.engine.(*pebbleEngine).buffers.slots = make(chan struct{}, 1)
 	<-committed
 	want(t, r, "a=2")
 }

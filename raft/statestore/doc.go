@@ -62,6 +62,12 @@
 // last level and need not be compacted. If there is no long run, or the disk is
 // full, the buffer is drained as usual. See docs/decisions/0022.
 //
+// # Large values and slow disks
+//
+// From feature level 5 on, values of 4 KiB and more are in blob files, and tables only refer to them. While reads wait
+// for the disk, a Prefetcher reads its keys side by side. Store.WriteRate tells the owner to slow down if compactions
+// are behind. See docs/decisions/0035.
+//
 // # Damage
 //
 // A read of a damaged block fails with an error for which IsDamage is true. By default the store then stops. With
@@ -73,7 +79,10 @@
 //	damaged part                          unreadable range
 //	a data block or an inner index block  from the key before it through the key after it
 //	the Bloom filter                      none; lookups go around it, and the file is rewritten
-//	anything else                         the bounds of the table
+//	the list of separated values          none; the file is rewritten
+//	anything else in a table              the bounds of the table
+//	a block of a blob file                the keys with a value in that block
+//	anything else in a blob file          the keys with a value in that file
 //
 // Replica.Unreadable returns these ranges. Iterators fail in them, but a lookup succeeds if it does not need the damaged
 // block. An Install or patches remove the damage, and then the mark. They give up with ErrNoRoom before they fill the
@@ -100,7 +109,8 @@
 //   - An excise reads the blocks at both ends of its range, and silently drops the rest of a table if that fails (widen).
 //   - A failed compaction is reported under Pebble's lock. One of level 0 is repeated at once. The range of any other
 //     is avoided for five minutes, even after the repair (listenForDamage).
-//   - The format of the manifest (checkManifest).
+//   - The format of the manifest (checkManifest), and of blob files (checkedBlob, blobReader).
+//   - The failures of blob files that Pebble mishandles (blobFS), and its list of live files (pinVersion).
 //
 // # Files
 //

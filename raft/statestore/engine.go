@@ -10,6 +10,10 @@ type engine interface {
 	get(key, into []byte) (value []byte, ok bool, err error)
 	// prefetch is the hint of a Prefetcher. It gets the hashes of keys without the prefix, and may change them.
 	prefetch(prefix []byte, hashes []uint32)
+	// waitsForDisk is Replica.WaitsForDisk.
+	waitsForDisk() bool
+	// lookAhead reads keys into the caches until their values exceed bytesMax, and returns their size. It may change keys.
+	lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes int)
 	newIter(lo, hi []byte) (rawIter, error)
 	// newDurableIter shows what would be left after a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)

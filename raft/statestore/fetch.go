@@ -19,18 +19,30 @@ const (
 	fetchValues fetchDepth = 512 // the CPU reads further ahead by itself
 )
 
-// Prefetcher announces keys that will be read soon. That makes many reads of keys that are in memory cheaper, and never
-// reads the disk. It is not safe for concurrent use.
+// Prefetcher announces keys that will be read soon. That makes many reads of keys that are in memory cheaper. While
+// Replica.WaitsForDisk is true, it reads the other keys from the disk side by side. It is not safe for concurrent use.
 type Prefetcher struct {
 	replica *Replica
 	hashes  []uint32 // of the keys since the last Flush
+	// diskBytes is how much may still be read ahead from the disk.
+	diskBytes int
+	// keys are the keys since the last Flush, with the prefix. They are kept only while diskBytes is positive.
+	keys [][]byte
 }
 
 // NewPrefetcher returns a Prefetcher for the replica's keys.
-func (r *Replica) NewPrefetcher() Prefetcher { return Prefetcher{replica: r} }
+func (r *Replica) NewPrefetcher() Prefetcher {
+	if r.WaitsForDisk() {
+		return Prefetcher{replica: r, diskBytes: lookAheadBytesMax}
+	}
+	return Prefetcher{replica: r}
+}
 
 // Add announces a key, with the next Flush at the latest. It does not keep the key.
 func (p *Prefetcher) Add(key []byte) {
+	if p.diskBytes > 0 {
+		p.keys = append(p.keys, p.replica.key(key))
+	}
 	if p.hashes == nil {
 		p.hashes = make([]uint32, 0, 2*fetchedAtOnce)
 	}
@@ -41,6 +53,10 @@ func (p *Prefetcher) Add(key []byte) {
 
 // Flush loads what Add has collected.
 func (p *Prefetcher) Flush() {
+	if len(p.keys) > 0 {
+		p.diskBytes -= p.replica.engine.lookAhead(p.replica, p.keys, p.diskBytes)
+		p.keys = p.keys[:0]
+	}
 	if len(p.hashes) > 0 {
 		p.replica.engine.prefetch(p.replica.prefix, p.hashes)
 		p.hashes = p.hashes[:0]

@@ -145,11 +145,11 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 			t.Fatal(err)
 		}
 		put(t, s.Replica(key(2, 1)), 2, "b=2")
-		for range drainsAtOnce {
+		for range cap(e.buffers.slots) {
 			e.buffers.slots <- struct{}{}
 		}
 		time.AfterFunc(closeUnflushedMax*3/4, func() {
-			for range drainsAtOnce {
+			for range cap(e.buffers.slots) {
 				<-e.buffers.slots
 			}
 			space.Close()

@@ -26,8 +26,10 @@ type hotTable struct {
 // hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is used in
 // the old one is copied to the young one, and there it hides the original.
 type hotPart struct {
-	mu         sync.Mutex // guards the tables
+	mu         sync.Mutex // guards all below
 	young, old *table     // nil until the first entry
+	// hits and misses count the calls of get.
+	hits, misses uint64
 }
 
 // edition names a state of a replica's data in Pebble.
@@ -65,8 +67,10 @@ func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found 
 	defer p.mu.Unlock()
 	t, entry := p.newest(hash, name)
 	if entry == nil || entry.commit > e.drains {
+		p.misses++
 		return nil, false, false
 	}
+	p.hits++
 	if there = !entry.deleted; there {
 		value = copyInto(into, t.valueOf(entry))
 	}
@@ -74,6 +78,28 @@ func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found 
 		p.put(hash, name, value, there, entry.commit, h.partBytes)
 	}
 	return value, there, true
+}
+
+// has reports whether get would find a key.
+func (h *hotTable) has(e edition, key []byte) bool {
+	var room [hotKeyBytes]byte
+	name, hash, p := h.find(room[:0], e, key)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, entry := p.newest(hash, name)
+	return entry != nil && entry.commit <= e.drains
+}
+
+// lookups returns how often get has found a key, and how often not.
+func (h *hotTable) lookups() (hits, misses uint64) {
+	for i := range h.parts {
+		p := &h.parts[i]
+		p.mu.Lock()
+		hits += p.hits
+		misses += p.misses
+		p.mu.Unlock()
+	}
+	return hits, misses
 }
 
 // add keeps the value that a key has in an edition, which must be the latest.

@@ -215,7 +215,9 @@ func (e modelEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 	return modelView{e, e.model.readDurable()}.get(prefix, nil)
 }
 
-func (e modelEngine) prefetch([]byte, []uint32) {}
+func (e modelEngine) prefetch([]byte, []uint32)             {}
+func (e modelEngine) waitsForDisk() bool                    { return false }
+func (e modelEngine) lookAhead(*Replica, [][]byte, int) int { return 0 }
 
 func (e modelEngine) bufferedBytes([]byte) int { return 0 }
 

@@ -94,7 +94,7 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 		{time.Second, (*buffers).askForFlush, 0},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			s := newBuffers(nil, memTableBytesMin, newHotTable(0), nil, nil)
+			s := newBuffers(nil, memTableBytesMin, 1, newHotTable(0), nil, nil)
 			var prefix [prefixBytes]byte
 			first := s.of(prefix[:])
 			prefix[0]++

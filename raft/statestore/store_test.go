@@ -25,7 +25,7 @@ func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)
 // does.
 func testOptions(t testing.TB, fs vfs.FS) Options {
 	return Options{
-		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 1 << 20,
+		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 1 << 20, Cores: 2,
 		OnFatal: func(err error) { t.Errorf("the store stopped: %v", err) },
 	}
 }

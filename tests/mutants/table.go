@@ -8,7 +8,7 @@ func allMutants() []*mutant {
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), redisCrowdMutants(),
 		admitMutants(),
 		crowdMutants(),
-		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
+		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), fileMutants(), wrongCopyMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),

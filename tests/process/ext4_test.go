@@ -164,10 +164,10 @@ func TestFullDisks(t *testing.T) {
 	sameReplicas(t, c)
 }
 
-// tableBytes is how much of the state of a data dir is in tables.
+// tableBytes is how much of the state of a data dir is in tables and blob files.
 func tableBytes(t *testing.T, dir string) (bytes int64) {
 	t.Helper()
-	names, err := filepath.Glob(filepath.Join(dir, "state", "pebble", "*.sst"))
+	names, err := filepath.Glob(filepath.Join(dir, "state", "pebble", "[0-9]*.*"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -121,7 +121,7 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 			}
 		}
 		r.restart(0)
-		tables := bitrot.Tables(c.Nodes[0].DataDir)
+		tables := bitrot.Blobs(c.Nodes[0].DataDir)
 		intact := map[string][]byte{}
 		for _, table := range tables {
 			intact[table], _ = os.ReadFile(table)

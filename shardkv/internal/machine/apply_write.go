@@ -77,6 +77,9 @@ func (m *Machine) applyPlain(b *statestore.Batch, w *Write, sh *Shard) (*Answer,
 
 // runWrite evaluates the compares and runs the branch that they select.
 func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
+	if len(w.Compares)+len(w.Ops) > 1 {
+		m.prefetchParts(TxnPart{Shard: sh.ID, Compares: w.Compares, Ops: w.Ops})
+	}
 	x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 	x.asIs = w.asIs
 	defer func() { m.scratch.spent += x.bytesRead }()

@@ -127,6 +127,7 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	}
 	f := frameMemories.Get().(*frameMemory)
 	defer f.release()
+	m.prefetchFrame(c.Commands, f)
 	var order frame.Order
 	workMax := m.scratch.spent + frameWorkMax
 	for _, one := range frame.All(c.Commands) {

@@ -23,6 +23,9 @@ func PlaceFilterOf(q *flotillav1.Request) PlaceFilter {
 	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), before: scan.GetPlaceBefore()}
 }
 
+// Filters reports whether the request has asked for a filter.
+func (f PlaceFilter) Filters() bool { return f.before != 0 }
+
 // Apply removes all other entries from the scan's response.
 func (f PlaceFilter) Apply(w *flotillav1.Response) {
 	if f.before == 0 || len(w.Results) != 1 {

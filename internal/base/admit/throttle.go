@@ -1,0 +1,79 @@
+package admit
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	// throttleBurst is how much unused time a Throttle saves, because timers fire late.
+	throttleBurst = 20 * time.Millisecond
+	// throttleDebtMax limits for how long earlier writes hold back the next one.
+	throttleDebtMax = time.Second
+)
+
+// Throttle spaces writes out while the node's store is behind. Users take turns, and so do the connections of a user.
+// It must be used with one gate only, whose lock guards it.
+type Throttle struct {
+	// Rate returns the present limit in bytes a second, or zero if there is none. It must not block.
+	Rate func() int64
+
+	// waiting has the queue and its flows. Its size is not used.
+	waiting Window
+	// next is when the next write may pass.
+	next time.Time
+	// armed is true while a timer is about to call grant.
+	armed bool
+}
+
+// Pass waits until the throttle lets a write through. The caller may hold a promise. The error is ErrBusy. The wait ends
+// with ctx, or if the connection closes meanwhile.
+func (o *Owner) Pass(ctx context.Context, t *Throttle, bytes int) error {
+	if o == nil {
+		return nil
+	}
+	g := o.gate
+	if o.Gone() { // A write must take effect even if its client has not waited for the reply.
+		o = g.Anonymous()
+	}
+	w := newWaiter(o, bytes)
+	g.mu.Lock()
+	t.waiting.queue.push(w, o.Tag().user(), t.waiting.flowOf(o))
+	t.grant(g)
+	g.mu.Unlock()
+
+	err := g.await(ctx, &t.waiting.queue, w)
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if t.waiting.flowOf(o).waiters == 0 {
+		delete(t.waiting.flows, o)
+	}
+	return err
+}
+
+// grant lets the writes through whose time has come.
+func (t *Throttle) grant(g *Gate) {
+	q, rate, now := &t.waiting.queue, t.Rate(), time.Now()
+	if saved := now.Add(-throttleBurst); rate == 0 || t.next.Before(saved) {
+		t.next = saved
+	}
+	for q.length > 0 && !t.next.After(now) {
+		w := q.head()
+		q.serve(w)
+		w.finishWait(nil)
+		if rate > 0 {
+			t.next = t.next.Add(min(time.Duration(w.cost)*time.Second/time.Duration(rate), throttleDebtMax))
+		}
+	}
+	if q.length == 0 || t.armed {
+		return
+	}
+	t.armed = true
+	time.AfterFunc(t.next.Sub(now), func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		t.armed = false
+		t.grant(g)
+	})
+}

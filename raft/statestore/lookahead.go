@@ -1,0 +1,74 @@
+package statestore
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// While reads wait for the disk, a Prefetcher looks its keys up side by side. That leaves them in the hot table or the
+// block cache, where the real reads find them. Nothing here affects a result.
+
+const (
+	// lookAheadWidth is how many keys of one Prefetcher are looked up at the same time.
+	lookAheadWidth = 32
+	// lookAheadBytesMax is the size of the values after which a Prefetcher looks up no more. Its caller may not get to
+	// further ones, and the caches might not keep them.
+	lookAheadBytesMax = 4 << 20
+	// lookAheadCacheBytes is the size of the block cache for each goroutine that looks ahead. One may hold a value of a
+	// megabyte three times.
+	lookAheadCacheBytes = 4 << 20
+)
+
+// WaitsForDisk reports whether many of the latest reads of the whole store have waited for the disk. It then pays to
+// read concurrently, and to give all keys to a Prefetcher.
+func (r *Replica) WaitsForDisk() bool { return r.engine.waitsForDisk() }
+
+func (e *pebbleEngine) waitsForDisk() bool { return e.reads.Slow() }
+
+func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes int) {
+	keys = slices.DeleteFunc(keys, e.buffers.of(r.prefix).knows)
+	if len(keys) < 2 {
+		return 0
+	}
+	var taken, read atomic.Int64
+	lookUp := func() {
+		reader, err := e.newReader(r.prefix, r.end)
+		if err != nil {
+			return
+		}
+		defer reader.close() // The real reads will meet the same errors.
+		var value []byte
+		for n := taken.Add(1); n <= int64(len(keys)) && read.Load() < int64(bytesMax); n = taken.Add(1) {
+			value, _, _ = reader.get(keys[n-1], value[:0])
+			read.Add(int64(len(value)))
+		}
+	}
+	var others sync.WaitGroup
+	for range min(len(keys), lookAheadWidth) - 1 {
+		select {
+		case e.lookingAhead <- struct{}{}:
+			others.Go(func() {
+				lookUp()
+				<-e.lookingAhead
+			})
+		default:
+		}
+	}
+	lookUp()
+	others.Wait()
+	return int(read.Load())
+}
+
+// knows reports whether a key, which has the replica's prefix, can be read without Pebble.
+func (b *buffer) knows(key []byte) bool {
+	key = key[prefixBytes:]
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	for _, t := range [...]*table{b.table, b.older} {
+		if t != nil && t.find(hashKey(key), key) != 0 {
+			return true
+		}
+	}
+	return b.set.hot.has(b.stored.edition, key)
+}

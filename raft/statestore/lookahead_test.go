@@ -1,0 +1,64 @@
+package statestore
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// slowDown empties the caches, and reads keys of another replica until the store has noticed that its disk is slow.
+func (l *loadRig) slowDown() {
+	l.load(9, 200, noise(blockBytes))
+	l.compact()
+	l.reopen()
+	time.Sleep(time.Second)
+	l.disk.SetDelay(time.Millisecond)
+	r := l.Replica(key(9, 1))
+	for n := 0; !r.WaitsForDisk(); n++ {
+		if _, ok, err := r.Get(numbered(n)); !ok {
+			l.Fatalf("the store has not noticed %d slow reads: %v", n, err)
+		}
+	}
+	l.disk.TakePeak()
+}
+
+// prefetch announces the first keys, and returns how many bytes that has read.
+func (l *loadRig) prefetch(keys int) int {
+	before, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
+	for n := range keys {
+		p.Add(numbered(n))
+	}
+	p.Flush()
+	return int(l.disk.Read.Load() - before)
+}
+
+func TestKeysWaitForASlowDiskTogether(t *testing.T) {
+	for cacheBytes, want := range map[int64]int{256 << 20: lookAheadWidth, 32 << 20: 9} {
+		cache := pebble.NewCache(cacheBytes)
+		defer cache.Unref()
+		loadTest(t, func(l *loadRig) {
+			l.load(2, 100, noise(blockBytes))
+			l.slowDown()
+			announced := l.disk.Announced.Load()
+			l.prefetch(80)
+			if got := l.disk.TakePeak(); got != want || l.disk.Announced.Load() < announced+40 {
+				l.Errorf("%d reads were in flight, want %d; %d were announced", got, want, l.disk.Announced.Load()-announced)
+			}
+			for n := range 80 {
+				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(blockBytes)(n)))
+			}
+			l.atMost("reads in flight afterwards", l.disk.TakePeak(), 0)
+			time.Sleep(2 * time.Second)
+			l.atMost("bytes read ahead after a pause", l.prefetch(100), 0)
+		}, func(o *Options) { o.Cache = cache })
+	}
+}
+
+func TestLookingAheadEndsAtItsLimit(t *testing.T) {
+	loadTest(t, func(l *loadRig) {
+		l.load(2, 260, noise(32<<10))
+		l.slowDown()
+		l.atMost("bytes read ahead", l.prefetch(260), lookAheadBytesMax+(lookAheadWidth+2)*32<<10)
+	})
+}

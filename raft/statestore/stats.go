@@ -1,0 +1,148 @@
+package statestore
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Stats describe the files and the caches of a store. Counts begin when it opens.
+type Stats struct {
+	// Depth is the number of overlapping files in level 0. A read may have to look into each of them.
+	Depth int
+	// DebtBytes estimates how much data waits for compactions. It includes separated values, which they do not copy.
+	DebtBytes uint64
+	// BlobBytes is the size of the files with large values, and GarbageBytes the part of it that is no longer needed.
+	BlobBytes, GarbageBytes uint64
+	// Stalls counts how often Pebble has blocked all writes, and Stalled is their total time.
+	Stalls  uint64
+	Stalled time.Duration
+	// KeyHits and KeyMisses count the lookups in the hot table.
+	KeyHits, KeyMisses uint64
+	// BlockHits and BlockMisses count the lookups in the block cache, by all stores that share it.
+	BlockHits, BlockMisses uint64
+}
+
+// Stats returns recent figures. It does not wait for the disk.
+func (s *Store) Stats() Stats {
+	e, ok := s.engine.(*pebbleEngine)
+	if !ok {
+		return Stats{}
+	}
+	stats := e.gauges.current()
+	stats.KeyHits, stats.KeyMisses = e.buffers.hot.lookups()
+	if e.beginScrub() == nil { // The cache may be gone after Close.
+		defer e.scrubs.running.Done()
+		cache := e.options.Cache.Metrics()
+		stats.BlockHits, stats.BlockMisses = uint64(cache.Hits), uint64(cache.Misses)
+	}
+	return stats
+}
+
+// WriteRate returns how many bytes a second the owner should commit at most, because compactions are behind. Zero means
+// no limit. The store does not enforce it, but blocks all commits if compactions fall much further behind. The call is cheap.
+func (s *Store) WriteRate() int64 {
+	if e, ok := s.engine.(*pebbleEngine); ok {
+		return e.gauges.writeRate.Load()
+	}
+	return 0
+}
+
+// The write rate falls with the depth of level 0. So the depth settles where compactions keep up, whatever the disk.
+const (
+	// pacedDepth is the depth from which there is a limit. All compactions run by then.
+	pacedDepth = 20
+	// pacedCoreRate is the limit at that depth for each core.
+	pacedCoreRate = 64 << 20
+	// halvingDepth is the further depth that halves the limit.
+	halvingDepth = 6
+	writeRateMin = 1 << 20
+)
+
+func writeRateAt(depth, cores int) int64 {
+	if depth < pacedDepth {
+		return 0
+	}
+	return max(int64(float64(cores)*pacedCoreRate*math.Exp2(float64(pacedDepth-depth)/halvingDepth)), writeRateMin)
+}
+
+// measurePause is the least time between two looks at Pebble's metrics, which take its lock.
+const measurePause = 100 * time.Millisecond
+
+// gauges keep what Pebble has last said about its files.
+type gauges struct {
+	cores int
+	// changed wakes measureLoop.
+	changed   chan struct{}
+	writeRate atomic.Int64
+
+	// mu guards the following fields.
+	mu    sync.Mutex
+	stats Stats
+	// stalledSince is zero unless writes are blocked.
+	stalledSince time.Time
+}
+
+func (g *gauges) current() Stats {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	stats := g.stats
+	if !g.stalledSince.IsZero() {
+		stats.Stalled += time.Since(g.stalledSince)
+	}
+	return stats
+}
+
+// listener returns the events that the gauges need. It ignores failures, which another listener handles.
+func (g *gauges) listener() pebble.EventListener {
+	return pebble.EventListener{
+		BackgroundError:    func(error) {},
+		DataCorruption:     func(pebble.DataCorruptionInfo) {},
+		FlushEnd:           func(pebble.FlushInfo) { signal(g.changed) },
+		CompactionEnd:      func(pebble.CompactionInfo) { signal(g.changed) },
+		TableIngested:      func(pebble.TableIngestInfo) { signal(g.changed) },
+		BlobFileRewriteEnd: func(pebble.BlobFileRewriteInfo) { signal(g.changed) },
+		WriteStallBegin:    func(pebble.WriteStallBeginInfo) { g.setStalled(true) },
+		WriteStallEnd:      func() { g.setStalled(false) },
+	}
+}
+
+func (g *gauges) setStalled(stalled bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.stalledSince.IsZero() {
+		g.stats.Stalled += time.Since(g.stalledSince)
+	}
+	g.stalledSince = time.Time{}
+	if stalled {
+		g.stats.Stalls++
+		g.stalledSince = time.Now()
+	}
+}
+
+func (g *gauges) update(m *pebble.Metrics) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.stats.Depth = int(m.Levels[0].Sublevels)
+	g.stats.DebtBytes = m.Compact.EstimatedDebt
+	g.stats.BlobBytes = m.BlobFiles.LiveSize
+	g.stats.GarbageBytes = uint64(garbageShare(m) * float64(m.BlobFiles.LiveSize))
+	g.writeRate.Store(writeRateAt(g.stats.Depth, g.cores))
+}
+
+// measureLoop updates the gauges whenever the files have changed, until the store closes.
+func (e *pebbleEngine) measureLoop() {
+	signal(e.gauges.changed)
+	e.onEach(e.gauges.changed, func() {
+		if !e.rest(measurePause) {
+			return
+		}
+		_ = e.stop.Try(func() error { // A store that has failed keeps its last figures.
+			e.gauges.update(e.db.Metrics())
+			return nil
+		})
+	})
+}

@@ -1,0 +1,86 @@
+package statestore
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+)
+
+// heldFS lets Pebble create files of a category only after release is closed.
+type heldFS struct {
+	vfs.FS
+	category vfs.DiskWriteCategory
+	release  chan struct{}
+}
+
+func (fs heldFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == fs.category {
+		<-fs.release
+	}
+	return fs.FS.Create(name, category)
+}
+
+func TestTheWriteRateFallsSmoothlyWhileCompactionsAreBehind(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		fs := heldFS{vfs.NewMem(), compactionWrites, make(chan struct{})}
+		l := newLoadRig(t, fs)
+		defer closeTest(t, l)
+		var last int64
+		for range pacedDepth + 8 {
+			l.load(2, 1, noise(10))
+			l.must(l.Flush())
+			time.Sleep(time.Second)
+			depth, rate := l.Stats().Depth, l.WriteRate()
+			if rate > 0 != (depth >= pacedDepth) || last > 0 && (rate >= last || rate < last*8/10) {
+				t.Errorf("at depth %d the rate goes from %d to %d", depth, last, rate)
+			}
+			last = rate
+		}
+		close(fs.release)
+		time.Sleep(time.Minute)
+		if last == 0 || l.WriteRate() != 0 {
+			t.Errorf("the rate was %d, and is %d after the compactions", last, l.WriteRate())
+		}
+	})
+}
+
+func TestStatsCountStallsAndHits(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		fs := heldFS{vfs.NewMem(), "pebble-memtable-flush", make(chan struct{})}
+		l := newLoadRig(t, fs)
+		defer func() { closeTest(t, l) }()
+		time.AfterFunc(5*time.Second, func() { close(fs.release) })
+		for range memTablesMax {
+			l.must(l.pebble().db.Set(l.Replica(key(2, 1)).key(numbered(0)), make([]byte, 200<<10), pebble.NoSync))
+		}
+		if s := l.Stats(); s.Stalls == 0 || s.Stalled != 5*time.Second {
+			t.Errorf("%d stalls took %v", s.Stalls, s.Stalled)
+		}
+		l.load(2, 2, noise(10))
+		l.reopen()
+		for _, n := range []int{0, 0, 0, 1, 1} {
+			wantGet(t, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(10)(n)))
+		}
+		if s := l.Stats(); s.KeyHits != 3 || s.KeyMisses != 2 || s.BlockHits == 0 || s.BlockMisses == 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestBackgroundWorkFollowsCoresAndMemory(t *testing.T) {
+	for _, c := range []struct{ cores, cacheMiB, compactions, drains int }{{2, 1024, 2, 1}, {32, 1024, 16, 8}, {32, 64, 2, 8}} {
+		o := testOptions(t, vfs.NewMem())
+		o.Cores, o.Cache = c.cores, pebble.NewCache(int64(c.cacheMiB)<<20)
+		s := openTest(t, o)
+		e := s.engine.(*pebbleEngine)
+		if _, compactions := e.options.CompactionConcurrencyRange(); compactions != c.compactions || cap(e.buffers.slots) != c.drains {
+			t.Errorf("%+v: %d compactions and %d drains", c, compactions, cap(e.buffers.slots))
+		}
+		closeTest(t, s)
+		o.Cache.Unref()
+	}
+}

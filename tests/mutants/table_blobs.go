@@ -1,0 +1,50 @@
+package main
+
+// blobMutants returns bugs in the handling of blob files and slow disks.
+func blobMutants() []*mutant {
+	const statestore = "./raft/statestore"
+	return []*mutant{
+		{
+			name:    "blob-empty-value",
+			breaks:  "a move to a key whose value is unreadable fails",
+			changes: in("raft/statestore/iter.go", " && (i.value != nil || i.raw.Error() == nil)", ""),
+			killers: by(statestore, "TestAReadFindsDamageInABlobFile"),
+		},
+		{
+			name:    "blob-exchanged",
+			breaks:  "a blob file with the content of another one is damaged",
+			changes: in("raft/statestore/blob_read.go", "number != f.number {", "false {"),
+			killers: by(statestore, "TestABlobFileWithTheContentOfAnother"),
+		},
+		{
+			name:    "blob-half-written",
+			breaks:  "a blob file that found no room is removed",
+			changes: in("raft/statestore/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
+			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
+		},
+		{
+			name:    "blob-cut-table",
+			breaks:  "the values of a destroyed replica are freed",
+			changes: in("raft/statestore/blob_garbage.go", "err = cmp.Or(e.rewriteTable(t), err)", ""),
+			killers: by(statestore, "TestTheValuesOfADestroyedReplicaAreFreed"),
+		},
+		{
+			name:    "blob-estimate-by-blocks",
+			breaks:  "a range counts only its own separated values",
+			changes: in("raft/statestore/estimate.go", "countedFrom = 4", "countedFrom = 1e9"),
+			killers: by(statestore, "TestEstimatesOfSeparatedValues"),
+		},
+		{
+			name:    "clear-reads-all",
+			breaks:  "a large range is deleted without being read",
+			changes: in("raft/statestore/pebble_batch.go", "b.engine.isLarge(span{lo, hi})", "false"),
+			killers: by(statestore, "TestClearingReadsLittle"),
+		},
+		{
+			name:    "look-ahead-unbounded",
+			breaks:  "a Prefetcher reads a bounded amount",
+			changes: in("raft/statestore/fetch.go", "p.diskBytes -= p.replica", "_ = p.replica"),
+			killers: by(statestore, "TestLookingAheadEndsAtItsLimit"),
+		},
+	}
+}
