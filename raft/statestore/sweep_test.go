@@ -49,6 +49,8 @@ type sweepRig struct {
 	ids   marks
 	// separatedFrom is the size from which values are in blob files.
 	separatedFrom int
+	// lacksFile is true if a file was removed from the open store. Open refuses that if a crash has left a new file too.
+	lacksFile bool
 	// badSector is a block whose reads fail.
 	badSector atomic.Pointer[tableBlock]
 	// observe is called before each change to the disk.
@@ -118,6 +120,7 @@ func (w *sweepRig) open() {
 	var err error
 	w.store, err = Open(w.options())
 	w.must(err)
+	w.lacksFile = false
 }
 
 func (w *sweepRig) close() { w.must(w.store.Close()) }
@@ -237,6 +240,7 @@ func (w *sweepRig) damage(b tableBlock) {
 	switch {
 	case b.kind == "missing":
 		w.must(w.fs.Remove(b.path))
+		w.lacksFile = true
 	case b.kind == "truncated":
 		w.must(disk.WriteFile(w.fs, b.path, fileText(w.t, w.fs, b.path)[:b.Offset]))
 	case w.rng.IntN(4) > 0 || !w.badSector.CompareAndSwap(nil, &b):
@@ -406,7 +410,7 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
 	case n == 7:
 		w.engine().reclaimBlobs(w.engine().damage.reports.blocked.Load)
-	case n <= 6:
+	case n <= 6 && !w.lacksFile:
 		w.crashDuring(func() { w.repair(id) })
 	default:
 		w.repair(id)
