@@ -57,7 +57,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			}
 			return true, n.newReplicasWaitFor()
 		},
-		Warnings: n.warnings,
+		Concerns: n.concerns,
+		Vitals:   n.measureVitals,
 		Checker:  checker{n},
 		Failures: n.failures.report,
 		Disk:     n.stores.room.space.Size,

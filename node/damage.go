@@ -40,7 +40,6 @@ func (n *Node) openDamage() {
 // mark by itself.
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	host := n.host.Load() // Until there is a host, the store may still be opening.
-	n.damage.found.Inc()
 	n.countDamage()
 	n.noteMark(key, host != nil && n.stores.states.Replica(key).Different())
 	if host != nil {
@@ -112,7 +111,6 @@ func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 // noteFileProblem records that a problem of a file was found, repaired, or both.
 func (n *Node) noteFileProblem(p filecheck.Problem, newDamage bool) {
 	if newDamage {
-		n.damage.found.Inc()
 		n.countDamage()
 	}
 	if newDamage || !p.Repaired {

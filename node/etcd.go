@@ -29,7 +29,8 @@ func (n *Node) serveEtcd(clients int, spare *semaphore.Weighted) error {
 		return nil
 	}
 	o := door.Options{
-		Listener:   &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, spare: spare, logger: n.logger},
+		Listener: &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, spare: spare, logger: n.logger,
+			refusals: &n.vitals.connectionRefusals},
 		Client:     n.servers.client,
 		Gate:       n.admission,
 		Users:      n.users,

@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -42,7 +41,7 @@ func newGroupWatch(n *Node) *groupWatch {
 	gauge("moves_held", "Moves into groups that this node leads which cannot finish, because copies of their shard disagree.",
 		func() float64 { return float64(len(n.kv.HeldMoves())) })
 	gauge("nodes_down", "Nodes that are down, as far as this node knows.", func() float64 { return float64(w.nodesDown()) })
-	n.metrics.registry.MustRegister(newSurvivalCollector(n))
+	n.metrics.registry.MustRegister(newHealthCollector(n))
 	return w
 }
 
@@ -107,51 +106,4 @@ func (w *groupWatch) look(now time.Time) {
 	w.since = since
 	w.leaderless.Store(leaderless)
 	w.withoutQuorum.Store(withoutQuorum)
-}
-
-// survivalCollector exports how many more nodes may fail. Only the leader of the config group knows that.
-type survivalCollector struct {
-	node                    *Node
-	survived, short, single *prometheus.Desc
-}
-
-func newSurvivalCollector(n *Node) *survivalCollector {
-	desc := func(name, help string) *prometheus.Desc {
-		return prometheus.NewDesc("flotilla_"+name, help+" Only the leader of the config group exports it.", nil, nil)
-	}
-	return &survivalCollector{n,
-		desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
-		desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
-		desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
-	}
-}
-
-// Describe implements prometheus.Collector.
-func (c *survivalCollector) Describe(to chan<- *prometheus.Desc) {
-	to <- c.survived
-	to <- c.short
-	to <- c.single
-}
-
-// Collect implements prometheus.Collector.
-func (c *survivalCollector) Collect(to chan<- prometheus.Metric) {
-	seen := c.node.ctrl.LastSeen()
-	if seen == nil {
-		return
-	}
-	survival, single := report.SurvivalOf(seen), 0
-	if len(seen.Groups) < 2 {
-		survival.Short = nil // there is no data yet
-	}
-	for _, g := range survival.Short {
-		if g.Copies <= 1 {
-			single++
-		}
-	}
-	gauge := func(desc *prometheus.Desc, value int) {
-		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value))
-	}
-	gauge(c.survived, survival.Failures)
-	gauge(c.short, len(survival.Short))
-	gauge(c.single, single)
 }

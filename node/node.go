@@ -29,6 +29,7 @@ type Node struct {
 	options Options
 	logger  *slog.Logger
 	metrics *metrics
+	vitals  vitals
 	around  surroundings
 	clock   *wallClock
 	life    life

@@ -80,6 +80,8 @@ type gate struct {
 	spare  *semaphore.Weighted
 	nodes  bool // other nodes connect too
 	logger *slog.Logger
+	// refusals counts the connections beyond the limit. It may be nil.
+	refusals *atomic.Uint64
 
 	crowded atomic.Bool // unproven is not empty
 
@@ -118,6 +120,9 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	if g.takeLocked() {
 		in.placed = true
 		return in
+	}
+	if g.refusals != nil {
+		g.refusals.Add(1)
 	}
 	if time.Since(g.told) > gateSilence {
 		g.told = time.Now()

@@ -51,8 +51,10 @@ func (n *Node) onProbation(self raft.NodeID) bool {
 	return known && node.OnProbation
 }
 
-// countDamage counts damage toward the node's probation. It does not block.
+// countDamage counts damage for the metrics, the vitals and the probation of the node. It does not block.
 func (n *Node) countDamage() {
+	n.damage.found.Inc()
+	n.vitals.damageFindings.Add(1)
 	select {
 	case n.life.damaged <- struct{}{}:
 	default:

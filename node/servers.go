@@ -46,7 +46,8 @@ type servers struct {
 func (n *Node) startServers(each clients) error {
 	d := &n.servers
 	spare := semaphore.NewWeighted(int64(each.spare))
-	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, spare: spare, nodes: true, logger: n.logger}
+	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, spare: spare, nodes: true, logger: n.logger,
+		refusals: &n.vitals.connectionRefusals}
 	d.guard = n.newGuard()
 	d.grpc = n.newGRPCServer(callers)
 	d.health = newHealthService(n.serves)
@@ -96,7 +97,8 @@ func (n *Node) startServers(each clients) error {
 		return err
 	}
 	d.history = requests.NewHistory(func() requests.Counts { return d.resp.Requests().Plus(d.calls.counts()) })
-	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger}
+	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger,
+		refusals: &n.vitals.connectionRefusals}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
 		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
 	if err := n.serveEtcd(each.etcd, spare); err != nil {

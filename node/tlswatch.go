@@ -66,13 +66,16 @@ func (n *Node) connectAnew(ctx context.Context, addr string) error {
 	return err
 }
 
-// tlsWarnings warns if the node's TLS files do not match those of another node.
-func (n *Node) tlsWarnings() []string {
-	if n.security.mismatch == nil {
+// tlsProblems says why the node could not start or rejoin with its TLS files. Their expiry is among the vitals.
+func (n *Node) tlsProblems() (problems []string) {
+	if n.security.files == nil {
 		return nil
 	}
-	if warning := n.security.mismatch.Load(); warning != nil {
-		return []string{*warning}
+	if why := n.security.files.Invalid(); why != "" {
+		problems = append(problems, "it could not restart, because its TLS files are invalid: "+why)
 	}
-	return nil
+	if mismatch := n.security.mismatch.Load(); mismatch != nil {
+		problems = append(problems, *mismatch)
+	}
+	return problems
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/process"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
@@ -124,7 +125,7 @@ func clientLines(s *Server) []string {
 // memoryLines describes the memory of the node's process, not the data set, which is on disk.
 func memoryLines(s *Server) []string {
 	objects, total := usedMemory()
-	_, _, peak := processUsage()
+	_, _, peak := process.Usage()
 	lines := []string{
 		fmt.Sprintf("mem_fragmentation_ratio:%.2f", float64(total)/float64(max(objects, 1))),
 		fmt.Sprintf("mem_clients_normal:%d", s.pool.held.Load()),
@@ -201,7 +202,7 @@ func statsLines(s *Server) []string {
 }
 
 func cpuLines(*Server) []string {
-	user, system, _ := processUsage()
+	user, system, _ := process.Usage()
 	return []string{fmt.Sprintf("used_cpu_sys:%.6f", system.Seconds()), fmt.Sprintf("used_cpu_user:%.6f", user.Seconds())}
 }
 

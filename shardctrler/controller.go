@@ -44,6 +44,10 @@ type Options struct {
 	// Warnings lists problems that will do harm unless they are solved. It is called for
 	// each node report. nil: there are none.
 	Warnings func() []string
+	// Concerns is like Warnings, but says of which kind each one is, and whether it is a problem. It may be nil.
+	Concerns func() []*flotillav1.Concern
+	// Vitals returns a new measurement for each node report. It may be nil.
+	Vitals func() *flotillav1.Vitals
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
 	Failures func() []*flotillav1.NodeFailure
@@ -118,6 +122,8 @@ type Controller struct {
 	notes       topology.Notes // of the reconciler's last plan
 	hints       map[raft.GroupID]raft.NodeID
 	seen        *flotillav1.ClusterStatus // see LastSeen
+	oversight   *flotillav1.Oversight
+	progress    publishedProgress
 }
 
 // proposalsMax limits the pending proposals of this node. Further callers wait.

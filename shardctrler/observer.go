@@ -153,7 +153,7 @@ func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 	} else { // a copy, because others may be reading the report
 		status = &flotillav1.GroupStatus{Id: reported.Id, LeaderNode: reported.LeaderNode, Term: reported.Term, Replicas: reported.Replicas,
 			Born: reported.Born, Epoch: reported.Epoch, Joint: reported.Joint, Level: reported.Level, BackedUp: reported.BackedUp, Size: reported.Size,
-			Closure: reported.Closure}
+			Closure: reported.Closure, Outgoing: reported.Outgoing}
 	}
 	status.Shards = o.shards[g.ID]
 	o.made[uint64(g.ID)] = madeStatus{reported, status}

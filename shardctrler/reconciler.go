@@ -128,13 +128,10 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 	}
 }
 
-// moveShown is the age at which status shows a move that has met no obstacle.
-const moveShown = 10 * time.Second
-
 // lostShardsPrefix begins the lines of Waits that report lost shards.
 const lostShardsPrefix = "an operator: shards "
 
-// Waits lists what the pending operations and moves wait for, with their age.
+// Waits lists what the pending operations and the stuck moves wait for, with their age.
 func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	var waits []string
 	for _, o := range s.Operations {
@@ -153,7 +150,7 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	}
 	for _, m := range s.MovesUnderWay() {
 		a := r.attempts[m.ID]
-		if a == nil || a.last == "" || a.failures == 0 && now.Sub(a.began) < moveShown {
+		if !a.isStuck(now) {
 			continue
 		}
 		waits = append(waits, fmt.Sprintf("move %d (shard %d from group %d to group %d, %v old): %s", m.ID, m.Shard, m.From, m.To,

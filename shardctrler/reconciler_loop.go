@@ -33,7 +33,7 @@ func (c *Controller) reconcile(ctx context.Context) {
 		viewChanged := c.News()
 		at, leads := c.leads()
 		if !leads || c.stopping.Load() {
-			c.setWaits(nil, topology.Notes{})
+			c.setWaits(nil, topology.Notes{}, nil)
 			sleep(ctx, lookEvery, viewChanged)
 			continue
 		}
@@ -56,6 +56,7 @@ type reconcilerLoop struct {
 	founded    time.Time       // when this loop has first seen a cluster without groups of data
 	raised     time.Time       // when it was last tried to complete an upgrade
 	calls      sync.WaitGroup  // to other nodes
+	progress   progressWatch
 
 	answered signal
 	mu       sync.Mutex // guards all below
@@ -134,7 +135,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	}
 	out := l.reconciler.Turn(in)
 	l.state, l.next = state, earliest(out.Next, now.Add(lookEvery+l.calmDelay(now, state)))
-	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes)
+	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
 	for _, s := range out.Sends {
 		l.send(ctx, s)
 	}
@@ -257,6 +258,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		l.reports, l.asking, l.reported = reports, false, true
 		l.mu.Unlock()
 		l.answered.fire()
+		l.measureProgress(ctx, answered(reports))
 	})
 }
 

@@ -69,6 +69,14 @@ func groupReport(st GroupStatus, born bool) *flotillav1.GroupStatus {
 			Role: roleOf(m, st.Leader.Replica), MatchLag: m.Lag, UnderWay: st.UnderWay[m.Replica],
 			Suspect: slices.Contains(st.Cut, m.Replica), Damaged: slices.Contains(st.Damaged, m.Replica)})
 	}
+	for _, m := range st.Membership.Outgoing {
+		lag, known := st.Lag[m.Replica]
+		if !known {
+			lag = -1
+		}
+		g.Outgoing = append(g.Outgoing, &flotillav1.ReplicaStatus{ReplicaId: uint64(m.Replica), NodeId: uint64(m.Node),
+			MatchLag: lag, Suspect: slices.Contains(st.Cut, m.Replica), Damaged: slices.Contains(st.Damaged, m.Replica)})
+	}
 	return g
 }
 

@@ -218,7 +218,12 @@ func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotilla
 
 // asked describes the cluster by the reports of all nodes.
 func (c *Controller) asked(ctx context.Context, s *topology.State) topology.Observed {
-	o, reports := c.assumed(s), answered(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest)))
+	return c.reported(s, answered(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))))
+}
+
+// reported describes the cluster by some reports.
+func (c *Controller) reported(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
+	o := c.assumed(s)
 	o.Groups = observedGroups(reports)
 	new(capacities).describe(s, reports, &o)
 	return o

@@ -52,6 +52,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report.Warnings = c.options.Warnings()
 	}
 	report.UptimeMs = time.Since(c.started).Milliseconds()
+	c.addOwnHealth(report)
 	if c.options.Failures != nil {
 		report.Failures = c.options.Failures()
 	}
@@ -181,18 +182,48 @@ func (c *Controller) GetStatus(ctx context.Context, r *flotillav1.GetStatusReque
 
 // statusOf combines the reports of the nodes.
 func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusRequest, m *shardmap.Map, reports []report, groups []*flotillav1.GroupStatus) *flotillav1.ClusterStatus {
+	waits, _ := c.planned()
+	s := combineReports(m, reports, groups, waits)
+	s.Health.NowMs = time.Now().UnixMilli()
+	for _, r := range reports {
+		s.Requests = append(s.Requests, r.report.GetRequests()...)
+		s.Slow = append(s.Slow, r.report.GetSlow()...)
+	}
+	slices.SortStableFunc(s.Requests, func(a, b *flotillav1.Requests) int { return cmp.Compare(a.EndMs, b.EndMs) })
+	slices.SortStableFunc(s.Slow, func(a, b *flotillav1.SlowRequest) int { return cmp.Compare(a.EndMs, b.EndMs) })
+	if r.Shards {
+		s.Shards = shardStatuses(m, reports)
+	}
+	if r.Loads {
+		s.Loads = groupLoads(m, s.Groups, reports)
+	}
+	s.Moves = c.movesUnderWay(ctx, reports)
+	return s
+}
+
+// StatusOf combines the reports of the nodes that have answered, without moves, shards and loads. It does no I/O, so a
+// simulator can call it. The status shares memory with the reports.
+func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.ClusterStatus {
+	byNode := make(map[raft.NodeID]*flotillav1.NodeReport, len(answers))
+	for _, r := range answers {
+		byNode[raft.NodeID(r.GetNodeId())] = r
+	}
+	reports := make([]report, len(m.Nodes))
+	for i, n := range m.Nodes {
+		reports[i] = report{node: n.ID, report: byNode[n.ID]}
+	}
+	return combineReports(m, reports, groupStatuses(m, reports), nil)
+}
+
+// combineReports makes the parts of a status from which its health is judged. waits are those of the reconciler.
+func combineReports(m *shardmap.Map, reports []report, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
 	for i, n := range m.Nodes {
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))
-		s.Requests = append(s.Requests, reports[i].report.GetRequests()...)
-		s.Slow = append(s.Slow, reports[i].report.GetSlow()...)
 	}
 	s.Replicas = groupReplicas(m, reports)
 	addBytes(s.Nodes, groups)
-	slices.SortStableFunc(s.Requests, func(a, b *flotillav1.Requests) int { return cmp.Compare(a.EndMs, b.EndMs) })
-	slices.SortStableFunc(s.Slow, func(a, b *flotillav1.SlowRequest) int { return cmp.Compare(a.EndMs, b.EndMs) })
 	addAbsences(s.Nodes, reports)
-	waits, _ := c.planned()
 	_, waits = splitLostShards(waits) // They are taken from the leader's report below.
 	s.WaitingFor = append(missing(m, s.Groups), namesInMap(m).inAll(waits)...)
 	if len(s.WaitingFor) == 0 {
@@ -207,14 +238,8 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 			s.Advice = r.report.GetPlannerAdvice()
 		}
 	}
+	addHealth(s, m, reports)
 	addVerification(s, m, reports)
-	if r.Shards {
-		s.Shards = shardStatuses(m, reports)
-	}
-	if r.Loads {
-		s.Loads = groupLoads(m, s.Groups, reports)
-	}
-	s.Moves = c.movesUnderWay(ctx, reports)
 	s.TxnWaits = txnWaits(s.Groups, reports)
 	return s
 }
@@ -244,11 +269,7 @@ func (c *Controller) LastSeen() *flotillav1.ClusterStatus {
 func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
 	var seen *flotillav1.ClusterStatus
 	if m != nil {
-		seen = &flotillav1.ClusterStatus{ClusterId: m.ClusterID, Groups: groupStatuses(m, reports), Replicas: groupReplicas(m, reports)}
-		for i, n := range m.Nodes {
-			seen.Nodes = append(seen.Nodes, nodeStatus(n, reports[i].report))
-		}
-		addVerification(seen, m, reports)
+		seen = StatusOf(m, answered(reports))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -297,12 +318,17 @@ func addBytes(nodes []*flotillav1.NodeStatus, groups []*flotillav1.GroupStatus) 
 // down, even if the config group has not recorded that yet.
 func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatus {
 	if r == nil {
-		if n.State == shardmap.NodeUp {
+		if n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining {
 			n.State = shardmap.NodeDown
 		}
 		return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: -1, Replicas: -1}
 	}
+	var notReady []string
+	if !r.Ready {
+		notReady = r.WaitingFor
+	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
+		Vitals: r.Vitals, NotReady: notReady, DiskReserve: r.DiskReserve,
 		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)), // the first release does not tell it
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
@@ -407,7 +433,7 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 }
 
 // missing lists what the cluster still waits for. `flotilla status --check` looks for how
-// some of these texts begin; see internal/ops/report/problems.go.
+// some of these texts begin; see internal/ops/report/waits.go.
 func missing(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 	var waits []string
 	if m.Config == 0 {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -68,7 +69,10 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 	waited := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
 	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && waited > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
 	if v.Overdue {
-		s.Warnings = append(s.Warnings, namesInMap(m).in("the checks for damage are overdue, most of all for "+what+": run flotilla verify to see why"))
+		text := namesInMap(m).in("the checks for damage are overdue, most of all for " + what + ": run flotilla verify to see why")
+		s.Warnings = append(s.Warnings, text)
+		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
+		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
 	}
 }
 

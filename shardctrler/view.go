@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -219,8 +220,9 @@ func (c *Controller) setRefusal(refusal string) bool {
 	return isNew
 }
 
-func (c *Controller) setWaits(waits []string, notes topology.Notes) {
+func (c *Controller) setWaits(waits []string, notes topology.Notes, oversight *flotillav1.Oversight) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waits, c.notes = waits, notes
+	c.oversight = oversight
 }

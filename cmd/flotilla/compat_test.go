@@ -88,6 +88,7 @@ func TestJSONCompat(t *testing.T) {
 		"shard list --hot":     []hotShardJSON{},
 		"shard locate":         locateJSON{},
 		"slow":                 []slowJSON{},
+		"node can-stop":        canStopJSON{},
 		"status --check":       statusCheckJSON{},
 		"status":               statusJSON{},
 		"upgrade status":       upgradeJSON{},

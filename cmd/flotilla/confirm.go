@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // errNotConfirmed means that the operator did not answer a question with yes.
@@ -62,4 +64,22 @@ func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) e
 		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
 		return confirm(c, consequence)
 	}
+}
+
+// announceOrder warns and asks before an order that lowers what the cluster survives.
+func announceOrder(c *cobra.Command, g *globals, order report.Order) error {
+	if dry, _ := c.Flags().GetBool("dry-run"); !warnOfOrder(c, g, order) || dry {
+		return nil
+	}
+	return confirm(c, "The cluster will survive fewer failures.")
+}
+
+// warnOfOrder reports whether it has printed a warning. If there is no status, the order's own error will say why.
+func warnOfOrder(c *cobra.Command, g *globals, order report.Order) bool {
+	s, _ := getStatus(c.Context(), g, false)
+	loss := order.Lowers(s)
+	if loss != "" {
+		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", loss)
+	}
+	return loss != ""
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -33,6 +34,9 @@ type statusJSON struct {
 	FailuresPlanned  int `json:"failures_planned"`
 	// Verification is null below feature level 5.
 	Verification *report.Verification `json:"verification"`
+	Health       report.Health        `json:"health"`
+	// Progress is null if nothing is being copied.
+	Progress *report.Progress `json:"progress"`
 }
 
 // closedJSON says why a cluster does not serve as usual.
@@ -79,6 +83,10 @@ type nodeJSON struct {
 	DiskFree    uint64 `json:"disk_free"`
 	DiskTotal   uint64 `json:"disk_total"` // 0: not known
 	Cores       uint32 `json:"cores"`      // 0: not known
+	// These are 0 if they are not known.
+	BusyCores   float32 `json:"busy_cores"`
+	MemoryBytes uint64  `json:"memory_bytes"`
+	UptimeMs    int64   `json:"uptime_ms"`
 }
 
 type groupJSON struct {
@@ -153,7 +161,13 @@ type memberJSON struct {
 }
 
 func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
-	survival := report.SurvivalOf(s)
+	health := report.Judge(s, time.Now())
+	warnings := health.Texts(report.Warning)
+	for _, text := range s.Warnings { // Some are problems, but scripts look for them here.
+		if !slices.Contains(warnings, text) {
+			warnings = append(warnings, text)
+		}
+	}
 	return statusJSON{
 		ClusterID:   s.ClusterId,
 		ConfigNum:   s.ConfigNum,
@@ -162,7 +176,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 		ShardsTotal: s.ShardsTotal,
 		Moves:       report.Each(s.Moves, toMoveJSON),
 		WaitingFor:  report.Each(s.WaitingFor, plainText),
-		Warnings:    report.Each(s.Warnings, plainText),
+		Warnings:    warnings,
 		Advice:      report.Each(s.Advice, plainText),
 		Level:       s.Level,
 		TxnWaits: report.Each(s.TxnWaits, func(w *flotillav1.TxnWait) txnWaitJSON {
@@ -172,8 +186,10 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 		BackedUp:         backedUp(s),
 		Verification:     report.VerificationOf(s),
 		Closed:           toClosedJSON(s),
-		FailuresSurvived: survival.Failures,
-		FailuresPlanned:  survival.Planned,
+		FailuresSurvived: health.Survival.Failures,
+		FailuresPlanned:  health.Survival.Planned,
+		Health:           health,
+		Progress:         report.ProgressOf(s),
 	}
 }
 
@@ -202,6 +218,9 @@ func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 		DiskFree:    n.DiskFree,
 		DiskTotal:   n.DiskTotal,
 		Cores:       n.Cores,
+		BusyCores:   n.Vitals.GetBusyCores(),
+		MemoryBytes: n.Vitals.GetMemoryBytes(),
+		UptimeMs:    n.Vitals.GetUptimeMs(),
 	}
 }
 

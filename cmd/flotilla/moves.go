@@ -198,7 +198,7 @@ move is ignored if it had not started or if its shard has moved since.`,
 				ctx, cancel = context.WithTimeout(ctx, timeout)
 				defer cancel()
 			}
-			return waitMoves(ctx, g, ids, newBar(c.ErrOrStderr()))
+			return waitMoves(ctx, g, ids, newWaitView(c.ErrOrStderr()))
 		},
 	}
 	wait.Flags().DurationVar(&timeout, "timeout", 0, "give up after this time (0 means never)")
@@ -206,8 +206,8 @@ move is ignored if it had not started or if its shard has moved since.`,
 }
 
 // waitMoves waits for moves, or, without ids, until none is under way.
-func waitMoves(ctx context.Context, g *globals, ids []uint64, bar *bar) error {
-	defer bar.clear()
+func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) error {
+	defer view.clear()
 	seen := make(map[uint64]bool)
 	for {
 		moves, planned, err := getMoves(ctx, g, false)
@@ -224,7 +224,8 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, bar *bar) error {
 		if len(left) == 0 && planned == 0 {
 			return unfinished(moves, seen)
 		}
-		bar.show(report.Each(left, moveLine))
+		view.refresh(ctx, g)
+		view.draw(report.Each(left, moveLine)...)
 		select {
 		case <-ctx.Done():
 			if len(left) == 0 {

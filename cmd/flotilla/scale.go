@@ -41,6 +41,7 @@ Nodes that you add need no such step: start them with --join.`,
 	}
 	finish := scale.Flags().Bool("finish", false, "remove the other nodes after they have stopped")
 	service := scale.Flags().String("service", "", "`HOST` name of the pods' headless service. If no node answers, the command succeeds if DNS shows no pod to remove")
+	addYesFlag(scale)
 	scale.RunE = func(c *cobra.Command, args []string) error {
 		count, err := number("COUNT", args[1])
 		if err != nil {
@@ -50,6 +51,7 @@ Nodes that you add need no such step: start them with --join.`,
 			return usagef("COUNT 0: want at least 1")
 		}
 		s := scaling{globals: g, name: args[0], count: count, out: c.OutOrStdout(), notes: c.ErrOrStderr()}
+		s.announce = func(o report.Order) error { return announceOrder(c, g, o) }
 		if *finish {
 			return s.finish(c.Context())
 		}
@@ -71,6 +73,8 @@ type scaling struct {
 	count uint64
 	out   io.Writer
 	notes io.Writer
+	// announce is called before nodes are drained or removed.
+	announce func(report.Order) error
 }
 
 // numberOf returns the number of a node with one of the names.
@@ -145,6 +149,9 @@ func (s *scaling) prepare(ctx context.Context) error {
 			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, idsText(groups), n.Name)
 		}
 	}
+	if err := s.announce(orderWithout(others)); err != nil {
+		return err
+	}
 	var begun []*flotillav1.Node
 	for _, n := range others {
 		if n.State != "up" {
@@ -179,6 +186,9 @@ func (s *scaling) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := s.announce(orderWithout(others)); err != nil {
+		return err
+	}
 	for _, n := range others {
 		if err := s.waitStopped(ctx, n); err != nil {
 			return err
@@ -193,6 +203,10 @@ func (s *scaling) finish(ctx context.Context) error {
 		fmt.Fprintf(s.out, "node %s is removed\n", n.Name)
 	}
 	return nil
+}
+
+func orderWithout(nodes []*flotillav1.Node) report.Order {
+	return report.Order{Without: report.Each(nodes, (*flotillav1.Node).GetId)}
 }
 
 // waitStopped waits until the cluster has noticed that a node has stopped.

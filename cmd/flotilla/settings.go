@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
@@ -62,7 +64,7 @@ and does not wait for the copies that follow from it.
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			r := &flotillav1.SetSettingRequest{Name: strings.ToValidUTF8(args[0], "?"), Value: strings.ToValidUTF8(args[1], "?")}
-			if err := confirmSetting(c, r); err != nil {
+			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}
 			all, err := askSettings(c.Context(), g, flotillav1.SettingsClient.SetSetting, r)
@@ -80,11 +82,17 @@ and does not wait for the copies that follow from it.
 	return command
 }
 
-// confirmSetting asks before a setting ends all redundancy.
-func confirmSetting(c *cobra.Command, r *flotillav1.SetSettingRequest) error {
-	if r.Name != "replicas" || r.Value != "1" {
+// confirmSetting asks before a setting lowers or ends redundancy.
+func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingRequest) error {
+	replicas, _ := strconv.Atoi(strings.TrimSpace(r.Value))
+	if r.Name != "replicas" || replicas%2 != 1 { // The cluster refuses other values.
 		return nil
 	}
+	order := report.Order{Replicas: replicas}
+	if replicas > 1 {
+		return announceOrder(c, g, order)
+	}
+	warnOfOrder(c, g, order)
 	return confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
 }
 

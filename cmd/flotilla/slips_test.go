@@ -22,6 +22,8 @@ type operated struct {
 	t *testing.T
 	// If forward is set, commands dial with it, and know only nodetest.Forwarded.
 	forward nodetest.Dialer
+	// flags are added to each command line.
+	flags string
 }
 
 // smallShape makes a cluster cheap to start.
@@ -52,7 +54,7 @@ func (c operated) run(ctx context.Context, line string, in io.Reader, out io.Wri
 	if c.forward != nil {
 		servers, dial = nodetest.Forwarded, c.forward
 	}
-	args := append([]string{"--server=" + servers}, strings.Fields(line)...)
+	args := append([]string{"--server=" + servers}, strings.Fields(c.flags+" "+line)...)
 	return execute(ctx, rootCommandOf(&globals{dial: dial}), args, in, out, out)
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,37 +30,37 @@ func newStatusCommand(g *globals) *cobra.Command {
 		Use:   "status",
 		Short: "Show the state of nodes, groups and moves",
 		Long: `Show how many more nodes may fail, the nodes, the groups with their leaders and
-replicas, the moves of shards, what the cluster is waiting for, transactions that
-wait for a group, and warnings. The exit code is 0 if a node answers, even if the
-cluster has problems.
+replicas, the progress of copies, problems and warnings. The exit code is 0 if a
+node answers, even if the cluster has problems.
 
-For scripts and monitoring, use --check. It prints one line for each problem
-and exits with 1, or prints nothing and exits with 0. Problems are:
-  - a node that is down (a node that is being drained is no problem);
-  - a group without a leader, or with a replica on a node that is down;
-  - a group that lacks copies, if it therefore survives fewer node failures, or
-    if there is no node for the missing ones;
-  - damage that the cluster cannot repair;
-  - transactions that have waited for a group for 5 seconds;
-  - anything that the cluster is waiting for, except that a cluster of one or
-    two nodes may stay as it is.
-Warnings are printed too, but do not change the exit code.`,
+For scripts and rolling restarts, use --check. It prints only problems and
+warnings, and exits with 1 if there is a problem:
+  - data is not served, for example because a group has no leader or no room;
+  - redundancy is reduced: a node is down or not ready, a replica is behind or
+    damaged, or too many replicas of a group are in one zone;
+  - a restart would fail, for example because a certificate has expired.
+A warning is anything else that does harm, now or later. Copies and moves that
+make progress are neither. See also "flotilla node can-stop".`,
 		Example: `  flotilla status
   flotilla status --check || echo "the cluster needs attention"`,
-	}, getGroups, toStatusJSON, printStatus)
+	}, getSteadyStatus, toStatusJSON, printStatus)
 	addCheckFlag(g, command)
 	return command
 }
 
 const (
 	statusMovesMax = 10 // moves that status prints; a new group may cause thousands
-	txnWaitsMax    = 10 // lines about transactions
+	statusLinesMax = 20 // lines of one sort, such as warnings
 )
 
 func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	fmt.Fprintf(out, "cluster %s  config %d  shards %d\n", s.ClusterId, s.ConfigNum, s.ShardsTotal)
-	if survives := report.SurvivalOf(s).Text(s); survives != "" {
+	health := report.Judge(s, time.Now())
+	if survives := health.Survival.Text(s); survives != "" {
 		fmt.Fprintln(out, survives)
+	}
+	if p := report.ProgressOf(s); p != nil {
+		fmt.Fprintln(out, p.Text)
 	}
 	fmt.Fprintln(out)
 	if err := printNodes(out, s.Nodes, false); err != nil {
@@ -84,31 +85,8 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	printVerification(out, s)
 	if closed, is := report.ClosedOf(s, time.Now()); is {
 		fmt.Fprintf(out, "\n%s\n", closed.Text())
-		if warning := closed.Warning(); warning != "" {
-			fmt.Fprintf(out, "warning: %s\n", warning)
-		}
 	}
-	for i, what := range s.WaitingFor {
-		if i == 0 {
-			fmt.Fprintln(out)
-		}
-		fmt.Fprintf(out, "waiting for: %s\n", what)
-	}
-	for i, w := range s.TxnWaits[:min(len(s.TxnWaits), txnWaitsMax)] {
-		if i == 0 {
-			fmt.Fprintln(out)
-		}
-		fmt.Fprintln(out, report.TxnWaitText(s, w))
-	}
-	if more := len(s.TxnWaits) - txnWaitsMax; more > 0 {
-		fmt.Fprintf(out, "transactions also wait between %d other pairs of groups: see -o json\n", more)
-	}
-	for i, what := range s.Warnings {
-		if i == 0 {
-			fmt.Fprintln(out)
-		}
-		fmt.Fprintf(out, "warning: %s\n", what)
-	}
+	printConcerns(out, s, health)
 	for _, what := range s.Advice {
 		fmt.Fprintf(out, "\nadvice: %s\n", what)
 	}
@@ -119,6 +97,30 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintf(out, "\n%s\n", advice)
 	}
 	return nil
+}
+
+// printConcerns prints the problems and warnings, and what else the cluster waits for.
+func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) {
+	block := func(prefix string, lines []string) {
+		if len(lines) > 0 {
+			fmt.Fprintln(out)
+		}
+		for _, line := range lines[:min(len(lines), statusLinesMax)] {
+			fmt.Fprintln(out, prefix+report.Shown(line))
+		}
+		if more := len(lines) - statusLinesMax; more > 0 {
+			fmt.Fprintf(out, "... and %d more: see -o json\n", more)
+		}
+	}
+	problems := h.Texts(report.Problem)
+	if report.ProgressOf(s) == nil { // Otherwise these are the steps of the copies.
+		isProblem := func(what string) bool { return slices.Contains(problems, "waiting for: "+what) }
+		block("waiting for: ", slices.DeleteFunc(slices.Clone(s.WaitingFor), isProblem))
+	}
+	brief := slices.DeleteFunc(slices.Clone(s.TxnWaits), report.IsTxnProblem)
+	block("", report.Each(brief, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
+	block("problem: ", problems)
+	block("warning: ", h.Texts(report.Warning))
 }
 
 // printVerification says when everything was last verified, and what was found.
@@ -133,12 +135,9 @@ func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 	printLosses(out, report.Losses(s))
 }
 
-// backedUp returns when the last complete backup was made, or "". Groups that were founded later have none.
+// backedUp returns when the last complete backup was made, or "".
 func backedUp(s *flotillav1.ClusterStatus) string {
-	last := int64(0)
-	for _, group := range s.Groups {
-		last = max(last, group.BackedUp)
-	}
+	last := report.LastBackup(s)
 	if last == 0 {
 		return ""
 	}

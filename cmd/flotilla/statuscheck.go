@@ -1,13 +1,13 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -23,14 +23,12 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 		if !*check {
 			return show(c, args)
 		}
-		found, err := checkStatus(c.Context(), g)
-		for end := time.Now().Add(*wait); (err != nil || !found.OK) && !isUninitialised(err) && !isDenied(err) && time.Now().Before(end) && c.Context().Err() == nil; {
-			select {
-			case <-time.After(min(statusCheckPause, time.Until(end))):
-				found, err = checkStatus(c.Context(), g)
-			case <-c.Context().Done():
-			}
-		}
+		var found statusCheckJSON
+		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {
+			h := report.Judge(s, time.Now())
+			found = statusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
+			return found.Problems, nil
+		})
 		if err != nil {
 			return err
 		}
@@ -44,30 +42,9 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 	}
 }
 
-// statusCheckPause is the time between two checks of status --check --wait.
-const statusCheckPause = 500 * time.Millisecond
-
 // isUninitialised reports whether a node said that there is no cluster yet. Only init changes that.
 func isUninitialised(err error) bool {
 	return err != nil && report.AdvisesInit(err.Error())
-}
-
-func checkStatus(ctx context.Context, g *globals) (found statusCheckJSON, err error) {
-	s, err := getStatus(ctx, g, false)
-	if err != nil {
-		return found, err
-	}
-	found = statusCheckJSON{Problems: report.Problems(s), Warnings: report.Each(s.Warnings, plainText)}
-	for _, what := range s.WaitingFor {
-		if report.IsForMoreNodes(s, what) {
-			found.Warnings = append(found.Warnings, "waiting for "+what)
-		}
-	}
-	if v := report.SurvivalOf(s); v.ZoneWarning(s) != "" && !v.ZonesFail(s) {
-		found.Warnings = append(found.Warnings, plainText(v.ZoneWarning(s)))
-	}
-	found.OK = len(found.Problems) == 0
-	return found, nil
 }
 
 // statusCheckJSON is the result of status --check. Warnings do not affect OK.
@@ -75,19 +52,25 @@ type statusCheckJSON struct {
 	OK       bool     `json:"ok"`
 	Problems []string `json:"problems"`
 	Warnings []string `json:"warnings"`
+	// Concerns has the problems and warnings with their kinds.
+	Concerns []report.Concern `json:"concerns"`
 }
 
 func printCheck(out io.Writer, format string, found statusCheckJSON) error {
 	if format == "json" {
 		return writeJSON(out, found)
 	}
-	for _, problem := range found.Problems {
-		if _, err := fmt.Fprintln(out, problem); err != nil {
+	return printProblems(out, found.Problems, found.Warnings)
+}
+
+func printProblems(out io.Writer, problems, warnings []string) error {
+	for _, problem := range problems {
+		if _, err := fmt.Fprintln(out, report.Shown(problem)); err != nil {
 			return err
 		}
 	}
-	for _, warning := range found.Warnings {
-		if _, err := fmt.Fprintf(out, "warning: %s\n", warning); err != nil {
+	for _, warning := range warnings {
+		if _, err := fmt.Fprintf(out, "warning: %s\n", report.Shown(warning)); err != nil {
 			return err
 		}
 	}

@@ -21,6 +21,11 @@ import (
 // changeCluster sends a change and prints what say makes of the answer. If r.DryRun
 // is set, nothing changes and it prints what would move.
 func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, say func(*flotillav1.ChangeClusterResponse) string) error {
+	if node := cmp.Or(r.GetDrainNode(), r.GetRemoveNode()); node != 0 {
+		if err := announceOrder(c, g, report.Order{Without: []uint64{node}}); err != nil {
+			return err
+		}
+	}
 	answer, err := ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, r)
 	if err != nil {
 		return err
@@ -159,6 +164,7 @@ node.`,
 		Args: checkArgs,
 	}
 	dry, wait := dryRunFlag(drain), waitFlag(drain)
+	addYesFlag(drain)
 	back := drain.Flags().Bool("back", false, "end the drain, so that the node gets replicas again")
 	drain.RunE = func(c *cobra.Command, args []string) error {
 		node, err := nodeOf(c.Context(), g, args[0])
@@ -205,6 +211,7 @@ and start it as a new node; it may have the same name.`,
 		Args:    checkArgs,
 	}
 	dry, wait := dryRunFlag(remove), waitFlag(remove)
+	addYesFlag(remove)
 	accept := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
 		node, err := nodeOf(c.Context(), g, args[0])
@@ -235,8 +242,8 @@ const stuckAfter = 3 * time.Second
 
 // waitEmpty waits until no group has a replica on a node. It shows the progress on notes.
 func waitEmpty(ctx context.Context, g *globals, node uint64, notes io.Writer) error {
-	bar := newBar(notes)
-	defer bar.clear()
+	view := newWaitView(notes)
+	defer view.clear()
 	var free time.Time // when each group with a replica on the node could last move it
 	for most, told := 0, false; ; {
 		m, err := getMap(ctx, g)
@@ -251,12 +258,12 @@ func waitEmpty(ctx context.Context, g *globals, node uint64, notes io.Writer) er
 			free = time.Now()
 		}
 		if time.Since(free) > stuckAfter && !told {
-			bar.clear()
-			fmt.Fprintf(notes, "flotilla: no other node can take the replicas of groups %s: add a node\n", idsText(stuck))
+			view.note(fmt.Sprintf("no other node can take the replicas of groups %s: add a node", idsText(stuck)))
 			told = true
 		}
 		most = max(most, len(left))
-		bar.show([]string{fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, filled(int64(most-len(left)), int64(most)), len(left), most, idsText(left))})
+		view.refresh(ctx, g)
+		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, filled(int64(most-len(left)), int64(most)), len(left), most, idsText(left)))
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("node %d still has replicas of groups %s", node, idsText(left))
@@ -265,9 +272,8 @@ func waitEmpty(ctx context.Context, g *globals, node uint64, notes io.Writer) er
 	}
 }
 
-// replicasOn returns the groups with a replica on a node. stuck are those of them that have a
-// replica on every other node that is up, so that their replica cannot move. The config group
-// needs no other node: it shrinks.
+// replicasOn returns the groups with a replica on a node. stuck are those of them whose replica cannot leave it. The
+// config group needs no other node: it shrinks.
 func replicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
 	for _, group := range m.Groups {
 		has := func(node uint64) bool {
@@ -277,12 +283,26 @@ func replicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
 			continue
 		}
 		groups = append(groups, group.Id)
-		free := func(n *flotillav1.Node) bool { return n.State == "up" && n.Id != node && !has(n.Id) }
-		if group.Id != uint64(raft.ConfigGroup) && !slices.ContainsFunc(m.Nodes, free) {
+		if group.Id != uint64(raft.ConfigGroup) && !canLeave(m, group, node) {
 			stuck = append(stuck, group.Id)
 		}
 	}
 	return groups, stuck
+}
+
+// canLeave reports whether a group can do without a node: another one can become a voter, or there are enough already.
+func canLeave(m *flotillav1.ShardMap, group *flotillav1.Group, node uint64) bool {
+	voters := uint32(0)
+	for _, n := range m.Nodes {
+		if n.State != "up" || n.Id == node {
+			continue
+		}
+		if !slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == n.Id && !m.Learner }) {
+			return true
+		}
+		voters++
+	}
+	return m.Replicas > 0 && voters >= m.Replicas
 }
 
 // getMap reads the current shard map from the config group.
@@ -296,10 +316,14 @@ func nodeOf(ctx context.Context, g *globals, what string) (*flotillav1.Node, err
 	if err != nil {
 		return nil, err
 	}
+	return findNode(m.Nodes, what)
+}
+
+func findNode(nodes []*flotillav1.Node, what string) (*flotillav1.Node, error) {
 	id, numberErr := strconv.ParseUint(what, 10, 64)
 	var names []string
 	var found *flotillav1.Node
-	for _, n := range m.Nodes {
+	for _, n := range nodes {
 		if n.Name == what || numberErr == nil && n.Id == id {
 			if found != nil {
 				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", what)

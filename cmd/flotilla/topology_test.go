@@ -24,4 +24,9 @@ func TestReplicasOn(t *testing.T) {
 	if !slices.Equal(groups, []uint64{1, 2, 3}) || !slices.Equal(stuck, []uint64{2}) {
 		t.Errorf("groups %v, stuck %v", groups, stuck)
 	}
+	m.Nodes[3].State = "up"
+	m.Groups[1].Members = append(m.Groups[1].Members, &flotillav1.GroupMember{NodeId: 4, Learner: true})
+	if _, stuck := replicasOn(m, 3); len(stuck) > 0 {
+		t.Errorf("groups %v are stuck while their replicas are being copied", stuck)
+	}
 }

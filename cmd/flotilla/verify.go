@@ -165,6 +165,9 @@ func verifyProgress(b *bar, notes io.Writer) func(verify.Progress) {
 			text += fmt.Sprintf(", %s of about %s", bytesize.Text(p.Bytes), bytesize.Text(p.BytesTotal))
 			done, total = p.Bytes, p.BytesTotal
 		}
+		if p.Copies != nil {
+			text += "; " + p.Copies.Text
+		}
 		if b.out == nil {
 			fmt.Fprintln(notes, text)
 		}

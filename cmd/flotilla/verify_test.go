@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -111,6 +113,7 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 		c.expect("verify --node "+name, exitFailed, fmt.Sprintf("\nrepaired: group 2 on node %d (%s): unreadable", c.ID(1), name))
 		c.await("events", "damage-repaired", true)
 		c.expect("status", exitOK, "1 finding of damage and 1 repair")
+		c.agree(concern.DamageFound, report.Warning)
 		if r := c.verifyJSON("--group 2", exitOK); r.Nodes != 3 || r.Groups != 1 {
 			t.Errorf("one group: %+v", r)
 		}
@@ -145,6 +148,7 @@ func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 			}
 		}
 		c.expect("status", exitOK, "replicas that differed")
+		c.agree(concern.ReplicasDiffered, report.Warning)
 		for _, file := range files {
 			if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 || info.Size() == 0 {
 				t.Errorf("%s: %v, %v", file, info, err)
@@ -167,6 +171,7 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(oper
 			t.Fatalf("%+v", r)
 		}
 		c.expect("status --check", exitFailed, shards)
+		c.agree(concern.BeyondRepair, report.Problem)
 		c.must("settings set verify-every 1m")
 		c.await("events", "repair-impossible", true)
 		fresh := c.another()
@@ -195,6 +200,7 @@ func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 		c.expect("verify", exitFailed, "`flotilla group recover 2 --from 1`")
 		c.expect("get "+victimKey, exitFailed, "; see flotilla status\n")
 		c.expect("group list", exitOK, "1:leader,0,damaged")
+		c.agree(concern.DamageNotRepaired, report.Problem)
 		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
 		c.must("group recover 2 --from 1 --accept-loss")
 		c.await("group list", "damaged", false)

@@ -1,4 +1,6 @@
 # Alerts for Flotilla. docs/monitoring.md says how to use this file, and what to do at each alert.
+# Each alert has the name of a kind of concern of "flotilla status --check". Some read the measurements behind their
+# concern, so that they also work without a leader of the config group, and with nodes of earlier releases.
 groups:
   - name: flotilla
     rules:
@@ -24,7 +26,7 @@ groups:
           summary: '{{ $value }} group(s) of {{ $labels.job }} have a majority but no leader. Requests for their shards fail.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-group-has-no-leader
       - alert: FlotillaFewCopies
-        expr: max by (job) (flotilla_groups_short_of_copies) > 0
+        expr: max by (job) (flotilla_groups_short_of_copies > 0 or flotilla_concerns{kind="FewCopies"} > 0)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -87,7 +89,7 @@ groups:
           summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left, and will soon refuse new data.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-nearly-full
       - alert: FlotillaWritesRefused
-        expr: increase(flotilla_writes_refused_no_space_total[5m]) > 0
+        expr: increase(flotilla_writes_refused_no_space_total[5m]) > 0 or on (job) flotilla_concerns{kind="WritesRefused"} > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} refuses new data, because most nodes of a group have no disk space left.'
@@ -198,3 +200,80 @@ groups:
         annotations:
           summary: 'The standby or import {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-standby-or-an-import-lags
+      - alert: FlotillaNotReady
+        expr: max by (job) (flotilla_concerns{kind="NotReady"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A node or a group of {{ $labels.job }} does not become ready.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-not-ready
+      - alert: FlotillaCannotRestart
+        expr: max by (job) (flotilla_concerns{kind="CannotRestart"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A node of {{ $labels.job }} could not restart or rejoin with its TLS files.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-could-not-restart
+      - alert: FlotillaWeakZone
+        expr: max by (job) (flotilla_concerns{kind="WeakZone"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The loss of one zone would stop a group of {{ $labels.job }}.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-zone-is-a-risk
+      - alert: FlotillaNoZone
+        expr: max by (job) (flotilla_concerns{kind="NoZone"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Some nodes of {{ $labels.job }} have a zone, and others have none.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-zone-is-a-risk
+      - alert: FlotillaShardsLost
+        expr: max by (job) (flotilla_concerns{kind="ShardsLost"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Shards of {{ $labels.job }} are lost. Requests for their keys fail.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#shards-are-lost
+      - alert: FlotillaDiskFull
+        expr: max by (job) (flotilla_concerns{kind="DiskFull"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} node(s) of {{ $labels.job }} have a full disk.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-nearly-full
+      - alert: FlotillaConnectionsRefused
+        expr: max by (job) (flotilla_concerns{kind="ConnectionsRefused"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} node(s) of {{ $labels.job }} refuse connections, because they have too many.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-refuses-connections
+      - alert: FlotillaStalled
+        expr: max by (job) (flotilla_concerns{kind="Stalled"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A move or a copy in {{ $labels.job }} makes no progress.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-does-not-move
+      - alert: FlotillaMoveFailed
+        expr: max by (job) (flotilla_concerns{kind="MoveFailed"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} move(s) in {{ $labels.job }} have failed.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-does-not-move
+      - alert: FlotillaCannotPlace
+        expr: max by (job) (flotilla_concerns{kind="CannotPlace"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} cannot put shards or replicas where they belong.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#data-does-not-move
+      - alert: FlotillaCompactionsBehind
+        expr: max by (job) (flotilla_concerns{kind="CompactionsBehind"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} node(s) of {{ $labels.job }} slow writers down, because their compactions are behind.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-slow

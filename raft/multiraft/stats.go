@@ -65,17 +65,7 @@ type counters struct {
 // Stats returns the current values. It waits for the workers, except for stuck ones, so the host's
 // callbacks must not call it.
 func (h *Host) Stats() Stats {
-	c := &h.stats
-	s := Stats{
-		Turns: c.turns.Load(), Appends: c.appends.Load(),
-		EntriesProposed: c.entriesProposed.Load(), CommandsProposed: c.commandsProposed.Load(),
-		EntriesApplied: c.entriesApplied.Load(), Busy: c.busy.Load(),
-		LeaderChanges: c.leaderChanges.Load(), Campaigns: c.campaigns.Load(),
-		MessagesDropped: c.messagesDropped.Load(), MessagesRefused: c.messagesRefused.Load(), UnknownGroup: c.unknownGroup.Load(),
-		SnapshotsSent: c.snapshotsSent.Load(), SnapshotsFailed: c.snapshotsFailed.Load(), SnapshotsInstalled: c.snapshotsInstalled.Load(),
-		Flushes: c.flushes.Load(), LogCuts: c.logCuts.Load(), Standstills: c.standstills.Load(),
-		InFlightBytes: h.inFlight.Load(), ReadsWaiting: h.reads.Load(), UnconfirmedCopies: c.unconfirmedCopies.Load(),
-	}
+	s := h.Counters()
 	for _, w := range h.workers {
 		held, _ := ask(w, w.countGroups)
 		s.Groups += held.Groups
@@ -99,4 +89,19 @@ func (w *worker) countGroups() (s Stats) {
 		}
 	}
 	return s
+}
+
+// Counters is Stats without the numbers that only the workers know, such as Groups. It never waits.
+func (h *Host) Counters() Stats {
+	c := &h.stats
+	return Stats{
+		Turns: c.turns.Load(), Appends: c.appends.Load(),
+		EntriesProposed: c.entriesProposed.Load(), CommandsProposed: c.commandsProposed.Load(),
+		EntriesApplied: c.entriesApplied.Load(), Busy: c.busy.Load(),
+		LeaderChanges: c.leaderChanges.Load(), Campaigns: c.campaigns.Load(),
+		MessagesDropped: c.messagesDropped.Load(), MessagesRefused: c.messagesRefused.Load(), UnknownGroup: c.unknownGroup.Load(),
+		SnapshotsSent: c.snapshotsSent.Load(), SnapshotsFailed: c.snapshotsFailed.Load(), SnapshotsInstalled: c.snapshotsInstalled.Load(),
+		Flushes: c.flushes.Load(), LogCuts: c.logCuts.Load(), Standstills: c.standstills.Load(),
+		InFlightBytes: h.inFlight.Load(), ReadsWaiting: h.reads.Load(), UnconfirmedCopies: c.unconfirmedCopies.Load(),
+	}
 }

@@ -46,18 +46,33 @@ func read(t *testing.T, file string) string {
 	return string(text)
 }
 
-// TestAlerts lets promtool say which alerts fire.
-func TestAlerts(t *testing.T) {
-	promtool, err := exec.LookPath("promtool")
-	if err != nil {
-		t.Skip("SKIPPED the alert rules: needs promtool, of the Debian package prometheus")
-	}
-	all := rules(t)
+func rulesPath(t *testing.T) string {
 	file, err := filepath.Abs(rulesFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	fires := make(map[string]bool)
+	return file
+}
+
+// testRules runs a test in the format of promtool.
+func testRules(t *testing.T, test string) error {
+	promtool, err := exec.LookPath("promtool")
+	if err != nil {
+		t.Skip("SKIPPED the alert rules: needs promtool, of the Debian package prometheus")
+	}
+	file := filepath.Join(t.TempDir(), "test.yml")
+	if err := os.WriteFile(file, []byte(test), 0o600); err != nil {
+		return err
+	}
+	if out, err := exec.Command(promtool, "test", "rules", file).CombinedOutput(); err != nil {
+		return fmt.Errorf("%w\n%s", err, out)
+	}
+	return nil
+}
+
+// TestAlerts checks the labels, texts and delays of alerts. TestAlertsAgreeWithTheJudgement makes each alert fire.
+func TestAlerts(t *testing.T) {
+	all, file := rules(t), rulesPath(t)
 	for i, c := range cases {
 		series := c.series
 		if c.recording != "" {
@@ -75,22 +90,12 @@ func TestAlerts(t *testing.T) {
 			fmt.Fprintf(&b, "      - eval_time: %s\n        alertname: %s\n        exp_alerts:\n", c.at, r.name)
 			for _, w := range c.want {
 				if w.name == r.name {
-					fires[r.name] = true
 					fmt.Fprintf(&b, "          - exp_labels: {severity: %s, %s}\n            exp_annotations: {summary: %q, runbook_url: %q}\n", r.severity, w.labels, w.summary, r.runbook)
 				}
 			}
 		}
-		test := filepath.Join(t.TempDir(), "test.yml")
-		if err := os.WriteFile(test, []byte(b.String()), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if out, err := exec.Command(promtool, "test", "rules", test).CombinedOutput(); err != nil {
-			t.Errorf("case %d, %s at %s: %v\n%s", i+1, c.recording, c.at, err, out)
-		}
-	}
-	for _, r := range all {
-		if !fires[r.name] {
-			t.Errorf("no case has %s", r.name)
+		if err := testRules(t, b.String()); err != nil {
+			t.Errorf("case %d, %s at %s: %v", i+1, c.recording, c.at, err)
 		}
 	}
 }

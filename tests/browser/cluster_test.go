@@ -53,3 +53,44 @@ func (p *tab) soon(what string, do func(), selector string, parts ...string) {
 	p.reads(selector, parts...)
 	p.t.Logf("the page showed %s after %v", what, time.Since(began).Round(time.Millisecond))
 }
+
+// TestGrowth: the page shows progress, and never a warning, while a cluster grows from 3 to 7 nodes and shrinks again.
+func TestGrowth(t *testing.T) {
+	needBrowser(t)
+	c := processes.Found(t, 3, cluster.Shape{Shards: 64})
+	c.Must("bench", "--keys", "2000", "--value-size", "10000", "--clients", "2", "--duration", "1s", "--keep")
+	c.Set("copy-rate", "512KiB")
+	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1500)
+	page.reads("#summary", "all 3 nodes are up")
+	page.reads("#legend", "idle", "low to high load", "not served")
+	page.reads("#nodes", "CPU", "Memory", "uptime", "core")
+	js[int](page, `window.alarms = new Set(); setInterval(() => {
+		for (const sign of document.querySelectorAll(':is(#problems, .body) .sign:is(.warning, .problem)')) alarms.add(sign.closest('li, tr').innerText);
+	}, 100)`)
+
+	c.Set("groups", "auto")
+	for range 4 {
+		c.Start(c.Add())
+	}
+	page.reads("#summary", "all 7 nodes are up")
+	page.reads("#progress", "done", "left", "/s", "to go")
+	page.picture("growing")
+	c.Set("copy-rate", "default")
+	page.reads("#problems", "Nothing is moving")
+	c.Set("copy-rate", "512KiB")
+	for _, n := range c.Nodes[3:] {
+		c.Must("node", "drain", n.Name)
+	}
+	page.reads("#progress", "replica", "to go")
+	page.picture("shrinking")
+	c.Set("copy-rate", "default")
+	for i := 3; i < 7; i++ {
+		c.Must("node", "drain", c.Nodes[i].Name, "--wait")
+		c.Stop(i)
+		c.Must("node", "remove", c.Nodes[i].Name)
+	}
+	page.reads("#summary", "all 3 nodes are up")
+	if alarms := js[[]string](page, "[...alarms]"); len(alarms) > 0 {
+		t.Errorf("the page has warned: %q", alarms)
+	}
+}

@@ -99,7 +99,11 @@ func (n *node) initialise() {
 }
 
 func (n *node) registration() shardctrler.Registration {
-	return shardctrler.Registration{RandomID: n.random, Name: n.name, Addr: n.addr, Zone: n.zone()}
+	r := shardctrler.Registration{RandomID: n.random, Name: n.name, Addr: n.addr}
+	if !n.zoneForgotten {
+		r.Zone = n.zone()
+	}
+	return r
 }
 
 // zone is the node's zone. A third of the runs have none, a third have two, and a third have three.

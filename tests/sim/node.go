@@ -56,6 +56,9 @@ type node struct {
 	boots    uint64
 	crashes  []time.Duration
 	id       raft.NodeID // as stored on its disk; 0 if it is not registered
+
+	// zoneForgotten is true if the node does not tell the cluster its zone.
+	zoneForgotten bool
 }
 
 // process is a running process of a node.

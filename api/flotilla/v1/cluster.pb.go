@@ -1213,7 +1213,10 @@ type ClusterStatus struct {
 	Replicas    uint32                 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`                     // that each group but the config group should have; 0: unknown
 	Advice      []string               `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`                          // what would make the cluster work better
 	// The verification is absent below feature level 5.
-	Verification  *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
+	Verification *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
+	// Releases up to 0.4.0 report neither health nor progress.
+	Health        *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
+	Progress      *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1367,6 +1370,20 @@ func (x *ClusterStatus) GetVerification() *Verification {
 	return nil
 }
 
+func (x *ClusterStatus) GetHealth() *HealthFacts {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetProgress() *CopyProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
 // TxnWait sums up the transactions that have waited in a group for another group for a second or
 // more.
 type TxnWait struct {
@@ -1456,20 +1473,26 @@ func (x *TxnWait) GetLongestMs() int64 {
 }
 
 type NodeStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Leaders       int64                  `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`                                 // -1: unknown
-	Replicas      int64                  `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`                               // -1: unknown
-	Version       string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`                                  // release and commit; empty: unknown
-	Protocol      uint32                 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`                               // the highest feature level that its build supports; 0: unknown
-	Level         uint32                 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`                                     // the one that its files are prepared for; 0: unknown
-	DownSinceMs   int64                  `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`    // Unix time; 0: it is up, or that is unknown
-	ReplacedAtMs  int64                  `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
-	DiskFree      uint64                 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`               // bytes on the disk of its data dir
-	DiskTotal     uint64                 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`           // likewise; 0: unknown
-	StoredBytes   uint64                 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`     // the sum of the sizes of the groups that have a replica there
-	LedBytes      uint64                 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`              // likewise of those that it leads
-	Cores         uint32                 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"`                                    // 0: unknown
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Node         *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Leaders      int64                  `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`                                 // -1: unknown
+	Replicas     int64                  `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`                               // -1: unknown
+	Version      string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`                                  // release and commit; empty: unknown
+	Protocol     uint32                 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`                               // the highest feature level that its build supports; 0: unknown
+	Level        uint32                 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`                                     // the one that its files are prepared for; 0: unknown
+	DownSinceMs  int64                  `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`    // Unix time; 0: it is up, or that is unknown
+	ReplacedAtMs int64                  `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
+	DiskFree     uint64                 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`               // bytes on the disk of its data dir
+	DiskTotal    uint64                 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`           // likewise; 0: unknown
+	StoredBytes  uint64                 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`     // the sum of the sizes of the groups that have a replica there
+	LedBytes     uint64                 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`              // likewise of those that it leads
+	Cores        uint32                 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"`                                    // 0: unknown
+	// The vitals are absent if the node is down, or of a release up to 0.4.0.
+	Vitals *Vitals `protobuf:"bytes,20,opt,name=vitals,proto3" json:"vitals,omitempty"`
+	// This is what the node waits for before it is ready.
+	NotReady []string `protobuf:"bytes,21,rep,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
+	// This many bytes of its disk are not for new data.
+	DiskReserve   uint64 `protobuf:"varint,22,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1595,20 +1618,43 @@ func (x *NodeStatus) GetCores() uint32 {
 	return 0
 }
 
+func (x *NodeStatus) GetVitals() *Vitals {
+	if x != nil {
+		return x.Vitals
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetNotReady() []string {
+	if x != nil {
+		return x.NotReady
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetDiskReserve() uint64 {
+	if x != nil {
+		return x.DiskReserve
+	}
+	return 0
+}
+
 type GroupStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	LeaderNode    uint64                 `protobuf:"varint,2,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"` // 0: none
-	Term          int64                  `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`                               // -1: unknown
-	Replicas      []*ReplicaStatus       `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Shards        uint64                 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
-	Born          bool                   `protobuf:"varint,6,opt,name=born,proto3" json:"born,omitempty"`                          // it knows which shards it has
-	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`                        // of its membership; 0: unknown
-	Joint         bool                   `protobuf:"varint,8,opt,name=joint,proto3" json:"joint,omitempty"`                        // a membership change is half done
-	Level         uint32                 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of its log; 0: unknown
-	BackedUp      int64                  `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // when its last complete backup was made, unix milliseconds; 0: never, or unknown
-	Size          *GroupSize             `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"`                          // absent: unknown
-	Closure       *Closure               `protobuf:"bytes,12,opt,name=closure,proto3" json:"closure,omitempty"`                    // absent: the group is open, or that is unknown
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	LeaderNode uint64                 `protobuf:"varint,2,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"` // 0: none
+	Term       int64                  `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`                               // -1: unknown
+	Replicas   []*ReplicaStatus       `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Shards     uint64                 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
+	Born       bool                   `protobuf:"varint,6,opt,name=born,proto3" json:"born,omitempty"`                          // it knows which shards it has
+	Epoch      uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`                        // of its membership; 0: unknown
+	Joint      bool                   `protobuf:"varint,8,opt,name=joint,proto3" json:"joint,omitempty"`                        // a membership change is half done
+	Level      uint32                 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of its log; 0: unknown
+	BackedUp   int64                  `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // when its last complete backup was made, unix milliseconds; 0: never, or unknown
+	Size       *GroupSize             `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"`                          // absent: unknown
+	Closure    *Closure               `protobuf:"bytes,12,opt,name=closure,proto3" json:"closure,omitempty"`                    // absent: the group is open, or that is unknown
+	// These are the former voters of a joint membership. The group needs a majority of them too.
+	Outgoing      []*ReplicaStatus `protobuf:"bytes,14,rep,name=outgoing,proto3" json:"outgoing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1723,6 +1769,13 @@ func (x *GroupStatus) GetSize() *GroupSize {
 func (x *GroupStatus) GetClosure() *Closure {
 	if x != nil {
 		return x.Closure
+	}
+	return nil
+}
+
+func (x *GroupStatus) GetOutgoing() []*ReplicaStatus {
+	if x != nil {
+		return x.Outgoing
 	}
 	return nil
 }
@@ -2159,8 +2212,15 @@ type NodeReport struct {
 	Checks *NodeChecks `protobuf:"bytes,45,opt,name=checks,proto3" json:"checks,omitempty"`
 	// Only the leader of the config group reports the recorded checks.
 	RecordedChecks *RecordedChecks `protobuf:"bytes,46,opt,name=recorded_checks,json=recordedChecks,proto3" json:"recorded_checks,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The text of each concern is also among the warnings.
+	Concerns []*Concern `protobuf:"bytes,50,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	Vitals   *Vitals    `protobuf:"bytes,51,opt,name=vitals,proto3" json:"vitals,omitempty"`
+	// Only the leader of the config group reports its oversight.
+	Oversight *Oversight `protobuf:"bytes,52,opt,name=oversight,proto3" json:"oversight,omitempty"`
+	// The leader of the config group reports the progress, and for some seconds so does its predecessor.
+	Progress      *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2427,6 +2487,34 @@ func (x *NodeReport) GetChecks() *NodeChecks {
 func (x *NodeReport) GetRecordedChecks() *RecordedChecks {
 	if x != nil {
 		return x.RecordedChecks
+	}
+	return nil
+}
+
+func (x *NodeReport) GetConcerns() []*Concern {
+	if x != nil {
+		return x.Concerns
+	}
+	return nil
+}
+
+func (x *NodeReport) GetVitals() *Vitals {
+	if x != nil {
+		return x.Vitals
+	}
+	return nil
+}
+
+func (x *NodeReport) GetOversight() *Oversight {
+	if x != nil {
+		return x.Oversight
+	}
+	return nil
+}
+
+func (x *NodeReport) GetProgress() *CopyProgress {
+	if x != nil {
+		return x.Progress
 	}
 	return nil
 }
@@ -6068,7 +6156,7 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/verify.proto\"\xa4\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xa4\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
@@ -6180,7 +6268,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xb4\x05\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\x9d\x06\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -6202,7 +6290,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x0e \x03(\v2\x18.flotilla.v1.SlowRequestR\x04slow\x12\x1a\n" +
 	"\breplicas\x18\x0f \x01(\rR\breplicas\x12\x16\n" +
 	"\x06advice\x18\x10 \x03(\tR\x06advice\x12=\n" +
-	"\fverification\x18\x11 \x01(\v2\x19.flotilla.v1.VerificationR\fverification\"\x9f\x01\n" +
+	"\fverification\x18\x11 \x01(\v2\x19.flotilla.v1.VerificationR\fverification\x120\n" +
+	"\x06health\x18\x14 \x01(\v2\x18.flotilla.v1.HealthFactsR\x06health\x125\n" +
+	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -6210,7 +6300,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\x91\x03\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xfe\x03\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -6227,7 +6317,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\tdiskTotal\x12!\n" +
 	"\fstored_bytes\x18\v \x01(\x04R\vstoredBytes\x12\x1b\n" +
 	"\tled_bytes\x18\f \x01(\x04R\bledBytes\x12\x14\n" +
-	"\x05cores\x18\r \x01(\rR\x05cores\"\xf1\x02\n" +
+	"\x05cores\x18\r \x01(\rR\x05cores\x12+\n" +
+	"\x06vitals\x18\x14 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x12\x1b\n" +
+	"\tnot_ready\x18\x15 \x03(\tR\bnotReady\x12!\n" +
+	"\fdisk_reserve\x18\x16 \x01(\x04R\vdiskReserve\"\xa9\x03\n" +
 	"\vGroupStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
@@ -6242,7 +6335,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\tbacked_up\x18\n" +
 	" \x01(\x03R\bbackedUp\x12*\n" +
 	"\x04size\x18\v \x01(\v2\x16.flotilla.v1.GroupSizeR\x04size\x12.\n" +
-	"\aclosure\x18\f \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\"k\n" +
+	"\aclosure\x18\f \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\x126\n" +
+	"\boutgoing\x18\x0e \x03(\v2\x1a.flotilla.v1.ReplicaStatusR\boutgoing\"k\n" +
 	"\tGroupSize\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\x04R\x06shards\x120\n" +
@@ -6278,8 +6372,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\x99\n" +
-	"\n" +
+	"\r_groups_after\"\xe5\v\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -6318,7 +6411,11 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bfailures\x18' \x03(\v2\x18.flotilla.v1.NodeFailureR\bfailures\x12*\n" +
 	"\x04keys\x18( \x01(\v2\x16.flotilla.v1.KeyCountsR\x04keys\x12/\n" +
 	"\x06checks\x18- \x01(\v2\x17.flotilla.v1.NodeChecksR\x06checks\x12D\n" +
-	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\"j\n" +
+	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\x120\n" +
+	"\bconcerns\x182 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12+\n" +
+	"\x06vitals\x183 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x124\n" +
+	"\toversight\x184 \x01(\v2\x16.flotilla.v1.OversightR\toversight\x125\n" +
+	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -6739,9 +6836,14 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*Explanation)(nil),           // 69: flotilla.v1.Explanation
 	(*Candidate)(nil),             // 70: flotilla.v1.Candidate
 	(*Verification)(nil),          // 71: flotilla.v1.Verification
-	(*Closure)(nil),               // 72: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 73: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 74: flotilla.v1.RecordedChecks
+	(*HealthFacts)(nil),           // 72: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 73: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 74: flotilla.v1.Vitals
+	(*Closure)(nil),               // 75: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 76: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 77: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 78: flotilla.v1.Concern
+	(*Oversight)(nil),             // 79: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -6761,87 +6863,95 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	30, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
 	31, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
 	71, // 16: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	13, // 17: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	21, // 18: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	19, // 19: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	72, // 20: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	20, // 21: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	18, // 22: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	22, // 23: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	44, // 24: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	32, // 25: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	62, // 26: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 27: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	29, // 28: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	30, // 29: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	31, // 30: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	28, // 31: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	25, // 32: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	26, // 33: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	73, // 34: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	74, // 35: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	27, // 36: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	33, // 37: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	34, // 38: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 39: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	39, // 40: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45, // 41: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	46, // 42: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	47, // 43: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	43, // 44: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	42, // 45: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	41, // 46: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 47: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	44, // 48: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	22, // 49: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	57, // 50: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	59, // 51: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	51, // 52: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	63, // 53: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	61, // 54: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	62, // 55: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	65, // 56: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	66, // 57: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	67, // 58: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	64, // 59: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	70, // 60: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	39, // 61: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	69, // 62: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 63: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 64: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 65: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 66: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 67: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 68: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	35, // 69: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	37, // 70: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	40, // 71: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	49, // 72: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	51, // 73: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	53, // 74: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	55, // 75: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	58, // 76: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	68, // 77: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 78: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 79: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 80: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 81: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 82: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 83: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	36, // 84: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	38, // 85: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	48, // 86: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	50, // 87: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	52, // 88: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	54, // 89: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	56, // 90: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	60, // 91: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	69, // 92: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	78, // [78:93] is the sub-list for method output_type
-	63, // [63:78] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	72, // 17: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	73, // 18: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	13, // 19: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	74, // 20: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	21, // 21: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	19, // 22: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	75, // 23: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	21, // 24: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	20, // 25: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	18, // 26: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	22, // 27: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	44, // 28: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	32, // 29: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	62, // 30: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 31: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	29, // 32: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	30, // 33: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	31, // 34: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	28, // 35: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	25, // 36: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	26, // 37: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	76, // 38: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	77, // 39: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	78, // 40: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	74, // 41: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	79, // 42: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	73, // 43: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	27, // 44: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	33, // 45: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	34, // 46: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 47: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	39, // 48: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	45, // 49: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	46, // 50: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	47, // 51: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	43, // 52: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	42, // 53: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	41, // 54: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 55: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	44, // 56: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	22, // 57: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	57, // 58: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	59, // 59: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	51, // 60: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	63, // 61: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	61, // 62: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	62, // 63: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	65, // 64: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	66, // 65: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	67, // 66: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	64, // 67: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	70, // 68: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	39, // 69: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	69, // 70: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 71: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 72: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 73: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 74: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 75: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 76: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	35, // 77: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	37, // 78: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	40, // 79: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	49, // 80: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	51, // 81: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	53, // 82: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	55, // 83: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	58, // 84: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	68, // 85: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 86: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 87: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 88: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 89: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 90: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 91: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	36, // 92: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	38, // 93: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	48, // 94: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	50, // 95: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	52, // 96: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	54, // 97: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	56, // 98: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	60, // 99: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	69, // 100: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	86, // [86:101] is the sub-list for method output_type
+	71, // [71:86] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -6850,6 +6960,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		return
 	}
 	file_flotilla_v1_closure_proto_init()
+	file_flotilla_v1_health_proto_init()
 	file_flotilla_v1_verify_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}

@@ -87,6 +87,17 @@ func (c *Count) All() (all uint64) {
 	return all
 }
 
+// Above estimates how many requests took longer than limit. It interpolates within a bucket, as Prometheus does.
+func (c *Count) Above(limit time.Duration) uint64 {
+	i := bucketOf(limit)
+	upper := shortest << i
+	above := uint64(float64(c.Latencies[i]) * min(1, max(0, float64(upper-limit)/float64(upper/2))))
+	for _, n := range c.Latencies[i+1:] {
+		above += n
+	}
+	return above
+}
+
 // Plus returns the sum of two counts.
 func (c Count) Plus(other Count) Count {
 	for i, n := range other.Latencies {

@@ -174,6 +174,14 @@ func sameStamps(a, b [3]os.FileInfo) bool {
 // Expires returns when the certificate expires, or a CA that it depends on, whichever is first.
 func (f *Files) Expires() time.Time { return f.latest().expires }
 
+// Invalid returns why the files on the disk are not in use, or "". Load would fail for the same reason.
+func (f *Files) Invalid() string {
+	f.latest()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.loadError
+}
+
 // Changes returns how often new files have come into use.
 func (f *Files) Changes() uint64 { return f.changes.Load() }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func TestHealth(t *testing.T) {
@@ -16,7 +17,7 @@ func TestHealth(t *testing.T) {
 			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: id, Name: "n" + string(rune('0'+id)), State: "up"}})
 		}
 		for id := uint64(1); id <= 5; id++ {
-			s.Groups = append(s.Groups, &flotillav1.GroupStatus{Id: id, LeaderNode: 1, Shards: 64,
+			s.Groups = append(s.Groups, &flotillav1.GroupStatus{Id: id, LeaderNode: 1, Born: true, Shards: 64,
 				Replicas: []*flotillav1.ReplicaStatus{{NodeId: 1, Role: "leader"}, {NodeId: 2, Role: "follower"}, {NodeId: 3, Role: "follower"}}})
 		}
 		change(s)
@@ -34,49 +35,50 @@ func TestHealth(t *testing.T) {
 		summary string
 		first   string // problem, with its command
 	}{
-		"well": {cluster(func(*flotillav1.ClusterStatus) {}), levelOK, "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},
+		"well": {cluster(func(*flotillav1.ClusterStatus) {}), "ok", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},
 		"a standby lags": {cluster(func(s *flotillav1.ClusterStatus) {
 			s.Groups[1].Closure = &flotillav1.Closure{Reason: flotillav1.Closure_FOLLOW, Name: "standby-of-a",
 				Reached: now.Add(-2 * time.Minute).UnixMilli(), Reported: now.UnixMilli()}
-		}), levelWarning, "The cluster is a standby (standby-of-a), 2m0s behind its primary, and all 4 nodes are up. " +
+		}), "warning", "The cluster is a standby (standby-of-a), 2m0s behind its primary, and all 4 nodes are up. " +
 			"The data survives 1 more node failure.", ""},
-		"a node is down": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 125*time.Second, 3*time.Minute) }), levelWarning,
-			"All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", "n3 has been down for 2 min, its replicas move in 3 min: flotilla explain node n3"},
-		"its replicas have no place": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 3*time.Hour, 0) }), levelWarning,
+		"a node is down": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 125*time.Second, 3*time.Minute) }), "problem",
+			"All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", "Node 3 (n3, ) is down: flotilla explain node n3"},
+		"its replicas have no place": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 3*time.Hour, 0) }), "problem",
 			"All 4 groups serve. n3 has been down for 3 h. The data survives no further node failure.", ""},
-		"its replicas move": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 6*time.Minute, -time.Minute) }), levelWarning,
+		"its replicas move": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 6*time.Minute, -time.Minute) }), "problem",
 			"All 4 groups serve. n3 has been down for 6 min, its replicas are moving. The data survives no further node failure.", ""},
 		"one copy left": {cluster(func(s *flotillav1.ClusterStatus) {
 			s.Replicas, s.Nodes = 3, s.Nodes[:1]
 			for _, g := range s.Groups {
 				g.Replicas = g.Replicas[:1]
 			}
-		}), levelProblem, "All 4 groups serve, and the node is up. The data survives no further node failure.",
-			"Groups 1-5 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes: flotilla status"},
+		}), "problem", "All 4 groups serve, and the node is up. The data survives no further node failure.",
+			"Groups 1-5 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes"},
 		"no quorum": {cluster(func(s *flotillav1.ClusterStatus) {
 			down(s, 1, 20*time.Second, 0)
 			down(s, 2, 20*time.Second, 0)
 			s.Groups[2].LeaderNode = 0
-		}), levelProblem, "Group 3 does not serve, the other 3 do. n2 has been down for 20 s. n3 has been down for 20 s.",
-			"Group 3 has no quorum, so its 64 shards are not available. Start its nodes again. If they are lost for good, recover the group: flotilla group recover 3"},
-		"an election": {cluster(func(s *flotillav1.ClusterStatus) { s.Groups[2].LeaderNode = 0 }), levelProblem,
-			"Group 3 does not serve, the other 3 do, and all 4 nodes are up. The data survives 1 more node failure.", "Group 3 is electing a leader: flotilla explain group 3"},
+		}), "problem", "Group 3 does not serve, the other 3 do. n2 has been down for 20 s. n3 has been down for 20 s.",
+			"Group 3 has no leader and no quorum, so its 64 shards cannot be used: start node 2 (n2) and node 3 (n3) again, " +
+				"or recover the group if they are lost for good: flotilla group recover 3"},
+		"an election": {cluster(func(s *flotillav1.ClusterStatus) { s.Groups[2].LeaderNode = 0 }), "problem",
+			"Group 3 does not serve, the other 3 do, and all 4 nodes are up. The data survives 1 more node failure.", "Group 3 has no leader: flotilla explain group 3"},
 		"no config group": {cluster(func(s *flotillav1.ClusterStatus) {
 			down(s, 1, 0, 0)
 			down(s, 2, 0, 0)
 			s.Groups[0].LeaderNode = 0
-		}), levelProblem, "All 4 groups serve. n2 has been down for a few seconds. n3 has been down for a few seconds.", "the config group has no quorum"},
+		}), "problem", "All 4 groups serve. n2 has been down for a few seconds. n3 has been down for a few seconds.", "The config group has no quorum"},
 		"a stuck move": {cluster(func(s *flotillav1.ClusterStatus) {
-			s.Moves = []*flotillav1.Move{{Id: 5, Shard: 7, To: 3, WaitingFor: "the leader of group 3", Begun: now.Add(-5 * time.Minute).Format(time.RFC3339)}}
-		}), levelWarning, "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "The move of shard 7 to group 3 has been under way for 5 min and waits for the leader of group 3: flotilla explain shard 7"},
+			s.Health = &flotillav1.HealthFacts{Concerns: []*flotillav1.Concern{{Move: 5, Text: "move 5 makes no progress"}}}
+		}), "warning", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "Move 5 makes no progress: flotilla move list"},
 		"a strange name": {cluster(func(s *flotillav1.ClusterStatus) {
 			s.Nodes[3].Node.Name = "$(reboot)"
 			down(s, 3, time.Minute, 0)
-		}), levelWarning, "All 4 groups serve. $(reboot) has been down for 1 min. The data survives 1 more node failure.", "$(reboot) has been down for 1 min: flotilla explain node 4"},
-		"a warning": {cluster(func(s *flotillav1.ClusterStatus) { s.Warnings = []string{"node 2: a clock is off"} }), levelWarning, "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "node 2: a clock is off"},
-		"new":       {new(flotillav1.ClusterStatus), levelOK, "There are no groups yet.", ""},
+		}), "problem", "All 4 groups serve. $(reboot) has been down for 1 min. The data survives 1 more node failure.", "Node 4 ($(reboot), ) is down: flotilla explain node 4"},
+		"a warning": {cluster(func(s *flotillav1.ClusterStatus) { s.Warnings = []string{"node 2: a clock is off"} }), "warning", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", "Node 2: a clock is off"},
+		"new":       {new(flotillav1.ClusterStatus), "ok", "There are no groups yet.", ""},
 	} {
-		h := healthOf(test.status, now)
+		h := healthOf(test.status, report.Judge(test.status, now), now)
 		first := ""
 		if len(h.Problems) > 0 {
 			first = h.Problems[0].Text + ": " + h.Problems[0].Command
@@ -113,9 +115,10 @@ func TestHistory(t *testing.T) {
 
 func TestHealthShowsChecksAndLosses(t *testing.T) {
 	now := time.Now()
-	h := healthOf(&flotillav1.ClusterStatus{Verification: &flotillav1.Verification{EveryMs: 1, VerifiedMs: now.Add(-3 * time.Hour).UnixMilli(),
-		Found: 2, Repaired: 1, Losses: []*flotillav1.Loss{{Group: 2, Shards: []uint64{4, 9}}}}}, now)
-	if h.Verified != "Last verified: 3 h ago; so far 2 findings of damage and 1 repair." || h.Level != levelProblem ||
+	s := &flotillav1.ClusterStatus{Verification: &flotillav1.Verification{EveryMs: 1, VerifiedMs: now.Add(-3 * time.Hour).UnixMilli(),
+		Found: 2, Repaired: 1, Losses: []*flotillav1.Loss{{Group: 2, Shards: []uint64{4, 9}}}}}
+	h := healthOf(s, report.Judge(s, now), now)
+	if h.Verified != "Last verified: 3 h ago; so far 2 findings of damage and 1 repair." || h.Level != "problem" ||
 		!strings.Contains(h.Problems[0].Text, "Shards 4, 9 are") || !strings.Contains(h.Problems[0].Command, "backup restore") {
 		t.Errorf("%+v", h)
 	}

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -41,6 +42,7 @@ func newObserver(o Options) *observer { return &observer{options: o, cluster: o.
 // answers are what the cluster has said at one look.
 type answers struct {
 	status *flotillav1.ClusterStatus
+	health report.Health
 	err    error // of the status
 	loads  bool  // the status has loads
 	events []*flotillav1.Event
@@ -66,7 +68,7 @@ func (o *observer) look(ctx context.Context, before *State) *State {
 	}
 	noteAbsences(a.status, before, now)
 	s.Cluster, s.Config = a.status.ClusterId, a.status.ConfigNum
-	s.Nodes = nodesOf(a.status)
+	s.Nodes = nodesOf(a.status, before.Nodes, now)
 	s.Groups = o.groupsOf(a.status, before.Groups)
 	if a.loads {
 		s.Loads = loadsOf(a.status, before.Loads)
@@ -74,7 +76,7 @@ func (o *observer) look(ctx context.Context, before *State) *State {
 	s.Moves = movesOf(a, before.Moves)
 	s.Events = eventsOf(a.events, before.Events)
 	s.History = historyOf(a.status.Requests, before.History, now)
-	s.Health = healthOf(a.status, now)
+	s.Health = healthOf(a.status, a.health, now)
 	return s
 }
 
@@ -85,10 +87,7 @@ func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loaded) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
-		a.status, a.err = o.cluster.GetStatus(ctx, q)
-		if a.err == nil && hasLostNode(a.status, before) {
-			a.status, a.err = o.cluster.GetStatus(ctx, q) // perhaps it was only late
-		}
+		a.status, a.health, a.err = o.judge(ctx, q, before)
 		a.loads = q.Loads && a.err == nil
 		if a.loads {
 			o.loaded = time.Now()
@@ -118,6 +117,21 @@ func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 	return a
 }
 
+// judge asks for the status. It asks again if there is a new problem that may pass at once.
+func (o *observer) judge(ctx context.Context, q *flotillav1.GetStatusRequest, before *State) (*flotillav1.ClusterStatus, report.Health, error) {
+	for first := true; ; first = false {
+		s, err := o.cluster.GetStatus(ctx, q)
+		if err != nil {
+			return nil, report.Health{}, err
+		}
+		h := report.Judge(s, time.Now())
+		doubtful := hasLostNode(s, before) || h.MayPass() && before.Health.Level != string(report.Problem)
+		if !first || !doubtful || tick.Sleep(ctx, report.SecondLook) != nil {
+			return s, h, nil
+		}
+	}
+}
+
 // hasLostNode reports whether a node does not answer that was up before.
 func hasLostNode(s *flotillav1.ClusterStatus, before *State) bool {
 	return slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool {
@@ -145,15 +159,29 @@ func noteAbsences(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 	}
 }
 
-func nodesOf(s *flotillav1.ClusterStatus) map[uint64]Node {
+func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time) map[uint64]Node {
 	nodes := make(map[uint64]Node, len(s.Nodes))
 	for _, n := range s.Nodes {
 		about := n.GetNode()
 		nodes[about.GetId()] = Node{Name: about.GetName(), Zone: about.GetZone(), State: about.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
 			Addr: about.GetAddr(), Resp: about.GetRespAddr(), HTTP: about.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
-			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(steady(0, n.StoredBytes))}
+			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(steady(0, n.StoredBytes)),
+			Usage: usageOf(n, before[about.GetId()].Usage, now)}
 	}
 	return nodes
+}
+
+func usageOf(n *flotillav1.NodeStatus, before Usage, now time.Time) Usage {
+	v := n.Vitals
+	if v == nil {
+		return Usage{}
+	}
+	u := Usage{CPU: steady(before.CPU, uint64(100*v.BusyCores)), Cores: n.Cores, Memory: steady(before.Memory, v.MemoryBytes),
+		MemoryLimit: v.MemoryLimitBytes, Started: now.UnixMilli() - v.UptimeMs}
+	if max(u.Started-before.Started, before.Started-u.Started) <= askTimeout.Milliseconds() {
+		u.Started = before.Started // Only the delay of the report differs.
+	}
+	return u
 }
 
 func (o *observer) groupsOf(s *flotillav1.ClusterStatus, before map[uint64]Group) map[uint64]Group {
@@ -193,7 +221,8 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, quorum bool) G
 		replicas = append(replicas, Replica{Node: r.NodeId, Role: r.Role, Lag: lag})
 	}
 	slices.SortFunc(replicas, func(a, b Replica) int { return cmp.Compare(a.Node, b.Node) })
-	return Group{Leader: g.LeaderNode, Quorum: quorum, Shards: g.Shards, Bytes: int64(steady(0, g.Size.GetBytes())), Replicas: replicas}
+	return Group{Leader: g.LeaderNode, Quorum: quorum, Shards: g.Shards, Bytes: int64(steady(0, g.Size.GetBytes())), Replicas: replicas,
+		Empty: g.Shards == 0 && g.Id != configGroup}
 }
 
 func withoutQuorum(s *flotillav1.ClusterStatus) map[uint64]bool {

@@ -1,6 +1,10 @@
 package console
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+)
 
 // State is what a page shows. Keys of maps are IDs, as text in JSON. Times are Unix milliseconds, by the node's clock.
 type State struct {
@@ -33,16 +37,25 @@ type Health struct {
 	Problems []Problem `json:"problems,omitempty"`
 	// Verified says when all data was last checked for damage. It is empty below feature level 5.
 	Verified string `json:"verified,omitempty"`
+	// Progress is nil if nothing is being copied.
+	Progress *Progress `json:"progress,omitempty"`
+}
+
+// Progress sums up all copies of shards and replicas.
+type Progress struct {
+	Text    string `json:"text"`
+	Percent int    `json:"percent"`
 }
 
 // Problem is something that an operator should know, the most urgent first.
 type Problem struct {
-	Level   string `json:"level"` // warning or problem
-	Text    string `json:"text"`
-	Command string `json:"command,omitempty"` // that helps, such as "flotilla explain node 3"
-	Node    uint64 `json:"node,omitempty"`    // that it is about, if any
-	Group   uint64 `json:"group,omitempty"`   // likewise
-	Move    uint64 `json:"move,omitempty"`    // likewise
+	Kind    concern.Kind `json:"kind,omitempty"`
+	Level   string       `json:"level"` // warning or problem
+	Text    string       `json:"text"`
+	Command string       `json:"command,omitempty"` // that helps, such as "flotilla explain node 3"
+	Node    uint64       `json:"node,omitempty"`    // that it is about, if any
+	Group   uint64       `json:"group,omitempty"`   // likewise
+	Move    uint64       `json:"move,omitempty"`    // likewise
 }
 
 // Node is a node of the cluster.
@@ -60,6 +73,18 @@ type Node struct {
 	Replicas int64  `json:"replicas"`           // -1: unknown
 	Disk     Disk   `json:"disk,omitzero"`      // missing if unknown
 	Stored   int64  `json:"stored,omitempty"`   // bytes of its replicas, with two significant digits
+	Usage    Usage  `json:"usage,omitzero"`     // missing if unknown
+}
+
+// Usage is what the process of a node uses.
+type Usage struct {
+	// CPU is in percent of one core.
+	CPU   uint64 `json:"cpu"`
+	Cores uint32 `json:"cores"`
+	// Memory is the resident bytes, and MemoryLimit is the node's --memory.
+	Memory      uint64 `json:"memory"`
+	MemoryLimit uint64 `json:"memoryLimit"`
+	Started     int64  `json:"started"`
 }
 
 // Disk is the file system with a node's data.
@@ -75,6 +100,8 @@ type Group struct {
 	Shards   uint64    `json:"shards"`          // how many it serves
 	Bytes    int64     `json:"bytes,omitempty"` // of one replica, with two significant digits
 	Replicas []Replica `json:"replicas"`
+	// Empty is true if a group for data has no shards, so that no client needs it.
+	Empty bool `json:"empty"`
 }
 
 func (g Group) equal(o Group) bool {

@@ -26,14 +26,16 @@ func QuorumAdvice(s *flotillav1.ClusterStatus) string {
 // WithoutQuorum returns the groups that have lost their majority.
 func WithoutQuorum(s *flotillav1.ClusterStatus) (lost []uint64) {
 	for _, group := range s.GetGroups() {
-		if group.LeaderNode != 0 {
-			continue
-		}
-		if down, voters := votersDown(s, group); len(down) > 0 && voters-len(down) <= voters/2 {
+		if group.LeaderNode == 0 && hasLostQuorum(s, group) {
 			lost = append(lost, group.Id)
 		}
 	}
 	return lost
+}
+
+func hasLostQuorum(s *flotillav1.ClusterStatus, group *flotillav1.GroupStatus) bool {
+	down, voters := votersDown(s, group)
+	return len(down) > 0 && voters-len(down) <= voters/2
 }
 
 // ConfigTrouble says why the config group cannot decide anything, and what to do. It returns
@@ -64,7 +66,7 @@ func votersDown(s *flotillav1.ClusterStatus, group *flotillav1.GroupStatus) (dow
 		i := slices.IndexFunc(s.GetNodes(), func(n *flotillav1.NodeStatus) bool { return n.Node.GetId() == r.NodeId })
 		if i < 0 {
 			down = append(down, fmt.Sprintf("node %d (removed)", r.NodeId))
-		} else if n := s.Nodes[i].Node; n.GetState() != "up" {
+		} else if n := s.Nodes[i].Node; !Serves(n) {
 			down = append(down, fmt.Sprintf("node %d (%s, %s)", r.NodeId, n.GetName(), n.GetAddr()))
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // Survival says how many more nodes may fail until a group stops.
@@ -26,7 +25,8 @@ type Survival struct {
 	Zones int
 	Weak  []string
 
-	unzoned  bool // a node has no zone
+	// unzoned names the nodes without a zone, if others have one. They count as a part of every zone.
+	unzoned  []string
 	mendable bool // there are nodes to spread one of the groups better that a zone would stop
 }
 
@@ -49,20 +49,21 @@ const configReplicas = 3
 // SurvivalOf counts the copies of each group. A replica is a copy if it votes, is not damaged, has caught up with its leader, and is on a
 // node that is up. While a node is being drained its replicas still serve, so they count for Failures, but they need
 // a place on another node.
-func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
-	c := newCounting(s)
-	var v Survival
+func SurvivalOf(s *flotillav1.ClusterStatus) Survival { return newCounting(s).survival() }
+
+func (c *counting) survival() (v Survival) {
+	s := c.status
 	weak := make(map[string]bool)
 	for i, g := range s.GetGroups() {
 		n := c.count(g)
-		if i == 0 || n.failures < v.Failures {
-			v.Failures = n.failures
+		spare, stoppers := c.tolerance(g, n)
+		if i == 0 || spare < v.Failures {
+			v.Failures = spare
 		}
 		if planned := (n.wanted - 1) / 2; i == 0 || planned < v.Planned {
 			v.Planned = planned
 		}
 		if n.failures >= 0 && len(c.zones) > 1 {
-			stoppers := c.weakZones(g, n)
 			for _, zone := range stoppers {
 				weak[zone] = true
 			}
@@ -78,7 +79,12 @@ func SurvivalOf(s *flotillav1.ClusterStatus) Survival {
 			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, places)})
 		}
 	}
-	v.Zones, v.unzoned = len(c.zones), c.zones[""]
+	v.Zones = len(c.zones)
+	for _, id := range NodesIn(s, "") {
+		if v.Zones > 0 && (c.votes[id] || c.nodes[id].GetState() == "up") {
+			v.unzoned = append(v.unzoned, c.name(id))
+		}
+	}
 	for zone := range weak {
 		v.Weak = append(v.Weak, zone)
 	}
@@ -93,14 +99,30 @@ type counting struct {
 	zones  map[string]bool
 	up     int            // nodes that keep their replicas, and may get more
 	upIn   map[string]int // these, by zone
+	// votes has the nodes with a voter, and led has the groups with a leader.
+	votes, led map[uint64]bool
+	// waits says why a node is not ready, or has "".
+	waits map[uint64]string
 }
 
 func newCounting(s *flotillav1.ClusterStatus) *counting {
 	c := &counting{status: s, nodes: make(map[uint64]*flotillav1.Node, len(s.GetNodes())), zones: make(map[string]bool)}
 	c.upIn = make(map[string]int)
+	c.votes = make(map[uint64]bool)
+	c.led = make(map[uint64]bool, len(s.GetGroups()))
+	c.waits = make(map[uint64]string)
+	for _, g := range s.GetGroups() {
+		c.led[g.Id] = g.LeaderNode != 0
+		for _, r := range g.Replicas {
+			if r.Role != "learner" {
+				c.votes[r.NodeId] = true
+			}
+		}
+	}
 	for _, n := range s.GetNodes() {
 		c.nodes[n.Node.GetId()] = n.Node
-		if n.Node.GetState() != "removed" {
+		c.waits[n.Node.GetId()] = c.ownWait(n)
+		if n.Node.GetState() != "removed" && n.Node.GetZone() != "" {
 			c.zones[n.Node.GetZone()] = true
 		}
 		if n.Node.GetState() == "up" {
@@ -160,7 +182,12 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 // holds reports whether a replica answers and has everything. Without a leader it is not known how far it is.
 func (c *counting) holds(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
 	return Serves(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
-		(g.LeaderNode == 0 || r.MatchLag >= 0 && r.MatchLag <= laggingMin)
+		(g.LeaderNode == 0 || c.isEmpty(g) || r.MatchLag >= 0 && r.MatchLag <= laggingMin)
+}
+
+// isEmpty reports whether a group for data has no shards. It is just being created or removed, and no client needs it.
+func (c *counting) isEmpty(g *flotillav1.GroupStatus) bool {
+	return g.Shards == 0 && c.status.ShardsTotal > 0 && g.Id != uint64(raft.ConfigGroup)
 }
 
 // Serves reports whether a node of a status is up. It also is while it is being drained.
@@ -199,20 +226,28 @@ func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
 	return "wait until other nodes have the copies"
 }
 
-// weakZones returns the zones whose failure would stop a group.
-func (c *counting) weakZones(g *flotillav1.GroupStatus, n counted) (weak []string) {
+// tolerance returns how many more nodes of a group may fail, and the zones whose failure would stop it. It does not rely
+// on nodes that are not ready.
+func (c *counting) tolerance(g *flotillav1.GroupStatus, n counted) (spare int, weak []string) {
+	sure, byZone := 0, make(map[string]int)
 	for _, r := range g.Replicas {
-		zone, there := c.nodes[r.NodeId].GetZone(), 0
-		for _, other := range g.Replicas {
-			if other.Role != "learner" && c.nodes[other.NodeId].GetZone() == zone && c.holds(g, other) {
-				there++
-			}
+		if r.Role != "learner" && c.holds(g, r) && c.waits[r.NodeId] == "" {
+			sure++
+			byZone[c.nodes[r.NodeId].GetZone()]++
 		}
-		if there > n.failures {
+	}
+	spare = min(n.failures, max(0, sure-n.voters/2-1))
+	for zone := range c.zones {
+		if byZone[zone]+byZone[""] > spare {
 			weak = append(weak, zone)
 		}
 	}
-	return weak
+	if len(g.Outgoing) > 0 {
+		former := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards, Replicas: g.Outgoing}
+		formerSpare, formerWeak := c.tolerance(former, c.count(former))
+		return min(spare, formerSpare), append(weak, formerWeak...)
+	}
+	return spare, weak
 }
 
 // Text says in one line what the cluster survives, and which groups have fewer copies than they should. It returns "" if
@@ -223,9 +258,13 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 	}
 	text := v.Phrase()
 	switch {
-	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) == 0:
+	case v.SurvivesZone():
 		text += ", or the failure of a whole zone"
-	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) < v.Zones:
+	case v.Failures > 0 && len(v.unzoned) > 0:
+		text += ", but perhaps not the loss of a zone, because " + v.unzonedText()
+	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) == v.Zones:
+		text += ", but not the loss of a zone"
+	case v.Failures > 0 && v.Zones > 1:
 		text += ", but not the loss of zone " + strings.Join(v.Weak, " or ")
 	case v.Failures == 0 && v.Planned == 0 && len(v.Short) == 0:
 		text += fmt.Sprintf(", because each group has %s", Counted(int(max(1, s.Replicas)), "replica"))
@@ -236,6 +275,16 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 		separator = ", "
 	}
 	return text
+}
+
+// SurvivesZone reports whether all groups keep a majority if any one zone fails.
+func (v Survival) SurvivesZone() bool { return v.Failures > 0 && v.Zones > 1 && len(v.Weak) == 0 }
+
+func (v Survival) unzonedText() string {
+	if len(v.unzoned) == 1 {
+		return v.unzoned[0] + " has no zone"
+	}
+	return listed(v.unzoned) + " have no zone"
 }
 
 // Phrase says only how many failures the cluster survives.
@@ -272,15 +321,15 @@ const zonesMin = 3
 // ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
 // replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
 func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
-	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || v.unzoned {
+	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || len(v.unzoned) > 0 {
 		return ""
 	}
 	return fmt.Sprintf("the loss of zone %s would stop a group: wait until its replicas have moved, or add nodes or disk space to the other zones", strings.Join(v.Weak, " or "))
 }
 
-// ZonesFail reports whether the ZoneWarning is a problem. It is not if the cluster cannot mend it, because
+// zonesFail reports whether the ZoneWarning is a problem. It is not if the cluster cannot mend it, because
 // restarts and upgrades wait until there are no problems. Below level 4 a planner of 0.3.0 may lead.
-func (v Survival) ZonesFail(s *flotillav1.ClusterStatus) bool {
+func (v Survival) zonesFail(s *flotillav1.ClusterStatus) bool {
 	return v.mendable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
 }
 
@@ -306,11 +355,7 @@ func (v Survival) shortages(end func(ShortGroup) string) (lines []Shortage) {
 		groups[k] = append(groups[k], g.ID)
 	}
 	for _, k := range kinds {
-		subject := fmt.Sprintf("group %d has", groups[k][0])
-		if len(groups[k]) > 1 {
-			subject = fmt.Sprintf("groups %s have", strings.ReplaceAll(shardctrler.IDsText(groups[k]), " ", ", "))
-		}
-		lines = append(lines, Shortage{fmt.Sprintf("%s %d of %d copies%s", subject, k.copies, k.replicas, k.end), k.copies})
+		lines = append(lines, Shortage{fmt.Sprintf("%s %d of %d copies%s", groupsHave(groups[k]), k.copies, k.replicas, k.end), k.copies})
 	}
 	return lines
 }
@@ -319,8 +364,18 @@ func (v Survival) shortages(end func(ShortGroup) string) (lines []Shortage) {
 func NodeText(s *flotillav1.ClusterStatus, id uint64) string {
 	for _, n := range s.GetNodes() {
 		if n.Node.GetId() == id && n.Node.GetName() != "" {
-			return fmt.Sprintf("node %d (%s)", id, n.Node.GetName())
+			return nameOf(n.Node)
 		}
 	}
 	return fmt.Sprintf("node %d", id)
+}
+
+func nameOf(n *flotillav1.Node) string { return fmt.Sprintf("node %d (%s)", n.GetId(), n.GetName()) }
+
+// name is NodeText for a node that may have been removed.
+func (c *counting) name(id uint64) string {
+	if n := c.nodes[id]; n != nil {
+		return nameOf(n)
+	}
+	return fmt.Sprintf("node %d (removed)", id)
 }

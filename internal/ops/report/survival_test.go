@@ -3,6 +3,7 @@ package report
 import (
 	"slices"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
@@ -82,7 +83,16 @@ func TestSurvival(t *testing.T) {
 		"a learner": {with(clusterOf(3, "up", "up", "up"), replica(func(r *flotillav1.ReplicaStatus) { r.Role = "learner" })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
 			[]string{"group 2 has 2 of 3 copies, and another node failure may stop requests: wait until other nodes have the copies"}},
-		"three zones":     {clusterOf(3, "up x", "up y", "up z"), "survives 1 more node failure, or the failure of a whole zone", nil},
+		"three zones": {clusterOf(3, "up x", "up y", "up z"), "survives 1 more node failure, or the failure of a whole zone", nil},
+		"a forgotten zone": {clusterOf(3, "up x", "up y", "up"),
+			"survives 1 more node failure, but perhaps not the loss of a zone, because node 3 (c) has no zone", nil},
+		"a forgotten zone that cannot matter": {clusterOf(5, "up w", "up x", "up y", "up z", "up"),
+			"survives 2 more node failures, or the failure of a whole zone", nil},
+		"a node is stopping": {with(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) { s.Nodes[2].NotReady = []string{"the node is stopping"} }),
+			"survives no further node failure", nil},
+		"a joint membership with a removed node": {with(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) {
+			s.Groups[1].Outgoing = []*flotillav1.ReplicaStatus{{NodeId: 1}, {NodeId: 2}, {NodeId: 9}}
+		}), "survives no further node failure", nil},
 		"uneven zones":    {clusterOf(3, "up x", "up x", "up z"), "survives 1 more node failure, but not the loss of zone x", nil},
 		"five in 2 zones": {clusterOf(5, "up x", "up x", "up z", "up z", "up z"), "survives 2 more node failures, but not the loss of zone z", nil},
 	} {
@@ -102,7 +112,7 @@ func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
 	check := func(when string, want bool) {
 		t.Helper()
 		warning := SurvivalOf(s).ZoneWarning(s)
-		if got := slices.Contains(Problems(s), warning); got != want || warning == "" {
+		if got := slices.Contains(Judge(s, time.Now()).Texts(Problem), warning); got != want || warning == "" {
 			t.Errorf("%s: %q is a problem: %t", when, warning, got)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // The defaults of "flotilla verify".
@@ -74,6 +75,8 @@ type Progress struct {
 	Done, Total int
 	// BytesTotal is an estimate.
 	Bytes, BytesTotal int64
+	// Copies is set while repairs are awaited, if the cluster copies replicas.
+	Copies *report.Progress
 }
 
 // ErrTooOld means that the cluster cannot check its data yet.
@@ -214,7 +217,7 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 			return nil
 		}
 		most = max(most, left)
-		r.Progress(Progress{Phase: Waiting, Done: most - left, Total: most})
+		r.Progress(Progress{Phase: Waiting, Done: most - left, Total: most, Copies: report.ProgressOf(r.status)})
 		if err := tick.Sleep(ctx, min(pollEvery, time.Until(end))); err != nil {
 			return err
 		}

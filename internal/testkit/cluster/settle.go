@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -21,7 +22,7 @@ const askTimeout = 10 * time.Second
 //   - Each group has a leader and knows its shards. With LeadersRest, no leadership is about to move.
 //   - Each replica on a node that runs is a voter, and its leader counts on it.
 //   - No shard moves.
-//   - If all nodes run, flotilla status --check finds no problem.
+//   - If all nodes run, the cluster waits for nothing, and all groups have their copies.
 //
 // Clients may be busy meanwhile. All links must work, and each group needs a majority.
 func (c *Cluster) Settle() {
@@ -55,7 +56,7 @@ func (c *Cluster) Unsettled() error {
 		return fmt.Errorf("shard %d is moving", s.Moves[0].Shard)
 	}
 	allRun := !slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.State != "removed" && !c.runsID(m, n.Id) })
-	if problems := report.Problems(s); allRun && len(problems) > 0 {
+	if problems := unfinished(s); allRun && len(problems) > 0 {
 		return fmt.Errorf("the status has problems: %q", problems)
 	}
 	// This comes last, so that the map has not changed during the other checks.
@@ -69,6 +70,18 @@ func (c *Cluster) Unsettled() error {
 		}
 	}
 	return nil
+}
+
+// unfinished lists the work in progress, and the problems of groups. Those of disks and TLS files need an operator.
+func unfinished(s *flotillav1.ClusterStatus) []string {
+	all := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsForMoreNodes(s, what) })
+	ofNodes := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
+	for _, c := range report.Judge(s, time.Now()).Concerns {
+		if c.Level == report.Problem && !slices.Contains(ofNodes, c.Kind) {
+			all = append(all, c.Text)
+		}
+	}
+	return all
 }
 
 func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {

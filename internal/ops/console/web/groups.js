@@ -67,9 +67,10 @@ function row(group, index) {
     h('td', {class: 'number', 'data-title': 'Size'}, group.bytes ? bytes(group.bytes) : ''));
 }
 
-const member = replica => h('span', {class: replica.lag < 0 ? 'missing' : ''}, nodeName(state, replica.node), lag(replica), ' ');
+const member = replica => h('span', {class: replica.lag < 0 && replica.role !== 'learner' ? 'missing' : ''}, nodeName(state, replica.node), lag(replica), ' ');
 
 function lag({lag, role}) {
+  if (lag < 0 && role === 'learner') return ' (being copied)';
   if (lag < 0) return ' (no answer)';
   if (lag > 0) return ` (${count(lag)} behind)`;
   return role === 'learner' ? ' (learns)' : '';

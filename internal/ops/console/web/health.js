@@ -21,6 +21,7 @@ export function draw(state) {
   show(document.querySelector('#summary'), sign(level), h('span', {}, health.summary));
   const problems = health.problems ?? [];
   show(document.querySelector('#problems'),
+    health.progress && progressView(health.progress),
     problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : h('p', {}, inventory(state)),
     health.verified && h('p', {'data-key': 'verified'}, health.verified),
     h('ul', {'data-key': 'lately', class: 'lately'}, lately(state)));
@@ -28,9 +29,12 @@ export function draw(state) {
 
 const titles = {ok: 'Flotilla: healthy', warning: 'Flotilla: warning', problem: 'Flotilla: problem'};
 
+const progressView = ({text, percent}) => h('div', {'data-key': 'progress', id: 'progress'},
+  h('p', {}, sign('moving'), text), h('progress', {max: 100, value: percent, 'aria-label': 'Copied so far'}));
+
 function problemView(state, problem) {
   const why = subject(state, problem);
-  return h('li', {'data-key': problem.node || problem.group || problem.move ? problem.command : problem.text}, sign(problem.level), h('div', {},
+  return h('li', {'data-key': (problem.node || problem.group) && problem.command || problem.text}, sign(problem.level), h('div', {},
     h('p', {}, problem.text, ' ', why && h('button', {type: 'button', class: 'why', 'data-why': why, 'aria-label': `Why? ${problem.text}`}, 'why?')),
     problem.command && command(problem.command)));
 }
@@ -58,7 +62,7 @@ function inventory(state) {
   const moving = all(state.moves).filter(underWay).length;
   return [
     many(nodes.length, 'node'), zones > 1 && ` in ${many(zones, 'zone')}`, ', ', many(groups, 'group'), ', ',
-    many(shardCount(state), 'shard'), moving ? `, ${many(moving, 'move')} under way.` : '. Nothing is moving.',
+    many(shardCount(state), 'shard'), moving ? `, ${many(moving, 'move')} under way.` : state.health.progress ? '.' : '. Nothing is moving.',
   ].filter(Boolean).join('');
 }
 

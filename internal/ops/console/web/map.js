@@ -6,6 +6,7 @@ import {all, hottest, nodeName, trouble, underWay} from './state.js';
 import {onSchemeChange} from './colours.js';
 import {keyView, rates} from './hot.js';
 import {layout} from './layout.js';
+import {legend} from './legend.js';
 import {clear, isBroken, paint} from './paint.js';
 
 export const shows = ['shards', 'groups', 'loads', 'moves', 'nodes'];
@@ -48,6 +49,7 @@ export function start(open) {
 
 export function draw(next, changed) {
   state = next;
+  legend(byLoad); // It comes first, because the cells get the room that it leaves.
   const groups = Object.keys(state.groups).length;
   if (changed.has('shards') || changed.has('size') || groups !== groupsPlaced) {
     const before = places;

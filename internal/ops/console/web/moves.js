@@ -37,7 +37,7 @@ function view(state, move) {
 function level(move) {
   if (move.problem) return move.problem.level;
   if (underWay(move)) return 'moving';
-  return move.phase === 'done' ? 'ok' : 'warning';
+  return move.phase === 'failed' ? 'warning' : 'ok';
 }
 
 // outcome says how far a move is, or how it ended.

@@ -13,7 +13,7 @@ export function draw(state) {
   const up = nodes.filter(node => node.state !== 'down').length;
   show(document.querySelector('#nodes-say'), up === nodes.length ? `all ${up} are up` : `${up} of ${nodes.length} are up`);
   show(document.querySelector('#nodes .body'), h('table', {class: 'whole'},
-    h('thead', {}, h('tr', {}, ['Node', 'Zone', 'State', 'Leads groups', 'Replicas', 'Disk', ''].map(title => h('th', {scope: 'col'}, title || h('span', {class: 'unseen'}, 'Why'))))),
+    h('thead', {}, h('tr', {}, ['Node', 'Zone', 'State', 'Leads groups', 'Replicas', 'CPU', 'Memory', 'Disk', ''].map(title => h('th', {scope: 'col'}, title || h('span', {class: 'unseen'}, 'Why'))))),
     h('tbody', {}, nodes.map(node => row(state, node)))));
 }
 
@@ -22,12 +22,16 @@ function row(state, node) {
   return h('tr', {'data-key': node.id, class: level},
     h('th', {scope: 'row', class: 'name'}, node.http && node.state !== 'down' && node.name !== state.via ? pageOf(node) : node.name),
     h('td', {class: 'name', 'data-title': node.zone && 'Zone'}, node.zone ?? ''),
-    h('td', {class: 'is'}, sign(level), text),
+    h('td', {class: 'is'}, sign(level), text, node.usage && [' ', detail(`uptime ${span(state.now - node.usage.started)}`)]),
     h('td', {'data-title': 'Leads'}, leads(state, node)),
     h('td', {class: 'number', 'data-title': 'Replicas'}, replicas(state, node)),
-    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(node.disk), node.stored ? `, ${bytes(node.stored)} of data` : ''),
+    h('td', {class: 'usage', 'data-title': 'CPU'}, node.usage ? [`${node.usage.cpu}% `, detail(many(node.usage.cores, 'core'))] : 'unknown'),
+    h('td', {class: 'usage', 'data-title': 'Memory'}, node.usage ? [`${bytes(node.usage.memory)} `, detail(`of ${bytes(node.usage.memoryLimit)}`)] : 'unknown'),
+    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(node.disk), node.stored ? [' ', detail(`${bytes(node.stored)} of data`)] : ''),
     h('td', {}, h('button', {type: 'button', class: 'why', 'data-why': `node=${node.id}`, 'aria-label': `Why is ${node.name} as it is?`}, 'why?')));
 }
+
+const detail = text => h('small', {}, text);
 
 // leads names the groups that a node leads, or counts them if there are many.
 function leads(state, node) {
@@ -47,13 +51,14 @@ function named(groups) {
 
 // condition says what a node is doing, for a person who does not know the words of the project.
 export function condition(state, node) {
-  switch (node.state) {
+  const problem = problemOf(state, 'node', node.id);
+  if (node.state === 'down' && state.health.level !== 'problem' && replicas(state, node) === 'none') return [problem?.level ?? 'moving', 'stopped: you may remove it'];
+  switch (node.state === 'draining' && node.replicas === 0 ? 'drained' : node.state) {
     case 'down': return ['problem', `down for ${node.silent ? roughly(state.now - node.silent) : 'some time'}${replacement(state, node)}`];
     case 'draining': return ['moving', 'moves its replicas to other nodes'];
     case 'drained': return ['moving', 'empty: you may stop it'];
   }
   if (node.silent) return ['warning', `silent for ${roughly(state.now - node.silent)}`];
-  const problem = problemOf(state, 'node', node.id);
   return problem ? [problem.level, 'up, see above'] : ['ok', 'up'];
 }
 

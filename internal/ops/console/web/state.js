@@ -62,10 +62,12 @@ const byWeight = (a, b) => b.weight - a.weight || a.id - b.id;
 // trouble says what is wrong with a group, and how bad it is: 3 if it serves nobody.
 export function trouble(group) {
   if (!group.quorum) return {rank: 3, level: 'problem', text: 'no quorum'};
+  if (group.empty) return {rank: 0, level: 'moving', text: 'has no shards'};
   if (!group.leader) return {rank: 2, level: 'problem', text: 'no leader'};
-  const lags = (group.replicas ?? []).map(replica => replica.lag);
+  const lags = (group.replicas ?? []).filter(replica => replica.role !== 'learner').map(replica => replica.lag);
   if (lags.some(lag => lag < 0)) return {rank: 1, level: 'warning', text: 'replica missing'};
   if (lags.some(lag => lag >= lagging)) return {rank: 1, level: 'warning', text: 'replica lags'};
+  if (lags.length < group.replicas?.length) return {rank: 0, level: 'moving', text: 'serves, gets a replica'};
   return {rank: 0, level: 'ok', text: 'serves'};
 }
 

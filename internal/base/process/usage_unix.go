@@ -1,6 +1,6 @@
 //go:build unix
 
-package resp
+package process
 
 import (
 	"runtime"
@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// processUsage returns the processor time of the process, and the most memory that it has had.
-func processUsage() (user, system time.Duration, peak uint64) {
+// Usage returns the processor time of the process, and the most memory that it has had.
+func Usage() (user, system time.Duration, peak uint64) {
 	var u syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
 		return 0, 0, 0

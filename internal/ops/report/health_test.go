@@ -3,6 +3,7 @@ package report
 import (
 	"slices"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
@@ -40,7 +41,7 @@ func TestStatusProblems(t *testing.T) {
 			"transactions waiting in group 3 for group 2 to apply them: 1 (longest 5s); see the log of node 1 (n), which leads group 2",
 		}},
 	} {
-		if got := Problems(test.status); !slices.Equal(got, test.want) {
+		if got := Judge(test.status, time.Now()).Texts(Problem); !slices.Equal(got, test.want) {
 			t.Errorf("%s: %q, want %q", name, got, test.want)
 		}
 	}

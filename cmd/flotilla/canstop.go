@@ -1,0 +1,107 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// canStopJSON is the result of node can-stop.
+type canStopJSON struct {
+	report.Stop
+	// Nodes has the names of all nodes that were assumed to stop.
+	Nodes []string `json:"nodes"`
+}
+
+func newCanStopCommand(g *globals) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "can-stop [NODE...]",
+		Short: "Check that all groups keep serving if these nodes stop",
+		Long: `Exit with 0 if every group keeps a caught-up, healthy majority without these
+nodes (ids or names), and otherwise with 1. The command changes nothing.
+
+A replica does not count if it is damaged or behind, or if its node is down, is
+not ready, has no disk space or could not restart. With --zone, nodes without a
+zone count as stopped too, because they may be in that zone.
+
+The answer reserves nothing: stop the nodes at once, and do not let two scripts
+stop nodes at the same time.`,
+		Example: `  flotilla node can-stop n3 && systemctl restart flotilla
+  flotilla node can-stop --zone eu-1a --wait 10m`,
+		Args: checkArgs,
+	}
+	zones := command.Flags().StringArray("zone", nil, "all nodes of this `ZONE`; may be repeated")
+	wait := command.Flags().Duration("wait", 0, "wait up to this long until the nodes can stop")
+	g.addOutputFlag(command)
+	command.RunE = func(c *cobra.Command, args []string) error {
+		if len(args)+len(*zones) == 0 || slices.Contains(*zones, "") {
+			return usagef("want a NODE, or --zone with the name of a zone")
+		}
+		if err := notNegative("--wait", *wait); err != nil {
+			return err
+		}
+		var result canStopJSON
+		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) (obstacles []string, err error) {
+			result, err = canStop(s, args, *zones)
+			return result.Obstacles, err
+		})
+		if err != nil {
+			return err
+		}
+		if err := printCanStop(c.OutOrStdout(), g.output, result); err != nil || result.OK {
+			return err
+		}
+		return errSilent
+	}
+	return command
+}
+
+// canStop finds the nodes in the status, so it works without the config group.
+func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStopJSON, _ error) {
+	nodes := report.Each(s.Nodes, (*flotillav1.NodeStatus).GetNode)
+	var ids, unzoned []uint64
+	for _, name := range names {
+		n, err := findNode(nodes, name)
+		if err != nil {
+			return result, err
+		}
+		ids = append(ids, n.Id)
+	}
+	for _, zone := range zones {
+		there := report.NodesIn(s, zone)
+		if len(there) == 0 {
+			return result, fmt.Errorf("no node is in zone %s: see flotilla node list", report.Shown(zone))
+		}
+		ids = append(ids, there...)
+		unzoned = report.NodesIn(s, "")
+	}
+	ids = append(ids, unzoned...)
+	result.Stop = report.CanStop(s, ids, time.Now())
+	for _, id := range unzoned {
+		result.Warnings = append(result.Warnings, report.NodeText(s, id)+" has no zone, so it counts as stopped")
+	}
+	for _, n := range nodes {
+		if slices.Contains(ids, n.GetId()) {
+			result.Nodes = append(result.Nodes, n.GetName())
+		}
+	}
+	return result, nil
+}
+
+func printCanStop(out io.Writer, format string, r canStopJSON) error {
+	if format == "json" {
+		return writeJSON(out, r)
+	}
+	verdict := "cannot stop now"
+	if r.OK {
+		verdict = "can stop: every group keeps a healthy majority"
+	}
+	fmt.Fprintln(out, report.Shown(listed(r.Nodes, "and")), verdict)
+	return printProblems(out, r.Obstacles, r.Warnings)
+}

@@ -1,0 +1,216 @@
+package main
+
+import (
+	"bufio"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// check runs status --check, whose exit code must follow from its output.
+func (c operated) check() (found statusCheckJSON) {
+	c.t.Helper()
+	var out strings.Builder
+	code := c.run(c.t.Context(), "status --check -o json", nil, &out)
+	if err := json.Unmarshal([]byte(out.String()), &found); err != nil || found.OK != (code == exitOK) || found.OK != (len(found.Problems) == 0) {
+		c.t.Fatalf("status --check: exit %d, %s", code, &out)
+	}
+	return found
+}
+
+// page returns what the page of the first running node shows when it is opened.
+func (c operated) page() (state struct {
+	Health console.Health
+	Nodes  map[uint64]console.Node
+}) {
+	c.t.Helper()
+	scheme := "http://"
+	if c.TLS != nil {
+		scheme = "https://"
+	}
+	answer, err := c.Browser(c.TLS).Get(scheme + c.HTTP(c.Running()[0]) + "/console/live")
+	c.succeed(err)
+	defer answer.Body.Close()
+	for lines := bufio.NewReader(answer.Body); ; {
+		line, err := lines.ReadString('\n')
+		c.succeed(err)
+		if data, is := strings.CutPrefix(line, "data: "); is {
+			c.succeed(json.Unmarshal([]byte(data), &state))
+			return state
+		}
+	}
+}
+
+// agree waits until status, --check, the page and the metrics all have a concern.
+func (c operated) agree(kind concern.Kind, level report.Level) {
+	c.t.Helper()
+	wait.NoError(c.t, func() error {
+		time.Sleep(time.Second)
+		all, page := c.check().Concerns, c.page().Health
+		i := slices.IndexFunc(all, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
+		same := func(a report.Concern, b console.Problem) bool { return a.Kind == b.Kind && string(a.Level) == b.Level }
+		if i < 0 || !slices.EqualFunc(all, page.Problems, same) || page.Level != string(all[0].Level) {
+			return fmt.Errorf("want the %s %s; --check has %v, and the page %v", level, kind, all, page)
+		}
+		if out := c.expect("status", exitOK, ""); !strings.Contains(out, fmt.Sprintf("%s: %.20s", level, all[i].Text)) {
+			return fmt.Errorf("the status lacks %v: %s", all[i], out)
+		}
+		at, series := c.Running()[0], "flotilla_groups_without_quorum"
+		if kind != concern.NoQuorum {
+			at, series = c.Leader(1), fmt.Sprintf("flotilla_concerns{kind=%q}", kind)
+		}
+		if c.Metric(at, series) <= 0 {
+			return fmt.Errorf("%s is 0", series)
+		}
+		return nil
+	})
+}
+
+func (c operated) foundInZones(shape cluster.Shape, zones ...string) {
+	for _, zone := range zones {
+		i := c.Add()
+		c.Nodes[i].Zone = zone
+	}
+	c.Found(len(zones), shape)
+}
+
+func TestHealthOfCertificates(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		ca, own := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
+		own.Write(t, ca.Client(t), ca)
+		c.flags = fmt.Sprintf("--tls-ca=%s --tls-cert=%s --tls-key=%s", own.CA, own.Cert, own.Key)
+		var files []tlstest.Files
+		renew := func(i int, life time.Duration) {
+			model, err := x509.ParseCertificate(ca.Node(t, c.Nodes[i].Host).TLS(t).Certificate[0])
+			c.succeed(err)
+			files[i].Write(t, ca.Issue(t, func(cert *x509.Certificate) {
+				*cert = *model
+				cert.NotAfter = time.Now().Add(life)
+			}), ca)
+		}
+		for range 3 {
+			files = append(files, tlstest.FilesIn(t.TempDir()))
+			renew(c.Add(), time.Hour)
+		}
+		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
+		c.Found(3, smallShape)
+		c.agree(concern.CertificateExpires, report.Warning)
+		c.must("status --check")
+
+		tlstest.Replace(t, files[2].Key, []byte("no key"))
+		c.agree(concern.CannotRestart, report.Problem)
+		c.expect("node can-stop n3", exitOK, "could not restart")
+		renew(1, 15*time.Second)
+		renew(2, 15*time.Second)
+		c.must("status --check --wait 5s")
+		time.Sleep(15 * time.Second)
+		c.expect("status --check", exitFailed, "(n2): its TLS certificate or CA expired")
+		c.expect("node can-stop n1", exitFailed, "0 of 3 replicas would be left")
+		renew(1, time.Hour)
+		renew(2, time.Hour)
+		c.must("status --check --wait 1m")
+	})
+}
+
+func TestHealthOfFailingNodes(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Adjust = func(i int, o *node.Options) {
+			if i == 2 {
+				o.Clock = func() time.Time { return time.Now().Add(2 * time.Second) }
+			}
+		}
+		c.foundInZones(smallShape, "a", "b", "")
+		c.agree(concern.ClockWrong, report.Warning)
+		c.agree(concern.NoZone, report.Warning)
+		c.expect("status", exitOK, "but perhaps not the loss of a zone")
+		c.expect("node can-stop --zone a", exitFailed, "(n3) has no zone, so it counts as stopped")
+		c.Kill(2)
+		c.agree(concern.NodeDown, report.Problem)
+		c.agree(concern.FewCopies, report.Problem)
+		c.Kill(1)
+		c.agree(concern.NoQuorum, report.Problem)
+		c.expect("node can-stop n3", exitFailed, "there is no leader")
+	})
+}
+
+func TestZonesRestartOneByOne(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		zones := []string{"a", "b", "c"}
+		c.foundInZones(cluster.Shape{Shards: 4, Groups: 2}, "a", "b", "c", "a", "b")
+		for _, args := range []string{"", "--zone=", "n1 --wait -1s"} {
+			c.expect("node can-stop "+args, exitUsage, "--help")
+		}
+		c.expect("node can-stop n9 --wait 1h", exitFailed, "there is no node n9")
+		c.expect("node can-stop --zone d", exitFailed, "no node is in zone d")
+		c.expect("node can-stop --zone a n3 -o json", exitFailed, `"ok": false`)
+		for i, zone := range zones {
+			c.expect("node can-stop --wait 1m --zone "+zone, exitOK, "can stop")
+			for n := i; n < len(c.Nodes); n += len(zones) {
+				c.Stop(n)
+			}
+			c.must("put a 1", "put b 1", "put c 1", "events")
+			c.expect("node can-stop --wait 1s --zone "+zones[(i+1)%3], exitFailed, "is down")
+			for n := i; n < len(c.Nodes); n += len(zones) {
+				c.Start(n)
+			}
+		}
+		c.Settle()
+
+		const zoneLost = "WARNING: after this change, the cluster no longer survives the loss of any one zone\n"
+		if out := c.expect("node drain n4 --dry-run", exitOK, ""); strings.Contains(out, "WARNING") {
+			t.Errorf("zone a has another node, but: %s", out)
+		}
+		c.expect("node drain n3 --dry-run", exitOK, zoneLost)
+		c.expect("node drain n3 --wait", exitOK, zoneLost+"node ")
+		c.expect("status", exitOK, "but not the loss of zone")
+		c.expect("settings set replicas 1", exitOK, "survives 0 node failures instead of 1\nreplicas is 1")
+	})
+}
+
+// fill writes values of 20 kB that cannot be compressed.
+func (c operated) fill(keys int) {
+	kv := c.Client(0)
+	for i := range keys {
+		key := fmt.Sprint("key", i)
+		_, err := kv.Put(c.t.Context(), key, rowValue(key))
+		c.succeed(err)
+	}
+}
+
+func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(3, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})
+		c.must("settings set copy-rate 64KiB", "settings set balancing off")
+		c.fill(260)
+		from := c.Map().Shards[0].Group
+		to := 2 + (from-1)%2
+		c.must(fmt.Sprint("shard move 0 ", to))
+		c.expect("move wait --timeout 15s", exitFailed, "flotilla: copying 1 shard: ")
+		if all := c.check().Concerns; len(all) > 0 {
+			t.Errorf("while the move makes progress: %v", all)
+		}
+		if p := report.ProgressOf(c.Status()); p == nil || p.BytesPerS < 40<<10 || p.BytesPerS > 100<<10 || p.LeftMs < 10_000 || p.LeftMs > 60_000 {
+			t.Errorf("after 15 s of about 40 at 64 KiB/s, the progress is %+v", p)
+		}
+		c.Kill(c.Leader(from))
+		time.Sleep(time.Minute)
+		c.agree(concern.Stalled, report.Warning)
+		c.expect("status", exitOK, "nothing copied for")
+		c.expect("move wait --timeout 5s", exitFailed, "makes no progress")
+	})
+}

@@ -1,0 +1,65 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+func TestCanStop(t *testing.T) {
+	type status = *flotillav1.ClusterStatus
+	third := func(s status) *flotillav1.ReplicaStatus { return s.Groups[1].Replicas[2] }
+	for _, test := range []struct {
+		obstacle string
+		change   func(status)
+	}{
+		{"", func(status) {}},
+		{"", func(s status) { s.Nodes[0].Node.State = "down" }},
+		{"", func(s status) { s.Nodes[2].Node.State = "draining" }},
+		{"groups 1-3: 1 of 3 replicas would be left, which is no majority: node 1 (a) would stop, node 3 (c) is down",
+			func(s status) { s.Nodes[2].Node.State = "down" }},
+		{"has not caught up", func(s status) { third(s).MatchLag = 5000 }},
+		{"has not caught up", func(s status) { third(s).MatchLag = -1 }},
+		{"has not caught up", func(s status) { third(s).Suspect = true }},
+		{"has damaged data", func(s status) { third(s).Damaged = true }},
+		{"1 of 2 replicas", func(s status) { third(s).Role = "learner" }},
+		{"is not ready", func(s status) { s.Nodes[2].NotReady = []string{"a leader of group 2"} }},
+		{"is not ready", func(s status) { s.WaitingFor = []string{"node 3 (c): the node is stopping"} }},
+		{"no disk space", func(s status) { s.Nodes[2].DiskTotal, s.Nodes[2].DiskReserve = 100, 25 }},
+		{"has a problem", func(s status) { s.Nodes[2].Vitals = &flotillav1.Vitals{CertificateExpiresMs: 1} }},
+		{"group 1: there is no leader", func(s status) { s.Groups[0].LeaderNode = 0 }},
+		{"membership is changing", func(s status) { s.Groups[1].Joint = true }},
+		{"the new replica on node 4", func(s status) {
+			s.Groups[1].Replicas = append(s.Groups[1].Replicas, &flotillav1.ReplicaStatus{NodeId: 4, Role: "learner"})
+		}},
+	} {
+		s := clusterOf(3, "up", "up", "up")
+		s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 4, State: "up"}})
+		test.change(s)
+		if got := CanStop(s, []uint64{1, 4}, time.Now()); got.OK != (test.obstacle == "") || !strings.Contains(fmt.Sprint(got.Obstacles), test.obstacle) {
+			t.Errorf("%+v, want the obstacle %q", got, test.obstacle)
+		}
+	}
+}
+
+func TestOrdersThatLowerSurvival(t *testing.T) {
+	for _, test := range []struct {
+		status *flotillav1.ClusterStatus
+		order  Order
+		want   string
+	}{
+		{nil, Order{Replicas: 1}, ""},
+		{clusterOf(3, "up a", "up b", "up c", "up a"), Order{Without: []uint64{1}}, ""},
+		{clusterOf(3, "up a", "up b", "up c", "up"), Order{Without: []uint64{1}}, "any one zone"},
+		{clusterOf(3, "up a", "up b", "up c", "up a", "up a"), Order{Replicas: 5}, "any one zone"},
+		{clusterOf(5, "up", "up", "up", "up", "up"), Order{Replicas: 3}, "1 node failure instead of 2"},
+		{clusterOf(3, "up", "up", "down"), Order{Without: []uint64{3}}, "0 node failures instead of 1"},
+	} {
+		if got := test.order.Lowers(test.status); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
+			t.Errorf("%+v: %q, want %q", test.order, got, test.want)
+		}
+	}
+}

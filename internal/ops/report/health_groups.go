@@ -1,0 +1,149 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// These are the rules of Judge about groups.
+
+// stalledAfter is how long no copy may advance. A node may need minutes to install a large replica.
+const stalledAfter = 10 * time.Minute
+
+func (j *judge) losses() {
+	for _, loss := range Losses(j.status) {
+		j.add(Problem, concern.BeyondRepair, "%s: %s", loss.Text(), strings.Join(loss.Commands, "; ")).Command = strings.Join(loss.Commands, " && ")
+	}
+}
+
+// leaders finds the groups that do not serve.
+func (j *judge) leaders() {
+	for _, g := range j.status.GetGroups() {
+		if g.LeaderNode != 0 {
+			if !g.Born && g.Shards > 0 && j.status.Health != nil {
+				j.add(Problem, concern.NotReady, "waiting for: the first shards of group %d", g.Id).Group = g.Id
+			}
+			continue
+		}
+		var c *Concern
+		switch lost := hasLostQuorum(j.status, g); {
+		case lost && g.Id == uint64(raft.ConfigGroup):
+			trouble, _ := ConfigTrouble(j.status)
+			c = j.add(Problem, concern.NoQuorum, "%s", trouble)
+			c.Command = "flotilla config recover --help"
+		case lost:
+			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
+				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), listed(j.votersAway(g)))
+			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
+		case j.isEmpty(g):
+			continue
+		default:
+			c = j.add(Problem, concern.NoLeader, "group %d has no leader", g.Id)
+			c.Command = fmt.Sprintf("flotilla explain group %d", g.Id)
+		}
+		c.Group = g.Id
+	}
+}
+
+// votersAway names the nodes of a group's voters that are down or removed.
+func (j *judge) votersAway(g *flotillav1.GroupStatus) (names []string) {
+	for _, r := range g.Replicas {
+		if r.Role != "learner" && !Serves(j.nodes[r.NodeId]) {
+			names = append(names, j.name(r.NodeId))
+		}
+	}
+	return names
+}
+
+// copies finds the groups with less redundancy than they should have.
+func (j *judge) copies(v Survival) {
+	for _, short := range v.Problems() {
+		kind := concern.FewCopies
+		if short.Copies <= 1 {
+			kind = concern.LastCopy
+		}
+		j.add(Problem, kind, "%s", short.Text)
+	}
+	told := make(map[uint64]bool)
+	for _, short := range v.Short {
+		told[short.ID] = short.Failures >= 0
+	}
+	var others groupsByText
+	for _, g := range j.status.GetGroups() {
+		if told[g.Id] || g.LeaderNode == 0 {
+			continue
+		}
+		if away := j.votersAway(g); len(away) > 0 {
+			others.add(g.Id, fmt.Sprintf("%d of %d replicas down, on %s", len(away), len(g.Replicas), listed(away)))
+		} else if n := j.count(g); n.failures < 0 && n.voters > 0 {
+			others.add(g.Id, "no majority of replicas that are known to have caught up")
+		}
+	}
+	for text, groups := range others.all {
+		j.add(Problem, concern.FewCopies, "%s %s", groupsHave(groups), text)
+	}
+}
+
+func (j *judge) zoneLosses(v Survival) {
+	if text := v.ZoneWarning(j.status); v.zonesFail(j.status) {
+		j.add(Problem, concern.WeakZone, "%s", text)
+	} else if text != "" {
+		j.add(Warning, concern.WeakZone, "%s", text)
+	}
+	if len(v.unzoned) > 0 {
+		j.add(Warning, concern.NoZone, "%s, unlike the other nodes, so replicas may share a zone unnoticed: restart with --zone", v.unzonedText())
+	}
+}
+
+// groupsWithoutRoom finds the groups that refuse new data.
+func (j *judge) groupsWithoutRoom() {
+	low := make(map[uint64]bool)
+	for _, n := range j.status.GetNodes() {
+		low[n.Node.GetId()] = isBelowReserve(n)
+	}
+	var full []uint64
+	for _, g := range j.status.GetGroups() {
+		voters, up, roomy := 0, 0, 0
+		for _, r := range g.Replicas {
+			if r.Role == "learner" {
+				continue
+			}
+			voters++
+			if !Serves(j.nodes[r.NodeId]) {
+				continue
+			}
+			up++
+			if !low[r.NodeId] {
+				roomy++
+			}
+		}
+		if g.Id != uint64(raft.ConfigGroup) && up > voters/2 && roomy <= voters/2 {
+			full = append(full, g.Id)
+		}
+	}
+	if len(full) > 0 {
+		j.add(Problem, concern.WritesRefused, "%s no room for new data: delete data or enlarge the disks", groupsHave(full))
+	}
+}
+
+func (j *judge) transactions() {
+	for _, w := range j.status.GetTxnWaits() {
+		if IsTxnProblem(w) {
+			j.add(Problem, concern.TransactionsWait, "%s", TxnWaitText(j.status, w))
+		}
+	}
+}
+
+// stalledCopies is about replicas. The leader of the config group reports moves that are stuck.
+func (j *judge) stalledCopies() {
+	p := j.status.GetProgress()
+	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
+		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",
+			Counted(int(p.ReplicasLeft), "replica"), Spoken(idle)).Command = "flotilla events"
+	}
+}

@@ -1,0 +1,191 @@
+package report
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// These are the rules of Judge about nodes, their requests and backups.
+
+// The alert rules in deploy/prometheus have the same limits. A test tries both sides of each.
+const (
+	certificateNotice = 14 * 24 * time.Hour
+	backupAgeMax      = 26 * time.Hour
+	archiveLateMax    = 3 * time.Minute
+	// badShareMax is the share of the requests that may fail, and the share that may be slow.
+	badShareMax           = 0.01
+	busyPerSecondMax      = 1
+	refusalsPerSecondMax  = 0.1
+	reservedMemoryPartMax = 0.2
+)
+
+// grace is how long a normal but passing state may last: a node joins, a drained one awaits its removal, or requests
+// wait for memory.
+const grace = time.Minute
+
+// cutOff says that the node asked may be the problem, before an operator recovers groups that are well.
+func (j *judge) cutOff() {
+	down := 0
+	for _, n := range j.nodes {
+		if !Serves(n) {
+			down++
+		}
+	}
+	if 2*down > len(j.nodes) && !j.led[uint64(raft.ConfigGroup)] {
+		j.add(Problem, concern.NoQuorum, "most nodes do not answer this one. Ask another node too: perhaps only this one is cut off from them")
+	}
+}
+
+func (j *judge) nodesDown() {
+	for _, n := range j.status.GetNodes() {
+		id := n.Node.GetId()
+		var c *Concern
+		switch {
+		case n.Node.GetState() != "down":
+			continue
+		case j.votes[id] || !slices.Contains(j.status.Health.GetDrainedNodes(), id):
+			c = j.add(Problem, concern.NodeDown, "node %d (%s, %s) is down", id, n.Node.Name, n.Node.Addr)
+			c.Command = "flotilla explain node " + nameOrID(n.Node)
+		case n.DownSinceMs == 0 || j.now.Sub(time.UnixMilli(n.DownSinceMs)) < grace:
+			continue
+		default:
+			c = j.add(Warning, concern.NodeDown, "%s is drained and has stopped: remove it, or start it again", j.name(id))
+			c.Command = "flotilla node remove " + nameOrID(n.Node)
+		}
+		c.Node = id
+	}
+}
+
+// nameOrID names a node in a command. Some names would mean something to a shell.
+func nameOrID(n *flotillav1.Node) string {
+	if strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") != "" {
+		return fmt.Sprint(n.Id)
+	}
+	return n.Name
+}
+
+// readiness finds the nodes that answer, but are starting, stopping or stuck.
+func (j *judge) readiness() {
+	for _, what := range j.status.GetWaitingFor() {
+		if strings.HasPrefix(what, "more nodes: ") {
+			j.add(Problem, concern.NotReady, "waiting for: %s", what)
+			return // Each node waits for the same.
+		}
+	}
+	for _, n := range j.status.GetNodes() {
+		id := n.Node.GetId()
+		comesOrGoes := !j.votes[id] && (n.Node.GetState() == "draining" || milliseconds(n.Vitals.GetUptimeMs()) < grace)
+		if what := j.waits[id]; what != "" && !comesOrGoes {
+			j.add(Problem, concern.NotReady, "%s is not ready, and waits for: %s", j.name(id), what).Node = id
+		}
+	}
+}
+
+func isBelowReserve(n *flotillav1.NodeStatus) bool {
+	return n.DiskTotal > 0 && n.DiskFree < n.DiskReserve
+}
+
+// vitals judges what a node has measured.
+func (j *judge) vitals(n *flotillav1.NodeStatus) {
+	add := func(level Level, kind concern.Kind, format string, args ...any) {
+		j.add(level, kind, "%s: %s", nameOf(n.Node), fmt.Sprintf(format, args...)).Node = n.Node.GetId()
+	}
+	v, recent := n.Vitals, n.Vitals.GetRecent()
+	switch expires := v.GetCertificateExpiresMs(); {
+	case expires == 0:
+	case expires <= j.now.UnixMilli():
+		add(Problem, concern.CannotRestart, "its TLS certificate or CA expired at %s, so it can neither restart nor connect: replace the files", timeText(expires))
+	case expires < j.now.Add(certificateNotice).UnixMilli():
+		add(Warning, concern.CertificateExpires, "its TLS certificate or CA expires at %s: replace the files, which needs no restart", timeText(expires))
+	}
+	if n.DiskTotal > 0 && n.DiskFree < 2*n.DiskReserve && !isBelowReserve(n) { // Below the reserve, the node warns by itself.
+		add(Warning, concern.DiskSpaceLow, "only %s are free on its disk, and it takes no new data below %s", bytesize.Text(n.DiskFree), bytesize.Text(n.DiskReserve))
+	}
+	if recent.GetSpaceRefusals() > 0 {
+		add(Warning, concern.WritesRefused, "it has refused writes for lack of disk space in the last %s", Spoken(concern.LongPeriod))
+	}
+	if 2*recent.GetSlowSyncs() > recent.GetSyncs() {
+		add(Warning, concern.DiskSlow, "most syncs of its disk have taken more than %v in the last %s", concern.SlowSync, Spoken(concern.LongPeriod))
+	}
+	if float64(recent.GetBusyRefusals()) > busyPerSecondMax*concern.LongPeriod.Seconds() {
+		add(Warning, concern.Overloaded, "it has refused requests as busy in the last %s: see flotilla top", Spoken(concern.LongPeriod))
+	}
+	if isShortOfMemory(v) {
+		add(Warning, concern.MemoryShort, "it has too little memory for its clients: see flotilla top --sort memory")
+	}
+	if recent.GetConnectionRefusals() > 0 {
+		add(Warning, concern.ConnectionsRefused, "it has had too many connections in the last %s: raise ulimit -n, or close idle ones", Spoken(concern.ShortPeriod))
+	}
+	if recent.GetStandstills() > 0 {
+		add(Warning, concern.Standstill, "a part of it was stuck in the last %s: see its log", Spoken(concern.StandstillPeriod))
+	}
+	if recent.GetDamageFindings() > 0 {
+		add(Warning, concern.DamageFound, "it has found damaged data in the last %s: check its disk", Spoken(concern.DamagePeriod))
+	}
+}
+
+func isShortOfMemory(v *flotillav1.Vitals) bool {
+	return milliseconds(v.GetMemoryWaitMs()) >= grace ||
+		float64(v.GetRecent().GetMemoryRefusals()) > refusalsPerSecondMax*concern.ShortPeriod.Seconds() ||
+		float64(v.GetMemoryReservedBytes()) > reservedMemoryPartMax*float64(v.GetMemoryLimitBytes())
+}
+
+// requests only warns. Its counts outlast their cause by minutes, and must not hold up a rolling restart.
+func (j *judge) requests() {
+	var all, failed, timed, slow float64
+	for _, n := range j.status.GetNodes() {
+		recent := n.Vitals.GetRecent()
+		all += float64(recent.GetRequests())
+		failed += float64(recent.GetFailedRequests())
+		timed += float64(recent.GetReadsAndWrites())
+		slow += float64(recent.GetSlowReadsAndWrites())
+	}
+	if failed > badShareMax*all {
+		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s",
+			100*failed/max(failed, all), Spoken(concern.ShortPeriod)).Command = "flotilla slow"
+	}
+	if slow > badShareMax*timed {
+		j.add(Warning, concern.RequestsSlow, "%.0f %% of the reads and writes have taken more than %v in the last %s",
+			100*slow/max(slow, timed), concern.SlowRequest, Spoken(concern.LongPeriod)).Command = "flotilla slow"
+	}
+}
+
+// LastBackup returns when the last complete backup was made in Unix milliseconds, or 0. Groups that were founded later
+// have none.
+func LastBackup(s *flotillav1.ClusterStatus) (last int64) {
+	for _, g := range s.GetGroups() {
+		last = max(last, g.BackedUp)
+	}
+	return last
+}
+
+// backups finds backups, archives, standbys and imports that are behind.
+func (j *judge) backups() {
+	if last := LastBackup(j.status); last > 0 && j.now.Sub(time.UnixMilli(last)) > backupAgeMax {
+		j.add(Warning, concern.BackupOld, "the last complete backup is %s old", Spoken(j.now.Sub(time.UnixMilli(last))))
+	}
+	late := make(map[string]int64) // A node that was away may not have heard of the latest progress.
+	for _, n := range j.status.GetNodes() {
+		for place, ms := range n.Vitals.GetArchivesOverdueMs() {
+			if least, known := late[place]; !known || ms < least {
+				late[place] = ms
+			}
+		}
+	}
+	for _, place := range slices.Sorted(maps.Keys(late)) {
+		if by := milliseconds(late[place]); by > archiveLateMax {
+			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(place), Spoken(by))
+		}
+	}
+	if closed, _ := ClosedOf(j.status, j.now); closed.Warning() != "" {
+		j.add(Warning, concern.SourceLag, "%s", closed.Warning())
+	}
+}

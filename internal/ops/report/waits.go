@@ -1,0 +1,69 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+)
+
+// The lines of what a cluster or a node waits for begin alike in all releases.
+
+// IsForMoreNodes reports whether the config group only waits for a third node. That is no
+// problem: a cluster of one or two nodes may be meant to stay as it is.
+func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
+	replicas := 0
+	if _, err := fmt.Sscanf(what, "the config group to have %d replicas", &replicas); err != nil {
+		return false
+	}
+	nodes := 0
+	for _, n := range s.Nodes {
+		if n.Node.GetState() != "removed" {
+			nodes++
+		}
+	}
+	return nodes < replicas
+}
+
+// isForLeader reports whether a line waits for a leader of a group.
+func isForLeader(what string) bool { return strings.HasPrefix(what, "a leader of group ") }
+
+// ownWait returns the first thing that keeps a node from being ready, or "". It skips groups that have no leader at
+// all, because that is not the node's fault.
+func (c *counting) ownWait(n *flotillav1.NodeStatus) string {
+	for _, what := range n.NotReady {
+		var group uint64
+		if _, err := fmt.Sscanf(what, "a leader of group %d", &group); err == nil && !c.led[group] {
+			continue
+		}
+		if what != "more of the same kind" {
+			return what
+		}
+	}
+	if c.status.Health != nil {
+		return ""
+	}
+	for _, line := range c.status.WaitingFor {
+		if what, own := strings.CutPrefix(line, nameOf(n.Node)+": "); own {
+			return what
+		}
+	}
+	return ""
+}
+
+// reportedByOldRelease judges the lines in a status of release 0.4.0 or earlier. They do not tell whether a move makes
+// progress.
+func (j *judge) reportedByOldRelease() {
+	for _, what := range j.status.GetWaitingFor() {
+		switch first, _, _ := strings.Cut(what, " "); {
+		case first == "move" || first == "operation" || IsForMoreNodes(j.status, what):
+		case first == "node" || first == "more" || isForLeader(what): // Other rules report these.
+		default:
+			j.add(Problem, concern.NotReady, "waiting for: %s", what)
+		}
+	}
+	for _, what := range j.status.GetWarnings() {
+		j.add(Warning, concern.Other, "%s", what)
+	}
+}

@@ -1,0 +1,28 @@
+package node
+
+import (
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// concerns lists what this node knows to be wrong with itself. Each source returns lines without a final full stop.
+func (n *Node) concerns() []*flotillav1.Concern {
+	room := concern.DiskSpaceLow.Warnings
+	if n.stores.room.space.Level() == disk.Out {
+		room = concern.DiskFull.Problems
+	}
+	return slices.Concat(
+		room(n.roomWarnings()...),
+		concern.ClockWrong.Warnings(n.clockWarnings()...),
+		concern.CannotRestart.Problems(n.tlsProblems()...),
+		concern.DamageNotRepaired.Problems(n.damageWarnings()...),
+		concern.FileDamaged.Problems(n.fileWarnings()...),
+		concern.ReplicasDiffered.Warnings(n.damage.differences.warnings()...),
+		concern.NodeOnProbation.Warnings(n.diskErrorWarnings()...),
+		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
+		concern.CompactionsBehind.Warnings(compactionWarnings(n.stores.states.Stats(), n.stores.states.WriteRate())...),
+	)
+}

@@ -1,0 +1,150 @@
+package node
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/process"
+	"github.com/flotilla-kv/flotilla/internal/base/requests"
+)
+
+// vitalsEvery is the shortest time between two samples.
+const vitalsEvery = 10 * time.Second
+
+// slowSpanMin is how long slow requests must recur until they count. A short burst raises no alert either.
+const slowSpanMin = time.Minute
+
+// vitals turns the node's counters into those of recent periods. It takes a sample when it is asked. It needs no timer,
+// because the leader of the config group keeps asking.
+type vitals struct {
+	syncs, slowSyncs, damageFindings, connectionRefusals atomic.Uint64
+
+	mu sync.Mutex // guards what follows
+	// samples cover the longest period, the oldest first.
+	samples []vitalSample
+	// memoryFree is the last time at which no request waited for memory.
+	memoryFree time.Time
+}
+
+// vitalSample has the totals since the node's start.
+type vitalSample struct {
+	at       time.Time
+	cpu      time.Duration
+	resident uint64
+	totals   *flotillav1.RecentCounts
+}
+
+// measureVitals is called for each report of the node.
+func (n *Node) measureVitals() *flotillav1.Vitals {
+	now, memory := time.Now(), n.admission.Stats()
+	v := n.vitals.record(now, n.totals(), memory.MemoryWaiters > 0)
+	v.MemoryLimitBytes = uint64(memory.Limit)
+	v.MemoryReservedBytes = uint64(memory.Standing)
+	if n.security.files != nil {
+		v.CertificateExpiresMs = n.security.files.Expires().UnixMilli()
+	}
+	v.ArchivesOverdueMs = make(map[string]int64)
+	for place, late := range n.archives.overdue(now) {
+		v.ArchivesOverdueMs[strings.ToValidUTF8(place, "?")] = late.Milliseconds()
+	}
+	return v
+}
+
+// totals counts since the node's start.
+func (n *Node) totals() *flotillav1.RecentCounts {
+	counts := n.servers.resp.Requests().Plus(n.servers.calls.counts())
+	timed := counts[requests.Read].Plus(counts[requests.Write])
+	t := &flotillav1.RecentCounts{
+		ReadsAndWrites:     timed.All(),
+		SlowReadsAndWrites: timed.Above(concern.SlowRequest),
+		MemoryRefusals:     uint64(n.admission.Stats().Refusals),
+		ConnectionRefusals: n.vitals.connectionRefusals.Load() + uint64(n.servers.resp.Stats().Rejected),
+		SpaceRefusals:      uint64(n.stores.room.refused.Load()),
+		Syncs:              n.vitals.syncs.Load(),
+		SlowSyncs:          n.vitals.slowSyncs.Load(),
+		DamageFindings:     n.vitals.damageFindings.Load(),
+	}
+	for _, count := range counts {
+		t.Requests += count.All()
+		t.FailedRequests += count.Failed
+	}
+	if host := n.host.Load(); host != nil {
+		counters := host.Counters()
+		t.BusyRefusals = counters.Busy
+		t.Standstills = counters.Standstills
+	}
+	return t
+}
+
+// record takes a sample if one is due, and returns what follows from the samples.
+func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, memoryWaits bool) *flotillav1.Vitals {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !memoryWaits || v.memoryFree.IsZero() {
+		v.memoryFree = now
+	}
+	if len(v.samples) == 0 || now.Sub(v.samples[len(v.samples)-1].at) >= vitalsEvery {
+		user, system, _ := process.Usage()
+		v.samples = append(v.samples, vitalSample{at: now, cpu: user + system, resident: process.ResidentBytes(), totals: totals})
+	}
+	for len(v.samples) > 1 && now.Sub(v.samples[1].at) >= concern.DamagePeriod {
+		v.samples = v.samples[1:]
+	}
+	last := v.samples[len(v.samples)-1]
+	measured := &flotillav1.Vitals{MemoryBytes: last.resident, MemoryWaitMs: now.Sub(v.memoryFree).Milliseconds(), Recent: v.recentLocked(now, totals)}
+	if len(v.samples) > 1 {
+		before := v.samples[len(v.samples)-2]
+		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.at.Sub(before.at))
+	}
+	return measured
+}
+
+// recentLocked subtracts from each total what it was when its period began.
+func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotillav1.RecentCounts {
+	ago := func(period time.Duration) *flotillav1.RecentCounts {
+		for _, s := range slices.Backward(v.samples) {
+			if now.Sub(s.at) >= period {
+				return s.totals
+			}
+		}
+		return new(flotillav1.RecentCounts)
+	}
+	short, long := ago(concern.ShortPeriod), ago(concern.LongPeriod)
+	since := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some.
+	slow := uint64(0)
+	if v.slowSpanLocked(now) >= slowSpanMin {
+		slow = since(t.SlowReadsAndWrites, long.SlowReadsAndWrites)
+	}
+	return &flotillav1.RecentCounts{
+		Requests:           since(t.Requests, short.Requests),
+		FailedRequests:     since(t.FailedRequests, short.FailedRequests),
+		MemoryRefusals:     since(t.MemoryRefusals, short.MemoryRefusals),
+		ConnectionRefusals: since(t.ConnectionRefusals, short.ConnectionRefusals),
+		ReadsAndWrites:     since(t.ReadsAndWrites, long.ReadsAndWrites),
+		SlowReadsAndWrites: slow,
+		Syncs:              since(t.Syncs, long.Syncs),
+		SlowSyncs:          since(t.SlowSyncs, long.SlowSyncs),
+		BusyRefusals:       since(t.BusyRefusals, long.BusyRefusals),
+		SpaceRefusals:      since(t.SpaceRefusals, long.SpaceRefusals),
+		Standstills:        since(t.Standstills, ago(concern.StandstillPeriod).Standstills),
+		DamageFindings:     since(t.DamageFindings, ago(concern.DamagePeriod).DamageFindings),
+	}
+}
+
+// slowSpanLocked returns the time between the first and the last slow request of their period.
+func (v *vitals) slowSpanLocked(now time.Time) time.Duration {
+	var first, last time.Time
+	for i := len(v.samples) - 1; i > 0 && now.Sub(v.samples[i].at) < concern.LongPeriod; i-- {
+		if v.samples[i].totals.SlowReadsAndWrites > v.samples[i-1].totals.SlowReadsAndWrites {
+			first = v.samples[i].at
+			last = cmp.Or(last, first)
+		}
+	}
+	return last.Sub(first)
+}

@@ -1,0 +1,74 @@
+package shardctrler
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	// stuckAfter is how long an operation or a move may make no progress before an operator is told.
+	stuckAfter = time.Minute
+	// failedMoveShown is how long a failed move is a concern, unless its shard moves again.
+	failedMoveShown = time.Hour
+	// overseenMax limits the concerns about operations, and those about moves. Thousands may have the same cause.
+	overseenMax = 20
+)
+
+// oversee returns the operations and moves that do not advance, and the nodes that are drained.
+func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
+	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now))}
+	for _, n := range s.Nodes {
+		if n.Drain && n.State != shardmap.NodeRemoved {
+			o.DrainedNodes = append(o.DrainedNodes, uint64(n.ID))
+		}
+	}
+	return o
+}
+
+func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*flotillav1.Concern) {
+	for _, o := range s.Operations {
+		group, _ := o.Group()
+		switch a := r.attempts[o.ID]; {
+		case len(all) == overseenMax:
+			return all
+		case s.Unsettled(group):
+			all = append(all, concern.NotReady.Problems(fmt.Sprintf("the recovery of group %d is not complete", group))...)
+		case a != nil && now.Sub(a.began) >= stuckAfter:
+			all = append(all, concern.Stalled.Warnings(fmt.Sprintf("operation %d (%s of group %d) makes no progress: %s",
+				o.ID, o.Body.Kind(), group, cmp.Or(a.last, "sent")))...)
+		}
+	}
+	return all
+}
+
+func (r *Reconciler) stuckMoves(s *topology.State, now time.Time) (all []*flotillav1.Concern) {
+	add := func(kind concern.Kind, m topology.Move, what string) {
+		c := kind.Warnings(fmt.Sprintf("move %d (shard %d from group %d to group %d) %s", m.ID, m.Shard, m.From, m.To, what))[0]
+		c.Move = uint64(m.ID)
+		all = append(all, c)
+	}
+	for i, m := range s.Moves {
+		switch a := r.attempts[m.ID]; {
+		case len(all) == overseenMax:
+			return all
+		case m.Active() && a.isStuck(now):
+			add(concern.Stalled, m, "makes no progress: "+cmp.Or(a.last, "sent"))
+		case m.State == topology.MoveFailed && now.Sub(time.UnixMilli(m.Ended)) < failedMoveShown &&
+			!slices.ContainsFunc(s.Moves[i+1:], func(later topology.Move) bool { return later.Shard == m.Shard }):
+			add(concern.MoveFailed, m, "has failed: check the memory and the disks of the nodes of both groups")
+		}
+	}
+	return all
+}
+
+// isStuck reports whether a move has made no progress for stuckAfter. A move that awaits its turn has a nil attempt.
+func (a *attempt) isStuck(now time.Time) bool {
+	return a != nil && now.Sub(a.began) >= stuckAfter && now.Sub(a.progress.at) >= stuckAfter
+}

@@ -1,0 +1,81 @@
+package shardctrler
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// addOwnHealth adds what this node knows about its health and that of the cluster.
+func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
+	if c.options.Concerns != nil {
+		r.Concerns = c.options.Concerns()
+	}
+	for _, one := range r.Concerns {
+		r.Warnings = append(r.Warnings, one.Text) // Releases up to 0.4.0 know no concerns.
+	}
+	if c.options.Vitals != nil {
+		r.Vitals = c.options.Vitals()
+	}
+	if r.Vitals != nil {
+		r.Vitals.UptimeMs = r.UptimeMs
+	}
+	at, leads := c.leads()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r.Oversight = c.oversight
+	if leads && at.term == c.progress.term || time.Since(c.progress.at) < progressKept {
+		r.Progress = c.progress.last
+	}
+}
+
+// addHealth adds the concerns and the progress that the nodes report to a status that has its groups.
+func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
+	s.Health = new(flotillav1.HealthFacts)
+	names := namesInMap(m)
+	for _, r := range reports {
+		for _, c := range concernsOfNode(r.report) {
+			s.Health.Concerns = append(s.Health.Concerns, &flotillav1.Concern{Kind: c.Kind, Problem: c.Problem,
+				NodeId: uint64(r.node), Text: names.in(fmt.Sprintf("node %d: %s", r.node, c.Text))})
+		}
+		if !leads(r.node, s.Groups, uint64(raft.ConfigGroup)) {
+			s.Progress = cmp.Or(s.Progress, r.report.GetProgress())
+			continue
+		}
+		s.Progress = cmp.Or(r.report.GetProgress(), s.Progress)
+		s.Health.DrainedNodes = r.report.GetOversight().GetDrainedNodes()
+		s.Health.Concerns = slices.Concat(s.Health.Concerns, concernsOfPlanner(r.report), r.report.GetOversight().GetConcerns())
+	}
+}
+
+// concernsOfNode includes the warnings that have no kind.
+func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
+	others := slices.DeleteFunc(slices.Clone(r.GetWarnings()), func(text string) bool {
+		return slices.ContainsFunc(r.Concerns, func(c *flotillav1.Concern) bool { return c.Text == text })
+	})
+	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(others...))
+}
+
+// concernsOfPlanner gives kinds to the planner's warnings, which are plain text in all releases.
+func concernsOfPlanner(r *flotillav1.NodeReport) []*flotillav1.Concern {
+	lost, warnings := splitLostShards(r.GetPlannerWarnings())
+	var all []*flotillav1.Concern
+	for _, text := range lost {
+		all = append(all, concern.ShardsLost.Problems("waiting for: "+text)...)
+	}
+	for _, text := range warnings {
+		kind := concern.CannotPlace
+		if strings.Contains(text, " is on probation") {
+			kind = concern.NodeOnProbation
+		}
+		all = append(all, kind.Warnings(text)...)
+	}
+	return all
+}

@@ -1,0 +1,119 @@
+package sim
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
+
+// status returns what flotilla status would get at this instant.
+func (g *growth) status() *flotillav1.ClusterStatus {
+	var reports []*flotillav1.NodeReport
+	for _, n := range g.upNodes() {
+		if n.host != nil {
+			reports = append(reports, shardctrler.Report(n.id, shardctrler.OverMultiraft(n.host), n.kv, new(flotillav1.GetNodeReportRequest)))
+		}
+	}
+	return shardctrler.StatusOf(g.state().Map(), reports)
+}
+
+// drawPromise picks nodes, and says what has promised that they may stop. It returns "" if nothing has.
+func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away []*node) {
+	up := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
+	g.rng.Shuffle(len(up), func(i, j int) { up[i], up[j] = up[j], up[i] })
+	zone, survival := up[0].zone(), report.SurvivalOf(s)
+	inZone := slices.DeleteFunc(slices.Clone(up), func(n *node) bool { return n.zone() != zone })
+	switch choice := g.rng.IntN(4); {
+	case choice == 0 && survival.Failures > 0:
+		return "status, for nodes", up[:survival.Failures]
+	case choice == 1 && survival.SurvivesZone():
+		return "status, for a zone", inZone
+	case choice == 2 && report.CanStop(s, slices.Concat(report.NodesIn(s, zone), report.NodesIn(s, "")), g.clock()).OK:
+		return "can-stop, for a zone", inZone
+	}
+	var ids []uint64
+	for _, n := range up { // It takes as many as it may.
+		if report.CanStop(s, append(ids, uint64(n.id)), g.clock()).OK {
+			promise = "can-stop, for nodes"
+			ids = append(ids, uint64(n.id))
+			away = append(away, n)
+		}
+	}
+	return promise, away
+}
+
+// unserved returns those of the groups whose leaders do not get a read confirmed by a majority within some seconds.
+func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupStatus {
+	served := make(map[uint64]bool)
+	g.pass(time.Second) // Messages of the stopped nodes may be on their way.
+	for began := g.now; len(groups) > 0 && g.now-began < 8*time.Second; {
+		for _, group := range groups {
+			for _, n := range g.upNodes() {
+				if n.host == nil {
+					continue
+				}
+				n.host.ReadIndex(raft.GroupID(group.Id), multiraft.ReadOptions{}, func(_ raft.Index, err error) {
+					served[group.Id] = served[group.Id] || err == nil
+				})
+				n.settle()
+			}
+		}
+		g.pass(500 * time.Millisecond)
+		groups = slices.DeleteFunc(groups, func(group *flotillav1.GroupStatus) bool {
+			_, exists := g.state().Group(raft.GroupID(group.Id))
+			return served[group.Id] || !exists
+		})
+	}
+	return groups
+}
+
+// TestPromisesAreTried stops the nodes that status or can-stop say the cluster can do without, while nodes join, are
+// drained, are down or catch up.
+func TestPromisesAreTried(t *testing.T) { tryPromises(t, *firstFlag) }
+
+func tryPromises(t *testing.T, seed uint64) {
+	g := newGrowth(t, seed, 8)
+	tried := make(map[string]int)
+	for round := range 24 {
+		switch {
+		case round%3 == 2 && len(g.nodes) < 7:
+			n := g.newNode()
+			n.zoneForgotten = len(g.nodes) == 7
+			g.machines.disks[n] = g.disk()
+			n.start()
+		case round == 15 && g.chance(50):
+			g.order(shardctrler.Set{Name: "replicas", Number: 5})
+		case round%6 == 0:
+			g.order(shardctrler.DrainNode{Node: g.anyUp().id})
+		case g.chance(25):
+			g.anyUp().crash()
+		}
+		g.pass(g.upTo(3 * time.Second))
+		s := g.status()
+		promise, away := g.drawPromise(s)
+		tried[promise]++
+		var ids []raft.NodeID
+		for _, n := range away {
+			ids = append(ids, n.id)
+			n.crash()
+		}
+		if promise != "" {
+			if stopped := g.unserved(s.Groups); len(stopped) > 0 {
+				t.Fatalf("seed %d, round %d: despite the promise of %s, these do not serve without the nodes %v: %v", seed, round, promise, ids, stopped)
+			}
+		}
+		for _, n := range g.nodes {
+			n.crashes = nil // Otherwise all nodes would soon be on probation.
+			n.revive()
+		}
+	}
+	if t.Logf("seed %d: %v", seed, tried); tried[""] > 20 {
+		t.Errorf("seed %d: hardly anything was promised", seed)
+	}
+}
