@@ -95,8 +95,9 @@ func (h Health) Texts(level Level) []string {
 	return texts
 }
 
-// SecondLook is the pause after which to ask again if a judgement MayPass.
-const SecondLook = 300 * time.Millisecond
+// SecondLook is the pause after which to ask again if a judgement MayPass. For half a second, nodes give a page
+// the same answer about their groups.
+const SecondLook = 600 * time.Millisecond
 
 // MayPass reports whether a problem may be due to the moment of the status. Nodes do not answer at the same instant, so
 // a group seems to lack a leader or copies while its leadership is handed over.

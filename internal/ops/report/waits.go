@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -29,15 +30,10 @@ func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
 // isForLeader reports whether a line waits for a leader of a group.
 func isForLeader(what string) bool { return strings.HasPrefix(what, "a leader of group ") }
 
-// ownWait returns the first thing that keeps a node from being ready, or "". It skips groups that have no leader at
-// all, because that is not the node's fault.
+// ownWait returns the first thing that keeps a node from being ready, or "".
 func (c *counting) ownWait(n *flotillav1.NodeStatus) string {
 	for _, what := range n.NotReady {
-		var group uint64
-		if _, err := fmt.Sscanf(what, "a leader of group %d", &group); err == nil && !c.led[group] {
-			continue
-		}
-		if what != "more of the same kind" {
+		if what != "more of the same kind" && !c.excuses(n.Node.GetId(), what) {
 			return what
 		}
 	}
@@ -50,6 +46,19 @@ func (c *counting) ownWait(n *flotillav1.NodeStatus) string {
 		}
 	}
 	return ""
+}
+
+// excuses reports whether a wait is not the node's fault: its group has no leader at all, or no longer needs the node.
+// A node waits for a replica that was removed until its map says so.
+func (c *counting) excuses(node uint64, what string) bool {
+	var group uint64
+	_, rest, _ := strings.Cut(what, " of group ")
+	if _, err := fmt.Sscanf(rest, "%d", &group); err != nil {
+		return false
+	}
+	votes := func(r *flotillav1.ReplicaStatus) bool { return r.NodeId == node && r.Role != "learner" }
+	needs := func(g *flotillav1.GroupStatus) bool { return g.Id == group && slices.ContainsFunc(g.Replicas, votes) }
+	return isForLeader(what) && !c.led[group] || !slices.ContainsFunc(c.status.Groups, needs)
 }
 
 // reportedByOldRelease judges the lines in a status of release 0.4.0 or earlier. They do not tell whether a move makes
