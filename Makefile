@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed crowds switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
 
 # make help lists these groups, and then all other targets that have a description.
 EVERYDAY   := build check test lint gate ci
@@ -230,6 +230,9 @@ backup-speed: build $(GATE) ## a backup of GB under full load and its restore, c
 
 verify-speed: build $(GATE) ## the time, CPU and memory of flotilla verify and of repairs, with MIB in one group: make verify-speed MIB=4096
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestVerifySpeed$$' -verify-mib $(or $(MIB),4096)
+
+large-move: build $(GATE) ## a shard of MIB moves under load; needs about 2.5 times that of disk for each replica: make large-move MIB=8192 REPLICAS=3
+	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestALargeShardMovesUnderLoad$$' -move-mib $(or $(MIB),8192) -move-replicas $(or $(REPLICAS),3)
 
 crowds: test-build ## crowds of clients at each port, and the nodes' memory: make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=3
 	$(LONG) -timeout 2h ./tests/crowds -v -run '$(if $(filter Mirrors Limits,$(ONLY)),Test$(ONLY),TestCrowds/$(ONLY))' -mib $(or $(MIB),512) -times $(or $(TIMES),1) -nodes $(or $(NODES),3)

@@ -66,6 +66,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),
 		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.After(after) },
 
+		Millicores:   n.options.Millicores,
 		SlowRequests: n.slowRequests,
 
 		LastMap: identity.LastNodes,

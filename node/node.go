@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
@@ -28,6 +29,7 @@ import (
 type Node struct {
 	options Options
 	logger  *slog.Logger
+	recent  *bundle.Log
 	metrics *metrics
 	vitals  vitals
 	around  surroundings
@@ -69,11 +71,12 @@ func Start(options Options) (*Node, error) {
 	if err := options.check(); err != nil {
 		return nil, err
 	}
-	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
+	recent := new(bundle.Log)
+	options.Logger = recent.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
 	if err := finishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
-	n := &Node{options: options, logger: options.Logger, users: access.NewUsers(), replays: newReplays()}
+	n := &Node{options: options, logger: options.Logger, recent: recent, users: access.NewUsers(), replays: newReplays()}
 	n.assigned, n.partners = newAssignments(n), make(chan struct{}, 1)
 	n.closures = newClosures(n)
 	n.users.Hold()

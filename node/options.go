@@ -70,8 +70,11 @@ type Options struct {
 	// share the limit of the process. 0: the whole limit.
 	OpenFiles int
 	// Cores is how many cores the node may use. The planner goes by it. 0: GOMAXPROCS.
-	Cores  int
-	Logger *slog.Logger // nil: no log
+	Cores int
+	// Millicores limits the cores that the planner counts on, in thousandths of a core. It does not slow the node down.
+	// Zero means no limit.
+	Millicores int
+	Logger     *slog.Logger // nil: no log
 
 	// Network has all ports and connections of the node. nil: that of the operating system. Its
 	// listeners need the method SetDeadline of [net.TCPListener].

@@ -106,6 +106,7 @@ func rpcs(n testNode) []rpc {
 		{"Founding/MayFound", nil, joiners},
 		{"Settings/GetSettings", nil, watchers},
 		{"Settings/SetSetting", &v1.SetSettingRequest{Name: "balancing", Value: "on"}, operators},
+		{"Diagnostics/GetDiagnostic", &v1.GetDiagnosticRequest{Name: "log.txt"}, operators},
 		{"Verifier/CheckFiles", nil, operators},
 		{"Verifier/CompareGroup", nil, operators},
 		{"Verifier/CompareRange", nil, onlyNodes},

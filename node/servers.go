@@ -59,6 +59,7 @@ func (n *Node) startServers(each clients) error {
 	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
 	flotillav1.RegisterVerifierServer(d.grpc, n.ctrl.Verifier())
 	flotillav1.RegisterClientsServer(d.grpc, top.NewServer(n.admission))
+	flotillav1.RegisterDiagnosticsServer(d.grpc, n.newDiagnostics())
 	flotillav1.RegisterAccessServer(d.grpc, d.guard)
 	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(d.grpc, n.closures)

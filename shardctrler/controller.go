@@ -60,6 +60,8 @@ type Options struct {
 	Reserve func(total uint64) uint64
 	// Cores is how many the node may use; 0: one.
 	Cores int
+	// Millicores limits Cores for the planner, in thousandths of a core. Zero means no limit.
+	Millicores int
 	// Requests returns samples of what clients asked of this node, those that ended later than a
 	// time in unix milliseconds. nil: there are none.
 	Requests func(after int64) []*flotillav1.Requests

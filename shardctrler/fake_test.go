@@ -31,6 +31,10 @@ import (
 // for each group a membership, a leader among the live, and births. It runs in
 // a synctest bubble; gRPC runs over bufconn.
 type fakeCluster struct {
+	// Each node has this disk, and each group this size. They must be set before the first node is added.
+	diskFree, diskTotal uint64
+	groupSize           *flotillav1.GroupSize
+
 	t       *testing.T
 	latency time.Duration                            // of streams; set before there are any
 	calls   func() time.Duration                     // how late a call arrives; nil: at once
@@ -144,6 +148,7 @@ func (n *fakeNode) start() {
 	levels := protocol.NewLevels(n.release, n.prepared, n.prepare)
 	ctrl := New(Options{Levels: levels, Registration: n.reg, Home: n, Shards: n, Peers: n, Meet: f.meet, Dial: n.dial, Alive: f.isAlive,
 		Ready: func() (bool, []string) { return true, nil }, LastMap: n.lastMap, Logger: logger,
+		Disk:    func() (free, total uint64) { return f.diskFree, f.diskTotal },
 		SaveMap: func(b []byte) error { f.mu.Lock(); defer f.mu.Unlock(); n.lastMap = b; return nil }})
 	listener := bufconn.Listen(1 << 20)
 	server := grpc.NewServer(ctrl.ServerOptions()...)
@@ -719,6 +724,8 @@ func (n *fakeNode) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 }
 
 func (n *fakeNode) Load(raft.GroupID, raft.Term, bool) *flotillav1.GroupLoad { return nil }
+
+func (n *fakeNode) Size(raft.GroupID) *flotillav1.GroupSize { return n.cluster.groupSize }
 
 func (n *fakeNode) MoveReports(id raft.GroupID) []*flotillav1.MoveReport {
 	n.cluster.mu.Lock()

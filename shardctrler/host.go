@@ -155,6 +155,12 @@ type closures interface {
 	Closure(group raft.GroupID) *flotillav1.Closure
 }
 
+// followerMeters may be implemented by the value in Options.Shards.
+type followerMeters interface {
+	// FollowerLoads returns the reads of the groups that this node does not lead.
+	FollowerLoads(keys bool) []*flotillav1.GroupLoad
+}
+
 // GroupSizes may be implemented by the value in Options.Shards. Without it, the planner takes all shards for equal.
 type GroupSizes interface {
 	// Size estimates what this node's replica of a group takes on the disk; nil: not known. The result is not modified.

@@ -40,7 +40,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		}
 		o.Nodes = append(o.Nodes, seen)
 	}
-	others := slices.DeleteFunc(observedGroups(in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
+	others := slices.DeleteFunc(observedGroups(in.State, in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
 	o.Groups = slices.Insert(others, 0, topology.ObservedGroup{ID: raft.ConfigGroup, Leader: in.Config.Leader.Node, Term: in.Config.Term,
 		Epoch: in.Config.Membership.Epoch, Joint: in.Config.changing(), Members: observedMembers(in.Config)})
 	for i := range o.Groups {
@@ -112,7 +112,8 @@ func (r *Reconciler) measureOver(in TurnInput, o topology.Observed) {
 }
 
 // observedGroups returns the groups as the leaders with the highest terms report them, ascending.
-func observedGroups(reports []*flotillav1.NodeReport) []topology.ObservedGroup {
+func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topology.ObservedGroup {
+	followed := followerLoads(reports)
 	var groups []topology.ObservedGroup
 	for _, rep := range reports {
 		groups = slices.Grow(groups, len(rep.GetGroups()))
@@ -122,7 +123,7 @@ func observedGroups(reports []*flotillav1.NodeReport) []topology.ObservedGroup {
 		}
 		for _, g := range rep.GetGroups() {
 			seen := observedGroup(g)
-			seen.Measured, seen.Loads = observedLoad(loads[g.Id])
+			seen.Measured, seen.Loads = observedLoad(s, loads[g.Id], followed[g.Id])
 			groups = append(groups, seen)
 		}
 	}
@@ -146,28 +147,6 @@ func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 			Replica: raft.ReplicaID(m.ReplicaId), Node: raft.NodeID(m.NodeId), Learner: m.Role == "learner"}})
 	}
 	return o
-}
-
-// observedLoad converts the reported load of a group, which may be nil.
-func observedLoad(w *flotillav1.GroupLoad) (measured time.Duration, loads []topology.ShardLoad) {
-	for _, s := range w.GetShards() {
-		loads = append(loads, movableLoad(s))
-	}
-	slices.SortFunc(loads, func(a, b topology.ShardLoad) int { return cmp.Compare(a.Shard, b.Shard) })
-	return time.Duration(max(0, w.GetMeasuredMs())) * time.Millisecond, loads
-}
-
-// movableLoad leaves out the reads that a node answers itself whoever leads, with their share of the bytes. Followers do
-// not report theirs. So the groups that such a node leads would seem busier than the others.
-func movableLoad(s *flotillav1.ShardLoad) topology.ShardLoad {
-	l := topology.ShardLoad{
-		Shard: shardmap.ShardID(s.GetShard()), Reads: s.GetReadsPerS(), Writes: s.GetWritesPerS(), Bytes: s.GetBytesPerS(),
-	}
-	if local := min(s.GetLocalReadsPerS(), l.Reads); local > 0 {
-		l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))
-		l.Reads -= local
-	}
-	return l
 }
 
 // observedMembers returns the members as the leader of the group sees them, ascending by replica.

@@ -169,7 +169,9 @@ func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) 
 	report, phase := result.Move, result.Move.GetPhase()
 	// The report does not say how far a comparison of the copies is, so a move that compares makes progress.
 	comparing := phase == phaseVerifying && report.GetWaitingFor() == "" || report.GetComparing()
-	if comparing || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
+	// Neither do its bytes show changes that replace values of the same size. A large shard catches up for minutes.
+	catchingUp := phase == phaseCatchingUp && report.GetWaitingFor() == ""
+	if comparing || catchingUp || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
 		a.progress.at = now
 	}
 	a.progress.known, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()
@@ -192,11 +194,12 @@ func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) 
 
 // The phases of a move, as reports name them.
 const (
-	phaseImporting = "importing"
-	phaseVerifying = "verifying"
-	phaseDone      = "done"
-	phaseCancelled = "cancelled"
-	phaseFailed    = "failed"
+	phaseImporting  = "importing"
+	phaseCatchingUp = "catching-up"
+	phaseVerifying  = "verifying"
+	phaseDone       = "done"
+	phaseCancelled  = "cancelled"
+	phaseFailed     = "failed"
 )
 
 // moveStateOf converts a phase to the state that is recorded.

@@ -20,8 +20,8 @@ type capacities struct {
 }
 
 type hardware struct {
-	cores uint64
-	disk  topology.Disk
+	cores, millicores uint64
+	disk              topology.Disk
 }
 
 func (c *capacities) knows(node raft.NodeID) bool {
@@ -35,13 +35,14 @@ func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeRepor
 		c.nodes = make(map[raft.NodeID]hardware)
 	}
 	for _, r := range reports {
-		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}}
+		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}}
 	}
 	sharing := nodesOnHosts(s)
 	for i := range o.Nodes {
 		n := &o.Nodes[i]
 		if h := c.nodes[n.ID]; h.cores > 0 {
 			n.Cores, n.Disk = max(1, h.cores/max(1, sharing[n.ID])), h.disk
+			n.Millicores = h.millicores
 		}
 	}
 	sizes := make(map[raft.GroupID]topology.GroupSize, len(o.Groups))

@@ -248,6 +248,17 @@ func (c *Controller) ListEvents(ctx context.Context, r *flotillav1.ListEventsReq
 	})
 }
 
+// LocalRecords returns the events and the settings in this node's replica of the config group, and the index that it has
+// applied. They may be stale, because it needs no quorum. The index is 0 if the node has no such replica.
+func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, settings *flotillav1.ClusterSettings, applied uint64) {
+	_, _, machine := c.parts()
+	if machine == nil || !machine.State().Initialised() {
+		return nil, nil, 0
+	}
+	s := machine.State()
+	return &flotillav1.ListEventsResponse{Events: eventsAfter(s, 0, eventsLimit)}, settingsToWire(s), uint64(s.Applied)
+}
+
 // eventsAfter returns the events among the newest limit that have a higher ID.
 func eventsAfter(s *topology.State, after topology.EventID, limit int) []*flotillav1.Event {
 	if limit <= 0 || limit > eventsLimit {

@@ -3,21 +3,35 @@ package shardctrler
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // MoveShard records an operator's order to move a shard.
 func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardRequest) (*flotillav1.MoveShardResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.MoveShardResponse, error) {
-		outcome, _, err := c.decide(ctx, plainOrder(subjectOf(subjectLayout, "shard", r.Shard), orderFromWire(r)))
+		checked := func(s *topology.State) (topology.Command, error) {
+			command := orderFromWire(r)
+			reports := answered(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
+			return command, topology.CheckRoom(s, c.reported(s, reports), command)
+		}
+		outcome, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: checked})
 		if err != nil {
 			return nil, err
 		}
 		return &flotillav1.MoveShardResponse{MoveId: uint64(outcome.Move), ConfigNum: uint64(outcome.Config)}, nil
 	}
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.MoveShard, r, local)
+}
+
+// liveNodes returns the map with only the nodes that respond, so that an order does not wait for the others.
+func (c *Controller) liveNodes(s *topology.State) *shardmap.Map {
+	m := s.Map()
+	m.Nodes = slices.DeleteFunc(m.Nodes, func(n shardmap.Node) bool { return n.ID != c.self() && !c.options.Alive(n.ID) })
+	return m
 }
 
 // CancelMove cancels a move before its hand-off. It answers when it is decided whether

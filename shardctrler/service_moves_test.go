@@ -179,3 +179,34 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 		}
 	}
 }
+
+func TestAMoveWithoutRoomIsRefused(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		f := newFakeCluster(t)
+		defer f.close()
+		f.diskFree, f.diskTotal = 44<<20, 100<<20
+		f.groupSize = &flotillav1.GroupSize{Bytes: 40 << 20, Shards: 4, Unusual: []*flotillav1.ShardSize{{Shard: 0, Bytes: 40 << 20}}}
+		a := f.add("a", "z1")
+		f.add("b", "z2")
+		f.add("c", "z3")
+		mustInit(t, a, initRequest(16, 3, 4))
+		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+		_, err := a.controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 0, ToGroup: 3})
+		if err == nil || !strings.Contains(err.Error(), "no room for shard 0") {
+			t.Errorf("the order: %v", err)
+		}
+	})
+}
+
+func TestAMoveThatCatchesUpIsNotStalled(t *testing.T) {
+	for waitingFor, want := range map[string]bool{"": false, "group 2 to answer": true} {
+		a := &attempt{began: time.Unix(1000, 0)}
+		later := a.began.Add(2 * topology.StalledAfter)
+		for _, now := range []time.Time{a.began, later} {
+			a.recordMove(now, topology.Move{}, SendResult{Move: &flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: waitingFor}})
+		}
+		if got := a.isStalled(later, topology.Move{}); got != want {
+			t.Errorf("waiting for %q: stalled is %v", waitingFor, got)
+		}
+	}
+}

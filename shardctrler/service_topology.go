@@ -224,7 +224,7 @@ func (c *Controller) asked(ctx context.Context, s *topology.State) topology.Obse
 // reported describes the cluster by some reports.
 func (c *Controller) reported(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
 	o := c.assumed(s)
-	o.Groups = observedGroups(reports)
+	o.Groups = observedGroups(s, reports)
 	new(capacities).describe(s, reports, &o)
 	return o
 }

@@ -67,6 +67,10 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report.DiskReserve = c.options.Reserve(report.DiskTotal)
 	}
 	report.Cores = uint32(max(1, c.options.Cores))
+	report.Millicores = uint32(max(0, c.options.Millicores))
+	if f, ok := c.options.Shards.(followerMeters); ok && (r.GroupsAfter == nil || r.HotKeys) {
+		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
+	}
 	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
 	waits, notes := c.planned()
 	lost, _ := splitLostShards(waits)
@@ -328,7 +332,7 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 		notReady = r.WaitingFor
 	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
-		Vitals: r.Vitals, NotReady: notReady, DiskReserve: r.DiskReserve,
+		Vitals: r.Vitals, NotReady: notReady, DiskReserve: r.DiskReserve, Millicores: r.Millicores,
 		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)), // the first release does not tell it
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
@@ -409,27 +413,6 @@ func txnWaits(groups []*flotillav1.GroupStatus, reports []report) (waits []*flot
 func leads(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64) bool {
 	i, found := slices.BinarySearchFunc(groups, group, func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
 	return found && groups[i].LeaderNode == uint64(node)
-}
-
-// groupLoads returns the loads of the shards that belong to their group, as the groups' present
-// leaders report them, ascending by group.
-func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []report) (loads []*flotillav1.GroupLoad) {
-	for _, r := range reports {
-		for _, l := range r.report.GetLoads() {
-			if !leads(r.node, groups, l.Group) {
-				continue
-			}
-			own := &flotillav1.GroupLoad{Group: l.Group, MeasuredMs: l.MeasuredMs}
-			for _, s := range l.Shards {
-				if s.Shard < uint64(len(m.Shards)) && uint64(m.Shards[s.Shard].Group) == l.Group {
-					own.Shards = append(own.Shards, s)
-				}
-			}
-			loads = append(loads, own)
-		}
-	}
-	slices.SortFunc(loads, func(a, b *flotillav1.GroupLoad) int { return cmp.Compare(a.Group, b.Group) })
-	return loads
 }
 
 // missing lists what the cluster still waits for. `flotilla status --check` looks for how

@@ -11,11 +11,12 @@ import (
 // server's context has ended.
 type background struct {
 	running sync.WaitGroup
-	one     sync.Mutex   // held by the function that runs
 	queued  atomic.Int64 // by runAndWait
 
-	mu     sync.Mutex // guards closed
+	mu     sync.Mutex // guards what follows
 	closed bool
+	// last is closed when the latest function has returned. It is nil before the first one.
+	last chan struct{}
 }
 
 // run runs a function later. If background is closed, it runs the function at once.
@@ -23,9 +24,13 @@ func (b *background) run(f func()) {
 	b.mu.Lock()
 	closed := b.closed
 	if !closed {
+		before, done := b.last, make(chan struct{})
+		b.last = done
 		b.running.Go(func() {
-			b.one.Lock()
-			defer b.one.Unlock()
+			defer close(done)
+			if before != nil {
+				<-before
+			}
 			f()
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -154,5 +155,27 @@ func TestWhoWaitsAtAFollowerIsNotForgotten(t *testing.T) {
 		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(began) > 2*leader.ArrivalWaitMax {
 			t.Errorf("answered %v after %v", r.GetCode(), time.Since(began))
 		}
+	})
+}
+
+// TestALongDigestHoldsUpOnlyDigests: that of a large shard takes minutes. A move that waits for it is not stalled, and
+// its source goes on with other work.
+func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
+	serveTwo(t, func(w *twoGroups, a, b *bench) {
+		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+		long := make(chan struct{})
+		end := sync.OnceFunc(func() { close(long) })
+		defer end()
+		a.server.digests.runAndWait(time.Millisecond, func() { <-long })
+		w.begin(b, rigGroup, 0, 1, 1)
+		w.until("the wait for the digest counts as progress", func() bool {
+			r := b.server.MoveReports(b.id)
+			return len(r) == 1 && r[0].Comparing && strings.Contains(r[0].WaitingFor, "digest")
+		})
+		settled := make(chan error, 1)
+		a.server.Settle(rigGroup, 2, new(flotillav1.Settle), func(_ []*flotillav1.ShardStatus, err error) { settled <- err })
+		w.until("the source answers an order", func() bool { return len(settled) > 0 })
+		end()
+		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
 	})
 }

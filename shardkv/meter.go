@@ -40,8 +40,8 @@ type meter struct {
 
 	mu    sync.Mutex // guards what follows, and the averages
 	all   []*shardMeter
-	term  raft.Term // of the leader that counts
-	since time.Time // when it began to lead
+	term  raft.Term // of the leader that counts; 0 at a follower
+	since time.Time // when it began to lead or to follow
 	at    time.Time // when the averages were computed
 }
 
@@ -228,11 +228,11 @@ func withMeter(all []*shardMeter, s *shardMeter) []*shardMeter {
 	return slices.Insert(all, i, s)
 }
 
-// load is the recent load while this node led the group in a term, nil if not known yet.
+// load is the recent load while this node led the group in a term, or followed if that is 0. It is nil if not known yet.
 func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, keys bool) *flotillav1.GroupLoad {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.term != term || now.Before(m.at) {
+	if m.term != term || m.at.IsZero() || now.Before(m.at) {
 		m.restart(term, now)
 		return nil
 	}
@@ -305,6 +305,24 @@ func (s *Server) Load(id raft.GroupID, term raft.Term, keys bool) *flotillav1.Gr
 		}
 	}
 	return load
+}
+
+// FollowerLoads returns the recent reads of the groups that this node does not lead, in any order.
+func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
+	s.groups.Range(func(_, value any) bool {
+		g := value.(*group)
+		if g.meter.pages.Load() == nil || g.leads() {
+			return true
+		}
+		if load := s.Load(g.id, 0, keys); len(load.GetShards()) > 0 {
+			for _, line := range load.Shards {
+				line.WritesPerS = 0 // They were sent on to the leader, which counts them.
+			}
+			loads = append(loads, load)
+		}
+		return true
+	})
+	return loads
 }
 
 // hotKeys estimates which keys of a shard are requested most (Space-Saving, Metwally and others

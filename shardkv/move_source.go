@@ -306,7 +306,7 @@ func (p *pullRequest) handedAgo(x *machine.ExportStatus, handed time.Time) time.
 
 // runDigestScan computes the digest of a shard that is being exported.
 func (s *Server) runDigestScan(scan *machine.DigestScan) {
-	s.background.run(func() {
+	s.digests.run(func() {
 		if s.ctx.Err() != nil {
 			scan.Stop()
 		}

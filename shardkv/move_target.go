@@ -151,7 +151,11 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.
 	case act.CompareReplicas > 0:
 		g.recheckImport(v, x, act.CompareReplicas)
 	case act.Compare != nil || act.CheckDigest:
-		s.background.run(func() {
+		queue := &s.background
+		if act.CheckDigest {
+			queue = &s.digests
+		}
+		queue.run(func() {
 			differs, err := s.compareCopy(g, id, act.Compare)
 			if differs != "" {
 				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", differs)

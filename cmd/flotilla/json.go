@@ -83,6 +83,7 @@ type nodeJSON struct {
 	DiskFree    uint64 `json:"disk_free"`
 	DiskTotal   uint64 `json:"disk_total"` // 0: not known
 	Cores       uint32 `json:"cores"`      // 0: not known
+	Millicores  uint32 `json:"millicores"` // the limit of Cores in thousandths; 0: none
 	// These are 0 if they are not known.
 	BusyCores   float32 `json:"busy_cores"`
 	MemoryBytes uint64  `json:"memory_bytes"`
@@ -218,6 +219,7 @@ func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 		DiskFree:    n.DiskFree,
 		DiskTotal:   n.DiskTotal,
 		Cores:       n.Cores,
+		Millicores:  n.Millicores,
 		BusyCores:   n.Vitals.GetBusyCores(),
 		MemoryBytes: n.Vitals.GetMemoryBytes(),
 		UptimeMs:    n.Vitals.GetUptimeMs(),

@@ -2,15 +2,18 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"runtime"
 	"runtime/debug"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
 )
 
 // diskProcs is added to a server's GOMAXPROCS. A thread in fdatasync keeps its P until the
@@ -42,6 +45,22 @@ func tuneRuntime(memory int64) (cores int) {
 		debug.SetMemoryLimit(int64(admit.NewBudget(memory, 1).RuntimeLimit()))
 	}
 	return cores
+}
+
+// parseCores returns the value of --cores in thousandths of a core.
+func parseCores(text string) (int, error) {
+	if text == "" {
+		return cgroup.Millicores(os.DirFS("/")), nil
+	}
+	number, milli := strings.CutSuffix(text, "m")
+	n, err := strconv.ParseFloat(number, 64)
+	if !milli {
+		n *= 1000
+	}
+	if valid := err == nil && n >= 1 && n <= math.MaxInt32; !valid {
+		return 0, usagef("--cores %q: want a positive number such as 4, 0.5 or 500m", text)
+	}
+	return int(math.Round(n)), nil
 }
 
 // memoryFlag is the value of --memory in bytes. Zero stands for the default.

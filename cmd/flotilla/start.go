@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"strconv"
 	"strings"
 
@@ -25,6 +26,7 @@ func newStartCommand(g *globals) *cobra.Command {
 		httpPassword string
 		how          serving
 		config       string
+		cores        string
 	)
 	command := &cobra.Command{
 		Use:   "start",
@@ -93,6 +95,10 @@ key. On a network that you trust, --insecure allows it.`,
 			if err := followListen(&options); err != nil {
 				return usageError{err}
 			}
+			options.Millicores, err = parseCores(cores)
+			if err != nil {
+				return err
+			}
 			options.TLS = g.tls
 			if options.TLS.Check() != nil {
 				return usageError{options.TLS.Check()}
@@ -153,6 +159,8 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.DurationVar(&how.stopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
 	flags.BoolVar(&how.rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
 	(*memoryFlag)(&options.Memory).add(flags)
+	flags.StringVar(&cores, "cores", os.Getenv("FLOTILLA_CORES"),
+		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")
 	log.add(flags, "info")
 	for _, name := range []string{"name", "data-dir", "listen"} {
 		if err := command.MarkFlagRequired(name); err != nil {

@@ -4,6 +4,7 @@ storage: 10Gi            # volume of each node; cannot be changed after the inst
 storageClass: ""         # "": the default class
 resources: {}            # requests and limits of each node
 memory: ""               # --memory of each node, such as 2Gi; "": the limit in resources, or half of the machine
+cores: 0                 # --cores of each node; 0: the CPU limit in resources, or else the request, or else 2
 secrets: []              # Secrets that together have ca.crt, tls.crt, tls.key and gossip.key; []: no TLS
 extraArgs: []            # more flags of "flotilla start"
 

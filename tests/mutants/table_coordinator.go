@@ -97,7 +97,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "config-group-ignores-zones",
 			breaks:  "the config group is spread over the zones",
-			changes: in("shardctrler/internal/topology/plan_zones.go", "ok {\n\t\tp.addForZone(q, from, to)", "ok && false {\n\t\tp.addForZone(q, from, to)"),
+			changes: in("shardctrler/internal/topology/plan_zones.go", "ok && (!p.zoning.incomplete || p.zoning.avoided) {", "ok && false {"),
 			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
 		},
 		{

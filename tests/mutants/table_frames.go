@@ -27,10 +27,10 @@ func frameMutants() []*mutant {
 			killers: by("./shardkv/internal/machine", "TestUndisturbedFramesReadNothing"),
 		},
 		{
-			name:   "local-reads-count-as-load",
+			name:   "reads-at-followers-do-not-count",
 			breaks: "an even load at one node moves no shard",
-			changes: in("shardctrler/reconciler_observe.go",
-				"local > 0 {", "false {"),
+			changes: in("shardctrler/loads.go",
+				"if !allReport {", "if true {"),
 			killers: by("./tests/virtual", "TestEvenReadsAtOneNodeMoveNoShard"),
 		},
 		{

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestEvenReadsAtOneNodeMoveNoShard: the node answers them all, but reports only those of the group that it leads.
+// TestEvenReadsAtOneNodeMoveNoShard: the node answers them all, whether it leads or follows, and all of them count.
 func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -51,7 +51,7 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 				shown += s.ReadsPerS
 			}
 		}
-		if after.ConfigNum != before.ConfigNum || shown < reads*perSecond/4 {
+		if after.ConfigNum != before.ConfigNum || shown < reads*perSecond*9/10 || shown > reads*perSecond*11/10 {
 			t.Errorf("config %d has become %d, and the status shows %d reads a second", before.ConfigNum, after.ConfigNum, shown)
 		}
 	})

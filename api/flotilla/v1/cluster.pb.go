@@ -1482,6 +1482,7 @@ type NodeStatus struct {
 	Level        uint32                 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`                                     // the one that its files are prepared for; 0: unknown
 	DownSinceMs  int64                  `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`    // Unix time; 0: it is up, or that is unknown
 	ReplacedAtMs int64                  `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
+	Millicores   uint32                 `protobuf:"varint,14,opt,name=millicores,proto3" json:"millicores,omitempty"`                          // as in NodeReport
 	DiskFree     uint64                 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`               // bytes on the disk of its data dir
 	DiskTotal    uint64                 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`           // likewise; 0: unknown
 	StoredBytes  uint64                 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`     // the sum of the sizes of the groups that have a replica there
@@ -1579,6 +1580,13 @@ func (x *NodeStatus) GetDownSinceMs() int64 {
 func (x *NodeStatus) GetReplacedAtMs() int64 {
 	if x != nil {
 		return x.ReplacedAtMs
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetMillicores() uint32 {
+	if x != nil {
+		return x.Millicores
 	}
 	return 0
 }
@@ -2172,34 +2180,38 @@ func (x *GetNodeReportRequest) GetOnlyKeys() bool {
 }
 
 type NodeReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Groups        []*GroupStatus         `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"` // led by this node
-	Replicas      uint64                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Shards        []*ShardStatus         `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"`
-	Led           []uint64               `protobuf:"varint,5,rep,packed,name=led,proto3" json:"led,omitempty"`
-	Ready         bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
-	WaitingFor    []string               `protobuf:"bytes,7,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
-	Moves         []*MoveReport          `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`      // into groups led by this node
-	Loads         []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`      // of the groups led by this node that have any
-	Replica       *LocalReplica          `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"` // that was asked for
-	Warnings      []string               `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Version       string                 `protobuf:"bytes,12,opt,name=version,proto3" json:"version,omitempty"`                                   // release and commit; empty: 0.1.0
-	Protocol      uint32                 `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`                                // the highest feature level that its build supports; 0: 1
-	Level         uint32                 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`                                      // the one that its files are prepared for; 0: 1
-	TxnWaits      []*TxnWait             `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`                 // in the groups led by this node
-	Absences      []*Absence             `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`                                 // only from nodes with an up-to-date replica of the config group
-	DiskFree      uint64                 `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`                // bytes on the disk of the data dir
-	DiskTotal     uint64                 `protobuf:"varint,18,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`             // likewise; 0: unknown
-	Requests      []*Requests            `protobuf:"bytes,19,rep,name=requests,proto3" json:"requests,omitempty"`                                 // ascending; at most the last hour
-	Slow          []*SlowRequest         `protobuf:"bytes,20,rep,name=slow,proto3" json:"slow,omitempty"`                                         // in any order
-	Revision      uint64                 `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`                                // of the groups, if groups_after was set; 0: groups has all of them
-	Partial       bool                   `protobuf:"varint,22,opt,name=partial,proto3" json:"partial,omitempty"`                                  // groups has only those that have changed since groups_after, and led is empty
-	Left          []uint64               `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // if partial: groups that this node does not lead any more
-	GroupReplicas uint32                 `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"` // that each group should have; 0: the node has no replica of the config group
-	Snapshots     []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // in any order; releases up to 0.3.0 report none
-	Cores         uint32                 `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`                                      // that the node may use; 0: unknown
-	DiskReserve   uint64                 `protobuf:"varint,27,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`       // bytes of its disk that are not for new data
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	NodeId     uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Groups     []*GroupStatus         `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"` // led by this node
+	Replicas   uint64                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Shards     []*ShardStatus         `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"`
+	Led        []uint64               `protobuf:"varint,5,rep,packed,name=led,proto3" json:"led,omitempty"`
+	Ready      bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	WaitingFor []string               `protobuf:"bytes,7,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	Moves      []*MoveReport          `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"` // into groups led by this node
+	Loads      []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"` // of the groups led by this node that have any
+	// These are the reads of groups that this node does not lead. Releases up to 0.4.0 report none.
+	FollowerLoads []*GroupLoad        `protobuf:"bytes,31,rep,name=follower_loads,json=followerLoads,proto3" json:"follower_loads,omitempty"`
+	Replica       *LocalReplica       `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"` // that was asked for
+	Warnings      []string            `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Version       string              `protobuf:"bytes,12,opt,name=version,proto3" json:"version,omitempty"`                                   // release and commit; empty: 0.1.0
+	Protocol      uint32              `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`                                // the highest feature level that its build supports; 0: 1
+	Level         uint32              `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`                                      // the one that its files are prepared for; 0: 1
+	TxnWaits      []*TxnWait          `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`                 // in the groups led by this node
+	Absences      []*Absence          `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`                                 // only from nodes with an up-to-date replica of the config group
+	DiskFree      uint64              `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`                // bytes on the disk of the data dir
+	DiskTotal     uint64              `protobuf:"varint,18,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`             // likewise; 0: unknown
+	Requests      []*Requests         `protobuf:"bytes,19,rep,name=requests,proto3" json:"requests,omitempty"`                                 // ascending; at most the last hour
+	Slow          []*SlowRequest      `protobuf:"bytes,20,rep,name=slow,proto3" json:"slow,omitempty"`                                         // in any order
+	Revision      uint64              `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`                                // of the groups, if groups_after was set; 0: groups has all of them
+	Partial       bool                `protobuf:"varint,22,opt,name=partial,proto3" json:"partial,omitempty"`                                  // groups has only those that have changed since groups_after, and led is empty
+	Left          []uint64            `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // if partial: groups that this node does not lead any more
+	GroupReplicas uint32              `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"` // that each group should have; 0: the node has no replica of the config group
+	Snapshots     []*SnapshotProgress `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // in any order; releases up to 0.3.0 report none
+	Cores         uint32              `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`                                      // that the node may use; 0: unknown
+	// This limits cores, in thousandths of a core. It is 0 if the node has no limit.
+	Millicores  uint32 `protobuf:"varint,30,opt,name=millicores,proto3" json:"millicores,omitempty"`
+	DiskReserve uint64 `protobuf:"varint,27,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"` // bytes of its disk that are not for new data
 	// What the planner says of the whole cluster, as in ClusterStatus. Only from the leader of the config group.
 	PlannerWarnings []string `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
 	PlannerAdvice   []string `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
@@ -2312,6 +2324,13 @@ func (x *NodeReport) GetMoves() []*MoveReport {
 func (x *NodeReport) GetLoads() []*GroupLoad {
 	if x != nil {
 		return x.Loads
+	}
+	return nil
+}
+
+func (x *NodeReport) GetFollowerLoads() []*GroupLoad {
+	if x != nil {
+		return x.FollowerLoads
 	}
 	return nil
 }
@@ -2431,6 +2450,13 @@ func (x *NodeReport) GetSnapshots() []*SnapshotProgress {
 func (x *NodeReport) GetCores() uint32 {
 	if x != nil {
 		return x.Cores
+	}
+	return 0
+}
+
+func (x *NodeReport) GetMillicores() uint32 {
+	if x != nil {
+		return x.Millicores
 	}
 	return 0
 }
@@ -3143,7 +3169,7 @@ type ShardLoad struct {
 	WritesPerS uint64                 `protobuf:"varint,3,opt,name=writes_per_s,json=writesPerS,proto3" json:"writes_per_s,omitempty"`
 	BytesPerS  uint64                 `protobuf:"varint,4,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"` // of keys and values, in and out
 	HotKeys    []*HotKey              `protobuf:"bytes,5,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`          // the hottest first; only when asked for
-	// The part of reads_per_s that this replica would get as a follower too. The planner leaves it out.
+	// The part of reads_per_s that this replica would get as a follower too. Below feature level 5, the planner leaves it out.
 	LocalReadsPerS uint64 `protobuf:"varint,6,opt,name=local_reads_per_s,json=localReadsPerS,proto3" json:"local_reads_per_s,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -6300,7 +6326,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xfe\x03\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\x9e\x04\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -6310,7 +6336,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprotocol\x18\x05 \x01(\rR\bprotocol\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\rR\x05level\x12\"\n" +
 	"\rdown_since_ms\x18\a \x01(\x03R\vdownSinceMs\x12$\n" +
-	"\x0ereplaced_at_ms\x18\b \x01(\x03R\freplacedAtMs\x12\x1b\n" +
+	"\x0ereplaced_at_ms\x18\b \x01(\x03R\freplacedAtMs\x12\x1e\n" +
+	"\n" +
+	"millicores\x18\x0e \x01(\rR\n" +
+	"millicores\x12\x1b\n" +
 	"\tdisk_free\x18\t \x01(\x04R\bdiskFree\x12\x1d\n" +
 	"\n" +
 	"disk_total\x18\n" +
@@ -6372,7 +6401,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xe5\v\n" +
+	"\r_groups_after\"\xc4\f\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -6384,7 +6413,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vwaiting_for\x18\a \x03(\tR\n" +
 	"waitingFor\x12-\n" +
 	"\x05moves\x18\b \x03(\v2\x17.flotilla.v1.MoveReportR\x05moves\x12,\n" +
-	"\x05loads\x18\t \x03(\v2\x16.flotilla.v1.GroupLoadR\x05loads\x123\n" +
+	"\x05loads\x18\t \x03(\v2\x16.flotilla.v1.GroupLoadR\x05loads\x12=\n" +
+	"\x0efollower_loads\x18\x1f \x03(\v2\x16.flotilla.v1.GroupLoadR\rfollowerLoads\x123\n" +
 	"\areplica\x18\n" +
 	" \x01(\v2\x19.flotilla.v1.LocalReplicaR\areplica\x12\x1a\n" +
 	"\bwarnings\x18\v \x03(\tR\bwarnings\x12\x18\n" +
@@ -6403,7 +6433,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04left\x18\x17 \x03(\x04R\x04left\x12%\n" +
 	"\x0egroup_replicas\x18\x18 \x01(\rR\rgroupReplicas\x12;\n" +
 	"\tsnapshots\x18\x19 \x03(\v2\x1d.flotilla.v1.SnapshotProgressR\tsnapshots\x12\x14\n" +
-	"\x05cores\x18\x1a \x01(\rR\x05cores\x12!\n" +
+	"\x05cores\x18\x1a \x01(\rR\x05cores\x12\x1e\n" +
+	"\n" +
+	"millicores\x18\x1e \x01(\rR\n" +
+	"millicores\x12!\n" +
 	"\fdisk_reserve\x18\x1b \x01(\x04R\vdiskReserve\x12)\n" +
 	"\x10planner_warnings\x18\x1c \x03(\tR\x0fplannerWarnings\x12%\n" +
 	"\x0eplanner_advice\x18\x1d \x03(\tR\rplannerAdvice\x12\x1b\n" +
@@ -6876,82 +6909,83 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	22, // 27: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
 	44, // 28: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
 	32, // 29: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	62, // 30: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 31: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	29, // 32: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	30, // 33: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	31, // 34: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	28, // 35: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	25, // 36: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	26, // 37: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	76, // 38: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	77, // 39: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	78, // 40: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	74, // 41: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	79, // 42: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	73, // 43: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	27, // 44: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	33, // 45: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	34, // 46: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 47: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	39, // 48: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45, // 49: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	46, // 50: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	47, // 51: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	43, // 52: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	42, // 53: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	41, // 54: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 55: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	44, // 56: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	22, // 57: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	57, // 58: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	59, // 59: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	51, // 60: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	63, // 61: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	61, // 62: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	62, // 63: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	65, // 64: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	66, // 65: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	67, // 66: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	64, // 67: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	70, // 68: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	39, // 69: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	69, // 70: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 71: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 72: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 73: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 74: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 75: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 76: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	35, // 77: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	37, // 78: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	40, // 79: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	49, // 80: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	51, // 81: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	53, // 82: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	55, // 83: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	58, // 84: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	68, // 85: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 86: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 87: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 88: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 89: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 90: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 91: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	36, // 92: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	38, // 93: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	48, // 94: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	50, // 95: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	52, // 96: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	54, // 97: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	56, // 98: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	60, // 99: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	69, // 100: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	86, // [86:101] is the sub-list for method output_type
-	71, // [71:86] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	32, // 30: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	62, // 31: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	16, // 32: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	29, // 33: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	30, // 34: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	31, // 35: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	28, // 36: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	25, // 37: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	26, // 38: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	76, // 39: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	77, // 40: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	78, // 41: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	74, // 42: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	79, // 43: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	73, // 44: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	27, // 45: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	33, // 46: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	34, // 47: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	11, // 48: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	39, // 49: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	45, // 50: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	46, // 51: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	47, // 52: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	43, // 53: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	42, // 54: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	41, // 55: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	12, // 56: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	44, // 57: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	22, // 58: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	57, // 59: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	59, // 60: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	51, // 61: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	63, // 62: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	61, // 63: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	62, // 64: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	65, // 65: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	66, // 66: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	67, // 67: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	64, // 68: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	70, // 69: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	39, // 70: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	69, // 71: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 72: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 73: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 74: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 75: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 76: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 77: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	35, // 78: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	37, // 79: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	40, // 80: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	49, // 81: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	51, // 82: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	53, // 83: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	55, // 84: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	58, // 85: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	68, // 86: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 87: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 88: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 89: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 90: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 91: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 92: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	36, // 93: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	38, // 94: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	48, // 95: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	50, // 96: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	52, // 97: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	54, // 98: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	56, // 99: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	60, // 100: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	69, // 101: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	87, // [87:102] is the sub-list for method output_type
+	72, // [72:87] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }

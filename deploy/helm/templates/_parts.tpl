@@ -55,6 +55,8 @@ env:
   - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   # Kubernetes 1.35 and later know the zone. An empty one is no zone.
   - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+  # All pods count alike, whatever their hosts have. Images before 0.5.0 would refuse the flag --cores.
+  - {name: FLOTILLA_CORES, value: {{ coalesce .Values.cores ((.Values.resources).limits).cpu ((.Values.resources).requests).cpu 2 | quote }}}
   {{- if .Values.secrets }}
   - {name: FLOTILLA_TLS_CA, value: /etc/flotilla/ca.crt}
   - {name: FLOTILLA_TLS_CERT, value: /etc/flotilla/tls.crt}

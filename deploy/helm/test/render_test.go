@@ -129,6 +129,20 @@ func TestRefusedValues(t *testing.T) {
 	}
 }
 
+func TestPodsDoNotCountTheCoresOfTheirHosts(t *testing.T) {
+	for values, want := range map[string]string{
+		"":                                   "2",
+		"resources: {requests: {cpu: 500m}}": "500m",
+		"resources: {requests: {cpu: 1}, limits: {cpu: 4}}": "4",
+		"cores: 1.5\nresources: {limits: {cpu: 4}}":         "1.5",
+	} {
+		env := mustRender(t, release{name: "flotilla", values: values}).nodes.Spec.Template.Spec.Containers[0].Env
+		if !slices.Contains(env, corev1.EnvVar{Name: "FLOTILLA_CORES", Value: want}) {
+			t.Errorf("%q: want %s cores in %v", values, want, env)
+		}
+	}
+}
+
 func TestValues(t *testing.T) {
 	o := mustRender(t, release{name: "flotilla", values: `
 replicas: 5

@@ -37,6 +37,7 @@ const (
 	//   - shortcuts in the index of virtual etcds, and transactions that put a key and delete from it on
 	//   - failures of nodes, and probation
 	//   - the setting verify-every, and the records of checks and findings in the config group
+	//   - a planner that knows missing zones, restarts, fractions of cores and second copies, and may give each shard a group
 	//   - moves that compare the replicas of their source
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
 	//   - damaged replicas that repair themselves

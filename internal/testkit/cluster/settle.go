@@ -19,7 +19,7 @@ const askTimeout = 10 * time.Second
 // Settle waits until the cluster has nothing left to do by itself:
 //
 //   - Each node that runs is ready, counts as up, and has the newest shard map. The others count as down.
-//   - Each group has a leader and knows its shards. With LeadersRest, no leadership is about to move.
+//   - Each group has a leader and knows its shards. With LeadersRest, no group with all its members is about to change its leader.
 //   - Each replica on a node that runs is a voter, and its leader counts on it.
 //   - No shard moves.
 //   - If all nodes run, the cluster waits for nothing, and all groups have their copies.
@@ -100,10 +100,12 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 			return fmt.Errorf("the status lacks group %d", planned.Id)
 		}
 		g := s.Groups[at]
+		// While a member is away, the map may not name the node that stands in for it.
+		whole := !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return !c.runsID(m, r.NodeId) })
 		switch {
 		case !c.runsID(m, g.LeaderNode):
 			return fmt.Errorf("group %d has no leader", g.Id)
-		case c.LeadersRest && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
+		case c.LeadersRest && whole && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
 			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
 		case g.Level != 0 && g.Level < s.Level:
 			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)

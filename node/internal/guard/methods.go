@@ -67,6 +67,8 @@ var methods = map[string]need{
 	v1.Upgrades_Upgrade_FullMethodName:      needChange,
 	v1.Settings_SetSetting_FullMethodName:   needChange,
 
+	v1.Diagnostics_GetDiagnostic_FullMethodName: needChange,
+
 	v1.Verifier_CheckFiles_FullMethodName:   needChange,
 	v1.Verifier_CompareGroup_FullMethodName: needChange,
 	v1.Verifier_CompareRange_FullMethodName: needNode,

@@ -116,7 +116,7 @@ func (d *dealer) choose(from, to *hand, n int) int {
 		n = min(n, d.lighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
 	for i, shard := range slices.Backward(from.shards[:n]) {
-		if to.load+d.loads[shard] <= d.loadMax && d.mayAssign(from.nodes, to.nodes, d.sizes.bytes[shard]) {
+		if bytes := d.sizes.bytes[shard]; to.load+d.loads[shard] <= d.loadMax && d.mayAssign(from.nodes, to.nodes, bytes, bytes) {
 			return i
 		}
 	}

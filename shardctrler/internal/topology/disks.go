@@ -20,6 +20,8 @@ const (
 	// fillMargin is what a copy must leave below fillMax if it is only for balance. So a replica that has left a
 	// full disk does not return when a little has been deleted.
 	fillMargin = 0.05
+	// lendablePart is the part of the free space above the reserve that moves may borrow, even beyond fillMax.
+	lendablePart = 0.25
 )
 
 // unlimited is the room on a disk whose size is not known.
@@ -31,6 +33,7 @@ type space struct {
 	capacity int64
 	stored   int64 // of the node's replicas
 	spare    int64 // free below fillMax; negative beyond it
+	lendable int64 // see lendablePart
 
 	learning int64 // of the learners on the node
 	moving   int64 // of the shards that are moving to its groups
@@ -48,6 +51,7 @@ func (s *space) measure(d Disk) {
 	// A laptop's disk may be 90 % full, and still have room for a thousand times the node's data.
 	s.capacity = max(1, min(total, 2*(s.stored+free)))
 	s.spare = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimited)))
+	s.lendable = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimited))))
 }
 
 // room is what further copies may take.
@@ -59,15 +63,20 @@ func (s *space) roomNow() int64 { return s.spare - s.learning - s.moving }
 // roomForBalance is room, for copies that could wait.
 func (s *space) roomForBalance() int64 { return s.room() - int64(fillMargin*float64(s.capacity)) }
 
+// roomAfterMoves is what roomForBalance will be when all planned moves have ended.
+func (s *space) roomAfterMoves() int64 { return s.roomForBalance() + s.released }
+
 // overfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended.
 // Learners do not count, because the free space may already lack their bytes.
 func (s *space) overfull() bool { return s.spare-s.assigned+s.released < 0 }
 
-// CheckRoom refuses an order that needs more replicas than the disks have room for: a drain, or a higher
+// CheckRoom refuses an order that needs more room than the disks have: a move, a drain, or a higher
 // number of replicas. Other orders pass, and so do those that the state machine will refuse.
 func CheckRoom(s *State, o Observed, order Command) error {
 	var what string
 	switch c := order.(type) {
+	case OrderMove:
+		return checkRoomForMove(s, o, c)
 	case DrainNode:
 		if n, _ := s.node(c.Node); c.Back || n.Drain {
 			return nil
@@ -92,6 +101,23 @@ func CheckRoom(s *State, o Observed, order Command) error {
 	return nil
 }
 
+func checkRoomForMove(s *State, o Observed, c OrderMove) error {
+	if newDraft(s, s.Applied+1, s.Time).checkOrder(c) != nil || s.Shards[c.Shard].Group == c.To {
+		return nil
+	}
+	l := layoutOf(s, o.atLevel(s))
+	l.countsTwice = true // This check is not replayed, so it need not wait for a feature level.
+	bytes := l.sizes.bytes[c.Shard]
+	room, node := l.roomForMove(l.of(s.Shards[c.Shard].Group).nodes, l.of(c.To).nodes)
+	if bytes <= max(0, room) {
+		return nil
+	}
+	n, _ := s.node(node)
+	return Stalef("there is no room for shard %d in group %d: it has %s, and node %d (%s) has room for %s. "+
+		"A node in both groups holds the shard twice until the move ends. Wait for other copies, enlarge the disk or delete data first",
+		c.Shard, c.To, bytesize.Text(bytes), node, n.Name, bytesize.Text(max(0, room)))
+}
+
 // missingBytes places each replica that a group lacks as a plan would, and returns how many bytes do not fit.
 func (p *planner) missingBytes() (missing int64) {
 	for _, g := range p.state.replicaGroups() {
@@ -113,7 +139,7 @@ func (p *planner) missingBytes() (missing int64) {
 			to := slices.MaxFunc(free, func(a, b Site) int { return cmp.Compare(p.at(a.ID).room(), p.at(b.ID).room()) })
 			roomy := slices.DeleteFunc(free, func(s Site) bool { return p.at(s.ID).room() < bytes })
 			if len(roomy) > 0 {
-				to = pickSites(roomy, taken, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
+				to = p.zoning.pickSites(roomy, taken, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
 			}
 			missing += max(0, bytes-max(0, p.at(to.ID).room()))
 			p.addLearner(g.ID, to.ID)

@@ -50,6 +50,7 @@
 // on each disk (disks.go). Then each step decides one thing:
 //
 //	plan_regroup.go   how many groups there are
+//	plan_separate.go  whether each shard gets its own group
 //	plan_moves.go     which moves of shards start
 //	plan_replicas.go  which replicas a group lacks, or has too many
 //	plan_zones.go     which replicas move to another zone
@@ -59,6 +60,7 @@
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go.
+// For nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go.
 // No step depends on the small differences that a later one makes, so the cluster comes to rest.
 //
 // # Where to add things

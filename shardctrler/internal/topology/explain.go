@@ -261,6 +261,8 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 		c.pro("more than a third of the nodes are down, so nothing is replaced")
 	}
 	switch others := zones[n.Zone]; {
+	case p.zoning.unknown(n.Zone):
+		c.con("it has no zone, so it may fail together with any zone: restart it with --zone")
 	case n.Zone == "" && others == len(g.Members): // the cluster has no zones
 	case c.Chosen && others == 1:
 		c.pro("no other node in zone %q has a replica of the group", n.Zone)

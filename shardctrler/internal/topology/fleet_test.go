@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -44,7 +45,7 @@ type fleet struct {
 }
 
 func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
-	first.ClusterID, first.Level, first.First = "fleet", max(first.Level, protocol.Level4), registrationOf("n1")
+	first.ClusterID, first.Level, first.First = "fleet", cmp.Or(first.Level, protocol.Level5), registrationOf("n1")
 	first.First.Zone = nodes[0].zone
 	f := &fleet{t: t, foresee: newForesee(new(State), Observed{}), spoil: func(*Observed) {}}
 	f.bytes = make([]int64, first.Shards)
@@ -164,6 +165,7 @@ func (f *fleet) step() bool {
 	}
 	before := f.storedBytes()
 	f.state = next
+	f.checkSecondCopies(before)
 	if err := f.carryOut(); err != nil {
 		f.t.Fatal(err)
 	}
@@ -173,6 +175,24 @@ func (f *fleet) step() bool {
 		}
 	}
 	return true
+}
+
+// checkSecondCopies: the moves that have started fit beside their old copies.
+func (f *fleet) checkSecondCopies(stored map[raft.NodeID]int64) {
+	f.t.Helper()
+	arriving := make(map[raft.NodeID]int64)
+	for _, m := range f.state.MovingShards() {
+		to, _ := f.state.Group(m.To)
+		for _, member := range to.Members {
+			arriving[member.Node] += f.bytes[m.Shard]
+		}
+	}
+	for id, bytes := range arriving {
+		disk, has := float64(f.now.node(id).Disk.Total), float64(stored[id])
+		if f.state.Has(protocol.Level5) && float64(bytes) > max(fillMax*disk-has, lendablePart*(disk-has))+1 {
+			f.t.Fatalf("node %d has %.0f of %.0f bytes, and gets %d more", id, has, disk, bytes)
+		}
+	}
 }
 
 func (f *fleet) settle() {

@@ -37,16 +37,18 @@ func newForesee(s *State, o Observed) *foresee {
 
 // assumeUsual gives each node that has not reported the cores and the disk of the usual node.
 func (f *foresee) assumeUsual() {
-	var cores, disks, rooms, reserves []uint64
+	var cores, limits, disks, rooms, reserves []uint64
 	for _, n := range f.now.Nodes {
 		if n.Cores > 0 {
 			cores, disks, reserves = append(cores, n.Cores), append(disks, n.Disk.Total), append(reserves, n.Disk.Reserve)
+			limits = append(limits, n.Millicores)
 			rooms = append(rooms, n.Disk.Free+uint64(f.stored[n.ID]))
 		}
 	}
 	for i := range f.now.Nodes {
 		if n := &f.now.Nodes[i]; n.Cores == 0 {
 			free := max(0, int64(median(rooms))-f.stored[n.ID])
+			n.Millicores = median(limits)
 			n.Cores, n.Disk = max(1, median(cores)), Disk{Free: uint64(free), Total: median(disks), Reserve: median(reserves)}
 		}
 	}

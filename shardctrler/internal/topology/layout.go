@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -17,6 +18,8 @@ type layout struct {
 	routes  []*route // in the order of their first shards
 	bytes   int64    // of one copy of all data
 	changes int      // pending membership changes
+	// countsTwice is true if a node in both groups of a move needs room for a second copy. That is so from feature level 5 on.
+	countsTwice bool
 }
 
 // nodeUse is what a node has, counting pending changes.
@@ -49,6 +52,7 @@ type groupUse struct {
 	members  []shardmap.Member // after its pending change
 	shards   int               // that it serves
 	served   int64             // their bytes
+	largest  int64             // bytes of the largest of them
 	assigned int64             // bytes of the shards that the config assigns to it
 	weight   float64           // their weight
 	// replica is the weight of one replica: 1, unless the group is far larger than the others. Smaller
@@ -60,7 +64,6 @@ type groupUse struct {
 // route has the shards that a group serves and the config assigns to another one.
 type route struct {
 	from, to raft.GroupID
-	gainers  []*nodeUse
 	shards   []shardmap.ShardID // ascending
 }
 
@@ -69,6 +72,8 @@ func layoutOf(s *State, o Observed) layout {
 		sizes:  sizesOf(s, o),
 		nodes:  make(map[raft.NodeID]*nodeUse, len(s.Nodes)),
 		groups: make(map[raft.GroupID]*groupUse, len(s.Groups)),
+
+		countsTwice: s.Has(protocol.Level5),
 	}
 	for _, n := range s.Nodes {
 		l.at(n.ID).zone = n.Zone
@@ -130,6 +135,7 @@ func (l *layout) addShards(s *State) {
 		l.bytes += bytes
 		from.shards++
 		from.served += bytes
+		from.largest = max(from.largest, bytes)
 		to.assigned += bytes
 		to.weight += l.sizes.weight(shard)
 	}
@@ -182,6 +188,9 @@ func (l *layout) addDisks(s *State, o Observed) {
 		}
 		n := l.at(seen.ID)
 		n.cores = float64(max(1, seen.Cores))
+		if seen.Millicores > 0 {
+			n.cores = min(n.cores, float64(seen.Millicores)/1000)
+		}
 		if n.measure(seen.Disk); n.capacity > 0 {
 			capacities = append(capacities, n.capacity)
 		}
@@ -209,18 +218,51 @@ func (l *layout) addMoves(s *State) {
 		for _, shard := range r.shards {
 			bytes += l.sizes.bytes[shard]
 		}
-		for _, id := range gainers(l.of(r.to).nodes, l.of(r.from).nodes) {
-			r.gainers = append(r.gainers, l.at(id))
-		}
 		l.assign(l.of(r.from).nodes, l.of(r.to).nodes, bytes)
 	}
 	for _, m := range s.Moves {
 		if m.State == MoveOrdered {
-			for _, id := range gainers(l.of(m.To).nodes, l.of(m.From).nodes) {
-				l.at(id).moving += l.sizes.bytes[m.Shard]
-			}
+			l.addMove(m.From, m.To, l.sizes.bytes[m.Shard])
 		}
 	}
+}
+
+// addMove counts a move that has started.
+func (l *layout) addMove(from, to raft.GroupID, bytes int64) {
+	for _, id := range l.of(to).nodes {
+		if l.countsTwice || !slices.Contains(l.of(from).nodes, id) {
+			l.at(id).moving += bytes
+		}
+	}
+}
+
+// roomForMove returns the largest shard that could start to move from the nodes of one group to those of another, and
+// the node that limits it.
+func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.NodeID) {
+	room = math.MaxInt64
+	for _, id := range to {
+		n := l.at(id)
+		has := n.roomNow()
+		if slices.Contains(from, id) {
+			has = l.roomForSecondCopy(n, from, to) - n.learning - n.moving
+		}
+		if has < room {
+			room, tightest = has, id
+		}
+	}
+	return room, tightest
+}
+
+// roomForSecondCopy returns the room for a shard on a node that is in both groups of its move, and so has it twice until
+// the move ends. If the move frees another disk, it may borrow space. Otherwise a full cluster could not grow.
+func (l *layout) roomForSecondCopy(n *nodeUse, from, to []raft.NodeID) int64 {
+	switch {
+	case !l.countsTwice:
+		return unlimited
+	case len(gainers(from, to)) > 0:
+		return max(n.spare, n.lendable)
+	}
+	return n.spare
 }
 
 // assign counts bytes that are to move from the nodes of one group to those of another.
@@ -233,9 +275,13 @@ func (l *layout) assign(from, to []raft.NodeID, bytes int64) {
 	}
 }
 
-// mayAssign reports whether the nodes of a group have room for more bytes from those of another.
-func (l *layout) mayAssign(from, to []raft.NodeID, bytes int64) bool {
+// mayAssign reports whether the nodes of a group have room for more bytes from those of another. largest is the size of
+// the largest shard among these bytes.
+func (l *layout) mayAssign(from, to []raft.NodeID, bytes, largest int64) bool {
 	return !slices.ContainsFunc(to, func(id raft.NodeID) bool {
-		return l.at(id).roomForBalance() < bytes && !slices.Contains(from, id)
+		if slices.Contains(from, id) {
+			return l.roomForSecondCopy(l.at(id), from, to) < largest
+		}
+		return l.at(id).roomForBalance() < bytes
 	})
 }

@@ -4,6 +4,8 @@ package topology
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -53,5 +55,28 @@ func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 		f.settle()
 		f.shrinkTo(raft.NodeID(n))
 		f.checkEven(fmt.Sprint("down to ", n, " nodes"))
+	}
+}
+
+func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
+
+// TestLongTheDefaultShardsReach150Nodes: each node has 16 cores, and adds a 150th of 15 TiB.
+func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
+	const each = 15 << 40 / 150
+	all := machines(150, "abc", 16, 500*gb)
+	f := newFleet(t, auto(1024), 30*each, all[:30])
+	var largest int64
+	for _, nodes := range []int{60, 66, 99, 150} {
+		f.join(all[len(f.state.Nodes):nodes]...)
+		copies := f.copies()
+		f.resize(int64(nodes) * each)
+		f.settle()
+		largest = slices.Max(slices.Collect(maps.Values(f.groupBytes())))
+		t.Logf("%d nodes: %d groups of up to %d GiB; stored within %.0f %%, led within %.0f %%; copied %.2f times", nodes,
+			len(f.state.replicaGroups()), largest/gb, 100*f.spreadOf(f.storedBytes()), 100*f.spreadOf(f.ledBytes()), copies)
+	}
+	f.checkEven("at the end")
+	if largest > bytesPerGroup || len(f.notes.Advice)+len(f.notes.Warnings) > 0 {
+		t.Errorf("the largest group has %d GiB: %q", largest/gb, f.notes)
 	}
 }

@@ -49,7 +49,9 @@ type ObservedNode struct {
 	Ready bool
 	// Cores are those that it may use; 0: it has not reported yet.
 	Cores uint64
-	Disk  Disk
+	// Millicores limits Cores, in thousandths of a core. It is 0 if there is no limit.
+	Millicores uint64
+	Disk       Disk
 }
 
 // ObservedGroup is a group as its leader reports it.

@@ -20,10 +20,10 @@ func isAmong(sites []Site, id raft.NodeID) bool {
 }
 
 // pickSites chooses n different nodes for a group that already has replicas in the sites taken. It prefers the
-// zone with the fewest replicas of the group, then the node that comes first by compare, then the lowest ID.
+// least crowded zone, then the node that comes first by compare, then the lowest ID.
 // compare also gets the sites that are chosen so far. It returns fewer if there are not enough.
-func pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
-	chosen, inZone := slices.Clone(taken), zonesOf(taken)
+func (z zoning) pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
+	chosen := slices.Clone(taken)
 	open := slices.Clone(sites)
 	for range n {
 		open = slices.DeleteFunc(open, func(s Site) bool { return isAmong(chosen, s.ID) })
@@ -31,13 +31,12 @@ func pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site
 			break
 		}
 		best := slices.MinFunc(open, func(a, b Site) int {
-			if a.Zone != b.Zone && inZone[a.Zone] != inZone[b.Zone] {
-				return cmp.Compare(inZone[a.Zone], inZone[b.Zone])
+			if order := cmp.Compare(z.crowding(a.Zone, chosen), z.crowding(b.Zone, chosen)); order != 0 {
+				return order
 			}
 			return cmp.Or(compare(a, b, chosen), cmp.Compare(a.ID, b.ID))
 		})
 		chosen = append(chosen, best)
-		inZone[best.Zone]++
 	}
 	return chosen[len(taken):]
 }
@@ -66,7 +65,7 @@ func (p *planner) placeGroups(n int) []NewGroup {
 	}
 	groups, sites := make([]NewGroup, n), p.trusted(p.live, int(p.state.Policy.Replicas))
 	for i := range groups {
-		for _, s := range pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
+		for _, s := range p.zoning.pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
 			p.at(s.ID).add(1, 1)
 		}

@@ -35,7 +35,7 @@ const (
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state
-	if !s.Has(protocol.Level4) || !p.atRest() || p.regrouping || s.MembershipsChanging() {
+	if !s.Has(protocol.Level4) || !p.atRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
 		return
 	}
 	groups := s.servingGroups()
@@ -53,6 +53,7 @@ func (p *planner) balanceBytes() {
 		d.hands[i].target = share * d.weight / float64(len(groups))
 	}
 	p.limitLoads(d)
+	p.keepLastShards(d)
 	moved := d.deal(len(s.Shards))
 	for i, h := range d.hands {
 		weights[i] = h.weight
@@ -165,6 +166,9 @@ func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
 		for _, m := range g.Members {
 			stores[m.Node] = append(stores[m.Node], i)
 		}
+	}
+	if counted, all := p.cores(); counted < all {
+		leads = nil // No data moves for the sake of one large machine.
 	}
 	return slices.Concat(
 		p.gaugesOf("node %d stores", stores, func(n *nodeUse) float64 { return n.size }),

@@ -25,9 +25,12 @@ func (p *planner) leaders() {
 		if !known || !g.Born || p.pending[g.ID] || p.prefers[g.ID] {
 			continue
 		}
-		if p.shouldTransfer(g, seen) {
+		if p.shouldTransfer(g, seen, g.Preferred) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: g.Preferred},
 				"node %d leads, but node %d is preferred", seen.Leader, g.Preferred)
+			under++
+		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, seen, to) {
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is down", to, g.Preferred)
 			under++
 		} else if to, ok := p.reliefFor(g, seen); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", seen.Leader)
@@ -36,12 +39,12 @@ func (p *planner) leaders() {
 	}
 }
 
-// shouldTransfer reports whether the preferred node could take over now.
-func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
-	if g.Preferred == 0 || seen.Leader == 0 || seen.Leader == g.Preferred || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
+// shouldTransfer reports whether a node could take over now.
+func (p *planner) shouldTransfer(g Group, seen ObservedGroup, to raft.NodeID) bool {
+	if to == 0 || seen.Leader == 0 || seen.Leader == to || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(g.Preferred) || !p.heard(g.Preferred).Ready || !p.trusts(g.Preferred) && p.trusts(seen.Leader) {
+	if !p.isLive(to) || !p.heard(to).Ready || !p.trusts(to) && p.trusts(seen.Leader) {
 		return false
 	}
 	copies := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
@@ -49,7 +52,7 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 		return false // only this leader keeps the log that the copy will need
 	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
-		return m.Node == g.Preferred && !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax
+		return m.Node == to && !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax
 	})
 }
 
@@ -57,7 +60,7 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup) bool {
 // spread leaders more evenly.
 func (p *planner) preferences() {
 	e, hot := p.newElection(), p.hotGroups()
-	var groups []Group
+	var groups, orphans []Group
 	for _, g := range p.state.replicaGroups() {
 		able := p.couldLead(g)
 		leader, stays := g.Preferred, slices.Contains(able, g.Preferred)
@@ -66,6 +69,8 @@ func (p *planner) preferences() {
 		}
 		switch {
 		case len(able) == 0 || g.Leaving && stays:
+		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
+			orphans = append(orphans, g)
 		case !g.Born || hot[g.ID] > 0 && stays:
 			e.led[g.Preferred] += max(1, hot[g.ID])
 		default:
@@ -77,6 +82,7 @@ func (p *planner) preferences() {
 	if p.balances() {
 		e.even()
 	}
+	p.chooseStandIns(orphans, e.led)
 	for i, to := range e.leaders {
 		if g := groups[i]; to != g.Preferred && len(p.prefers) < preferencesMax {
 			p.prefers[g.ID] = true
@@ -102,7 +108,7 @@ func (p *planner) newElection() *election {
 // couldLead returns the nodes among which the preferred leader of a group is chosen.
 func (p *planner) couldLead(g Group) (able []raft.NodeID) {
 	for _, m := range g.Members {
-		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp {
+		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !p.restarting[n.ID] {
 			able = append(able, m.Node)
 		}
 	}

@@ -71,7 +71,7 @@ func (p *planner) balanceLoad() {
 	b.lasting = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Hot() }
 	// It may get all shards of another group.
 	b.hasRoom = func(to, from raft.GroupID) bool {
-		return p.mayAssign(p.of(from).nodes, p.of(to).nodes, p.of(from).served)
+		return to == from || p.mayAssign(p.of(from).nodes, p.of(to).nodes, p.of(from).served, p.of(from).largest)
 	}
 	b.balance(groups)
 	if len(b.moved) > 0 {

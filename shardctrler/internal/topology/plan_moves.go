@@ -65,9 +65,11 @@ func (p *planner) startMoves(due []dueMove, most int) {
 	slices.SortFunc(due, func(a, b dueMove) int { return cmp.Compare(a.shard, b.shard) })
 	config := p.state.Config()
 	blocked, blockedBytes := 0, int64(0)
+	// Each move frees room soon after it has ended, so shards that wait meanwhile are no reason for a warning.
+	flowing := p.observed.Quiet < loadSettle
 	for _, m := range due {
 		bytes := p.sizes.bytes[m.shard]
-		if slices.ContainsFunc(m.gainers, func(n *nodeUse) bool { return n.roomNow() < bytes }) {
+		if room, _ := p.roomForMove(p.of(m.from).nodes, p.of(m.to).nodes); room < bytes {
 			blocked, blockedBytes = blocked+1, blockedBytes+bytes
 			continue
 		}
@@ -76,13 +78,12 @@ func (p *planner) startMoves(due []dueMove, most int) {
 			continue
 		}
 		most--
-		for _, n := range m.gainers {
-			n.moving += bytes
-		}
+		p.addMove(m.from, m.to, bytes)
+		flowing = true
 		p.add(StartMove{Shard: m.shard, From: m.from, To: m.to, Generation: p.state.Shards[m.shard].Generation},
 			"config %d: %s", config.Num, config.Reason)
 	}
-	if blocked > 0 {
+	if blocked > 0 && !flowing {
 		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			blocked, bytesize.Text(blockedBytes), 100*fillMax)
 	}

@@ -38,9 +38,7 @@ type demand struct {
 
 func (p *planner) demand() demand {
 	d := demand{nodes: len(p.live), shards: len(p.state.Shards), bytes: p.bytes}
-	for _, s := range p.live {
-		d.cores += p.at(s.ID).cores
-	}
+	d.cores, _ = p.cores()
 	for _, n := range p.state.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain && !p.isLive(n.ID) {
 			d.down++
@@ -49,8 +47,24 @@ func (p *planner) demand() demand {
 	return d
 }
 
+// cores returns the cores of all live nodes, and those that count for the number and the sizes of groups. From feature
+// level 5 on, the largest node counts like the second largest, so that one machine cannot rearrange the cluster.
+func (p *planner) cores() (counted, all float64) {
+	largest, second := 0.0, 0.0
+	for _, s := range p.live {
+		cores := p.at(s.ID).cores
+		all += cores
+		second = max(second, min(largest, cores))
+		largest = max(largest, cores)
+	}
+	if !p.state.Has(protocol.Level5) || len(p.live) < 2 {
+		return all, all
+	}
+	return all - (largest - second), all
+}
+
 func (d demand) String() string {
-	return fmt.Sprintf("%d nodes with %.0f cores and %s of data", d.nodes, d.cores, bytesize.Text(d.bytes))
+	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
 }
 
 // needed is the number of groups that the cores and the data need.
@@ -94,7 +108,11 @@ func (p *planner) regroup() bool {
 	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.informed {
 		return false
 	}
-	want := d.groups(has, int(s.Policy.Groups))
+	shared := d.groups(has, int(s.Policy.Groups))
+	want, separate := shared, p.separates(d, has)
+	if separate {
+		want = d.shards
+	}
 	p.adviseOnGroups(d, has, want)
 	if !s.Policy.AutoGroups {
 		return false
@@ -108,8 +126,12 @@ func (p *planner) regroup() bool {
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
+	case want > has && separate && p.separateShards(d):
+		return true
+	case want > has && separate && shared <= has:
+		return false
 	case want > has:
-		p.addGroups(want-has, fmt.Sprintf("%v need %d groups", d, want))
+		p.addGroups(shared-has, fmt.Sprintf("%v need %d groups", d, shared))
 		return true
 	}
 	return p.allLed() && p.removeGroups(p.dispensable(has-want), fmt.Sprintf("%v need only %d groups", d, want))
@@ -120,6 +142,13 @@ func (p *planner) adviseOnGroups(d demand, has, want int) {
 	s := p.state
 	if d.shards < shardsPerGroup*d.nodes {
 		p.advise("%d shards are too few to spread evenly over %d nodes; only a new cluster can have more", d.shards, d.nodes)
+	}
+	if each := d.bytes / int64(max(has, want)); each > 2*bytesPerGroup {
+		remedy := "create a standby with more --shards, and switch to it; see `flotilla follow --help`"
+		if !s.Has(protocol.Level5) && d.outgrowsShards() && d.bytes/int64(d.shards) <= 2*bytesPerGroup {
+			remedy = "after `flotilla upgrade finish`, each shard can have its own group"
+		}
+		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(each), remedy)
 	}
 	tooFew := want > has && (has < d.nodes || float64(2*has) < d.needed())
 	tooMany := has > 4*want

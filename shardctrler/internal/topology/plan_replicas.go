@@ -164,10 +164,9 @@ func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, siz
 		leader = g.Preferred
 	}
 	for len(kept) > size {
-		inZone := zonesOf(p.sitesOf(kept))
 		out := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
-				cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]), falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
+				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, out.Node)
@@ -350,7 +349,7 @@ func (p *planner) takers(id raft.GroupID, members []ObservedMember) []Site {
 // pickNow is pickSites for replicas that are copied. If the best nodes are busy with other copies, it
 // picks fewer: a replica on another node would have to move again.
 func (p *planner) pickNow(takers, taken []Site, n int) []Site {
-	picked := pickSites(takers, taken, n, func(a, b Site, _ []Site) int {
+	picked := p.zoning.pickSites(takers, taken, n, func(a, b Site, _ []Site) int {
 		return cmp.Or(p.emptier(a, b), falseFirst(p.busy(a), p.busy(b)))
 	})
 	return slices.DeleteFunc(picked, p.busy)

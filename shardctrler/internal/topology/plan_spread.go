@@ -116,12 +116,12 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 // then on the fullest node; zero if there is none. better reports
 // whether the zones become more even.
 func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
-	zone, inZone := p.zoneOf(in), zonesOf(p.sitesOf(kept))
+	zone := p.zoneOf(in)
 	may := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
 	if len(may) == 0 {
 		return ObservedMember{}, false
 	}
-	crowded := func(m ObservedMember) bool { return inZone[p.zoneOf(m)] >= inZone[zone]+2 }
+	crowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
 	out = slices.MaxFunc(may, func(a, b ObservedMember) int {
 		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})

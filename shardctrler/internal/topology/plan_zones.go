@@ -2,17 +2,16 @@ package topology
 
 import (
 	"cmp"
-	"maps"
+	"fmt"
 	"slices"
 
-	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // This file keeps the replicas of each group spread over the zones.
 
-// rezone moves a replica to another zone if that has at least two fewer replicas of the
-// group.
+// rezone moves a replica to another zone if that is less crowded. While the zones are incomplete, it only does so if
+// the disks become more even too. Otherwise the first node of a zone would get a replica of every group.
 func (p *planner) rezone() {
 	if p.lacking || p.regrouping {
 		return
@@ -22,25 +21,27 @@ func (p *planner) rezone() {
 		if p.changes >= changesMax {
 			return
 		}
-		if p.giving[q.group.ID] || !uneven(zonesOf(p.sitesOf(q.voters)), nodes) {
+		if p.giving[q.group.ID] || !p.uneven(q.voters, nodes) {
 			continue
 		}
-		if from, to, ok := p.betterZone(q); ok {
+		from, to, ok := p.betterZone(q)
+		if ok && (!p.zoning.incomplete || evens(p.at(from.ID), p.at(to.ID), p.of(q.group.ID).replica)) {
 			p.release(q.group.ID, from.ID)
 			p.addForZone(q, from, to)
 		}
 	}
 }
 
-// uneven reports whether a zone has at least two fewer replicas of a group than another zone.
-func uneven(replicas, nodes map[string]int) bool {
-	most := slices.Max(slices.Collect(maps.Values(replicas)))
-	if most < 2 {
-		return false
-	}
-	for zone := range nodes {
-		if replicas[zone]+2 <= most {
-			return true
+// uneven reports whether one of the zones would be less crowded for one of the voters.
+func (p *planner) uneven(voters []ObservedMember, nodes map[string]int) bool {
+	for _, m := range voters {
+		if p.crowdingOf(m, voters) == 0 {
+			continue
+		}
+		for zone := range nodes {
+			if p.zoneGain(voters, m.Node, zone) > 0 {
+				return true
+			}
 		}
 	}
 	return false
@@ -49,31 +50,23 @@ func uneven(replicas, nodes map[string]int) bool {
 // keepsZones reports whether a replica could move from a node into a zone without making the zones of its
 // group less even.
 func (p *planner) keepsZones(voters []ObservedMember, from raft.NodeID, zone string) bool {
-	here, there := 0, 0
-	for _, m := range voters {
-		if m.Node == from {
-			continue
-		}
-		if p.zoneOf(m) == p.at(from).zone {
-			here++
-		}
-		if p.zoneOf(m) == zone {
-			there++
-		}
-	}
-	return there <= here
+	return p.zoneGain(voters, from, zone) >= 0
 }
 
 func (p *planner) addForZone(q quietGroup, from, to Site) {
-	p.addLearners(q.group, q.voters, nil, []Site{to}, "zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, q.group.ID, to.Zone)
+	why := fmt.Sprintf("zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, q.group.ID, to.Zone)
+	if p.zoning.unknown(from.Zone) {
+		why = fmt.Sprintf("node %d has no zone: move its replica of group %d to zone %q", from.ID, q.group.ID, to.Zone)
+	}
+	p.addLearners(q.group, q.voters, nil, []Site{to}, "%s", why)
 }
 
 // rezoneConfig is rezone for the config group. That is small, and all others need it, so it
 // does not wait until they are whole.
 func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMember) {
 	q := quietGroup{g, voters, seen.Leader}
-	fewerSurvive := p.allLive(g) && zones.Fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
-	if from, to, ok := p.betterZone(q); ok {
+	fewerSurvive := p.allLive(g) && !p.zoning.incomplete && p.zoning.fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
+	if from, to, ok := p.betterZone(q); ok && (!p.zoning.incomplete || p.zoning.avoided) {
 		p.addForZone(q, from, to)
 	} else if fewerSurvive && p.weakensZones(ConfigReplicasMin, len(voters)) {
 		p.shrink(g, seen, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
@@ -89,13 +82,12 @@ func (p *planner) weakensZones(voters, more int) bool {
 			nodes[n.Zone]++
 		}
 	}
-	return int(p.state.Policy.Replicas) < more && zones.Fit(voters, nodes) && !zones.Fit(more, nodes)
+	return int(p.state.Policy.Replicas) < more && p.zoning.fit(voters, nodes) && !p.zoning.fit(more, nodes)
 }
 
 // crowded returns the voter that a learner of the config group replaces: one in the zone
 // that has the most. There it takes one that is not up, or else one that does not lead.
 func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedMember {
-	inZone := zonesOf(p.sitesOf(voters))
 	use := func(m ObservedMember) int {
 		switch {
 		case !p.isLive(m.Node):
@@ -106,14 +98,13 @@ func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedM
 		return 2
 	}
 	return slices.MaxFunc(voters, func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(inZone[p.zoneOf(a)], inZone[p.zoneOf(b)]), cmp.Compare(use(b), use(a)), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(p.crowdingOf(a, voters), p.crowdingOf(b, voters)), cmp.Compare(use(b), use(a)), cmp.Compare(a.Node, b.Node))
 	})
 }
 
-// evensZones reports whether some zone has at least two more voters than that of a learner.
+// evensZones reports whether the zone of a learner is less crowded than that of the voter it would replace.
 func (p *planner) evensZones(in ObservedMember, voters []ObservedMember) bool {
-	inZone := zonesOf(p.sitesOf(voters))
-	return inZone[p.zoneOf(p.crowded(voters, 0))] >= inZone[p.zoneOf(in)]+2
+	return p.zoneGain(voters, p.crowded(voters, 0).Node, p.zoneOf(in)) > 0
 }
 
 // swapConfig completes what rezoneConfig began.
@@ -128,17 +119,15 @@ func (p *planner) swapConfig(g Group, seen ObservedGroup, kept []ObservedMember,
 // betterZone finds the replica of a group that should move to another zone, and the
 // emptiest node there.
 func (p *planner) betterZone(q quietGroup) (from, to Site, ok bool) {
-	sites := p.sitesOf(q.voters)
-	inZone := zonesOf(sites)
-	picked := p.pickNow(p.trusted(p.takers(q.group.ID, q.voters), 0), sites, 1)
-	if len(picked) == 0 || len(sites) == 0 {
+	takers := slices.DeleteFunc(p.takers(q.group.ID, q.voters), func(s Site) bool { return p.zoning.unknown(s.Zone) })
+	picked := p.pickNow(p.trusted(takers, 0), p.sitesOf(q.voters), 1)
+	if len(picked) == 0 || len(q.voters) == 0 {
 		return Site{}, Site{}, false
 	}
-	from = slices.MaxFunc(sites, func(a, b Site) int {
-		return cmp.Or(cmp.Compare(inZone[a.Zone], inZone[b.Zone]), p.fuller(a.ID, b.ID), cmp.Compare(a.ID, b.ID))
+	out := slices.MaxFunc(q.voters, func(a, b ObservedMember) int {
+		return cmp.Or(cmp.Compare(p.crowdingOf(a, q.voters), p.crowdingOf(b, q.voters)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	to = picked[0]
-	return from, to, inZone[from.Zone] >= inZone[to.Zone]+2
+	return Site{ID: out.Node, Zone: p.zoneOf(out)}, picked[0], p.zoneGain(q.voters, out.Node, picked[0].Zone) > 0
 }
 
 // zonesOf counts the sites of each zone.

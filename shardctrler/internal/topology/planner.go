@@ -22,6 +22,9 @@ type planner struct {
 	// informed: all live nodes have reported their disks and cores, or the cluster's level has none.
 	informed    bool
 	tooManyDown bool
+	zoning      zoning
+	// restarting has the nodes with data that are silent, but may return soon. It is empty below feature level 5.
+	restarting map[raft.NodeID]bool
 
 	operations []Operation
 	notes      Notes
@@ -37,6 +40,8 @@ type progress struct {
 	lacking    bool                  // a group is being repaired
 	quiet      []quietGroup          // groups that need no change
 	roomless   []raft.GroupID        // groups that lack a replica because no disk has room
+	// standIns has the nodes that should lead groups while their preferred leaders restart.
+	standIns map[raft.GroupID]raft.NodeID
 }
 
 func newPlanner(s *State, o Observed) *planner {
@@ -44,6 +49,8 @@ func newPlanner(s *State, o Observed) *planner {
 	p := &planner{state: s, observed: o, layout: layoutOf(s, o), informed: true, tooManyDown: s.tooManyDown()}
 	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), prefers: make(map[raft.GroupID]bool)}
 	p.unfit = p.findUnfit()
+	p.zoning = p.findZoning()
+	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive && !p.unfit[n.ID] {
 			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.at(n.ID).count})
@@ -99,7 +106,7 @@ func (p *planner) group(id raft.GroupID) (ObservedGroup, bool) { return p.observ
 
 // sitesOf returns the sites of members.
 func (p *planner) sitesOf(members []ObservedMember) []Site {
-	var sites []Site
+	sites := make([]Site, 0, len(members))
 	for _, m := range members {
 		sites = append(sites, Site{ID: m.Node, Zone: p.zoneOf(m)})
 	}

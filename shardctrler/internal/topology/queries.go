@@ -295,7 +295,7 @@ func (s *State) Map() *shardmap.Map {
 	}
 	m.VerifyEvery = s.VerifyEvery()
 	for _, g := range s.Groups {
-		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: g.Preferred, Epoch: g.Epoch})
+		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: s.firstToAsk(g), Epoch: g.Epoch})
 	}
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved {

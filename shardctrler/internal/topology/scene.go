@@ -60,6 +60,9 @@ func (c *codec) scene(s *State, o *Observed) {
 	if s.Has(protocol.Level5) {
 		c.damage(o)
 		list(c, &s.Failures, c.failures)
+		for i := range o.Nodes {
+			c.fields(&o.Nodes[i].Millicores)
+		}
 	}
 }
 
@@ -167,10 +170,14 @@ func (o Observed) atLevel(s *State) Observed {
 	for i, g := range o.Groups {
 		o.Groups[i] = g.withoutDamage()
 	}
+	o.Nodes = slices.Clone(o.Nodes)
+	for i := range o.Nodes {
+		o.Nodes[i].Millicores = 0
+	}
 	if s.Has(protocol.Level4) {
 		return o
 	}
-	o.Steady, o.Nodes = 0, slices.Clone(o.Nodes)
+	o.Steady = 0
 	for i := range o.Nodes {
 		o.Nodes[i].Cores, o.Nodes[i].Disk = 0, Disk{}
 	}

@@ -114,7 +114,7 @@ type Importer struct {
 		// waitingFor describes what delays the move, or is "".
 		waitingFor   string
 		waitingSince time.Time
-		// comparing is true if the source last reported that it is still comparing its replicas.
+		// comparing is true if the source last reported that it is still comparing its replicas or computing its digest.
 		comparing bool
 	}
 }
@@ -341,6 +341,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 		v.phase = copying
 	case q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && r.GetHanded() == nil && bytes.Equal(r.GetTo(), q.GetFrom()):
 		v.tryLater(now, "group %d to compute the digest of its copy", q.GetGroup())
+		v.report.comparing = !r.GetFrozen() // That takes minutes for a large shard, and is no stall while the shard is served.
 	default:
 		v.phase = handingOff
 	}

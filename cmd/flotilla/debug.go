@@ -1,0 +1,93 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+)
+
+func newDebugCommand(g *globals) *cobra.Command {
+	var cpu time.Duration
+	command := &cobra.Command{
+		Use:   "bundle FILE",
+		Short: "Write one archive with all that a bug report needs",
+		Long: `Write the status, the events and the settings of the cluster to FILE, with the
+metrics, recent log lines and profiles of all nodes that answer. FILE is a
+gzipped tar archive, and must not exist. With -, the archive goes to stdout.
+
+The bundle has no values, key names, passwords or private keys. It does have
+the names and addresses of nodes and users, and paths of files.
+
+The command needs no quorum. It needs the rights +flotilla|status and
++flotilla|change.`,
+		Example: `  flotilla debug bundle report.tar.gz`,
+		Args:    checkArgs,
+		RunE: func(c *cobra.Command, args []string) error {
+			if cpu < 0 || cpu > bundle.CPUMax {
+				return usagef("--cpu-profile %v: want 0 to %v", cpu, bundle.CPUMax)
+			}
+			var result bundle.Result
+			err := writeNewFile(args[0], c.OutOrStdout(), func(w io.Writer) (err error) {
+				result, err = writeBundle(c.Context(), g, w, cpu)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			for _, line := range result.Missing {
+				fmt.Fprintln(c.ErrOrStderr(), "Missing:", line)
+			}
+			if args[0] != "-" {
+				fmt.Fprintf(c.OutOrStdout(), "Wrote %s. Nodes that answered: %d.\n", args[0], result.Nodes)
+			}
+			return nil
+		},
+	}
+	command.Flags().DurationVar(&cpu, "cpu-profile", 5*time.Second, "profile the CPU of each node for this long; 0 means not at all")
+	return newParentCommand("debug", "Collect information for a bug report", "Collect information for a bug report.", command)
+}
+
+// writeNewFile writes a file that only its owner can read, or stdout if the name is "-". After an error it leaves no file.
+func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) error {
+	if name == "-" {
+		if isTerminal(stdout) {
+			return usagef("stdout is a terminal: redirect it, or name a FILE")
+		}
+		return write(stdout)
+	}
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%s exists: name a new file", name)
+	}
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(write(file), file.Close()); err != nil {
+		return errors.Join(err, os.Remove(name))
+	}
+	return nil
+}
+
+func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
+	m, err := ask(ctx, g, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
+	if err != nil {
+		return bundle.Result{}, err
+	}
+	conns, err := newClusterNodes(g)
+	if err != nil {
+		return bundle.Result{}, err
+	}
+	defer conns.close()
+	conns.learn(m.ClusterId, m.Nodes...)
+	return bundle.Write(ctx, w, bundle.Options{Map: m, Conn: conns.Conn, CPU: cpu, Version: versionLine()})
+}

@@ -1,0 +1,70 @@
+package cgroup
+
+import (
+	"io/fs"
+	"math"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// MemoryBytes returns the limit of memory.
+func MemoryBytes(root fs.FS) int64 {
+	return lowest(root, "memory", func(dir string) int64 {
+		n := numbers(root, dir, "memory.max", "memory.limit_in_bytes")
+		if len(n) != 1 || n[0] >= 1<<60 { // Version 1 has a huge number for "none".
+			return 0
+		}
+		return n[0]
+	})
+}
+
+// Millicores returns the limit of CPU time in thousandths of a core. Go's GOMAXPROCS rounds it up, to at least 2.
+func Millicores(root fs.FS) int {
+	return int(lowest(root, "cpu", func(dir string) int64 {
+		n := numbers(root, dir, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+		if len(n) != 2 {
+			return 0
+		}
+		return min(1000*n[0]/n[1], math.MaxInt32)
+	}))
+}
+
+// lowest returns the lowest positive limit of the process's cgroup and those above it. A container may see only its
+// own, at the top.
+func lowest(root fs.FS, controller string, limitIn func(dir string) int64) (limit int64) {
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // Only Linux has it.
+	for line := range strings.Lines(string(groups)) {
+		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(rest, ":")
+		mount := "sys/fs/cgroup"
+		if slices.Contains(strings.Split(controllers, ","), controller) { // version 1
+			mount = path.Join(mount, controller)
+		} else if controllers != "" {
+			continue
+		}
+		for group = path.Clean("/" + group); ; group = path.Dir(group) {
+			if n := limitIn(path.Join(mount, group)); n > 0 && (limit == 0 || n < limit) {
+				limit = n
+			}
+			if group == "/" {
+				break
+			}
+		}
+	}
+	return limit
+}
+
+// numbers returns the positive numbers in those of the files that exist.
+func numbers(root fs.FS, dir string, files ...string) (all []int64) {
+	for _, file := range files {
+		text, _ := fs.ReadFile(root, path.Join(dir, file))
+		for field := range strings.FieldsSeq(string(text)) {
+			if n, err := strconv.ParseInt(field, 10, 64); err == nil && n > 0 {
+				all = append(all, n)
+			}
+		}
+	}
+	return all
+}

@@ -1,0 +1,222 @@
+package bundle
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+const (
+	// nodesAtOnce limits the nodes that are asked at the same time, and so the files in memory.
+	nodesAtOnce = 32
+	// answerTime is how long a node may take for a file. Then the bundle goes without it.
+	answerTime = 10 * time.Second
+	// attemptsMax limits the nodes that are asked for a file that any of them could give.
+	attemptsMax = 3
+)
+
+// Options say what goes into a bundle.
+type Options struct {
+	// Map lists the nodes.
+	Map *flotillav1.ShardMap
+	// Conn returns the connection to the node at an address.
+	Conn func(addr string) (grpc.ClientConnInterface, error)
+	// CPU is how long the CPU profiles sample. With zero there are none.
+	CPU time.Duration
+	// Version is that of the program which makes the bundle.
+	Version string
+}
+
+// Result says how complete a bundle is.
+type Result struct {
+	// Nodes is the number of nodes that have given at least one file.
+	Nodes int
+	// Missing has a line for each node or file that is missing, with the reason.
+	Missing []string
+}
+
+// collector holds a bundle while it is made.
+type collector struct {
+	Options
+	archive  *archive
+	redactor redactor
+
+	mu      sync.Mutex // guards what follows
+	missing []string
+	// answered has the nodes that have given a file, the quickest first.
+	answered []grpc.ClientConnInterface
+	// records has the most recent events and settings, by the name of their file.
+	records map[string]*flotillav1.Diagnostic
+}
+
+// Write writes the bundle of a cluster. It fails if no node gives a file, for example because the caller lacks rights.
+func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
+	c := &collector{Options: o, archive: newArchive(w), redactor: newRedactor(o.Map), records: make(map[string]*flotillav1.Diagnostic)}
+	errs := make([]error, len(o.Map.GetNodes()))
+	var nodes errgroup.Group
+	nodes.SetLimit(nodesAtOnce)
+	for i, n := range o.Map.GetNodes() {
+		nodes.Go(func() error {
+			if errs[i] = c.addNode(ctx, n); errs[i] != nil {
+				c.miss("node "+n.Name, errs[i])
+			}
+			return ctx.Err()
+		})
+	}
+	if err := nodes.Wait(); err != nil {
+		return Result{}, err
+	}
+	if len(c.answered) == 0 {
+		if i := slices.IndexFunc(errs, func(err error) bool { return !isSilence(err) }); i >= 0 {
+			return Result{}, errors.New(status.Convert(errs[i]).Message())
+		}
+		return Result{}, errors.New("no node answers at its advertised address")
+	}
+	c.addCluster(ctx)
+	slices.Sort(c.missing)
+	c.archive.add("summary.txt", fmt.Appendf(nil, "Made at %s by %s.\n%d of %d nodes have answered.\n\nMissing:\n%s\n",
+		time.Now().UTC().Format(time.RFC3339), o.Version, len(c.answered), len(errs), cmp.Or(strings.Join(c.missing, "\n"), "nothing")))
+	return Result{Nodes: len(c.answered), Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
+}
+
+func isSilence(err error) bool {
+	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
+}
+
+func (c *collector) miss(what string, err error) {
+	why := c.redactor.text(status.Convert(err).Message())
+	if isSilence(err) {
+		why = "no answer"
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.missing = append(c.missing, what+": "+why)
+}
+
+// addNode adds the files of a node. It returns an error if the node gives none.
+func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
+	conn, err := c.Conn(n.Addr)
+	if err != nil {
+		return err
+	}
+	dir := fmt.Sprintf("nodes/%d-%s/", n.Id, url.QueryEscape(n.Name))
+	addReport := func() error {
+		return c.addAnswer(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+			return flotillav1.NewClusterClient(conn).GetNodeReport(ctx, new(flotillav1.GetNodeReportRequest))
+		})
+	}
+	switch err := c.addFile(ctx, conn, dir, files[0]); status.Code(err) {
+	case codes.OK:
+		for _, name := range files[1:] {
+			if err := c.addFile(ctx, conn, dir, name); err != nil && status.Code(err) != codes.NotFound {
+				c.miss(dir+name, err)
+			}
+		}
+		if err := addReport(); err != nil {
+			c.miss(dir+"report.json", err)
+		}
+	case codes.Unimplemented:
+		if err := addReport(); err != nil {
+			return err
+		}
+		c.miss("node "+n.Name, errors.New("its version gives no log, metrics or profiles"))
+	default:
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.answered = append(c.answered, conn)
+	return nil
+}
+
+func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, dir, name string) error {
+	timeout := answerTime
+	if name == fileCPU {
+		if c.CPU == 0 {
+			return nil
+		}
+		timeout += c.CPU
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	file, err := flotillav1.NewDiagnosticsClient(conn).GetDiagnostic(ctx, &flotillav1.GetDiagnosticRequest{Name: name, CpuMs: uint32(c.CPU.Milliseconds())})
+	if err != nil {
+		return err
+	}
+	if file.Applied == 0 {
+		c.archive.add(dir+name, file.Content)
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if file.Applied > c.records[name].GetApplied() {
+		c.records[name] = file
+	}
+	return nil
+}
+
+// question is a call that nodes of earlier releases know too.
+type question func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
+
+func (c *collector) addAnswer(ctx context.Context, name string, conn grpc.ClientConnInterface, ask question) error {
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	answer, err := ask(ctx, conn)
+	if err != nil {
+		return err
+	}
+	content, err := c.redactor.json(answer)
+	if err == nil {
+		c.archive.add(name, content)
+	}
+	return err
+}
+
+// addCluster adds the files that describe the whole cluster. All calls of addNode must have returned.
+func (c *collector) addCluster(ctx context.Context) {
+	var all sync.WaitGroup
+	for name, ask := range map[string]question{
+		"map.json": func(context.Context, grpc.ClientConnInterface) (proto.Message, error) { return c.Map, nil },
+		"status.json": func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+			return flotillav1.NewClusterClient(conn).GetStatus(ctx, &flotillav1.GetStatusRequest{Loads: true, Slow: true})
+		},
+		fileEvents: func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+			return flotillav1.NewClusterClient(conn).ListEvents(ctx, new(flotillav1.ListEventsRequest))
+		},
+		fileSettings: func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+			return flotillav1.NewSettingsClient(conn).GetSettings(ctx, new(flotillav1.GetSettingsRequest))
+		},
+	} {
+		if file := c.records[name]; file != nil {
+			c.archive.add(name, file.Content)
+		} else {
+			all.Go(func() { c.addFromAny(ctx, name, ask) })
+		}
+	}
+	all.Wait()
+}
+
+func (c *collector) addFromAny(ctx context.Context, name string, ask question) {
+	var err error
+	for _, conn := range c.answered[:min(len(c.answered), attemptsMax)] {
+		if err = c.addAnswer(ctx, name, conn, ask); err == nil {
+			return
+		}
+	}
+	c.miss(name, err)
+}

@@ -1,0 +1,17 @@
+// Package bundle makes the archive of flotilla debug bundle.
+//
+// Each node runs a [Server], and keeps its latest log lines in a [Log]. [Write] asks the nodes for one file at a time, so
+// a node that is stuck still gives its log and its goroutines. Nothing needs a quorum. The archive is a gzipped tar:
+//
+//	flotilla-bundle/
+//	  summary.txt                 when it was made, and what is missing
+//	  status.json, map.json       the cluster
+//	  events.json, settings.json  from the most recent replica of the config group
+//	  nodes/ID-NAME/              report.json, options.json, log.txt, metrics.txt, goroutines.txt, heap.pprof, cpu.pprof
+//
+// # What stays out
+//
+// A bundle has no values, key names or secrets. Profiles have only functions and counts. Messages lose all fields of the
+// type bytes, and log lines all attributes of unknown types. Any other text passes [redactor.text]. That relies on one rule
+// for the rest of the code: a message that names a key or a value quotes it.
+package bundle

@@ -1,0 +1,113 @@
+package bundle
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+const redacted = "[redacted]"
+
+var (
+	// suspect matches where data may begin in a text: at a quote, or at a word with escapes or other than printable ASCII,
+	// or at a dump of bytes. Pebble prints our keys without quotes, but they begin with a binary prefix.
+	suspect = regexp.MustCompile(`"|\B'|[^\s"]*(\\|[^\s -~µ])|\b[[:xdigit:]]{20,}|\bkey ([[:xdigit:]]{2})+\b|\[\d+( \d+){9}`)
+	// urlUser and urlQuery match the parts of a URL that may have credentials.
+	urlUser  = regexp.MustCompile(`://\S*@`)
+	urlQuery = regexp.MustCompile(`(://[^\s?]*\?)[^\s"]*`)
+)
+
+// redactor removes what may be data or a secret. It is the set of names that may stay.
+type redactor map[string]bool
+
+// newRedactor returns a redactor that keeps the names of a cluster, its nodes and their zones. m may be nil.
+func newRedactor(m *flotillav1.ShardMap) redactor {
+	r := redactor{"": true, m.GetClusterId(): true}
+	for _, n := range m.GetNodes() {
+		r[n.Name] = true
+		r[n.Zone] = true
+	}
+	return r
+}
+
+// text replaces quoted strings and the credentials in URLs. If it cannot tell where data ends, it drops the rest.
+func (r redactor) text(s string) string {
+	var out strings.Builder
+	for !r[s] {
+		at := suspect.FindStringIndex(s)
+		if at == nil {
+			break
+		}
+		out.WriteString(withoutCredentials(s[:at[0]]))
+		found := s[at[0]:at[1]]
+		s = s[at[0]:]
+		name := found
+		if quoted, err := strconv.QuotedPrefix(s); found == `"` && err == nil {
+			found = quoted
+			name, _ = strconv.Unquote(quoted) // QuotedPrefix has checked it.
+		} else if !r[name] {
+			return out.String() + redacted
+		}
+		s = s[len(found):]
+		if !r[name] {
+			found = redacted
+		}
+		out.WriteString(found)
+	}
+	return out.String() + withoutCredentials(s)
+}
+
+func withoutCredentials(s string) string {
+	if !strings.Contains(s, "://") {
+		return s
+	}
+	return urlQuery.ReplaceAllString(urlUser.ReplaceAllString(s, "://"+redacted+"@"), "${1}"+redacted)
+}
+
+// json encodes a redacted copy of a message.
+func (r redactor) json(m proto.Message) ([]byte, error) {
+	m = proto.Clone(m)
+	r.message(m.ProtoReflect())
+	return protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(m)
+}
+
+// message redacts all fields, so that it also covers those that later releases add.
+func (r redactor) message(m protoreflect.Message) {
+	switch v := m.Interface().(type) {
+	case *flotillav1.Event:
+		if strings.HasPrefix(v.Subject, "user ") {
+			v.Reason = redacted // Rules have patterns of keys.
+		}
+	case *flotillav1.SlowRequest:
+		v.ClientName = "" // Job libraries put the names of queues there.
+	}
+	m.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case field.Kind() == protoreflect.BytesKind || field.IsMap():
+			m.Clear(field)
+		case field.IsList():
+			for i := range v.List().Len() {
+				v.List().Set(i, r.value(field, v.List().Get(i)))
+			}
+		default:
+			m.Set(field, r.value(field, v))
+		}
+		return true
+	})
+}
+
+func (r redactor) value(field protoreflect.FieldDescriptor, v protoreflect.Value) protoreflect.Value {
+	switch field.Kind() {
+	case protoreflect.StringKind:
+		return protoreflect.ValueOfString(r.text(v.String()))
+	case protoreflect.MessageKind:
+		r.message(v.Message())
+	}
+	return v
+}

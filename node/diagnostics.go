@@ -1,0 +1,49 @@
+package node
+
+import (
+	"runtime"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+)
+
+// newDiagnostics returns the service behind flotilla debug bundle.
+func (n *Node) newDiagnostics() *bundle.Server {
+	return bundle.NewServer(bundle.Sources{
+		Log:     n.recent,
+		Metrics: n.metrics.registry,
+		Options: n.publicOptions(),
+		Records: n.ctrl.LocalRecords,
+		Map: func() *flotillav1.ShardMap {
+			if m := n.ctrl.Maps().Current(); m != nil {
+				return mapcodec.Encode(m)
+			}
+			return nil
+		},
+	})
+}
+
+// publicOptions lists the options one by one, so that a new secret among them stays out of bug reports.
+func (n *Node) publicOptions() map[string]any {
+	o := &n.options
+	return map[string]any{
+		"version":           release(),
+		"go":                runtime.Version() + " " + runtime.GOOS + "/" + runtime.GOARCH,
+		"name":              o.Name,
+		"zone":              o.Zone,
+		"data_dir":          o.DataDir,
+		"listen":            o.Listen,
+		"etcd_listen":       o.EtcdListen,
+		"advertised":        n.Addresses(),
+		"join":              o.Join,
+		"memory_bytes":      n.budget.Bytes,
+		"machine_cores":     runtime.NumCPU(),
+		"millicores":        o.Millicores,
+		"open_files":        o.OpenFiles,
+		"has_tls":           n.security.files != nil,
+		"has_gossip_key":    len(o.GossipKey) > 0,
+		"has_resp_password": o.RespPassword != "",
+		"has_http_password": o.HTTPPassword != "",
+	}
+}

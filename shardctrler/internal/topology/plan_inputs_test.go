@@ -1,0 +1,108 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// restart takes a node away for a time. Its hardware is unknown meanwhile, as after a change of the config group's leader.
+func (f *fleet) restart(id raft.NodeID, away time.Duration) {
+	f.t.Helper()
+	before := f.now.Nodes[id-1]
+	for _, silent := range []time.Duration{DownAfter / 2, away} {
+		f.now.Nodes[id-1] = ObservedNode{ID: id, Silent: silent}
+		f.settle()
+	}
+	f.now.Nodes[id-1] = before
+	f.settle()
+}
+
+func TestARollingRestartMovesNothing(t *testing.T) {
+	for nodes := 3; nodes <= 11; nodes++ {
+		for _, cores := range []uint64{2, 6} {
+			f := newFleet(t, auto(128), 10*gb, machines(nodes, "abc", cores, 100*gb))
+			for _, n := range f.state.Nodes {
+				f.restart(n.ID, time.Minute)
+			}
+			if copies := f.copies(); copies != 0 {
+				t.Errorf("%d nodes with %d cores: the data was copied %.2f times", nodes, cores, copies)
+			}
+		}
+	}
+}
+
+func TestClientsAreNotSentToARestartingNode(t *testing.T) {
+	f := newFleet(t, fixed(6), gb, machines(3, "abc", 2, 100*gb))
+	f.silence(time.Minute, inZone("a"))
+	f.settle()
+	for _, g := range f.state.Map().Groups[1:] {
+		if g.Preferred <= 1 {
+			t.Errorf("the map prefers node %d for group %d", g.Preferred, g.ID)
+		}
+	}
+}
+
+func TestOneLargerMachineMovesNothing(t *testing.T) {
+	for _, nodes := range []int{3, 6, 9} {
+		f := newFleet(t, auto(1024), 10*gb, machines(nodes, "abc", 4, 100*gb))
+		f.now.Nodes[1].Cores = 64
+		if copies := f.copies(); copies != 0 {
+			t.Errorf("%d nodes: the data was copied %.2f times", nodes, copies)
+		}
+	}
+}
+
+func TestHalfACoreCountsAsHalf(t *testing.T) {
+	f := newFleet(t, fixed(18), gb, machines(3, "abc", 2, 100*gb))
+	f.now.Nodes[0].Millicores = 500
+	f.settle()
+	led := slices.DeleteFunc(slices.Clone(f.state.Groups), func(g Group) bool { return g.Preferred != 1 })
+	if len(led) != 2 {
+		t.Errorf("with a ninth of the cores, node 1 leads %d of 18 groups", len(led))
+	}
+}
+
+func TestAMoveOnTheSameNodesNeedsRoom(t *testing.T) {
+	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 12*gb, machines(3, "abc", 2, 100*gb))
+	f.bytes[0] = 44 * gb
+	if err := f.order(OrderMove{Shard: 0, To: 3}); err == nil || !strings.Contains(err.Error(), "no room for shard 0") {
+		t.Fatalf("the order: %v", err)
+	}
+	f.must(OrderMove{Shard: 2, To: 3})
+	f.must(RemoveGroup{Group: 2})
+	if f.settle(); len(f.state.ShardsOf(2)) != 1 || len(f.notes.Warnings) != 1 {
+		t.Fatalf("group 2 has the shards %v; warnings: %q", f.state.ShardsOf(2), f.notes.Warnings)
+	}
+	f.bytes[0] = 20 * gb
+	if f.settle(); len(f.state.ShardsOf(2)) != 0 {
+		t.Errorf("the shard does not move although it fits: %q", f.notes.Warnings)
+	}
+}
+
+func TestMovesTakeTurnsForRoomWithoutAWarning(t *testing.T) {
+	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 75*gb, machines(3, "abc", 2, 100*gb))
+	f.must(RemoveGroup{Group: 2})
+	for f.step() && len(f.notes.Warnings) == 0 {
+	}
+	if len(f.state.ShardsOf(2)) > 0 {
+		t.Errorf("group 2 has the shards %v; warnings: %q", f.state.ShardsOf(2), f.notes.Warnings)
+	}
+}
+
+func TestAFullClusterCanGrow(t *testing.T) {
+	for _, shards := range []uint64{16, 256} {
+		for more := 1; more <= 3; more++ {
+			f := newFleet(t, auto(shards), 92*gb, machines(3, "a", 2, 100*gb))
+			f.join(machines(more, "a", 2, 100*gb)...)
+			f.settle()
+			f.checkDisks("afterwards")
+			if waiting := f.state.MovesToPlan(); waiting > 0 {
+				t.Errorf("with %d more nodes, %d of %d shards wait", more, waiting, shards)
+			}
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package topology
+
+import (
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// The sizes of groups are tuned to their preferred leaders, so other preferences would make shards move. Therefore a node
+// stays preferred while it restarts, and stand-ins lead its groups meanwhile.
+
+// restartMax is the longest silence that counts as a restart, unless replace-after is shorter.
+const restartMax = 30 * time.Minute
+
+func (p *planner) findRestarting() map[raft.NodeID]bool {
+	if !p.state.Has(protocol.Level5) {
+		return nil
+	}
+	restarting := make(map[raft.NodeID]bool)
+	for _, n := range p.state.Nodes {
+		heard := p.heard(n.ID)
+		away := !heard.Alive || n.State == shardmap.NodeDown
+		if away && heard.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.at(n.ID).count > 0 {
+			restarting[n.ID] = true
+		}
+	}
+	return restarting
+}
+
+// chooseStandIns spreads groups whose preferred leaders restart over the other nodes. led says what these lead already.
+func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
+	e := p.newElection()
+	e.led = led
+	for _, g := range groups {
+		seen, _ := p.group(g.ID)
+		e.add(p.couldLead(g), seen.Leader)
+	}
+	e.fill()
+	if p.balances() {
+		e.even()
+	}
+	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
+	for i, g := range groups {
+		if p.heard(g.Preferred).Silent >= DownAfter {
+			p.standIns[g.ID] = e.leaders[i]
+		}
+	}
+}
+
+// firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it is
+// down they get a voter that is up.
+func (s *State) firstToAsk(g Group) raft.NodeID {
+	if n, _ := s.node(g.Preferred); n.State != shardmap.NodeDown || !s.Has(protocol.Level5) {
+		return g.Preferred
+	}
+	for _, m := range g.Members {
+		if n, known := s.node(m.Node); known && n.State == shardmap.NodeUp && !m.Learner {
+			return m.Node
+		}
+	}
+	return g.Preferred
+}

@@ -1,0 +1,94 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+func (f *fleet) checkGroups(when string, want int) {
+	f.t.Helper()
+	f.settle()
+	if groups, used := len(f.state.replicaGroups()), len(f.state.shardCounts()); groups != want || used != want {
+		f.t.Fatalf("%s: %d of %d groups have shards, want %d; %q", when, used, groups, want, f.notes)
+	}
+}
+
+func (f *fleet) checkAdvice(text string, want bool) {
+	f.t.Helper()
+	f.settle()
+	if slices.ContainsFunc(f.notes.Advice, func(a string) bool { return strings.Contains(a, text) }) != want {
+		f.t.Errorf("the advice is %q; want %q: %v", f.notes.Advice, text, want)
+	}
+}
+
+func TestEachShardGetsAGroupAndBack(t *testing.T) {
+	f := newFleet(t, auto(64), 32*bytesPerGroup, machines(6, "abc", 2, 4000*gb))
+	f.checkGroups("at half of the shards", 12)
+	f.resize(33 * bytesPerGroup)
+	if copies := f.copies(); copies > 3*(64-12)/64.0 {
+		t.Errorf("the data was copied %.2f times", copies)
+	}
+	f.checkGroups("beyond half", 64)
+	f.checkEven("beyond half")
+	f.spoil = func(o *Observed) {
+		for i := range o.Groups {
+			o.Groups[i].Size = GroupSize{}
+		}
+	}
+	f.checkGroups("without sizes", 64)
+	f.spoil = func(*Observed) {}
+	f.resize(17 * bytesPerGroup)
+	f.checkGroups("beyond a quarter", 64)
+	f.resize(16 * bytesPerGroup)
+	f.checkGroups("at a quarter", 12)
+}
+
+func TestALostZoneKeepsShardsSeparate(t *testing.T) {
+	f := newFleet(t, auto(64), gb, machines(9, "abc", 8, 100*gb))
+	for i := range f.now.Nodes {
+		f.now.Nodes[i].Cores = 4
+	}
+	f.silence(time.Hour, inZone("c"))
+	f.checkGroups("without zone c", 64)
+}
+
+func TestFullDisksDelayTheSeparation(t *testing.T) {
+	f := newFleet(t, auto(64), 500*gb, machines(6, "abc", 2, 350*gb))
+	f.resize(570 * gb)
+	f.checkGroups("at 81 %", 12)
+	f.checkAdvice("too full", true)
+	f.resize(520 * gb)
+	f.checkGroups("at 74 %", 64)
+	f.checkDisks("afterwards")
+}
+
+func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
+	f := newFleet(t, auto(64), 100*gb, machines(7, "abc", 2, 4000*gb))
+	to := f.state.Shards[1].Group
+	f.must(OrderMove{Shard: 0, To: to})
+	for i := range f.bytes {
+		f.bytes[i] = gb << (i % 7)
+	}
+	f.checkGroups("afterwards", 64)
+	if at := f.state.Shards[0].Group; at != to {
+		t.Errorf("the pinned shard has gone from group %d to group %d", to, at)
+	}
+}
+
+func TestAdviceOnLargeGroups(t *testing.T) {
+	first := auto(16)
+	first.Level = protocol.Level4
+	f := newFleet(t, first, 32*bytesPerGroup, machines(4, "abcd", 2, 4000*gb))
+	f.checkGroups("at level 4", 4)
+	f.checkAdvice("upgrade finish", true)
+	f.must(RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	f.checkGroups("at level 5", 16)
+	f.checkAdvice("standby", false)
+	f.resize(33 * bytesPerGroup)
+	f.checkAdvice("standby", true)
+}

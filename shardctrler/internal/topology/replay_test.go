@@ -1,0 +1,44 @@
+package topology
+
+import (
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// TestPlansOfLevel4StayTheSame: otherwise decisions that release 0.4.0 has recorded would not replay. The clusters have
+// what level 5 plans differently: missing zones, restarts, unequal cores, full disks and few shards.
+func TestPlansOfLevel4StayTheSame(t *testing.T) {
+	plans := fnv.New64a()
+	for seed := range uint64(12) {
+		random := rand.New(rand.NewPCG(seed, 4))
+		draw := func() machine {
+			return machine{[]string{"", "a", "b", "c"}[random.IntN(4)], 2 << random.IntN(4), 100 * gb}
+		}
+		first := auto(16 << random.IntN(4))
+		first.Level = protocol.Level4
+		f := newFleet(t, first, (10+random.Int64N(74))*gb, []machine{draw(), draw(), draw()})
+		for range 5 {
+			f.join(draw())
+			away := f.state.Nodes[random.IntN(len(f.state.Nodes))].ID
+			for _, silent := range []time.Duration{0, time.Minute << random.IntN(5), 0} {
+				f.silence(silent, func(n Node) bool { return n.ID == away })
+				f.settle()
+			}
+		}
+		for _, d := range f.state.Decisions {
+			for _, o := range d.Planned {
+				fmt.Fprintln(plans, o.Body.Kind(), o.Body)
+			}
+		}
+	}
+	// The same test gives this digest at commit fb908509. Other processors may round differently.
+	if got := plans.Sum64(); got != 0x3e46642d9dba242a && runtime.GOARCH == "amd64" {
+		t.Errorf("the plans have the digest %#x", got)
+	}
+}

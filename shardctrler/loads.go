@@ -1,0 +1,104 @@
+package shardctrler
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file adds up what the replicas of each group report of their loads.
+
+// hotKeysShown limits the keys that are named for a shard.
+const hotKeysShown = 5
+
+// followerLoads returns the reads at followers by group. A shard appears once for each follower.
+func followerLoads(reports []*flotillav1.NodeReport) map[uint64][]*flotillav1.ShardLoad {
+	loads := make(map[uint64][]*flotillav1.ShardLoad)
+	for _, r := range reports {
+		for _, l := range r.GetFollowerLoads() {
+			loads[l.Group] = append(loads[l.Group], l.Shards...)
+		}
+	}
+	return loads
+}
+
+// sumByShard returns one load for each shard, in ascending order. It does not modify its arguments.
+func sumByShard(led, followed []*flotillav1.ShardLoad) []*flotillav1.ShardLoad {
+	all := slices.Concat(led, followed)
+	slices.SortStableFunc(all, func(a, b *flotillav1.ShardLoad) int { return cmp.Compare(a.GetShard(), b.GetShard()) })
+	sums := all[:0]
+	for _, l := range all {
+		if last := len(sums) - 1; last >= 0 && sums[last].GetShard() == l.GetShard() {
+			sums[last] = addLoads(sums[last], l)
+		} else {
+			sums = append(sums, l)
+		}
+	}
+	return sums
+}
+
+func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
+	sum := &flotillav1.ShardLoad{Shard: a.Shard, ReadsPerS: a.ReadsPerS + b.ReadsPerS, WritesPerS: a.WritesPerS + b.WritesPerS,
+		BytesPerS: a.BytesPerS + b.BytesPerS, LocalReadsPerS: a.LocalReadsPerS + b.LocalReadsPerS}
+	keys := make(map[string]*flotillav1.HotKey)
+	for _, l := range [...]*flotillav1.ShardLoad{a, b} {
+		part := float64(l.ReadsPerS+l.WritesPerS) / float64(max(1, sum.ReadsPerS+sum.WritesPerS))
+		for _, k := range l.HotKeys {
+			share := keys[string(k.Key)].GetShare() + part*k.Share
+			keys[string(k.Key)] = &flotillav1.HotKey{Key: k.Key, Type: k.Type, Size: k.Size, Share: min(1, share)}
+		}
+	}
+	sum.HotKeys = slices.SortedFunc(maps.Values(keys), func(a, b *flotillav1.HotKey) int {
+		return cmp.Or(cmp.Compare(b.Share, a.Share), bytes.Compare(a.Key, b.Key))
+	})[:min(len(keys), hotKeysShown)]
+	return sum
+}
+
+// groupLoads returns the loads of the shards that belong to their group, ascending by group.
+func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []report) (loads []*flotillav1.GroupLoad) {
+	led, followed := make(map[uint64]*flotillav1.GroupLoad), followerLoads(answered(reports))
+	for _, r := range reports {
+		for _, l := range r.report.GetLoads() {
+			if leads(r.node, groups, l.Group) {
+				led[l.Group] = l
+			}
+		}
+	}
+	for _, g := range groups {
+		if led[g.Id] == nil && followed[g.Id] == nil {
+			continue
+		}
+		own := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), followed[g.Id]), func(s *flotillav1.ShardLoad) bool {
+			return s.Shard >= uint64(len(m.Shards)) || uint64(m.Shards[s.Shard].Group) != g.Id
+		})
+		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: own})
+	}
+	return loads
+}
+
+// observedLoad returns the load of a group for the planner. led is what its leader reports, and may be nil.
+//
+// Below feature level 5 some followers may report nothing. Then reads that a node answers itself whoever leads do not
+// count at all, because the groups that such a node leads would seem busier than the others.
+func observedLoad(s *topology.State, led *flotillav1.GroupLoad, followed []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
+	allReport := s.Has(protocol.Level5)
+	if !allReport {
+		followed = nil
+	}
+	for _, w := range sumByShard(led.GetShards(), followed) {
+		l := topology.ShardLoad{Shard: shardmap.ShardID(w.GetShard()), Reads: w.GetReadsPerS(), Writes: w.GetWritesPerS(), Bytes: w.GetBytesPerS()}
+		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !allReport {
+			l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))
+			l.Reads -= local
+		}
+		loads = append(loads, l)
+	}
+	return time.Duration(max(0, led.GetMeasuredMs())) * time.Millisecond, loads
+}

@@ -1,0 +1,28 @@
+package shardctrler
+
+import (
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+func TestReadsAtFollowersCount(t *testing.T) {
+	led := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 100, LocalReadsPerS: 40, HotKeys: []*flotillav1.HotKey{{Key: []byte("a"), Share: 1}}}}
+	followed := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 300, HotKeys: []*flotillav1.HotKey{{Key: []byte("b"), Share: 0.5}, {Key: []byte("a"), Share: 0.5}}}}
+	reports := []*flotillav1.NodeReport{
+		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: led}}},
+		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: followed}}},
+	}
+	for level, want := range map[uint32]uint64{protocol.Level4: 60, protocol.Level5: 400} {
+		s := new(topology.State)
+		s.Level = level
+		if loads := observedGroups(s, reports)[0].Loads; len(loads) != 1 || loads[0].Reads != want {
+			t.Errorf("at level %d the planner sees %+v, want %d reads", level, loads, want)
+		}
+	}
+	if keys := sumByShard(led, followed)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
+		t.Errorf("the hottest keys are %v", keys)
+	}
+}

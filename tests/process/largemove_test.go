@@ -1,0 +1,165 @@
+//go:build process && long
+
+package process
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+)
+
+var (
+	moveMiB      = flag.Int("move-mib", 0, "run TestALargeShardMovesUnderLoad, with a shard of this size")
+	moveReplicas = flag.Int("move-replicas", 3, "the replicas and nodes in TestALargeShardMovesUnderLoad")
+)
+
+const (
+	movedValueBytes = 4 << 10
+	moveMemoryMiB   = 512
+	movePauseMax    = 50 * time.Millisecond
+	// Each mover reads a key and overwrites it, once in moverEvery.
+	movers     = 8
+	moverEvery = 32 * time.Millisecond
+)
+
+func movedKey(i int) string { return fmt.Sprintf("{large}%09d", i) }
+
+// largeShard has the number of writes to each key of the shard.
+type largeShard []int
+
+func (s largeShard) value(i int) []byte {
+	value := make([]byte, movedValueBytes)
+	fillRandom(value, s[i]*len(s)+i)
+	return value
+}
+
+func (s largeShard) check(ctx context.Context, kv *client.Client, i int) error {
+	item, err := kv.Get(ctx, movedKey(i))
+	if err == nil && !bytes.Equal(item.Value, s.value(i)) {
+		return fmt.Errorf("%s does not have the value of write %d", movedKey(i), s[i])
+	}
+	return err
+}
+
+// load reads and overwrites random keys until stop is called, which returns the sorted latencies.
+func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Duration) {
+	running, cancel := context.WithCancel(t.Context())
+	ctx := context.WithoutCancel(running)
+	var all sync.WaitGroup
+	took := make([][]time.Duration, movers)
+	for m := range movers {
+		timed := func(request func() error) {
+			began := time.Now()
+			if err := request(); err != nil {
+				t.Errorf("a request has failed: %v", err)
+				cancel()
+			}
+			took[m] = append(took[m], time.Since(began))
+		}
+		all.Go(func() {
+			for due := time.Tick(moverEvery); running.Err() == nil; <-due {
+				i := rand.IntN(len(s)/movers)*movers + m
+				timed(func() error { return s.check(ctx, kv, i) })
+				s[i]++
+				timed(func() error {
+					_, err := kv.Put(ctx, movedKey(i), s.value(i))
+					return err
+				})
+			}
+		})
+	}
+	t.Cleanup(all.Wait)
+	return func() []time.Duration {
+		cancel()
+		all.Wait()
+		return slices.Sorted(slices.Values(slices.Concat(took...)))
+	}
+}
+
+// TestALargeShardMovesUnderLoad: no request fails, the memory stays flat, and the pause is short. All requests go to the
+// shard that moves, and its values cannot be compressed.
+func TestALargeShardMovesUnderLoad(t *testing.T) {
+	if *moveMiB <= 0 {
+		t.Skip("SKIPPED: make large-move runs it")
+	}
+	t.Setenv("GOGC", "") // These would override --memory.
+	t.Setenv("GOMEMLIMIT", "")
+	c := processes.New(t, *moveReplicas)
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", fmt.Sprint(moveMemoryMiB, "MiB")) }
+	c.Found(*moveReplicas, cluster.Shape{Shards: 16, Groups: 2, Replicas: *moveReplicas})
+	c.Set("balancing", "off")
+	s, began := make(largeShard, *moveMiB<<20/movedValueBytes), time.Now()
+	replicaContent{count: len(s), key: movedKey, value: func(i int) string { return string(s.value(i)) }}.load(t, c)
+	t.Logf("%d keys written in %v", len(s), time.Since(began).Round(time.Second))
+	for i := range c.Nodes { // A restart frees the memory in which later growth could hide.
+		c.Stop(i)
+		c.Start(i)
+		c.Settle()
+	}
+
+	kv := c.Client()
+	stop := s.load(t, kv)
+	began = time.Now()
+	move, memory := followLargeMove(t, c)
+	lasted, took := time.Since(began), stop()
+	paused := time.Duration(move.PauseUs) * time.Microsecond
+	t.Logf("%d MiB moved in %v, with a pause of %v; %d requests: p50 %v, p99 %v, longest %v", move.BytesTotal>>20,
+		lasted.Round(time.Second), paused, len(took), took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
+	if !move.Verified || move.BytesTotal < int64(*moveMiB)<<20 || paused == 0 || paused >= movePauseMax {
+		t.Errorf("want a verified move with a pause below %v: %v", movePauseMax, move)
+	}
+	var peaks []int64
+	for part := range slices.Chunk(memory, (len(memory)+9)/10) {
+		peaks = append(peaks, slices.Max(part)>>20)
+	}
+	t.Logf("MiB of the largest node in each tenth of the move: %v", peaks)
+	cachesFill := *moveMiB < 4*moveMemoryMiB // A smaller move ends before the memory has levelled off.
+	if peak := slices.Max(peaks); peak > moveMemoryMiB || !cachesFill && peak > slices.Max(peaks[:2])*3/2 {
+		t.Error("the memory grows during the move")
+	}
+	for i, writes := range s {
+		if writes == 0 && i%100 != 0 {
+			continue
+		}
+		if err := s.check(t.Context(), kv, i); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// followLargeMove moves the large shard. It returns the ended move, and samples of the largest node's resident memory.
+func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memory []int64) {
+	shard, from := c.Locate(movedKey(0))
+	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-from))
+	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
+		all, err := c.Operator(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
+		if err != nil || len(all.Moves) != 1 {
+			t.Fatalf("the moves are %v: %v", all, err)
+		}
+		if phase := all.Moves[0].Phase; phase != move.GetPhase() {
+			t.Logf("after %v: %s", time.Since(began).Round(time.Second), phase)
+		}
+		move = all.Moves[0]
+		largest := int64(0)
+		for _, p := range processesOf(c) {
+			largest = max(largest, rssOf(t, p))
+		}
+		memory = append(memory, largest)
+	}
+	if strings.Contains(c.Must("events"), "move-stalled") {
+		t.Error("the move has counted as stalled")
+	}
+	return move, memory
+}

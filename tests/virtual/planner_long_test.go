@@ -1,0 +1,89 @@
+//go:build long
+
+package virtual
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// roll restarts the nodes one by one with a number of cores. Each is away until it counts as down.
+func (e *elastic) roll(millicores int) {
+	e.Adjust = func(_ int, o *node.Options) {
+		o.Cores = 64
+		o.Millicores = millicores
+	}
+	for i := range e.Nodes {
+		e.Stop(i)
+		time.Sleep(10 * time.Second)
+		e.Start(i)
+		e.Settle()
+	}
+}
+
+// awaitGroups waits until the cluster rests with so many groups, and returns the number and the bytes of all moves so far.
+func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
+	e.t.Helper()
+	wait.Within(e.t, 10*time.Minute, func() error {
+		time.Sleep(time.Second)
+		groups := e.Status().Groups[1:]
+		for _, g := range groups {
+			if len(groups) != want || g.Shards == 0 {
+				return fmt.Errorf("there are %d groups, and group %d has %d shards", len(groups), g.Id, g.Shards)
+			}
+		}
+		return e.Unsettled()
+	})
+	all, err := e.Operator(0).ListMoves(e.t.Context(), new(flotillav1.ListMovesRequest))
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	for _, m := range all.Moves {
+		bytes += m.BytesTotal
+	}
+	return len(all.Moves), bytes
+}
+
+// TestLongShardsGetTheirOwnGroupsAndBack: the nodes get more cores and then fewer, while a client checks its writes.
+func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const keys, valueBytes = 1000, 10_000
+		e := foundElastic(t, c, 16, keys, valueBytes)
+		e.roll(6000)
+		moves, bytes := e.awaitGroups(16)
+		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
+
+		e.roll(3000) // Three such nodes need more than four groups, but two do not.
+		c.Kill(2)
+		time.Sleep(6 * time.Minute)
+		c.Start(2)
+		if later, _ := e.awaitGroups(16); later != moves {
+			t.Errorf("fewer cores and a lost zone have caused %d moves", later-moves)
+		}
+
+		e.roll(2000)
+		allMoves, allBytes := e.awaitGroups(3)
+		t.Logf("back to 3 groups: %d moves have copied %d bytes", allMoves-moves, allBytes-bytes)
+		e.checkValues()
+	})
+}
+
+func TestLongARollingRestartMovesNoShard(t *testing.T) {
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		e := foundElastic(t, c, 128, 200, 1000)
+		time.Sleep(2 * time.Minute)
+		before, _ := e.awaitGroups(4)
+		e.roll(2000)
+		time.Sleep(2 * time.Minute)
+		if after, _ := e.awaitGroups(4); after != before {
+			t.Errorf("%d shards have moved", after-before)
+		}
+		e.checkValues()
+	})
+}
