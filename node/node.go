@@ -9,8 +9,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -19,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardkv"
@@ -84,7 +83,7 @@ func Start(options Options) (*Node, error) {
 	n.openAdmission()
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
-		if n.stores.states != nil && pebble.IsCorruptionError(err) {
+		if n.stores.states != nil && statestore.IsDamage(err) {
 			return nil, n.explain(err) // closing reports the same corruption again
 		}
 		return nil, errors.Join(err, closeErr)
@@ -183,7 +182,7 @@ func (n *Node) fail(err error) {
 	n.life.failing.Do(func() {
 		n.life.stopping.Store(true)
 		n.life.crashed.Store(true)
-		if errors.Is(err, syscall.EIO) || pebble.IsCorruptionError(err) { // A replica may notice it before its store does.
+		if errors.Is(err, syscall.EIO) || statestore.IsDamage(err) { // A replica may notice it before its store does.
 			n.markDiskError()
 		}
 		err = n.explain(err)

@@ -43,7 +43,8 @@ func (d *deletedSpans) take() []span {
 
 // compactDeleted compacts the deleted ranges that still hold many separated values.
 func (e *pebbleEngine) compactDeleted() error {
-	for _, s := range e.separation.deleted.take() {
+	spans := e.separation.deleted.take()
+	for i, s := range spans {
 		if err := e.closedErr(); err != nil {
 			return err
 		}
@@ -51,6 +52,9 @@ func (e *pebbleEngine) compactDeleted() error {
 			continue
 		}
 		if err := e.compactSoon(s); err != nil {
+			for _, untried := range spans[i+1:] {
+				e.separation.noteDeleted(untried)
+			}
 			return err
 		}
 	}

@@ -137,7 +137,9 @@ func (f *createdBlob) Write(p []byte) (written int, err error) {
 			return written, err
 		}
 		f.fs.engine.stop.NoteFull()
-		time.Sleep(lastWriteRetry)
+		if !f.fs.engine.rest(lastWriteRetry) { // Close would otherwise wait until somebody makes room.
+			return written, f.haltOn(err)
+		}
 	}
 }
 
