@@ -36,11 +36,11 @@ func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*f
 	for _, o := range s.Operations {
 		group, _ := o.Group()
 		switch a := r.attempts[o.ID]; {
-		case len(all) == overseenMax:
+		case len(all) == 2*overseenMax: // Warnings may take only half of this, so they never hide a problem.
 			return all
 		case s.Unsettled(group):
 			all = append(all, concern.NotReady.Problems(fmt.Sprintf("the recovery of group %d is not complete", group))...)
-		case a != nil && now.Sub(a.began) >= stuckAfter:
+		case len(all) < overseenMax && a != nil && now.Sub(a.began) >= stuckAfter:
 			all = append(all, concern.Stalled.Warnings(fmt.Sprintf("operation %d (%s of group %d) makes no progress: %s",
 				o.ID, o.Body.Kind(), group, cmp.Or(a.last, "sent")))...)
 		}

@@ -32,7 +32,7 @@ zone count as stopped too, because they may be in that zone.
 
 The answer reserves nothing: stop the nodes at once, and do not let two scripts
 stop nodes at the same time.`,
-		Example: `  flotilla node can-stop n3 && systemctl restart flotilla
+		Example: `  flotilla status --check && flotilla node can-stop n3 && systemctl restart flotilla
   flotilla node can-stop --zone eu-1a --wait 10m`,
 		Args: checkArgs,
 	}

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // Stop says whether some nodes may stop together.
@@ -47,6 +48,9 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 	for why, groups := range obstacles.all {
 		result.Obstacles = append(result.Obstacles, groupsText(groups)+": "+why)
 	}
+	if hidesReadiness(s) {
+		result.Obstacles = append(result.Obstacles, readinessHidden)
+	}
 	result.OK = len(result.Obstacles) == 0
 	return result
 }
@@ -82,12 +86,15 @@ func (p stopping) obstacle(g *flotillav1.GroupStatus) string {
 		}
 	}
 	slices.Sort(lost)
+	wanted := int(p.status.GetReplicas())
 	switch left := voters - len(lost); {
 	case left <= voters/2:
 		return fmt.Sprintf("%d of %d replicas would be left, which is no majority: %s", left, voters, strings.Join(lost, ", "))
 	case left-len(joining) <= voters/2:
 		// That could happen between this answer and the stop.
 		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", listed(joining))
+	case g.Id != uint64(raft.ConfigGroup) && wanted > 0 && voters > wanted && len(lost) > (wanted-1)/2:
+		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wanted, "replica"), strings.Join(lost, ", "))
 	}
 	return ""
 }
@@ -101,7 +108,7 @@ func (p stopping) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus
 		return "would stop"
 	case r.Damaged:
 		return "has damaged data"
-	case !p.holds(g, r):
+	case !p.holds(g, r) || !isCaughtUp(r): // A group without shards may be about to serve one.
 		return "has not caught up"
 	case p.waits[r.NodeId] != "":
 		return "is not ready"

@@ -182,8 +182,10 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 // holds reports whether a replica answers and has everything. Without a leader it is not known how far it is.
 func (c *counting) holds(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
 	return Serves(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
-		(g.LeaderNode == 0 || c.isEmpty(g) || r.MatchLag >= 0 && r.MatchLag <= laggingMin)
+		(g.LeaderNode == 0 || c.isEmpty(g) || isCaughtUp(r))
 }
+
+func isCaughtUp(r *flotillav1.ReplicaStatus) bool { return r.MatchLag >= 0 && r.MatchLag <= laggingMin }
 
 // isEmpty reports whether a group for data has no shards. It is just being created or removed, and no client needs it.
 func (c *counting) isEmpty(g *flotillav1.GroupStatus) bool {

@@ -61,9 +61,22 @@ func (c *counting) excuses(node uint64, what string) bool {
 	return isForLeader(what) && !c.led[group] || !slices.ContainsFunc(c.status.Groups, needs)
 }
 
+const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"
+
+// hidesReadiness reports whether a status of release 0.4.0 or earlier may leave out nodes that are not ready. Those
+// releases list them only if the cluster waits for nothing else.
+func hidesReadiness(s *flotillav1.ClusterStatus) bool {
+	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), func(what string) bool {
+		return strings.HasPrefix(what, "move ") || strings.HasPrefix(what, "operation ")
+	})
+}
+
 // reportedByOldRelease judges the lines in a status of release 0.4.0 or earlier. They do not tell whether a move makes
 // progress.
 func (j *judge) reportedByOldRelease() {
+	if hidesReadiness(j.status) {
+		j.add(Problem, concern.NotReady, readinessHidden)
+	}
 	for _, what := range j.status.GetWaitingFor() {
 		switch first, _, _ := strings.Cut(what, " "); {
 		case first == "move" || first == "operation" || IsForMoreNodes(j.status, what):
