@@ -38,19 +38,20 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 		cache := pebble.NewCache(cacheBytes)
 		defer cache.Unref()
 		loadTest(t, func(l *loadRig) {
-			l.load(2, 100, noise(blockBytes))
+			const keys = 200 // Early look-ups wait for each other to load indexes, so the peak needs several rounds.
+			l.load(2, keys+20, noise(blockBytes))
 			l.slowDown()
 			announced := l.disk.Announced.Load()
-			l.prefetch(80)
+			l.prefetch(keys)
 			if got := l.disk.TakePeak(); got != want || l.disk.Announced.Load() < announced+40 {
 				l.Errorf("%d reads were in flight, want %d; %d were announced", got, want, l.disk.Announced.Load()-announced)
 			}
-			for n := range 80 {
+			for n := range keys {
 				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(blockBytes)(n)))
 			}
 			l.atMost("reads in flight afterwards", l.disk.TakePeak(), 0)
 			time.Sleep(2 * time.Second)
-			l.atMost("bytes read ahead after a pause", l.prefetch(100), 0)
+			l.atMost("bytes read ahead after a pause", l.prefetch(keys+20), 0)
 		}, func(o *Options) { o.Cache = cache })
 	}
 }

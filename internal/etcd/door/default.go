@@ -21,14 +21,14 @@ import (
 // readers see an empty etcd. So a health probe creates no key, which would prevent a restore.
 
 // need says how a call is handled if the default etcd does not exist.
+//
+// The zero value is for reads. They see an empty etcd, but fail if other etcds exist, because the caller may mean one of
+// those.
 type need uint8
 
 const (
-	// needsKeys is for reads. They see an empty etcd, but fail if other etcds exist, because the caller may mean one of
-	// those.
-	needsKeys need = iota
 	// needsEtcd is for writes and watches. They create the default etcd, unless other etcds exist.
-	needsEtcd
+	needsEtcd need = iota + 1
 	// needsResponse is for health checks. They always see an empty etcd.
 	needsResponse
 )

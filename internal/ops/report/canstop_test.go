@@ -24,6 +24,13 @@ func TestCanStop(t *testing.T) {
 		{"has not caught up", func(s status) { third(s).MatchLag = 5000 }},
 		{"has not caught up", func(s status) { third(s).MatchLag = -1 }},
 		{"has not caught up", func(s status) { third(s).Suspect = true }},
+		{"has not caught up", func(s status) {
+			s.ShardsTotal = 16
+			s.Groups[1].Shards = 0
+			third(s).MatchLag = 5000
+		}},
+		{"is shrinking to 1 replica", func(s status) { s.Replicas = 1 }},
+		{readinessHidden, func(s status) { s.WaitingFor = []string{"move 7"} }},
 		{"has damaged data", func(s status) { third(s).Damaged = true }},
 		{"1 of 2 replicas", func(s status) { third(s).Role = "learner" }},
 		{"is not ready", func(s status) { s.Nodes[2].NotReady = []string{"a leader of group 2"} }},

@@ -96,13 +96,12 @@ type Waiter[H, W any] struct {
 	state     state
 }
 
-// state is the progress of a request.
+// state is the progress of a request. It is zero until the request enters the table.
 type state byte
 
 const (
-	outside state = iota
 	// A waiting request has had no effect.
-	waiting
+	waiting state = iota + 1
 	// An admitted request may take effect.
 	admitted
 	// A finished request is answered or is being refused, and must not be admitted.

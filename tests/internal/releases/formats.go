@@ -17,7 +17,7 @@ var Formats = []Format{
 	{"raft/statestore/stream.go streamVersion", "1", "0.1.0"},
 	{"shardkv/internal/machine/command.go commandVersion", "1", "0.1.0"},
 	{"shardkv/internal/machine/record.go storedVersion", "3", "0.1.0"},
-	{"shardkv/internal/machine/record.go storedLevelled", "4", "0.2.0"},
+	{"shardkv/internal/machine/record.go storedVersionWithLevel", "4", "0.2.0"},
 	{"shardctrler/internal/topology/records.go recordVersion", "3", "0.1.0"},
 	{"shardctrler/internal/topology/codec_command.go commandVersion", "2", "0.1.0"},
 	{"internal/base/protocol/highest.go highest", "Level2", "0.2.0"}, // the feature level in FORMAT

@@ -20,7 +20,7 @@ var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/state
 	"shardkv/internal/machine", "shardctrler/internal/topology"}
 
 // formatName matches the constants that are versions of formats.
-var formatName = regexp.MustCompile(`^(highest|format|\w*(Version|Format|Levelled)(Recovered)?)$`)
+var formatName = regexp.MustCompile(`^(highest|format|\w*(Version|Format|WithLevel)(Recovered)?)$`)
 
 // TestEveryFormatHasARelease: a format version that is new in the source needs a row in Formats, and the
 // release that writes it one in All as soon as it is out. Only then the tests of upgrades open its
