@@ -76,16 +76,18 @@ func newModel(shards, workers int) *model {
 		m.wait.Add(1)
 		go func() {
 			defer m.wait.Done()
-			for f := range m.work {
+			for f := <-m.work; f != nil; f = <-m.work {
 				f()
 			}
+			m.work <- nil // This stops the next worker.
 		}()
 	}
 	return m
 }
 
+// close stops the workers. The channel stays open, because an answer may still submit another request.
 func (m *model) close() {
-	close(m.work)
+	m.work <- nil
 	m.wait.Wait()
 }
 
