@@ -34,7 +34,7 @@ func addToAll(ctx context.Context, c *client.Client, keys []string) error {
 	return err
 }
 
-// numbersIn reads keys as of one time. Absent ones are 0.
+// numbersIn reads the keys atomically as integers. A missing key counts as 0.
 func numbersIn(t testing.TB, c *redis.Client, keys []string) []int {
 	t.Helper()
 	values, err := c.MGet(t.Context(), keys...).Result()
@@ -43,7 +43,7 @@ func numbersIn(t testing.TB, c *redis.Client, keys []string) []int {
 	}
 	numbers := make([]int, len(keys))
 	for i, value := range values {
-		if text, there := value.(string); there {
+		if text, ok := value.(string); ok {
 			if numbers[i], err = strconv.Atoi(text); err != nil {
 				t.Fatal(err)
 			}
@@ -52,21 +52,21 @@ func numbersIn(t testing.TB, c *redis.Client, keys []string) []int {
 	return numbers
 }
 
-// allTheSame requires that all keys have the same number, and returns it.
-func allTheSame(t testing.TB, c *redis.Client, keys []string) int {
+// requireEqualNumbers checks that all keys hold the same number, and returns it.
+func requireEqualNumbers(t testing.TB, c *redis.Client, keys []string) int {
 	t.Helper()
 	numbers := numbersIn(t, c, keys)
 	for _, n := range numbers {
 		if n != numbers[0] {
-			t.Fatalf("%v are %v: a transaction took effect in part", keys, numbers)
+			t.Fatalf("%v are %v: a transaction was partially applied", keys, numbers)
 		}
 	}
 	return numbers[0]
 }
 
-// free requires that the keys can be written, all at once and without the help of whoever may have
-// locked them. It returns how long that took.
-func free(t testing.TB, c *redis.Client, keys []string, after string) time.Duration {
+// requireUnlocked writes all keys concurrently, and fails the test if a lock that was left behind prevents that. It
+// returns how long the writes took.
+func requireUnlocked(t testing.TB, c *redis.Client, keys []string, after string) time.Duration {
 	t.Helper()
 	began := time.Now()
 	var writing sync.WaitGroup
@@ -81,22 +81,21 @@ func free(t testing.TB, c *redis.Client, keys []string, after string) time.Durat
 	return time.Since(began)
 }
 
-// TestDeadlinesOfTransactions: a transaction whose deadline has passed has no effect. One whose
-// deadline passes on the way took effect on all keys or on none, says which if it is asked, and
-// leaves no lock.
+// TestDeadlinesOfTransactions checks that a transaction with an expired deadline has no effect. If the deadline
+// expires in flight, the transaction applies to all keys or to none, Outcome reports which, and no lock remains.
 func TestDeadlinesOfTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	keys, store, door := apart(c), c.Client(), c.Redis(0)
+	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	past, cancel := context.WithDeadline(t.Context(), time.Now().Add(-time.Second))
 	defer cancel()
 	if err := addToAll(past, store, keys); err == nil || errors.Is(err, client.ErrUnknownOutcome) {
 		t.Errorf("with a deadline in the past: %v, want an error that says that nothing happened", err)
 	}
-	if n := allTheSame(t, door, keys); n != 0 {
+	if n := requireEqualNumbers(t, rdb, keys); n != 0 {
 		t.Fatalf("a transaction with a deadline in the past took effect")
 	}
 
-	var mu sync.Mutex // guards what follows
+	var mu sync.Mutex // guards the counters below
 	applied, unknown, failed := 0, 0, 0
 	bothSeen := func() bool {
 		mu.Lock()
@@ -106,18 +105,21 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 	var callers sync.WaitGroup
 	for range 4 {
 		callers.Go(func() {
-			for n := 0; n < 100 || n < 1000 && !bothSeen(); n++ { // a slow machine needs later deadlines
+			// A slow machine needs more attempts, with longer timeouts.
+			for n := 0; n < 100 || n < 1000 && !bothSeen(); n++ {
 				ctx, cancel := context.WithTimeout(t.Context(), rand.N(time.Duration(max(100, n))*time.Millisecond))
 				err := addToAll(ctx, store, keys)
 				cancel()
-				var open *client.UnknownOutcomeError
-				asked := errors.As(err, &open)
+				var unknownErr *client.UnknownOutcomeError
+				asked := errors.As(err, &unknownErr)
 				if asked {
-					outcome, askErr := store.Outcome(t.Context(), open.Write)
+					outcome, askErr := store.Outcome(t.Context(), unknownErr.Write)
 					if askErr != nil || outcome == client.Expired {
 						t.Errorf("the outcome of a transaction: %v, %v", outcome, askErr)
-					} else if err = nil; outcome == client.NotApplied {
+					} else if outcome == client.NotApplied {
 						err = context.DeadlineExceeded
+					} else {
+						err = nil
 					}
 				}
 				mu.Lock()
@@ -134,17 +136,17 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	free(t, door, keys, "the last deadline")
-	if n := allTheSame(t, door, keys); n != applied {
-		t.Errorf("%d transactions took effect, %d by what their callers heard", n, applied)
+	requireUnlocked(t, rdb, keys, "the last deadline")
+	if n := requireEqualNumbers(t, rdb, keys); n != applied {
+		t.Errorf("%d transactions took effect, want the %d that were reported as applied", n, applied)
 	}
 	t.Logf("%d transactions took effect, %d did not; %d callers had to ask", applied, failed, unknown)
 	if !bothSeen() {
-		t.Error("the deadlines test nothing")
+		t.Error("want both applied and failed transactions, got only one kind")
 	}
 }
 
-// transactingClient is the first argument with which TestKilledClients starts this binary as a client.
+// transactingClient is the first argument that makes this test binary run as a client of TestKilledClients.
 const transactingClient = "transacting-client"
 
 func TestMain(m *testing.M) {
@@ -166,11 +168,11 @@ func transactUntilKilled(servers, keys []string) error {
 	return err
 }
 
-// TestKilledClients kills -9 programs in the middle of their transactions. Their keys can be
-// written again, and no transaction takes effect in part.
+// TestKilledClients kills client processes with -9 in the middle of their transactions. Their keys must become
+// writable again, and no transaction may be partially applied.
 func TestKilledClients(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	keys, door := apart(c), c.Redis(0)
+	keys, rdb := keyPerGroup(c), c.Redis(0)
 	args := append([]string{transactingClient, strings.Join(c.Servers(), ",")}, keys...)
 	for kill := range sized(100, 5) {
 		var programs []*processes.Process
@@ -184,30 +186,31 @@ func TestKilledClients(t *testing.T) {
 		for _, program := range programs {
 			program.Kill()
 		}
-		t.Logf("the keys were written %v after the kill", free(t, door, keys, fmt.Sprintf("kill %d of the clients", kill)))
-		allTheSame(t, door, keys)
+		t.Logf("the keys were written %v after the kill", requireUnlocked(t, rdb, keys, fmt.Sprintf("kill %d of the clients", kill)))
+		requireEqualNumbers(t, rdb, keys)
 	}
 }
 
-// TestTooLargeTransactions: what exceeds a limit is refused with the limit, changes nothing and
-// leaves the connection as it was. What just fits is carried out.
+// TestTooLargeTransactions checks that a transaction over a limit is refused with an error that names the limit. It
+// must change nothing and leave the connection usable. Transactions within the limits succeed.
 func TestTooLargeTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	door := c.Redis(0)
-	const most, some = limits.RequestOpsMax, 20_000
-	keys := numbered("many", most+1)
+	rdb := c.Redis(0)
+	const opsMax, opsAllowed = limits.RequestOpsMax, 20_000
+	keys := numbered("many", opsMax+1)
 	refused := func(what string, err error) {
 		t.Helper()
-		if err == nil || !strings.Contains(err.Error(), fmt.Sprint(most)) && !strings.Contains(err.Error(), "80 MiB") {
+		if err == nil || !strings.Contains(err.Error(), fmt.Sprint(opsMax)) && !strings.Contains(err.Error(), "80 MiB") {
 			t.Errorf("%s: %v, want an error that names the limit", what, err)
 		}
-		if n, err := door.Exists(t.Context(), keys[:100]...).Result(); err != nil || n != 0 {
+		if n, err := rdb.Exists(t.Context(), keys[:100]...).Result(); err != nil || n != 0 {
 			t.Errorf("%s was refused, and left %d of 100 keys, %v", what, n, err)
 		}
 	}
-	// multi returns the first error. Clients such as go-redis only show that of EXEC.
+	// multi sets the keys in one MULTI and returns the first error. It uses a raw connection, because clients such as
+	// go-redis report only the error of EXEC.
 	multi := func(keys []string, value string) (first error) {
-		conn := dialDoor(t, c.RESP(0))
+		conn := dialRaw(t, c.RESP(0))
 		conn.send("MULTI")
 		conn.reply()
 		err := conn.pipelined(len(keys), func(i int) []string { return []string{"SET", keys[i], value} }, func(i int, reply string) error {
@@ -223,9 +226,9 @@ func TestTooLargeTransactions(t *testing.T) {
 		return first
 	}
 	large := strings.Repeat("v", 1<<20)
-	refused("MSET with too many keys", door.MSet(t.Context(), pairs(keys, "v")...).Err())
+	refused("MSET with too many keys", rdb.MSet(t.Context(), pairs(keys, "v")...).Err())
 	refused("MULTI with too many commands", multi(keys, "v"))
-	refused("MSET with too many bytes", door.MSet(t.Context(), pairs(keys[:84], large[:1_000_000])...).Err())
+	refused("MSET with too many bytes", rdb.MSet(t.Context(), pairs(keys[:84], large[:1_000_000])...).Err())
 	refused("MULTI with too many bytes", multi(keys[:84], large[:1_000_000]))
 	txn := c.Client().Txn()
 	for _, key := range keys {
@@ -234,28 +237,29 @@ func TestTooLargeTransactions(t *testing.T) {
 	_, err := txn.Commit(t.Context())
 	refused("a transaction of the Go client with too many operations", err)
 
-	// TestLargeTransactions has larger ones.
-	if err := door.MSet(t.Context(), pairs(keys[:some], 1)...).Err(); err != nil {
-		t.Errorf("MSET with %d keys: %v", some, err)
+	// TestLargeTransactions covers larger transactions that succeed.
+	if err := rdb.MSet(t.Context(), pairs(keys[:opsAllowed], 1)...).Err(); err != nil {
+		t.Errorf("MSET with %d keys: %v", opsAllowed, err)
 	}
-	if n, err := door.Exists(t.Context(), keys...).Result(); err != nil || n != some {
-		t.Errorf("%d keys exist, %v; want %d", n, err, some)
+	if n, err := rdb.Exists(t.Context(), keys...).Result(); err != nil || n != opsAllowed {
+		t.Errorf("%d keys exist, %v; want %d", n, err, opsAllowed)
 	}
 	if err := multi(keys[:9], large[:1_000_000]); err != nil {
 		t.Errorf("MULTI with 9 MB: %v", err)
 	}
-	free(t, door, keys[100:120], "large transactions")
+	requireUnlocked(t, rdb, keys[100:120], "large transactions")
 }
 
-// TestTransactionsOnLostShards: while a group has no quorum, transactions that name one of its
-// keys are refused, and their other keys stay usable. Transactions that were under way when the
-// quorum was lost are finished when it is back.
+// TestTransactionsOnLostShards checks that a transaction is refused if one of its keys belongs to a group without
+// quorum, and that its other keys stay usable. Transactions that were in flight when the quorum was lost finish once
+// it is back.
 func TestTransactionsOnLostShards(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := balancedCluster(t, c)
-	keys, store, door := apart(c), c.Client(), c.Redis(0)
-	busy := make([]string, len(keys)) // keys of the same shards that are in transactions all the time
+	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
+	// The busy keys are in the same shards as keys, and transactions write them continuously.
+	busy := make([]string, len(keys))
 	for i, key := range keys {
 		busy[i] = "{" + key + "}busy"
 	}
@@ -269,30 +273,31 @@ func TestTransactionsOnLostShards(t *testing.T) {
 			}
 		})
 	}
-	waitCounter(t, door, busy[0], 50)
+	waitCounter(t, rdb, busy[0], 50)
 	_, lost := loseAMajority(t, c, s)
 
 	var alive, dead []string
 	for i, key := range keys {
-		if slices.Contains(lost, s.Groups[i+1].Id) { // the first one is the config group
+		if slices.Contains(lost, s.Groups[i+1].Id) { // Groups[0] is the config group
 			dead = append(dead, key)
 			continue
 		}
 		alive = append(alive, key)
-		wait.NoError(t, func() error { return door.Incr(t.Context(), key).Err() })
+		wait.NoError(t, func() error { return rdb.Incr(t.Context(), key).Err() })
 	}
-	for _, key := range dead { // until the nodes know that the group is lost, a decision can be in doubt
+	// Wait until the nodes know that the group is lost. Before that, the outcome of a write can be unknown.
+	for _, key := range dead {
 		wait.NoError(t, func() error {
-			if err := door.Incr(t.Context(), key).Err(); err == nil || !strings.Contains(err.Error(), "quorum") {
+			if err := rdb.Incr(t.Context(), key).Err(); err == nil || !strings.Contains(err.Error(), "quorum") {
 				return fmt.Errorf("a write of a lost group: %w", err)
 			}
 			return nil
 		})
 	}
 	for _, key := range dead {
-		// The group with the highest ID decides, so the lost one does in some of these.
+		// The group with the highest ID decides a transaction. In some of these cases, that is the lost group.
 		for _, others := range [][]string{alive[:1], alive[len(alive)-1:], alive} {
-			_, err := door.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
+			_, err := rdb.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
 				for _, other := range append([]string{key}, others...) {
 					p.Incr(t.Context(), other)
 				}
@@ -301,17 +306,17 @@ func TestTransactionsOnLostShards(t *testing.T) {
 			if err == nil || !strings.HasPrefix(err.Error(), "NOTAPPLIED") {
 				t.Errorf("EXEC with a key of a group without quorum: %v, want NOTAPPLIED", err)
 			}
-			free(t, door, alive, "EXEC was refused")
+			requireUnlocked(t, rdb, alive, "EXEC was refused")
 			short, cancel := context.WithTimeout(t.Context(), time.Second)
 			err = addToAll(short, store, append([]string{key}, others...))
 			cancel()
 			if err == nil || errors.Is(err, client.ErrUnknownOutcome) {
 				t.Errorf("a transaction with a key of a group without quorum: %v, want an error that says that nothing happened", err)
 			}
-			free(t, door, alive, "a deadline has passed")
+			requireUnlocked(t, rdb, alive, "a deadline has passed")
 		}
 	}
-	if n := allTheSame(t, door, alive); n != 1 {
+	if n := requireEqualNumbers(t, rdb, alive); n != 1 {
 		t.Errorf("the keys of the other groups are %d after one increment: a transaction that was refused took effect", n)
 	}
 
@@ -320,6 +325,6 @@ func TestTransactionsOnLostShards(t *testing.T) {
 	stop()
 	running.Wait()
 	wait.NoError(t, func() error { return addToAll(t.Context(), store, busy) })
-	free(t, door, busy, "the quorum was back")
-	allTheSame(t, door, busy)
+	requireUnlocked(t, rdb, busy, "the quorum was back")
+	requireEqualNumbers(t, rdb, busy)
 }

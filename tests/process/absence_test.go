@@ -14,9 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestAwayUnderLoad: a node that was killed with -9 comes back after a time of
-// full load (60 s with -soak) and catches up from the log, while the load goes
-// on; then all nodes hold the same.
+// TestAwayUnderLoad kills a node with -9 and restarts it after a period of full load (60 s with -soak). The node must
+// catch up from the log while the load continues. In the end, all replicas must be equal.
 func TestAwayUnderLoad(t *testing.T) {
 	absence, after := sized(60*time.Second, 8*time.Second), sized(20*time.Second, 5*time.Second)
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -34,46 +33,46 @@ func TestAwayUnderLoad(t *testing.T) {
 	c.Start(victim)
 	c.WaitReady(victim)
 	ready := time.Since(back)
-	// While the load goes on no replica is without lag for long: an entry is under
-	// way all the time, and status looks at one time.
+	// Under load, some entries are always in flight, so the status rarely shows a lag of zero. Accept a small lag.
 	wait.NoError(t, func() error {
 		if lag := lagOf(statusAt(t, c, other), id); lag < 0 || lag > 64 {
 			return fmt.Errorf("the node that was away lags %d entries", lag)
 		}
 		return nil
 	})
-	near := time.Since(back)
-	result := result(t, bench, absence+after+wait.Deadline)
+	catchUpTime := time.Since(back)
+	result := waitBench(t, bench, absence+after+wait.Deadline)
 	if result.Failed > 0 {
 		t.Errorf("%d of %d requests failed", result.Failed, result.Ops)
 	}
 	caughtUp(t, c, victim)
 	keys := sameReplicas(t, c)
 	if snapshots := c.Metric(victim, "flotilla_snapshots_installed_total"); snapshots != 0 {
-		t.Errorf("it caught up by %.0f snapshots, and the log was there", snapshots)
+		t.Errorf("the node installed %.0f snapshots, want it to catch up from the log", snapshots)
 	}
 	t.Logf("away for %s of load (%.0f entries applied elsewhere, %.0f writes/s): ready %s and caught up %s after its start; %d keys, equal on all nodes",
-		absence, missed, result.OpsPerS, ready.Round(time.Millisecond), near.Round(time.Millisecond), keys)
+		absence, missed, result.OpsPerS, ready.Round(time.Millisecond), catchUpTime.Round(time.Millisecond), keys)
 }
 
-// TestAStoppedNodeCostsNoMemory: while a node stands still with its connections
-// open, much is written (1 GB with -soak): the others keep none of it for it in
-// memory. When it goes on it catches up.
+// TestAStoppedNodeCostsNoMemory suspends a node with its connections open, and writes a lot of data (1 GB with -soak).
+// The other nodes must not buffer that data for it in memory. After it resumes, the node must catch up.
 func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 	const (
 		valueBytes = 8 << 10
-		memoryMost = 650 << 20 // tables, caches and what the collector leaves take some 430 MiB of it
+		// Memtables, caches and uncollected garbage take about 430 MiB of memoryMax.
+		memoryMax = 650 << 20
 	)
 	written := sized(float64(1<<30), float64(400<<20))
 	c := processes.Found(t, 3, cluster.Shape{})
 	other := c.Busiest()
-	victim := (other + 1) % 3 // one that leads less: leaders are what is watched
+	// Suspend a node that leads fewer groups, because the test is about the memory of leaders.
+	victim := (other + 1) % 3
 	c.Process(victim).Signal(syscall.SIGSTOP)
 	var ops int64
 	for float64(ops*valueBytes) < written {
 		bench := c.Begin("bench", "--server", c.GRPC(other), "--duration", "4s", "-o", "json",
 			"--clients", "32", "--reads", "0", "--keys", "2000", "--value-size", strconv.Itoa(valueBytes))
-		r := result(t, bench, wait.Deadline)
+		r := waitBench(t, bench, wait.Deadline)
 		if r.Failed > 0 {
 			t.Errorf("%d of %d requests failed", r.Failed, r.Ops)
 		}
@@ -82,7 +81,7 @@ func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 			if i == victim {
 				continue
 			}
-			if memory := c.Metric(i, "process_resident_memory_bytes"); memory > memoryMost {
+			if memory := c.Metric(i, "process_resident_memory_bytes"); memory > memoryMax {
 				t.Fatalf("after %d MB a node takes %.0f MB", ops*valueBytes>>20, memory/(1<<20))
 			}
 		}

@@ -23,14 +23,16 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// accessCluster is a cluster with TLS, and certificates for its users. n1 and n2 have a Redis password, so only n3 asks Redis
-// clients for certificates.
+// accessCluster is a cluster with TLS, and with certificates for its users. Nodes n1 and n2 have a Redis password, so
+// only n3 asks Redis clients for a certificate.
 type accessCluster struct {
 	*tlsCluster
-	ca           *tlstest.CA
-	certificates map[string]tlstest.Files // by common name
+	ca *tlstest.CA
+	// certificates maps a common name to its files.
+	certificates map[string]tlstest.Files
 	manual       string
-	passwords    map[string]string // by user
+	// passwords maps a user to its password.
+	passwords map[string]string
 }
 
 func startAccessCluster(t *testing.T) *accessCluster {
@@ -49,7 +51,8 @@ func startAccessCluster(t *testing.T) *accessCluster {
 		}
 		return secure(i, line)
 	}
-	c.TLS = &tls.Config{RootCAs: c.callers, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}} // no rule applies to a node
+	// Access rules do not apply to a node's certificate.
+	c.TLS = &tls.Config{RootCAs: c.callers, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}}
 	c.StartAll()
 	c.must("ops", "init", "--wait", "--shards", "16", "--server", strings.Join(c.Servers(), ","))
 	c.Settle()
@@ -72,7 +75,7 @@ func (c *accessCluster) as(user string, args ...string) []string {
 		c.certificates[user] = tlstest.FilesIn(c.t.TempDir())
 		c.certificates[user].Write(c.t, c.pair(user), c.ca)
 	}
-	return slices.Concat([]string{"--server", c.GRPC(0)}, flags(c.certificates[user]), args)
+	return slices.Concat([]string{"--server", c.GRPC(0)}, tlsFlags(c.certificates[user]), args)
 }
 
 func (c *accessCluster) must(user string, args ...string) string {
@@ -84,7 +87,7 @@ func (c *accessCluster) must(user string, args ...string) string {
 	return stdout
 }
 
-// want runs a command, and checks its exit code and that its outputs have some texts.
+// want runs a command as user. It checks the exit code, and that the output contains all texts.
 func (c *accessCluster) want(user, line string, code int, texts ...string) {
 	c.t.Helper()
 	stdout, stderr, got := flotilla(c.t, c.as(user, strings.Fields(line)...)...)
@@ -94,8 +97,9 @@ func (c *accessCluster) want(user, line string, code int, texts ...string) {
 	}
 }
 
-// follow creates a user with the first command for it in the manual, and waits until all nodes know it.
-func (c *accessCluster) follow(user string) {
+// createFromManual creates a user with the first command that the manual shows for it, and waits until all nodes know
+// the user.
+func (c *accessCluster) createFromManual(user string) {
 	c.t.Helper()
 	found := regexp.MustCompile(`(?m)^flotilla user set ` + user + ` '([^']*)'( --generate-password)?`).FindStringSubmatch(c.manual)
 	if found == nil {
@@ -120,18 +124,18 @@ func (c *accessCluster) waitUsers() {
 	}
 }
 
-// login returns a Redis client of n2 that has only a password.
+// login returns a Redis client for n2 that authenticates with only a password.
 func (c *accessCluster) login(user string, db int) *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(1), Username: user, Password: c.passwords[user], DB: db, TLSConfig: &tls.Config{RootCAs: c.callers}})
 }
 
-// certified returns a Redis client of n3 that has only the certificate that callers show.
+// certified returns a Redis client for n3 that authenticates with only the current client certificate.
 func (c *accessCluster) certified() *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(2), TLSConfig: c.callerConfig()})
 }
 
-// reply checks that the reply to a Redis command, or its error, has a text.
-func (c *accessCluster) reply(r *redis.Client, line, want string) {
+// wantReply checks that the reply or error of a Redis command contains want.
+func (c *accessCluster) wantReply(r *redis.Client, line, want string) {
 	c.t.Helper()
 	var args []any
 	for word := range strings.FieldsSeq(line) {
@@ -142,8 +146,8 @@ func (c *accessCluster) reply(r *redis.Client, line, want string) {
 	}
 }
 
-// page returns the status with which n1 answers a user's browser.
-func (c *accessCluster) page(user string) int {
+// pageStatus requests the web page of n1 as user, and returns the HTTP status code.
+func (c *accessCluster) pageStatus(user string) int {
 	c.t.Helper()
 	login := ""
 	if user != "" {
@@ -157,7 +161,7 @@ func (c *accessCluster) page(user string) int {
 	return response.StatusCode
 }
 
-// TestAccessManual follows docs/security.md. The rules of its users are read from that page.
+// TestAccessManual follows the steps in docs/security.md. It reads the rules of the users from that page.
 func TestAccessManual(t *testing.T) {
 	c := startAccessCluster(t)
 	c.enforce()
@@ -184,17 +188,17 @@ func (c *accessCluster) enforce() {
 	c.must("report", "put", "other", "1")
 	c.want("ops", "access status", 0, "rights are not enforced", "2 would be refused", `there is no user "report"`, "everybody may look")
 	c.want("ops", "access enforce --force", 1, "lock you out")
-	c.follow("ops")
+	c.createFromManual("ops")
 	c.want("ops", "access enforce", 1, `there is no user "report"`, "nothing was changed, because 1 client would be refused")
 	c.must("report", "get", "other")
 	c.must("ops", "user", "set", "report", "on", "%R~*", "+get")
 	c.want("ops", "access enforce", 0, "0 would be refused", "rights are enforced")
 	c.want("stranger", "get other", 1, `user "stranger" does not exist`, "--tls-cert")
-	if got := c.page(""); got != http.StatusUnauthorized {
+	if got := c.pageStatus(""); got != http.StatusUnauthorized {
 		c.t.Errorf("the page without a password: %d", got)
 	}
-	c.reply(c.login("default", 0), "GET other", "1<nil>")
-	c.show(c.pair("stranger"))
+	c.wantReply(c.login("default", 0), "GET other", "1<nil>")
+	c.useClientCert(c.pair("stranger"))
 	wait.NoError(c.t, func() error {
 		if err := c.certified().Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
 			return fmt.Errorf("default without a password: %v", err)
@@ -203,17 +207,17 @@ func (c *accessCluster) enforce() {
 	})
 	c.must("ops", "user", "set", "default", "off")
 	c.waitUsers()
-	c.reply(c.login("default", 0), "GET other", "WRONGPASS")
+	c.wantReply(c.login("default", 0), "GET other", "WRONGPASS")
 }
 
 func (c *accessCluster) tryApplication() {
-	c.follow("app")
+	c.createFromManual("app")
 	app := c.login("app", 0)
-	c.reply(app, "SET app:1 x", "OK")
-	c.reply(app, "GET other", "NOPERM")
-	c.reply(app, "FLUSHALL", "NOPERM")
-	c.show(c.pair("app"))
-	c.reply(c.certified(), "ACL WHOAMI", "app")
+	c.wantReply(app, "SET app:1 x", "OK")
+	c.wantReply(app, "GET other", "NOPERM")
+	c.wantReply(app, "FLUSHALL", "NOPERM")
+	c.useClientCert(c.pair("app"))
+	c.wantReply(c.certified(), "ACL WHOAMI", "app")
 	c.want("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
 	c.want("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
 	c.want("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
@@ -240,7 +244,7 @@ func (c *accessCluster) tryApplication() {
 		c.t.Errorf("the watch of a user that lost its right: exit %d: %s", code, watch.Tail(10))
 	}
 
-	// These would wait or run for longer than the test allows.
+	// Unless they are refused at once, several of these commands run for longer than the test allows.
 	for _, line := range []string{"put other 2 --timeout 1h", "watch other", "status --check --wait 1h", "init --wait --timeout 1h", "events", "move wait", "group add",
 		"node list", "upgrade status", "user list", "access status", "bench --duration 1h", "bench --duration 1h --reads 0", "check --duration 1h"} {
 		c.want("data", line, 1, `NOPERM user "data"`, "it needs the rule")
@@ -263,49 +267,49 @@ func (c *accessCluster) tryApplication() {
 }
 
 func (c *accessCluster) tryDashboardAndTenant() {
-	c.follow("dashboard")
+	c.createFromManual("dashboard")
 	dashboard := c.login("dashboard", 0)
-	c.reply(dashboard, "GET other", "1<nil>")
-	c.reply(dashboard, "INFO server", "redis_version")
-	c.reply(dashboard, "DEL other", "NOPERM")
+	c.wantReply(dashboard, "GET other", "1<nil>")
+	c.wantReply(dashboard, "INFO server", "redis_version")
+	c.wantReply(dashboard, "DEL other", "NOPERM")
 	c.must("dashboard", "status")
-	if allowed, refused := c.page("dashboard"), c.page("app"); allowed != http.StatusOK || refused != http.StatusForbidden {
+	if allowed, refused := c.pageStatus("dashboard"), c.pageStatus("app"); allowed != http.StatusOK || refused != http.StatusForbidden {
 		c.t.Errorf("the page for dashboard: %d, for app: %d", allowed, refused)
 	}
 
-	c.follow("acme")
+	c.createFromManual("acme")
 	acme := c.login("acme", 3)
 	for _, step := range [][2]string{{"SET other 3", "OK"}, {"KEYS *", "[other]"}, {"COPY other stolen DB 0", "NOPERM"}, {"SELECT 0", "NOPERM"},
 		{"FLUSHALL", "NOPERM"}, {"PUBLISH app:news x", "NOPERM"}, {"SCRIPT FLUSH", "NOPERM"}, {"FLUSHDB", "OK"}} {
-		c.reply(acme, step[0], step[1])
+		c.wantReply(acme, step[0], step[1])
 	}
-	c.reply(dashboard, "GET other", "1<nil>")
+	c.wantReply(dashboard, "GET other", "1<nil>")
 	c.want("ops", "explain access acme --database 3 FLUSHDB", 0)
 	c.want("ops", "explain access acme FLUSHDB", 1, "database 0")
 }
 
 func (c *accessCluster) tryBackups() {
-	c.follow("backup")
-	c.follow("restore")
-	place := filepath.Join(c.dir, "backups")
+	c.createFromManual("backup")
+	c.createFromManual("restore")
+	location := filepath.Join(c.dir, "backups")
 	c.want("ops", "explain access backup flotilla backup", 0)
-	c.want("backup", "backup create "+place, 0)
-	archive := launch(c.t, "archive", c.as("backup", "backup", "archive", place, "--every", "1s")...)
+	c.want("backup", "backup create "+location, 0)
+	archive := launch(c.t, "archive", c.as("backup", "backup", "archive", location, "--every", "1s")...)
 	archive.WaitLine("The archive begins", wait.Deadline)
 	archive.Terminate(wait.Deadline)
-	for _, line := range []string{"create " + place, "archive " + place, "archive --end " + place} {
+	for _, line := range []string{"create " + location, "archive " + location, "archive --end " + location} {
 		c.want("dashboard", "backup "+line, 1, `it needs the rule "+flotilla|backup"`)
 	}
-	c.want("backup", "backup archive --end "+place, 0)
+	c.want("backup", "backup archive --end "+location, 0)
 	c.want("backup", "put other 2", 1, "NOPERM")
 
 	c.must("ops", "del", "app:1")
-	c.want("backup", "backup restore --prefix app:1 "+place, 1, `it needs the rule "+flotilla|restore"`)
-	c.want("restore", "backup restore --prefix app:1 "+place, 0)
+	c.want("backup", "backup restore --prefix app:1 "+location, 1, `it needs the rule "+flotilla|restore"`)
+	c.want("restore", "backup restore --prefix app:1 "+location, 0)
 	c.want("ops", "get app:1", 0, "x")
-	c.show(c.pair("ops"))
-	c.reply(c.certified(), "FLUSHALL", "OK")
-	c.want("restore", "backup restore "+place, 0)
+	c.useClientCert(c.pair("ops"))
+	c.wantReply(c.certified(), "FLUSHALL", "OK")
+	c.want("restore", "backup restore "+location, 0)
 	c.want("ops", "get other", 0, "1")
 }
 
@@ -322,14 +326,15 @@ func (c *accessCluster) saveAndLoadUsers() {
 	}
 	c.waitUsers()
 	c.passwords["typed"] = "pass word"
-	c.reply(c.login("typed", 0), "PING", "PONG")
+	c.wantReply(c.login("typed", 0), "PING", "PONG")
 	var app struct{ Passwords int }
 	if err := json.Unmarshal([]byte(c.must("ops", "user", "get", "app", "-o", "json")), &app); err != nil || app.Passwords != 1 {
 		c.t.Errorf("app has %d passwords, %v", app.Passwords, err)
 	}
 }
 
-// TestAccessRescue: without TLS the commands are the user default, and --rescue undoes a lockout.
+// TestAccessRescue checks that commands run as the user "default" if there is no TLS, and that --rescue undoes a
+// lockout.
 func TestAccessRescue(t *testing.T) {
 	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	at := func(line string) []string { return c.Args(strings.Fields(line)...) }

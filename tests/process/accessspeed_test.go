@@ -23,8 +23,9 @@ import (
 
 var rightsRounds = flag.Int("rights-rounds", 0, "how many pairs of runs TestRightsSpeed makes for each command")
 
-// TestRightsSpeed compares a user whose keys match the last of ten patterns, among 1,000 such users, with one for whom nothing is checked.
-// Single runs differ by far more than the checks cost, so it makes many short ones in turn, and logs the median of their ratios.
+// TestRightsSpeed measures the cost of access checks. It compares an unrestricted user with one of 1,000 restricted
+// users, whose keys match the last of ten patterns. Single runs vary far more than the checks cost, so the test
+// alternates many short runs and logs the median ratio.
 func TestRightsSpeed(t *testing.T) {
 	if *rightsRounds == 0 {
 		t.Skip("runs with -rights-rounds 24")
@@ -52,7 +53,7 @@ func TestRightsSpeed(t *testing.T) {
 	const key = "app500:kind9:__rand_int__"
 	value := strings.Repeat("x", 256)
 	for _, load := range [][]string{{"60000", "SET", key, value}, {"120000", "GET", key}, {"20000", "HSET", key + "h", "field", value}} {
-		took := func(user string) float64 {
+		secondsPerOp := func(user string) float64 {
 			args := []string{"-h", host, "-p", port, "--user", user, "-a", "secret", "--csv", "-c", "64", "-P", "16", "-r", "100000", "-n"}
 			out, err := exec.CommandContext(t.Context(), "redis-benchmark", append(args, load...)...).Output()
 			rows, _ := csv.NewReader(bytes.NewReader(out)).ReadAll()
@@ -67,13 +68,13 @@ func TestRightsSpeed(t *testing.T) {
 		}
 		var ratios []float64
 		for round := range *rightsRounds {
-			var free, checked float64
+			var unchecked, checked float64
 			if round%2 == 0 {
-				free, checked = took("free"), took("u500")
+				unchecked, checked = secondsPerOp("free"), secondsPerOp("u500")
 			} else {
-				checked, free = took("u500"), took("free")
+				checked, unchecked = secondsPerOp("u500"), secondsPerOp("free")
 			}
-			ratios = append(ratios, free/checked)
+			ratios = append(ratios, unchecked/checked)
 		}
 		slices.Sort(ratios)
 		n := len(ratios)

@@ -31,7 +31,7 @@ var (
 	valkeyServer = flag.String("valkey-server", "", "run TestDatabaseRulesAsValkey with this binary of Valkey 9.1")
 )
 
-// aclClient is one connection. It returns replies as text, errors with a - before them.
+// aclClient is a single Redis connection. It returns an error reply as text with a leading "-".
 type aclClient struct {
 	t    *testing.T
 	conn *redis.Conn
@@ -43,7 +43,7 @@ func dialACL(t *testing.T, address string) aclClient {
 	return aclClient{t, c.Conn()}
 }
 
-// send sends each call after the words of a prefix, all in one pipeline.
+// send sends all calls in one pipeline, and prepends prefix to each.
 func (c aclClient) send(calls [][]string, prefix ...string) (replies []any) {
 	c.t.Helper()
 	pipe := c.conn.Pipeline()
@@ -55,7 +55,7 @@ func (c aclClient) send(calls [][]string, prefix ...string) (replies []any) {
 		}
 		sent = append(sent, pipe.Do(c.t.Context(), args...))
 	}
-	pipe.Exec(c.t.Context()) // each command has its error
+	pipe.Exec(c.t.Context()) // errors are checked for each command below
 	for _, cmd := range sent {
 		value, err := cmd.Result()
 		switch {
@@ -83,7 +83,7 @@ func (c aclClient) sorted(args ...string) (words []string) {
 	return words
 }
 
-// arities returns the commands and subcommands of COMMAND.
+// arities returns the arity of every command and subcommand that COMMAND lists.
 func (c aclClient) arities() map[string]int {
 	all := make(map[string]int)
 	for rows := c.send([][]string{{"COMMAND"}})[0].([]any); len(rows) > 0; rows = rows[1:] {
@@ -106,59 +106,59 @@ func (c aclClient) listed(user string) []string {
 	return nil
 }
 
-// aclDice makes up rules and calls.
-type aclDice struct {
+// aclGenerator generates random rules and calls.
+type aclGenerator struct {
 	*rand.Rand
 	commands, categories []string
 	arities              map[string]int
 }
 
-func (d aclDice) of(words ...string) string { return words[d.IntN(len(words))] }
+func (d aclGenerator) pick(words ...string) string { return words[d.IntN(len(words))] }
 
-func (d aclDice) name() string {
-	return d.of("a", "a", "a1", "ab", "b", "b1", "b:2", "c", "k", "K", "\u212a", "\xff", "\xfe", "a*", "*", "a b", "", "0", "1")
+func (d aclGenerator) name() string {
+	return d.pick("a", "a", "a1", "ab", "b", "b1", "b:2", "c", "k", "K", "\u212a", "\xff", "\xfe", "a*", "*", "a b", "", "0", "1")
 }
 
-func (d aclDice) pattern() string {
-	return d.of("a*", "a*", "b*", "a", "?", "??", "*1", "[ab]*", "[^a]*", "[a-c]", "[c-a]?", `a\*`, "b:*", "*", "k", "", "[a", `a\`, "a)x", "?*")
+func (d aclGenerator) pattern() string {
+	return d.pick("a*", "a*", "b*", "a", "?", "??", "*1", "[ab]*", "[^a]*", "[a-c]", "[c-a]?", `a\*`, "b:*", "*", "k", "", "[a", `a\`, "a)x", "?*")
 }
 
-// rule returns a rule that may stand inside a selector. Some are wrong.
-func (d aclDice) rule() string {
+// rule returns a rule that is allowed inside a selector. Some of the rules are invalid on purpose.
+func (d aclGenerator) rule() string {
 	switch n := d.IntN(100); {
 	case n < 12:
-		return d.of("+@all", "+@all", "allcommands", "+@ALL")
+		return d.pick("+@all", "+@all", "allcommands", "+@ALL")
 	case n < 27:
-		return d.of("+@", "+@", "-@") + d.of(d.categories...)
+		return d.pick("+@", "+@", "-@") + d.pick(d.categories...)
 	case n < 42:
-		return d.of("+", "-") + d.of(d.commands...)
+		return d.pick("+", "-") + d.pick(d.commands...)
 	case n < 47:
-		return d.of("+", "-") + d.of("get", "SET", "select", "client", "client|list", "CONFIG|Get", "object", "xinfo|stream", "publish")
+		return d.pick("+", "-") + d.pick("get", "SET", "select", "client", "client|list", "CONFIG|Get", "object", "xinfo|stream", "publish")
 	case n < 54:
-		return "+" + d.of("get", "set", "select", "publish", "debug", "eval") + "|" + d.of("a", "A", "k", "0", "1", "\xff", "\u212a")
+		return "+" + d.pick("get", "set", "select", "publish", "debug", "eval") + "|" + d.pick("a", "A", "k", "0", "1", "\xff", "\u212a")
 	case n < 80:
-		return d.of("~", "~", "%R~", "%W~", "%RW~", "%wr~") + d.pattern()
+		return d.pick("~", "~", "%R~", "%W~", "%RW~", "%wr~") + d.pattern()
 	case n < 89:
 		return "&" + d.pattern()
 	case n < 96:
-		return d.of("allkeys", "resetkeys", "ResetKeys", "allchannels", "resetchannels", "nocommands", "-@all")
+		return d.pick("allkeys", "resetkeys", "ResetKeys", "allchannels", "resetchannels", "nocommands", "-@all")
 	}
-	return d.of("+", "-", "+@", "+@none", "+none", "+|", "+get|", "-get|a", "+config|", "+config|none", "+config|get|a", "+get|a|b", "+none|a", "%", "%~a",
+	return d.pick("+", "-", "+@", "+@none", "+none", "+|", "+get|", "-get|a", "+config|", "+config|none", "+config|get|a", "+get|a|b", "+none|a", "%", "%~a",
 		"%R", "%RR~a", "%X~a", "~a b", "&a b", "~a\nb", "get", "reset\u212aeys", "+\u212aeys")
 }
 
 // rules returns the arguments of one ACL SETUSER.
-func (d aclDice) rules() (rules []string) {
+func (d aclGenerator) rules() (rules []string) {
 	for range 1 + d.IntN(5) {
 		switch n := d.IntN(100); {
 		case n < 70:
 			rules = append(rules, d.rule())
 		case n < 85:
-			inner := []string{d.of("+@all", "+@read", "+@write", d.rule())}
+			inner := []string{d.pick("+@all", "+@read", "+@write", d.rule())}
 			for range d.IntN(4) {
 				inner = append(inner, d.rule())
 			}
-			selector := "(" + d.of("", " ") + strings.Join(inner, " ") + d.of("", " ") + ")"
+			selector := "(" + d.pick("", " ") + strings.Join(inner, " ") + d.pick("", " ") + ")"
 			if d.IntN(2) == 0 {
 				rules = append(rules, selector)
 			} else {
@@ -166,7 +166,7 @@ func (d aclDice) rules() (rules []string) {
 			}
 		default:
 			hash := strings.Repeat("0a", 32)
-			rules = append(rules, d.of("on", "OFF", "nopass", "resetpass", ">p", ">q", ">", "<p", "#"+hash, "!"+hash, "#0a", "#"+strings.ToUpper(hash), "reset",
+			rules = append(rules, d.pick("on", "OFF", "nopass", "resetpass", ">p", ">q", ">", "<p", "#"+hash, "!"+hash, "#0a", "#"+strings.ToUpper(hash), "reset",
 				"clearselectors", "sanitize-payload", "skip-sanitize-payload", "", "()", "(on)", ")", " ()"))
 		}
 	}
@@ -183,9 +183,9 @@ var aclOptions = map[string]string{
 	"xreadgroup": "GROUP COUNT NOACK", "copy": "DB REPLACE",
 }
 
-// call returns a call of a command. Most have the right number of arguments.
-func (d aclDice) call(command string) []string {
-	call := strings.Split(d.of(command, strings.ToUpper(command)), "|")
+// call returns a random call of command. Most calls have a valid number of arguments.
+func (d aclGenerator) call(command string) []string {
+	call := strings.Split(d.pick(command, strings.ToUpper(command)), "|")
 	n, options := d.arities[command], strings.Fields(aclOptions[command])
 	switch {
 	case d.IntN(20) == 0:
@@ -196,33 +196,34 @@ func (d aclDice) call(command string) []string {
 	for len(call) < n {
 		switch kind := d.IntN(10); {
 		case len(call) < 3 && kind < 3:
-			call = append(call, d.of("1", "1", "2", "2", "3", "0", "-1", "1000", "01", "+2", " 1", "2x", "4294967297", "-4294967295", "99999999999999999999"))
+			call = append(call, d.pick("1", "1", "2", "2", "3", "0", "-1", "1000", "01", "+2", " 1", "2x", "4294967297", "-4294967295", "99999999999999999999"))
 		case len(options) > 0 && kind > 5:
-			call = append(call, d.of(options...))
+			call = append(call, d.pick(options...))
 		default:
 			call = append(call, d.name())
 		}
 	}
 	if strings.HasPrefix(command, "xread") && n > 1 {
-		call[1+d.IntN(n-1)] = d.of("STREAMS", "streams")
+		call[1+d.IntN(n-1)] = d.pick("STREAMS", "streams")
 	}
 	return call
 }
 
-// TestACLAsRedis gives the same random rules to redis-server and to a cluster, and asks both about every command of Redis.
+// TestACLAsRedis gives the same random rules to redis-server and to a cluster, and compares which Redis commands they
+// allow.
 func TestACLAsRedis(t *testing.T) {
 	theirs, d := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
 	ours := dialACL(t, d.RESP(1))
-	dice := aclDice{arities: theirs.arities(), categories: theirs.sorted("ACL", "CAT")}
-	dice.commands = slices.Sorted(maps.Keys(dice.arities))
+	gen := aclGenerator{arities: theirs.arities(), categories: theirs.sorted("ACL", "CAT")}
+	gen.commands = slices.Sorted(maps.Keys(gen.arities))
 
 	t.Run("categories", func(t *testing.T) {
 		want := slices.Sorted(slices.Values(append(theirs.sorted("ACL", "CAT"), "operate")))
 		if got := ours.sorted("ACL", "CAT"); !slices.Equal(got, want) {
 			t.Errorf("the categories are %q, want %q", got, want)
 		}
-		for _, category := range dice.categories {
-			got := slices.DeleteFunc(ours.sorted("ACL", "CAT", category), func(name string) bool { return dice.arities[name] == 0 })
+		for _, category := range gen.categories {
+			got := slices.DeleteFunc(ours.sorted("ACL", "CAT", category), func(name string) bool { return gen.arities[name] == 0 })
 			if want := theirs.sorted("ACL", "CAT", category); !slices.Equal(got, want) {
 				t.Errorf("@%s also has %q, and lacks %q", category, namesNotIn(got, want), namesNotIn(want, got))
 			}
@@ -242,26 +243,29 @@ func TestACLAsRedis(t *testing.T) {
 
 	counts, seed := make(map[string]int), *aclSeed
 	for end := time.Now().Add(*aclFor); seed < *aclSeed+40 || time.Now().Before(end); seed++ {
-		dice.Rand = rand.New(rand.NewPCG(seed, 0))
-		if compareUser(t, dice, ours, theirs, counts); t.Failed() {
+		gen.Rand = rand.New(rand.NewPCG(seed, 0))
+		compareUser(t, gen, ours, theirs, counts)
+		if t.Failed() {
 			t.Fatalf("repeat with -acl-seed %d", seed)
 		}
 	}
-	t.Logf("%d users, %d commands: %v", seed-*aclSeed, len(dice.commands), counts)
+	t.Logf("%d users, %d commands: %v", seed-*aclSeed, len(gen.commands), counts)
 }
 
 func namesNotIn(names, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(others, name) })
 }
 
-// starPattern is a pattern that matches the empty name here. In Redis 7.0 it does not, although ~* does.
+// starPattern finds rules such as %R~*. They match the empty key in Flotilla but not in Redis 7.0, although ~* matches
+// it in both.
 var starPattern = regexp.MustCompile(`%[RW]+~\*( |$)`)
 
-// compareUser makes a user at both servers, and a copy of it from ACL LIST. It counts the kinds of answers.
-func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[string]int) {
-	changes := [][]string{{"DELUSER", "u", "copy"}, {"SETUSER", "u", dice.of("+@all", "-@all")}}
-	for range 1 + dice.IntN(6) {
-		changes = append(changes, append([]string{"SETUSER", "u"}, dice.rules()...))
+// compareUser creates the same random user on both servers and compares their replies. It also checks a copy of the
+// user that is made from the output of ACL LIST. It tallies the kinds of replies in counts.
+func compareUser(t *testing.T, gen aclGenerator, ours, theirs aclClient, counts map[string]int) {
+	changes := [][]string{{"DELUSER", "u", "copy"}, {"SETUSER", "u", gen.pick("+@all", "-@all")}}
+	for range 1 + gen.IntN(6) {
+		changes = append(changes, append([]string{"SETUSER", "u"}, gen.rules()...))
 	}
 	got, want := ours.send(changes, "ACL"), theirs.send(changes, "ACL")
 	for i := 1; i < len(changes); i++ {
@@ -273,8 +277,8 @@ func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[
 		counts[map[bool]string{true: "rules accepted", false: "rules refused"}[want[i] == "OK"]]++
 	}
 	rules := ours.listed("u")
-	if answer := ours.ask(append([]string{"ACL", "SETUSER", "copy"}, rules...)...); answer != "OK" {
-		t.Errorf("ACL LIST has %q, which is refused: %s", rules, answer)
+	if response := ours.ask(append([]string{"ACL", "SETUSER", "copy"}, rules...)...); response != "OK" {
+		t.Errorf("ACL LIST has %q, which is refused: %s", rules, response)
 		return
 	}
 	if again := ours.listed("copy"); !slices.Equal(again, rules) {
@@ -282,9 +286,9 @@ func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[
 	}
 
 	calls, hasStar := [][]string{{"none"}, {"client", "none"}, {"client|list"}}, starPattern.MatchString(strings.Join(rules, " "))
-	for _, command := range dice.commands {
+	for _, command := range gen.commands {
 		for range 2 + 4*len(strings.Fields(aclOptions[command])) {
-			if call := dice.call(command); !hasStar || !slices.Contains(call, "") {
+			if call := gen.call(command); !hasStar || !slices.Contains(call, "") {
 				calls = append(calls, call)
 			}
 		}
@@ -293,12 +297,14 @@ func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[
 	copied, differences := ours.send(calls, "ACL", "DRYRUN", "copy"), 0
 	for i, call := range calls {
 		if got[i] != want[i] || copied[i] != want[i] {
-			if differences++; differences <= 10 {
+			differences++
+			if differences <= 10 {
 				t.Errorf("%q\n got %q\ncopy %q\nwant %q", call, got[i], copied[i], want[i])
 			}
 		}
 		kind := want[i].(string)
-		if kind = kind[strings.LastIndexByte(kind, ' ')+1:]; want[i].(string)[0] == '-' {
+		kind = kind[strings.LastIndexByte(kind, ' ')+1:]
+		if want[i].(string)[0] == '-' {
 			kind = "error"
 		}
 		counts["calls: "+kind]++
@@ -308,7 +314,7 @@ func compareUser(t *testing.T, dice aclDice, ours, theirs aclClient, counts map[
 	}
 }
 
-// TestDatabaseRulesAsValkey compares which calls the rules for databases allow.
+// TestDatabaseRulesAsValkey checks that rules for databases allow the same calls as in Valkey.
 func TestDatabaseRulesAsValkey(t *testing.T) {
 	if *valkeyServer == "" {
 		t.Skip("needs -valkey-server")
@@ -320,7 +326,9 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
 	theirs, ours := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.FoundDev(t, 3, cluster.Shape{}).RESP(0))
 	calls, known := [][]string{{"flushall"}, {"flushdb"}}, ours.arities()
-	for command, n := range theirs.arities() { // FUNCTION FLUSH needs all databases there; here it has nothing to delete
+	// FUNCTION FLUSH is skipped because Valkey requires access to all databases for it. In Flotilla it has nothing to
+	// delete.
+	for command, n := range theirs.arities() {
 		if known[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {
 			call := strings.Split(command, "|")
 			calls = append(calls, append(call, slices.Repeat([]string{"1"}, max(0, max(n, -n)-len(call)))...))
@@ -347,7 +355,8 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 				// For COPY and MOVE, Valkey does not check the database that is selected.
 				readsForbidden := (call[0] == "copy" || call[0] == "move") && want[i] == "OK" &&
 					(strings.Contains(rules, "(") || ours.ask("ACL", "DRYRUN", "u", "GET", "a") != "OK")
-				if compared++; (got[i] == "OK") != (want[i] == "OK") && !readsForbidden {
+				compared++
+				if (got[i] == "OK") != (want[i] == "OK") && !readsForbidden {
 					t.Errorf("%s, in database %d: %q: %s, want %s", rules, db, call, got[i], want[i])
 				}
 			}

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestCommandsSayWhatIsWrong: a command that gets no answer, or no decision, says which
-// process is the reason, and scripts can ask whether all is well.
+// TestCommandsSayWhatIsWrong checks that a command that gets no response or no quorum names the process at fault. It
+// also checks that scripts can test the cluster's health with status --check.
 func TestCommandsSayWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -45,8 +45,8 @@ func TestCommandsSayWhatIsWrong(t *testing.T) {
 	c.Must("status", "--check", "--wait", "1m")
 }
 
-// TestANodeThatIsAloneDoesNotAdviseInit: a node without a cluster cannot know whether there is one, as long as no node answers where it
-// should join. Init would found a second cluster.
+// TestANodeThatIsAloneDoesNotAdviseInit checks that a new node does not suggest init while none of its join addresses
+// responds. The node cannot know whether a cluster exists, and init would create a second one.
 func TestANodeThatIsAloneDoesNotAdviseInit(t *testing.T) {
 	t.Parallel()
 	c := processes.New(t, 2)
@@ -67,7 +67,7 @@ func TestANodeThatIsAloneDoesNotAdviseInit(t *testing.T) {
 	})
 }
 
-// TestNoNodeAnswers: a command without a cluster says what to do.
+// TestNoNodeAnswers checks that a command suggests --server if it cannot reach any node.
 func TestNoNodeAnswers(t *testing.T) {
 	server := porttest.Closed(t)
 	for _, args := range [][]string{{"status"}, {"get", "k", "--timeout", "2s"}, {"put", "k", "v", "--timeout", "2s"}, {"init"}, {"shard", "list"}} {

@@ -17,8 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestAnArchiveIsKilled kills an archive under load, and then all nodes at once. Meanwhile clients write much more than nodes keep otherwise. A new
-// archive takes over at once, and nothing is missing. Then all nodes are killed once more, and it waits for them.
+// TestAnArchiveIsKilled kills an archive process under load, and then all nodes at once. Meanwhile clients write much
+// more log than the nodes would normally retain. A new archive process must take over at once, without a gap. When all
+// nodes are killed again, the archive must wait for them.
 func TestAnArchiveIsKilled(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
@@ -35,18 +36,19 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	archive.Kill()
 	for round := range 3 {
 		for i := range 2 {
-			storeOther(t, c, 2*round+i)
+			overwriteKeys(t, c, 2*round+i)
 		}
-		pause(ctx, 6*time.Second) // the nodes flush, and delete log
+		pause(ctx, 6*time.Second) // let the nodes flush and truncate their logs
 	}
 	restartAll(t, c, 0)
 	overdue := fmt.Sprintf("flotilla_archive_overdue_seconds{archive=%q}", dir)
 	if late := c.Metric(0, overdue); late < 10 {
-		t.Errorf("the archive is late by %v s, says a node that was restarted", late)
+		t.Errorf("a restarted node reports the archive as %v s overdue, want at least 10", late)
 	}
 
 	archive = launch(t, "archive", c.Args("backup", "archive", dir, "--every", "1s")...)
-	archive.WaitLine("The archive continues", 3*time.Minute) // it first copies what clients have written, beside their load
+	// The archive first copies its backlog while the load continues, which takes a while.
+	archive.WaitLine("The archive continues", 3*time.Minute)
 	wait.NoError(t, func() error {
 		if late := c.Metric(0, overdue); late > 5 {
 			return fmt.Errorf("the archive is still late by %v s", late)
@@ -63,7 +65,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 
 	spans := backup.Spans(backupRecords(t, dir))
 	if len(spans) != 1 {
-		t.Fatalf("something is missing: %v", spans)
+		t.Fatalf("the archive has the spans %v, want one without gaps", spans)
 	}
 	c.KillAll()
 	for i := range 2 {
@@ -73,8 +75,8 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	}
 }
 
-// storeOther writes 10 MB over the same keys.
-func storeOther(t *testing.T, c *processes.Cluster, seed int) {
+// overwriteKeys writes 10 MB, always to the same keys.
+func overwriteKeys(t *testing.T, c *processes.Cluster, seed int) {
 	t.Helper()
 	to := c.Redis(0)
 	for i := range 100 {
@@ -82,11 +84,11 @@ func storeOther(t *testing.T, c *processes.Cluster, seed int) {
 	}
 }
 
-// restartAll kills all nodes at once, and starts them again after some time.
-func restartAll(t *testing.T, c *processes.Cluster, away time.Duration) {
+// restartAll kills all nodes at once, and restarts them after the given downtime.
+func restartAll(t *testing.T, c *processes.Cluster, downtime time.Duration) {
 	t.Helper()
 	c.KillAll()
-	pause(t.Context(), away)
+	pause(t.Context(), downtime)
 	c.StartAll()
 	c.Settle()
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestArchiveWhileGroupsChange adds a group to a cluster under load, and removes another one. An archive has every moment of that.
+// TestArchiveWhileGroupsChange adds one group and removes another under load. The archive must be able to restore any
+// moment of that period.
 func TestArchiveWhileGroupsChange(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
@@ -38,7 +39,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	for _, order := range [][]string{{"add"}, {"remove", "2"}} {
 		from := time.Now()
 		c.Must(append([]string{"group"}, order...)...)
-		wait.NoError(t, func() error { return groupsAre(c, 2, order[0] == "add") })
+		wait.NoError(t, func() error { return checkGroupExists(c, 2, order[0] == "add") })
 		changes = append(changes, [2]time.Time{from, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
@@ -49,7 +50,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	c.KillAll()
 	spans := backup.Spans(backupRecords(t, dir))
 	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changes[1][1].UnixMilli() {
-		t.Fatalf("one can go back to %v, want all from %d to %d", spans, began.UnixMilli(), changes[1][1].UnixMilli())
+		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changes[1][1].UnixMilli())
 	}
 	for _, during := range changes {
 		for range 2 {
@@ -62,8 +63,9 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	}
 }
 
-// groupsAre returns an error unless no shard moves, and a group exists or not.
-func groupsAre(c *processes.Cluster, id uint64, exists bool) error {
+// checkGroupExists returns an error unless the existence of group id matches exists. It then waits for all shard moves
+// to finish.
+func checkGroupExists(c *processes.Cluster, id uint64, exists bool) error {
 	if has := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); has != exists {
 		return fmt.Errorf("group %d exists: %t", id, has)
 	}

@@ -36,11 +36,13 @@ const (
 	counterKeys  = 16
 	accountCount = 32
 	accountMoney = 1000
-	writesMax    = 40_000 // about, of each client, so that a test can read them back
+	// writesMax roughly limits the writes of each client, so that a test can read them all back.
+	writesMax = 40_000
 )
 
-// restoredShapes are clusters into which backups are restored. The one under load has 3 nodes, 4 groups and 16 shards.
-// Without devNodes there are three processes, one of which is killed meanwhile.
+// restoredShapes lists the shapes of the clusters that backups are restored into. The source cluster has 3 nodes, 4
+// groups and 16 shards. If devNodes is 0, the cluster has three processes, and one of them is killed during the
+// restore.
 var restoredShapes = []struct {
 	devNodes int
 	cluster.Shape
@@ -52,10 +54,10 @@ var restoredShapes = []struct {
 	{4, cluster.Shape{Shards: 512, Groups: 2}},
 }
 
-// TestBackup (make backups N=20) takes backups of three nodes under load, with an archive beside them. Meanwhile shards
-// move, and the busiest node is killed -9 again and again. Then it restores each backup, and as many other moments, into
-// clusters of other shapes. They have every write that was acknowledged before that moment, none that was begun after it,
-// and no half of a transaction.
+// TestBackup (make backups N=20) backs up three nodes under load while an archive runs. Meanwhile shards move, and the
+// busiest node is repeatedly killed with -9. The test then restores each backup, and as many random moments, into
+// clusters of other shapes. A restored cluster must have every write that was acknowledged before its moment, no write
+// that began after it, and no partial transaction.
 func TestBackup(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
@@ -78,7 +80,7 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-// backUpUnderLoad returns the names of the backups.
+// backUpUnderLoad takes backups under load, shard moves and kills, and returns their names.
 func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*series) (names []string) {
 	t.Helper()
 	archive := startArchive(t, c, dir, "1s")
@@ -87,10 +89,11 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*seri
 	defer running.Wait()
 	defer stop()
 	runAll(ctx, &running, all)
-	running.Go(func() { moveAbout(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
+	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
 	kills := 0
 	running.Go(func() {
-		for ctx.Err() == nil { // at least once
+		// This loop kills a node at least once.
+		for ctx.Err() == nil {
 			pause(ctx, rand.N(2*time.Second))
 			killAndRestart(ctx, c)
 			kills++
@@ -111,7 +114,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*seri
 	return names
 }
 
-// startArchive starts an archive, and waits until it has all that happens from now on.
+// startArchive starts an archive process, and waits until it is recording changes.
 func startArchive(t *testing.T, c *processes.Cluster, dir, every string) *processes.Process {
 	t.Helper()
 	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", every)...)
@@ -119,7 +122,7 @@ func startArchive(t *testing.T, c *processes.Cluster, dir, every string) *proces
 	return archive
 }
 
-// waitArchived waits until an archive has saved a moment.
+// waitArchived waits until the archive in dir covers the given moment.
 func waitArchived(t *testing.T, dir string, moment time.Time) {
 	t.Helper()
 	wait.NoError(t, func() error {
@@ -130,14 +133,14 @@ func waitArchived(t *testing.T, dir string, moment time.Time) {
 	})
 }
 
-// runAll has all series write until ctx ends.
+// runAll starts all series, which write until ctx ends.
 func runAll(ctx context.Context, running *sync.WaitGroup, all []*series) {
 	for _, s := range all {
 		running.Go(func() { s.run(ctx) })
 	}
 }
 
-// runBackup runs flotilla backup, which may take long, and returns what it has printed.
+// runBackup runs flotilla backup with a long timeout, and returns its output.
 func runBackup(t *testing.T, c *processes.Cluster, args ...string) string {
 	t.Helper()
 	stdout, stderr, code := c.Begin(append([]string{"backup"}, args...)...).Wait(time.Hour)
@@ -161,38 +164,38 @@ func backupRecords(t *testing.T, dir string) []*backup.Record {
 	return records
 }
 
-// restore restores what the flags say into a new cluster, and returns its Redis address.
+// restore restores the backup that flags select into a new cluster, and returns that cluster's Redis address.
 func restore(t *testing.T, dir string, shape int, flags ...string) (addr string) {
 	t.Helper()
 	flags = append([]string{"backup", "restore", dir, "--temp", t.TempDir()}, flags...)
-	like := restoredShapes[shape%len(restoredShapes)]
-	if like.devNodes > 0 {
-		to := processes.FoundDev(t, like.devNodes, like.Shape)
-		restoreAgainAndAgain(t, to.Args(flags...))
+	target := restoredShapes[shape%len(restoredShapes)]
+	if target.devNodes > 0 {
+		to := processes.FoundDev(t, target.devNodes, target.Shape)
+		restoreWithKills(t, to.Args(flags...))
 		to.MustVerify()
 		return to.RESP(0)
 	}
-	to := processes.Found(t, 3, like.Shape)
+	to := processes.Found(t, 3, target.Shape)
 	var killing sync.WaitGroup
 	killing.Go(func() {
 		pause(t.Context(), rand.N(time.Second))
 		killAndRestart(t.Context(), to)
 	})
 	defer killing.Wait()
-	restoreAgainAndAgain(t, to.Args(flags...))
+	restoreWithKills(t, to.Args(flags...))
 	killing.Wait()
 	to.MustVerify()
 	return to.RESP(0)
 }
 
-// restoreAgainAndAgain kills the command at random moments, and runs it again until it ends by itself.
-func restoreAgainAndAgain(t *testing.T, command []string) {
+// restoreWithKills kills the command at random moments and reruns it, until one run completes.
+func restoreWithKills(t *testing.T, command []string) {
 	t.Helper()
-	for patience := time.Second; ; patience *= 2 {
+	for delayMax := time.Second; ; delayMax *= 2 {
 		p := launch(t, "restore", command...)
 		select {
 		case <-p.Exited:
-		case <-time.After(rand.N(patience)):
+		case <-time.After(rand.N(delayMax)):
 			p.Kill()
 		}
 		code := p.Cmd.ProcessState.ExitCode()
@@ -207,22 +210,22 @@ func restoreAgainAndAgain(t *testing.T, command []string) {
 	}
 }
 
-// checkRestored checks that a restored cluster has what there was at a moment.
+// checkRestored checks that a restored cluster holds the data as of cut.
 func checkRestored(t *testing.T, addr string, all []*series, cut int64) {
 	t.Helper()
 	for _, s := range all {
 		has, err := s.read(t.Context(), addr)
-		if err = errors.Join(err, s.judge(has, cut)); err != nil {
+		if err = errors.Join(err, s.check(has, cut)); err != nil {
 			t.Errorf("%s: %v", s.name, err)
 		}
 	}
-	if money, err := sum(t.Context(), redisAt(t, addr)); err != nil || money != accountCount*accountMoney {
+	if money, err := totalBalance(t.Context(), redisAt(t, addr)); err != nil || money != accountCount*accountMoney {
 		t.Errorf("all accounts have %d, want %d (%v)", money, accountCount*accountMoney, err)
 	}
 	checkBulk(t, redisAt(t, addr))
 }
 
-// bulkKeys returns keys that never change, so that a backup takes a while.
+// bulkKeys returns the keys of filler data. It never changes, and makes a backup take a while.
 func bulkKeys() []string {
 	if *backupCount > 1 {
 		return numbered("bulk", 400)
@@ -243,31 +246,34 @@ func checkBulk(t *testing.T, from *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
 		if value, err := from.Get(t.Context(), key).Result(); err != nil || value != bulk(i) {
-			t.Fatalf("%s has %d bytes (%v), or others than before", key, len(value), err)
+			t.Fatalf("%s differs from what was written: got %d bytes, %v", key, len(value), err)
 		}
 	}
 }
 
-// series is a client that writes numbers from 1 on, one after another.
+// series is a client that writes the numbers 1, 2, 3 and so on, one at a time.
 type series struct {
 	name  string
 	write func(ctx context.Context, n int) error
-	read  func(ctx context.Context, addr string) ([]int, error) // the numbers that a restored cluster has
+	// read returns the numbers that the restored cluster at addr holds.
+	read func(ctx context.Context, addr string) ([]int, error)
 
-	begun, done []int64 // when, in unix ms
+	// begun and done hold the start and end time of each write, in Unix milliseconds.
+	begun, done []int64
 }
 
-const unknown = math.MaxInt64 // done, if no reply said so
+// neverDone is the end time of a write that was not acknowledged.
+const neverDone = math.MaxInt64
 
 func (s *series) String() string { return fmt.Sprint(s.name, " ", len(s.done)) }
 
 func (s *series) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		s.begun = append(s.begun, time.Now().UnixMilli())
-		err := s.write(context.Background(), len(s.begun)) // its timeout ends it
+		err := s.write(context.Background(), len(s.begun)) // the client's own timeout bounds the write
 		done := time.Now().UnixMilli()
 		if err != nil {
-			done = unknown
+			done = neverDone
 			pause(ctx, 10*time.Millisecond) // the node may be down
 		}
 		if rest := *backupLoad / writesMax; rest > 0 {
@@ -277,8 +283,9 @@ func (s *series) run(ctx context.Context) {
 	}
 }
 
-// lagMax is how far the time of a group may be behind the real time. A node that has stood still reads old pings, and
-// takes the others' clocks for slow by as much. Only make backups has the machine to itself.
+// lagMax returns how far a group's time may lag behind real time. A node that has stalled reads old pings, and
+// concludes that the other clocks are slow by the length of the stall. The limit is tight only under make backups,
+// which has the machine to itself.
 func lagMax() time.Duration {
 	if *backupCount > 1 {
 		return 500 * time.Millisecond
@@ -286,9 +293,10 @@ func lagMax() time.Duration {
 	return 3 * time.Second
 }
 
-// judge checks that all numbers are there that were done before a moment, and none that was begun after it. The time of
-// a group is that of the clocks of its nodes as they know them, which is never ahead here.
-func (s *series) judge(has []int, cut int64) error {
+// check verifies that has includes every number acknowledged before cut, and none whose write began after cut. A
+// group's time derives from its nodes' estimates of each other's clocks, so in this test it is never ahead of real
+// time.
+func (s *series) check(has []int, cut int64) error {
 	slices.Sort(has)
 	for i, n := range has {
 		switch {
@@ -324,7 +332,7 @@ func backupSeries(t *testing.T, c *processes.Cluster) (all []*series) {
 	return all
 }
 
-// counter writes each number to the next of some keys, over an earlier one. Each number has an expiry of its own.
+// counter returns a series that writes its numbers round-robin to a few keys. Each number has a different expiry time.
 func counter(t *testing.T, store *client.Client, database int) *series {
 	keys := numbered("counter", counterKeys)
 	tomorrow := time.Now().Add(24 * time.Hour).Truncate(time.Second)
@@ -382,7 +390,8 @@ var collectionKinds = []collectionKind{
 		}},
 }
 
-// collection adds each number to a collection. The same transaction counts it, and moves money from account to account.
+// collection returns a series that adds each number to a collection. The same transaction increments a count, and
+// transfers money between two accounts.
 func collection(t *testing.T, addr string, kind collectionKind) *series {
 	to, count := databaseAt(t, addr, 0), kind.name+":count"
 	write := func(ctx context.Context, n int) error {
@@ -391,7 +400,7 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 			amount := rand.Int64N(accountMoney)
 			p.DecrBy(ctx, fmt.Sprint("account:", rand.IntN(accountCount)), amount)
 			p.IncrBy(ctx, fmt.Sprint("account:", rand.IntN(accountCount)), amount)
-			return kind.add(p, kind.name, fmt.Sprintf("%08d%092d", n, 0)) // soon it has pages
+			return kind.add(p, kind.name, fmt.Sprintf("%08d%092d", n, 0)) // long elements soon split the collection into pages
 		})
 		return err
 	}
@@ -411,8 +420,8 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 	return &series{name: kind.name, write: write, read: read}
 }
 
-// sum is the money of all accounts.
-func sum(ctx context.Context, from *redis.Client) (sum int, err error) {
+// totalBalance returns the sum of all accounts.
+func totalBalance(ctx context.Context, from *redis.Client) (sum int, err error) {
 	values, err := from.MGet(ctx, numbered("account", accountCount)...).Result()
 	for _, v := range values {
 		n, _ := strconv.Atoi(fmt.Sprint(v))

@@ -17,10 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// selection are keys that flags of flotilla backup restore select: strings, and a hash with many pages.
+// selection is a set of keys that flags select for flotilla backup restore. It has strings, and a hash with many
+// pages.
 type selection struct {
 	flags  []string
-	in     *redis.Client
+	rdb    *redis.Client
 	prefix string
 }
 
@@ -34,7 +35,7 @@ func selectedField(i int) string { return fmt.Sprintf("%0100d", i) }
 
 func (s *selection) store(t *testing.T) {
 	t.Helper()
-	if _, err := s.in.Pipelined(t.Context(), func(p redis.Pipeliner) error {
+	if _, err := s.rdb.Pipelined(t.Context(), func(p redis.Pipeliner) error {
 		for i, key := range s.keys() {
 			p.Set(t.Context(), key, selectedText(i), 0)
 		}
@@ -50,11 +51,11 @@ func (s *selection) store(t *testing.T) {
 func (s *selection) check(t *testing.T) {
 	t.Helper()
 	for i, key := range s.keys() {
-		if text, err := s.in.Get(t.Context(), key).Result(); err != nil || text != selectedText(i) {
-			t.Fatalf("%s has %d bytes (%v), or others than before", key, len(text), err)
+		if text, err := s.rdb.Get(t.Context(), key).Result(); err != nil || text != selectedText(i) {
+			t.Fatalf("%s differs from what was written: got %d bytes, %v", key, len(text), err)
 		}
 	}
-	fields, err := s.in.HGetAll(t.Context(), s.hash()).Result()
+	fields, err := s.rdb.HGetAll(t.Context(), s.hash()).Result()
 	if err != nil || len(fields) != selectedFields {
 		t.Fatalf("the hash has %d fields (%v), want %d", len(fields), err, selectedFields)
 	}
@@ -67,16 +68,17 @@ func (s *selection) check(t *testing.T) {
 
 func (s *selection) delete(t *testing.T) {
 	t.Helper()
-	if err := s.in.Del(t.Context(), append(s.keys(), s.hash())...).Err(); err != nil {
+	if err := s.rdb.Del(t.Context(), append(s.keys(), s.hash())...).Err(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestRestoresThatAreRepeated restores some keys and a whole backup. The commands are killed, repeated, given up, and refused if they would overwrite
-// a change.
+// TestRestoresThatAreRepeated restores selected keys and a whole backup. It kills, repeats and abandons these
+// restores, and checks that a restore is refused if it would overwrite a change.
 func TestRestoresThatAreRepeated(t *testing.T) {
 	t.Parallel()
-	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 2, Groups: 2}) // so few that a restore has many steps
+	// With only two shards, a restore takes many steps.
+	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 2, Groups: 2})
 	all := []*selection{
 		{[]string{"--prefix", "user:"}, databaseAt(t, c.RESP(0), 0), "user:"},
 		{[]string{"--database", "3"}, databaseAt(t, c.RESP(0), 3), ""},
@@ -87,39 +89,40 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "backups")
 	runBackup(t, c, "create", dir)
 	record := backupRecords(t, dir)[0]
-	all[0].in.Set(t.Context(), "later", "kept", 0)
+	all[0].rdb.Set(t.Context(), "later", "kept", 0)
 	for _, s := range all {
 		t.Run(strings.Join(s.flags, " "), func(t *testing.T) {
 			restoreSelection(t, c, s, append([]string{"restore", dir}, s.flags...))
 		})
 	}
-	if later, err := all[0].in.Get(t.Context(), "later").Result(); later != "kept" {
+	if later, err := all[0].rdb.Get(t.Context(), "later").Result(); later != "kept" {
 		t.Errorf("a key that was not to be restored is %q, %v", later, err)
 	}
 
 	flush := func() {
-		if err := all[0].in.FlushAll(t.Context()).Err(); err != nil {
+		if err := all[0].rdb.FlushAll(t.Context()).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	node := flotillav1.NewBackupClient(c.Conn(0))
 	whole, writing := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
-	for given := false; !given; {
-		killWriting(t, c, flush, writing, whole)
+	for abandoned := false; !abandoned; {
+		killWhileWriting(t, c, flush, writing, whole)
 		_, stderr, code := c.Run("backup", "abandon", record.Name, "--server", c.GRPC(0))
-		given = code == 0
-		if !given && !strings.Contains(stderr, "nothing was deleted") && !strings.Contains(stderr, "still has keys") { // it was killed too late
+		abandoned = code == 0
+		if !abandoned && !strings.Contains(stderr, "nothing was deleted") && !strings.Contains(stderr, "still has keys") { // the restore was killed too late
 			t.Fatalf("backup abandon: exit %d: %s", code, stderr)
 		}
 	}
 	for _, s := range all {
-		if n, err := s.in.DBSize(t.Context()).Result(); n != 0 || err != nil {
+		if n, err := s.rdb.DBSize(t.Context()).Result(); n != 0 || err != nil {
 			t.Errorf("after backup abandon there are %d keys, %v", n, err)
 		}
 	}
-	killWriting(t, c, flush, writing, whole)
+	killWhileWriting(t, c, flush, writing, whole)
 	stdout, stderr, code := c.Run(append([]string{"backup"}, whole...)...)
-	if t.Log(stdout, stderr); code != 0 && !strings.Contains(stderr, "is already restored") {
+	t.Log(stdout, stderr)
+	if code != 0 && !strings.Contains(stderr, "is already restored") {
 		t.Fatalf("the restore was not continued: exit %d", code)
 	}
 	for _, s := range all {
@@ -129,27 +132,28 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 
 func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restore []string) {
 	changed := strings.Repeat("x", len(selectedField(7)))
-	s.in.HSet(t.Context(), s.hash(), "7", changed)
-	s.in.Del(t.Context(), s.keys()[0])
+	s.rdb.HSet(t.Context(), s.hash(), "7", changed)
+	s.rdb.Del(t.Context(), s.keys()[0])
 	if _, stderr, code := c.Run(append([]string{"backup"}, restore...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
 		t.Errorf("a key has changed: exit %d: %s", code, stderr)
 	}
-	if field, err := s.in.HGet(t.Context(), s.hash(), "7").Result(); field != changed {
+	if field, err := s.rdb.HGet(t.Context(), s.hash(), "7").Result(); field != changed {
 		t.Errorf("a restore that was refused has written %q, %v", field, err)
 	}
 	writing := func() bool {
-		n, err := s.in.Exists(t.Context(), s.keys()[:2]...).Result() // these come first
+		n, err := s.rdb.Exists(t.Context(), s.keys()[:2]...).Result() // these keys are restored first
 		return err == nil && n > 0
 	}
-	killWriting(t, c, func() { s.delete(t) }, writing, restore)
+	killWhileWriting(t, c, func() { s.delete(t) }, writing, restore)
 	for range 2 {
 		t.Log(runBackup(t, c, restore...))
 		s.check(t)
 	}
 }
 
-// killWriting kills flotilla backup -9 when it has written something. If the command was faster, it begins anew.
-func killWriting(t *testing.T, c *processes.Cluster, clear func(), writing func() bool, args []string) {
+// killWhileWriting kills flotilla backup with -9 once it has written something. It starts over if the command finishes
+// first.
+func killWhileWriting(t *testing.T, c *processes.Cluster, clear func(), writing func() bool, args []string) {
 	t.Helper()
 	wait.For(t, "a restore is killed before its end", func() bool {
 		clear()
@@ -161,12 +165,12 @@ func killWriting(t *testing.T, c *processes.Cluster, clear func(), writing func(
 	})
 }
 
-// storedRecords counts what a cluster holds, also while it serves no clients.
-func storedRecords(t *testing.T, node flotillav1.BackupClient, of *backup.Record) (n uint64) {
+// storedRecords counts the records in a cluster. It works even while the cluster serves no clients.
+func storedRecords(t *testing.T, node flotillav1.BackupClient, record *backup.Record) (n uint64) {
 	t.Helper()
-	for _, g := range of.Groups {
-		for shard := range of.Shards {
-			a, err := node.Sum(t.Context(), &flotillav1.SumRequest{ClusterId: of.ClusterID, Group: g.ID, Shard: uint32(shard)})
+	for _, g := range record.Groups {
+		for shard := range record.Shards {
+			a, err := node.Sum(t.Context(), &flotillav1.SumRequest{ClusterId: record.ClusterID, Group: g.ID, Shard: uint32(shard)})
 			if err != nil {
 				t.Fatal(err)
 			}

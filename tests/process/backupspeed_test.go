@@ -30,7 +30,7 @@ const documentBytes = 4 << 10
 
 func documentKey(i int) string { return fmt.Sprint("document:", i) }
 
-// document has words and random parts, so that it can be compressed by about a half.
+// document returns a mix of words and random bytes that compresses to about half its size.
 func document(i int) string {
 	var seed [32]byte
 	copy(seed[:], fmt.Sprint(i))
@@ -43,8 +43,9 @@ func document(i int) string {
 	return b.String()[:documentBytes]
 }
 
-// TestBackupSpeed (make backup-speed GB=10) backs up a cluster under full load, and restores it. It prints what the
-// load loses, and how the restore compares with the bare disk. Both depend on the machine, so it checks only the data.
+// TestBackupSpeed (make backup-speed GB=10) backs up a cluster under full load, and restores it. It logs how much
+// throughput the load loses, and how the restore compares with the raw disk speed. Both depend on the machine, so it
+// asserts only that the data is correct.
 func TestBackupSpeed(t *testing.T) {
 	if *backupGB == 0 {
 		t.Skip("SKIPPED: make backup-speed runs it")
@@ -104,12 +105,12 @@ func measureRestore(t *testing.T, dir string, count int) {
 	for range 1000 {
 		i := mathrand.IntN(count)
 		if value, err := client.Get(t.Context(), documentKey(i)).Result(); err != nil || value != document(i) {
-			t.Fatalf("%s is not what it was (%v)", documentKey(i), err)
+			t.Fatalf("%s differs from what was written (%v)", documentKey(i), err)
 		}
 	}
 }
 
-// diskSpeed writes a file of 2 GiB and returns the bytes a second.
+// diskSpeed writes a 2 GiB file and returns the speed in bytes per second.
 func diskSpeed(t *testing.T) float64 {
 	file, err := os.Create(filepath.Join(t.TempDir(), "bare"))
 	if err != nil {
@@ -137,8 +138,9 @@ type fullLoad struct {
 	cmd  *exec.Cmd
 	done chan struct{}
 
-	mu    sync.Mutex
-	rates []float64 // of each second
+	mu sync.Mutex
+	// rates holds the throughput of each second so far.
+	rates []float64
 }
 
 func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
@@ -161,7 +163,8 @@ func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
 			var rate float64
 			if n, _ := fmt.Sscanf(lines.Text(), "%s %f ops/s", &at, &rate); n == 2 {
 				l.mu.Lock()
-				if l.rates = append(l.rates, rate); len(l.rates) == 1 {
+				l.rates = append(l.rates, rate)
+				if len(l.rates) == 1 {
 					close(first)
 				}
 				l.mu.Unlock()
@@ -176,7 +179,7 @@ func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
 	return l
 }
 
-// during returns the average rate while something is done. The load must not end before that.
+// during runs do and returns the average throughput in that time. It fails the test if the load ends first.
 func (l *fullLoad) during(t *testing.T, do func()) float64 {
 	t.Helper()
 	from := len(l.seconds())
@@ -202,5 +205,5 @@ func (l *fullLoad) seconds() []float64 {
 func (l *fullLoad) stop() {
 	l.cmd.Process.Kill() // fails only if it has ended
 	<-l.done
-	l.cmd.Wait() // its outcome is known
+	l.cmd.Wait() // the process was killed, so the error is expected
 }

@@ -20,18 +20,24 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// balancer is a TCP load balancer in front of the Redis ports of a cluster. It connects each client to the node that
-// has the fewest. It notes which jobs were sent, and how long clients wait for replies.
+// balancer is a TCP load balancer in front of the Redis ports of a cluster. It connects each client to the node with
+// the fewest connections. It records which jobs were sent, and how long clients wait for replies.
 type balancer struct {
-	addr  string
-	nodes []string // their Redis ports
+	addr string
+	// nodes holds the Redis address of each node.
+	nodes []string
 
-	mu      sync.Mutex     // guards what follows
-	up      []bool         // nodes that have been ready since they could last not be reached
-	clients []int          // of each node
-	sent    map[string]int // how often clients sent each job
+	// mu guards the fields below.
+	mu sync.Mutex
+	// up is set when a node reports that it is ready, and cleared when it is unreachable.
+	up []bool
+	// clients counts the connections to each node.
+	clients []int
+	// sent counts how often clients have sent each job.
+	sent    map[string]int
 	longest time.Duration
-	slow    []string // commands that took too long
+	// slow describes the commands that took longer than jobWaitMax.
+	slow []string
 }
 
 func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
@@ -58,7 +64,8 @@ func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 	return b
 }
 
-// check finds out whether a node is up. One that was ready and has lost a leader is still up.
+// check polls a node's readiness until ctx ends. A node that was ready stays up as long as it is reachable, even if it
+// loses a leader.
 func (b *balancer) check(ctx context.Context, node int, httpAddr string) {
 	for pause(ctx, 100*time.Millisecond) {
 		response, err := http.Get("http://" + httpAddr + "/readyz")
@@ -77,7 +84,7 @@ func (b *balancer) set(node int, up bool) {
 	b.up[node] = up
 }
 
-// serve connects a client to a node until one of them ends the connection.
+// serve relays between a client and a node until either closes the connection.
 func (b *balancer) serve(client net.Conn) {
 	defer client.Close()
 	node, server := b.connect()
@@ -86,11 +93,11 @@ func (b *balancer) serve(client net.Conn) {
 	}
 	defer b.leave(node)
 	defer server.Close()
-	talk := &conversation{b: b}
+	timer := &replyTimer{b: b}
 	go func() {
 		defer client.Close()
-		io.Copy(client, io.TeeReader(server, talk))
-		talk.Write(nil) // the client learns that there is no reply
+		io.Copy(client, io.TeeReader(server, timer))
+		timer.Write(nil) // a closed connection also ends the client's wait
 	}()
 	in, out := bufio.NewReader(client), bufio.NewWriter(server)
 	for {
@@ -98,7 +105,7 @@ func (b *balancer) serve(client net.Conn) {
 		if err != nil {
 			return
 		}
-		talk.asked(name, command)
+		timer.recordCommand(name, command)
 		out.Write(command)
 		if in.Buffered() == 0 && out.Flush() != nil {
 			return
@@ -106,7 +113,7 @@ func (b *balancer) serve(client net.Conn) {
 	}
 }
 
-// connect returns nil if no node is up.
+// connect dials the node with the fewest clients. The connection is nil if no node is up.
 func (b *balancer) connect() (node int, server net.Conn) {
 	for node = b.join(); node >= 0; node = b.join() {
 		server, err := net.DialTimeout("tcp", b.nodes[node], time.Second)
@@ -119,7 +126,8 @@ func (b *balancer) connect() (node int, server net.Conn) {
 	return node, nil
 }
 
-// join adds a client to the node that is up and has the fewest, or returns -1.
+// join assigns a client to the live node with the fewest clients, and returns that node. It returns -1 if no node is
+// up.
 func (b *balancer) join() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -141,22 +149,23 @@ func (b *balancer) leave(node int) {
 	b.clients[node]--
 }
 
-// conversation is what a client and a node say to each other.
-type conversation struct {
-	b       *balancer
-	waiting string // the first command since the last reply
+// replyTimer measures how long one client waits for its replies.
+type replyTimer struct {
+	b *balancer
+	// waiting is the name of the first command since the last reply.
+	waiting string
 	since   time.Time
 }
 
 var jobName = regexp.MustCompile(`job-\d+\.`)
 
-// pushes are the commands that put jobs in a queue. If a client gets no reply to one, it may send it again.
+// pushes lists the commands that enqueue jobs. A client may resend one if it gets no reply.
 var pushes = []string{"lpush", "rpush", "evalsha", "eval"}
 
-func (t *conversation) asked(name string, command []byte) {
+func (t *replyTimer) recordCommand(name string, command []byte) {
 	t.b.mu.Lock()
 	defer t.b.mu.Unlock()
-	if waits := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.waiting == "" && !waits {
+	if blocking := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.waiting == "" && !blocking {
 		t.waiting, t.since = name, time.Now()
 	}
 	if slices.Contains(pushes, name) {
@@ -166,8 +175,8 @@ func (t *conversation) asked(name string, command []byte) {
 	}
 }
 
-// Write is called with each part of a reply.
-func (t *conversation) Write(reply []byte) (int, error) {
+// Write receives each chunk of a reply, and records how long the client has waited for it.
+func (t *replyTimer) Write(reply []byte) (int, error) {
 	t.b.mu.Lock()
 	defer t.b.mu.Unlock()
 	if t.waiting != "" {
@@ -188,7 +197,7 @@ func (b *balancer) sentAgain(job string) bool {
 	return b.sent[job] > 1
 }
 
-// readCommand reads a command as clients send it, an array of strings.
+// readCommand reads one command in the form that clients send: a RESP array of strings.
 func readCommand(in *bufio.Reader) (name string, command []byte, err error) {
 	n, command, err := readLength(in, nil, '*')
 	for i := 0; i < n && err == nil; i++ {
@@ -206,7 +215,7 @@ func readCommand(in *bufio.Reader) (name string, command []byte, err error) {
 	return name, command, err
 }
 
-// readLength reads a line such as *3 or $5, and adds it to the command.
+// readLength reads a line such as *3 or $5, and appends it to command.
 func readLength(in *bufio.Reader, command []byte, kind byte) (int, []byte, error) {
 	line, err := in.ReadString('\n')
 	if err != nil {

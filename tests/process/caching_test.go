@@ -24,23 +24,28 @@ const cachedKeys = 16
 
 func cachedKey(i int) string { return fmt.Sprint("cached-", i%cachedKeys) }
 
-// cachedValue is a value of a counter that a client has had in its cache.
+// cachedValue is one value of a counter that a client has cached.
 type cachedValue struct {
-	key, value    int
-	invalidations int       // of the key, that the client had got when it asked for the value
-	asked, ended  time.Time // ended is zero while the client has it
+	key, value int
+	// invalidations counts the invalidations of the key that the client had received when it requested the value.
+	invalidations int
+	// asked is when the client requested the value. ended is when it dropped the value, or zero while it is cached.
+	asked, ended time.Time
 }
 
-// cachingClient keeps all counters in its cache, and reads one again as soon as it is told of a change.
+// cachingClient caches all counters, and rereads a counter as soon as it is invalidated.
 type cachingClient struct {
 	conn net.Conn
 	in   *bufio.Reader
-	// bcast clients get an invalidation with a key only for a write. Others also get one if their node may have missed changes.
+	// bcast is true in BCAST mode, where only a write causes an invalidation that names a key. In the default mode, a
+	// node also sends one if it may have missed changes.
 	bcast bool
 
-	mu            sync.Mutex // guards the fields below
-	has           [cachedKeys]*cachedValue
-	asked         []*cachedValue // without a reply yet
+	// mu guards the fields below.
+	mu     sync.Mutex
+	cached [cachedKeys]*cachedValue
+	// pending holds the requests that have no reply yet.
+	pending       []*cachedValue
 	invalidations [cachedKeys]int
 	history       []*cachedValue
 	resets        int
@@ -71,20 +76,21 @@ func startCaching(t *testing.T, addr, mode string) *cachingClient {
 	return c
 }
 
-// line is "" if the connection has ended.
+// line reads one line. It returns "" if the connection has ended.
 func (c *cachingClient) line() string {
 	line, _ := c.in.ReadString('\n')
 	return strings.TrimSpace(line)
 }
 
 func (c *cachingClient) ask(key int) {
-	c.asked = append(c.asked, &cachedValue{key: key, invalidations: c.invalidations[key], asked: time.Now()})
+	c.pending = append(c.pending, &cachedValue{key: key, invalidations: c.invalidations[key], asked: time.Now()})
 	fmt.Fprintf(c.conn, "GET %s\r\n", cachedKey(key))
 }
 
 func (c *cachingClient) drop(key int) {
-	if v := c.has[key]; v != nil {
-		v.ended, c.has[key] = time.Now(), nil
+	if v := c.cached[key]; v != nil {
+		v.ended = time.Now()
+		c.cached[key] = nil
 		c.ask(key)
 	}
 }
@@ -113,26 +119,29 @@ func (c *cachingClient) receive() (more bool) {
 			c.invalidations[key]++
 			c.drop(key)
 		}
-	case first == "" || len(c.asked) == 0:
+	case first == "" || len(c.pending) == 0:
 		c.err = fmt.Errorf("the client got %q", first)
 	case first[0] == '-':
-		c.ask(c.asked[0].key)
-		c.asked = c.asked[1:]
+		c.ask(c.pending[0].key)
+		c.pending = c.pending[1:]
 	default:
-		v := c.asked[0]
+		v := c.pending[0]
 		if first != "_" {
 			v.value, _ = strconv.Atoi(c.line())
 		}
-		c.asked, c.has[v.key], c.history = c.asked[1:], v, append(c.history, v)
+		c.pending = c.pending[1:]
+		c.cached[v.key] = v
+		c.history = append(c.history, v)
 	}
 	return c.err == nil
 }
 
-// lacks returns an error unless the cache has the last value of each counter. acked has the times of their increments.
-func (c *cachingClient) lacks(acked *[cachedKeys][]time.Time) error {
+// checkCurrent returns an error unless the cache holds the latest value of every counter. acked holds the time at
+// which each increment was acknowledged.
+func (c *cachingClient) checkCurrent(acked *[cachedKeys][]time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for key, v := range c.has {
+	for key, v := range c.cached {
 		if v == nil || v.value != len(acked[key]) {
 			return fmt.Errorf("counter %d is %d, but a cache has %+v (%v)", key, len(acked[key]), v, c.err)
 		}
@@ -140,8 +149,9 @@ func (c *cachingClient) lacks(acked *[cachedKeys][]time.Time) error {
 	return nil
 }
 
-// judge checks the history, and logs the longest time for which a value was kept after the next one had been acknowledged.
-func (c *cachingClient) judge(t *testing.T, acked *[cachedKeys][]time.Time) {
+// checkHistory checks all values that were ever cached. It logs the longest time that a value stayed cached after the
+// next one was acknowledged.
+func (c *cachingClient) checkHistory(t *testing.T, acked *[cachedKeys][]time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var stale time.Duration
@@ -161,9 +171,12 @@ func (c *cachingClient) judge(t *testing.T, acked *[cachedKeys][]time.Time) {
 	t.Logf("%d values were cached, %d times all were invalidated, the oldest was outdated for %v", len(c.history), c.resets, stale.Round(time.Millisecond))
 }
 
-// TestCachesFollowTheCluster: clients cache counters while others increment them, shards move, and other nodes are killed or stand still.
-// No value is older than a write that was acknowledged before its read, or with BCAST than the invalidations before it. Writes come in
-// rounds, and after each all caches must get the last values, so that a later write cannot hide a lost invalidation.
+// TestCachesFollowTheCluster has clients cache counters while another client increments them, shards move, and other
+// nodes are killed or suspended. A read must reflect every write that was acknowledged before it. With BCAST, it must
+// also reflect every invalidation that came before it.
+//
+// Writes come in rounds, and all caches must reach the latest values after each round. That way a later write cannot
+// hide a lost invalidation.
 func TestCachesFollowTheCluster(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{Shards: cachedKeys})
 	writer := c.Client(0)
@@ -172,7 +185,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 	var disturbing sync.WaitGroup
 	defer disturbing.Wait()
 	defer stop()
-	disturbing.Go(func() { moveAbout(ctx, c, 200*time.Millisecond, cachedKeys, cachedKey) })
+	disturbing.Go(func() { moveRandomly(ctx, c, 200*time.Millisecond, cachedKeys, cachedKey) })
 	done := make(chan struct{})
 	disturbing.Go(func() {
 		defer close(done)
@@ -204,7 +217,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 		writing.Wait()
 		for _, cache := range caches {
-			wait.NoError(t, func() error { return cache.lacks(&acked) })
+			wait.NoError(t, func() error { return cache.checkCurrent(&acked) })
 		}
 		select {
 		case <-done:
@@ -213,6 +226,6 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 	}
 	for _, cache := range caches {
-		cache.judge(t, &acked)
+		cache.checkHistory(t, &acked)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// verdict is the JSON of flotilla check.
+// verdict is the JSON output of flotilla check.
 type verdict struct {
 	Verdict string `json:"verdict"`
 	Ops     int    `json:"ops"`
@@ -23,9 +23,8 @@ type verdict struct {
 	Key     string `json:"key"`
 }
 
-// TestCheckWithKills lets flotilla check record while the node that leads most
-// groups, and then another one, is killed with -9 and restarted: the history is
-// linearizable.
+// TestCheckWithKills runs flotilla check while two nodes are killed with -9 and restarted in turn. The first is the
+// node that leads the most groups. The recorded history must be linearizable.
 func TestCheckWithKills(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	victim := c.Busiest()
@@ -49,15 +48,15 @@ func TestCheckWithKills(t *testing.T) {
 	if code != 0 || v.Verdict != "linearizable" {
 		t.Errorf("flotilla check: exit %d, %s\n%s", code, stdout, stderr)
 	}
-	// Deletes, conditions and reads are in it too: 2,500 entries are more
-	// operations than that.
+	// The test has waited for 2,500 log entries, and the history also includes reads. So it must have well over 1,000
+	// operations.
 	if v.Ops < 1_000 {
-		t.Errorf("only %d operations: the test tests nothing", v.Ops)
+		t.Errorf("got %d operations, want at least 1,000", v.Ops)
 	}
 }
 
-// TestPausedLeader: a leader that was stopped while another was elected and
-// overwrote a key does not answer with the old value when it goes on.
+// TestPausedLeader suspends a leader while a new leader is elected and overwrites a key. After it resumes, the old
+// leader must not return the old value.
 func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -68,9 +67,8 @@ func TestPausedLeader(t *testing.T) {
 	}
 }
 
-// readAtPausedLeader stops the leader of a key's group, overwrites the key
-// through another node, and returns what the old leader answers to a read that
-// reached it while it stood still.
+// readAtPausedLeader suspends the leader of a key's group and overwrites the key through another node. It returns the
+// old leader's reply to a read that arrived while it was suspended.
 func readAtPausedLeader(t *testing.T, c *processes.Cluster, key string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
@@ -80,17 +78,18 @@ func readAtPausedLeader(t *testing.T, c *processes.Cluster, key string) string {
 	if err := other.Set(ctx, key, "old", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
-	paused := dialDoor(t, c.RESP(leader))
+	paused := dialRaw(t, c.RESP(leader))
 	paused.send("GET", key)
-	if got := paused.reply(); got != "old" { // it is connected now, too
+	// This round trip also ensures that the node has accepted the connection.
+	if got := paused.reply(); got != "old" {
 		t.Fatalf("GET %s at its leader: %q", key, got)
 	}
 	c.Process(leader).Signal(syscall.SIGSTOP)
 	err := other.Set(ctx, key, "new", 0).Err()
-	paused.send("GET", key) // its kernel takes it
+	paused.send("GET", key) // the kernel buffers the request
 	c.Process(leader).Signal(syscall.SIGCONT)
 	if err != nil {
-		t.Fatalf("SET %s while its leader stands still: %v", key, err)
+		t.Fatalf("SET %s while its leader is suspended: %v", key, err)
 	}
 	return paused.reply()
 }

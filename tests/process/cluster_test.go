@@ -17,19 +17,19 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// launch starts flotilla with args; it is killed when the test ends.
+// launch starts flotilla with args. The process is killed when the test ends.
 func launch(t testing.TB, name string, args ...string) *processes.Process {
 	t.Helper()
 	return processes.Launch(t, processes.Product(t), name, args...)
 }
 
-// flotilla runs a command that needs no cluster to its end.
+// flotilla runs a command that needs no cluster, and waits for it to exit.
 func flotilla(t testing.TB, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
 	return processes.Begin(t, processes.Product(t), args...).Wait(wait.Deadline)
 }
 
-// redisAt connects to a Redis port that need not be a node's.
+// redisAt connects to the Redis port at addr, which need not belong to a node.
 func redisAt(t testing.TB, addr string) *redis.Client { return databaseAt(t, addr, 0) }
 
 // databaseAt connects to a database at a Redis port.
@@ -39,10 +39,10 @@ func databaseAt(t testing.TB, addr string, database int) *redis.Client {
 	return r
 }
 
-// pause sleeps, as a part of a scenario. It returns false if ctx has ended.
+// pause sleeps for d as a step of a scenario. It returns false if ctx has ended.
 func pause(ctx context.Context, d time.Duration) bool { return tick.Sleep(ctx, d) == nil }
 
-// statusAt waits until one particular node answers with its status.
+// statusAt waits until node i returns the cluster's status.
 func statusAt(t testing.TB, c *processes.Cluster, i int) (s *flotillav1.ClusterStatus) {
 	t.Helper()
 	wait.NoError(t, func() (err error) {
@@ -52,7 +52,7 @@ func statusAt(t testing.TB, c *processes.Cluster, i int) (s *flotillav1.ClusterS
 	return s
 }
 
-// processesOf returns the last process of each node.
+// processesOf returns the most recent process of each node.
 func processesOf(c *processes.Cluster) (all []*processes.Process) {
 	for i := range c.Nodes {
 		all = append(all, c.Process(i))
@@ -60,7 +60,7 @@ func processesOf(c *processes.Cluster) (all []*processes.Process) {
 	return all
 }
 
-// lines is a scanner over text, for the tests that look at tables.
+// lines splits text into lines.
 func lines(text string) []string {
 	var all []string
 	scanner := bufio.NewScanner(strings.NewReader(text))

@@ -20,16 +20,16 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestClusterClientsAddUp runs Socket.IO and other cluster clients at the finder ports, and on a Redis Cluster, which
-// shows that the program itself is right.
+// TestClusterClientsAddUp runs Socket.IO and other cluster clients against the finder ports. It also runs them against
+// a real Redis Cluster, to show that the test program itself is correct.
 func TestClusterClientsAddUp(t *testing.T) {
 	program := javaScript("Socket.IO and cluster clients in JavaScript", "clustered.js", "socket.io")
-	program.needed(t)
+	program.skipIfMissing(t)
 	t.Run("Redis", func(t *testing.T) { program.try(t, startRedisCluster(t)) })
 	t.Run("Flotilla", func(t *testing.T) { program.try(t, startFinders(t)) })
 }
 
-// TestRueidisHearsTheSentinel with the rule +sentinel.
+// TestRueidisHearsTheSentinel checks that rueidis receives Sentinel messages as a user with the rule +sentinel.
 func TestRueidisHearsTheSentinel(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "listener")
 	out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", program, "./listener").CombinedOutput()
@@ -41,7 +41,7 @@ func TestRueidisHearsTheSentinel(t *testing.T) {
 	}
 }
 
-// startFinders returns the finder ports of three nodes.
+// startFinders starts three nodes and returns the addresses of their finder ports.
 func startFinders(t *testing.T) []string {
 	c := processes.Found(t, 3, cluster.Shape{})
 	finders := []string{c.Finder(0), c.Finder(1), c.Finder(2)}
@@ -53,7 +53,7 @@ func startFinders(t *testing.T) []string {
 	return finders
 }
 
-// startRedisCluster returns the addresses of three masters.
+// startRedisCluster starts a Redis Cluster and returns the addresses of its three masters.
 func startRedisCluster(t *testing.T) (addrs []string) {
 	const masters, slots = 3, 16384
 	var all []*redistest.Server
@@ -61,7 +61,8 @@ func startRedisCluster(t *testing.T) (addrs []string) {
 	for i := range masters {
 		s := redistest.Start(t, "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus+i),
 			"--cluster-config-file", filepath.Join(t.TempDir(), "nodes.conf"))
-		all, addrs = append(all, s), append(addrs, s.Addr)
+		all = append(all, s)
+		addrs = append(addrs, s.Addr)
 		s.Do(t, "cluster", "addslotsrange", strconv.Itoa(i*slots/masters), strconv.Itoa((i+1)*slots/masters-1))
 		host, port, _ := net.SplitHostPort(addrs[0])
 		s.Do(t, "cluster", "meet", host, port, strconv.Itoa(bus))

@@ -26,19 +26,24 @@ var (
 )
 
 const (
-	setBatch    = 1000 // members that one SADD adds
-	pipelined   = 100  // commands
-	listRate    = 1000 // elements a second
-	listClients = 50   // that add them
+	// setBatch is the number of members per SADD.
+	setBatch = 1000
+	// pipelineDepth is the number of commands per pipeline.
+	pipelineDepth = 100
+	// listRate is the number of elements per second that listClients clients push in total.
+	listRate    = 1000
+	listClients = 50
 	moveRest    = 10 * time.Second
-	moveWaitMax = 15 * time.Minute // other shards may move too, because the load has changed
+	// moveWaitMax is long because other shards may also move when the load changes.
+	moveWaitMax = 15 * time.Minute
 
-	// What TestCollections holds the nodes to.
-	listWaitMax     = time.Second
-	nodeMemoryMax   = 1 << 30
-	nodeRestartMax  = 20 * time.Second
-	diskToDataMax   = 4 // without the log
-	samplesOfChecks = 1000
+	// TestCollections enforces these limits.
+	listWaitMax    = time.Second
+	nodeMemoryMax  = 1 << 30
+	nodeRestartMax = 20 * time.Second
+	// diskToDataMax limits the ratio of disk usage to data, not counting the log.
+	diskToDataMax = 4
+	checkSamples  = 1000
 )
 
 func member(i int) string  { return fmt.Sprint("member:", i) }
@@ -47,9 +52,9 @@ func hashFields(i int) map[string]string {
 	return map[string]string{"name": fmt.Sprint("user ", i), "visits": fmt.Sprint(i % 100), "city": "Berlin"}
 }
 
-// TestCollections (make collections) fills a set and makes many small hashes, while a list grows all the time. Then the
-// shards of all these move, and each node is killed -9 and started again. Nothing is missing, no client of the list
-// waits long, and memory and disk stay in proportion.
+// TestCollections (make collections) fills a large set and creates many small hashes while a list grows continuously.
+// It then moves their shards, and kills and restarts each node. No data may be lost, no writer of the list may wait
+// long, and memory and disk usage must stay proportional to the data.
 func TestCollections(t *testing.T) {
 	if *growFor == 0 {
 		t.Skip("SKIPPED: make collections runs it")
@@ -57,7 +62,7 @@ func TestCollections(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), *growFor)
 	defer stop()
-	watch, list := newWatch(t, c), &growingList{t: t, samples: make(map[int64]string)}
+	watch, list := newUsageMonitor(t, c), &growingList{t: t, samples: make(map[int64]string)}
 	var running sync.WaitGroup
 	running.Go(func() { watch.run(ctx, 5*time.Second, time.Minute) })
 	running.Go(func() { list.grow(ctx, c) })
@@ -72,7 +77,7 @@ func TestCollections(t *testing.T) {
 	running.Wait()
 
 	checkCollections(t, c.Redis(0), list)
-	judgeSizes(watch, list)
+	checkSizes(watch, list)
 	for i := range c.Nodes {
 		c.Kill(i)
 		began := time.Now()
@@ -108,12 +113,12 @@ func addHash(i int) []string {
 func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i int) []string) {
 	var filling sync.WaitGroup
 	var next, failures atomic.Int64
-	for i := range doors {
-		conn := dialDoor(t, c.RESP(i%len(c.Nodes)))
+	for i := range rowConns {
+		conn := dialRaw(t, c.RESP(i%len(c.Nodes)))
 		filling.Go(func() {
-			var left []int // commands without a good reply
+			var left []int // commands that have not succeeded yet
 			for {
-				for len(left) < pipelined {
+				for len(left) < pipelineDepth {
 					i := int(next.Add(1)) - 1
 					if i >= n {
 						break
@@ -128,7 +133,8 @@ func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i i
 					if reply[0] != '-' {
 						return nil
 					}
-					if failed = append(failed, left[i]); failures.Add(1) <= 10 {
+					failed = append(failed, left[i])
+					if failures.Add(1) <= 10 {
 						t.Logf("%s: %s", command(left[i])[0], reply)
 					}
 					return nil
@@ -148,11 +154,15 @@ func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i i
 type growingList struct {
 	t *testing.T
 
-	mu      sync.Mutex // guards what follows
-	pushed  int64      // acknowledged
-	failed  int64
-	samples map[int64]string // elements by their index
-	waited  time.Duration    // the longest that a client has waited, since during began
+	// mu guards the fields below.
+	mu sync.Mutex
+	// pushed counts the acknowledged elements.
+	pushed int64
+	failed int64
+	// samples maps some list indexes to their elements.
+	samples map[int64]string
+	// waited is the longest wait of any client since the last call of during.
+	waited time.Duration
 }
 
 func (l *growingList) grow(ctx context.Context, c *processes.Cluster) {
@@ -179,7 +189,8 @@ func (l *growingList) push(client *redis.Client, element string) {
 	l.waited = max(l.waited, took)
 	switch {
 	case err != nil:
-		if l.failed++; l.failed <= 10 {
+		l.failed++
+		if l.failed <= 10 {
 			l.t.Errorf("after %v RPUSH failed: %v", took, err)
 		}
 		return
@@ -189,7 +200,7 @@ func (l *growingList) push(client *redis.Client, element string) {
 	l.pushed++
 }
 
-// during does something, and reports how long the list's clients had to wait meanwhile.
+// during runs do, and checks how long the list's clients had to wait in that time.
 func (l *growingList) during(what string, do func()) {
 	l.mu.Lock()
 	l.waited = 0
@@ -212,7 +223,7 @@ func moveCollections(ctx context.Context, c *processes.Cluster, list *growingLis
 	for ; pause(ctx, moveRest); moves++ {
 		key := []string{"set", "list", hashKey(moves)}[moves%3]
 		shard := shardmap.Shard([]byte(key), shardmap.ShardsDefault)
-		group := 2 + (shardsOf(c)[shard].Group-1)%4 // the next one of four
+		group := 2 + (shardsOf(c)[shard].Group-1)%4 // the next of the four data groups
 		list.during(fmt.Sprintf("moving the shard of %s to group %d", key, group), func() {
 			for _, args := range [][]string{{"shard", "move", fmt.Sprint(shard), fmt.Sprint(group)}, {"move", "wait"}} {
 				command := c.Begin(args...)
@@ -239,10 +250,10 @@ func checkCollections(t *testing.T, client *redis.Client, list *growingList) {
 	if n, err := client.LLen(ctx, "list").Result(); n < list.pushed || n > list.pushed+list.failed {
 		t.Errorf("the list has %d elements, want %d (%v)", n, list.pushed, err)
 	}
-	for range samplesOfChecks {
+	for range checkSamples {
 		i := rand.IntN(*setMembers)
-		if there, err := client.SMIsMember(ctx, "set", member(i), member(i+*setMembers)).Result(); err != nil || !there[0] || there[1] {
-			t.Errorf("the set has %s and another one that was not added: %v, %v", member(i), there, err)
+		if found, err := client.SMIsMember(ctx, "set", member(i), member(i+*setMembers)).Result(); err != nil || !found[0] || found[1] {
+			t.Errorf("the set has %s and another one that was not added: %v, %v", member(i), found, err)
 		}
 		i = rand.IntN(*hashCount)
 		fields, err := client.HGetAll(ctx, hashKey(i)).Result()
@@ -255,11 +266,11 @@ func checkCollections(t *testing.T, client *redis.Client, list *growingList) {
 			t.Errorf("element %d of the list is %q, want %q (%v)", i, got, want, err)
 		}
 	}
-	t.Logf("sizes and %d samples are right, checked in %v", 2*samplesOfChecks+len(list.samples), time.Since(began).Round(time.Millisecond))
+	t.Logf("sizes and %d samples are right, checked in %v", 2*checkSamples+len(list.samples), time.Since(began).Round(time.Millisecond))
 }
 
-// judgeSizes compares memory and disk of the nodes with the data.
-func judgeSizes(w *watch, list *growingList) {
+// checkSizes checks the nodes' memory and disk usage against the size of the data.
+func checkSizes(w *usageMonitor, list *growingList) {
 	data := int64(*setMembers*len(member(*setMembers)) + *hashCount*(len(hashKey(*hashCount))+40))
 	data += list.pushed * int64(len("element 10000 of client 10"))
 	for node := range w.c.Nodes {
@@ -267,7 +278,7 @@ func judgeSizes(w *watch, list *growingList) {
 		for _, s := range w.samples {
 			memory = max(memory, s.rss[node])
 		}
-		end := w.look()
+		end := w.takeSample()
 		w.t.Logf("node %d: %d MB of data, at most %d MB of memory; on disk %d MB of data and %d MB of log",
 			node+1, data>>20, memory>>20, end.state[node]>>20, end.log[node]>>20)
 		if memory > nodeMemoryMax {

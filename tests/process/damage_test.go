@@ -18,8 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// newest is the last of the files that match in a node's data dir: Pebble
-// numbers them.
+// newest returns the last file in a data dir that matches pattern. Pebble numbers its files in ascending order.
 func newest(t *testing.T, dataDir string, pattern ...string) string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(append([]string{dataDir}, pattern...)...))
@@ -29,9 +28,8 @@ func newest(t *testing.T, dataDir string, pattern ...string) string {
 	return slices.Max(names)
 }
 
-// change rewrites a file in place, as a disk does that goes bad, and returns
-// what it held.
-func change(t *testing.T, path string, damage func(text []byte) []byte) (before []byte) {
+// rewriteFile rewrites a file in place, as a failing disk might, and returns its previous contents.
+func rewriteFile(t *testing.T, path string, damage func(text []byte) []byte) (before []byte) {
 	t.Helper()
 	before, err := os.ReadFile(path)
 	if err == nil {
@@ -43,8 +41,8 @@ func change(t *testing.T, path string, damage func(text []byte) []byte) (before 
 	return before
 }
 
-// logEnd is the file that a node's log ends in, and where its frames begin; the
-// last number is where they end. raft/logstore/doc.go draws them.
+// logEnd returns the last segment of a node's log and the offsets of its frames. The final offset is the end of the
+// last frame. See raft/logstore/doc.go for the format.
 func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dataDir, "log", "segments", "*.log"))
@@ -79,7 +77,7 @@ func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 	return path, append(frames, at)
 }
 
-// endsWithinAFile reports whether the last file of a node's log has several frames, and room for some more.
+// endsWithinAFile reports whether the last segment of a node's log has several frames, and room for more.
 func endsWithinAFile(t *testing.T, dataDir string) bool {
 	t.Helper()
 	path, frames := logEnd(t, dataDir)
@@ -90,9 +88,9 @@ func endsWithinAFile(t *testing.T, dataDir string) bool {
 	return len(frames) > 16 && info.Size()-frames[len(frames)-1] > 64<<10
 }
 
-// remembered waits until a node's evidence file covers most of the last file of its log, so that
-// a loss of half of it is noticed. raft/logstore/doc.go draws the two slots of the evidence file.
-func remembered(t *testing.T, dataDir string) {
+// waitEvidence waits until a node's evidence file covers most of the last log segment, so that the node can detect the
+// loss of half of that segment. See raft/logstore/doc.go for the two slots of the evidence file.
+func waitEvidence(t *testing.T, dataDir string) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		path, frames := logEnd(t, dataDir)
@@ -106,17 +104,15 @@ func remembered(t *testing.T, dataDir string) {
 			synced = max(synced, binary.BigEndian.Uint64(slot[12:]))
 		}
 		if synced < want {
-			return fmt.Errorf("the evidence file knows of frame %d, not of %d", synced, want)
+			return fmt.Errorf("the evidence file covers frame %d, want %d", synced, want)
 		}
 		return nil
 	})
 }
 
-// TestCutLog takes the end of a node's log away behind its back, when that node
-// is one of two that have the last acknowledged writes and the other is down.
-// The node notices and counts for nothing, so that the third, which has not
-// seen these writes, cannot become leader with it. When all are back, every
-// acknowledged write is there.
+// TestCutLog damages the end of a stopped node's log. Only that node and one other, which is down, have the latest
+// acknowledged writes. The node must detect the loss and refuse to vote. Otherwise the third node, which lacks these
+// writes, could become leader. When all nodes are back, every acknowledged write must be present.
 func TestCutLog(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -138,15 +134,15 @@ func TestCutLog(t *testing.T) {
 		t.Log(d.name)
 		c.Kill(behind)
 		r.seed++
-		r.load(t, c.RESP(keeper)) // on the disks of keeper and cut
+		r.load(t, c.RESP(keeper)) // only keeper and cut store these rows
 		for !endsWithinAFile(t, c.Nodes[cut].DataDir) {
 			r.load(t, c.RESP(keeper))
 		}
-		remembered(t, c.Nodes[cut].DataDir)
+		waitEvidence(t, c.Nodes[cut].DataDir)
 		d.stop(cut)
 		c.Kill(keeper)
 		path, frames := logEnd(t, c.Nodes[cut].DataDir)
-		change(t, path, func(text []byte) []byte { return d.damage(text, frames) })
+		rewriteFile(t, path, func(text []byte) []byte { return d.damage(text, frames) })
 
 		c.Start(behind)
 		c.Start(cut)
@@ -167,7 +163,7 @@ func TestCutLog(t *testing.T) {
 		if keys := sameReplicas(t, c); keys < r.count {
 			t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 		}
-		// It counts again.
+		// The repaired node counts toward a quorum again.
 		c.Kill(behind)
 		r.seed++
 		r.load(t, c.RESP(keeper))
@@ -176,9 +172,9 @@ func TestCutLog(t *testing.T) {
 	}
 }
 
-// TestAnOlderCopy puts back an older copy of a node's data dir, which knows nothing of
-// what the node has acknowledged since. Leaders do: the node stops over it, and behind
-// the next start its replicas get what they lack before they count.
+// TestAnOlderCopy replaces a node's data dir with an older copy, which lacks writes that the node has acknowledged.
+// The leaders detect this, and the node stops. After the next start, its replicas must catch up before they count
+// toward a quorum.
 func TestAnOlderCopy(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -209,13 +205,13 @@ func TestAnOlderCopy(t *testing.T) {
 	if keys := sameReplicas(t, c); keys < r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
-	c.Kill(1) // it counts again
+	c.Kill(1) // the quorum now depends on the restored node
 	r.seed++
 	r.load(t, c.RESP(0))
 }
 
-// TestTwoCopiesRun starts a copy of a running node's data dir beside the node. Both would
-// vote in one name: the other nodes accept messages of the one that was there, and the copy stops.
+// TestTwoCopiesRun starts a second node on a copy of a running node's data dir. Both would vote under one identity, so
+// the other nodes accept messages only from the original, and the copy stops.
 func TestTwoCopiesRun(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -235,14 +231,14 @@ func TestTwoCopiesRun(t *testing.T) {
 		}
 		c.Start(second)
 		stopsWith(t, c.Process(second), "is already running")
-		knownUp(t, c, copied)
+		waitKnownUp(t, c, copied)
 		caughtUp(t, c, copied)
 		r.check(t, c.RESP(copied))
 	}
 }
 
-// knownUp waits until the cluster knows a node at its present address, and as up.
-func knownUp(t *testing.T, c *processes.Cluster, i int) {
+// waitKnownUp waits until the shard map lists node i as up at its current address.
+func waitKnownUp(t *testing.T, c *processes.Cluster, i int) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		nodes := c.Map().Nodes
@@ -253,9 +249,9 @@ func knownUp(t *testing.T, c *processes.Cluster, i int) {
 	})
 }
 
-// A missing log and a damaged manifest stop the node with exit code 1 and one clear line, while the others continue.
-// It serves again once the files are back. Damaged tables are repaired. A node that has lost its data dir is removed
-// and joins again. Nothing is lost.
+// TestDamagedFiles checks that a missing log or a damaged manifest stops a node with exit code 1 and one clear
+// message, while the other nodes continue. The node serves again once the files are back. Damaged tables are repaired.
+// A node that has lost its data dir is removed and joins again. No data is lost.
 func TestDamagedFiles(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -276,15 +272,15 @@ func TestDamagedFiles(t *testing.T) {
 	}
 	t.Log("data that Pebble refuses")
 	manifest := newest(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
-	whole := change(t, manifest, func(text []byte) []byte {
+	intact := rewriteFile(t, manifest, func(text []byte) []byte {
 		text[10] ^= 1
 		return text
 	})
 	c.Start(victim)
 	stopsWith(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
-	r.load(t, c.RESP(0)) // the others go on
-	change(t, manifest, func([]byte) []byte { return whole })
+	r.load(t, c.RESP(0)) // the other nodes keep serving
+	rewriteFile(t, manifest, func([]byte) []byte { return intact })
 	c.Start(victim)
 	c.WaitReady(victim)
 	caughtUp(t, c, victim)
@@ -297,8 +293,9 @@ func TestDamagedFiles(t *testing.T) {
 		t.Fatalf("no tables after SIGTERM: %v", err)
 	}
 	for _, table := range tables {
-		change(t, table, func(text []byte) []byte {
-			for at := 1000; at < len(text)*9/10; at += 1000 { // the keys, not the index behind them
+		rewriteFile(t, table, func(text []byte) []byte {
+			// Damage the data blocks, but not the index that follows them.
+			for at := 1000; at < len(text)*9/10; at += 1000 {
 				text[at] ^= 1
 			}
 			return text
@@ -314,16 +311,16 @@ func TestDamagedFiles(t *testing.T) {
 	t.Log("the node is taken out, its data dir emptied, and it joins again")
 	before := c.ID(victim)
 	c.Stop(victim)
-	c.Settle() // it counts as down
+	c.Settle() // wait until the node is marked down
 	c.Must("node", "remove", c.Nodes[victim].Name)
 	if err := os.RemoveAll(c.Nodes[victim].DataDir); err != nil {
 		t.Fatal(err)
 	}
 	c.Start(victim)
 	c.WaitReady(victim)
-	waitWhole(t, c, 0, 3)
+	waitFullyReplicated(t, c, 0, 3)
 	if id := c.ID(victim); id == before {
-		t.Errorf("it came back as node %d, whose replicas may have promised what it does not know", id)
+		t.Errorf("the emptied node rejoined with its old ID %d, want a new one", id)
 	}
 	r.check(t, c.RESP(victim))
 	if keys := sameReplicas(t, c); keys != r.count {
@@ -331,8 +328,7 @@ func TestDamagedFiles(t *testing.T) {
 	}
 }
 
-// stopsWith requires that a process ends with exit code 1 and one last line,
-// beside its log, that has all the words.
+// stopsWith checks that a process exits with code 1, and that its last message outside the log contains all words.
 func stopsWith(t *testing.T, p *processes.Process, words ...string) {
 	t.Helper()
 	if code := p.WaitExit(wait.Deadline); code != 1 {
@@ -346,7 +342,7 @@ func stopsWith(t *testing.T, p *processes.Process, words ...string) {
 	}
 	for _, word := range words {
 		if !strings.Contains(last, word) {
-			t.Errorf("%s says last %q; want a word about %q", p.Name, last, word)
+			t.Errorf("the last message of %s is %q, want it to contain %q", p.Name, last, word)
 		}
 	}
 	t.Log(last)

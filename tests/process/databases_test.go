@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestDatabases: programs in different databases of a cluster do not see each other, whatever node they use.
+// TestDatabases checks that clients of different databases do not see each other's keys, whichever node they use.
 func TestDatabases(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -85,7 +85,8 @@ func TestDatabases(t *testing.T) {
 			t.Errorf("after FLUSHDB in database 0, database %d has %d keys, %v; want %d", db, n, err, want)
 		}
 	}
-	wait.NoError(t, func() error { // the keys are counted now and then
+	// Key counts are refreshed only periodically.
+	wait.NoError(t, func() error {
 		info, err := one.Info(ctx, "keyspace").Result()
 		if err == nil && !(strings.Contains(info, "\r\ndb1:keys=51,") && strings.Contains(info, "\r\ndb9:keys=1,") && !strings.Contains(info, "db0")) {
 			err = fmt.Errorf("INFO says %q", info)

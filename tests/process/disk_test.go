@@ -19,8 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// fill takes all room of a disk but so many bytes, or more room if it is there
-// already.
+// fill grows a ballast file in dir until at most leave bytes are free on the disk, and returns the file's path.
 func fill(t *testing.T, dir string, leave int64) (ballast string) {
 	t.Helper()
 	ballast = filepath.Join(dir, "ballast")
@@ -41,7 +40,7 @@ func fill(t *testing.T, dir string, leave int64) (ballast string) {
 			break
 		}
 		if most := free - leave - 32<<20; most > 0 && !reserved {
-			// Most of it at once; what is written for it has no room for itself.
+			// Allocate most of the space at once, and leave room for the file system's own metadata.
 			reserved = true
 			syscall.Fallocate(int(file.Fd()), 0, 0, most)
 			if _, err := file.Seek(0, io.SeekEnd); err != nil {
@@ -63,7 +62,7 @@ func fill(t *testing.T, dir string, leave int64) (ballast string) {
 	return ballast
 }
 
-// makeRoom deletes the ballast; its room is there when that is on the disk.
+// makeRoom deletes the ballast. It syncs the directory, because the space is free only once the deletion is durable.
 func makeRoom(t *testing.T, disk, ballast string) {
 	t.Helper()
 	dir, err := os.Open(disk)
@@ -75,9 +74,9 @@ func makeRoom(t *testing.T, disk, ballast string) {
 	}
 }
 
-// TestFullDisk fills the disk under one node of a cluster under load: the node runs on,
-// also when it is started on the full disk, and the others take writes. When there is
-// room it catches up. No acknowledged write is lost.
+// TestFullDisk fills the disk of one node under load. The node must keep running, even if it is restarted on the full
+// disk, and the other nodes must accept writes. Once there is space again, the node catches up. No acknowledged write
+// is lost.
 func TestFullDisk(t *testing.T) { fillOneDisk(t, memoryDisk(t, 1<<30)) }
 
 func fillOneDisk(t *testing.T, disk string) {
@@ -93,22 +92,22 @@ func fillOneDisk(t *testing.T, disk string) {
 	waitApplied(t, c, 500)
 
 	fill(t, disk, 16<<20)
-	warns(t, c, "the disk is full")
-	waitApplied(t, c, 500) // the others go on
+	waitWarning(t, c, "the disk is full")
+	waitApplied(t, c, 500) // the other nodes keep serving
 	ballast := fill(t, disk, 0)
 	waitApplied(t, c, 500)
 	c.Kill(2)
 	c.Start(2) // on a full disk
 	waitApplied(t, c, 500)
-	runs(t, c)
+	requireRunning(t, c)
 
 	makeRoom(t, disk, ballast)
 	c.WaitReady(2)
 	waitApplied(t, c, 500)
 	stop()
-	longest, total := judge(t, client, finish())
+	longest, total := checkWriters(t, client, finish())
 	bench.Interrupt()
-	if result := result(t, bench, wait.Deadline); result.Failed > 0 {
+	if result := waitBench(t, bench, wait.Deadline); result.Failed > 0 {
 		t.Errorf("%d of %d requests of the others failed", result.Failed, result.Ops)
 	}
 	caughtUp(t, c, 2)
@@ -116,20 +115,20 @@ func fillOneDisk(t *testing.T, disk string) {
 	t.Logf("%d increments, longest gap %s; %d keys, equal on all nodes", total, longest, keys)
 }
 
-// warns waits until the status warns of something.
-func warns(t *testing.T, c *processes.Cluster, of string) {
+// waitWarning waits until the output of flotilla status contains text.
+func waitWarning(t *testing.T, c *processes.Cluster, text string) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		stdout, stderr, _ := c.Run("status", "--server", c.GRPC(0))
-		if !strings.Contains(stdout, of) {
-			return fmt.Errorf("the status does not say %q:\n%s%s", of, stdout, stderr)
+		if !strings.Contains(stdout, text) {
+			return fmt.Errorf("the status does not say %q:\n%s%s", text, stdout, stderr)
 		}
 		return nil
 	})
 }
 
-// runs requires that no node has ended.
-func runs(t *testing.T, c *processes.Cluster) {
+// requireRunning fails the test if any node has exited.
+func requireRunning(t *testing.T, c *processes.Cluster) {
 	t.Helper()
 	for i, n := range c.Nodes {
 		if !c.Runs(i) {
@@ -138,7 +137,7 @@ func runs(t *testing.T, c *processes.Cluster) {
 	}
 }
 
-// memoryDisk mounts a tmpfs of so many bytes. That needs no tools, but the right to mount.
+// memoryDisk mounts a tmpfs of the given size. It needs the right to mount, but no extra tools.
 func memoryDisk(t *testing.T, bytes int64) (dir string) {
 	t.Helper()
 	return mount(t, "-t", "tmpfs", "-o", fmt.Sprint("size=", bytes), "tmpfs")

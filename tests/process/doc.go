@@ -1,13 +1,12 @@
-// Package process tries the binary as its users run it: real processes on
-// loopback that are loaded, killed with -9, stopped and restarted. The harness is
-// tests/internal/processes.
+// Package process tests the binary as users run it. The nodes are real processes on loopback, which the tests put
+// under load, kill with -9, stop and restart. The harness is tests/internal/processes.
 //
-// The tests need the binary (make build). The tag process selects those of the gate, which need
-// only Go, and root for a full disk. The tag long adds all others:
+// The tests need the binary (make build). The build tag "process" selects the tests of the gate. They need only Go,
+// and root to simulate a full disk. The tag "long" adds all other tests:
 //
 //	go test -tags process ./tests/process
 //	go test -tags process,long -timeout 1h ./tests/process
 //
-// A test asserts safety and a generous deadline, and only logs how long something took. Goals for
-// speed count only in runs with a flag such as -soak, which have the machine to themselves.
+// A test asserts safety and a generous deadline, and only logs how long an operation took. Performance goals are
+// checked only with a flag such as -soak, because such runs have the machine to themselves.
 package process

@@ -35,7 +35,7 @@ func needsEtcd(t *testing.T) {
 	}
 }
 
-// etcdctl is the flags with which that program reaches an etcd.
+// etcdctl holds the flags that point the etcdctl program at one etcd.
 type etcdctl []string
 
 func etcdctlAt(addr string) etcdctl { return etcdctl{"--endpoints", addr} }
@@ -59,7 +59,7 @@ func (e etcdctl) grant(t *testing.T, ttl string) (id string) {
 	return strings.Fields(e.run(t, "lease", "grant", ttl))[1]
 }
 
-// content describes the revision, the keys with all their numbers, and the leases.
+// content describes an etcd's revision, its keys with their metadata, and its leases.
 func (e etcdctl) content(t *testing.T) string {
 	t.Helper()
 	var all struct {
@@ -95,7 +95,7 @@ func (e etcdctl) fill(t *testing.T) {
 	e.run(t, "del", "key1")
 }
 
-// startRealEtcd starts a member on a data directory.
+// startRealEtcd starts a single etcd member on the data directory dir.
 func startRealEtcd(t *testing.T, dir string) (*processes.Process, etcdctl) {
 	t.Helper()
 	port := porttest.Block(t)
@@ -120,17 +120,17 @@ func startEtcdDev(t *testing.T, shape cluster.Shape) (*processes.Cluster, etcdct
 	return d, etcdctlAt(d.Etcd(0))
 }
 
-// withEtcdPort opens the etcd port of each node.
+// withEtcdPort returns an Adjust function that opens the etcd port of each node.
 func withEtcdPort(c *processes.Cluster) func(int, []string) []string {
 	return func(i int, line []string) []string { return append(line, "--etcd-listen", c.Etcd(i)) }
 }
 
-// TestEtcdComesAndLeaves takes an etcd to Flotilla and back. It uses the release of etcd that is first in PATH.
+// TestEtcdComesAndLeaves migrates an etcd to Flotilla and back. It uses the first etcd in PATH.
 func TestEtcdComesAndLeaves(t *testing.T) {
 	needsEtcd(t)
 	restorer := "etcdutl"
 	if _, err := exec.LookPath(restorer); err != nil {
-		restorer = "etcdctl" // before 3.5
+		restorer = "etcdctl" // releases before 3.5 have no etcdutl
 	}
 	d, virtual := startEtcdDev(t, cluster.Shape{})
 	for name, prepare := range map[string]func(*testing.T, etcdctl){
@@ -168,8 +168,8 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 	}
 }
 
-// TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape, which a probe has called. Its
-// revision is raised, watchers that resume learn of that, and its leases still end.
+// TestEtcdSurvivesBackup restores a virtual etcd into a cluster of another shape, which has already received a health
+// check. The revision must increase, resuming watchers must get a compaction error, and leases must still expire.
 func TestEtcdSurvivesBackup(t *testing.T) {
 	needsEtcd(t)
 	from, before := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
@@ -234,7 +234,7 @@ func etcdRecipes(t *testing.T) (recipes [][]string) {
 	return recipes
 }
 
-// postToEtcd sends JSON to a host name, as if DNS gave addr for it.
+// postToEtcd posts JSON to url. It connects to addr, as if DNS had resolved the URL's host to it.
 func postToEtcd(t *testing.T, addr string, config *tls.Config, url, token, body string) string {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: config, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -256,7 +256,7 @@ func postToEtcd(t *testing.T, addr string, config *tls.Config, url, token, body 
 	return text.String()
 }
 
-// TestEtcdManual follows docs/etcd.md on a node with TLS. The etcds and the rules of the users are read from that page.
+// TestEtcdManual follows docs/etcd.md on a node with TLS. It reads the etcds and the users' rules from that page.
 func TestEtcdManual(t *testing.T) {
 	ca, c := tlstest.NewCA(t, "ca"), processes.New(t, 1)
 	filesOf := func(pair tlstest.Pair) tlstest.Files {
@@ -264,9 +264,9 @@ func TestEtcdManual(t *testing.T) {
 		files.Write(t, pair, ca)
 		return files
 	}
-	addr, own := c.Etcd(0), flags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example")))
+	addr, own := c.Etcd(0), tlsFlags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example")))
 	c.Adjust = func(i int, line []string) []string { return withEtcdPort(c)(i, append(line, own...)) }
-	c.Flags = flags(filesOf(ca.User(t, "ops")))
+	c.Flags = tlsFlags(filesOf(ca.User(t, "ops")))
 	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "ops").TLS(t)}}
 	c.Found(1, cluster.Shape{Shards: 4, Replicas: 1, Groups: 2})
 	c.Process(0).WaitLine("etcd "+addr, wait.Deadline)
@@ -285,10 +285,11 @@ func TestEtcdManual(t *testing.T) {
 		return postToEtcd(t, addr, config, "https://"+etcd+".etcd.example:2379/v3/"+path, token, body)
 	}
 	var login struct{ Token string }
-	wait.NoError(t, func() error { // this user is the last one
-		answer := post("", "", "team-b", "auth/authenticate", fmt.Sprintf(`{"name":"patroni","password":%q}`, password))
-		if json.Unmarshal([]byte(answer), &login) != nil || login.Token == "" {
-			return fmt.Errorf("login: %s", answer)
+	// The user patroni is created last, so the node knows all users once it can log in.
+	wait.NoError(t, func() error {
+		response := post("", "", "team-b", "auth/authenticate", fmt.Sprintf(`{"name":"patroni","password":%q}`, password))
+		if json.Unmarshal([]byte(response), &login) != nil || login.Token == "" {
+			return fmt.Errorf("login: %s", response)
 		}
 		return nil
 	})
@@ -307,7 +308,7 @@ func TestEtcdManual(t *testing.T) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}
-	c.Flags = flags(filesOf(ca.User(t, "team-a")))
+	c.Flags = tlsFlags(filesOf(ca.User(t, "team-a")))
 	if _, stderr, code := c.Run("etcd", "set", "team-a", "--max-bytes=9GiB"); code != 1 || !strings.Contains(stderr, "without restrictions") {
 		t.Errorf("a tenant raises its own limit: exit %d: %s", code, stderr)
 	}

@@ -32,7 +32,7 @@ func needsEtcdJudges(t *testing.T) {
 	}
 }
 
-// foundWithEtcd returns three nodes with etcd ports.
+// foundWithEtcd starts a cluster of three nodes with etcd ports.
 func foundWithEtcd(t *testing.T, shape cluster.Shape) *processes.Cluster {
 	t.Helper()
 	c := processes.New(t, 3)
@@ -49,8 +49,8 @@ func endpoints(c *processes.Cluster) (addrs []string) {
 	return addrs
 }
 
-// judgesGo runs the go command in the module tests/etcd, and returns its output.
-// It turns optimisation off: the judges have 750 packages and run for a minute.
+// judgesGo runs the go command in the module tests/etcd, and returns its output. It disables optimisation, because
+// these test suites have 750 packages to compile and run for only a minute.
 func judgesGo(t *testing.T, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command("go", args...)
@@ -71,7 +71,7 @@ func judgesGo(t *testing.T, args ...string) []byte {
 // storageTests is how many tests k8s.io/apiserver/pkg/storage/etcd3 has in the pinned version.
 const storageTests = 70
 
-// TestEtcdJudgeKubernetes runs the tests that Kubernetes has for its storage, each in a virtual etcd of its own.
+// TestEtcdJudgeKubernetes runs the storage tests of Kubernetes, each in its own virtual etcd.
 func TestEtcdJudgeKubernetes(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := buildStorageTests(t)
@@ -98,7 +98,7 @@ func buildStorageTests(t *testing.T) (binary string) {
 			t.Fatal(err)
 		}
 	}
-	place := func(from, to, suffix string) {
+	copyFile := func(from, to, suffix string) {
 		t.Helper()
 		text, err := os.ReadFile(from)
 		must(err)
@@ -109,25 +109,27 @@ func buildStorageTests(t *testing.T) (binary string) {
 	dir := t.TempDir()
 	copied := filepath.Join(dir, "apiserver")
 	must(os.CopyFS(copied, os.DirFS(module.Dir)))
-	place("../etcd/testserver/testserver.go", filepath.Join(copied, "pkg/storage/etcd3/testserver/test_server.go"), "")
+	copyFile("../etcd/testserver/testserver.go", filepath.Join(copied, "pkg/storage/etcd3/testserver/test_server.go"), "")
 
-	// The storage uses one file of this package. The others import all of client-go: 300 more packages to compile.
+	// The storage code needs only one file of this package. The other files import client-go, which adds 300 packages
+	// to compile.
 	const flowcontrol = "pkg/util/flowcontrol"
 	must(os.RemoveAll(filepath.Join(copied, flowcontrol)))
 	must(os.Mkdir(filepath.Join(copied, flowcontrol), 0o755))
-	place(filepath.Join(module.Dir, flowcontrol, "apf_context.go"), filepath.Join(copied, flowcontrol, "apf_context.go"), "")
+	copyFile(filepath.Join(module.Dir, flowcontrol, "apf_context.go"), filepath.Join(copied, flowcontrol, "apf_context.go"), "")
 
-	place("../etcd/go.mod", filepath.Join(dir, "go.mod"), fmt.Sprintf("\nreplace k8s.io/apiserver => %q\n", copied))
-	place("../etcd/go.sum", filepath.Join(dir, "go.sum"), "")
+	copyFile("../etcd/go.mod", filepath.Join(dir, "go.mod"), fmt.Sprintf("\nreplace k8s.io/apiserver => %q\n", copied))
+	copyFile("../etcd/go.sum", filepath.Join(dir, "go.sum"), "")
 	binary = filepath.Join(dir, "storage.test")
 	judgesGo(t, "test", "-c", "-modfile", filepath.Join(dir, "go.mod"), "-o", binary, "k8s.io/apiserver/pkg/storage/etcd3")
 	return binary
 }
 
-// defaultEtcdKey holds the virtual etcd that clients reach by an IP address.
+// defaultEtcdKey is the key of the virtual etcd that clients reach through an IP address.
 const defaultEtcdKey = "etcd:{default}"
 
-// TestEtcdJudgeRobustness has etcd's validators check etcd's traffic, while nodes are killed and the shard moves.
+// TestEtcdJudgeRobustness runs the traffic generators and validators of etcd's robustness tests while nodes are killed
+// and the shard moves.
 func TestEtcdJudgeRobustness(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := filepath.Join(t.TempDir(), "robustness")
@@ -141,7 +143,7 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 				c.MoveShardOf(defaultEtcdKey)
 				awaitWrites(t, c, judge, 0)
 
-				// Two rounds in three kill the leader. The second one does so as a move begins.
+				// Two of every three rounds kill the leader. The second of them does so just as a move begins.
 				victim := c.LeaderOf(defaultEtcdKey)
 				switch round % 3 {
 				case 1:
@@ -166,15 +168,15 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	}
 }
 
-// beginMoveOf orders that the shard of a key moves to the next group, and does not wait.
+// beginMoveOf starts moving the shard of key to the next group. It does not wait for the move.
 func beginMoveOf(c *processes.Cluster, key string) {
 	shard, group := c.Locate(key)
-	groups := uint64(len(c.Map().Groups) - 1) // group 1 has the config, and no shards
+	groups := uint64(len(c.Map().Groups) - 1) // group 1 is the config group and has no shards
 	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(group-1)%groups))
 }
 
-// awaitWrites waits until a node has seen the default etcd advance by 100 revisions.
-// So there is traffic between any two faults, however slow the machine is.
+// awaitWrites waits until a node has seen the default etcd advance by 100 revisions. This ensures traffic between any
+// two faults, however slow the machine is.
 func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, node int) {
 	t.Helper()
 	var first int64

@@ -31,8 +31,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestEtcdJudgeAPIServer runs an unmodified kube-apiserver. A client creates objects while the shard moves and each node is killed. A
-// watch must tell each object once and in order, and an API server that starts afterwards must list them all.
+// TestEtcdJudgeAPIServer runs an unmodified kube-apiserver. A client creates objects while the shard moves and each
+// node is killed. A watch must report each object exactly once and in order, and an API server that starts afterwards
+// must list them all.
 func TestEtcdJudgeAPIServer(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "kube-apiserver")
@@ -41,14 +42,14 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 	k.start()
 	_, begun := k.list()
 
-	var created, told, failed atomic.Int64
+	var created, watched, failed atomic.Int64
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	running.Go(func() { k.watch(ctx, begun, &told) })
-	creating, enough := context.WithCancel(ctx)
-	defer enough()
+	running.Go(func() { k.watch(ctx, begun, &watched) })
+	creating, stopCreating := context.WithCancel(ctx)
+	defer stopCreating()
 	var creator sync.WaitGroup
 	creator.Go(func() {
 		for creating.Err() == nil {
@@ -57,7 +58,7 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 		}
 	})
 	running.Go(creator.Wait)
-	progress := func() { k.awaitCount(&told, created.Load()+30) }
+	progress := func() { k.awaitCount(&watched, created.Load()+30) }
 	for victim := range c.Nodes {
 		progress()
 		c.MoveShardOf(defaultEtcdKey)
@@ -67,9 +68,9 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 		c.Start(victim)
 		c.WaitReady(victim)
 	}
-	enough()
+	stopCreating()
 	creator.Wait()
-	k.awaitCount(&told, created.Load())
+	k.awaitCount(&watched, created.Load())
 	stop()
 	t.Logf("%d objects; %d attempts have failed", created.Load(), failed.Load())
 
@@ -88,7 +89,7 @@ const configMaps = "/api/v1/namespaces/default/configmaps"
 
 func configMapName(n int64) string { return fmt.Sprintf("object-%06d", n) }
 
-// apiServer is a kube-apiserver on loopback, with a client that may do everything.
+// apiServer is a kube-apiserver on loopback, together with a fully privileged client.
 type apiServer struct {
 	t       *testing.T
 	url     string
@@ -97,11 +98,12 @@ type apiServer struct {
 	process *processes.Process
 }
 
-// kubeObject has what the test reads of an object or a list.
+// kubeObject holds the fields of an object or a list that the test reads.
 type kubeObject struct {
 	Metadata struct{ Name, ResourceVersion, Continue string }
 	Items    []kubeObject
-	Message  string // of an error
+	// Message is set only in errors.
+	Message string
 }
 
 func newAPIServer(t *testing.T, endpoints []string) *apiServer {
@@ -119,7 +121,7 @@ func newAPIServer(t *testing.T, endpoints []string) *apiServer {
 	}}
 }
 
-// writeSigningKey writes a key for the tokens of service accounts, without which no API server starts.
+// writeSigningKey writes a key that signs service account tokens. An API server does not start without one.
 func writeSigningKey(t *testing.T) (path string) {
 	t.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -141,31 +143,31 @@ func (k *apiServer) start() {
 
 var errKubeExists = errors.New("the object exists")
 
-// call sends a request. read, if it is not nil, gets the body of a successful response.
+// call sends a request. If read is not nil, it receives the body of a successful response.
 func (k *apiServer) call(ctx context.Context, method, path, body string, read func(*json.Decoder) error) error {
-	q, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
-	a, err := k.client.Do(q)
+	response, err := k.client.Do(request)
 	if err != nil {
 		return err
 	}
-	defer a.Body.Close()
-	if a.StatusCode/100 == 2 && read != nil {
-		return read(json.NewDecoder(a.Body))
+	defer response.Body.Close()
+	if response.StatusCode/100 == 2 && read != nil {
+		return read(json.NewDecoder(response.Body))
 	}
-	text, err := io.ReadAll(a.Body)
+	text, err := io.ReadAll(response.Body)
 	switch {
-	case a.StatusCode == http.StatusConflict:
+	case response.StatusCode == http.StatusConflict:
 		return errKubeExists
-	case a.StatusCode/100 != 2:
-		return fmt.Errorf("%s %s: %s: %s", method, path, a.Status, text)
+	case response.StatusCode/100 != 2:
+		return fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
 	}
 	return err
 }
 
-// create creates an object, and returns how many attempts have failed.
+// create retries until an object exists, and returns the number of failed attempts.
 func (k *apiServer) create(ctx context.Context, name string) (failed int64) {
 	for ; tick.Sleep(ctx, 10*time.Millisecond) == nil; failed++ {
 		err := k.call(ctx, "POST", configMaps, fmt.Sprintf(`{"metadata": {"name": %q}}`, name), nil)
@@ -177,7 +179,7 @@ func (k *apiServer) create(ctx context.Context, name string) (failed int64) {
 	return failed
 }
 
-// list reads the names of all objects in pages.
+// list pages through all objects, and returns their names and the resource version.
 func (k *apiServer) list() (names []string, version string) {
 	k.t.Helper()
 	for next := ""; ; {
@@ -195,7 +197,7 @@ func (k *apiServer) list() (names []string, version string) {
 }
 
 // watch counts the objects that are created after a version, until ctx ends.
-func (k *apiServer) watch(ctx context.Context, version string, told *atomic.Int64) {
+func (k *apiServer) watch(ctx context.Context, version string, watched *atomic.Int64) {
 	for tick.Sleep(ctx, 100*time.Millisecond) == nil {
 		err := k.call(ctx, "GET", configMaps+"?watch=true&resourceVersion="+version, "", func(d *json.Decoder) error {
 			for {
@@ -209,8 +211,8 @@ func (k *apiServer) watch(ctx context.Context, version string, told *atomic.Int6
 				if e.Type == "ERROR" {
 					return errors.New(e.Object.Message)
 				}
-				if want := configMapName(told.Add(1) - 1); e.Type != "ADDED" || e.Object.Metadata.Name != want {
-					k.t.Errorf("the watch tells %s %s, want ADDED %s", e.Type, e.Object.Metadata.Name, want)
+				if want := configMapName(watched.Add(1) - 1); e.Type != "ADDED" || e.Object.Metadata.Name != want {
+					k.t.Errorf("the watch reported %s %s, want ADDED %s", e.Type, e.Object.Metadata.Name, want)
 				}
 				version = e.Object.Metadata.ResourceVersion
 			}
@@ -221,11 +223,11 @@ func (k *apiServer) watch(ctx context.Context, version string, told *atomic.Int6
 	}
 }
 
-func (k *apiServer) awaitCount(told *atomic.Int64, want int64) {
+func (k *apiServer) awaitCount(watched *atomic.Int64, want int64) {
 	k.t.Helper()
 	wait.NoError(k.t, func() error {
-		if n := told.Load(); n < want {
-			return fmt.Errorf("the watch has told %d of %d objects", n, want)
+		if n := watched.Load(); n < want {
+			return fmt.Errorf("the watch has reported %d of %d objects", n, want)
 		}
 		return nil
 	})

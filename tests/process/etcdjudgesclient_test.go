@@ -19,11 +19,12 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 	finish := func(t *testing.T, task *processes.Command) {
 		t.Helper()
 		stdout, stderr, code := task.Wait(5 * time.Minute)
-		if t.Log(stdout, stderr); code != 0 {
+		t.Log(stdout, stderr)
+		if code != 0 {
 			t.Fatalf("goclient: exit %d", code)
 		}
 	}
-	// run returns the CPU time that a task has cost the nodes.
+	// run runs a task and returns the CPU time that the nodes spent on it.
 	run := func(t *testing.T, c *processes.Cluster, task string) (cpu time.Duration) {
 		t.Helper()
 		nodes := []*processes.Process{c.Process(0), c.Process(1), c.Process(2)}
@@ -39,7 +40,8 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 		run(t, c, "fill")
 		t.Logf("the nodes have used %v of CPU for the watchers", run(t, c, "resume"))
 	})
-	t.Run("SIGTERM", func(t *testing.T) { // the client begins with one address, and none of its writes may fail
+	// The client starts with a single address, and none of its writes may fail.
+	t.Run("SIGTERM", func(t *testing.T) {
 		c := foundWithEtcd(t, cluster.Shape{})
 		writer := processes.Begin(t, binary, "write", c.Etcd(0))
 		for i := range c.Nodes {

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	_ "github.com/flotilla-kv/flotilla/internal/etcd/lockpb" // its descriptors
+	_ "github.com/flotilla-kv/flotilla/internal/etcd/lockpb" // registers its descriptors
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -46,7 +46,7 @@ func TestEtcdJudgeFields(t *testing.T) {
 			continue
 		}
 		call := parseEtcdCall(t, line)
-		want, got := call.answerOf(t, theirs), call.answerOf(t, ours)
+		want, got := call.responseFrom(t, theirs), call.responseFrom(t, ours)
 		if differs := slices.Contains(call.ignored, "*"); differs != (got != want) {
 			t.Errorf("%s\netcd:    %s\nvirtual: %s", line, want, got)
 		}
@@ -59,7 +59,8 @@ type etcdCall struct {
 	method    protoreflect.MethodDescriptor
 	request   *dynamicpb.Message
 	responses int
-	ignored   []string // names of fields
+	// ignored names the fields that are not compared.
+	ignored []string
 }
 
 func parseEtcdCall(t *testing.T, line string) etcdCall {
@@ -77,7 +78,7 @@ func parseEtcdCall(t *testing.T, line string) etcdCall {
 	}
 	c := etcdCall{path: "/" + served + strings.Replace(name, ".", "/", 1), method: d.(protoreflect.MethodDescriptor)}
 	c.ignored = append(strings.Fields(columns[2]), "cluster_id", "member_id", "raft_term")
-	c.responses, _ = strconv.Atoi(count) // 0 if there is none
+	c.responses, _ = strconv.Atoi(count) // 0 if the line has no count
 	c.request = dynamicpb.NewMessage(c.method.Input())
 	if err := prototext.Unmarshal([]byte(columns[1]), c.request); err != nil {
 		t.Fatalf("%s: %v", line, err)
@@ -85,8 +86,8 @@ func parseEtcdCall(t *testing.T, line string) etcdCall {
 	return c
 }
 
-// answerOf returns the responses of a server as text, or its error.
-func (c etcdCall) answerOf(t *testing.T, server *grpc.ClientConn) (text string) {
+// responseFrom sends the call to a server, and returns the responses or the error as text.
+func (c etcdCall) responseFrom(t *testing.T, server *grpc.ClientConn) (text string) {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	kind := &grpc.StreamDesc{ClientStreams: c.method.IsStreamingClient(), ServerStreams: c.method.IsStreamingServer()}
@@ -94,14 +95,14 @@ func (c etcdCall) answerOf(t *testing.T, server *grpc.ClientConn) (text string) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	stream.SendMsg(c.request) // RecvMsg tells errors
+	stream.SendMsg(c.request) // RecvMsg reports any error
 	for range max(c.responses, 1) {
 		response := dynamicpb.NewMessage(c.method.Output())
 		if err := stream.RecvMsg(response); err != nil {
 			return text + fmt.Sprint(status.Code(err), ": ", status.Convert(err).Message())
 		}
 		protorange.Range(response, func(p protopath.Values) error {
-			if m, is := p.Index(-1).Value.Interface().(protoreflect.Message); is {
+			if m, ok := p.Index(-1).Value.Interface().(protoreflect.Message); ok {
 				for _, name := range c.ignored {
 					if field := m.Descriptor().Fields().ByName(protoreflect.Name(name)); field != nil {
 						m.Clear(field)

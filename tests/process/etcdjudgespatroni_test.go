@@ -23,8 +23,9 @@ import (
 // patroniTTL is the time to live of the leader's lease. Patroni's default is 30 s.
 const patroniTTL = 12 * time.Second
 
-// TestEtcdJudgePatroni has Patroni fail a PostgreSQL over. Patroni uses the JSON gateway: leases, transactions and watches.
-// It calls IP addresses, so its user chooses the virtual etcd. Another tenant has a leader under the same key.
+// TestEtcdJudgePatroni has Patroni fail over a PostgreSQL server. Patroni uses leases, transactions and watches
+// through the JSON gateway. It connects by IP address, so its user name selects the virtual etcd. Another tenant
+// stores its own leader under the same key.
 func TestEtcdJudgePatroni(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "patroni")
@@ -80,11 +81,14 @@ func TestEtcdJudgePatroni(t *testing.T) {
 
 // patroni is one Patroni with its PostgreSQL.
 type patroni struct {
-	t       *testing.T
-	name    string
-	dir     string // holds patroni.yml, log and data
-	binDir  string // holds PostgreSQL's programs
-	port    int    // of PostgreSQL; Patroni's API has the next
+	t    *testing.T
+	name string
+	// dir holds patroni.yml, the log and the data.
+	dir string
+	// binDir holds PostgreSQL's programs.
+	binDir string
+	// port is PostgreSQL's port. Patroni's API listens on port+1.
+	port    int
 	process *processes.Process
 }
 
@@ -149,7 +153,8 @@ func (p *patroni) start() {
 	p.process = processes.LaunchTo(p.t, log, command[0], p.name, command[1:]...)
 }
 
-// kill ends Patroni with SIGKILL, so that it cannot release its lease, and then PostgreSQL, which would outlive it.
+// kill ends Patroni with SIGKILL, so that it cannot release its lease. It then ends PostgreSQL, which would otherwise
+// outlive Patroni.
 func (p *patroni) kill() {
 	if p.process == nil {
 		return
@@ -160,7 +165,7 @@ func (p *patroni) kill() {
 	text, _ := os.ReadFile(pidFile) // missing if PostgreSQL does not run
 	line, _, _ := strings.Cut(string(text), "\n")
 	pid, err := strconv.Atoi(line)
-	// SIGQUIT is an immediate shutdown: like a crash, but it frees the shared memory.
+	// SIGQUIT causes an immediate shutdown, which is like a crash but frees the shared memory.
 	if err != nil || pid <= 0 || syscall.Kill(pid, syscall.SIGQUIT) != nil {
 		return
 	}

@@ -32,8 +32,8 @@ disable_mlock = true
 disable_cache = true
 `
 
-// TestEtcdJudgeVault: Vault replaces its endpoints by the list of members when it starts. It must go on when any one
-// node is down, and keep what it was told.
+// TestEtcdJudgeVault checks that Vault keeps working, and keeps its secrets, while any one node is down. At startup,
+// Vault replaces its configured endpoints with etcd's member list.
 func TestEtcdJudgeVault(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "vault")
@@ -48,20 +48,20 @@ func TestEtcdJudgeVault(t *testing.T) {
 		Keys  []string
 		Token string `json:"root_token"`
 	}
-	ask := func(method, path, body string) (answer string) {
+	ask := func(method, path, body string) (response string) {
 		t.Helper()
 		wait.NoError(t, func() (err error) {
-			answer, err = askVault(t, method, fmt.Sprintf("http://127.0.0.1:%d/v1/%s", port, path), secrets.Token, body)
+			response, err = askVault(t, method, fmt.Sprintf("http://127.0.0.1:%d/v1/%s", port, path), secrets.Token, body)
 			return err
 		})
-		return answer
+		return response
 	}
 	if err := json.Unmarshal([]byte(ask("PUT", "sys/init", `{"secret_shares":1,"secret_threshold":1}`)),
 		&secrets); err != nil {
 		t.Fatal(err)
 	}
 	ask("PUT", "sys/unseal", fmt.Sprintf(`{"key":%q}`, secrets.Keys[0]))
-	ask("GET", "sys/health", "") // fails until it is the active one
+	ask("GET", "sys/health", "") // fails until this Vault is active
 	ask("POST", "sys/mounts/kv", `{"type":"kv"}`)
 	for i := range c.Nodes {
 		c.Kill(i)

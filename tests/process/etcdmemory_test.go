@@ -23,11 +23,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestEtcdLargeRequestsFitInMemory: eight clients at once ask an etcd of 300 MB for all that they can. Each gets its
-// answer or a refusal, and the node stays below 2 GiB. Then all keys are deleted under the eyes of watchers.
+// TestEtcdLargeRequestsFitInMemory has eight clients send the largest possible requests to an etcd of 300 MB at once.
+// Each must get a response or a refusal, and the node must stay below 2 GiB. The test then deletes all keys while
+// watchers are open.
 func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	const keys, size, clients = 3000, 100_000, 8
-	t.Setenv("GOGC", "") // the node has its defaults
+	t.Setenv("GOGC", "") // run the node with its default GC settings
 	t.Setenv("GOMEMLIMIT", "")
 	d, _ := startEtcdDev(t, cluster.Shape{})
 	conn := d.ConnAs(d.Etcd(0), nil, grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
@@ -38,16 +39,16 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// peak returns the most memory that the node has had during a call.
-	peak := func(call func()) (most int64) {
+	// peak returns the node's peak memory usage during call.
+	peak := func(call func()) (rssMax int64) {
 		done := make(chan struct{})
 		go func() { defer close(done); call() }()
 		for {
 			select {
 			case <-done:
-				return most
+				return rssMax
 			case <-time.After(10 * time.Millisecond):
-				most = max(most, rssOf(t, d.Process(0)))
+				rssMax = max(rssMax, rssOf(t, d.Process(0)))
 			}
 		}
 	}
@@ -74,9 +75,10 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	all := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.All(0)}}
 	everything := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
 	for _, c := range []struct {
-		name     string
-		call     func() error
-		answered bool // at least one
+		name string
+		call func() error
+		// answered is true if at least one client must succeed.
+		answered bool
 	}{
 		{"all keys", list(func(*pb.RangeRequest) {}), false},
 		{"200 MB of them", list(func(q *pb.RangeRequest) { q.Limit = 2000 }), true},
@@ -91,7 +93,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, everything); return err }, false},
 	} {
 		var errs [clients]error
-		most := peak(func() {
+		rssMax := peak(func() {
 			var calls sync.WaitGroup
 			for i := range errs {
 				calls.Go(func() { errs[i] = c.call() })
@@ -102,9 +104,9 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		for _, err := range errs {
 			outcomes[status.Code(err)]++
 		}
-		t.Logf("%s: %d MiB, %v", c.name, most>>20, outcomes)
-		if most > 2<<30 || c.answered && outcomes[codes.OK] == 0 {
-			t.Errorf("%s: the node had %d MiB: %v", c.name, most>>20, errs)
+		t.Logf("%s: %d MiB, %v", c.name, rssMax>>20, outcomes)
+		if rssMax > 2<<30 || c.answered && outcomes[codes.OK] == 0 {
+			t.Errorf("%s: the node had %d MiB: %v", c.name, rssMax>>20, errs)
 		}
 	}
 
@@ -112,14 +114,15 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		w, err := pb.NewWatchClient(conn).Watch(ctx)
 		if err == nil {
 			w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}})
-			_, err = w.Recv() // also tells why Send has failed
+			_, err = w.Recv() // also reports an error of Send
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 		return w
 	}
-	wait.NoError(t, func() error { // it waits behind deletions whose callers have given up
+	// This put may have to wait behind deletions whose callers have given up.
+	wait.NoError(t, func() error {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("other")})
 		return err
 	})
@@ -133,26 +136,29 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	if err == nil {
 		_, err = other.Recv()
 	}
-	took := int(d.Metric(0, allocated)-before) >> 20
-	if t.Logf("the deletion with a watcher on another key has allocated %d MiB", took); err != nil || took > 100 {
-		t.Fatalf("%d MiB, %v", took, err)
+	allocatedMiB := int(d.Metric(0, allocated)-before) >> 20
+	t.Logf("the deletion with a watcher on another key has allocated %d MiB", allocatedMiB)
+	if err != nil || allocatedMiB > 100 {
+		t.Fatalf("%d MiB, %v", allocatedMiB, err)
 	}
 	var watchers sync.WaitGroup
 	for range clients {
 		w := watch(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"),
 			StartRevision: deleted.Header.Revision, PrevKv: true, Fragment: true})
 		watchers.Go(func() {
-			for told := 0; told < keys; {
+			for received := 0; received < keys; {
 				a, err := w.Recv()
-				if told += len(a.GetEvents()); err != nil || a.Canceled || a.Fragment != (told < keys) {
-					t.Errorf("after %d events: %v, canceled %v", told, err, a.GetCanceled())
+				received += len(a.GetEvents())
+				if err != nil || a.Canceled || a.Fragment != (received < keys) {
+					t.Errorf("after %d events: %v, canceled %v", received, err, a.GetCanceled())
 					return
 				}
 			}
 		})
 	}
-	most := peak(watchers.Wait)
-	if t.Logf("watchers of all old values: %d MiB", most>>20); most > 2<<30 {
+	rssMax := peak(watchers.Wait)
+	t.Logf("watchers of all old values: %d MiB", rssMax>>20)
+	if rssMax > 2<<30 {
 		t.Fail()
 	}
 }

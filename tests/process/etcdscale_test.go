@@ -39,15 +39,16 @@ var (
 	etcdKills   = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
 )
 
-// What each virtual etcd has: 1 MB of objects, and a watch for each kind.
+// Each virtual etcd has 1 MB of objects, and one watch for each kind of object.
 const (
 	objectKinds   = 20
 	objectsOfKind = 25
 	objectBytes   = 2000
 )
 
-// TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes are killed. Each client
-// must be told each revision of its etcd once. Memory and latency are logged; they are goals for 2,592 etcds on an idle machine.
+// TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes
+// are killed. Each client must receive every revision of its etcd exactly once. Memory and latency are only logged,
+// because their goals apply to 2,592 etcds on an idle machine.
 func TestManyEtcds(t *testing.T) {
 	c := foundWithEtcd(t, cluster.Shape{Shards: shardsFor(*etcdCount)})
 	tenants := makeTenants(t, c, *etcdCount)
@@ -59,15 +60,15 @@ func TestManyEtcds(t *testing.T) {
 	for _, x := range tenants {
 		watching.Go(func() { x.watch(ctx, t) })
 	}
-	allTold := func() error {
+	allReceived := func() error {
 		for _, x := range tenants {
-			if told, want := x.told.Load(), x.revision.Load()-x.loaded; told < want || x.watches.Load() < objectKinds {
-				return fmt.Errorf("%s has %d watches, and was told %d of %d revisions", x.name, x.watches.Load(), told, want)
+			if received, want := x.received.Load(), x.revision.Load()-x.loaded; received < want || x.watches.Load() < objectKinds {
+				return fmt.Errorf("%s has %d watches, and has received %d of %d revisions", x.name, x.watches.Load(), received, want)
 			}
 		}
 		return nil
 	}
-	wait.NoError(t, allTold)
+	wait.NoError(t, allReceived)
 
 	t.Log("all watches are open")
 	for text := range strings.SplitSeq(*etcdPeriods, ",") {
@@ -77,11 +78,11 @@ func TestManyEtcds(t *testing.T) {
 		}
 		t.Logf("a write each %v:", period)
 		measureEtcds(t, c, tenants, period)
-		wait.NoError(t, allTold)
+		wait.NoError(t, allReceived)
 	}
 }
 
-// measureEtcds lets each client write with a period, while nodes are killed and shards move.
+// measureEtcds has each client write once per period, while nodes are killed and shards move.
 func measureEtcds(t *testing.T, c *processes.Cluster, tenants []*tenant, period time.Duration) {
 	t.Helper()
 	began := time.Now()
@@ -98,7 +99,7 @@ func measureEtcds(t *testing.T, c *processes.Cluster, tenants []*tenant, period 
 	reportWrites(t, tenants, began, memory)
 }
 
-// shardsFor is enough shards that most etcds have one of their own.
+// shardsFor returns enough shards for most etcds to have their own.
 func shardsFor(etcds int) (shards int) {
 	for shards = 64; shards < etcds; shards *= 2 {
 	}
@@ -107,21 +108,25 @@ func shardsFor(etcds int) (shards int) {
 
 // tenant is the client of one virtual etcd.
 type tenant struct {
-	name   string
-	conn   *grpc.ClientConn
-	loaded int64 // the revision before the writes that are measured
+	name string
+	conn *grpc.ClientConn
+	// loaded is the revision before the measured writes begin.
+	loaded int64
 
-	revision      atomic.Int64 // of the last write
-	told, watches atomic.Int64
-	writes        []timedWrite
+	// revision is the revision of the last write.
+	revision          atomic.Int64
+	received, watches atomic.Int64
+	writes            []timedWrite
 }
 
 type timedWrite struct {
-	due  time.Time
-	took time.Duration // from then on, with all attempts
+	due time.Time
+	// took is the time from due until the write ended, including retries.
+	took time.Duration
 }
 
-// makeTenants makes virtual etcds with their objects. Each client prefers one node, and goes to the next if that fails.
+// makeTenants creates virtual etcds and fills them with objects. Each client prefers one node, and fails over to the
+// next.
 func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) {
 	t.Helper()
 	began, names := time.Now(), make([]string, n)
@@ -141,8 +146,8 @@ func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) 
 		t.Cleanup(func() { conn.Close() })
 		tenants = append(tenants, &tenant{name: names[i], conn: conn})
 	}
-	for some := range slices.Chunk(names, 500) {
-		c.Must(append([]string{"etcd", "create"}, some...)...)
+	for batch := range slices.Chunk(names, 500) {
+		c.Must(append([]string{"etcd", "create"}, batch...)...)
 	}
 	var loads errgroup.Group
 	loads.SetLimit(8)
@@ -156,7 +161,7 @@ func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) 
 	return tenants
 }
 
-// object is a put of random bytes, which do not compress.
+// object returns a put of random bytes, which do not compress.
 func object(kind, number int) *pb.PutRequest {
 	value := make([]byte, objectBytes)
 	for i := 0; i < len(value); i += 8 {
@@ -174,7 +179,8 @@ func (x *tenant) load(ctx context.Context) error {
 			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: object(first+i/objectsOfKind, i%objectsOfKind)}})
 		}
 		var a *pb.TxnResponse
-		err := wait.Poll(wait.Deadline, func() (err error) { // the disk may stand still for seconds
+		// Retry, because the disk may stall for seconds.
+		err := wait.Poll(wait.Deadline, func() (err error) {
 			a, err = pb.NewKVClient(x.conn).Txn(ctx, q)
 			return err
 		})
@@ -187,7 +193,7 @@ func (x *tenant) load(ctx context.Context) error {
 	return nil
 }
 
-// write changes an object in each period, until ctx ends. It repeats a write that fails.
+// write updates one object per period until ctx ends. It retries failed writes.
 func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration) {
 	for x.writes = nil; ; due = due.Add(period) {
 		select {
@@ -207,10 +213,10 @@ func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration)
 	}
 }
 
-// watch has a watcher for each kind of object, until ctx ends. They resume if their stream breaks.
+// watch runs one watcher for each kind of object until ctx ends. The watchers resume if their stream breaks.
 func (x *tenant) watch(ctx context.Context, t *testing.T) {
 	seen := slices.Repeat([]int64{x.loaded}, objectKinds)
-	for ; ctx.Err() == nil; _ = tick.Sleep(ctx, 25*time.Millisecond) { // the condition looks at ctx
+	for ; ctx.Err() == nil; _ = tick.Sleep(ctx, 25*time.Millisecond) { // the loop condition checks ctx
 		x.watches.Store(0)
 		stream, err := pb.NewWatchClient(x.conn).Watch(ctx)
 		for kind := 0; kind < objectKinds && err == nil; kind++ {
@@ -229,20 +235,21 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 					t.Errorf("%s: revision %d came after %d, with %d bytes before", x.name, e.Kv.ModRevision, seen[r.WatchId-1], len(e.PrevKv.GetValue()))
 				}
 				seen[r.WatchId-1] = e.Kv.ModRevision
-				x.told.Add(1)
+				x.received.Add(1)
 			}
 		}
 	}
 }
 
-// disturbEtcds moves etcds, and kills and restarts nodes, at even distances. It returns the most memory that all nodes had together.
+// disturbEtcds moves etcds, and kills and restarts nodes, at even intervals. It returns the peak of the nodes' total
+// memory.
 func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began time.Time) (memory int64) {
 	t.Helper()
 	kills := 0
 	for moves := 0; moves < len(moved) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
 		memory = max(memory, residentBytes(t, processesOf(c)))
-		switch part := float64(time.Since(began)) / float64(*etcdsFor); {
-		case kills < *etcdKills && part > (float64(kills)+0.5)/float64(*etcdKills):
+		switch progress := float64(time.Since(began)) / float64(*etcdsFor); {
+		case kills < *etcdKills && progress > (float64(kills)+0.5)/float64(*etcdKills):
 			victim := kills % len(c.Nodes)
 			t.Logf("%v: kill n%d", time.Since(began).Round(time.Second), victim+1)
 			c.Kill(victim)
@@ -250,15 +257,15 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began tim
 			c.Start(victim)
 			c.WaitReady(victim)
 			kills++
-		case moves < len(moved) && part > 0.9*float64(moves)/float64(len(moved)):
+		case moves < len(moved) && progress > 0.9*float64(moves)/float64(len(moved)):
 			m := c.Map()
 			shard := shardmap.Shard([]byte("etcd:{"+moved[moves].name+"}"), len(m.Shards))
-			to := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 has the config, and no shards
+			to := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 is the config group and has no shards
 			if _, stderr, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(to)); code != 0 {
 				if time.Since(began) > *etcdsFor+wait.Deadline {
 					t.Fatalf("move %d: %s", moves, stderr)
 				}
-				continue // there may be an election, or the shard is still moving with another etcd
+				continue // an election may be in progress, or another etcd's move of this shard
 			}
 			moves++
 		}
@@ -269,7 +276,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began tim
 
 var residentLine = regexp.MustCompile(`VmRSS:\s*(\d+) kB`)
 
-// residentBytes is the memory of all nodes. It is 0 where there is no /proc.
+// residentBytes returns the total resident memory of the nodes. It returns 0 if there is no /proc.
 func residentBytes(t *testing.T, nodes []*processes.Process) (sum int64) {
 	t.Helper()
 	for _, node := range nodes {
@@ -290,7 +297,8 @@ func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64
 	for _, x := range tenants {
 		for _, w := range x.writes {
 			i := w.due.Sub(began) / span
-			all, spans[i] = append(all, w.took), append(spans[i], w.took)
+			all = append(all, w.took)
+			spans[i] = append(spans[i], w.took)
 		}
 	}
 	at := func(times []time.Duration, percent int) time.Duration {

@@ -19,7 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// smallDisk mounts an ext4 of so many bytes. Unlike a tmpfs, it needs room for its own records, and gives room back late.
+// smallDisk mounts an ext4 file system of the given size. Unlike tmpfs, ext4 needs space for its own metadata, and
+// frees space with a delay.
 func smallDisk(t *testing.T, bytes int64) (dir string) {
 	t.Helper()
 	needs(t, "mkfs.ext4")
@@ -37,12 +38,12 @@ func smallDisk(t *testing.T, bytes int64) (dir string) {
 	return mount(t, "-o", "loop", image)
 }
 
-// TestFullDiskOfExt4 is TestFullDisk on a file system that servers have.
+// TestFullDiskOfExt4 runs the scenario of TestFullDisk on ext4, as a production server would.
 func TestFullDiskOfExt4(t *testing.T) { fillOneDisk(t, smallDisk(t, 1<<30)) }
 
-// TestFullDisks fills the disks of all nodes together. No node ends: new data is refused
-// and says why, reads and deletes go on, also after all were started again on full
-// disks. Room comes back by deletes and by making some, and writes with it.
+// TestFullDisks fills the disks of all nodes at once. No node may exit. Writes of new data are refused with a clear
+// error, while reads and deletes keep working, even after all nodes restart on full disks. Writes resume once deletes
+// or the operator have freed space.
 func TestFullDisks(t *testing.T) {
 	const keys, value = 6000, 16 << 10
 	c := processes.New(t, 3)
@@ -71,7 +72,7 @@ func TestFullDisks(t *testing.T) {
 	}
 	pipeline(0, keys, func(p redis.Pipeliner, k string) { p.Set(ctx, k, wrote, 0) })
 
-	reads := func(when string) {
+	wantRead := func(when string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			got, err := client.Get(ctx, key(keys-1)).Result()
@@ -81,12 +82,12 @@ func TestFullDisks(t *testing.T) {
 			return err
 		})
 	}
-	refuses := func(when string) {
+	wantWriteRefused := func(when string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			err := client.Set(ctx, "new", "v", 0).Err()
 			if err == nil {
-				return errors.New(when + ": new data is taken")
+				return errors.New(when + ": new data was accepted")
 			}
 			if !strings.HasPrefix(err.Error(), "OOM ") || !strings.Contains(err.Error(), "no space left on the nodes of group") {
 				return fmt.Errorf("%s: refused with %w", when, err)
@@ -94,7 +95,7 @@ func TestFullDisks(t *testing.T) {
 			return nil
 		})
 	}
-	takes := func(when string) {
+	wantWriteAccepted := func(when string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			if err := client.Set(ctx, "new", "v", 0).Err(); err != nil {
@@ -103,59 +104,60 @@ func TestFullDisks(t *testing.T) {
 			return nil
 		})
 	}
-	deletes := func(from, to int) {
+	deleteKeys := func(from, to int) {
 		t.Helper()
 		pipeline(from, to, func(p redis.Pipeliner, k string) { p.Del(ctx, k) })
 	}
 
-	// The reserve is left, and deletes alone have to give room back.
+	// Only the reserve is free, and deletes alone must free enough space.
 	for _, disk := range disks {
 		fill(t, disk, 110<<20)
 	}
-	refuses("below the reserve")
-	warns(t, c, "refuse new data")
-	reads("below the reserve")
-	deletes(0, keys-1000)
-	takes("after deletes")
+	wantWriteRefused("below the reserve")
+	waitWarning(t, c, "refuse new data")
+	wantRead("below the reserve")
+	deleteKeys(0, keys-1000)
+	wantWriteAccepted("after deletes")
 
-	// Nothing at all is left.
+	// Now no space at all is free.
 	var ballasts []string
 	for _, disk := range disks {
 		ballasts = append(ballasts, fill(t, disk, 0))
 	}
-	refuses("on full disks")
-	reads("on full disks")
+	wantWriteRefused("on full disks")
+	wantRead("on full disks")
 	if _, err := client.Pipelined(ctx, func(p redis.Pipeliner) error {
-		for i := range 5000 { // far more than a full disk takes of new data at once
+		// These deletes add up to far more than a full disk accepts in new data at once.
+		for i := range 5000 {
 			p.Del(ctx, fmt.Sprintf("a-long-key-that-was-never-written-%d", i))
 		}
 		return nil
 	}); err != nil {
 		t.Fatal("many deletes on full disks: ", err)
 	}
-	deletes(keys-1000, keys-900)
+	deleteKeys(keys-1000, keys-900)
 	for range 2 {
 		c.KillAll()
 		c.StartAll()
-		reads("started on full disks")
-		refuses("started on full disks")
-		deletes(keys-900, keys-800)
+		wantRead("started on full disks")
+		wantWriteRefused("started on full disks")
+		deleteKeys(keys-900, keys-800)
 	}
-	deletes(keys-800, keys-100)
+	deleteKeys(keys-800, keys-100)
 	wait.NoError(t, func() error {
 		if size := tableBytes(t, c.Nodes[0].DataDir); size > 200*value {
 			return fmt.Errorf("100 keys are left, and the state takes %d bytes", size)
 		}
 		return nil
 	})
-	runs(t, c)
+	requireRunning(t, c)
 
 	for i, disk := range disks {
 		makeRoom(t, disk, ballasts[i])
 	}
-	takes("with room")
-	reads("with room")
-	runs(t, c)
+	wantWriteAccepted("with room")
+	wantRead("with room")
+	requireRunning(t, c)
 	for i := range c.Nodes {
 		c.Stop(i)
 		c.Start(i)
@@ -164,7 +166,7 @@ func TestFullDisks(t *testing.T) {
 	sameReplicas(t, c)
 }
 
-// tableBytes is how much of the state of a data dir is in tables and blob files.
+// tableBytes returns the total size of the tables and blob files in a data dir.
 func tableBytes(t *testing.T, dir string) (bytes int64) {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "state", "pebble", "[0-9]*.*"))

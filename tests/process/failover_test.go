@@ -17,18 +17,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// writer is one client that increments its own counter at one node, one
-// operation at a time, and remembers what was acknowledged and how long the
-// longest silence was.
+// writer is a client that increments its own counter through one node, one operation at a time. It records the last
+// acknowledged value and the longest gap between acknowledgements.
 type writer struct {
 	key     string
 	acked   int64
 	failed  int
 	lastErr error
-	gap     time.Duration // longest time between two acknowledgements
+	gap     time.Duration
 }
 
-// load runs one writer per key until stop, all at the given node.
+// load runs one writer per key through client until ctx ends. The returned function waits for the writers and returns
+// them.
 func load(ctx context.Context, client *redis.Client, keys []string) func() []*writer {
 	var running sync.WaitGroup
 	writers := make([]*writer, len(keys))
@@ -46,8 +46,7 @@ func load(ctx context.Context, client *redis.Client, keys []string) func() []*wr
 func (w *writer) run(ctx context.Context, client *redis.Client) {
 	last := time.Now()
 	for ctx.Err() == nil {
-		// The operation outlives the end of the load: an acknowledgement that is
-		// under way is waited for.
+		// The operation does not use ctx, so that the last one is still acknowledged when the load ends.
 		opCtx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 		value, err := client.Incr(opCtx, w.key).Result()
 		cancel()
@@ -67,9 +66,9 @@ func (w *writer) run(ctx context.Context, client *redis.Client) {
 	}
 }
 
-// judge requires that nothing failed and every counter is what was
-// acknowledged; it returns the longest silence of any writer.
-func judge(t *testing.T, client *redis.Client, writers []*writer) (longest time.Duration, total int64) {
+// checkWriters checks that no operation failed and that every counter has its last acknowledged value. It returns the
+// longest gap of any writer, and the total number of increments.
+func checkWriters(t *testing.T, client *redis.Client, writers []*writer) (longest time.Duration, total int64) {
 	t.Helper()
 	for _, w := range writers {
 		if w.failed > 0 {
@@ -95,12 +94,12 @@ func counters(n int) []string {
 	return keys
 }
 
-// TestKillLeaderUnderLoad kills -9 the node that leads most groups: clients of
-// another node go on, and no increment is lost or doubled.
+// TestKillLeaderUnderLoad kills the node that leads the most groups with -9. Clients of another node must continue,
+// and no increment may be lost or applied twice.
 func TestKillLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.Cluster).Kill) }
 
-// TestTerminateLeaderUnderLoad sends SIGTERM instead: the node hands its leaderships
-// over and exits with 0.
+// TestTerminateLeaderUnderLoad is like TestKillLeaderUnderLoad, but sends SIGTERM. The node must transfer its
+// leaderships and exit with 0.
 func TestTerminateLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.Cluster).Stop) }
 
 func endLeaderUnderLoad(t *testing.T, end func(c *processes.Cluster, node int)) {
@@ -119,7 +118,7 @@ func endLeaderUnderLoad(t *testing.T, end func(c *processes.Cluster, node int)) 
 	}
 	waitCounter(t, client, "counter-0", reached+500)
 	stop()
-	longest, total := judge(t, client, finish())
+	longest, total := checkWriters(t, client, finish())
 	t.Logf("%d increments, longest gap %s", total, longest)
 }
 

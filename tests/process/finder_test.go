@@ -24,21 +24,22 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// finderClient is a program that sets keys in turn through a client library, with a pause of 10 ms, until it is killed.
-// Its arguments are a mode and the keys. For each write it prints "ok KEY" or "failed ERROR".
+// finderClient is a program that uses a client library to set keys in turn, 10 ms apart, until it is killed. Its
+// arguments are a mode and the keys. For each write it prints "ok KEY" or "failed ERROR".
 type finderClient struct {
 	library
-	listens bool // to a Sentinel's messages, so that it notices a lost machine
+	// listens is true if the client subscribes to a Sentinel's messages, and so notices an unresponsive machine.
+	listens bool
 }
 
 // finderKeys is how many keys each client sets. They cover the slots of all nodes.
 const finderKeys = 18
 
-// finderClients returns the clients that are installed, and a plain client to compare them with.
+// finderClients returns the installed clients, and a plain client as a control.
 func finderClients(t *testing.T) (clients []finderClient, control finderClient) {
 	add := func(l library, modes ...finderClient) {
 		if _, err := run(t, l.installed, nil); err != nil {
-			t.Run(l.name, l.needed) // reports the skip
+			t.Run(l.name, l.skipIfMissing) // reports the skip
 			return
 		}
 		for _, m := range modes {
@@ -75,15 +76,19 @@ func withRedisRB(program string) library {
 	return debian("redis-rb", "ruby-redis", []string{"ruby", "-e", "require 'redis'"}, "ruby", program)
 }
 
-// steadyWriter is a finderClient that runs. It counts from the last call of reset.
+// steadyWriter is a running finderClient. Its counts start at the last call of reset.
 type steadyWriter struct {
 	name string
 
-	mu       sync.Mutex           // guards what stands below
-	written  map[string]time.Time // when each key was first written
-	streak   int                  // writes since the last failure
+	// mu guards the fields below.
+	mu sync.Mutex
+	// written holds the time at which each key was first written.
+	written map[string]time.Time
+	// streak counts the writes since the last failure.
+	streak   int
 	failures int
-	said     string // the last line that was not "ok"
+	// lastOutput is the last line that did not begin with "ok".
+	lastOutput string
 }
 
 // start runs the client until the test ends.
@@ -103,7 +108,7 @@ func (f finderClient) start(t *testing.T, servers []string) *steadyWriter {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			w.record(lines.Text())
 		}
-		w.record(fmt.Sprintf("failed: the program has ended (%v) after %q", cmd.Wait(), w.said))
+		w.record(fmt.Sprintf("failed: the program has ended (%v) after %q", cmd.Wait(), w.lastOutput))
 	})
 	t.Cleanup(reading.Wait)
 	return w
@@ -122,7 +127,8 @@ func (w *steadyWriter) record(line string) {
 	key, ok := strings.CutPrefix(line, "ok ")
 	switch {
 	case ok:
-		if w.streak++; w.written[key].IsZero() {
+		w.streak++
+		if w.written[key].IsZero() {
 			w.written[key] = time.Now()
 		}
 	case strings.HasPrefix(line, "failed"):
@@ -130,7 +136,7 @@ func (w *steadyWriter) record(line string) {
 		w.failures++
 		fallthrough
 	default:
-		w.said = line
+		w.lastOutput = line
 	}
 }
 
@@ -141,7 +147,8 @@ func (w *steadyWriter) reset() {
 	w.streak, w.failures = 0, 0
 }
 
-// served returns when the client had written each key. It is an error if the client has not yet written all of them in a row.
+// served returns the time by which the client had written every key once. It returns an error until the client has
+// written all keys without a failure in between.
 func (w *steadyWriter) served() (at time.Time, failures int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -151,12 +158,12 @@ func (w *steadyWriter) served() (at time.Time, failures int, err error) {
 		}
 	}
 	if w.streak < finderKeys {
-		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.written), finderKeys, w.failures, w.said)
+		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.written), finderKeys, w.failures, w.lastOutput)
 	}
 	return at, w.failures, err
 }
 
-// steadyWriters are all clients of a scenario.
+// steadyWriters holds all clients of a scenario.
 type steadyWriters []*steadyWriter
 
 func startWriters(t *testing.T, clients []finderClient, servers []string) (all steadyWriters) {
@@ -180,8 +187,9 @@ func (all steadyWriters) served() (err error) {
 	return err
 }
 
-// goOn waits until each client has written all keys again, and returns who has seen how many failures since the last reset.
-func (all steadyWriters) goOn(t *testing.T) (failures map[string]int) {
+// waitAllKeys waits until each client has written all keys again. It returns the number of failures that each client
+// had seen since the previous reset.
+func (all steadyWriters) waitAllKeys(t *testing.T) (failures map[string]int) {
 	t.Helper()
 	failures = make(map[string]int)
 	for _, w := range all {
@@ -194,8 +202,9 @@ func (all steadyWriters) goOn(t *testing.T) (failures map[string]int) {
 	return failures
 }
 
-// waitNamed waits until the given nodes name exactly each other to clients. It returns the master for this machine's Sentinel clients.
-func waitNamed(t *testing.T, c *processes.Cluster, nodes ...int) (master int) {
+// waitAdvertised waits until the given nodes advertise exactly that set of nodes to clients. It returns the node that
+// Sentinel clients on this machine get as their master.
+func waitAdvertised(t *testing.T, c *processes.Cluster, nodes ...int) (master int) {
 	t.Helper()
 	var want []string
 	for _, i := range nodes {
@@ -204,7 +213,7 @@ func waitNamed(t *testing.T, c *processes.Cluster, nodes ...int) (master int) {
 	slices.Sort(want)
 	wait.NoError(t, func() error {
 		for _, i := range nodes {
-			named, masterAddr, err := namedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
+			named, masterAddr, err := advertisedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
 			if err != nil || !slices.Equal(named, want) {
 				return fmt.Errorf("n%d names %v (%v), want %v", i+1, named, err, want)
 			}
@@ -215,8 +224,8 @@ func waitNamed(t *testing.T, c *processes.Cluster, nodes ...int) (master int) {
 	return master
 }
 
-// namedBy asks a finder port for the sorted addresses of the nodes with slots, and for the master.
-func namedBy(ctx context.Context, options *redis.Options) (nodes []string, master string, err error) {
+// advertisedBy asks a finder port for the sorted addresses of the nodes that have slots, and for the master's address.
+func advertisedBy(ctx context.Context, options *redis.Options) (nodes []string, master string, err error) {
 	client := redis.NewClient(options)
 	defer client.Close()
 	shards, err := client.ClusterShards(ctx).Result()
@@ -234,7 +243,7 @@ func namedBy(ctx context.Context, options *redis.Options) (nodes []string, maste
 	return nodes, net.JoinHostPort(addr[0], addr[1]), nil
 }
 
-// TestFinderClients: unmodified clients for Redis Cluster and Sentinel go on when their node goes away.
+// TestFinderClients checks that unmodified Redis Cluster and Sentinel clients keep working when their node goes away.
 func TestFinderClients(t *testing.T) {
 	clients, control := finderClients(t)
 	t.Run("killed", func(t *testing.T) {
@@ -247,14 +256,16 @@ func TestFinderClients(t *testing.T) {
 	t.Run("restarted", func(t *testing.T) { restartUnderClients(t, clients) })
 }
 
-// outage is the sudden end of the node that is the master for Sentinel clients and has a third of the slots.
+// outage is the sudden failure of a node that is the master for Sentinel clients and has a third of the slots.
 type outage struct {
-	signal  syscall.Signal
-	control finderClient // uses the Redis port of a surviving node, so it waits only for elections and for the machine
+	signal syscall.Signal
+	// control uses the Redis port of a surviving node, so only elections and a slow machine can delay it.
+	control finderClient
 }
 
-// strike returns when the node no longer runs. On a busy machine, that can be well after the signal was sent.
-func (o outage) strike(t *testing.T, node *processes.Process) time.Time {
+// inject signals the node and returns the time at which it stopped running. On a busy machine, that can be well after
+// the signal was sent.
+func (o outage) inject(t *testing.T, node *processes.Process) time.Time {
 	if o.signal == syscall.SIGKILL {
 		node.Kill()
 		return time.Now()
@@ -269,20 +280,20 @@ func (o outage) strike(t *testing.T, node *processes.Process) time.Time {
 	}
 }
 
-// measure runs the clients on a new cluster, until each has written all keys again. It logs how long that took.
+// measure injects the outage into a new cluster, and logs how long each client takes to write all keys again.
 func (o outage) measure(t *testing.T, clients []finderClient) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	victim := waitNamed(t, c, 0, 1, 2)
-	servers := []string{c.Finder(victim), c.Finder((victim + 1) % 3), c.Finder((victim + 2) % 3)} // the worst order
+	victim := waitAdvertised(t, c, 0, 1, 2)
+	servers := []string{c.Finder(victim), c.Finder((victim + 1) % 3), c.Finder((victim + 2) % 3)} // the victim comes first, which is the worst case
 	if o.signal == syscall.SIGSTOP {
-		servers = servers[1:] // a client that listens at the lost node hears nothing
+		servers = servers[1:] // a client that subscribes at the suspended node would get no messages
 	}
 	all := append(startWriters(t, clients, servers), o.control.start(t, []string{c.RESP((victim + 1) % 3)}))
-	all.goOn(t)
-	waitNamed(t, c, 0, 1, 2) // starting all programs may have starved a node
-	all.goOn(t)
+	all.waitAllKeys(t)
+	waitAdvertised(t, c, 0, 1, 2) // starting all programs may have starved a node
+	all.waitAllKeys(t)
 
-	began := o.strike(t, c.Process(victim))
+	began := o.inject(t, c.Process(victim))
 	all.reset()
 	wait.NoError(t, all.served)
 	for _, w := range all {
@@ -291,10 +302,10 @@ func (o outage) measure(t *testing.T, clients []finderClient) {
 	}
 }
 
-// restartUnderClients stops the clients' node as an operator does, and starts it again.
+// restartUnderClients stops the clients' node gracefully, and starts it again.
 func restartUnderClients(t *testing.T, clients []finderClient) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	node := waitNamed(t, c, 0, 1, 2)
+	node := waitAdvertised(t, c, 0, 1, 2)
 	servers := []string{c.Finder(node), c.Finder((node + 1) % 3), c.Finder((node + 2) % 3)}
 	all := startWriters(t, clients, servers)
 	scanner := redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
@@ -303,23 +314,24 @@ func restartUnderClients(t *testing.T, clients []finderClient) {
 		t.Helper()
 		wait.NoError(t, func() error { return writeAndScan(t.Context(), scanner, masters) })
 	}
-	all.goOn(t)
+	all.waitAllKeys(t)
 	scan(3)
 
 	c.Stop(node)
-	waitNamed(t, c, (node+1)%3, (node+2)%3)
-	t.Logf("errors during the stop: %v", all.goOn(t))
+	waitAdvertised(t, c, (node+1)%3, (node+2)%3)
+	t.Logf("errors during the stop: %v", all.waitAllKeys(t))
 	scan(2)
 
 	c.Start(node)
 	c.WaitReady(node)
-	waitNamed(t, c, 0, 1, 2)
-	all.goOn(t)
+	waitAdvertised(t, c, 0, 1, 2)
+	all.waitAllKeys(t)
 	scan(3)
-	t.Logf("errors after the return: %v", all.goOn(t))
+	t.Logf("errors after the return: %v", all.waitAllKeys(t))
 }
 
-// writeAndScan writes keys, from which the client learns of changes in the map. SCAN at all masters must then find each key once.
+// writeAndScan writes keys, which makes the client notice changes of the slot map. It then checks that SCAN across all
+// masters finds each key exactly once.
 func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters int) error {
 	keys := finderKeyNames(200)
 	if _, err := client.Pipelined(ctx, func(p redis.Pipeliner) error {
@@ -344,7 +356,8 @@ func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters 
 		return scan.Err()
 	})
 	slices.Sort(keys)
-	if slices.Sort(found); err != nil || masters != wantMasters || !slices.Equal(found, keys) {
+	slices.Sort(found)
+	if err != nil || masters != wantMasters || !slices.Equal(found, keys) {
 		return fmt.Errorf("SCAN at %d masters found %d keys (%v), want each of %d once at %d masters", masters, len(found), err, len(keys), wantMasters)
 	}
 	return nil

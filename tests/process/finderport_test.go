@@ -20,7 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestFinderSecured: the finder port has the TLS and the password of the Redis port, with addresses of both families.
+// TestFinderSecured checks that the finder port uses the same TLS settings and password as the Redis port, over both
+// IPv4 and IPv6.
 func TestFinderSecured(t *testing.T) {
 	for name, host := range map[string]string{"IPv4": "127.0.0.1", "IPv6": "::1"} {
 		t.Run(name, func(t *testing.T) {
@@ -47,10 +48,10 @@ func useSecuredFinder(t *testing.T, host string) {
 		n.Host = host
 		finders = append(finders, c.Finder(i))
 	}
-	c.Flags = flags(files)
+	c.Flags = tlsFlags(files)
 	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 	c.Adjust = func(_ int, line []string) []string {
-		return slices.Concat(line, flags(files), []string{"--resp-password-file", passwordFile})
+		return slices.Concat(line, tlsFlags(files), []string{"--resp-password-file", passwordFile})
 	}
 	c.Found(3, cluster.Shape{})
 
@@ -62,13 +63,13 @@ func useSecuredFinder(t *testing.T, host string) {
 	use := func(masters int) (master string) {
 		t.Helper()
 		wait.NoError(t, func() error {
-			clustered.ReloadState(t.Context()) // the first map may be from before the nodes heard each other
+			clustered.ReloadState(t.Context()) // the first slot map may predate the nodes' discovery of each other
 			return writeAndScan(t.Context(), clustered, masters)
 		})
 		wait.NoError(t, func() error { return failover.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
 		wait.NoError(t, func() (err error) {
 			for _, addr := range finders {
-				if _, master, err = namedBy(t.Context(), &redis.Options{Addr: addr, Password: password, TLSConfig: trust, MaxRetries: -1}); err == nil {
+				if _, master, err = advertisedBy(t.Context(), &redis.Options{Addr: addr, Password: password, TLSConfig: trust, MaxRetries: -1}); err == nil {
 					break
 				}
 			}
@@ -83,8 +84,9 @@ func useSecuredFinder(t *testing.T, host string) {
 		"WRONGPASS": {TLSConfig: trust, Password: "guess"},
 	} {
 		options.Addr = finders[0]
-		wait.NoError(t, func() error { // a timeout proves nothing
-			nodes, _, err := namedBy(t.Context(), options)
+		// Retry until the error is a refusal, because a timeout proves nothing.
+		wait.NoError(t, func() error {
+			nodes, _, err := advertisedBy(t.Context(), options)
 			if err == nil {
 				t.Fatalf("the finder port names %v, want %s", nodes, want)
 			}
@@ -105,7 +107,8 @@ func useSecuredFinder(t *testing.T, host string) {
 	use(2)
 }
 
-// TestFinderPortTaken: a node whose finder port belongs to another program warns and serves. No client is sent to that program.
+// TestFinderPortTaken checks that a node warns and still serves if another program has its finder port. No client may
+// be directed to that program.
 func TestFinderPortTaken(t *testing.T) {
 	c := processes.New(t, 3)
 	other, err := net.Listen("tcp", c.Finder(1))
@@ -117,7 +120,7 @@ func TestFinderPortTaken(t *testing.T) {
 	c.Process(1).WaitLine("the finder port is closed", wait.Deadline)
 	wait.NoError(t, func() error { return c.Redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
 
-	if master := waitNamed(t, c, 0, 2); master != 0 && master != 2 {
+	if master := waitAdvertised(t, c, 0, 2); master != 0 && master != 2 {
 		t.Errorf("the master is n%d", master+1)
 	}
 	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.Finder(0)})

@@ -21,7 +21,7 @@ import (
 // goRedisAnywhere uses go-redis with keys that have no common {tag}.
 func goRedisAnywhere(t *testing.T, addrs []string) {
 	at := func(i int) *redis.Client {
-		c := redis.NewClient(&redis.Options{Addr: addrs[i%len(addrs)]}) // as it comes
+		c := redis.NewClient(&redis.Options{Addr: addrs[i%len(addrs)]}) // default options
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
@@ -44,8 +44,8 @@ func goRedisAnywhere(t *testing.T, addrs []string) {
 	t.Run("transfers", func(t *testing.T) { transfersAnywhere(ctx, t, all) })
 }
 
-// want compares the values of keys, of which absent ones are nil.
-func want(ctx context.Context, t *testing.T, c *redis.Client, keys []string, values ...any) {
+// wantValues checks the values of keys. A missing key has the value nil.
+func wantValues(ctx context.Context, t *testing.T, c *redis.Client, keys []string, values ...any) {
 	t.Helper()
 	if got, err := c.MGet(ctx, keys...).Result(); err != nil || !slices.Equal(got, values) {
 		t.Errorf("%v are %v, %v; want %v", keys, got, err, values)
@@ -54,7 +54,7 @@ func want(ctx context.Context, t *testing.T, c *redis.Client, keys []string, val
 
 func txPipelined(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	users := numbered("user", 200)
-	answers, err := a.TxPipelined(ctx, func(p redis.Pipeliner) error {
+	replies, err := a.TxPipelined(ctx, func(p redis.Pipeliner) error {
 		for i, user := range users {
 			p.Set(ctx, user, i, 0)
 		}
@@ -68,11 +68,11 @@ func txPipelined(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		t.Fatal(err)
 	}
 	for i, text := range []string{"incr visits: 1", "del user:0 user:1 nobody: 2", "exists user:0 user:2 visits: 2", "get user:7: 7"} {
-		if got := answers[len(users)+i].String(); got != text {
+		if got := replies[len(users)+i].String(); got != text {
 			t.Errorf("%q, want %q", got, text)
 		}
 	}
-	want(ctx, t, b, []string{users[1], users[2], users[199], "visits"}, nil, "2", "199", "1")
+	wantValues(ctx, t, b, []string{users[1], users[2], users[199], "visits"}, nil, "2", "199", "1")
 }
 
 func msetAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
@@ -83,11 +83,11 @@ func msetAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if set, err := b.MSetNX(ctx, pairs(seats[19:], "Bob")...).Result(); err != nil || set {
 		t.Errorf("MSETNX with one key that exists: %v, %v", set, err)
 	}
-	want(ctx, t, a, seats[19:21], "Ada", nil)
+	wantValues(ctx, t, a, seats[19:21], "Ada", nil)
 	if set, err := b.MSetNX(ctx, pairs(seats[20:], "Bob")...).Result(); err != nil || !set {
 		t.Errorf("MSETNX with new keys: %v, %v", set, err)
 	}
-	want(ctx, t, a, []string{seats[19], seats[20], seats[39]}, "Ada", "Bob", "Bob")
+	wantValues(ctx, t, a, []string{seats[19], seats[20], seats[39]}, "Ada", "Bob", "Bob")
 }
 
 func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
@@ -102,7 +102,7 @@ func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		if err := a.Rename(ctx, drafts[i], pages[i]).Err(); err != nil {
 			t.Fatal(err)
 		}
-		want(ctx, t, b, []string{drafts[i], pages[i], "copy"}, nil, strconv.Itoa(i), strconv.Itoa(i))
+		wantValues(ctx, t, b, []string{drafts[i], pages[i], "copy"}, nil, strconv.Itoa(i), strconv.Itoa(i))
 		if ttl, err := b.TTL(ctx, pages[i]).Result(); err != nil || ttl < 59*time.Minute {
 			t.Errorf("after RENAME the TTL is %v, %v", ttl, err)
 		}
@@ -112,7 +112,7 @@ func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	}
 }
 
-// watchAnywhere: a change of any watched key stops the transaction, wherever the key lies.
+// watchAnywhere checks that a change of any watched key aborts the transaction, whichever group has the key.
 func watchAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	watched := numbered("stock", 10)
 	if err := a.MSet(ctx, pairs(watched, 1)...).Err(); err != nil {
@@ -139,10 +139,10 @@ func watchAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := order(func() error { return nil }); err != nil {
 		t.Error(err)
 	}
-	want(ctx, t, b, []string{"orders", watched[0], watched[9]}, "1", "1", "2")
+	wantValues(ctx, t, b, []string{"orders", watched[0], watched[9]}, "1", "1", "2")
 }
 
-// transfersAnywhere moves money between accounts while others add them up.
+// transfersAnywhere moves money between accounts while an auditor checks their total.
 func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
 	const workers, transfers, balance = 6, 20, 100
 	accounts := numbered("account", 12)
@@ -200,16 +200,17 @@ func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
 	for i := range done {
 		done[i] = strconv.Itoa(transfers)
 	}
-	want(ctx, t, all[1], numbered("transfers", workers), done...)
+	wantValues(ctx, t, all[1], numbered("transfers", workers), done...)
 }
 
 // sumOf adds up accounts with MGET.
 func sumOf(ctx context.Context, c *redis.Client, accounts []string) (sum int, err error) {
 	values, err := c.MGet(ctx, accounts...).Result()
 	for _, value := range values {
-		text, _ := value.(string) // an absent account is no number
+		text, _ := value.(string) // a missing account fails to parse below
 		n, parseErr := strconv.Atoi(text)
-		sum, err = sum+n, errors.Join(err, parseErr)
+		sum += n
+		err = errors.Join(err, parseErr)
 	}
 	return sum, err
 }

@@ -21,10 +21,11 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// restWithin is a generous deadline for a cluster to move all its data.
-const restWithin = 20 * time.Minute
+// rebalanceDeadline is a generous deadline for a cluster to move all its data.
+const rebalanceDeadline = 20 * time.Minute
 
-// foundInZones makes a cluster of three nodes in three zones with a plain flotilla init, so it owns its groups.
+// foundInZones creates a cluster of three nodes in three zones. It runs flotilla init without a number of groups, so
+// the planner manages the groups.
 func foundInZones(t *testing.T, prepare func(*processes.Cluster), flags ...string) *processes.Cluster {
 	c := processes.New(t, 0)
 	addInZones(c, 3)
@@ -37,7 +38,7 @@ func foundInZones(t *testing.T, prepare func(*processes.Cluster), flags ...strin
 	return c
 }
 
-// addInZones adds nodes until there are so many.
+// addInZones adds nodes across three zones until the cluster has the given number.
 func addInZones(c *processes.Cluster, nodes int) {
 	for len(c.Nodes) < nodes {
 		i := c.Add()
@@ -45,9 +46,9 @@ func addInZones(c *processes.Cluster, nodes int) {
 	}
 }
 
-// unevenness returns how far the nodes that are up differ from their mean at most, in stored and in led bytes.
-// It counts the bytes of the keys, not the stores' estimates.
-func unevenness(s *flotillav1.ClusterStatus) (stored, led float64) {
+// imbalance returns the largest relative deviation of any live node from the mean, for the bytes that it stores and
+// for the bytes that it leads. It counts the bytes of the keys, not the stores' estimates.
+func imbalance(s *flotillav1.ClusterStatus) (stored, led float64) {
 	groups, all := make(map[uint64]float64), 0.0
 	for _, shard := range s.Shards {
 		groups[shard.Group] += float64(shard.Bytes)
@@ -68,14 +69,15 @@ func unevenness(s *flotillav1.ClusterStatus) (stored, led float64) {
 	return stored, led
 }
 
-// stillness finds out whether the planner is done.
-type stillness struct {
+// quiescence detects when the planner has finished.
+type quiescence struct {
 	revision uint64
-	since    time.Time // when the map got it
+	// since is when revision was first seen.
+	since time.Time
 }
 
-// check returns nil if the map has not changed for longer than the planner waits before it balances.
-func (s *stillness) check(t *testing.T, c *processes.Cluster) error {
+// check returns nil once the shard map has been stable for longer than the planner's delay before it balances.
+func (s *quiescence) check(t *testing.T, c *processes.Cluster) error {
 	pause(t.Context(), 2*time.Second)
 	if m := c.Map(); m.Revision != s.revision {
 		s.revision, s.since = m.Revision, time.Now()
@@ -86,25 +88,25 @@ func (s *stillness) check(t *testing.T, c *processes.Cluster) error {
 	return c.Unsettled()
 }
 
-// awaitRest waits until the planner is done, and the nodes store and lead the same within 15 %.
-func awaitRest(t *testing.T, c *processes.Cluster, after string) {
+// waitBalanced waits until the planner has finished, and every node stores and leads within 15 % of the mean.
+func waitBalanced(t *testing.T, c *processes.Cluster, after string) {
 	t.Helper()
 	began := time.Now()
-	var still stillness
-	wait.Within(t, restWithin, func() error {
-		if err := still.check(t, c); err != nil {
+	var quiet quiescence
+	wait.Within(t, rebalanceDeadline, func() error {
+		if err := quiet.check(t, c); err != nil {
 			return err
 		}
 		s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
 		if err != nil {
 			return err
 		}
-		stored, led := unevenness(s)
+		stored, led := imbalance(s)
 		text := fmt.Sprintf("%d groups; stored bytes within %.0f %% of the mean, led bytes within %.0f %%", len(s.Groups)-1, 100*stored, 100*led)
 		if !(stored <= 0.15 && led <= 0.15) {
 			return errors.New(text)
 		}
-		t.Logf("%s: at rest after %v with %s", after, still.since.Sub(began).Round(time.Second), text)
+		t.Logf("%s: at rest after %v with %s", after, quiet.since.Sub(began).Round(time.Second), text)
 		return nil
 	})
 }
@@ -115,23 +117,23 @@ type checkedLoad struct {
 	firstFailure       atomic.Pointer[error]
 }
 
-func countAt(t *testing.T, c *processes.Cluster) *checkedLoad {
+func startCheckedLoad(t *testing.T, c *processes.Cluster) *checkedLoad {
 	ctx, stop := context.WithCancel(t.Context())
 	var workers sync.WaitGroup
 	t.Cleanup(func() { stop(); workers.Wait() })
 	l, kv := new(checkedLoad), c.Client(0, 1, 2)
 	for w := range 8 {
 		workers.Go(func() {
-			least, most := make(map[string]int64), make(map[string]int64)
+			acked, attempted := make(map[string]int64), make(map[string]int64)
 			for i := 0; pause(ctx, 100*time.Millisecond); i++ {
 				key := fmt.Sprint("counter:", w, ":", i%50)
-				most[key]++
+				attempted[key]++
 				if _, err := kv.Incr(ctx, key, 1); l.count(ctx, err) {
-					least[key]++
+					acked[key]++
 				}
 				item, err := kv.Get(ctx, key)
-				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); l.count(ctx, err) && (n < least[key] || n > most[key]) {
-					t.Errorf("%s is %d after %d to %d increments", key, n, least[key], most[key])
+				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); l.count(ctx, err) && (n < acked[key] || n > attempted[key]) {
+					t.Errorf("%s is %d after %d to %d increments", key, n, acked[key], attempted[key])
 					return
 				}
 			}
@@ -140,7 +142,7 @@ func countAt(t *testing.T, c *processes.Cluster) *checkedLoad {
 	return l
 }
 
-// count reports whether a request has succeeded.
+// count records the result of a request, and reports whether it succeeded.
 func (l *checkedLoad) count(ctx context.Context, err error) bool {
 	l.requests.Add(1)
 	if err != nil && ctx.Err() == nil {
@@ -150,26 +152,26 @@ func (l *checkedLoad) count(ctx context.Context, err error) bool {
 	return err == nil
 }
 
-// check looks at the requests since its last call.
+// check logs the requests since its last call. Unless mayFail is set, it fails the test if any of them failed.
 func (l *checkedLoad) check(t *testing.T, during string, mayFail bool) {
 	t.Helper()
 	requests, failures, first := l.requests.Swap(0), l.failures.Swap(0), l.firstFailure.Swap(nil)
 	t.Logf("%s: %d of %d requests failed", during, failures, requests)
 	if first != nil && !mayFail {
-		t.Errorf("the first: %v", *first)
+		t.Errorf("first failed request: %v", *first)
 	}
 }
 
-// TestFromThreeToManyNodes takes a cluster to 40 nodes and back, or to 6 without -soak.
+// TestFromThreeToManyNodes grows a cluster to 40 nodes (6 without -soak) and shrinks it again.
 func TestFromThreeToManyNodes(t *testing.T) {
 	nodes, data := sized(40, 6), rows{count: sized(200_000, 20_000), seed: 1, starved: true}
 	c := foundInZones(t, nil)
 	data.load(t, c.RESP(0))
-	load := countAt(t, c)
+	load := startCheckedLoad(t, c)
 	step := func(name string, mayFail bool, do func()) {
 		t.Helper()
 		do()
-		awaitRest(t, c, name)
+		waitBalanced(t, c, name)
 		load.check(t, name, mayFail)
 	}
 	step(fmt.Sprint("3 to ", nodes, " nodes"), false, func() {
@@ -195,7 +197,7 @@ func TestFromThreeToManyNodes(t *testing.T) {
 			c.Must("node", "drain", n.Name, "--server", c.GRPC(0))
 		}
 		for i := 3; i < nodes; i++ {
-			if _, stderr, code := c.Begin("node", "drain", c.Nodes[i].Name, "--wait", "--server", c.GRPC(0)).Wait(restWithin); code != 0 {
+			if _, stderr, code := c.Begin("node", "drain", c.Nodes[i].Name, "--wait", "--server", c.GRPC(0)).Wait(rebalanceDeadline); code != 0 {
 				t.Fatal(stderr)
 			}
 			c.Stop(i)
@@ -205,8 +207,8 @@ func TestFromThreeToManyNodes(t *testing.T) {
 	data.check(t, c.RESP(1))
 }
 
-// TestSmallAndLargeDisks: three disks of 400 MB and three of 4 GB take 900 MB, and a drain to the small ones
-// is refused.
+// TestSmallAndLargeDisks checks that three disks of 400 MB and three of 4 GB can hold 900 MB of data. It also checks
+// that a drain is refused if the data would not fit on the small disks.
 func TestSmallAndLargeDisks(t *testing.T) {
 	mountDisks := func(c *processes.Cluster, from int, bytes int64) {
 		for _, n := range c.Nodes[from:] {
@@ -217,7 +219,7 @@ func TestSmallAndLargeDisks(t *testing.T) {
 	addInZones(c, 6)
 	mountDisks(c, 3, 4000e6)
 	c.StartAll()
-	wait.Within(t, restWithin, func() error {
+	wait.Within(t, rebalanceDeadline, func() error {
 		if groups := len(c.Map().Groups) - 1; groups < 6 {
 			return fmt.Errorf("there are %d groups", groups)
 		}
@@ -231,7 +233,8 @@ func TestSmallAndLargeDisks(t *testing.T) {
 		}
 	}
 	t.Log(c.Must("node", "list"))
-	wait.NoError(t, func() error { // when the sizes are reported
+	// The drain is refused only after the nodes have reported their sizes.
+	wait.NoError(t, func() error {
 		if _, stderr, code := c.Run("node", "drain", "n4", "--dry-run"); code != 1 || !strings.Contains(stderr, "iB are missing") {
 			return fmt.Errorf("the drain of a large node: exit %d: %s", code, stderr)
 		}

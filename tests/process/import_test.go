@@ -31,11 +31,12 @@ type source struct {
 	t         *testing.T
 	process   *processes.Process
 	addr, dir string
-	start     func() // starts it again, after it has ended
+	// start restarts the server after it has exited.
+	start func()
 }
 
-// startSource starts a server on a port of its own. program is a path, or a name in PATH. The first option may
-// be a configuration file.
+// startSource starts a server on a free port. program is a path, or a name in PATH. The first option may be the path
+// of a configuration file.
 func startSource(t *testing.T, program string, options ...string) *source {
 	t.Helper()
 	path, err := exec.LookPath(program)
@@ -60,7 +61,7 @@ func startSource(t *testing.T, program string, options ...string) *source {
 	return s
 }
 
-// plainRedis connects in RESP 2, with one connection.
+// plainRedis returns a client that uses RESP2 and a single connection.
 func plainRedis(t *testing.T, addr string, database int) *redis.Client {
 	r := redis.NewClient(&redis.Options{
 		Addr: addr, DB: database, Protocol: 2, PoolSize: 1, MaxRetries: -1, ReadTimeout: wait.Deadline,
@@ -80,7 +81,7 @@ func (s *source) must(args ...any) any {
 	return result
 }
 
-// replica starts a replica, and waits until it has its copy.
+// replica starts a replica of s, and waits for its initial sync.
 func (s *source) replica(program string) *source {
 	s.t.Helper()
 	host, port, _ := strings.Cut(s.addr, ":")
@@ -94,7 +95,7 @@ func (s *source) waitInfo(text string) {
 	wait.For(s.t, s.addr+" has "+text, func() bool { return strings.Contains(s.Info(s.t.Context()).Val(), text) })
 }
 
-// startImport starts flotilla import, and waits until it is in step.
+// startImport starts flotilla import, and waits until it has caught up with the source.
 func startImport(t *testing.T, c *processes.Cluster, args ...string) *processes.Process {
 	t.Helper()
 	p := launch(t, "import", c.Args(append([]string{"import"}, args...)...)...)
@@ -102,7 +103,7 @@ func startImport(t *testing.T, c *processes.Cluster, args ...string) *processes.
 	return p
 }
 
-// finishImport runs flotilla import finish until the lag is low enough, and waits until the importer has ended.
+// finishImport retries flotilla import finish until the lag is low enough, and then waits for the importer to exit.
 func finishImport(t *testing.T, c *processes.Cluster, importer *processes.Process, args ...string) {
 	t.Helper()
 	wait.NoError(t, func() error {
@@ -122,7 +123,8 @@ func finishImport(t *testing.T, c *processes.Cluster, importer *processes.Proces
 	}
 }
 
-// contents describes all keys of a server, by database and name. fields says whether fields of hashes may expire.
+// contents describes all keys of a server, indexed by database and name. If fields is true, it includes the expiry
+// times of hash fields.
 func contents(t *testing.T, addr string, databases int, fields bool) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
@@ -147,7 +149,8 @@ func describeKey(do func(...any) any, key string, fields bool) string {
 	var parts []string
 	switch kind := do("TYPE", key); kind {
 	case "string":
-		if value := do("GET", key).(string); !strings.HasPrefix(value, "HYLL") { // it caches its count
+		// A HyperLogLog caches its count in its value, so its bytes cannot be compared.
+		if value := do("GET", key).(string); !strings.HasPrefix(value, "HYLL") {
 			return strconv.Quote(value)
 		}
 		return fmt.Sprint("count ", do("PFCOUNT", key))
@@ -167,7 +170,7 @@ func describeKey(do func(...any) any, key string, fields bool) string {
 	case "zset":
 		for pair := range slices.Chunk(do("ZRANGE", key, 0, -1, "WITHSCORES").([]any), 2) {
 			score, _ := strconv.ParseFloat(pair[1].(string), 64)
-			if strings.HasSuffix(key, "distances") { // their last digits depend on the library for mathematics
+			if strings.HasSuffix(key, "distances") { // the last digits depend on the math library
 				score = float64(float32(score))
 			}
 			parts = append(parts, fmt.Sprint(pair[0], " at ", score))
@@ -180,7 +183,7 @@ func describeKey(do func(...any) any, key string, fields bool) string {
 }
 
 func describeStream(do func(...any) any, key string) []string {
-	some := func(reply any, names ...any) (values []any) {
+	pick := func(reply any, names ...any) (values []any) {
 		for pair := range slices.Chunk(reply.([]any), 2) {
 			if slices.Contains(names, pair[0]) {
 				values = append(values, pair[1])
@@ -189,9 +192,9 @@ func describeStream(do func(...any) any, key string) []string {
 		return values
 	}
 	parts := []string{fmt.Sprint(do("XRANGE", key, "-", "+"),
-		some(do("XINFO", "STREAM", key), "last-generated-id", "max-deleted-entry-id", "entries-added"))}
+		pick(do("XINFO", "STREAM", key), "last-generated-id", "max-deleted-entry-id", "entries-added"))}
 	for _, group := range do("XINFO", "GROUPS", key).([]any) {
-		about := some(group, "name", "consumers", "last-delivered-id")
+		about := pick(group, "name", "consumers", "last-delivered-id")
 		parts = append(parts, fmt.Sprint("group ", about))
 		for _, p := range do("XPENDING", key, about[0], "-", "+", 100).([]any) {
 			p := p.([]any) // ID, consumer, idle time, deliveries
@@ -246,7 +249,8 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 	return names
 }
 
-// writeLargeValues writes one of each type that needs pages here, and is not packed there.
+// writeLargeValues writes one value of each type. Each is large enough to need pages in Flotilla, and too large for a
+// packed encoding in Redis.
 func (s *source) writeLargeValues(prefix string) {
 	s.must("EVAL", `for i = 1, 3000 do
 		local k, v = ARGV[1], 'element ' .. i
@@ -259,8 +263,8 @@ func (s *source) writeLargeValues(prefix string) {
 	return redis.pcall('hexpire', ARGV[1] .. 'hash', 1000, 'fields', 1, 'element 1') and 1`, 0, prefix)
 }
 
-// TestImportEqualsAReplica runs all write commands before the copy, and again after it. Then it imports a file of the
-// same server.
+// TestImportEqualsAReplica checks that an import has the same data as a real replica. It runs all write commands both
+// before and after the initial copy. It then imports an RDB file of the same server.
 func TestImportEqualsAReplica(t *testing.T) { importEqualsAReplica(t, "redis-server") }
 
 func importEqualsAReplica(t *testing.T, program string, options ...string) {
@@ -274,7 +278,7 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 		t.Errorf("a write during the import: %v", err)
 	}
 	s.runWriteCommands("copied:again:")
-	s.writeLargeValues("copied:") // changes what the copy has built
+	s.writeLargeValues("copied:") // modifies values that came with the initial copy
 	s.must("WAIT", 2, 0)
 	during := contents(t, c.RESP(0), client.Databases, fields)
 	delete(during, "0 flotilla:import")
@@ -301,7 +305,8 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 		t.Fatal(err)
 	}
 	c.Redis(0).FlushAll(t.Context())
-	wait.NoError(t, func() error { // the pages of the keys are removed in steps
+	// Retry, because FLUSHALL removes the pages of large keys in the background.
+	wait.NoError(t, func() error {
 		_, err := c.Try(t.Context(), "import", filepath.Join(s.dir, "dump.rdb"))
 		return err
 	})

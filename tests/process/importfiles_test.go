@@ -31,8 +31,8 @@ func TestImportOfAnAOFDirectory(t *testing.T) {
 	})
 }
 
-// importAOF runs all write commands before a rewrite, and again after it. The cluster must equal the server after that
-// has loaded the same AOF.
+// importAOF runs all write commands both before and after an AOF rewrite, and imports the AOF. The cluster must then
+// equal a server that has loaded the same AOF.
 func importAOF(t *testing.T, program, preamble string) {
 	s := startSource(t, program, "--appendonly", "yes", "--aof-use-rdb-preamble", preamble,
 		"--aof-timestamp-enabled", "yes", "--appendfsync", "no")
@@ -87,7 +87,8 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 1, false), want)
 }
 
-// TestImportAndExportAtListpackBoundaries moves stream values for which servers write different listpacks.
+// TestImportAndExportAtListpackBoundaries imports and exports values of the sizes at which servers differ in how they
+// encode listpacks.
 func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 	withEachServer(t, func(t *testing.T, program string) {
 		s, c := startSource(t, program), processes.Found(t, 3, cluster.Shape{Shards: 16})

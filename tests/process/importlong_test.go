@@ -36,7 +36,7 @@ var (
 	importKeys = flag.Int("import-keys", 100_000, "how many keys TestImportOfManyKeys copies")
 )
 
-// TestImportFromLaterServers also tries both kinds of copy.
+// TestImportFromLaterServers imports from Redis 8 and Valkey 9. It also covers both diskless and disk-based syncs.
 func TestImportFromLaterServers(t *testing.T) {
 	t.Run("Redis 8", func(t *testing.T) { importEqualsAReplica(t, *importTools+"/redis/bin/redis-server") })
 	t.Run("Valkey 9", func(t *testing.T) {
@@ -44,7 +44,7 @@ func TestImportFromLaterServers(t *testing.T) {
 	})
 }
 
-// keepWriting raises counters and extends lists until stop is called. It tolerates failures.
+// keepWriting increments counters and appends to lists until stop is called. It ignores errors.
 func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var writing sync.WaitGroup
@@ -64,7 +64,7 @@ func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
 	return stop
 }
 
-// TestImportThroughKills kills the importer or a node 20 times, cuts the link, and lets the source fail over.
+// TestImportThroughKills kills the importer or a node 20 times, cuts the replication link, and fails the source over.
 func TestImportThroughKills(t *testing.T) {
 	s := startSource(t, "redis-server")
 	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica("redis-server")
@@ -95,7 +95,8 @@ func TestImportThroughKills(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, replica.addr, 1, false))
 }
 
-// TestImportAfterAStop keeps renewing keys while no importer runs for 30 s. Then the backlog is overrun.
+// TestImportAfterAStop keeps renewing the TTLs of keys at the source while the importer is down for 30 s. It then
+// stops the importer again and overflows the replication backlog.
 func TestImportAfterAStop(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	renew := func(ms int) {
@@ -130,7 +131,8 @@ func TestImportAfterAStop(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, s.addr, 1, false))
 }
 
-// TestImportAfterALargeFlush: that is too much for one transaction, so the import copies again.
+// TestImportAfterALargeFlush flushes more keys at the source than one transaction can delete, so the importer must
+// make a new copy.
 func TestImportAfterALargeFlush(t *testing.T) {
 	s := startSource(t, "redis-server", "--enable-debug-command", "yes")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
@@ -144,8 +146,8 @@ func TestImportAfterALargeFlush(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 2, false), contents(t, s.addr, 2, false))
 }
 
-// TestImportFromARestartedSource continues if the source has saved all writes. If it starts from an old file or without
-// one, the cluster keeps its keys.
+// TestImportFromARestartedSource checks that an import continues if the source saved all writes before its restart. If
+// the source starts from an old file or from none, the importer must stop and the cluster must keep its keys.
 func TestImportFromARestartedSource(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
@@ -185,12 +187,14 @@ func TestImportFromARestartedSource(t *testing.T) {
 	}
 }
 
-// startShardedSource starts three masters with a replica each. The masters come first.
+// startShardedSource starts a Redis Cluster of three masters with one replica each. The masters come first in the
+// result.
 func startShardedSource(t *testing.T) (nodes []*source) {
 	create := []string{"--cluster-yes", "--cluster", "create"}
 	for range 6 {
 		s := startSource(t, "redis-server", "--cluster-enabled", "yes", "--cluster-node-timeout", "3000")
-		nodes, create = append(nodes, s), append(create, s.addr)
+		nodes = append(nodes, s)
+		create = append(create, s.addr)
 	}
 	if out, err := exec.Command("redis-cli",
 		append(create, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
@@ -207,7 +211,8 @@ func startShardedSource(t *testing.T) (nodes []*source) {
 	return nodes
 }
 
-// TestImportFromARedisCluster goes through the loss of a master. Before, it stops when a slot moves, and at a flush.
+// TestImportFromARedisCluster checks that an import stops if a slot moves or a master is flushed, and that it survives
+// the loss of a master.
 func TestImportFromARedisCluster(t *testing.T) {
 	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	stops := func(why string, disturb func()) {
@@ -251,7 +256,8 @@ func TestImportFromARedisCluster(t *testing.T) {
 	sameContents(t, contents(t, c.RESP(0), 1, false), want)
 }
 
-// TestImportWithRightsAndTLS has users with the rules that docs/migrate.md names, at the source and in the cluster.
+// TestImportWithRightsAndTLS imports over TLS, with users at the source and in the cluster that have the rules from
+// docs/migrate.md.
 func TestImportWithRightsAndTLS(t *testing.T) {
 	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.Block(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
@@ -261,7 +267,7 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	s.must("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
 	s.must("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
 	c := startAccessCluster(t)
-	c.follow("restore")
+	c.createFromManual("restore")
 	c.must("ops", "user", "set", "restore", "+@read", "+@write")
 	c.waitUsers()
 	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret",
@@ -282,7 +288,8 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	s.runWriteCommands("")
 	s.must("WAIT", 1, 0)
 	finish := func(want string) {
-		wait.NoError(t, func() error { // it refuses while the lag is high
+		// Retry, because import finish refuses while the lag is high.
+		wait.NoError(t, func() error {
 			stdout, stderr, _ := flotilla(t, c.as("restore", strings.Fields("import finish "+source)...)...)
 			if !strings.Contains(stdout+stderr, want) {
 				return errors.New(stdout + stderr)
@@ -305,7 +312,7 @@ func TestImportOfManyKeys(t *testing.T) {
 	s.must("DEBUG", "POPULATE", *importKeys, "key", 100)
 	began := time.Now()
 	importer := startImport(t, c, s.url())
-	lasts(t, "copy", time.Since(began), 40*time.Second)
+	checkDuration(t, "copy", time.Since(began), 40*time.Second)
 	ctx, value := t.Context(), strings.Repeat("v", 100)
 	finishUnderLoad(t, c, s, importer, 20_000, func(p redis.Pipeliner) {
 		p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)), value, 0)
@@ -315,7 +322,8 @@ func TestImportOfManyKeys(t *testing.T) {
 
 func sameSize(t *testing.T, c *processes.Cluster, s *source) {
 	t.Helper()
-	wait.NoError(t, func() error { // counting may take a busy cluster too long
+	// Retry, because DBSIZE may time out on a busy cluster.
+	wait.NoError(t, func() error {
 		got, err := c.Redis(0).DBSize(t.Context()).Result()
 		if want := plainRedis(t, s.addr, 0).DBSize(t.Context()).Val(); err == nil && got != want {
 			return wait.Final(fmt.Errorf("%d keys, want %d", got, want))
@@ -324,8 +332,8 @@ func sameSize(t *testing.T, c *processes.Cluster, s *source) {
 	})
 }
 
-// TestImportOfLargeCollections copies a hash and sorted sets, logs the lag under mixed writes, and exports them
-// again. With a million keys the hash has 100 MB.
+// TestImportOfLargeCollections imports a hash and sorted sets, logs the lag under mixed writes, and exports the data
+// again. With -import-keys 1000000, the hash has 100 MB.
 func TestImportOfLargeCollections(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{})
 	s.must("EVAL", `for i = 1, ARGV[1] / 10 do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end
@@ -346,7 +354,7 @@ func TestImportOfLargeCollections(t *testing.T) {
 		}
 	})
 	sameSize(t, c, s)
-	source := plainRedis(t, s.addr, 0) // finish has disconnected the others
+	source := plainRedis(t, s.addr, 0) // import finish has closed the earlier connections
 	for i := range 4 {
 		for _, read := range [][]any{
 			{"ZRANGE", fmt.Sprint("zset:", i), 0, -1, "WITHSCORES"}, {"LLEN", fmt.Sprint("list:", i)},
@@ -374,22 +382,22 @@ func TestImportOfLargeCollections(t *testing.T) {
 	}
 }
 
-// exportTo exports a cluster. It calls meanwhile before the freeze.
-func exportTo(t *testing.T, c *processes.Cluster, to *source, meanwhile func()) {
+// exportTo exports a cluster to a Redis server. It calls beforeFreeze while the export is running.
+func exportTo(t *testing.T, c *processes.Cluster, to *source, beforeFreeze func()) {
 	t.Helper()
-	place := t.TempDir()
-	startArchive(t, c, place, "1s")
-	export := launch(t, "export", "export", place, to.url())
+	location := t.TempDir()
+	startArchive(t, c, location, "1s")
+	export := launch(t, "export", "export", location, to.url())
 	export.WaitLine("until flotilla freeze", wait.Deadline)
-	meanwhile()
+	beforeFreeze()
 	c.Must("freeze")
 	if code := export.WaitExit(wait.Deadline); code != 0 {
 		t.Fatalf("the export has ended with %d", code)
 	}
 }
 
-// finishUnderLoad writes at a rate, logs how long WAIT takes for ten seconds, and finishes the import. If the cluster
-// cannot keep up, it stops writing for that.
+// finishUnderLoad writes to the source at the given rate, measures the latency of WAIT for ten seconds, and finishes
+// the import. If the cluster cannot keep up, it stops writing first.
 func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *processes.Process, rate int,
 	write func(redis.Pipeliner)) {
 	ctx, stop := context.WithCancel(t.Context())
@@ -405,7 +413,7 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 			for range rate / int(time.Second/period) {
 				write(p)
 			}
-			if done, err := p.Exec(ctx); err == nil { // in the end the source refuses
+			if done, err := p.Exec(ctx); err == nil { // the source refuses writes once the import has finished
 				written.Add(int64(len(done)))
 			}
 		}
@@ -421,37 +429,39 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 	slices.Sort(lags)
 	t.Logf("%.0f writes a second: the median lag is %v",
 		float64(written.Load())/time.Since(began).Seconds(), lags[len(lags)/2])
-	lasts(t, "longest lag", lags[len(lags)-1], time.Second)
+	checkDuration(t, "longest lag", lags[len(lags)-1], time.Second)
 	asked := time.Now()
 	if _, stderr, code := c.Run("import", "finish", s.url()); code != 0 {
-		if t.Log("under load: ", stderr); *switchTimes {
+		t.Log("under load: ", stderr)
+		if *switchTimes {
 			t.Error("want it to finish under load")
 		}
 		stop()
 		finishImport(t, c, importer, s.url())
 		return
 	}
-	lasts(t, "finish under load", time.Since(asked), time.Second)
+	checkDuration(t, "finish under load", time.Since(asked), time.Second)
 	if code := importer.WaitExit(wait.Deadline); code != 0 {
 		t.Fatalf("the importer has ended with %d", code)
 	}
 }
 
-// TestAShopComesAndLeaves moves Sidekiq with waiting jobs, and a program that takes orders, as docs/migrate.md says.
+// TestAShopComesAndLeaves migrates an application to Flotilla and back, following docs/migrate.md. The application
+// takes orders, and has Sidekiq jobs waiting.
 func TestAShopComesAndLeaves(t *testing.T) {
 	sidekiq := jobQueues[1]
-	sidekiq.needed(t)
+	sidekiq.skipIfMissing(t)
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	shop := &shop{t: t, program: sidekiq.program, done: make(map[string]int)}
 	stop := shop.open(s.addr)
 	importer := startImport(t, c, s.url())
-	shop.works()
+	shop.waitProgress()
 	finishImport(t, c, importer, s.url())
 	stop()
 
 	stop = shop.open(c.RESP(0))
 	back := startSource(t, "redis-server")
-	exportTo(t, c, back, shop.works)
+	exportTo(t, c, back, shop.waitProgress)
 	stop()
 
 	shop.mu.Lock()
@@ -482,15 +492,18 @@ type shop struct {
 	t       *testing.T
 	program []string
 	next    int
-	orders  []string // that were acknowledged
+	// orders lists the orders that were acknowledged.
+	orders []string
 
-	mu     sync.Mutex // guards what follows
-	pushed []string   // likewise
+	// mu guards the fields below.
+	mu sync.Mutex
+	// pushed lists the jobs whose push was acknowledged.
+	pushed []string
 	done   map[string]int
 }
 
-// works waits until further jobs are done.
-func (s *shop) works() {
+// waitProgress waits until more than 50 further jobs are done.
+func (s *shop) waitProgress() {
 	count := func() int {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -535,6 +548,6 @@ func (s *shop) open(addr string) (stop func()) {
 	})
 	stop = sync.OnceFunc(func() { cancel(); running.Wait(); program.Wait() })
 	s.t.Cleanup(stop)
-	s.works()
+	s.waitProgress()
 	return stop
 }

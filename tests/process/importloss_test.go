@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// refusesLoss runs a command, which must fail with a text and name the override.
+// refusesLoss runs a command and checks that it fails with an error that contains text and mentions --accept-loss.
 func refusesLoss(t *testing.T, c *processes.Cluster, text string, args ...string) {
 	t.Helper()
 	stdout, stderr, code := c.Run(args...)
@@ -27,7 +27,8 @@ func refusesLoss(t *testing.T, c *processes.Cluster, text string, args ...string
 	t.Log(stderr)
 }
 
-// TestImportFromASourceThatEvicts gives the source a backlog as large as its memory, before and during the import.
+// TestImportFromASourceThatEvicts makes the source's backlog as large as its memory limit, so that it evicts keys. It
+// does so once before the import and once during it.
 func TestImportFromASourceThatEvicts(t *testing.T) {
 	s := startSource(t, "redis-server", "--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru",
 		"--repl-backlog-size", "16mb")
@@ -54,7 +55,8 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	c.Must("backup", "abandon", "import", "--accept-loss")
 }
 
-// TestImportFinishAfterAFailover follows the advice of the refusal. After that the source fails over again.
+// TestImportFinishAfterAFailover checks that import finish refuses after a failover of the source, and that its advice
+// works. The source must still refuse writes after another failover.
 func TestImportFinishAfterAFailover(t *testing.T) {
 	s := startSource(t, "redis-server")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
@@ -81,7 +83,8 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 	}
 }
 
-// TestImportFromARedisClusterThatLosesAShard keeps the keys of that shard, and gets the last writes of the others.
+// TestImportFromARedisClusterThatLosesAShard checks that the cluster keeps the keys of a lost source shard, and still
+// gets the last writes of the other shards.
 func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, nodes[0].url())
@@ -94,17 +97,17 @@ func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	nodes[0].process.Kill()
 	refusesLoss(t, c, "ahead of the import", "import", "finish", "--source-stopped", nodes[0].url())
 
-	var heir *source
+	var promoted *source
 	wait.For(t, "a replica has taken over", func() bool {
-		for _, heir = range nodes[3:] {
-			if heir.Exists(t.Context(), "b").Val() == 1 {
+		for _, promoted = range nodes[3:] {
+			if promoted.Exists(t.Context(), "b").Val() == 1 {
 				return true
 			}
 		}
 		return false
 	})
-	startImport(t, c, heir.url())
-	heir.process.Kill()
+	startImport(t, c, promoted.url())
+	promoted.process.Kill()
 	refusesLoss(t, c, "only copy", "backup", "abandon", "import")
 	c.Must("import", "finish", "--source-stopped", nodes[1].url())
 	if n, err := c.Redis(0).Exists(t.Context(), "a", "b", "{b}lost").Result(); n != 3 {
@@ -126,7 +129,8 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 	}
 }
 
-// TestAbandonChecksASourceWithTLS empties the source while no import runs.
+// TestAbandonChecksASourceWithTLS empties a TLS source while no importer runs. Then backup abandon must refuse to
+// delete the only copy.
 func TestAbandonChecksASourceWithTLS(t *testing.T) {
 	ca, port := tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
 	server, own := tlstest.FilesIn(t.TempDir()), tlstest.FilesIn(t.TempDir())

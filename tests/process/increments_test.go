@@ -21,8 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// cutter makes connections that are cut after a while, whatever is on its way:
-// requests that arrived, and answers that do not.
+// cutter dials connections that it closes after a random time, even if requests or responses are in flight.
 type cutter struct{ cuts atomic.Int64 }
 
 func (c *cutter) dialer() *client.GRPCDialer {
@@ -39,11 +38,10 @@ func (c *cutter) dialer() *client.GRPCDialer {
 	})}}
 }
 
-// TestIncrementsThroughEverything: 64 clients increment 16 counters, a million
-// times in all with make load. Meanwhile their connections are cut again and
-// again with answers under way, the node that leads most groups is killed -9 and
-// restarted, and the counters' shards move from group to group. No increment
-// fails, and each counts once.
+// TestIncrementsThroughEverything has 64 callers increment 16 counters, a million times in total under make load.
+// Meanwhile their connections are repeatedly cut with responses in flight, the node that leads the most groups is
+// killed with -9 and restarted, and the counters' shards move between groups. No increment may fail, and each must
+// count exactly once.
 func TestIncrementsThroughEverything(t *testing.T) {
 	const shards, clients, callers, counters = 16, 8, 64, 16
 	const cutsMin, movesMin = 10, 3
@@ -64,9 +62,9 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	defer stop()
 	var disturbing sync.WaitGroup
 	defer disturbing.Wait()
-	disturbing.Go(func() { moveAbout(ctx, c, 100*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveRandomly(ctx, c, 100*time.Millisecond, shards, name) })
 	kills := 0
-	var disturbed atomic.Bool // enough, so that the callers may end
+	var disturbed atomic.Bool // true once there were enough faults for the callers to stop
 	disturbing.Go(func() {
 		defer disturbed.Store(true)
 		for began := time.Now(); pause(ctx, 3*time.Second); {
@@ -118,6 +116,6 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	moves := finishMoves(c)
 	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), cut.cuts.Load(), kills, moves)
 	if moves < movesMin || kills == 0 || cut.cuts.Load() < cutsMin {
-		t.Error("hardly anything was disturbed")
+		t.Error("too few moves, kills or cut connections for a meaningful test")
 	}
 }

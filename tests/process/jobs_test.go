@@ -27,42 +27,48 @@ var (
 )
 
 const (
-	jobBacklog = 200 // jobs that wait in the queue, or two batches
-	// batchWaitMax is how long a command may take that pushes a batch. Celery sends a command for each job.
+	// jobBacklog is how many jobs are kept waiting in the queue, unless two batches are more.
+	jobBacklog = 200
+	// batchWaitMax limits the duration of a command that pushes a batch. Celery sends one command per job.
 	batchWaitMax = 10 * time.Second
-	jobKills     = 3 // at least, however few jobs there are
+	// jobKills is the minimum number of kills, however few jobs there are.
+	jobKills = 3
 )
 
-// jobQueue is a library with a program that pushes jobs and does them.
+// jobQueue is a job queue library, with a program that pushes and runs jobs.
 type jobQueue struct {
 	library
-	keys   []string      // that all jobs use. Their shards are moved
-	pops   int           // clients that take jobs without acknowledging them. If the reply is lost, so is the job
-	settle time.Duration // if no job is done for so long, no more will be
+	// keys lists the keys that all jobs use. The test moves their shards.
+	keys []string
+	// pops is the number of clients that take jobs without acknowledging them. If such a client loses a reply, the job
+	// is lost.
+	pops int
+	// settle is how long the test waits for another job to finish before it gives up.
+	settle time.Duration
 }
 
 var jobQueues = []jobQueue{
-	// BullMQ notices after a minute that no worker does a job.
+	// BullMQ takes a minute to notice a stalled job.
 	{javaScript("BullMQ", "jobs_bullmq.js", "bullmq"),
 		[]string{"bull:jobs:wait", "bull:jobs:active", "bull:jobs:events", "bull:jobs:id", "bull:jobs:meta", "bull:jobs:marker"}, 0, 70 * time.Second},
 	{debian("Sidekiq", "ruby-sidekiq", []string{"ruby", "-e", "require 'sidekiq'"}, "ruby", "jobs_sidekiq.rb"),
 		[]string{"queue:default", "queues"}, 4, 15 * time.Second},
 	{debian("Laravel", "php-illuminate-queue php-illuminate-redis php-redis", []string{"php", "-r", "require 'Illuminate/Queue/autoload.php';"}, "php", "jobs_laravel.php"),
-		[]string{"queues:default", "queues:default:reserved", "queues:default:notify"}, 0, 75 * time.Second}, // does a job again after a minute
+		[]string{"queues:default", "queues:default:reserved", "queues:default:notify"}, 0, 75 * time.Second}, // Laravel retries a job after a minute
 	{python("Celery", "jobs_celery.py", "python3-celery python3-redis", "celery, redis"),
 		[]string{"celery", "unacked", "unacked_index", "_kombu.binding.celery"}, 1, 15 * time.Second},
 }
 
-// TestJobs (make jobs) pushes jobs to three nodes behind a load balancer, and does them. Meanwhile the busiest node is
-// killed -9 again and again, and shards move. No job is lost or done twice, unless its library is to blame, and no
-// client waits longer than a second.
+// TestJobs (make jobs) pushes and runs jobs on three nodes behind a load balancer. Meanwhile the busiest node is
+// repeatedly killed with -9, and shards move. No job may be lost or run twice, unless the library causes that. No
+// client may wait longer than a second.
 func TestJobs(t *testing.T) {
 	if *jobCount == 0 {
 		t.Skip("SKIPPED: make jobs runs it")
 	}
 	for _, q := range jobQueues {
 		t.Run(q.name, func(t *testing.T) {
-			q.needed(t)
+			q.skipIfMissing(t)
 			c := processes.Found(t, 3, cluster.Shape{})
 			b := startBalancer(t, c)
 			r := jobRun{t: t, balancer: b, jobs: make(map[string]*job)}
@@ -73,11 +79,11 @@ func TestJobs(t *testing.T) {
 			}
 			if *moveEvery > 0 {
 				key := func(i int) string { return q.keys[i%len(q.keys)] }
-				disturbing.Go(func() { moveAbout(ctx, c, *moveEvery, 1024, key) })
+				disturbing.Go(func() { moveRandomly(ctx, c, *moveEvery, 1024, key) })
 			}
 			r.run(q, stop)
 			disturbing.Wait()
-			r.judge(q)
+			r.check(q)
 			if moves := finishMoves(c); moves == 0 && *moveEvery > 0 {
 				t.Error("no shard has moved")
 			}
@@ -85,23 +91,26 @@ func TestJobs(t *testing.T) {
 	}
 }
 
-// jobRun is what happens to the jobs of one library.
+// jobRun tracks the jobs of one library.
 type jobRun struct {
 	t        *testing.T
 	balancer *balancer
 	kills    atomic.Int64
 
-	began   time.Time
-	jobs    map[string]*job
-	pushed  int // acknowledged
-	failed  int // without an acknowledgement
-	done    int
-	longest time.Duration // to push a job
+	began time.Time
+	jobs  map[string]*job
+	// pushed counts the acknowledged pushes, and failed counts the others.
+	pushed      int
+	failed      int
+	done        int
+	longestPush time.Duration
 }
 
 type job struct {
-	pushed time.Duration // when, since the beginning; 0 means that no push was acknowledged
-	done   int           // how often
+	// pushed is the time from the start of the run to the acknowledgement of the push, or 0 if there was none.
+	pushed time.Duration
+	// done counts how often the job has run.
+	done int
 }
 
 func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
@@ -112,7 +121,7 @@ func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
 	}
 }
 
-// run lets the library's program do the jobs. It calls pushed when all are pushed.
+// run runs the library's program until all jobs are done. It calls pushed once all jobs have been pushed.
 func (r *jobRun) run(q jobQueue, pushed func()) {
 	defer pushed()
 	program := command(r.t.Context(), q.program, []string{r.balancer.addr})
@@ -138,7 +147,8 @@ func (r *jobRun) run(q jobQueue, pushed func()) {
 		}
 		select {
 		case line, more := <-lines:
-			if open = more; r.note(line) {
+			open = more
+			if r.record(line) {
 				settled.Reset(q.settle)
 			}
 		case <-progress:
@@ -156,9 +166,9 @@ func (r *jobRun) enough() bool {
 	return r.pushed >= *jobCount && (*killEvery == 0 || r.kills.Load() >= jobKills)
 }
 
-// feed tells the program to push further jobs, if too few wait in the queue.
+// feed tells the program to push more jobs if the queue is running low.
 func (r *jobRun) feed(program io.Writer, pops int) {
-	lost := pops * int(r.kills.Load()) // at most
+	lost := pops * int(r.kills.Load()) // an upper bound
 	for !r.enough() && len(r.jobs)-r.done-r.failed < max(jobBacklog, 2**jobBatch)+lost {
 		var batch []string
 		for range *jobBatch {
@@ -170,9 +180,9 @@ func (r *jobRun) feed(program io.Writer, pops int) {
 	}
 }
 
-// note reads a line that the program has printed, such as "pushed job-7. 12", with the milliseconds that it took. It
-// returns false if the line is not about a job.
-func (r *jobRun) note(line string) bool {
+// record handles a line of the program's output, such as "pushed job-7. 12", in which the number is a duration in
+// milliseconds. It returns false if the line is not about a job.
+func (r *jobRun) record(line string) bool {
 	var what, name string
 	var milliseconds int
 	fmt.Sscan(line, &what, &name, &milliseconds)
@@ -189,15 +199,16 @@ func (r *jobRun) note(line string) bool {
 		r.failed++
 		r.t.Log(line)
 	case "done":
-		if j.done++; j.done == 1 {
+		j.done++
+		if j.done == 1 {
 			r.done++
 		}
 	}
-	r.longest = max(r.longest, time.Duration(milliseconds)*time.Millisecond)
+	r.longestPush = max(r.longestPush, time.Duration(milliseconds)*time.Millisecond)
 	return true
 }
 
-func (r *jobRun) judge(q jobQueue) {
+func (r *jobRun) check(q jobQueue) {
 	lost, twice, again := 0, 0, 0
 	for name, j := range r.jobs {
 		switch {
@@ -214,7 +225,7 @@ func (r *jobRun) judge(q jobQueue) {
 	kills := int(r.kills.Load())
 	r.t.Logf("%d jobs pushed in %v, %d pushes failed; %d jobs lost, %d done twice, %d more because the client sent them again",
 		r.pushed, time.Since(r.began).Round(time.Second), r.failed, lost, twice, again)
-	r.t.Logf("%d kills; the longest push took %v, the longest command %v", kills, r.longest, r.balancer.longest)
+	r.t.Logf("%d kills; the longest push took %v, the longest command %v", kills, r.longestPush, r.balancer.longest)
 	for _, slow := range r.balancer.slow {
 		r.t.Log(slow)
 	}
@@ -227,7 +238,7 @@ func (r *jobRun) judge(q jobQueue) {
 	if twice > 0 {
 		r.t.Errorf("%d jobs were done twice, although the client pushed them once", twice)
 	}
-	longest, most := max(r.longest, r.balancer.longest), jobWaitMax
+	longest, most := max(r.longestPush, r.balancer.longest), jobWaitMax
 	if *jobBatch > 1 {
 		longest, most = r.balancer.longest, batchWaitMax
 	}

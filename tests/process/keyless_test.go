@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// ownID stands for the ID of the node that is asked.
+// ownID is a placeholder for the ID of the node that receives the command.
 const ownID = "OWN-ID"
 
 // keylessArguments has the arguments of the commands that need some.
@@ -32,7 +32,7 @@ var keylessArguments = map[string]string{
 	"latency|history": "command", "cluster|replicas": ownID, "cluster|slaves": ownID,
 }
 
-// keylessRefused are the commands that a Redis Cluster has, and the finder port refuses.
+// keylessRefused lists the commands that a Redis Cluster supports but the finder port refuses.
 var keylessRefused = strings.Fields(`
 	cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|countkeysinslot
 	cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot
@@ -41,11 +41,11 @@ var keylessRefused = strings.Fields(`
 	function|restore function|stats latency|graph lolwut memory|malloc-stats module|help module|load module|loadex
 	module|unload failover psync replconf replicaof shutdown slaveof sync`)
 
-// keylessNotInRedis are the commands that a Redis Cluster 7.0 does not have, with their subcommands.
+// keylessNotInRedis lists the commands that Redis Cluster 7.0 lacks. A command's name also covers its subcommands.
 var keylessNotInRedis = strings.Fields("sentinel flotilla once client|setinfo client|no-touch")
 
-// TestKeylessCommandsAsInRedisCluster sends each command without a key to all masters of a Redis Cluster and to all
-// finder ports. Counts must have the same sum, lists the same union, and other replies the same type.
+// TestKeylessCommandsAsInRedisCluster sends every keyless command to all masters of a Redis Cluster and to all finder
+// ports. Counts must have the same sum, lists the same union, and other replies the same type.
 func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 	theirs, ours := startRedisCluster(t), startFinders(t)
 	fillCluster(t, theirs)
@@ -56,7 +56,7 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 		switch {
 		case len(e.Specs) > 0 || len(e.Subs) > 0:
 		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
-		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // they would disturb others
+		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // these would affect other commands, so they run last
 			last = append(last, e)
 		default:
 			entries = append(entries, e)
@@ -68,7 +68,7 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 			words = append(words, "1")
 		}
 		got := askMasters(t, ours, words)
-		if slices.Contains(keylessRefused, e.Name) { // some of them would break the Redis Cluster
+		if slices.Contains(keylessRefused, e.Name) { // not sent to Redis, because some would break its cluster
 			if !strings.HasPrefix(combined("", got), "error") {
 				t.Errorf("%s is not refused: %.200s", e.Name, fmt.Sprint(got))
 			}
@@ -104,7 +104,7 @@ func fillCluster(t *testing.T, addrs []string) {
 	}
 }
 
-// askMasters sends a command to each node, on a new connection. Error replies are among the results.
+// askMasters sends a command to each node on a new connection. It returns error replies as values.
 func askMasters(t *testing.T, addrs, words []string) (replies []any) {
 	for _, addr := range addrs {
 		node := redis.NewClient(&redis.Options{Addr: addr, Protocol: 2, MaxRetries: -1, ReadTimeout: wait.Deadline})
@@ -127,7 +127,7 @@ func askMasters(t *testing.T, addrs, words []string) (replies []any) {
 	return replies
 }
 
-// combined returns what a cluster client makes of the replies of all nodes.
+// combined merges the replies of all nodes as a cluster client would.
 func combined(command string, replies []any) string {
 	var sum int64
 	var parts []string

@@ -12,10 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestKilledAtAnyMoment kills all nodes at once and starts them in another
-// order, kills one again and again while it starts, and stops one by two
-// SIGTERMs: every acknowledged write is there, and the second signal changes
-// nothing.
+// TestKilledAtAnyMoment kills all nodes at once and starts them in a different order. It then kills one node
+// repeatedly during its startup, and stops it with two SIGTERMs. Every acknowledged write must survive, and the second
+// signal must have no effect.
 func TestKilledAtAnyMoment(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -36,7 +35,8 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	c.Kill(victim)
 	for moment := time.Millisecond; moment < time.Second; moment *= 2 {
 		c.Start(victim)
-		select { // it dies at this moment of its start, wherever that finds it
+		// Each round kills the node at a later point of its startup.
+		select {
 		case <-c.Process(victim).Exited:
 			t.Fatalf("it exited by itself:\n%s", c.Process(victim).Tail(20))
 		case <-time.After(moment):

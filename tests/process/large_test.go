@@ -25,15 +25,17 @@ var (
 	largeRounds   = flag.Int("large-rounds", 6, "transactions in TestLargeTransactions")
 )
 
-// TestLargeTransactions: a MULTI that is much larger than a log entry has all of its effects or none, also if a node is
-// killed meanwhile. Every second one has all of its keys in one group. Other clients hardly notice.
+// TestLargeTransactions checks that a MULTI much larger than a log entry is atomic, even if a node is killed
+// meanwhile. Every second transaction has all its keys in one group. The test also logs how long another client has to
+// wait.
 func TestLargeTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	others := c.Redis(0)
 	waits := make(chan time.Duration, 1)
-	go func() { // the longest command of another client
+	// Measure the longest command of another client.
+	go func() {
 		longest := time.Duration(0)
 		for ctx.Err() == nil {
 			from := time.Now()
@@ -44,7 +46,7 @@ func TestLargeTransactions(t *testing.T) {
 		waits <- longest
 	}()
 	padding := strings.Repeat("x", *largeBytes / *largeCommands)
-	last := map[string]string{} // what the transactions with each prefix have left
+	last := map[string]string{} // the last committed value, by key prefix
 	for round := range *largeRounds {
 		prefix := []string{"key:", "{one}key:"}[round%2]
 		keys := make([]string, *largeCommands)
@@ -52,7 +54,7 @@ func TestLargeTransactions(t *testing.T) {
 			keys[i] = fmt.Sprint(prefix, i)
 		}
 		value := fmt.Sprintf("%d %s", round, padding)
-		at := 1 + round%2 // not the node that dies
+		at := 1 + round%2 // a node that survives this round
 		if round >= 2 {
 			victim := c.Process(2 - round%2)
 			go func() {
@@ -97,8 +99,8 @@ func TestLargeTransactions(t *testing.T) {
 	t.Logf("another client waited for up to %v", <-waits)
 }
 
-// TestALargeReplyIsKept: a client takes a job that is much larger than a log entry, and has not acknowledged the reply
-// when the shard moves. If it repeats the request, it gets the same job.
+// TestALargeReplyIsKept pops a job that is much larger than a log entry, and moves the shard before the client has
+// acknowledged the reply. A retry of the request must return the same job.
 func TestALargeReplyIsKept(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	job := strings.Repeat("job ", *largeBytes/2)
@@ -127,7 +129,7 @@ func TestALargeReplyIsKept(t *testing.T) {
 	}
 }
 
-// askAll sends a request to the group of its shard, at all nodes until one carries it out.
+// askAll sends a request for the group of its shard to each node in turn, until one executes it.
 func askAll(t *testing.T, c *processes.Cluster, q *flotillav1.Request) (r *flotillav1.Response) {
 	t.Helper()
 	wait.NoError(t, func() (err error) {

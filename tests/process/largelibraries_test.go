@@ -14,7 +14,7 @@ import (
 
 var largeScale = flag.Int("large-scale", 1, "how many times as large as usual the requests of TestLargeRequestsOfLibraries are; at most 10")
 
-// TestLargeRequestsOfLibraries runs programs whose requests once were too large, on a Redis server too.
+// TestLargeRequestsOfLibraries runs programs that send very large requests, against both Flotilla and Redis.
 func TestLargeRequestsOfLibraries(t *testing.T) {
 	t.Setenv("SCALE", fmt.Sprint(*largeScale))
 	c := processes.Found(t, 3, cluster.Shape{})

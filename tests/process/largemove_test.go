@@ -29,14 +29,14 @@ const (
 	movedValueBytes = 4 << 10
 	moveMemoryMiB   = 512
 	movePauseMax    = 50 * time.Millisecond
-	// Each mover reads a key and overwrites it, once in moverEvery.
+	// Each mover reads and overwrites one key per moverEvery.
 	movers     = 8
 	moverEvery = 32 * time.Millisecond
 )
 
 func movedKey(i int) string { return fmt.Sprintf("{large}%09d", i) }
 
-// largeShard has the number of writes to each key of the shard.
+// largeShard counts the writes to each key of the shard.
 type largeShard []int
 
 func (s largeShard) value(i int) []byte {
@@ -53,7 +53,7 @@ func (s largeShard) check(ctx context.Context, kv *client.Client, i int) error {
 	return err
 }
 
-// load reads and overwrites random keys until stop is called, which returns the sorted latencies.
+// load reads and overwrites random keys until stop is called. stop returns the sorted latencies.
 func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Duration) {
 	running, cancel := context.WithCancel(t.Context())
 	ctx := context.WithoutCancel(running)
@@ -88,8 +88,8 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 	}
 }
 
-// TestALargeShardMovesUnderLoad: no request fails, the memory stays flat, and the pause is short. All requests go to the
-// shard that moves, and its values cannot be compressed.
+// TestALargeShardMovesUnderLoad checks that no request fails during a move, that memory usage stays flat, and that the
+// pause is short. All requests go to the moving shard, whose values do not compress.
 func TestALargeShardMovesUnderLoad(t *testing.T) {
 	if *moveMiB <= 0 {
 		t.Skip("SKIPPED: make large-move runs it")
@@ -103,7 +103,8 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	s, began := make(largeShard, *moveMiB<<20/movedValueBytes), time.Now()
 	replicaContent{count: len(s), key: movedKey, value: func(i int) string { return string(s.value(i)) }}.load(t, c)
 	t.Logf("%d keys written in %v", len(s), time.Since(began).Round(time.Second))
-	for i := range c.Nodes { // A restart frees the memory in which later growth could hide.
+	// Restart the nodes, so that memory left over from loading cannot hide growth during the move.
+	for i := range c.Nodes {
 		c.Stop(i)
 		c.Start(i)
 		c.Settle()
@@ -139,7 +140,8 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	}
 }
 
-// followLargeMove moves the large shard. It returns the ended move, and samples of the largest node's resident memory.
+// followLargeMove moves the large shard. It returns the finished move, and samples of the highest resident memory of
+// any node.
 func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memory []int64) {
 	shard, from := c.Locate(movedKey(0))
 	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-from))

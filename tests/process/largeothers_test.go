@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOthersDuringLargeRequests measures what large requests cost other clients, which load the cluster by half: their p99,
-// and the memory of the nodes. Meanwhile the shard of the large keys moves.
+// TestOthersDuringLargeRequests measures how large requests affect the nodes' memory, and the p99 of other clients
+// that run at half of full load. It also moves the shard of the large keys during such a request.
 func TestOthersDuringLargeRequests(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
@@ -30,10 +30,11 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	client := c.Redis(0)
 	fill := func(command string, key string, args func(i int) []any) {
 		t.Helper()
-		const together = 100_000 // each ZADD rewrites the pages that it touches, so smaller ones take minutes
-		for first := 0; first < million; first += together {
+		// Each ZADD rewrites the pages that it touches, so smaller batches would take minutes.
+		const batchSize = 100_000
+		for first := 0; first < million; first += batchSize {
 			all := []any{command, key}
-			for i := first; i < first+together; i++ {
+			for i := first; i < first+batchSize; i++ {
 				all = append(all, args(i)...)
 			}
 			if err := client.Do(t.Context(), all...).Err(); err != nil {
@@ -45,23 +46,23 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	fill("zadd", "{k}one", func(i int) []any { return []any{i, fmt.Sprint("member:", i)} })
 	fill("zadd", "{k}two", func(i int) []any { return []any{i, fmt.Sprint("member:", i+million/2)} })
 
-	var most [3]atomic.Int64
+	var peakRSS [3]atomic.Int64
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer stop()
 	watching.Go(func() {
 		for pause(ctx, 100*time.Millisecond) {
-			for i := range most {
-				most[i].Store(max(most[i].Load(), rssOf(t, c.Process(i))))
+			for i := range peakRSS {
+				peakRSS[i].Store(max(peakRSS[i].Load(), rssOf(t, c.Process(i))))
 			}
 		}
 	})
 	load := func(rate float64, during time.Duration) *processes.Command {
 		return c.Begin("bench", "--duration", during.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
 	}
-	full := result(t, load(0, 10*time.Second), wait.Deadline)
-	alone := result(t, load(full.OpsPerS/2, 20*time.Second), wait.Deadline)
+	full := waitBench(t, load(0, 10*time.Second), wait.Deadline)
+	alone := waitBench(t, load(full.OpsPerS/2, 20*time.Second), wait.Deadline)
 	t.Logf("full load %.0f/s; at half of it, p99 %d us, longest %d us", full.OpsPerS, alone.P99us, alone.MaxUs)
 
 	do := func(args ...any) func() error { return func() error { return client.Do(ctx, args...).Err() } }
@@ -84,17 +85,17 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		{"DEL", do("del", "{k}renamed")},
 		{"ZUNIONSTORE", do("zunionstore", "{k}union", 2, "{k}one", "{k}two")},
 	} {
-		for i := range most {
-			most[i].Store(0)
+		for i := range peakRSS {
+			peakRSS[i].Store(0)
 		}
 		bench := load(full.OpsPerS/2, 20*time.Second)
-		pause(ctx, 5*time.Second) // it has written its keys
+		pause(ctx, 5*time.Second) // let the benchmark write its keys first
 		from := time.Now()
 		err := large.run()
 		took := time.Since(from)
-		r := result(t, bench, wait.Deadline)
+		r := waitBench(t, bench, wait.Deadline)
 		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", large.what, took.Seconds(), err,
-			r.P99us, r.MaxUs, r.Failed, most[0].Load()/1e6, most[1].Load()/1e6, most[2].Load()/1e6)
+			r.P99us, r.MaxUs, r.Failed, peakRSS[0].Load()/1e6, peakRSS[1].Load()/1e6, peakRSS[2].Load()/1e6)
 		if err != nil || r.Failed > 0 {
 			t.Errorf("%s: %v, %d other requests failed", large.what, err, r.Failed)
 		}

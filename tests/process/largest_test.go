@@ -44,12 +44,12 @@ const (
 	memoryCap      = 2 << 30
 )
 
-// largestCalls ask for all that there is, or for more. In them
+// largestCalls lists commands that ask for all the data there is, or more. It uses this notation:
 //
-//	{t}NAME  is a key that fillLargest has made, and {t}own# one of the client's own
+//	{t}NAME  is a key that fillLargest has created, and {t}own# is a key that only this client uses
 //	MAX      is the largest number
-//	WORD*N   stands for N such arguments, and WORD^N for one with the word N times; # counts them
-//	undo     runs the command in a transaction that is then refused, so that each client finds the whole value
+//	WORD*N   is N arguments, which a trailing # numbers; WORD^N is one argument that repeats WORD N times
+//	undo     runs the command in a transaction that is then refused, so that the value stays intact for other clients
 //	~        is a space
 //	;        separates the commands of a pipeline
 var largestCalls = strings.Split(strings.ReplaceAll(`hrandfield {t}small -100000000 withvalues
@@ -146,10 +146,10 @@ rpush {t}list# v^67108864
 lpop {t}list#
 rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 
-// TestLargestNumbers sends every command with the largest numbers from eight clients at once. No node may ever have
-// more than 2 GiB. Commands may be refused.
+// TestLargestNumbers sends every command with the largest possible numbers, from eight clients at once. A command may
+// be refused, but no node may ever use more than 2 GiB.
 func TestLargestNumbers(t *testing.T) {
-	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // as a node sets it in a container with this cap
+	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // the limit that a node would choose in a container with this cap
 	c := processes.Found(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
 	watch := capMemory(t, c)
 	try := func(name string, do func(t *testing.T, client int) string) {
@@ -202,7 +202,8 @@ func TestLargestNumbers(t *testing.T) {
 	}
 }
 
-// callAllCommands gives each command of the catalog the largest numbers, behind a small key of its type or without one.
+// callAllCommands calls each command of the catalog with the largest numbers, both with a small key of the right type
+// and without a key.
 func callAllCommands(t *testing.T, addr string) {
 	values := map[string]string{
 		"hash": "hset K a 1", "list": "rpush K a", "set": "sadd K a", "sorted-set": "zadd K 1 a", "geo": "zadd K 1 a",
@@ -211,7 +212,7 @@ func callAllCommands(t *testing.T, addr string) {
 	largest := []int64{math.MaxInt64, -math.MaxInt64, math.MinInt64, math.MaxUint32, 8*limits.StringBytesMax - 1}
 	for _, e := range catalog.All() {
 		if e.Has("blocking") || slices.Contains([]string{"wait", "client|pause"}, e.Name) {
-			continue // their numbers are times, for which they would wait
+			continue // their numbers are timeouts, so they would block
 		}
 		var calls []string
 		if value := values[e.Group]; value != "" {
@@ -232,8 +233,8 @@ func callAllCommands(t *testing.T, addr string) {
 	}
 }
 
-// callAllMethods makes each call of the gRPC port that has one answer, with the largest numbers in one field of the
-// request.
+// callAllMethods calls each unary method of the gRPC port. It makes one call per request field, with the largest
+// numbers in that field.
 func callAllMethods(t *testing.T, c *processes.Cluster) string {
 	calls, id := 0, c.Map().GetClusterId()
 	protoregistry.GlobalFiles.RangeFilesByPackage("flotilla.v1", func(file protoreflect.FileDescriptor) bool {
@@ -260,7 +261,8 @@ func callAllMethods(t *testing.T, c *processes.Cluster) string {
 	return fmt.Sprint(calls, " calls")
 }
 
-// setLargest gives a field the largest number, or all fields of its message.
+// setLargest sets a field to its largest value. If the field is a message, it does so recursively, at most levels
+// deep.
 func setLargest(m protoreflect.Message, f protoreflect.FieldDescriptor, levels int) {
 	largest := map[protoreflect.Kind]any{
 		protoreflect.Uint32Kind: uint32(math.MaxUint32), protoreflect.Uint64Kind: uint64(math.MaxUint64),
@@ -277,7 +279,7 @@ func setLargest(m protoreflect.Message, f protoreflect.FieldDescriptor, levels i
 	}
 }
 
-// fillLargest makes the keys of largestCalls.
+// fillLargest creates the keys that largestCalls uses.
 func fillLargest(t *testing.T, c *processes.Cluster) {
 	must := func(line string) {
 		if outcome := callLargest(t, c.RESP(0), expandCall(line, 0)); outcome[0] == '-' {
@@ -303,7 +305,7 @@ func fillLargest(t *testing.T, c *processes.Cluster) {
 	}
 }
 
-// largestRequests are requests of the KV service with very many parts.
+// largestRequests returns KV requests with millions of operations or comparisons.
 func largestRequests() map[string]*flotillav1.Request {
 	get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: new(flotillav1.Get)}}
 	return map[string]*flotillav1.Request{
@@ -313,9 +315,9 @@ func largestRequests() map[string]*flotillav1.Request {
 	}
 }
 
-// largestPayload is a payload of 800 kB with a list of 30 million elements.
+// largestPayload returns a RESTORE payload of 800 kB that expands to a list of 30 million elements.
 var largestPayload = sync.OnceValue(func() string {
-	const repeats = 230_000 // of 264 bytes, which are 132 elements
+	const repeats = 230_000 // each repeat is 264 bytes, or 132 elements
 	size := uint32(6 + 2 + 264*repeats + 1)
 	packed := slices.Concat([]byte{7}, binary.LittleEndian.AppendUint32(nil, size), []byte{255, 255, 1, 1},
 		bytes.Repeat([]byte{0xe0, 0xff, 1}, repeats), []byte{0, 255})
@@ -327,7 +329,7 @@ var largestPayload = sync.OnceValue(func() string {
 
 var repeatedWord = regexp.MustCompile(`^(.+)([*^])(\d+)$`)
 
-// expandCall returns the commands of a line of largestCalls, as a client sends them.
+// expandCall encodes the commands in a line of largestCalls as RESP.
 func expandCall(line string, client int) (commands [][]byte) {
 	if rest, undo := strings.CutPrefix(line, "undo "); undo {
 		line = "multi;" + rest + ";hrandfield {t}small -100000000;exec"
@@ -405,10 +407,10 @@ func skipReply(in *bufio.Reader) (line string, err error) {
 	return line, err
 }
 
-// memoryWatch looks at the memory of the nodes. To protect the machine, it kills one that is far above the cap.
+// memoryWatch tracks the peak memory of the nodes. To protect the machine, it kills a node that is far above the cap.
 type memoryWatch struct {
-	mu   sync.Mutex
-	most int
+	mu        sync.Mutex
+	peakBytes int
 }
 
 func capMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
@@ -421,7 +423,7 @@ func capMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
 			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
 				now := statusBytes(p, "VmRSS")
 				w.mu.Lock()
-				w.most = max(w.most, now)
+				w.peakBytes = max(w.peakBytes, now)
 				w.mu.Unlock()
 				if now > 3*memoryCap {
 					p.Kill()
@@ -432,15 +434,15 @@ func capMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
 	return w
 }
 
-// peak is the most that a node has had since the last call.
+// peak returns the highest memory usage of any node since the last call.
 func (w *memoryWatch) peak() (bytes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	bytes, w.most = w.most, 0
+	bytes, w.peakBytes = w.peakBytes, 0
 	return bytes
 }
 
-// statusBytes is a size in the status of a process, 0 if it has ended.
+// statusBytes returns a size from /proc/PID/status in bytes, or 0 if the process has exited.
 func statusBytes(p *processes.Process, name string) int {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Cmd.Process.Pid))
 	_, rest, _ := strings.Cut(string(status), name+":")

@@ -18,19 +18,20 @@ import (
 )
 
 type library struct {
-	name      string
-	program   []string
-	installed []string // succeeds if the library is there
+	name    string
+	program []string
+	// installed is a command that succeeds if the library is installed.
+	installed []string
 	install   string
 }
 
-// javaScript is a program for Node.js that needs a package.
+// javaScript describes a Node.js program that needs an npm package.
 func javaScript(name, program, needs string) library {
 	return library{name, []string{"node", program}, []string{"node", "--input-type=module", "-e", "import '" + needs + "'; process.exit()"}, "npm ci --ignore-scripts --prefix tests/process/libraries"}
 }
 
-// libraries are programs that use a client library for Redis as its users do. None of
-// them gives its keys a common {tag}. Debian's libraries belong to its own Python.
+// libraries lists programs that use a Redis client library as its users would. None of them gives its keys a common
+// {tag}. Debian's Python packages work only with Debian's own Python.
 var libraries = []library{
 	{"redis-py", []string{"/usr/bin/python3", "redis_py.py", "-v"}, []string{"/usr/bin/python3", "-c", "import redis"}, "apt-get install python3-redis"},
 	{"Django", []string{"/usr/bin/python3", "django_cache.py", "-v"}, []string{"/usr/bin/python3", "-c", "import django_redis"}, "apt-get install python3-django-redis"},
@@ -43,10 +44,11 @@ var libraries = []library{
 	javaScript("sessions and caches in JavaScript", "caches.js", "connect-redis"),
 }
 
-// TestLibraries runs each program on a cluster, with connections to all nodes, and on a
-// Redis server, which shows that the program itself is right.
+// TestLibraries runs each program against a cluster, with connections to all nodes. It also runs each against a Redis
+// server, to show that the program itself is correct.
 func TestLibraries(t *testing.T) {
-	// Compiling rueidis takes longer than a program may run. If this fails, the subtest says why.
+	// Compile the Go programs first, because rueidis takes longer to compile than a program may run. If this fails,
+	// the subtest reports the error.
 	exec.Command("go", "-C", "libraries/golang", "test", "-run", "^$", ".").Run()
 	c := processes.Found(t, 3, cluster.Shape{})
 	for server, start := range map[string]func(*testing.T) []string{
@@ -54,7 +56,7 @@ func TestLibraries(t *testing.T) {
 		"Redis":    func(t *testing.T) []string { return []string{redistest.Start(t).Addr} },
 	} {
 		t.Run(server, func(t *testing.T) {
-			t.Parallel() // programs wait most of the time
+			t.Parallel() // the programs mostly wait
 			addrs := start(t)
 			for _, l := range slices.Concat(libraries, packaged) {
 				t.Run(l.name, func(t *testing.T) { l.try(t, addrs) })
@@ -64,7 +66,7 @@ func TestLibraries(t *testing.T) {
 	}
 }
 
-func (l *library) needed(t *testing.T) {
+func (l *library) skipIfMissing(t *testing.T) {
 	t.Helper()
 	if _, err := run(t, l.installed, nil); err != nil {
 		t.Skipf("SKIPPED: %s is not installed (%s)", l.name, l.install)
@@ -72,7 +74,7 @@ func (l *library) needed(t *testing.T) {
 }
 
 func (l *library) try(t *testing.T, servers []string) {
-	l.needed(t)
+	l.skipIfMissing(t)
 	began := time.Now()
 	out, err := run(t, l.program, servers)
 	t.Logf("%s\n%s", time.Since(began).Round(time.Millisecond), out)
@@ -81,7 +83,7 @@ func (l *library) try(t *testing.T, servers []string) {
 	}
 }
 
-// run runs a program beside the libraries and returns what it printed.
+// run runs a program in the directory "libraries", and returns its output.
 func run(t *testing.T, program, servers []string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+*largeScale)*wait.Deadline)
 	defer cancel()

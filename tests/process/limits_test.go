@@ -16,8 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestLimits: keys and values beyond the limits get a clear error at every
-// door, and change nothing.
+// TestLimits checks that keys and values over the limits get a clear error at the Redis port, and change nothing.
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	d := processes.FoundDev(t, 3, cluster.Shape{})
@@ -41,8 +40,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestForeignProtocols: HTTP at the Redis door, RESP at the gRPC door, noise
-// at the gossip door; the node goes on serving.
+// TestForeignProtocols sends the wrong protocol or random bytes to each port of a node. The node must keep serving.
 func TestForeignProtocols(t *testing.T) {
 	t.Parallel()
 	d := processes.FoundDev(t, 3, cluster.Shape{})

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// killAndRestart kills -9 the node that leads most groups, and starts it again.
+// killAndRestart kills the node that leads the most groups with -9, and restarts it.
 func killAndRestart(ctx context.Context, c *processes.Cluster) {
 	victim := c.Busiest()
 	c.Kill(victim)
@@ -25,22 +25,23 @@ func killAndRestart(ctx context.Context, c *processes.Cluster) {
 	c.WaitReady(victim)
 }
 
-// moveAbout orders moves of the shards that the keys are in until ctx ends. What
-// is refused, as a move is under way or the group has no leader, is ordered again.
-func moveAbout(ctx context.Context, c *processes.Cluster, every time.Duration, shards int, key func(int) string) {
+// moveRandomly moves the shards of random keys to random groups until ctx ends. It ignores refusals, which occur if a
+// move is in progress or a group has no leader.
+func moveRandomly(ctx context.Context, c *processes.Cluster, every time.Duration, shards int, key func(int) string) {
 	for pause(ctx, every) {
 		shard := shardmap.Shard([]byte(key(rand.IntN(shards))), shards)
 		c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+rand.IntN(4)))
 	}
 }
 
-// finishMoves waits until no shard moves, and returns verifiedMoves.
+// finishMoves waits for all shard moves to finish, and returns the number of verified moves.
 func finishMoves(c *processes.Cluster) int {
 	c.Must("move", "wait")
 	return verifiedMoves(c)
 }
 
-// verifiedMoves returns how many moves have compared the copy of their shard with the original. It is 0 if no node answers.
+// verifiedMoves returns the number of moves that have verified their copy against the original. It returns 0 if no
+// node responds.
 func verifiedMoves(c *processes.Cluster) (verified int) {
 	stdout, _, _ := c.Run("move", "list", "-o", "json")
 	var moves []struct{ Verified bool }
@@ -55,11 +56,11 @@ func verifiedMoves(c *processes.Cluster) (verified int) {
 	return verified
 }
 
-// soak, if it is set, makes the long tests as long and as large as the product
-// promises; make load sets it. Without it they are small enough for CI.
+// soak makes the long tests run at the full length and size that the product promises. make load sets it. Without it,
+// the tests are small enough for CI.
 var soak = flag.Duration("soak", 0, "run TestSoak for so long, and the other long tests at full size")
 
-// sized is a length or a size: full with -soak, small without.
+// sized returns full with -soak, and small otherwise.
 func sized[T any](full, small T) T {
 	if *soak > 0 {
 		return full
@@ -67,7 +68,7 @@ func sized[T any](full, small T) T {
 	return small
 }
 
-// benchResult is the JSON of flotilla bench.
+// benchResult is the JSON output of flotilla bench.
 type benchResult struct {
 	Ops     int64   `json:"ops"`
 	Failed  int64   `json:"failed"`
@@ -77,8 +78,8 @@ type benchResult struct {
 	MaxUs   int64   `json:"max_us"`
 }
 
-// result waits for a flotilla bench -o json.
-func result(t testing.TB, bench *processes.Command, within time.Duration) (r benchResult) {
+// waitBench waits for flotilla bench -o json to exit, and returns its result.
+func waitBench(t testing.TB, bench *processes.Command, within time.Duration) (r benchResult) {
 	t.Helper()
 	stdout, stderr, code := bench.Wait(within)
 	if err := json.Unmarshal([]byte(stdout), &r); err != nil || code != 0 {
@@ -87,7 +88,7 @@ func result(t testing.TB, bench *processes.Command, within time.Duration) (r ben
 	return r
 }
 
-// waitApplied waits until a node that runs has applied n more entries.
+// waitApplied waits until the first running node has applied n more entries.
 func waitApplied(t *testing.T, c *processes.Cluster, n float64) {
 	t.Helper()
 	i := c.Running()[0]
@@ -100,7 +101,7 @@ func waitApplied(t *testing.T, c *processes.Cluster, n float64) {
 	})
 }
 
-// numbered returns n keys, which lie in many shards.
+// numbered returns n keys that are spread over many shards.
 func numbered(prefix string, n int) (keys []string) {
 	for i := range n {
 		keys = append(keys, fmt.Sprint(prefix, ":", i))
@@ -108,7 +109,7 @@ func numbered(prefix string, n int) (keys []string) {
 	return keys
 }
 
-// pairs returns the keys, each with the value.
+// pairs returns arguments for MSET that set each key to value.
 func pairs(keys []string, value any) (all []any) {
 	for _, key := range keys {
 		all = append(all, key, value)

@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// startOnPipe starts a node whose whole output goes to one pipe. It is read until the
-// node waits for init, and no further.
+// startOnPipe starts a node with all its output going to one pipe. It reads the pipe until the node is waiting for
+// init, and then stops reading.
 func startOnPipe(t *testing.T, c *processes.Cluster, i int) (reader, writer *os.File) {
 	t.Helper()
 	reader, writer, err := os.Pipe()
@@ -42,10 +42,10 @@ func startOnPipe(t *testing.T, c *processes.Cluster, i int) (reader, writer *os.
 	}
 }
 
-// fillPipe leaves no room in a pipe.
+// fillPipe fills a pipe's buffer completely.
 func fillPipe(t *testing.T, pipe *os.File) {
 	t.Helper()
-	// Opened anew, it does not block, and still does for the node.
+	// Reopen the pipe, so that O_NONBLOCK does not affect the node's file descriptor.
 	fd, err := syscall.Open(fmt.Sprintf("/proc/self/fd/%d", pipe.Fd()), syscall.O_WRONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -61,8 +61,8 @@ func fillPipe(t *testing.T, pipe *os.File) {
 	}
 }
 
-// TestLogReadersThatHangOrGoAway: a node whose log is not read serves as well as any, and
-// stops when it gets the signal. So does one whose reader has gone.
+// TestLogReadersThatHangOrGoAway checks that a node serves normally, and stops on a signal, even if the reader of its
+// log output hangs or has exited.
 func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	t.Parallel()
 	c := processes.New(t, 3)
@@ -77,7 +77,7 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	c.Must("init", "--server", c.GRPC(0))
 	c.WaitReady(2)
 
-	// Each group logs its new leader at both, and needs both.
+	// After this kill, every group needs both remaining nodes, and both must log the new leaders.
 	c.Kill(2)
 	ctx := context.Background()
 	for i := range 2 {
@@ -90,7 +90,8 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	c.Stop(hung)
 }
 
-// TestACommandEndsWithItsReader, without a word, as in flotilla events | head.
+// TestACommandEndsWithItsReader checks that a command exits silently when its output is closed, as in flotilla events
+// | head.
 func TestACommandEndsWithItsReader(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
@@ -103,7 +104,7 @@ func TestACommandEndsWithItsReader(t *testing.T) {
 	var errs strings.Builder
 	events := exec.Command(processes.Product(t), "events", "--server", c.GRPC(0))
 	events.Stdout, events.Stderr = writer, &errs
-	events.Run() // its outcome is in ProcessState
+	events.Run() // ProcessState is checked below
 	status := events.ProcessState.Sys().(syscall.WaitStatus)
 	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || errs.Len() > 0 {
 		t.Errorf("%v, and it said %q", events.ProcessState, errs.String())

@@ -15,19 +15,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// island is a network of its own, joined to nothing, with three addresses and a hosts
-// file.
-type island struct {
+// netns is an isolated network namespace with its own addresses and hosts file.
+type netns struct {
 	t  testing.TB
 	ns string
 }
 
-func newIsland(t testing.TB) *island {
+func newNetns(t testing.TB) *netns {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED addresses beyond loopback: only root may make a network namespace")
 	}
-	l := &island{t: t, ns: fmt.Sprintf("names-%d", os.Getpid())}
+	l := &netns{t: t, ns: fmt.Sprintf("names-%d", os.Getpid())}
 	l.run("ip", "netns", "add", l.ns)
 	t.Cleanup(func() {
 		l.run("ip", "netns", "del", l.ns)
@@ -36,7 +35,7 @@ func newIsland(t testing.TB) *island {
 	if err := os.MkdirAll(l.etc(), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	l.write("resolv.conf", "nameserver 127.0.0.1\n") // no DNS server there
+	l.write("resolv.conf", "nameserver 127.0.0.1\n") // no DNS server listens there
 	l.write("hosts", "127.0.0.1 localhost\n")
 	l.run("ip", "-n", l.ns, "link", "set", "lo", "up")
 	l.run("ip", "-n", l.ns, "link", "add", "eth0", "type", "veth", "peer", "name", "eth1")
@@ -45,25 +44,25 @@ func newIsland(t testing.TB) *island {
 	return l
 }
 
-// etc is where the files are that stand for those of /etc.
-func (l *island) etc() string { return filepath.Join("/etc/netns", l.ns) }
+// etc returns the directory whose files replace those of /etc in the namespace.
+func (l *netns) etc() string { return filepath.Join("/etc/netns", l.ns) }
 
-func (l *island) write(name, text string) {
+func (l *netns) write(name, text string) {
 	l.t.Helper()
 	if err := os.WriteFile(filepath.Join(l.etc(), name), []byte(text), 0o644); err != nil {
 		l.t.Fatal(err)
 	}
 }
 
-func (l *island) run(args ...string) {
+func (l *netns) run(args ...string) {
 	l.t.Helper()
 	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
 		l.t.Fatalf("%v: %v %s", args, err, out)
 	}
 }
 
-// renumber gives the island new addresses, and its names with them.
-func (l *island) renumber(subnet string, names ...string) {
+// renumber gives the namespace new addresses in subnet, and maps the host names to them.
+func (l *netns) renumber(subnet string, names ...string) {
 	l.t.Helper()
 	l.run("ip", "-n", l.ns, "addr", "flush", "dev", "eth0")
 	text := "127.0.0.1 localhost\n127.0.1.1 debian\n"
@@ -75,13 +74,14 @@ func (l *island) renumber(subnet string, names ...string) {
 	l.write("hosts", text)
 }
 
-// inside returns a command line that runs another one on the island.
-func (l *island) inside(line []string) []string {
+// inside wraps a command line so that it runs in the namespace.
+func (l *netns) inside(line []string) []string {
 	return append([]string{"ip", "netns", "exec", l.ns}, line...)
 }
 
-// cluster returns nodes that start on the island with some flags. Only commands can reach them.
-func (l *island) cluster(nodes int, flags func(i int) []string) *processes.Cluster {
+// cluster returns nodes that start in the namespace with the given flags. Only commands in the namespace can reach
+// them.
+func (l *netns) cluster(nodes int, flags func(i int) []string) *processes.Cluster {
 	c := processes.New(l.t, nodes)
 	c.Adjust = func(i int, line []string) []string {
 		return l.inside(append([]string{line[0], "start", "--name", c.Nodes[i].Name, "--data-dir", c.Nodes[i].DataDir, "--insecure"}, flags(i)...))
@@ -89,21 +89,21 @@ func (l *island) cluster(nodes int, flags func(i int) []string) *processes.Clust
 	return c
 }
 
-func (l *island) begin(args ...string) *processes.Command {
+func (l *netns) begin(args ...string) *processes.Command {
 	l.t.Helper()
 	line := l.inside(append([]string{processes.Product(l.t)}, args...))
 	return processes.Begin(l.t, line[0], line[1:]...)
 }
 
-func (l *island) flotilla(args ...string) (stdout, stderr string, code int) {
+func (l *netns) flotilla(args ...string) (stdout, stderr string, code int) {
 	l.t.Helper()
 	return l.begin(args...).Wait(wait.Deadline)
 }
 
-// TestNamesOutliveAddresses runs nodes as a Kubernetes StatefulSet does: under long names,
-// whose addresses are all others after a restart. No address to join is good then.
+// TestNamesOutliveAddresses runs nodes under long host names, as a Kubernetes StatefulSet does. After a restart, all
+// IP addresses have changed and none of the join addresses works.
 func TestNamesOutliveAddresses(t *testing.T) {
-	l := newIsland(t)
+	l := newNetns(t)
 	var names []string
 	for i := range 3 {
 		names = append(names, fmt.Sprintf("flotilla-%d.flotilla.%s.svc.cluster.local", i, strings.Repeat("n", 63)))
@@ -118,7 +118,8 @@ func TestNamesOutliveAddresses(t *testing.T) {
 		n.WaitLine("waiting for init", wait.Deadline)
 	}
 	var inits []*processes.Command
-	for i, name := range names { // at all of them at once
+	// Run init at all nodes at once.
+	for i, name := range names {
 		inits = append(inits, l.begin("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2"))
 	}
 	made, refusals := "", []string(nil)
@@ -156,10 +157,10 @@ func TestNamesOutliveAddresses(t *testing.T) {
 	}
 }
 
-// TestAllAddresses: nodes that listen at all addresses, or at a name, tell others the
-// address that those can use, and a name that means this machine only to itself is refused.
+// TestAllAddresses checks that a node that listens on a wildcard address or a host name advertises an address that
+// others can reach. A name that resolves to loopback only on this machine is refused.
 func TestAllAddresses(t *testing.T) {
-	l := newIsland(t)
+	l := newNetns(t)
 	l.renumber("10.77.1", "a", "b")
 	listen := []string{"0.0.0.0:7000", ":7010", "[::]:7020", "a:7030", "debian:7100"}
 	const own = 4
@@ -185,9 +186,10 @@ func TestAllAddresses(t *testing.T) {
 	}
 }
 
-// TestAllAddressesWithTLS: with TLS and a gossip key, a node needs no --insecure beyond loopback, and does not warn.
+// TestAllAddressesWithTLS checks that a node with TLS and a gossip key may listen beyond loopback without --insecure,
+// and does not warn.
 func TestAllAddressesWithTLS(t *testing.T) {
-	l, c := newIsland(t), newTLSCluster(t, tlstest.NewCA(t, "ca"))
+	l, c := newNetns(t), newTLSCluster(t, tlstest.NewCA(t, "ca"))
 	secure := c.Adjust
 	c.Adjust = func(i int, line []string) []string {
 		return l.inside(append(secure(i, line), "--listen", fmt.Sprint("0.0.0.0:", c.Nodes[i].Port), "--advertise", "127.0.0.1"))

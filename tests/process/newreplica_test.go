@@ -24,8 +24,8 @@ import (
 
 var replicaMiB = flag.Int("replica-mib", 1024, "the size of the replica in TestNewReplicaSpeed")
 
-// TestNewReplicaSpeed moves a large replica to a new node, beside 500 requests a second. It compares the time with
-// that of a bare stream of the same keys and values.
+// TestNewReplicaSpeed moves a large replica to a new node, under a load of 500 requests a second. It compares the
+// duration with that of a plain TCP transfer of the same keys and values.
 func TestNewReplicaSpeed(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
@@ -37,7 +37,8 @@ func TestNewReplicaSpeed(t *testing.T) {
 			bare := bareStream(t, data)
 			took := moveReplica(t, c)
 			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bare.Seconds(), bare.Seconds()/took.Seconds())
-			c.Process(3).WaitLine(`msg="snapshot installed" node=n4 group=2`, wait.Deadline) // and not only log entries
+			// The replica must have received a snapshot, and not only log entries.
+			c.Process(3).WaitLine(`msg="snapshot installed" node=n4 group=2`, wait.Deadline)
 			shards := shardsOf(c)
 			want, _ := replicaDigest(t, c, 0, shards)
 			if got, keys := replicaDigest(t, c, 3, shards); got != want || keys < data.count {
@@ -47,14 +48,14 @@ func TestNewReplicaSpeed(t *testing.T) {
 	}
 }
 
-// replicaContent is the keys and values of a replica.
+// replicaContent generates the keys and values of a replica.
 type replicaContent struct {
 	name       string
 	count      int
 	key, value func(i int) string
 }
 
-// replicaContents returns large values that can be compressed, and small ones that cannot.
+// replicaContents returns two data sets: large values that compress, and small values that do not.
 func replicaContents() []replicaContent {
 	return []replicaContent{
 		{"documents", *replicaMiB << 20 / documentBytes, documentKey, document},
@@ -104,7 +105,8 @@ func moveReplica(t *testing.T, c *processes.Cluster) time.Duration {
 	return took
 }
 
-// p99During sends 500 requests a second while do runs; half of them write. Latency counts from when a request is due.
+// p99During sends 500 requests a second while do runs, half of them writes, and returns their p99. Latency is measured
+// from the time when a request is due.
 func p99During(t *testing.T, addr string, do func()) time.Duration {
 	client := redisAt(t, addr)
 	var mu sync.Mutex // guards latencies
@@ -123,7 +125,7 @@ func p99During(t *testing.T, addr string, do func()) time.Duration {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	defer running.Wait() // do may end the test
+	defer running.Wait() // do may call t.Fatal
 	defer stop()
 	running.Go(func() {
 		for i, began := 0, time.Now(); i == 0 || ctx.Err() == nil; i++ {
@@ -179,7 +181,7 @@ func bareStream(t *testing.T, data replicaContent) time.Duration {
 	return time.Since(began)
 }
 
-// ownCPU is the CPU time that the test process has used.
+// ownCPU returns the CPU time that the test process has used.
 func ownCPU(t *testing.T) time.Duration {
 	var usage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
@@ -188,7 +190,7 @@ func ownCPU(t *testing.T) time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// copyThroughMemory is io.Copy without sendfile and splice, which a stream with checksums or TLS cannot use.
+// copyThroughMemory is like io.Copy, but avoids sendfile and splice. A stream with checksums or TLS cannot use them.
 func copyThroughMemory(to io.Writer, from io.Reader) error {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 512<<10))
 	return err

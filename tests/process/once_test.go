@@ -19,8 +19,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOnceThroughEverything: callers increment counters with ONCE, a million times with make load. They drop one reply in ten, and send
-// the command again to any node. Meanwhile nodes are killed and shards move. Each increment counts once, and has a reply of its own.
+// TestOnceThroughEverything has callers increment counters with ONCE, a million times under make load. The callers
+// drop one reply in ten, and resend the command to a random node. Meanwhile nodes are killed and shards move. Each
+// increment must count exactly once, and get a unique reply.
 func TestOnceThroughEverything(t *testing.T) {
 	const shards, callers, counters, pipelined = 16, 16, 16, 32
 	total := sized[int64](1_000_000, 30_000)
@@ -32,48 +33,49 @@ func TestOnceThroughEverything(t *testing.T) {
 	defer disturbing.Wait()
 	defer stop()
 	var kills, last, repeated atomic.Int64
-	disturbing.Go(func() { moveAbout(ctx, c, 200*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveRandomly(ctx, c, 200*time.Millisecond, shards, name) })
 	disturbing.Go(func() {
-		defer kills.Add(1) // so that the callers end if the test has failed here
+		defer kills.Add(1) // lets the callers stop if the test fails in this goroutine
 		for pause(ctx, 2*time.Second) {
 			killAndRestart(ctx, c)
 			t.Logf("kill %d, after %d increments", kills.Add(1), last.Load())
 		}
 	})
-	var replies sync.Map // of counter and value: the ID
+	var replies sync.Map // maps a counter and its value to the ID of the increment
 	began := time.Now()
 	for range callers {
 		counting.Go(func() {
-			open, answered := make(map[int64]int64), time.Now() // by ID: a reply that was dropped, or 0
+			// pending maps the ID of each unfinished increment to the reply that was dropped, or to 0.
+			pending, lastReply := make(map[int64]int64), time.Now()
 			for {
-				for len(open) < pipelined && (last.Load() < total || kills.Load() == 0) {
-					open[last.Add(1)] = 0
+				for len(pending) < pipelined && (last.Load() < total || kills.Load() == 0) {
+					pending[last.Add(1)] = 0
 				}
-				if len(open) == 0 || t.Failed() {
+				if len(pending) == 0 || t.Failed() {
 					return
 				}
 				pipe, sent := nodes[rand.IntN(3)].Pipeline(), make(map[int64]*redis.Cmd)
-				for id := range open {
+				for id := range pending {
 					sent[id] = pipe.Do(t.Context(), "ONCE", id, 3600, "INCR", name(int(id)))
 				}
 				_, failure := pipe.Exec(t.Context())
 				for id, cmd := range sent {
 					n, err := cmd.Int64()
-					if err == nil && open[id] != 0 && open[id] != n {
-						t.Errorf("increment %d got %d and then %d", id, open[id], n)
+					if err == nil && pending[id] != 0 && pending[id] != n {
+						t.Errorf("increment %d got %d and then %d", id, pending[id], n)
 					}
 					if err != nil || rand.IntN(10) == 0 {
-						open[id] = max(open[id], n)
+						pending[id] = max(pending[id], n)
 						repeated.Add(1)
 						continue
 					}
 					if other, twice := replies.LoadOrStore([2]int64{id % counters, n}, id); twice {
 						t.Errorf("increments %d and %d both got %d", id, other, n)
 					}
-					delete(open, id)
-					answered = time.Now()
+					delete(pending, id)
+					lastReply = time.Now()
 				}
-				if time.Since(answered) > wait.Deadline {
+				if time.Since(lastReply) > wait.Deadline {
 					t.Errorf("no reply for %v: %v", wait.Deadline, failure)
 				}
 			}
@@ -98,7 +100,8 @@ func TestOnceThroughEverything(t *testing.T) {
 	t.Logf("%d increments in %v, %d sent again: %d kills, %d moves", sum, took.Round(time.Second), repeated.Load(), kills.Load()-1, moves)
 }
 
-// TestReceiptsAreInBackups, whatever shards the restored cluster has.
+// TestReceiptsAreInBackups checks that the receipts of ONCE survive a restore into a cluster with a different number
+// of shards.
 func TestReceiptsAreInBackups(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOnceExamples runs the programs of examples/once while replies are lost. Each increment counts once, and gets its own reply.
+// TestOnceExamples runs the programs in examples/once through a proxy that loses replies. Each increment must count
+// exactly once, and get its own reply.
 func TestOnceExamples(t *testing.T) {
 	const increments = 40
 	var want strings.Builder
@@ -31,7 +32,7 @@ func TestOnceExamples(t *testing.T) {
 		withPHPRedis("once_example.php"),
 	} {
 		t.Run(l.name, func(t *testing.T) {
-			l.needed(t)
+			l.skipIfMissing(t)
 			proxy := startReplyDropper(t, c.RESP(0), c.RESP(1), c.RESP(2))
 			out, err := run(t, slices.Concat(l.program, []string{l.name, fmt.Sprint(increments)}), []string{proxy.addr})
 			if err != nil || out != want.String() {
@@ -49,11 +50,12 @@ func TestOnceExamples(t *testing.T) {
 
 const dropEvery = 10
 
-// replyDropper is a proxy that closes the connection in place of every tenth integer reply. Each connection goes to the next node.
-// Clients must wait for each reply, so that a read returns one at a time.
+// replyDropper is a proxy that closes the connection instead of relaying every tenth integer reply. It assigns
+// connections to nodes round-robin. Clients must not pipeline, so that each read returns one reply.
 type replyDropper struct {
-	addr    string
-	numbers atomic.Int64 // integer replies, including the lost ones
+	addr string
+	// numbers counts the integer replies, including the dropped ones.
+	numbers atomic.Int64
 }
 
 func startReplyDropper(t *testing.T, nodes ...string) *replyDropper {

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestDevGoesOnWithoutARemovedNode: the others serve, and so they do after a
+// TestDevGoesOnWithoutARemovedNode removes a node from flotilla dev. The other nodes must keep serving, even after a
 // restart on the same data dir.
 func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 	d := processes.FoundDev(t, 4, cluster.Shape{Shards: 16})
@@ -44,9 +44,9 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 	serves()
 }
 
-// TestGroupRecover: two nodes of five are lost for good, and with them the
-// majority of some groups. Each goes on from what is left when an operator says
-// so, not before, and is whole again; a lost node that comes back ends.
+// TestGroupRecover kills two of five nodes, so that some groups lose their majority. Each such group must recover from
+// its remaining replica when an operator says so, and not before, and then return to full strength. The lost nodes can
+// rejoin afterwards.
 func TestGroupRecover(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
@@ -65,7 +65,8 @@ func TestGroupRecover(t *testing.T) {
 		t.Errorf("the config group: exit %d, %s", code, stderr)
 	}
 	for _, id := range lost {
-		wait.NoError(t, func() error { // until they count as down
+		// Retry until the killed nodes are marked down.
+		wait.NoError(t, func() error {
 			stdout, stderr, code := recoverGroup(id)
 			if code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nobody can tell how many") || !strings.Contains(stdout, "may be torn") {
 				return fmt.Errorf("exit %d: %s%s", code, stdout, stderr)
@@ -102,7 +103,8 @@ func TestGroupRecover(t *testing.T) {
 	if stdout, stderr, code := recoverGroup(lost[0], "--accept-loss"); code != 1 || !strings.Contains(stderr, "needs no recovery") {
 		t.Errorf("once more: exit %d, %s%s", code, stdout, stderr)
 	}
-	c.StartAll() // they come back after all, and are good for new replicas
+	// The lost nodes return after all, and can take new replicas.
+	c.StartAll()
 	c.Settle()
 	for i := range keys {
 		if got, err := c.Redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i+1 {
@@ -111,15 +113,15 @@ func TestGroupRecover(t *testing.T) {
 	}
 }
 
-// balancedCluster waits until the config group has five replicas, all groups are whole, and
-// no replica is to go elsewhere.
+// balancedCluster waits until the config group has five replicas, all other groups have three, and the replicas are
+// spread evenly.
 func balancedCluster(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterStatus) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		s = c.Status()
-		has := make(map[uint64]int)
+		replicasOn := make(map[uint64]int)
 		for _, n := range s.Nodes {
-			has[n.Node.Id] = 0
+			replicasOn[n.Node.Id] = 0
 		}
 		for _, g := range s.Groups {
 			if want := map[bool]int{true: 5, false: 3}[g.Id == 1]; len(g.Replicas) != want || g.LeaderNode == 0 {
@@ -130,27 +132,27 @@ func balancedCluster(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterS
 					return fmt.Errorf("group %d is not whole: %+v", g.Id, g.Replicas)
 				}
 				if g.Id != 1 {
-					has[r.NodeId]++
+					replicasOn[r.NodeId]++
 				}
 			}
 		}
-		counts := slices.Sorted(maps.Values(has))
+		counts := slices.Sorted(maps.Values(replicasOn))
 		if len(counts) < len(c.Nodes) || counts[len(counts)-1]-counts[0] > 1 {
-			return fmt.Errorf("the nodes have %v replicas", has)
+			return fmt.Errorf("the nodes have %v replicas", replicasOn)
 		}
 		return nil
 	})
 	return s
 }
 
-// loseAMajority kills two nodes, not the first, that are two of some
-// group's three, and returns their ids and the groups that are lost.
+// loseAMajority kills two nodes that hold two of some group's three replicas. It never kills the first node. It
+// returns the IDs of the killed nodes, and the groups that lost their majority.
 func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (dead map[uint64]bool, lost []uint64) {
 	t.Helper()
 	for i := range c.Nodes {
 		for j := range i {
 			if j == 0 {
-				continue // it is asked all the time
+				continue // the tests send their requests to node 0
 			}
 			dead, lost = map[uint64]bool{c.ID(i): true, c.ID(j): true}, nil
 			for _, g := range s.Groups {
@@ -175,24 +177,25 @@ func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStat
 	return nil, nil
 }
 
-// TestWithoutTheController: three of the config group's five voters are dead while
-// shards move. Groups that have their majority go on serving, orders say why they
-// cannot be taken, and when the nodes are back the moves go on to their end.
+// TestWithoutTheController kills three of the config group's five voters while shards move. Groups that still have a
+// majority must keep serving, and operator commands must fail with an error. When the nodes are back, the moves must
+// finish.
 func TestWithoutTheController(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := balancedCluster(t, c)
-	at, also, group := twoThatServe(t, c, s)
+	at, also, group := findMajorityPair(t, c, s)
 	server, key := c.GRPC(at), ""
-	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 0 { // whose shards are on their way
+	// Adding a group starts shard moves.
+	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 0 {
 		t.Fatalf("exit %d, %s", code, stderr)
 	}
-	var wished struct{ Shards []uint64 }
-	readJSON(t, c, &wished, "--server", server, "config", "show", "-o", "json")
+	var config struct{ Shards []uint64 }
+	readJSON(t, c, &config, "--server", server, "config", "show", "-o", "json")
 	for i := 0; key == ""; i++ {
 		var found struct{ Shard, Group uint64 }
 		readJSON(t, c, &found, "--server", server, "shard", "locate", fmt.Sprint("key", i), "-o", "json")
-		if found.Group == group && wished.Shards[found.Shard] == group { // it stays
+		if found.Group == group && config.Shards[found.Shard] == group { // this shard does not move
 			key = fmt.Sprint("key", i)
 		}
 	}
@@ -201,16 +204,17 @@ func TestWithoutTheController(t *testing.T) {
 			c.Kill(i)
 		}
 	}
-	door, sum := c.Redis(at), int64(0)
-	wait.NoError(t, func() error { // until those that were led by the dead have elected
-		n, err := door.Incr(t.Context(), key).Result()
+	rdb, sum := c.Redis(at), int64(0)
+	// Retry until the groups that lost their leader have elected a new one.
+	wait.NoError(t, func() error {
+		n, err := rdb.Incr(t.Context(), key).Result()
 		sum = n
 		return err
 	})
 	for range 500 {
 		sum++
-		if n, err := door.Incr(t.Context(), key).Result(); err != nil || n != sum {
-			t.Fatalf("increment %d is answered %d, %v", sum, n, err)
+		if n, err := rdb.Incr(t.Context(), key).Result(); err != nil || n != sum {
+			t.Fatalf("increment %d returned %d, %v", sum, n, err)
 		}
 	}
 	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 1 || stderr == "" {
@@ -219,13 +223,13 @@ func TestWithoutTheController(t *testing.T) {
 	c.StartAll()
 	c.Settle()
 	c.Must("--server", server, "move", "wait")
-	if n, err := door.Incr(t.Context(), key).Result(); err != nil || n != sum+1 {
-		t.Errorf("in the end increment %d is answered %d, %v", sum+1, n, err)
+	if n, err := rdb.Incr(t.Context(), key).Result(); err != nil || n != sum+1 {
+		t.Errorf("in the end increment %d returned %d, %v", sum+1, n, err)
 	}
 }
 
-// twoThatServe finds two nodes that are a majority of some group.
-func twoThatServe(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (one, other int, group uint64) {
+// findMajorityPair returns two nodes that form a majority of some group, and that group.
+func findMajorityPair(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (one, other int, group uint64) {
 	t.Helper()
 	for _, g := range s.Groups[1:] {
 		var on []int
@@ -244,8 +248,8 @@ func twoThatServe(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatu
 	return 0, 0, 0
 }
 
-// TestNoQuorum kills two of three: writes and linearizable reads fail with
-// an error that says so, and work again after a restart.
+// TestNoQuorum kills two of three nodes. Writes and linearizable reads must fail with an error that mentions the
+// quorum, and work again after the nodes restart.
 func TestNoQuorum(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	c.Must("put", "k", "v", "--server", c.GRPC(0))
@@ -255,7 +259,7 @@ func TestNoQuorum(t *testing.T) {
 		args := append(command, "--server", c.GRPC(0), "--timeout", "3s")
 		_, stderr, code := c.Run(args...)
 		if code != 1 || !strings.Contains(stderr, "quorum") {
-			t.Errorf("%v without a majority: exit %d, %q; want 1 and a word about the quorum", command, code, stderr)
+			t.Errorf("%v without a majority: exit %d, %q; want 1 and an error that mentions the quorum", command, code, stderr)
 		}
 	}
 	c.StartAll()
@@ -266,7 +270,8 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// succeeds returns a check that runs a command, for one that is refused until the cluster has noticed something.
+// succeeds returns a function that runs a command and returns its failure. It is for polling a command that is refused
+// until the cluster has noticed a change.
 func succeeds(c *processes.Cluster, args ...string) func() error {
 	return func() error {
 		if stdout, stderr, code := c.Run(args...); code != 0 {
@@ -276,7 +281,7 @@ func succeeds(c *processes.Cluster, args ...string) func() error {
 	}
 }
 
-// readJSON reads what a command prints.
+// readJSON runs a command and decodes its output.
 func readJSON(t *testing.T, c *processes.Cluster, into any, args ...string) {
 	t.Helper()
 	stdout := c.Must(args...)

@@ -2,17 +2,17 @@
 
 package process
 
-// debian is a program that needs Debian packages. check succeeds if they are there.
+// debian describes a program that needs Debian packages. check is a command that succeeds if they are installed.
 func debian(name, packages string, check []string, program ...string) library {
 	return library{name, program, check, "apt-get install " + packages}
 }
 
 func python(name, program, packages, module string) library {
-	const python = "/usr/bin/python3" // the one that has Debian's packages
+	const python = "/usr/bin/python3" // the interpreter that sees Debian's packages
 	return debian(name, packages, []string{python, "-c", "import " + module}, python, program)
 }
 
-// packaged are programs with libraries in Ruby, Python, PHP and Go.
+// packaged lists programs that use libraries in Ruby, Python, PHP and Go.
 var packaged = []library{
 	debian("redis-rb", "ruby-redis", []string{"ruby", "-e", "require 'redis'"}, "ruby", "redis_rb.rb"),
 	debian("Sidekiq", "ruby-sidekiq", []string{"ruby", "-e", "require 'sidekiq'"}, "ruby", "sidekiq_jobs.rb"),

@@ -21,8 +21,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// packageIndex is the machine's Debian package index: real records of real
-// sizes, by package name.
+// packageIndex returns the machine's Debian package index, keyed by package name. It provides realistic records of
+// realistic sizes.
 func packageIndex(t testing.TB) map[string]string {
 	t.Helper()
 	out, err := exec.Command("apt-cache", "dumpavail").Output()
@@ -42,8 +42,7 @@ func packageIndex(t testing.TB) map[string]string {
 	return records
 }
 
-// pipe loads records through redis-cli --pipe and requires that every reply
-// was good.
+// pipe loads records through redis-cli --pipe, and checks that no command failed.
 func pipe(t testing.TB, addr string, records map[string]string) {
 	t.Helper()
 	host, port, _ := strings.Cut(addr, ":")
@@ -61,7 +60,7 @@ func pipe(t testing.TB, addr string, records map[string]string) {
 	}
 }
 
-// digest reads all the keys back, in order, and hashes what it finds.
+// digest reads all keys in order, and returns a hash of the keys and values.
 func digest(t testing.TB, client *redis.Client, keys []string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -91,7 +90,7 @@ func wantDigest(records map[string]string) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-// scanAll counts the keys that SCAN finds, each once.
+// scanAll returns the set of keys that SCAN finds.
 func scanAll(t testing.TB, client *redis.Client) map[string]bool {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -105,14 +104,15 @@ func scanAll(t testing.TB, client *redis.Client) map[string]bool {
 		for _, key := range keys {
 			found[key] = true
 		}
-		if cursor = next; cursor == 0 {
+		cursor = next
+		if cursor == 0 {
 			return found
 		}
 	}
 }
 
-// TestPackageIndexInDev loads the index at one node of flotilla dev, kills the
-// whole process, restarts it and reads everything at another node.
+// TestPackageIndexInDev loads the index through one node of flotilla dev, kills and restarts the process, and reads
+// everything through another node.
 func TestPackageIndexInDev(t *testing.T) {
 	needs(t, "redis-cli")
 	records := packageIndex(t)
@@ -130,8 +130,7 @@ func TestPackageIndexInDev(t *testing.T) {
 	}
 }
 
-// TestPackageIndexWithKills loads the index into three processes of which one,
-// then another, is killed and restarted during the load.
+// TestPackageIndexWithKills loads the index into three nodes, while two of them are killed and restarted in turn.
 func TestPackageIndexWithKills(t *testing.T) {
 	needs(t, "redis-cli")
 	records := packageIndex(t)
@@ -159,7 +158,7 @@ func TestPackageIndexWithKills(t *testing.T) {
 	}
 }
 
-// waitKeys waits until about n keys are in (or the load is over).
+// waitKeys waits until the cluster has at least n keys.
 func waitKeys(t testing.TB, c *processes.Cluster, n int) {
 	t.Helper()
 	client := c.Redis(0)
@@ -177,7 +176,7 @@ func waitKeys(t testing.TB, c *processes.Cluster, n int) {
 	})
 }
 
-// needs skips, by name, where a program is not installed.
+// needs skips the test if program is not installed.
 func needs(t testing.TB, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {

@@ -21,12 +21,14 @@ import (
 )
 
 const (
-	openPages    = 50
-	pagesCostMax = 20 * time.Millisecond // of CPU a second, for all nodes together
+	openPages = 50
+	// pagesCostMax limits the CPU time per second, summed over all nodes.
+	pagesCostMax = 20 * time.Millisecond
 	costMeasured = 30 * time.Second
 )
 
-// TestPagesCost (make load) opens many web pages of a cluster, which has a little load, and measures what they cost it.
+// TestPagesCost (make load) opens many web pages of a lightly loaded cluster, and measures the CPU time that they
+// cost.
 func TestPagesCost(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
@@ -37,7 +39,7 @@ func TestPagesCost(t *testing.T) {
 	})
 	t.Run("10,000 groups and 65,536 shards", func(t *testing.T) {
 		d := processes.FoundDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
-		pause(t.Context(), time.Minute) // until leaders are where they belong, and groups without load sleep
+		pause(t.Context(), time.Minute) // let the leaders balance and the idle groups go to sleep
 		pagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
 	})
 }
@@ -73,21 +75,21 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 	}
 }
 
-// readPage reads what an open page gets.
+// readPage reads the event stream of an open page, and counts the events.
 func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int64) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/console/live", nil)
 	if err != nil {
 		t.Error(err)
 		return
 	}
-	answer, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Error(err)
 		return
 	}
-	defer answer.Body.Close()
+	defer response.Body.Close()
 	for buffer := make([]byte, 64<<10); ; {
-		n, err := answer.Body.Read(buffer)
+		n, err := response.Body.Read(buffer)
 		events.Add(int64(strings.Count(string(buffer[:n]), "event: ")))
 		if err != nil {
 			if ctx.Err() == nil && err != io.EOF {
@@ -98,7 +100,7 @@ func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int
 	}
 }
 
-// cpuDuring returns the CPU time that all nodes take in a second.
+// cpuDuring returns the total CPU time that the nodes use per second.
 func cpuDuring(t *testing.T, nodes []*processes.Process) time.Duration {
 	t.Helper()
 	before := cpuOfAll(t, nodes)

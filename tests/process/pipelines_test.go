@@ -14,9 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestPipelinesThroughRestarts restarts the node whose Redis port a client uses, several
-// times. The client has default retries, by which it sends a pipeline again when the
-// connection ends in its middle: no INCR may count twice.
+// TestPipelinesThroughRestarts repeatedly restarts the node that a Redis client is connected to. With its default
+// retries, the client resends a whole pipeline if the connection closes partway through. No INCR may count twice.
 func TestPipelinesThroughRestarts(t *testing.T) {
 	const restarts, length = 4, 5000
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -48,7 +47,7 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 	}()
 	other := c.Redis(1)
 	for range restarts {
-		at, _ := other.Get(t.Context(), "counter").Int() // 0 before the first
+		at, _ := other.Get(t.Context(), "counter").Int() // 0 if the counter does not exist yet
 		waitCounter(t, other, "counter", at+5*length)
 		c.Stop(0)
 		c.Start(0)

@@ -13,28 +13,28 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestTwoBuilds puts a binary beside a cluster that speaks the next protocol and
-// understands no other. As a new node it is not let in; as a member that was
-// upgraded too early, the others ignore it. The log says so once on each side, the
-// others go on, and the member catches up when it has its right build again.
+// TestTwoBuilds runs a binary that supports only the next feature level alongside a cluster. As a new node, it is
+// refused. As a member that was upgraded too early, it is ignored. Each side logs the mismatch once, the other nodes
+// keep serving, and the member catches up once it runs the right build again.
 func TestTwoBuilds(t *testing.T) {
 	t.Parallel()
 	next := buildTagged(t, "protocolnext")
 	c := processes.Found(t, 3, cluster.Shape{})
 	r := rows{count: 1_000, seed: 1}
-	differ := func(older, newer string) string {
+	mismatch := func(older, newer string) string {
 		return fmt.Sprintf("%s supports feature levels up to %d, but %s requires level %d: upgrade %[1]s first",
 			older, protocol.Highest, newer, protocol.Highest+1)
 	}
 
 	t.Log("a new node")
-	refused := differ("the cluster", "node n4")
+	refused := mismatch("the cluster", "node n4")
 	c.Binary = next
 	c.Start(c.Add())
 	c.Binary = ""
 	joiner := c.Process(3)
 	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refused, wait.Deadline)
-	for _, n := range processesOf(c)[:3] { // it asks one after the other
+	// The joining node tries each member in turn.
+	for _, n := range processesOf(c)[:3] {
 		n.WaitLine(refused, wait.Deadline)
 	}
 	r.load(t, c.RESP(0))
@@ -52,20 +52,20 @@ func TestTwoBuilds(t *testing.T) {
 	c.Binary = next
 	c.Start(member)
 	upgraded := c.Process(member)
-	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+differ("the cluster", "node n3"), wait.Deadline)
+	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+mismatch("the cluster", "node n3"), wait.Deadline)
 	for i := range member {
-		c.Process(i).WaitLine(differ(name(i), name(member)), wait.Deadline)
-		upgraded.WaitLine(differ(name(i), name(member)), wait.Deadline)
+		c.Process(i).WaitLine(mismatch(name(i), name(member)), wait.Deadline)
+		upgraded.WaitLine(mismatch(name(i), name(member)), wait.Deadline)
 		r.seed++
 		r.load(t, c.RESP(i))
 	}
 	if lag := lagOf(c.Status(), ids[member]); lag == 0 {
-		t.Error("a node that does not understand the others has what they wrote")
+		t.Error("the incompatible node has no lag, want it to be cut off from replication")
 	}
 	upgraded.Terminate(wait.Deadline)
 	for i := range member {
 		for _, p := range []*processes.Process{c.Process(i), upgraded} {
-			if got := strings.Count(p.Tail(1<<20), differ(name(i), name(member))); got != 1 {
+			if got := strings.Count(p.Tail(1<<20), mismatch(name(i), name(member))); got != 1 {
 				t.Errorf("%s says %d times that %s and %s do not understand each other", p.Name, got, name(i), name(member))
 			}
 		}

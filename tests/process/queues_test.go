@@ -17,9 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestWorkersThroughFailures has workers that wait for jobs in a list and in a consumer group, at a node that survives.
-// Meanwhile the shards of both move, and the node that leads most groups is killed twice. Each job reaches exactly one
-// worker.
+// TestWorkersThroughFailures has workers block on a list and on a consumer group, through a node that stays up.
+// Meanwhile the shards of both keys move, and the node that leads the most groups is killed twice. Each job must reach
+// exactly one worker.
 func TestWorkersThroughFailures(t *testing.T) {
 	const workers, jobs = 20, 300
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -70,7 +70,7 @@ func TestWorkersThroughFailures(t *testing.T) {
 	var disturbing, restarting sync.WaitGroup
 	defer restarting.Wait()
 	disturbing.Go(func() {
-		moveAbout(ctx, c, 300*time.Millisecond, 1024, func(i int) string { return []string{"list", "stream"}[i%2] })
+		moveRandomly(ctx, c, 300*time.Millisecond, 1024, func(i int) string { return []string{"list", "stream"}[i%2] })
 	})
 	for n := range jobs {
 		if n == jobs/3 || n == jobs*2/3 {

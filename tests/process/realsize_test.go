@@ -30,20 +30,22 @@ func needRealSize(t *testing.T) {
 	}
 }
 
-// fillRandom fills a value with bytes that depend on a number, and cannot be compressed.
+// fillRandom fills value with incompressible bytes that depend only on i.
 func fillRandom(value []byte, i int) {
 	var seed [32]byte
 	copy(seed[:], strconv.Itoa(i))
 	rand.NewChaCha8(seed).Read(value)
 }
 
-// TestRealSizeGroupIsCopied: 16 GiB go to a second node under steady writes, at the first attempt.
+// TestRealSizeGroupIsCopied copies 16 GiB to a second node under steady writes. The copy must succeed at the first
+// attempt.
 func TestRealSizeGroupIsCopied(t *testing.T) {
 	needRealSize(t)
 	const valueBytes, values, writers = 128 << 10, 128 << 10, 8
 	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	kv, began := c.Client(), time.Now()
-	// In the order of the store. Otherwise two cores would compact for longer than all the rest takes.
+	// Write the keys in the store's order. Otherwise, compactions on two cores would take longer than the rest of the
+	// test.
 	order, shards := make([]int, values), len(c.Map().Shards)
 	for i := range order {
 		order[i] = i
@@ -73,7 +75,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		return err
 	})
 	t.Logf("written in %v", time.Since(began).Round(time.Second))
-	askOperatorsQuestions(t, c)
+	checkOperatorCommands(t, c)
 	c.Start(c.Add())
 	c.WaitReady(1)
 	began = time.Now()
@@ -87,7 +89,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	if replicas := c.Map().Groups[1].Members; len(replicas) != 1 || replicas[0].ReplicaId != 2 {
 		t.Errorf("the copy needed more than one attempt: %v", replicas)
 	}
-	c.Kill(0) // a stop would wait while it deletes the files of its replica
+	c.Kill(0) // a graceful stop would wait for the replica's files to be deleted
 	each(16, func(i int, value []byte) error {
 		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
 		if err == nil && string(item.Value) != string(value) {
@@ -97,8 +99,8 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	})
 }
 
-// askOperatorsQuestions: what an operator asks about a large cluster is answered in time.
-func askOperatorsQuestions(t *testing.T, c *processes.Cluster) {
+// checkOperatorCommands checks that operator commands respond in time on a large cluster.
+func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 	for _, command := range [][]string{{"node", "list"}, {"shard", "list"}, {"status"}} {
 		began := time.Now()
 		if _, stderr, code := c.Begin(command...).Wait(wait.Deadline); code != 0 {
@@ -115,7 +117,8 @@ func askOperatorsQuestions(t *testing.T, c *processes.Cluster) {
 	t.Logf("INFO took %v: %q, %v", time.Since(began).Round(time.Millisecond), info, err)
 }
 
-// TestRealSizeKeys: 30 million small keys need no more memory than 10 million, and delay neither a start nor INFO.
+// TestRealSizeKeys checks that 30 million small keys need about as much memory as 10 million. It also logs how long a
+// restart and INFO take.
 func TestRealSizeKeys(t *testing.T) {
 	needRealSize(t)
 	const third = 10_000_000
@@ -141,18 +144,21 @@ func TestRealSizeKeys(t *testing.T) {
 	_, line, _ := strings.Cut(info, "db0:")
 	t.Logf("INFO took %v: %s", time.Since(began).Round(time.Millisecond), line)
 	keys := 0
-	if fmt.Sscanf(line, "keys=%d", &keys); err != nil || keys < 3*third*9/10 || keys > 3*third*11/10 {
+	fmt.Sscanf(line, "keys=%d", &keys)
+	if err != nil || keys < 3*third*9/10 || keys > 3*third*11/10 {
 		t.Errorf("INFO: %q, %v", info, err)
 	}
-	askOperatorsQuestions(t, c)
+	checkOperatorCommands(t, c)
 }
 
-// TestRealSizeCosts measures the CPU of all nodes while they are idle, and for a write and a read. Each node has
-// its own clients, at the same rate in each cluster.
+// TestRealSizeCosts measures the total CPU usage of idle nodes, and the CPU cost of a write and of a read. Each node
+// has its own clients, whose rate is the same for every cluster size.
 func TestRealSizeCosts(t *testing.T) {
 	needRealSize(t)
-	const each, lasts = 30, 30 * time.Second     // requests a second at a node; two cores carry that at 24 nodes
-	c := foundInZones(t, nil, "--shards", "256") // growing takes as long as its moves, and those share one disk here
+	// Two cores can sustain this rate with 24 nodes.
+	const ratePerNode, duration = 30, 30 * time.Second
+	// Use few shards. The time to grow depends on the moves, which all share one disk here.
+	c := foundInZones(t, nil, "--shards", "256")
 	cpu := func(during func()) time.Duration {
 		before := cpuOfNodes(t, processesOf(c))
 		during()
@@ -161,28 +167,28 @@ func TestRealSizeCosts(t *testing.T) {
 	for _, nodes := range []int{3, 12, 24, 40} {
 		addInZones(c, nodes)
 		c.StartAll()
-		var still stillness
-		wait.Within(t, restWithin, func() error { return still.check(t, c) })
-		idle := cpu(func() { pause(t.Context(), lasts) })
-		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(lasts))
+		var quiet quiescence
+		wait.Within(t, rebalanceDeadline, func() error { return quiet.check(t, c) })
+		idle := cpu(func() { pause(t.Context(), duration) })
+		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(duration))
 		if nodes > 24 {
 			break
 		}
 		for _, command := range [][]any{{"SET", "key", rows{}.value(0)}, {"GET", "key"}} {
-			used := cpu(func() { paceAtEachNode(t, c, command, each, lasts) })
-			requests := time.Duration(nodes * each * int(lasts.Seconds()))
+			used := cpu(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
+			requests := time.Duration(nodes * ratePerNode * int(duration.Seconds()))
 			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, used/requests, command[0], (used-idle)/requests)
 		}
 	}
 }
 
-// paceAtEachNode sends a command with random keys to each node, at a rate.
-func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond int, lasts time.Duration) {
+// paceAtEachNode sends a command with random keys to each node at a fixed rate.
+func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond int, duration time.Duration) {
 	var all sync.WaitGroup
 	for i := range c.Nodes {
 		redis, began := c.Redis(i), time.Now().Add(rand.N(time.Second/time.Duration(perSecond)))
 		all.Go(func() {
-			for n := range perSecond * int(lasts.Seconds()) {
+			for n := range perSecond * int(duration.Seconds()) {
 				pause(t.Context(), time.Until(began.Add(time.Duration(n)*time.Second/time.Duration(perSecond))))
 				all.Go(func() {
 					args := append([]any{command[0], rowKey(rand.IntN(1000))}, command[2:]...)

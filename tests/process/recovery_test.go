@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOneDiskLeft: two of three nodes are lost for good, and the majority of every
-// group with them, the config group's too. From the third all that had reached it is
-// there again, and with two new nodes the cluster is whole.
+// TestOneDiskLeft permanently loses two of three nodes, so that every group loses its majority, including the config
+// group. Recovery from the third node must restore everything that had reached it. With two new nodes, the cluster is
+// back at full strength.
 func TestOneDiskLeft(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16, Groups: 4})
@@ -41,25 +41,26 @@ func TestOneDiskLeft(t *testing.T) {
 	for i := 1; i < 3; i++ {
 		c.Must("--server", c.GRPC(0), "node", "remove", fmt.Sprint("n", i+1))
 	}
-	oneCopyLeft(t, c)
+	checkLastCopyWarnings(t, c)
 	for i := 1; i < 3; i++ {
 		if err := os.RemoveAll(c.Nodes[i].DataDir); err != nil {
 			t.Fatal(err)
 		}
 		c.Start(i)
 	}
-	waitWhole(t, c, 0, 3)
+	waitFullyReplicated(t, c, 0, 3)
 	c.Must("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
 	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
 		t.Errorf("the cluster is whole, and the status says\n%s", stdout)
 	}
 	c.MustVerify()
-	c.Kill(0) // the new ones have everything
+	c.Kill(0) // the new nodes must have all data
 	checkKeys(t, c, 2, keys)
 }
 
-// oneCopyLeft checks all warnings that the next failure loses data: in the status, by its exit code, and by metrics.
-func oneCopyLeft(t *testing.T, c *processes.Cluster) {
+// checkLastCopyWarnings checks that the status text, its exit code and the metrics all warn that the next failure
+// loses data.
+func checkLastCopyWarnings(t *testing.T, c *processes.Cluster) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		stdout, _, _ := c.Run("status", "--server", c.GRPC(0))
@@ -77,9 +78,8 @@ func oneCopyLeft(t *testing.T, c *processes.Cluster) {
 	})
 }
 
-// TestRecoveredOnTwoSides: two operators force the config group back into service, each from
-// a node of their own. That makes two clusters, which ignore each other's messages, and no
-// node changes sides.
+// TestRecoveredOnTwoSides has two operators recover the config group from different nodes. The result must be two
+// clusters that ignore each other's messages, and no node may switch from one to the other.
 func TestRecoveredOnTwoSides(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Replicas: 5, Groups: 2})
@@ -112,7 +112,7 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waitWhole(t, c, 0, 2) // with the node that follows
+	waitFullyReplicated(t, c, 0, 2) // node 0 and the node that follows its recovery
 	for i := range 2 {
 		if got, err := c.Redis(i).Get(t.Context(), "side").Int(); err != nil || got != i {
 			t.Errorf("side %d reads %d, %v", i, got, err)
@@ -131,7 +131,7 @@ func fillAndCatchUp(t *testing.T, c *processes.Cluster, keys int) {
 			t.Fatal(err)
 		}
 	}
-	waitWhole(t, c, 0, len(c.Nodes))
+	waitFullyReplicated(t, c, 0, len(c.Nodes))
 }
 
 func checkKeys(t *testing.T, c *processes.Cluster, at, keys int) {
@@ -148,22 +148,21 @@ func checkKeys(t *testing.T, c *processes.Cluster, at, keys int) {
 	}
 }
 
-var followed = regexp.MustCompile(`--follow (\S+)`)
+var followFlag = regexp.MustCompile(`--follow (\S+)`)
 
-// recoverConfig recovers the config group from a node's data dir, and returns what
-// the others may follow.
+// recoverConfig recovers the config group from a node's data dir. It returns the argument that other nodes pass to
+// --follow.
 func recoverConfig(t *testing.T, c *processes.Cluster, at int) string {
 	t.Helper()
 	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[at].DataDir, "--accept-loss")
-	found := followed.FindStringSubmatch(stdout)
+	found := followFlag.FindStringSubmatch(stdout)
 	if code != 0 || found == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
 		t.Fatalf("exit %d, %s%s", code, stdout, stderr)
 	}
 	return found[1]
 }
 
-// recoverGroups recovers all groups that have no leader, once their nodes count as
-// down.
+// recoverGroups recovers all groups that have no leader. It retries until their lost nodes are marked down.
 func recoverGroups(t *testing.T, c *processes.Cluster, at int) {
 	t.Helper()
 	wait.NoError(t, func() error {

@@ -21,8 +21,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestGoRedisOnACluster uses a live cluster as go-redis users do, in both
-// protocols: what one node took is read at the others.
+// TestGoRedisOnACluster uses go-redis with RESP2 and RESP3. Data that is written through one node must be readable
+// through the others.
 func TestGoRedisOnACluster(t *testing.T) {
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for _, protocol := range []int{2, 3} {
@@ -45,14 +45,14 @@ func TestGoRedisOnACluster(t *testing.T) {
 	}
 }
 
-// hello asks for the protocol itself; go-redis would fall back in silence.
+// hello sends HELLO itself, because go-redis would silently fall back to RESP2.
 func hello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
-	answer, err := c.Do(ctx, "HELLO", protocol).Result()
+	reply, err := c.Do(ctx, "HELLO", protocol).Result()
 	if err != nil {
 		t.Fatal(err)
 	}
 	found := ""
-	switch fields := answer.(type) {
+	switch fields := reply.(type) {
 	case map[any]any: // RESP3 has maps
 		found = fmt.Sprint(fields["proto"])
 		if protocol != 3 {
@@ -69,7 +69,7 @@ func hello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
 		}
 	}
 	if found != strconv.Itoa(protocol) {
-		t.Errorf("HELLO %d says proto %q: %v", protocol, found, answer)
+		t.Errorf("HELLO %d says proto %q: %v", protocol, found, reply)
 	}
 }
 
@@ -92,7 +92,8 @@ func stringsAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		t.Errorf("APPEND: %d, %v", n, err)
 	}
 	var keys []string
-	for i := range 100 { // in many shards
+	// These keys are spread over many shards.
+	for i := range 100 {
 		keys = append(keys, fmt.Sprint("m", i))
 		if err := a.Set(ctx, keys[i], i, 0).Err(); err != nil {
 			t.Fatal(err)
@@ -130,8 +131,8 @@ func ttlAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	}
 }
 
-// watchAcross: a transaction at one node fails if another node changed the key
-// it watches, and else takes effect as a whole.
+// watchAcross checks that a transaction fails if its watched key is changed through another node, and is otherwise
+// applied as a whole.
 func watchAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := a.Set(ctx, "{w}balance", 10, 0).Err(); err != nil {
 		t.Fatal(err)
@@ -156,7 +157,7 @@ func watchAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		}, "{w}balance")
 	}
 	if err := transfer(true); !errors.Is(err, redis.TxFailedErr) {
-		t.Errorf("EXEC behind a change at another node: %v, want it to fail", err)
+		t.Errorf("EXEC after a change at another node: %v, want it to fail", err)
 	}
 	if err := transfer(false); err != nil {
 		t.Errorf("EXEC: %v", err)
@@ -166,8 +167,8 @@ func watchAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	}
 }
 
-// pipelineAndScan sends 10,000 pairs in one pipeline, and finds each key once
-// with SCAN at each node.
+// pipelineAndScan sends 10,000 pairs of SET and GET in one pipeline. SCAN at each node must then find each key exactly
+// once.
 func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*redis.Client) {
 	const n = 10_000
 	pipeline := a.Pipeline()
@@ -181,7 +182,7 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*
 	}
 	for i, get := range gets {
 		if got := get.Val(); got != strconv.Itoa(i) {
-			t.Fatalf("GET %d behind its SET: %q", i, got)
+			t.Fatalf("GET %d after its SET: %q", i, got)
 		}
 	}
 	for i, client := range all {
@@ -202,7 +203,7 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*
 	}
 }
 
-// TestRedisBenchmarkOnACluster lets redis-benchmark run to its end.
+// TestRedisBenchmarkOnACluster checks that redis-benchmark completes without errors.
 func TestRedisBenchmarkOnACluster(t *testing.T) {
 	needs(t, "redis-benchmark")
 	d := processes.FoundDev(t, 3, cluster.Shape{})
@@ -224,13 +225,13 @@ func TestRedisBenchmarkOnACluster(t *testing.T) {
 	}
 }
 
-// TestRedisCLIWithTLS uses the Redis port as the manual says.
+// TestRedisCLIWithTLS connects redis-cli to the Redis port with TLS, as the manual describes.
 func TestRedisCLIWithTLS(t *testing.T) {
 	needs(t, "redis-cli")
 	ca, caller := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
 	caller.Write(t, ca.Client(t), ca)
 	c := newTLSCluster(t, ca)
-	c.Flags = flags(caller)
+	c.Flags = tlsFlags(caller)
 	c.Found(3, cluster.Shape{Shards: 16})
 	c.Must("put", "k", "v")
 

@@ -27,13 +27,13 @@ import (
 
 var redisSource = flag.String("redis-source", "", "run TestRedisUnits with the source of Redis 7.0 in this directory")
 
-// redisDiffers has the tests of Redis that are skipped, one per line, with a tab and the reason.
+// redisDiffers lists the Redis tests that are skipped. Each line has a test name, a tab and the reason.
 //
 //go:embed redis-differs.tsv
 var redisDiffers string
 
-// redisUnits are the files with tests about commands. Others are about what Flotilla does not have, such as replicas,
-// eviction and persistence of Redis.
+// redisUnits lists the files of Redis's test suite that cover commands. The other files cover features that Flotilla
+// lacks, such as Redis's replication, eviction and persistence.
 var redisUnits = []string{
 	"unit/type/string", "unit/type/incr", "unit/type/hash", "unit/type/list", "unit/type/list-2", "unit/type/list-3", "unit/type/set",
 	"unit/type/zset", "unit/type/stream", "unit/type/stream-cgroups", "unit/expire", "unit/multi", evalUnit, "unit/pubsub",
@@ -43,7 +43,7 @@ var redisUnits = []string{
 // evalUnit is unit/scripting without its second half, which repeats all tests with functions.
 const evalUnit = "unit/scripting-eval"
 
-// TestRedisUnits runs the tests that Redis has for itself.
+// TestRedisUnits runs Redis's own test suite against a cluster.
 func TestRedisUnits(t *testing.T) {
 	if *redisSource == "" {
 		t.Skip("needs -redis-source: make redis-units")
@@ -81,8 +81,8 @@ var (
 	userInConfig = regexp.MustCompile(`\{user "([^"]+)"\}`)
 )
 
-// runUnitWithUsers runs a file whose tests need servers of their own, because users persist. Each start_server in it gets a new cluster,
-// with the users that the server would read from its configuration.
+// runUnitWithUsers runs a test file whose blocks each need a fresh server, because users persist. Each start_server
+// block gets a new cluster, with the users that Redis would read from its configuration.
 func runUnitWithUsers(t *testing.T, unit, skipped string) {
 	text, err := os.ReadFile(filepath.Join(*redisSource, "tests", unit+".tcl"))
 	if err != nil {
@@ -101,8 +101,8 @@ func runUnitWithUsers(t *testing.T, unit, skipped string) {
 			d := processes.FoundDev(t, 3, cluster.Shape{})
 			c := dialACL(t, d.RESP(0))
 			for _, user := range configuredUsers(t, block[1]) {
-				if answer := c.ask(slices.Concat([]string{"ACL", "SETUSER", user[0], "reset"}, user[1:])...); answer != "OK" {
-					t.Fatalf("user %q: %s", user, answer)
+				if reply := c.ask(slices.Concat([]string{"ACL", "SETUSER", user[0], "reset"}, user[1:])...); reply != "OK" {
+					t.Fatalf("user %q: %s", user, reply)
 				}
 			}
 			if runRedisUnit(t, d.RESP(0), part, skipped) == 0 && i == 0 {
@@ -112,7 +112,7 @@ func runUnitWithUsers(t *testing.T, unit, skipped string) {
 	}
 }
 
-// configuredUsers returns the users that the options of start_server give, each as its name and its rules.
+// configuredUsers returns the users that the options of start_server define. Each is a name followed by rules.
 func configuredUsers(t *testing.T, options string) (users [][]string) {
 	t.Helper()
 	if found := userInConfig.FindStringSubmatch(options); found != nil {
@@ -150,7 +150,8 @@ var (
 	redisResult = regexp.MustCompile(`^\[(ok|err|exception|ignore|skip)\]: (.*)`)
 )
 
-// runRedisUnit runs the tests of a file, and reports each that fails with the line that says why. It returns how many have passed.
+// runRedisUnit runs the tests in one file, and reports each failure with its reason. It returns the number of tests
+// that passed.
 func runRedisUnit(t *testing.T, address, unit, skipped string) int {
 	host, port, _ := net.SplitHostPort(address)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -158,9 +159,9 @@ func runRedisUnit(t *testing.T, address, unit, skipped string) int {
 	cmd := exec.CommandContext(ctx, "./runtest", "--host", host, "--port", port, "--single", unit, "--skipfile", skipped, "--clients", "1",
 		"--durable", "--singledb", "--ignore-encoding", "--ignore-digest", "--no-latency", "--dont-clean", "--tags", "-needs:debug -needs:repl")
 	cmd.Dir = *redisSource
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // it has a child that would go on
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Cancel also kills the child process
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	out, _ := cmd.CombinedOutput() // the tests that fail say more
+	out, _ := cmd.CombinedOutput() // failures are read from the output
 	counts := make(map[string]int)
 	lines := bufio.NewScanner(bytes.NewReader(colours.ReplaceAll(out, nil)))
 	lines.Buffer(nil, 16<<20)

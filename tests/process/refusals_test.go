@@ -15,9 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestUsageErrors: nonsense on the command line exits with 2 and one line.
+// TestUsageErrors checks that an invalid command line exits with code 2 and a one-line message.
 func TestUsageErrors(t *testing.T) {
-	t.Setenv("FLOTILLA_SERVER", porttest.Closed(t)) // a command that is not refused must not reach somebody's cluster
+	t.Setenv("FLOTILLA_SERVER", porttest.Closed(t)) // a command that is wrongly accepted must not reach a real cluster
 	for _, args := range [][]string{
 		{"nonsense"},
 		{"status", "--nonsense"},
@@ -62,8 +62,7 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-// wantFailure runs a command that must fail with exit code 1 and one line that
-// contains each of the words.
+// wantFailure runs a command and checks that it exits with code 1, and that its last message contains all words.
 func wantFailure(t *testing.T, args []string, words ...string) {
 	t.Helper()
 	_, stderr, code := flotilla(t, args...)
@@ -78,12 +77,12 @@ func wantFailure(t *testing.T, args []string, words ...string) {
 	}
 	for _, word := range words {
 		if !strings.Contains(last, word) {
-			t.Errorf("flotilla %s: %q, want a word about %q", strings.Join(args, " "), stderr, word)
+			t.Errorf("flotilla %s: %q, want a message that contains %q", strings.Join(args, " "), stderr, word)
 		}
 	}
 }
 
-// TestStartRefusals: what a node must not start with.
+// TestStartRefusals checks the conditions under which a node refuses to start.
 func TestStartRefusals(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
@@ -152,7 +151,7 @@ func TestStartRefusals(t *testing.T) {
 	})
 }
 
-// newerDataDir returns a data dir whose format is from the future.
+// newerDataDir returns a data dir with a format version that this build does not know.
 func newerDataDir(t *testing.T) (dir string) {
 	t.Helper()
 	c := processes.New(t, 1)
@@ -174,7 +173,7 @@ func newerDataDir(t *testing.T) (dir string) {
 	return dir
 }
 
-// TestDevRefusals: a flag that contradicts the data dir.
+// TestDevRefusals checks that flotilla dev refuses flags that contradict its data dir.
 func TestDevRefusals(t *testing.T) {
 	t.Parallel()
 	d := processes.FoundDev(t, 3, cluster.Shape{Shards: 64})

@@ -22,17 +22,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// logsCutAfter is how long after a write the nodes have flushed it and cut their logs. A new replica then needs a snapshot.
+// logsCutAfter is the time after a write by which the nodes have flushed it and truncated their logs. A new replica
+// then needs a snapshot.
 const logsCutAfter = 20 * time.Second
 
-// coldCluster has two groups with one shard each. Its rows are small, so about 50 of them share a block.
+// coldCluster has two groups with one shard each. Its rows are small, so about 50 of them share a table block.
 type coldCluster struct {
 	*processes.Cluster
 	t    *testing.T
 	rows rows
-	// spots are the numbers of three rows of the same group. They are in different blocks.
-	spots []int
-	group uint64
+	// targets holds the numbers of three rows to damage. They are in the same group, but in different blocks.
+	targets []int
+	group   uint64
 }
 
 // newColdCluster returns three nodes that have all rows in their tables, and none in their caches.
@@ -45,10 +46,10 @@ func newColdCluster(t *testing.T) *coldCluster {
 		for shardmap.Shard([]byte(rowKey(row)), 2) != 0 {
 			row++
 		}
-		c.spots = append(c.spots, row)
+		c.targets = append(c.targets, row)
 	}
-	_, c.group = c.Locate(rowKey(c.spots[0]))
-	sameReplicas(t, c.Cluster) // All nodes have applied the rows.
+	_, c.group = c.Locate(rowKey(c.targets[0]))
+	sameReplicas(t, c.Cluster) // waits until all nodes have applied the rows
 	for i := range c.Nodes {
 		c.Stop(i)
 		c.Start(i)
@@ -57,21 +58,21 @@ func newColdCluster(t *testing.T) *coldCluster {
 	return c
 }
 
-// flip damages another row on each of the nodes.
+// flip flips a bit in a different row on each of the given nodes.
 func (c *coldCluster) flip(nodes ...int) {
 	for _, i := range nodes {
-		bitrot.Flip(c.t, c.Nodes[i].DataDir, []byte(c.rows.value(c.spots[i])))
+		bitrot.Flip(c.t, c.Nodes[i].DataDir, []byte(c.rows.value(c.targets[i])))
 	}
 }
 
-// read reads the spots through each Redis port, and from followers. No read may fail.
+// read reads the target rows through each Redis port, and from followers. No read may fail.
 func (c *coldCluster) read() {
 	c.t.Helper()
 	kv := c.Client(c.Running()...)
 	defer kv.Close()
 	for _, i := range c.Running() {
 		port := c.Redis(i)
-		for _, row := range c.spots {
+		for _, row := range c.targets {
 			if value, err := port.Get(c.t.Context(), rowKey(row)).Result(); value != c.rows.value(row) {
 				c.t.Fatalf("GET %s at %s: %.20q, %v", rowKey(row), c.Nodes[i].Name, value, err)
 			}
@@ -82,7 +83,7 @@ func (c *coldCluster) read() {
 	}
 }
 
-// modify changes a row and changes it back. Each replica has to read the row to apply that.
+// modify appends to a row and then restores it. Each replica must read the row to apply the append.
 func (c *coldCluster) modify(kv *client.Client, row int) {
 	if size, err := kv.Append(c.t.Context(), rowKey(row), []byte("+")); size != rowBytes+1 {
 		c.t.Errorf("after an append, %s has %d bytes: %v", rowKey(row), size, err)
@@ -93,29 +94,29 @@ func (c *coldCluster) modify(kv *client.Client, row int) {
 	}
 }
 
-// waitRepaired repeats meet until each of the nodes has found damage and repaired it.
-func (c *coldCluster) waitRepaired(meet func(), nodes ...int) {
+// waitRepaired calls trigger repeatedly until each of the nodes has found and repaired its damage.
+func (c *coldCluster) waitRepaired(trigger func(), nodes ...int) {
 	c.t.Helper()
 	began := time.Now()
 	for _, i := range nodes {
 		wait.For(c.t, "a repair on "+c.Nodes[i].Name, func() bool {
-			meet()
+			trigger()
 			return c.Process(i).Printed("damaged replica has been repaired")
 		})
 	}
 	c.t.Logf("repaired after %v", time.Since(began).Round(time.Millisecond))
 }
 
-// checkWhole requires that no damage is left, and that all rows have their values.
-func (c *coldCluster) checkWhole() {
+// checkIntact checks that no damage is left, and that all rows have the right values.
+func (c *coldCluster) checkIntact() {
 	c.t.Helper()
 	c.Settle()
 	c.Must("verify")
 	c.rows.check(c.t, c.RESP(c.Running()[0]))
 }
 
-// whileCounting increments counters of all groups through some nodes while do runs. Each increment must succeed and
-// take effect once.
+// whileCounting runs do while the given nodes increment a counter in every group. Each increment must succeed and take
+// effect exactly once.
 func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, do func()) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
@@ -124,7 +125,7 @@ func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, do func()) {
 		finish := load(ctx, port, keys)
 		defer func() {
 			stop()
-			longest, total := judge(t, port, finish())
+			longest, total := checkWriters(t, port, finish())
 			t.Logf("%s: %d increments, longest gap %v", c.Nodes[i].Name, total, longest.Round(time.Millisecond))
 		}()
 		waitCounter(t, port, keys[0], 10)
@@ -144,7 +145,8 @@ func keyInEachGroup(c *processes.Cluster, prefix string) (keys []string) {
 	return keys
 }
 
-// TestRepairOfDataThatNobodyReads leaves it to the background check, or to flotilla verify, to find a flipped bit.
+// TestRepairOfDataThatNobodyReads checks that flotilla verify and the background check each find a flipped bit that no
+// client reads.
 func TestRepairOfDataThatNobodyReads(t *testing.T) {
 	c := newColdCluster(t)
 	leader := c.Leader(c.group)
@@ -157,7 +159,7 @@ func TestRepairOfDataThatNobodyReads(t *testing.T) {
 		c.Set("verify-every", "5s")
 		c.waitRepaired(func() {}, second)
 	})
-	c.checkWhole()
+	c.checkIntact()
 }
 
 func (c *coldCluster) verifyFindsDamage() {
@@ -169,7 +171,8 @@ func (c *coldCluster) verifyFindsDamage() {
 	}
 }
 
-// TestRepairOfDataThatClientsUse flips a bit on one, two or all nodes, each in another row. No request may fail.
+// TestRepairOfDataThatClientsUse flips a bit on one, two or all nodes, in a different row on each. No request may
+// fail.
 func TestRepairOfDataThatClientsUse(t *testing.T) {
 	for _, damaged := range []struct {
 		name        string
@@ -190,21 +193,21 @@ func TestRepairOfDataThatClientsUse(t *testing.T) {
 					c.flip(victims...)
 					if use == "modify" {
 						kv := c.Client()
-						for _, row := range c.spots {
+						for _, row := range c.targets {
 							c.modify(kv, row)
 						}
 					}
 					c.waitRepaired(c.read, victims...)
 				})
-				c.checkWhole()
+				c.checkIntact()
 			})
 		}
 	}
 }
 
-// TestRepairWhenWritesMeetDamageEverywhere appends to a damaged row of each replica, before any check has found the
-// damage. If the replicas halt at different entries, they cannot repair each other. Then flotilla verify must name the
-// loss, and the other group must keep serving.
+// TestRepairWhenWritesMeetDamageEverywhere damages a different row on each replica, and appends to those rows before
+// any check has found the damage. If the replicas halt at different entries, they cannot repair each other. Then
+// flotilla verify must report the loss, and the other group must keep serving.
 func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 	for name, writes := range map[string]int{"one-write": 1, "three-writes": 3} {
 		t.Run(name, func(t *testing.T) {
@@ -215,7 +218,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 			finish := load(ctx, port, keys)
 			waitCounter(t, port, keys[0], 10)
 			c.flip(0, 1, 2)
-			for _, row := range c.spots[:writes] {
+			for _, row := range c.targets[:writes] {
 				t.Log(port.Append(t.Context(), rowKey(row), ""))
 			}
 			stop()
@@ -229,7 +232,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 			}
 			t.Logf("%s; lost: %+v", result.Summary(), result.Lost)
 			if result.Whole {
-				c.checkWhole()
+				c.checkIntact()
 				return
 			}
 			if writes == 1 || len(result.Lost) != 1 || !strings.Contains(result.Lost[0].Reason, "have stopped") {
@@ -249,7 +252,8 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 	}
 }
 
-// TestRepairWhileANodeIsReplaced flips a bit on each node, and loses one node. Two rows then have one good copy each.
+// TestRepairWhileANodeIsReplaced flips a bit on each node and then loses one node. That leaves two rows with only one
+// good copy each.
 func TestRepairWhileANodeIsReplaced(t *testing.T) {
 	c := newColdCluster(t)
 	c.flip(0, 1, 2)
@@ -262,33 +266,35 @@ func TestRepairWhileANodeIsReplaced(t *testing.T) {
 		waitReplaced(t, c.Cluster, 2, func() {})
 		c.waitRepaired(c.read, 0, 1)
 	})
-	c.checkWhole()
+	c.checkIntact()
 }
 
-// TestRepairOfAWrongValue gives the leader a wrong value with right checksums. It must not spread.
+// TestRepairOfAWrongValue gives the leader a wrong value that has valid checksums. The value must not spread to other
+// replicas.
 func TestRepairOfAWrongValue(t *testing.T) {
-	for name, meet := range map[string]func(*coldCluster){
+	for name, trigger := range map[string]func(*coldCluster){
 		"verify": (*coldCluster).verifyFindsDamage,
-		"move":   func(c *coldCluster) { c.MoveShardOf(rowKey(c.spots[0])) },
+		"move":   func(c *coldCluster) { c.MoveShardOf(rowKey(c.targets[0])) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newColdCluster(t)
 			c.Stop(0)
-			bitrot.Edit(t, c.Nodes[0].DataDir, c.group, bitrot.Replacing(c.rows.value(c.spots[0]), "wrong"))
+			bitrot.Edit(t, c.Nodes[0].DataDir, c.group, bitrot.Replacing(c.rows.value(c.targets[0]), "wrong"))
 			c.Start(0)
 			c.Settle()
 			c.Must("group", "transfer-leader", fmt.Sprint(c.group), "n1")
 			wait.For(t, "n1 leads", func() bool { return c.Leader(c.group) == 0 })
 			whileCounting(t, c.Cluster, c.Running(), func() {
-				meet(c)
+				trigger(c)
 				c.waitRepaired(func() {}, 0)
 			})
-			c.checkWhole()
+			c.checkIntact()
 		})
 	}
 }
 
-// TestRepairAfterASecondDeath loses two of five nodes, one after the other. The first one is never removed.
+// TestRepairAfterASecondDeath kills two of five nodes, one after the other. Their replicas must be replaced although
+// no operator removes the nodes.
 func TestRepairAfterASecondDeath(t *testing.T) {
 	c := processes.Found(t, 5, cluster.Shape{Shards: 8, Groups: 4})
 	c.Set("replace-after", "5s")
@@ -303,7 +309,8 @@ func TestRepairAfterASecondDeath(t *testing.T) {
 	r.check(t, c.RESP(1))
 }
 
-// TestRepairLeavesNodesReady loses or drains one of four nodes, while copies are slow.
+// TestRepairLeavesNodesReady stops or drains one of four nodes, and throttles the copies. The other nodes must report
+// that they are ready throughout.
 func TestRepairLeavesNodesReady(t *testing.T) {
 	for name, leave := range map[string]func(*processes.Cluster){
 		"lost":    func(c *processes.Cluster) { c.Stop(3) },
@@ -317,7 +324,7 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 			c.Set("copy-rate", "64KiB")
 			pause(t.Context(), logsCutAfter)
 			c.Settle()
-			const looks = 50
+			const probes = 50
 			copying := 0
 			whileCounting(t, c, []int{0}, func() {
 				leave(c)
@@ -325,7 +332,8 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 					if !slices.ContainsFunc(dataMembers(c.Map()), (*flotillav1.GroupMember).GetLearner) {
 						return
 					}
-					if copying++; copying == looks {
+					copying++
+					if copying == probes {
 						c.Set("copy-rate", "default")
 					}
 					for i := range 3 {
@@ -335,19 +343,19 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 					}
 				})
 			})
-			if copying < looks {
-				t.Errorf("the copies were over after %d looks at /readyz, want %d", copying, looks)
+			if copying < probes {
+				t.Errorf("the copies finished after %d probes of /readyz, want %d", copying, probes)
 			}
 			r.check(t, c.RESP(1))
 		})
 	}
 }
 
-// waitReplaced repeats meanwhile until each data group has three voters, of which none is on the given node.
-func waitReplaced(t *testing.T, c *processes.Cluster, node int, meanwhile func()) {
+// waitReplaced calls poll repeatedly until each data group has three voters, none of them on the given node.
+func waitReplaced(t *testing.T, c *processes.Cluster, node int, poll func()) {
 	t.Helper()
 	wait.For(t, "the replacement of "+c.Nodes[node].Name, func() bool {
-		meanwhile()
+		poll()
 		m := c.Map()
 		members := dataMembers(m)
 		return len(members) == 3*(len(m.Groups)-1) && !slices.ContainsFunc(members, func(member *flotillav1.GroupMember) bool {

@@ -21,7 +21,7 @@ var (
 	verifyValueBytes = flag.Int("verify-value-bytes", 1024, "the size of the values in TestVerifySpeed")
 )
 
-// coreShareMax is the share of a core that the checks may cost a node with 100 GiB, at the default pace.
+// coreShareMax is the fraction of a core that background checks may use on a node with 100 GiB, at the default rate.
 const coreShareMax = 0.02
 
 // TestVerifySpeed measures flotilla verify and both kinds of repair, with one large group on three nodes.
@@ -36,7 +36,7 @@ func TestVerifySpeed(t *testing.T) {
 	count := *verifyMiB << 20 / (len(rowKey(0)) + *verifyValueBytes)
 	value := func(row int) []byte { return bitrot.Value(rowKey(row), *verifyValueBytes) }
 	replicaContent{count: count, key: rowKey, value: func(row int) string { return string(value(row)) }}.load(t, c)
-	// A restart empties the caches, and frees the memory in which later growth could hide.
+	// A restart empties the caches. It also frees leftover memory, which could hide later growth.
 	restart := func(i int, meanwhile func()) {
 		c.Stop(i)
 		meanwhile()
@@ -55,7 +55,8 @@ func TestVerifySpeed(t *testing.T) {
 
 	cpu := measureNodes(t, c, "verify", func() { verify(0) })
 	share := cpu.Seconds() * (100 << 10) / float64(*verifyMiB) / (7 * 24 * time.Hour).Seconds()
-	if t.Logf("100 GiB in 7 days cost the busiest node %.3f %% of a core", 100*share); share > coreShareMax {
+	t.Logf("100 GiB in 7 days cost the busiest node %.3f %% of a core", 100*share)
+	if share > coreShareMax {
 		t.Errorf("want at most %v %%", 100*coreShareMax)
 	}
 
@@ -73,7 +74,7 @@ func TestVerifySpeed(t *testing.T) {
 		c.Process(victim).WaitLine(repaired, time.Hour)
 	})
 	if c.Process(victim).Printed(installed) {
-		t.Error("one flipped bit took a snapshot")
+		t.Error("the repair of one flipped bit needed a snapshot")
 	}
 
 	restart(victim, func() {
@@ -88,8 +89,9 @@ func TestVerifySpeed(t *testing.T) {
 	verify(0)
 }
 
-// measureNodes logs how long do takes, and what it costs each node. It returns the CPU time of the busiest node.
-func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (most time.Duration) {
+// measureNodes logs how long do takes, and the CPU and memory that each node uses meanwhile. It returns the CPU time
+// of the busiest node.
+func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (cpuMax time.Duration) {
 	t.Helper()
 	var cpu []time.Duration
 	var resident []int64
@@ -106,8 +108,8 @@ func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (m
 	t.Logf("%s: %.2f s with %d MiB", what, time.Since(began).Seconds(), *verifyMiB)
 	for i, p := range processesOf(c) {
 		used := cpuOf(t, p) - cpu[i]
-		most = max(most, used)
+		cpuMax = max(cpuMax, used)
 		t.Logf("  %s: %.2f s of CPU; %d MiB resident before, %d MiB at the peak", p.Name, used.Seconds(), resident[i]>>20, statusBytes(p, "VmHWM")>>20)
 	}
-	return most
+	return cpuMax
 }

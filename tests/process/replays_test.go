@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestReplays sends the commands of Redis Insight, which CI cannot install. They were read from its source.
+// TestReplays replays the commands of Redis Insight, which CI cannot install. The commands were taken from its source
+// code.
 func TestReplays(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")

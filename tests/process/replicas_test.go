@@ -21,8 +21,7 @@ func shardsOf(c *processes.Cluster) (shards []replicas.Shard) {
 	return shards
 }
 
-// replicaDigest hashes all keys, values and versions as the replicas of one
-// node hold them.
+// replicaDigest hashes all keys, values and versions in the replicas of one node.
 func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replicas.Shard) (digest string, keys int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
@@ -34,8 +33,8 @@ func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replic
 	return digest, keys
 }
 
-// sameReplicas requires that all nodes hold the same keys, values and versions,
-// each in its own state.
+// sameReplicas checks that the local replicas of all nodes hold the same keys, values and versions. It returns the
+// number of keys.
 func sameReplicas(t testing.TB, c *processes.Cluster) (keys int) {
 	t.Helper()
 	shards := shardsOf(c)
@@ -48,8 +47,7 @@ func sameReplicas(t testing.TB, c *processes.Cluster) (keys int) {
 	return keys
 }
 
-// lagOf is the largest match_lag of the node's replicas; -1 if it is not known
-// of one.
+// lagOf returns the largest match_lag of a node's replicas, or -1 if any of them is unknown.
 func lagOf(s *flotillav1.ClusterStatus, node uint64) int64 {
 	lag := int64(0)
 	for _, g := range s.Groups {
@@ -78,9 +76,9 @@ func caughtUp(t *testing.T, c *processes.Cluster, i int) {
 	})
 }
 
-// waitWhole waits until a node reports that each group has so many replicas that have everything.
-// The config group needs at least three nodes for that.
-func waitWhole(t *testing.T, c *processes.Cluster, at int, replicas int) {
+// waitFullyReplicated waits until node at reports that every group has the given number of caught-up voters. It
+// ignores the config group if that number is below three.
+func waitFullyReplicated(t *testing.T, c *processes.Cluster, at int, replicas int) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		for _, g := range statusAt(t, c, at).Groups {

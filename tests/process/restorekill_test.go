@@ -13,10 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestNodesAreKilledDuringARestore kills two of three nodes when one of them has stored a part of the backup as finished
-// files. They replay their logs from there, the restore continues, and all replicas end with the same keys and versions.
+// TestNodesAreKilledDuringARestore kills two of three nodes once one of them has stored part of the backup in table
+// files. They must replay their logs from that point, the restore must continue, and all replicas must end up with the
+// same keys and versions.
 func TestNodesAreKilledDuringARestore(t *testing.T) {
-	const count = 30_000 // documents, several times as much as the write buffer of the one group holds
+	// The documents are several times as large as the group's write buffer.
+	const count = 30_000
 	from := processes.Found(t, 1, cluster.Shape{Replicas: 1})
 	fillCollections(t, from, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
 	dir := filepath.Join(t.TempDir(), "backup")

@@ -19,27 +19,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// door is a plain connection to a Redis door, for what a client library does
-// not do: to send without waiting, and fast.
-type door struct {
+// rawConn is a plain connection to a Redis port. Unlike a client library, it can send without waiting for replies, and
+// it is fast.
+type rawConn struct {
 	t    testing.TB
 	conn net.Conn
 	in   *bufio.Reader
 	out  *bufio.Writer
 }
 
-func dialDoor(t testing.TB, addr string) *door {
+func dialRaw(t testing.TB, addr string) *rawConn {
 	t.Helper()
 	conn, err := net.DialTimeout("tcp", addr, wait.Deadline)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return &door{t: t, conn: conn, in: bufio.NewReaderSize(conn, 1<<16), out: bufio.NewWriterSize(conn, 1<<16)}
+	return &rawConn{t: t, conn: conn, in: bufio.NewReaderSize(conn, 1<<16), out: bufio.NewWriterSize(conn, 1<<16)}
 }
 
-// send sends one command at once.
-func (d *door) send(args ...string) {
+// send sends one command immediately.
+func (d *rawConn) send(args ...string) {
 	d.t.Helper()
 	d.put(args...)
 	d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
@@ -49,15 +49,15 @@ func (d *door) send(args ...string) {
 }
 
 // put buffers one command.
-func (d *door) put(args ...string) {
+func (d *rawConn) put(args ...string) {
 	fmt.Fprintf(d.out, "*%d\r\n", len(args))
 	for _, arg := range args {
 		fmt.Fprintf(d.out, "$%d\r\n%s\r\n", len(arg), arg)
 	}
 }
 
-// reply reads a reply and fails if none comes.
-func (d *door) reply() string {
+// reply reads a reply, and fails the test if none arrives.
+func (d *rawConn) reply() string {
 	d.t.Helper()
 	text, err := d.next()
 	if err != nil {
@@ -66,8 +66,9 @@ func (d *door) reply() string {
 	return text
 }
 
-// next reads a reply: a bulk string as it is, any other with its first byte.
-func (d *door) next() (string, error) {
+// next reads a reply. It returns the contents of a bulk string, and the first line of any other reply, including the
+// type byte.
+func (d *rawConn) next() (string, error) {
 	d.conn.SetReadDeadline(time.Now().Add(wait.Deadline))
 	line, err := d.in.ReadString('\n')
 	if err != nil {
@@ -87,10 +88,9 @@ func (d *door) next() (string, error) {
 	return string(text[:n]), err
 }
 
-// pipelined sends n commands and hands on each reply as it comes, without
-// waiting in between; the replies are those of the commands in their order. It
-// stops at the first error.
-func (d *door) pipelined(n int, command func(i int) []string, take func(i int, reply string) error) error {
+// pipelined sends n commands without waiting for replies, and passes each reply to take, in order. It stops at the
+// first error.
+func (d *rawConn) pipelined(n int, command func(i int) []string, take func(i int, reply string) error) error {
 	var sending sync.WaitGroup
 	var sendErr error
 	sending.Go(func() {
@@ -111,7 +111,7 @@ func (d *door) pipelined(n int, command func(i int) []string, take func(i int, r
 			err = take(i, reply)
 		}
 		if err != nil {
-			d.conn.Close() // ends the sending
+			d.conn.Close() // unblocks the sender
 			sending.Wait()
 			if sendErr != nil {
 				return fmt.Errorf("reply %d of %d: %w (sending: %w)", i, n, err, sendErr)
@@ -122,12 +122,12 @@ func (d *door) pipelined(n int, command func(i int) []string, take func(i int, r
 	return nil
 }
 
-// rows are keys whose values follow from their number and the seed, and do not
-// compress.
+// rows is a data set of keys with incompressible values. A value depends only on the row's number and the seed.
 type rows struct {
-	count   int
-	seed    uint64
-	starved bool // the nodes are short of CPU also with -soak
+	count int
+	seed  uint64
+	// starved is true if the nodes are short of CPU even with -soak.
+	starved bool
 }
 
 const rowBytes = 256
@@ -139,26 +139,25 @@ func (r rows) value(i int) string {
 	copy(seed[:], fmt.Sprintf("%d of %d", i, r.seed))
 	value := make([]byte, rowBytes)
 	rand.NewChaCha8(seed).Read(value)
-	value[0] = 'v' // so that none looks like an error
+	value[0] = 'v' // so that no value looks like an error reply
 	return string(value)
 }
 
-// doors is how many connections load or read rows.
-const doors = 4
+// rowConns is the number of connections that load or read rows.
+const rowConns = 4
 
-// each runs one pipeline per connection over the rows. A command that is
-// refused, or whose outcome is not known, is sent again, as any client would:
-// that happens where other work on the machine leaves the nodes no time to answer
-// each other. With -soak the machine is ours, and it is a failure.
+// each sends a command for every row, in one pipeline per connection. It retries a command that is refused or has an
+// unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak, the
+// test has the machine to itself, so such an error is a failure unless r.starved is set.
 func (r rows) each(t testing.TB, addr string, command func(i int) []string, good func(i int, reply string) bool) {
 	t.Helper()
-	errs := make([]error, doors)
+	errs := make([]error, rowConns)
 	var running sync.WaitGroup
-	var mu sync.Mutex // guards again
-	var again []int
-	for d := range doors {
-		first, end := r.count*d/doors, r.count*(d+1)/doors
-		conn := dialDoor(t, addr)
+	var mu sync.Mutex // guards retries
+	var retries []int
+	for d := range rowConns {
+		first, end := r.count*d/rowConns, r.count*(d+1)/rowConns
+		conn := dialRaw(t, addr)
 		running.Go(func() {
 			defer conn.conn.Close()
 			errs[d] = conn.pipelined(end-first, func(i int) []string { return command(first + i) }, func(i int, reply string) error {
@@ -170,7 +169,8 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				if again = append(again, first+i); len(again) == 1 {
+				retries = append(retries, first+i)
+				if len(retries) == 1 {
 					t.Logf("%s %s: %q", command(first + i)[0], rowKey(first+i), reply)
 				}
 				return nil
@@ -183,12 +183,13 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 			t.Fatalf("%d rows through %s: %v", r.count, addr, err)
 		}
 	}
-	if len(again) == 0 {
+	if len(retries) == 0 {
 		return
 	}
-	t.Logf("%d of %d rows are sent again", len(again), r.count)
-	conn := dialDoor(t, addr)
-	for left := range slices.Chunk(again, 200) { // short pipelines, which a busy machine answers in time
+	t.Logf("%d of %d rows are sent again", len(retries), r.count)
+	conn := dialRaw(t, addr)
+	// Keep the pipelines short, so that a busy machine can finish them in time.
+	for left := range slices.Chunk(retries, 200) {
 		wait.NoError(t, func() (refusal error) {
 			sent := left
 			left = nil
@@ -196,7 +197,8 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 				if good(sent[i], reply) {
 					return nil
 				}
-				left, refusal = append(left, sent[i]), fmt.Errorf("%s %s: %.200q", command(sent[i])[0], rowKey(sent[i]), reply)
+				left = append(left, sent[i])
+				refusal = fmt.Errorf("%s %s: %.200q", command(sent[i])[0], rowKey(sent[i]), reply)
 				if !strings.HasPrefix(reply, "-") {
 					return refusal
 				}
@@ -216,7 +218,7 @@ func (r rows) load(t testing.TB, addr string) {
 		func(_ int, reply string) bool { return reply == "+OK" })
 }
 
-// check reads the rows through a node and compares each.
+// check reads the rows through a node and compares their values.
 func (r rows) check(t testing.TB, addr string) {
 	t.Helper()
 	r.each(t, addr, func(i int) []string { return []string{"GET", rowKey(i)} },

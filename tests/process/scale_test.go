@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestScale goes from three numbered nodes to four and back, as the job and the hook of the
-// Helm chart do. The fourth node then returns with its old data directory.
+// TestScale scales from three numbered nodes to four and back, as the Helm chart's job and hook do. The fourth node
+// then returns with its old data directory.
 func TestScale(t *testing.T) {
 	t.Parallel()
 	c := processes.New(t, 4)
@@ -40,7 +40,7 @@ func TestScale(t *testing.T) {
 	if code != 0 {
 		t.Fatal(stderr)
 	}
-	command(strings.TrimSpace(stdout), "init", "--wait") // the same cluster
+	command(strings.TrimSpace(stdout), "init", "--wait") // a second init reports the same cluster
 
 	c.Start(3)
 	c.WaitReady(3)

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// goal holds a time to its goal, but only with -soak: other runs share their machine.
+// goal logs a duration. It checks the limit only with -soak, because other runs share their machine.
 func goal(t *testing.T, what string, took, limit time.Duration) {
 	t.Helper()
 	t.Logf("%s: %s", what, took.Round(time.Millisecond))
@@ -26,9 +26,8 @@ func goal(t *testing.T, what string, took, limit time.Duration) {
 	}
 }
 
-// TestManyKeys loads keys (1,000,000 with -soak) of 256 bytes into flotilla dev
-// and restarts it after kill -9 and after SIGTERM: all of them are there.
-// With -soak it must be ready within 5 s.
+// TestManyKeys loads keys of 256 bytes into flotilla dev (1,000,000 with -soak). It restarts the process after kill -9
+// and after SIGTERM, and all keys must survive. With -soak, the restart must take at most 5 s.
 func TestManyKeys(t *testing.T) {
 	r := rows{count: sized(1_000_000, 100_000), seed: 1}
 	d := processes.FoundDev(t, 3, cluster.Shape{})
@@ -47,7 +46,8 @@ func TestManyKeys(t *testing.T) {
 		d.Start(0)
 		d.WaitReady(0)
 		goal(t, "ready again after "+end.name, time.Since(begin), 5*time.Second)
-		for i := range 3 { // ready means that the log is replayed
+		// A node that is ready must have replayed its log.
+		for i := range 3 {
 			if lag := d.Metric(i, "flotilla_apply_lag_entries"); lag > 10 {
 				t.Errorf("after %s node %d is ready with %.0f entries still to apply", end.name, i+1, lag)
 			}
@@ -59,11 +59,11 @@ func TestManyKeys(t *testing.T) {
 	}
 }
 
-// TestManyGroups: thousands of groups (10,000 with -soak) on three nodes in one
-// process are all led, fall asleep and wake up. With -soak they must be ready in 30 s,
-// and take next to no CPU once their leaders are where they belong.
+// TestManyGroups runs thousands of groups (10,000 with -soak) on three nodes in one process. All must elect a leader,
+// go to sleep and wake up. With -soak, they must be ready within 30 s, and use almost no CPU once the leaders are
+// balanced.
 func TestManyGroups(t *testing.T) {
-	const idleMax = 0.06 // of one core
+	const idleMax = 0.06 // fraction of one core
 	groups := sized(10_000, 2_000)
 	d := processes.NewDev(t, 3, cluster.Shape{Shards: 16384, Groups: groups})
 	begin := time.Now()
@@ -101,7 +101,7 @@ func TestManyGroups(t *testing.T) {
 		}
 		return nil
 	})
-	// What sleeps wakes up.
+	// Sleeping groups must wake up for a request.
 	client := d.Redis(1)
 	for i := range 1000 {
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
@@ -113,7 +113,7 @@ func TestManyGroups(t *testing.T) {
 	}
 }
 
-// cpuOf is the CPU time that a process has used.
+// cpuOf returns the CPU time that a process has used.
 func cpuOf(t testing.TB, p *processes.Process) time.Duration {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Cmd.Process.Pid))
@@ -123,7 +123,8 @@ func cpuOf(t testing.TB, p *processes.Process) time.Duration {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Fields 14 and 15, in ticks of 10 ms; the second is a name in parentheses.
+	// Fields 14 and 15 are utime and stime, in ticks of 10 ms. Field 2 is a name in parentheses and may contain
+	// spaces, so count from its end.
 	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
 	var ticks int64
 	for _, field := range fields[11:13] {
@@ -136,7 +137,7 @@ func cpuOf(t testing.TB, p *processes.Process) time.Duration {
 	return time.Duration(ticks) * 10 * time.Millisecond
 }
 
-// rssOf is the resident memory of a process.
+// rssOf returns the resident memory of a process in bytes.
 func rssOf(t testing.TB, p *processes.Process) int64 {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Cmd.Process.Pid))

@@ -20,57 +20,58 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// What TestSoak holds the nodes to.
+// TestSoak enforces these limits.
 const (
-	soakGrowthMax   = 0.20    // of the resident memory, from warm to the end
-	soakLogBytesMax = 2 << 30 // the log that a node keeps at the most
+	// soakGrowthMax limits the relative growth of resident memory after the warm-up.
+	soakGrowthMax = 0.20
+	// soakLogBytesMax limits the size of a node's log on disk.
+	soakLogBytesMax = 2 << 30
 	soakExpiryMax   = time.Minute
 )
 
-// TestSoak (make load) puts full load on three processes for as long as -soak
-// says, from the Go client and from Redis clients: no request fails, memory
-// stays flat once warm, and the log on disk is bounded.
+// TestSoak (make load) puts three nodes under full load from the Go client and from Redis clients, for the duration of
+// -soak. No request may fail, memory usage must stay flat after the warm-up, and the log on disk must stay bounded.
 func TestSoak(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	c := processes.Found(t, 3, cluster.Shape{})
-	duration, warm := *soak, *soak/5 // 2 of 10 minutes
+	duration, warm := *soak, *soak/5 // the first fifth is the warm-up
 	bench := c.Begin("bench", "--duration", duration.String(), "-o", "json",
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
 	ctx, stop := context.WithTimeout(t.Context(), duration)
 	defer stop()
 	finish := redisLoad(ctx, t, c)
 
-	watch := newWatch(t, c)
+	watch := newUsageMonitor(t, c)
 	watch.run(ctx, max(duration/60, time.Second), duration/10)
 
 	ops := finish()
-	result := result(t, bench, wait.Deadline)
+	result := waitBench(t, bench, wait.Deadline)
 	t.Logf("Go client: %d operations, %.0f/s, p99 %d us, max %d us, %d failed; Redis clients: %d operations",
 		result.Ops, result.OpsPerS, result.P99us, result.MaxUs, result.Failed, ops)
 	if result.Failed > 0 {
 		t.Errorf("%d requests of the Go client failed", result.Failed)
 	}
 	for i := range c.Nodes {
-		watch.judge(i, warm, duration/10)
+		watch.check(i, warm, duration/10)
 	}
 	for i := range c.Nodes {
 		caughtUp(t, c, i)
 	}
-	time.Sleep(soakExpiryMax + time.Second) // the nodes are read one after the other, and keys would go meanwhile
+	// Wait until all TTLs have passed. The nodes are read one after another, so no key may expire in between.
+	time.Sleep(soakExpiryMax + time.Second)
 	sameReplicas(t, c)
 }
 
-// redisLoad lets Redis clients write, read, count, expire and delete at every
-// node until ctx ends; the returned function waits for them and tells how many
-// commands were answered. A command that fails fails the test.
+// redisLoad runs Redis clients that write, read, increment, expire and delete keys at every node until ctx ends. The
+// returned function waits for them and returns the number of completed commands. A failed command fails the test.
 func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish func() int64) {
 	const clients, batch, keys = 6, 64, 50_000
 	var running sync.WaitGroup
 	var ops atomic.Int64
 	for i := range clients {
-		conn := dialDoor(t, c.RESP(i%len(c.Nodes)))
+		conn := dialRaw(t, c.RESP(i%len(c.Nodes)))
 		random := rand.New(rand.NewPCG(1, uint64(i)))
 		running.Go(func() {
 			for ctx.Err() == nil {
@@ -94,7 +95,7 @@ func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish 
 	}
 }
 
-// anyCommand is one of those that caches and counters are made of.
+// anyCommand returns a random command of the kind that caches and counters use.
 func anyCommand(random *rand.Rand, keys int) []string {
 	n := random.IntN(keys)
 	key, value := fmt.Sprint("soak:", n), "v"+strings.Repeat(fmt.Sprintf("%08x", random.Uint32()), 32)
@@ -114,26 +115,27 @@ func anyCommand(random *rand.Rand, keys int) []string {
 	}
 }
 
-// watch follows memory and disk of a cluster's nodes.
-type watch struct {
+// usageMonitor samples the memory and disk usage of a cluster's nodes.
+type usageMonitor struct {
 	t       *testing.T
 	c       *processes.Cluster
 	start   time.Time
 	samples []sample
 }
 
-// sample is what was seen at one time, by node.
+// sample holds the usage of each node at one time.
 type sample struct {
-	at              time.Duration
-	rss, log, state []int64 // bytes
+	at time.Duration
+	// These sizes are in bytes, and indexed by node.
+	rss, log, state []int64
 }
 
-func newWatch(t *testing.T, c *processes.Cluster) *watch {
-	return &watch{t: t, c: c, start: time.Now()}
+func newUsageMonitor(t *testing.T, c *processes.Cluster) *usageMonitor {
+	return &usageMonitor{t: t, c: c, start: time.Now()}
 }
 
-// run looks at each interval until ctx ends, and prints a row now and then.
-func (w *watch) run(ctx context.Context, every, print time.Duration) {
+// run takes a sample at each interval until ctx ends. It logs one row per printEvery.
+func (w *usageMonitor) run(ctx context.Context, every, printEvery time.Duration) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	w.t.Log("          MB resident: nodes 1 to 3    MB of log on disk      MB of data on disk")
@@ -144,9 +146,9 @@ func (w *watch) run(ctx context.Context, every, print time.Duration) {
 			return
 		case <-tick.C:
 		}
-		s := w.look()
+		s := w.takeSample()
 		w.samples = append(w.samples, s)
-		if s.at-printed >= print-every/2 {
+		if s.at-printed >= printEvery-every/2 {
 			printed = s.at
 			w.t.Logf("%8s  %s  %s  %s", s.at.Round(time.Second), megabytes(s.rss), megabytes(s.log), megabytes(s.state))
 		}
@@ -161,7 +163,7 @@ func megabytes(bytes []int64) string {
 	return text.String()
 }
 
-func (w *watch) look() sample {
+func (w *usageMonitor) takeSample() sample {
 	s := sample{at: time.Since(w.start)}
 	for i, node := range processesOf(w.c) {
 		s.rss = append(s.rss, rssOf(w.t, node))
@@ -171,9 +173,9 @@ func (w *watch) look() sample {
 	return s
 }
 
-// judge compares a node's memory in the interval behind the warm point with
-// that at the end, and looks at the largest log.
-func (w *watch) judge(node int, warm, interval time.Duration) {
+// check compares a node's memory usage just after the warm-up with its usage at the end. It also checks the peak size
+// of the log.
+func (w *usageMonitor) check(node int, warm, interval time.Duration) {
 	w.t.Helper()
 	end := w.samples[len(w.samples)-1].at
 	before := w.mean(node, warm, warm+interval)
@@ -192,8 +194,8 @@ func (w *watch) judge(node int, warm, interval time.Duration) {
 	}
 }
 
-// mean is a node's mean resident memory from one time to another.
-func (w *watch) mean(node int, from, to time.Duration) int64 {
+// mean returns a node's mean resident memory between two times.
+func (w *usageMonitor) mean(node int, from, to time.Duration) int64 {
 	w.t.Helper()
 	sum, n := int64(0), int64(0)
 	for _, s := range w.samples {
@@ -203,13 +205,12 @@ func (w *watch) mean(node int, from, to time.Duration) int64 {
 		}
 	}
 	if n == 0 {
-		w.t.Fatalf("nobody looked between %s and %s", from, to)
+		w.t.Fatalf("no samples between %s and %s", from, to)
 	}
 	return sum / n
 }
 
-// diskUse is what the files under a directory take. Files that go meanwhile
-// take nothing.
+// diskUse returns the total size of the files under dir. It ignores files that are deleted during the walk.
 func diskUse(t *testing.T, dir string) (bytes int64) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {

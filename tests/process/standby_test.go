@@ -31,27 +31,28 @@ var (
 	switchTimes = flag.Bool("switch-times", false, "check the times of imports and switches, on a quiet machine")
 )
 
-// What switches are held to with -switch-times.
+// These limits apply with -switch-times.
 const (
 	lostMax     = 2 * time.Second
 	takeOverMax = 3 * time.Second
 	pauseMax    = 4 * time.Second
 )
 
-// lasts logs a time, and checks it if the machine is quiet.
-func lasts(t *testing.T, what string, took, most time.Duration) {
+// checkDuration logs a duration. With -switch-times, it also checks the limit.
+func checkDuration(t *testing.T, what string, took, limit time.Duration) {
 	t.Helper()
-	if t.Logf("%s: %v", what, took.Round(time.Millisecond)); *switchTimes && took > most {
-		t.Errorf("want at most %v", most)
+	t.Logf("%s: %v", what, took.Round(time.Millisecond))
+	if *switchTimes && took > limit {
+		t.Errorf("want at most %v", limit)
 	}
 }
 
-// underLoad has series write and shards move, until stop is called.
+// underLoad runs the series and moves shards until stop is called.
 func underLoad(t *testing.T, c *processes.Cluster, all []*series) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	runAll(ctx, &running, all)
-	running.Go(func() { moveAbout(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
+	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
 	stop = func() {
 		cancel()
 		running.Wait()
@@ -60,13 +61,13 @@ func underLoad(t *testing.T, c *processes.Cluster, all []*series) (stop func()) 
 	return stop
 }
 
-// transfers returns the series that do not mind if the cluster refuses or fails.
+// transfers returns the series that tolerate failed writes.
 func transfers(t *testing.T, c *processes.Cluster) []*series {
 	all := backupSeries(t, c)
 	return all[len(all)-len(collectionKinds):]
 }
 
-// waitFollowed waits until a standby has all that has happened until now.
+// waitFollowed waits until a standby has applied everything that was written before the call.
 func waitFollowed(t *testing.T, standby *processes.Cluster) {
 	t.Helper()
 	began := time.Now()
@@ -76,8 +77,9 @@ func waitFollowed(t *testing.T, standby *processes.Cluster) {
 	})
 }
 
-// TestLongStandby runs two clusters under load, while the archive, the follower and nodes of both fail in turn. Then
-// the primary is lost, and the standby takes over. A third cluster follows that, and takes over without a loss.
+// TestLongStandby runs a primary and a standby under load, while the archive process, the follow process and nodes of
+// both clusters fail in turn. Then the primary is lost and the standby takes over. A third cluster follows the
+// standby, and takes over without losing a write.
 func TestLongStandby(t *testing.T) {
 	primary := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	standby := processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 2})
@@ -86,19 +88,19 @@ func TestLongStandby(t *testing.T) {
 	follow := func(c *processes.Cluster) *processes.Process {
 		return launch(t, "follow", c.Args("follow", dir, "--temp", temp)...)
 	}
-	archive, follower := startArchive(t, primary, dir, "1s"), follow(standby)
+	archive, following := startArchive(t, primary, dir, "1s"), follow(standby)
 	stop := underLoad(t, primary, all)
-	follower.WaitLine("follows it", wait.Deadline)
+	following.WaitLine("follows it", wait.Deadline)
 	for _, fail := range []func(){
 		func() {
 			archive.Kill()
 			archive = launch(t, "archive", primary.Args("backup", "archive", dir, "--every", "1s")...)
 		},
-		func() { follower.Kill(); follower = follow(standby) },
+		func() { following.Kill(); following = follow(standby) },
 		func() {
-			follower.Signal(syscall.SIGSTOP)
+			following.Signal(syscall.SIGSTOP)
 			pause(t.Context(), 3*time.Second)
-			follower.Signal(syscall.SIGCONT)
+			following.Signal(syscall.SIGCONT)
 		},
 		func() { killAndRestart(t.Context(), standby) },
 		func() { killAndRestart(t.Context(), primary) },
@@ -110,22 +112,22 @@ func TestLongStandby(t *testing.T) {
 	primary.MustVerify()
 	standby.MustVerify()
 	pause(t.Context(), rand.N(time.Second))
-	cut := losePrimary(t, primary, archive, standby, follower, dir)
+	cut := losePrimary(t, primary, archive, standby, following, dir)
 	stop()
 	checkRestored(t, standby.RESP(0), all, cut.UnixMilli())
 
 	back := processes.FoundDev(t, 1, cluster.Shape{Shards: 4, Groups: 2})
-	archive, follower = startArchive(t, standby, dir, "1s"), follow(back)
-	follower.WaitLine("follows it", wait.Deadline)
+	archive, following = startArchive(t, standby, dir, "1s"), follow(back)
+	following.WaitLine("follows it", wait.Deadline)
 	if err := standby.Redis(0).Set(t.Context(), "last", "write", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
 	frozen := time.Now()
 	standby.Must("freeze")
-	if said := back.Must("take-over", dir, "--temp", temp); !strings.Contains(said, "No write is lost") {
-		t.Errorf("take-over said %q", said)
+	if output := back.Must("take-over", dir, "--temp", temp); !strings.Contains(output, "No write is lost") {
+		t.Errorf("take-over said %q", output)
 	}
-	lasts(t, "pause", time.Since(frozen), pauseMax)
+	checkDuration(t, "pause", time.Since(frozen), pauseMax)
 	checkRestored(t, back.RESP(0), all, cut.UnixMilli())
 	if last, err := back.Redis(0).Get(t.Context(), "last").Result(); last != "write" {
 		t.Errorf("the last write is %q: %v", last, err)
@@ -137,25 +139,26 @@ func TestLongStandby(t *testing.T) {
 	back.MustVerify()
 }
 
-// losePrimary kills a primary and its archive, and lets the standby take over. It returns since when writes are lost.
+// losePrimary kills a primary and its archive process, and has the standby take over. It returns the time after which
+// writes are lost.
 func losePrimary(t *testing.T, primary *processes.Cluster, archive *processes.Process, standby *processes.Cluster,
-	follower *processes.Process, dir string) time.Time {
+	following *processes.Process, dir string) time.Time {
 	t.Helper()
 	lost := time.Now()
 	archive.Kill()
 	primary.KillAll()
-	said := standby.Must("take-over", dir, "--accept-loss", "--temp", t.TempDir())
-	lasts(t, "take-over", time.Since(lost), takeOverMax)
-	cut, err := time.Parse(time.RFC3339, regexp.MustCompile(`\d{4}-\S+Z`).FindString(said))
-	if err != nil || follower.WaitExit(wait.Deadline) != 0 || follower.Printed("WARNING") {
-		t.Fatalf("take-over said %q (%v), and the follower:\n%s", said, err, follower.Tail(10))
+	output := standby.Must("take-over", dir, "--accept-loss", "--temp", t.TempDir())
+	checkDuration(t, "take-over", time.Since(lost), takeOverMax)
+	cut, err := time.Parse(time.RFC3339, regexp.MustCompile(`\d{4}-\S+Z`).FindString(output))
+	if err != nil || following.WaitExit(wait.Deadline) != 0 || following.Printed("WARNING") {
+		t.Fatalf("take-over said %q (%v), and the follower:\n%s", output, err, following.Tail(10))
 	}
-	lasts(t, "lost", lost.Sub(cut), lostMax)
+	checkDuration(t, "lost", lost.Sub(cut), lostMax)
 	return cut
 }
 
-// TestTakeOverSpeed loses a primary at random times, under 5,000 writes a second beside transfers and moves. The last
-// round is a planned switch.
+// TestTakeOverSpeed kills a primary at random times, under 5,000 writes a second as well as transfers and shard moves.
+// The last round is a planned switchover.
 func TestTakeOverSpeed(t *testing.T) {
 	if *takeOvers == 0 {
 		t.Skip("SKIPPED: -take-overs 20 -switch-times runs it")
@@ -171,8 +174,8 @@ func switchUnderLoad(t *testing.T, planned bool) {
 	storeBulk(t, primary.Redis(0))
 	all, dir := transfers(t, primary), filepath.Join(t.TempDir(), "place")
 	archive := startArchive(t, primary, dir, "1s")
-	follower := launch(t, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...)
-	follower.WaitLine("follows it", wait.Deadline)
+	following := launch(t, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...)
+	following.WaitLine("follows it", wait.Deadline)
 	stop := underLoad(t, primary, all)
 	load := startLoad(t, primary, "--rate", "5000", "--reads", "0")
 	pause(t.Context(), time.Second+rand.N(2*time.Second))
@@ -181,10 +184,10 @@ func switchUnderLoad(t *testing.T, planned bool) {
 	if frozen := time.Now(); planned {
 		primary.Must("freeze")
 		standby.Must("take-over", dir, "--temp", t.TempDir())
-		lasts(t, "pause", time.Since(frozen), pauseMax)
+		checkDuration(t, "pause", time.Since(frozen), pauseMax)
 		cut = time.Now()
 	} else {
-		cut = losePrimary(t, primary, archive, standby, follower, dir)
+		cut = losePrimary(t, primary, archive, standby, following, dir)
 	}
 	load.stop()
 	stop()
@@ -192,7 +195,8 @@ func switchUnderLoad(t *testing.T, planned bool) {
 	checkRestored(t, standby.RESP(0), all, cut.UnixMilli())
 }
 
-// TestLongExport leaves for a Redis under load. The export is killed, loses its connection, and meets cleared keys.
+// TestLongExport exports a cluster under load to Redis. The export is killed, loses its connection, and has to handle
+// a FLUSHDB.
 func TestLongExport(t *testing.T) {
 	server := redistest.Start(t)
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
@@ -256,7 +260,7 @@ func TestLongExport(t *testing.T) {
 	}
 	ended := time.Now()
 	stop()
-	lasts(t, "pause", ended.Sub(frozen), pauseMax)
+	checkDuration(t, "pause", ended.Sub(frozen), pauseMax)
 	t.Logf("%s; fields expire: %v; written: %v", export.Tail(1), timed, all)
 	checkRestored(t, server.Addr, all, ended.UnixMilli())
 	third, fifth := databaseAt(t, server.Addr, 3), databaseAt(t, server.Addr, 5)

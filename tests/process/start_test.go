@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOneNodeForMachines runs a node as a service manager would: its log is JSON to the
-// last line, the password comes from a file, and a hangup stops it tidily.
+// TestOneNodeForMachines runs a node as a service manager would. Every log line must be JSON, the password comes from
+// a file, and SIGHUP must stop the node cleanly.
 func TestOneNodeForMachines(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -42,14 +42,15 @@ func TestOneNodeForMachines(t *testing.T) {
 		}
 	}
 	hangup := syscall.SIGHUP
-	if signal.Ignored(hangup) { // by nohup, and so it is in the node
+	// Under nohup, SIGHUP is ignored, and the node inherits that.
+	if signal.Ignored(hangup) {
 		hangup = syscall.SIGTERM
 	}
 	n.Signal(hangup)
 	if code := n.WaitExit(wait.Deadline); code != 0 {
 		t.Errorf("exit code %d after %s", code, hangup)
 	}
-	isJSON(t, n, "node started", "leader changed", "node stopping")
+	checkJSONLog(t, n, "node started", "leader changed", "node stopping")
 
 	c.Nodes[0].Name = "n2"
 	c.Start(0)
@@ -57,17 +58,17 @@ func TestOneNodeForMachines(t *testing.T) {
 	if code := other.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("exit code %d of a node under another name", code)
 	}
-	isJSON(t, other, "belongs to node n1")
+	checkJSONLog(t, other, "belongs to node n1")
 }
 
-// isJSON requires that each line of the log is an object that names nothing twice, and
-// that the log has the words.
-func isJSON(t *testing.T, p *processes.Process, words ...string) {
+// checkJSONLog checks that every log line is a JSON object without duplicate keys, and that the log contains all
+// words.
+func checkJSONLog(t *testing.T, p *processes.Process, words ...string) {
 	t.Helper()
 	var log []string
 	for _, line := range lines(p.Tail(1_000_000)) {
 		if strings.HasPrefix(line, p.Name+": grpc ") || strings.HasPrefix(line, "flotilla: waiting for") || line == "flotilla: ready" {
-			continue // of stdout
+			continue // this line is from stdout, not from the log
 		}
 		log = append(log, line)
 		seen := make(map[string]bool)

@@ -21,35 +21,35 @@ import (
 // stringsFor is how long TestLargeStrings changes strings.
 const stringsFor = 20 * time.Second
 
-// largeText is a large string of the cluster, and what it should be. One client changes it.
+// largeText is a large string in the cluster, together with its expected contents. Only one client changes it.
 type largeText struct {
-	t      *testing.T
-	client *redis.Client
-	key    string
-	want   []byte
-	again  int // commands that had to be sent again
+	t       *testing.T
+	client  *redis.Client
+	key     string
+	want    []byte
+	retries int
 }
 
-// overwrite writes a part of the string until that succeeds, because it may be repeated.
+// overwrite overwrites a part of the string. SETRANGE is idempotent, so it retries until it succeeds.
 func (s *largeText) overwrite(ctx context.Context, at int, part string) {
 	for s.client.SetRange(ctx, s.key, int64(at), part).Err() != nil {
-		s.again++
+		s.retries++
 	}
 	copy(s.want[at:], part)
 }
 
-// setBit does the same with one bit.
+// setBit is like overwrite, for a single bit.
 func (s *largeText) setBit(ctx context.Context, at, bit int) {
 	for s.client.SetBit(ctx, s.key, int64(at), bit).Err() != nil {
-		s.again++
+		s.retries++
 	}
 	s.want[at/8] = s.want[at/8]&^(128>>(at%8)) | byte(bit<<7>>(at%8))
 }
 
-// add appends to the string. If that fails, the length says whether it has taken effect.
+// add appends to the string. After an error, it checks the length to find out whether the append took effect.
 func (s *largeText) add(ctx context.Context, part string) {
 	for s.client.Append(ctx, s.key, part).Err() != nil {
-		s.again++
+		s.retries++
 		length, err := s.client.StrLen(ctx, s.key).Result()
 		for ; err != nil; length, err = s.client.StrLen(ctx, s.key).Result() {
 		}
@@ -60,8 +60,8 @@ func (s *largeText) add(ctx context.Context, part string) {
 	s.want = append(s.want, part...)
 }
 
-// TestLargeStrings changes parts of large strings, while nodes are killed and started again, and the shards of the
-// strings move. In the end every node has the strings that the client expects.
+// TestLargeStrings changes parts of large strings while nodes are killed and restarted, and the strings' shards move.
+// In the end, every node must return the expected contents.
 func TestLargeStrings(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), stringsFor)
@@ -109,5 +109,5 @@ func TestLargeStrings(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("%d moves were ordered, and %d commands sent again", moves, texts[0].again+texts[1].again)
+	t.Logf("%d moves were ordered, and %d commands sent again", moves, texts[0].retries+texts[1].retries)
 }

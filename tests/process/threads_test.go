@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestThreadsSleepInPeace: all threads of a server have the timer slack that keeps
-// Go's monitor from waking thousands of times a second.
+// TestThreadsSleepInPeace checks that all threads of a server have the timer slack that keeps the Go runtime's sysmon
+// thread from waking thousands of times a second.
 func TestThreadsSleepInPeace(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: timer slack is Linux's")

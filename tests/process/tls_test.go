@@ -29,16 +29,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// tlsCluster is three processes that speak TLS, and the certificate that
-// callers show.
+// tlsCluster is a cluster of three processes that use TLS, together with the certificate that its clients present.
 type tlsCluster struct {
 	*processes.Cluster
-	t     *testing.T
-	dir   string
-	key   string          // file of the gossip key
-	files []tlstest.Files // of each node
+	t   *testing.T
+	dir string
+	// key is the path of the gossip key file.
+	key string
+	// files holds the TLS files of each node.
+	files []tlstest.Files
 
-	callers *x509.CertPool // whom callers trust
+	// callers holds the CAs that clients trust.
+	callers *x509.CertPool
 	caller  atomic.Pointer[tls.Certificate]
 }
 
@@ -51,25 +53,25 @@ func newTLSCluster(t *testing.T, ca *tlstest.CA) *tlsCluster {
 	if err := os.WriteFile(c.key, []byte(hex.EncodeToString(secret[:])), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.show(ca.Client(t))
+	c.useClientCert(ca.Client(t))
 	for i := range c.Nodes {
 		c.files = append(c.files, tlstest.FilesIn(t.TempDir()))
 		c.files[i].Write(t, ca.Node(t, "127.0.0.1"), ca)
 	}
 	c.TLS = c.callerConfig()
 	c.Adjust = func(i int, line []string) []string {
-		return slices.Concat(line, []string{"--gossip-key-file", c.key}, flags(c.files[i]))
+		return slices.Concat(line, []string{"--gossip-key-file", c.key}, tlsFlags(c.files[i]))
 	}
 	return c
 }
 
-// flags name files on a command line.
-func flags(f tlstest.Files) []string {
+// tlsFlags returns the command-line flags for a set of TLS files.
+func tlsFlags(f tlstest.Files) []string {
 	return []string{"--tls-ca", f.CA, "--tls-cert", f.Cert, "--tls-key", f.Key}
 }
 
-// show makes pair what callers show from now on.
-func (c *tlsCluster) show(pair tlstest.Pair) {
+// useClientCert makes clients present pair from now on.
+func (c *tlsCluster) useClientCert(pair tlstest.Pair) {
 	certificate := pair.TLS(c.t)
 	c.caller.Store(&certificate)
 }
@@ -84,21 +86,21 @@ func (c *tlsCluster) callerConfig() *tls.Config {
 	}
 }
 
-// rotate gives every node another certificate, signed by signer, and other CAs
-// to trust, and waits until each shows it at each of its doors.
+// rotate gives every node a new certificate from signer and a new list of trusted CAs. It waits until each node
+// presents its new certificate on all TLS ports.
 func (c *tlsCluster) rotate(signer *tlstest.CA, trusted ...*tlstest.CA) {
 	c.t.Helper()
 	for i := range c.Nodes {
 		pair := signer.Node(c.t, "127.0.0.1")
 		c.files[i].Write(c.t, pair, trusted...)
 		for _, addr := range []string{c.GRPC(i), c.RESP(i), c.HTTP(i)} {
-			wait.NoError(c.t, func() error { return c.shows(addr, pair.Serial(c.t)) })
+			wait.NoError(c.t, func() error { return c.checkServerCert(addr, pair.Serial(c.t)) })
 		}
 	}
 }
 
-// shows reports whether the certificate shown at addr has this number.
-func (c *tlsCluster) shows(addr string, serial *big.Int) error {
+// checkServerCert returns an error unless the server at addr presents a certificate with the given serial number.
+func (c *tlsCluster) checkServerCert(addr string, serial *big.Int) error {
 	conn, err := tls.Dial("tcp", addr, c.callerConfig())
 	if err != nil {
 		return err
@@ -110,9 +112,8 @@ func (c *tlsCluster) shows(addr string, serial *big.Int) error {
 	return nil
 }
 
-// TestTLS brings up three processes over TLS and uses them as users do; then,
-// under load, all certificates and the CA are replaced with no restart, and a
-// node that is restarted after that is let in by the others. No request fails.
+// TestTLS starts three nodes with TLS and runs the usual commands. It then replaces all certificates and the CA under
+// load, without a restart. A node that restarts afterwards must be accepted by the others. No request may fail.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
@@ -120,7 +121,7 @@ func TestTLS(t *testing.T) {
 	c.callers.AppendCertsFromPEM(next.PEM)
 	operator := tlstest.FilesIn(t.TempDir())
 	operator.Write(t, old.Client(t), old)
-	c.Flags = flags(operator)
+	c.Flags = tlsFlags(operator)
 	c.Found(3, cluster.Shape{Shards: 64})
 
 	c.Must("put", "k", "v")
@@ -140,7 +141,7 @@ func TestTLS(t *testing.T) {
 	finish := load(ctx, client, counters(8))
 	waitCounter(t, client, "counter-0", 50)
 	c.rotate(old, old, next)
-	c.show(next.Client(t))
+	c.useClientCert(next.Client(t))
 	c.rotate(next, old, next)
 	c.rotate(next, next)
 	c.Stop(2)
@@ -152,7 +153,7 @@ func TestTLS(t *testing.T) {
 	}
 	waitCounter(t, client, "counter-0", reached+50)
 	stop()
-	gap, total := judge(t, client, finish())
+	gap, total := checkWriters(t, client, finish())
 	t.Logf("%d increments while all certificates were replaced and a node restarted, longest gap %s", total, gap)
 
 	wantFailure(t, c.Args("get", "k", "--timeout", "3s"), "no CA in --tls-ca signed the node's certificate")
@@ -163,7 +164,7 @@ func TestTLS(t *testing.T) {
 		t.Errorf("get with the new CA: %q", got)
 	}
 
-	// A file that is broken changes nothing but the log.
+	// An invalid file is logged and otherwise ignored.
 	tlstest.Replace(t, c.files[0].Cert, []byte("nonsense"))
 	c.Process(0).WaitLine("the new TLS files are invalid", wait.Deadline)
 	if got := c.Must("get", "k"); got != "v" {
@@ -174,7 +175,7 @@ func TestTLS(t *testing.T) {
 	c.WaitReady(1)
 }
 
-// tryWithoutTLS calls every door in plain text.
+// tryWithoutTLS checks that the gRPC, Redis and HTTP ports refuse plain text.
 func (c *tlsCluster) tryWithoutTLS() {
 	c.t.Helper()
 	for _, args := range [][]string{{"status"}, {"get", "k", "--timeout", "3s"}} {
@@ -199,7 +200,7 @@ func (c *tlsCluster) tryWithoutTLS() {
 	}
 }
 
-// TestTLSRefusals: what a node must not start with.
+// TestTLSRefusals checks the TLS configurations with which a node refuses to start.
 func TestTLSRefusals(t *testing.T) {
 	t.Parallel()
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
@@ -221,7 +222,7 @@ func TestTLSRefusals(t *testing.T) {
 			files := tlstest.FilesIn(t.TempDir())
 			files.Write(t, test.pair, ca)
 			args := []string{"start", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "x"), "--listen", net.JoinHostPort(test.listen, strconv.Itoa(free))}
-			wantFailure(t, slices.Concat(args, flags(files), test.more), test.want...)
+			wantFailure(t, slices.Concat(args, tlsFlags(files), test.more), test.want...)
 		})
 	}
 }

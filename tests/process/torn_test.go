@@ -13,13 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestTransactionsAfterGroupRecover recovers groups that were lost in the middle of transactions. These may
-// be torn, but all their keys must be usable again, and new transactions run.
+// TestTransactionsAfterGroupRecover recovers groups that were lost in the middle of transactions. Those transactions
+// may be partially applied, but all their keys must become usable again, and new transactions must succeed.
 func TestTransactionsAfterGroupRecover(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
 	s := balancedCluster(t, c)
-	keys, store, door := apart(c), c.Client(), c.Redis(0)
+	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -31,13 +31,14 @@ func TestTransactionsAfterGroupRecover(t *testing.T) {
 			}
 		})
 	}
-	waitCounter(t, door, keys[0], 50)
+	waitCounter(t, rdb, keys[0], 50)
 	_, lost := loseAMajority(t, c, s)
 	for _, id := range lost {
-		wait.NoError(t, succeeds(c, "--server", c.GRPC(0), "group", "recover", fmt.Sprint(id), "--accept-loss")) // once the nodes count as down
+		// Retry until the killed nodes are marked down.
+		wait.NoError(t, succeeds(c, "--server", c.GRPC(0), "group", "recover", fmt.Sprint(id), "--accept-loss"))
 	}
 	wait.NoError(t, func() error { return addToAll(t.Context(), store, keys) })
 	stop()
 	running.Wait()
-	free(t, door, keys, "the groups were recovered")
+	requireUnlocked(t, rdb, keys, "the groups were recovered")
 }

@@ -21,9 +21,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// apart returns a key of each data group, ascending by the groups' IDs. The group of the last key
-// decides about a transaction.
-func apart(c *processes.Cluster) (keys []string) {
+// keyPerGroup returns one key in each data group, in ascending order of group ID. The group of the last key decides a
+// transaction on these keys.
+func keyPerGroup(c *processes.Cluster) (keys []string) {
 	shards := shardsOf(c)
 	groups := make(map[uint64]bool)
 	for _, s := range shards {
@@ -41,12 +41,14 @@ func apart(c *processes.Cluster) (keys []string) {
 	return keys
 }
 
-// gauge writes a key without pause and measures the longest write.
+// gauge writes one key in a tight loop, and measures the longest write.
 type gauge struct {
 	key string
 
-	mu      sync.Mutex // guards what follows
-	began   time.Time  // of the current write
+	// mu guards the fields below.
+	mu sync.Mutex
+	// began is the start of the current write.
+	began   time.Time
 	longest time.Duration
 	writes  int64
 	err     error
@@ -57,10 +59,11 @@ func (g *gauge) run(ctx context.Context, c *client.Client) {
 		g.mu.Lock()
 		g.began = time.Now()
 		g.mu.Unlock()
-		_, err := c.Incr(context.Background(), g.key, 1) // the client's timeout ends it
+		_, err := c.Incr(context.Background(), g.key, 1) // the client's own timeout bounds the write
 		g.mu.Lock()
 		g.longest = max(g.longest, time.Since(g.began))
-		if g.writes++; err != nil {
+		g.writes++
+		if err != nil {
 			g.err = err
 		}
 		g.mu.Unlock()
@@ -73,7 +76,7 @@ func (g *gauge) count() int64 {
 	return g.writes
 }
 
-// take returns the longest write since the last call, which may still be under way.
+// take returns the longest write since the last call, including a write that is still in progress.
 func (g *gauge) take() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -82,12 +85,13 @@ func (g *gauge) take() time.Duration {
 	return longest
 }
 
-// Each transaction adds this to each of its keys; a gauge adds 1.
+// perTransaction is the amount that a transaction adds to each of its keys. A gauge adds 1, so the two counts can be
+// separated.
 const perTransaction = 1_000_000_000
 
-// transact adds to all keys in one transaction, again and again, and counts the transactions that
-// were acknowledged and those that may have taken effect.
-func transact(ctx context.Context, c *redis.Client, keys []string) (acked, open int64) {
+// transact repeatedly increments all keys in one transaction until ctx ends. It returns the number of acknowledged
+// transactions, and the number with an unknown outcome.
+func transact(ctx context.Context, c *redis.Client, keys []string) (acked, uncertain int64) {
 	for ctx.Err() == nil {
 		_, err := c.TxPipelined(context.Background(), func(p redis.Pipeliner) error {
 			for _, key := range keys {
@@ -98,20 +102,19 @@ func transact(ctx context.Context, c *redis.Client, keys []string) (acked, open 
 		if err == nil {
 			acked++
 		} else {
-			open++
+			uncertain++
 			pause(ctx, 10*time.Millisecond) // the node may be down
 		}
 	}
-	return acked, open
+	return acked, uncertain
 }
 
-// TestKillsDuringTransactions kills -9 nodes while each runs transactions on two keys in two
-// groups: the leader of the group that decides, the leader of the other one, and a node that only
-// has clients in the middle of a transaction. Both keys can be written again, and
-// each transaction took effect on both or on none.
+// TestKillsDuringTransactions kills nodes with -9 while all nodes run transactions on two keys in different groups.
+// The victim is in turn the leader of the deciding group, the leader of the other group, and a node that only has
+// clients. Both keys must become writable again, and each transaction must apply to both keys or to neither.
 func TestKillsDuringTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	all := apart(c)
+	all := keyPerGroup(c)
 	keys := []string{all[0], all[len(all)-1]}
 	store := c.Client()
 
@@ -122,9 +125,9 @@ func TestKillsDuringTransactions(t *testing.T) {
 	for _, g := range gauges {
 		running.Go(func() { g.run(ctx, store) })
 	}
-	var acked, open [6]int64
+	var acked, uncertain [6]int64
 	for i := range acked {
-		running.Go(func() { acked[i], open[i] = transact(ctx, c.Redis(i%3), keys) })
+		running.Go(func() { acked[i], uncertain[i] = transact(ctx, c.Redis(i%3), keys) })
 	}
 
 	longest := make(map[string]time.Duration)
@@ -135,7 +138,7 @@ func TestKillsDuringTransactions(t *testing.T) {
 		if kill%3 == 2 {
 			victim = slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return !slices.Contains(leads[:], i) })
 		}
-		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond) // at any point of a transaction
+		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond) // so that the kill can hit any step of a transaction
 		for _, g := range gauges {
 			g.take()
 		}
@@ -156,9 +159,9 @@ func TestKillsDuringTransactions(t *testing.T) {
 		t.Fatal(err)
 	}
 	var total, transacted [2]int64
-	var took, may int64
+	var ackedTotal, uncertainTotal int64
 	for i := range acked {
-		took, may = took+acked[i], may+open[i]
+		ackedTotal, uncertainTotal = ackedTotal+acked[i], uncertainTotal+uncertain[i]
 	}
 	for i, g := range gauges {
 		fmt.Sscan(fmt.Sprint(values[i]), &total[i])
@@ -167,18 +170,18 @@ func TestKillsDuringTransactions(t *testing.T) {
 			t.Errorf("%s: %d single writes took effect, %d were made; last error: %v", g.key, single, g.writes, g.err)
 		}
 	}
-	if n := transacted[0]; n != transacted[1] || n < took || n > took+may {
-		t.Errorf("%v transactions took effect on the two keys; %d were acknowledged, and the outcome of %d is unknown", transacted, took, may)
+	if n := transacted[0]; n != transacted[1] || n < ackedTotal || n > ackedTotal+uncertainTotal {
+		t.Errorf("%v transactions took effect on the two keys; %d were acknowledged, and the outcome of %d is unknown", transacted, ackedTotal, uncertainTotal)
 	}
-	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest after a kill of: %v", took, may, gauges[0].writes, gauges[1].writes, longest)
+	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest after a kill of: %v", ackedTotal, uncertainTotal, gauges[0].writes, gauges[1].writes, longest)
 }
 
-// TestCommandsOfATransaction: a transaction costs commands for each group that takes part, and not
-// for each shard: Prepare and Resolve at the participants, and Decide at the home.
+// TestCommandsOfATransaction checks that a transaction's number of log commands depends on its groups, not on its
+// shards. Each participant needs Prepare and Resolve, and the home group needs Decide.
 func TestCommandsOfATransaction(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	groups := len(apart(c))
-	keys, door := numbered("key", 64), c.Redis(0)
+	groups := len(keyPerGroup(c))
+	keys, rdb := numbered("key", 64), c.Redis(0)
 	const transactions = 200
 	proposed := func() (sum float64) {
 		for i := range c.Nodes {
@@ -188,13 +191,13 @@ func TestCommandsOfATransaction(t *testing.T) {
 	}
 	before := proposed()
 	for i := range transactions {
-		if err := door.MSet(t.Context(), pairs(keys, i)...).Err(); err != nil {
+		if err := rdb.MSet(t.Context(), pairs(keys, i)...).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	each := (proposed() - before) / transactions
 	t.Logf("%.1f commands for a transaction over %d groups", each, groups)
-	if most := float64(2 * groups); each > most+1 { // now and then others, such as Forget
-		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, each, most-1)
+	if limit := float64(2 * groups); each > limit+1 { // allow for occasional other commands, such as Forget
+		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, each, limit-1)
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// levelsOf is the JSON of flotilla upgrade status, as far as the test looks at it.
-type levelsOf struct {
+// upgradeStatus holds the fields of flotilla upgrade status -o json that the test reads.
+type upgradeStatus struct {
 	Level      uint32   `json:"level"`
 	Next       uint32   `json:"next"`
 	WaitingFor []string `json:"waiting_for"`
@@ -29,8 +29,8 @@ type upgrading struct {
 	t *testing.T
 }
 
-// upgraded asks node i for the levels.
-func (c upgrading) upgraded(i int) (s levelsOf) {
+// levels returns the feature levels as node i reports them.
+func (c upgrading) levels(i int) (s upgradeStatus) {
 	c.t.Helper()
 	readJSON(c.t, c.Cluster, &s, "upgrade", "status", "-o", "json", "--server", c.GRPC(i))
 	return s
@@ -50,8 +50,8 @@ func (c upgrading) replace(i int, bin string) {
 	c.WaitReady(i)
 }
 
-// TestFinishUpgrade upgrades four nodes, of which one never comes back and one is away for a while. The leader dies while an
-// operator finishes the upgrade.
+// TestFinishUpgrade upgrades four nodes. One of them never comes back, and another is down for a while. The leader
+// dies while an operator finishes the upgrade.
 func TestFinishUpgrade(t *testing.T) {
 	t.Parallel()
 	const away, lost = 2, 3
@@ -91,7 +91,7 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Start(away)
 	c.WaitReady(away)
 	wait.NoError(t, func() error {
-		if s := c.upgraded(away); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
+		if s := c.levels(away); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
 			return fmt.Errorf("before finish: %+v", s)
 		}
 		return nil
@@ -100,13 +100,13 @@ func TestFinishUpgrade(t *testing.T) {
 	leader := c.Leader(uint64(raft.ConfigGroup))
 	c.Kill(leader)
 	c.Start(leader)
-	finishing.Wait(wait.Deadline) // may fail: it has lost its server
+	finishing.Wait(wait.Deadline) // may fail, because its server was killed
 	c.WaitReady(leader)
 	if text, code := c.finish(1); code != 0 || !strings.Contains(text, fmt.Sprint("feature level ", protocol.Highest)) {
 		t.Fatalf("finish after the leader has died: exit %d: %s", code, text)
 	}
 	for i := range lost {
-		if s := c.upgraded(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
+		if s := c.levels(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
 			t.Errorf("afterwards node %d says %+v", i+1, s)
 		}
 		if format := c.format(i); !strings.HasPrefix(format, fmt.Sprintln("flotilla logstore", protocol.Highest)) {
@@ -128,11 +128,11 @@ func TestFinishUpgrade(t *testing.T) {
 	c.MustVerify()
 }
 
-// waitDown waits until the cluster counts nodes as down.
+// waitDown waits until the cluster has marked the nodes as down.
 func (c upgrading) waitDown(nodes ...int) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		m := strings.Join(c.upgraded(0).WaitingFor, "\n")
+		m := strings.Join(c.levels(0).WaitingFor, "\n")
 		for _, i := range nodes {
 			if want := fmt.Sprintf("(n%d): it has been down for", i+1); !strings.Contains(m, want) {
 				return fmt.Errorf("node %d does not count as down: %s", i+1, m)
@@ -142,7 +142,7 @@ func (c upgrading) waitDown(nodes ...int) {
 	})
 }
 
-// format is what the log of node i says about its format.
+// format returns the contents of the FORMAT file of node i's log.
 func (c upgrading) format(i int) string {
 	c.t.Helper()
 	text, err := os.ReadFile(filepath.Join(c.Nodes[i].DataDir, "log", "FORMAT"))

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// buildTagged builds the product with a tag that makes it another on purpose.
+// buildTagged builds flotilla with a build tag that deliberately changes its behaviour.
 func buildTagged(t *testing.T, tag string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "flotilla-"+tag)
@@ -25,9 +25,9 @@ func buildTagged(t *testing.T, tag string) string {
 	return path
 }
 
-// TestWrongReadsAreFound proves that the tests would notice: with a binary whose
-// replicas answer reads without the ReadIndex round, flotilla check exits with
-// 1 and shows a key, and a paused leader answers with what was overwritten.
+// TestWrongReadsAreFound proves that other tests can detect stale reads. It builds a binary whose replicas skip the
+// ReadIndex round. Then flotilla check must exit with 1 and show a key's history, and a paused leader must return an
+// overwritten value.
 func TestWrongReadsAreFound(t *testing.T) {
 	c := processes.New(t, 3)
 	c.Binary = buildTagged(t, "wrongreads")
@@ -39,13 +39,13 @@ func TestWrongReadsAreFound(t *testing.T) {
 		}
 	})
 	t.Run("paused leader", func(t *testing.T) {
-		const triesMax = 20 // one is enough nearly always
+		const triesMax = 20 // one try is almost always enough
 		for try := range triesMax {
 			if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", try)); got == "old" {
 				t.Logf("a stale read at try %d", try+1)
 				return
 			}
 		}
-		t.Errorf("no paused leader of %d answered with what was overwritten meanwhile: TestPausedLeader tests nothing", triesMax)
+		t.Errorf("no stale read in %d tries, so TestPausedLeader could not detect this bug", triesMax)
 	})
 }

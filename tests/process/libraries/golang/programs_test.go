@@ -1,4 +1,4 @@
-// Package golang uses Go libraries on top of Redis as their users do.
+// Package golang runs Go libraries that are built on Redis, as their users would.
 //
 // Run it with REDIS=HOST:PORT[,HOST:PORT...] go test
 package golang
@@ -27,7 +27,7 @@ func address(i int) string {
 	return servers[i%len(servers)]
 }
 
-// connect returns clients of an empty database, each of another server.
+// connect empties the database, and returns two clients that connect to different servers if there are several.
 func connect(t *testing.T) (ctx context.Context, here, there *redis.Client) {
 	if os.Getenv("REDIS") == "" {
 		t.Skip("REDIS is not set")
@@ -107,7 +107,7 @@ func TestRedsync(t *testing.T) {
 	other := redsync.New(goredis.NewPool(there)).NewMutex("report", redsync.WithTries(2))
 	must(t, mutex.LockContext(ctx))
 	if err := other.LockContext(ctx); err == nil {
-		t.Error("two have the mutex")
+		t.Error("a second client acquired the mutex while it was held")
 	}
 	if ok, err := mutex.ExtendContext(ctx); !ok || err != nil {
 		t.Errorf("extending: %v, %v", ok, err)
@@ -153,7 +153,8 @@ func TestRate(t *testing.T) {
 	}
 }
 
-// TestStreams has two consumers share the messages of a stream. One leaves a message to the other.
+// TestStreams has two consumers share the messages of a stream. One message is never acknowledged, and is claimed
+// later.
 func TestStreams(t *testing.T) {
 	ctx, here, there := connect(t)
 	must(t, here.XGroupCreateMkStream(ctx, "orders", "shop", "0").Err())
@@ -176,7 +177,7 @@ func TestStreams(t *testing.T) {
 					seen[m.Values["item"].(string)]++
 					mu.Unlock()
 					if m.Values["item"] == "7" {
-						continue // forgotten
+						continue // leave this message pending
 					}
 					if n, err := c.XAck(ctx, "orders", "shop", m.ID).Result(); n != 1 || err != nil {
 						t.Errorf("acknowledging: %v, %v", n, err)

@@ -10,7 +10,8 @@ import (
 	"github.com/redis/rueidis"
 )
 
-// withDefaults connects rueidis without any option. It then turns on client-side caching, and looks for a Redis Cluster.
+// withDefaults connects rueidis with default options. With those, it enables client-side caching and probes for a
+// Redis Cluster.
 func withDefaults(t *testing.T) rueidis.Client {
 	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address(0)}})
 	must(t, err)
@@ -21,13 +22,14 @@ func withDefaults(t *testing.T) rueidis.Client {
 	return c
 }
 
-// TestRueidisCache: a value is served from the client's cache until it is changed through another node.
+// TestRueidisCache checks that a value is served from the client's cache until it is changed through another node.
 func TestRueidisCache(t *testing.T) {
 	ctx, _, there := connect(t)
 	c := withDefaults(t)
 	for _, price := range []string{"10", "11", "12"} {
 		must(t, there.Set(ctx, "price", price, 0).Err())
-		for { // the cache outlives ctx, so only an invalidation ends this loop
+		// The cache's TTL is longer than ctx, so only an invalidation can end this loop.
+		for {
 			r := c.DoCache(ctx, c.B().Get().Key("price").Cache(), time.Hour)
 			got, err := r.ToString()
 			must(t, err)
@@ -59,7 +61,7 @@ func TestRueidis(t *testing.T) {
 	}
 	for i, r := range c.DoMulti(ctx, many...) {
 		if got, err := r.ToString(); err != nil || i%2 == 1 && got != fmt.Sprint(i/2) {
-			t.Errorf("answer %d is %q, %v", i, got, err)
+			t.Errorf("reply %d is %q, %v", i, got, err)
 		}
 	}
 	script := rueidis.NewLuaScript("return redis.call('INCRBY', KEYS[1], ARGV[1])")

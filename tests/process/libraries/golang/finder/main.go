@@ -38,7 +38,8 @@ func connect(mode string, nodes []string) (set func(key string) error) {
 	case "rueidis-cluster":
 		return withRueidis(rueidis.ClientOption{InitAddress: nodes})
 	case "rueidis-sentinel":
-		// One connection in place of up to four: rueidis waits a second for each when it leaves a lost machine.
+		// Use one connection instead of up to four, because rueidis waits a second for each when it leaves an
+		// unresponsive machine.
 		return withRueidis(rueidis.ClientOption{InitAddress: nodes, Sentinel: rueidis.SentinelOption{MasterSet: "mymaster"}, PipelineMultiplex: -1})
 	}
 	log.Fatalf("unknown mode %q", mode)

@@ -1,5 +1,5 @@
-// Listener connects rueidis as a Sentinel client without a rule for channels, and ends when it has subscribed.
-// rueidis goes on without the subscription if that is refused.
+// Listener connects rueidis as a Sentinel client whose user has no rule for channels. It exits once rueidis has
+// subscribed. That needs a check, because rueidis silently continues if the subscription is refused.
 //
 // Run it with REDIS=HOST:PORT, a finder port.
 package main
