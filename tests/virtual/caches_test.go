@@ -12,14 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// outdatedMax is "outdated for 1.5 s at most" in docs/perf.md, Failover. It is for faults of other nodes.
+// outdatedMax is "outdated for 1.5 s at most" in docs/perf.md, Failover. It applies if a node other than the client's
+// fails.
 const outdatedMax = 1500 * time.Millisecond
 
-// TestCachesAreOutdatedOnlyBriefly: clients of all nodes cache keys, which are written before, during and
-// after a fault. Each key is written only once, so no later write can make up for a lost invalidation.
+// TestCachesAreOutdatedOnlyBriefly has clients of all nodes cache keys that are written before, during and after a
+// fault. Each key is written only once, so no later write can make up for a lost invalidation.
 func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 	const keys, step = 16, 250 * time.Millisecond
-	throughFaults(t, "{cached}", func(s *scene) {
+	throughFaults(t, "{cached}", func(s *scenario) {
 		var caches []*cache
 		for i := range nodes {
 			for _, mode := range []string{"", "BCAST"} {
@@ -34,18 +35,18 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 		allHave := func(want any) func() error {
 			return func() (err error) {
 				for _, c := range caches {
-					err = errors.Join(err, c.lacks(want))
+					err = errors.Join(err, c.checkAll(want))
 				}
 				return err
 			}
 		}
 		wait.NoError(s.t, allHave(nil))
 
-		s.plan(time.Second)
+		s.scheduleFault(time.Second)
 		var writing sync.WaitGroup
 		written := make([]time.Time, keys)
 		for k := range keys {
-			c := s.dial(s.spared()[k%len(s.spared())])
+			c := s.dial(s.survivors()[k%len(s.survivors())])
 			writing.Add(1)
 			s.at(time.Duration(k-1)*step-3*time.Millisecond, func() {
 				defer writing.Done()
@@ -54,11 +55,11 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				written[k] = time.Now()
 			})
 		}
-		s.suffer()
+		s.runFault()
 		writing.Wait()
 		wait.Promised(s.t, recoveryMax, allHave("new"))
 
-		var spared, victims longest
+		var spared, victims maxDuration
 		for _, c := range caches {
 			outdated := &spared
 			if c.node == s.victim {
@@ -69,40 +70,46 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				if old.asked.After(written[old.key]) {
 					s.t.Errorf("%v gave the old value of key %d, %v after the write", c, old.key, old.asked.Sub(written[old.key]))
 				}
-				outdated.note(old.dropped.Sub(written[old.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, old.key, s.when(written[old.key]))
+				outdated.record(old.dropped.Sub(written[old.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, old.key, s.when(written[old.key]))
 			}
 			c.mu.Unlock()
 		}
 		spared.atMost(s.t, outdatedMax)
-		if s.victim >= 0 && !s.deaf { // nothing reaches the clients of a lost machine: they need a timeout
+		// Clients of an unplugged machine receive nothing, so only their own timeout can help them.
+		if s.victim >= 0 && !s.silent {
 			victims.atMost(s.t, outdatedMax)
 		}
 	}, isolatedFollower)
 }
 
-// cached is a value in a cache.
+// cached is one value in a client's cache.
 type cached struct {
 	key            int
 	value          any
 	asked, dropped time.Time
 }
 
-// cache is a client that keeps all keys, and reads one again as soon as it is told of a change.
+// cache is a client that caches all keys, and rereads a key as soon as it is invalidated.
 type cache struct {
 	*conn
-	socket net.Conn // stays when conn is closed
+	// socket stays set after conn has closed it.
+	socket net.Conn
 	prefix string
 	mode   string
 
-	mu      sync.Mutex // guards what follows
-	has     []*cached  // by key
-	asked   []*cached  // without a reply yet
-	dropped []*cached  // those that had the old value
+	// mu guards the fields below.
+	mu sync.Mutex
+	// entries holds the cached value of each key, or nil.
+	entries []*cached
+	// pending holds the requests that have no reply yet.
+	pending []*cached
+	// dropped holds the invalidated entries that had the value from before the write.
+	dropped []*cached
 	broken  bool
 }
 
-func (s *scene) startCache(node int, mode string, keys int) *cache {
-	c := &cache{conn: s.dial(node), prefix: s.key, mode: mode, has: make([]*cached, keys)}
+func (s *scenario) startCache(node int, mode string, keys int) *cache {
+	c := &cache{conn: s.dial(node), prefix: s.key, mode: mode, entries: make([]*cached, keys)}
 	c.socket = c.nc
 	s.must(c.conn, "HELLO 3")
 	s.must(c.conn, "CLIENT TRACKING ON", mode)
@@ -112,7 +119,8 @@ func (s *scene) startCache(node int, mode string, keys int) *cache {
 	s.clients.Go(func() {
 		for !c.broken {
 			message, err := c.receive(wait.Deadline)
-			if c.handle(message, err); !errors.Is(err, net.ErrClosed) {
+			c.handle(message, err)
+			if !errors.Is(err, net.ErrClosed) {
 				s.served(c.conn, err)
 			}
 		}
@@ -121,8 +129,8 @@ func (s *scene) startCache(node int, mode string, keys int) *cache {
 }
 
 func (c *cache) ask(key int) {
-	c.asked = append(c.asked, &cached{key: key, asked: time.Now()})
-	fmt.Fprintf(c.socket, "GET %s%d\r\n", c.prefix, key) // receive shows a failure
+	c.pending = append(c.pending, &cached{key: key, asked: time.Now()})
+	fmt.Fprintf(c.socket, "GET %s%d\r\n", c.prefix, key) // receive reports any error
 }
 
 func (c *cache) handle(message any, err error) {
@@ -131,37 +139,41 @@ func (c *cache) handle(message any, err error) {
 	invalidation, pushed := message.(push)
 	c.broken = c.nc == nil
 	if pushed || c.broken {
-		for k := range c.has {
+		for k := range c.entries {
 			if c.broken || invalidation[1] == nil || slices.Contains(invalidation[1].([]any), any(fmt.Sprint(c.prefix, k))) {
 				c.drop(k)
 			}
 		}
 		return
 	}
-	v := c.asked[0]
-	if c.asked = c.asked[1:]; err != nil {
+	v := c.pending[0]
+	c.pending = c.pending[1:]
+	if err != nil {
 		c.ask(v.key)
 	} else {
-		v.value, c.has[v.key] = message, v
+		v.value = message
+		c.entries[v.key] = v
 	}
 }
 
 func (c *cache) drop(key int) {
-	v := c.has[key]
+	v := c.entries[key]
 	if v == nil {
 		return
 	}
-	if v.dropped, c.has[key] = time.Now(), nil; v.value == nil {
+	v.dropped = time.Now()
+	c.entries[key] = nil
+	if v.value == nil {
 		c.dropped = append(c.dropped, v)
 	}
 	c.ask(key)
 }
 
-// lacks returns an error unless all keys are in the cache with a value, or its connection has ended.
-func (c *cache) lacks(value any) error {
+// checkAll returns an error unless every key is cached with the given value, or the connection has ended.
+func (c *cache) checkAll(value any) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for k, v := range c.has {
+	for k, v := range c.entries {
 		if !c.broken && (v == nil || v.value != value) {
 			return fmt.Errorf("a cache at %v %s has %+v for key %d, want %v", c, c.mode, v, k, value)
 		}

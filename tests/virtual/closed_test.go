@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// backupNodes is a cluster as package backup needs it.
+// backupNodes adapts a test cluster to the interface that package backup needs.
 type backupNodes struct{ c *nodetest.Cluster }
 
 func (n backupNodes) Map(ctx context.Context) (*shardmap.Map, error) {
@@ -53,8 +53,9 @@ func succeeds(t *testing.T, err error) {
 	}
 }
 
-// TestAnImportHasTheClusterToItself: others read but do not write, its own commands work across groups, and keys do not
-// expire before the source has been there.
+// TestAnImportHasTheClusterToItself checks that other clients can read but not write during an import, and that the
+// importer's commands work across groups. Keys must not expire before the import has reached their expiry time in the
+// source's stream.
 func TestAnImportHasTheClusterToItself(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -105,7 +106,8 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 	})
 }
 
-// TestAFreezeEndsWatches, which would otherwise stay silent while the successor changes their keys.
+// TestAFreezeEndsWatches checks that a freeze ends all watches. Otherwise they would stay silent while the successor
+// cluster changes their keys.
 func TestAFreezeEndsWatches(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

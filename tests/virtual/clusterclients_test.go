@@ -12,24 +12,27 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// scanAll scans with each step at the next of the connections.
-func (s *scene) scanAll(pattern string, conns ...*conn) (keys []any) {
+// scanAll runs a full SCAN, and rotates through conns from one step to the next.
+func (s *scenario) scanAll(pattern string, conns ...*conn) (keys []any) {
 	s.t.Helper()
 	for step, cursor := 0, any("0"); step == 0 || cursor != "0"; step++ {
 		page := s.must(conns[step%len(conns)], "SCAN", cursor, "COUNT 3 MATCH", pattern).([]any)
-		cursor, keys = page[0], append(keys, page[1].([]any)...)
+		cursor = page[0]
+		keys = append(keys, page[1].([]any)...)
 	}
 	return keys
 }
 
-// TestRepliesOfAllNodesAddUp at the finder port, as in Redis Cluster. At the Redis port a scan may change nodes.
+// TestRepliesOfAllNodesAddUp checks that each finder port reports only its node's share of the keys, as in Redis
+// Cluster. It also checks that a scan at the Redis port can switch nodes between steps.
 func TestRepliesOfAllNodesAddUp(t *testing.T) {
 	const tags = 30
-	play(t, fault{}, "k", func(s *scene) {
-		s.waitNamed()
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		s.waitAdvertised()
 		var plain, finders, listeners []*conn
 		for i := range nodes {
-			plain, finders = append(plain, s.dial(i)), append(finders, s.sentinel(i))
+			plain = append(plain, s.dial(i))
+			finders = append(finders, s.sentinel(i))
 			listeners = append(listeners, s.sentinel(i))
 			s.must(listeners[i], "SUBSCRIBE __keyevent@0__:del")
 		}
@@ -57,7 +60,7 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 			s.t.Errorf("a scan that changes nodes finds %v", keys)
 		}
 
-		time.Sleep(11 * time.Second) // INFO keyspace may be ten seconds old
+		time.Sleep(11 * time.Second) // INFO keyspace may be up to ten seconds stale
 		size, counted, subscribers := 0, 0, 0
 		for i, c := range finders {
 			for _, keys := range [][]any{s.scanAll("*", c), s.must(c, "KEYS *").([]any)} {
@@ -99,7 +102,8 @@ func sameElements(a, b []any) bool {
 	return len(a) == len(b) && !slices.ContainsFunc(b, func(e any) bool { return !slices.Contains(a, e) })
 }
 
-// TestAnnouncedAddressesAndMasterName: clients behind NAT are told the outer addresses.
+// TestAnnouncedAddressesAndMasterName checks that clients behind NAT get the advertised addresses, and that the
+// master's name can be changed.
 func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -107,7 +111,7 @@ func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 		c.Found(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
 		c.Set("master-name", "orders")
 		time.Sleep(changeMax)
-		s := &scene{Cluster: c, t: t}
+		s := &scenario{Cluster: c, t: t}
 		finder := s.sentinel(1)
 		slots := fmt.Sprint(s.must(finder, "CLUSTER SLOTS"))
 		if !strings.Contains(slots, "outer.test 16381") || !strings.Contains(slots, "other.test 7004") {

@@ -21,7 +21,7 @@ import (
 
 const configGroupID = uint64(raft.ConfigGroup)
 
-// withUser returns a cluster whose config group has a user and a setting with the word "right" in them.
+// withUser returns a cluster that has a user and a setting whose texts contain the word "right".
 func withUser(t *testing.T, nodes *nodetest.Cluster, n int) tampering {
 	c := newTampering(t, nodes, n)
 	c.put("key", "value")
@@ -34,11 +34,11 @@ func withUser(t *testing.T, nodes *nodetest.Cluster, n int) tampering {
 func (c tampering) redis(node int, command string) string {
 	conn := connTo(c.Cluster, node)
 	defer conn.close()
-	answer, err := conn.do(command)
-	return fmt.Sprintf("%s %v", answer, err)
+	response, err := conn.do(command)
+	return fmt.Sprintf("%s %v", response, err)
 }
 
-// waitConfig waits until the user and the setting have a word at all these nodes.
+// waitConfig waits until the user and the setting contain word at all given nodes.
 func (c tampering) waitConfig(word string, nodes ...int) {
 	c.t.Helper()
 	for _, node := range nodes {
@@ -53,7 +53,7 @@ func (c tampering) waitConfig(word string, nodes ...int) {
 	}
 }
 
-// stopAndFlip stops a node, and flips a bit wherever its tables have a text.
+// stopAndFlip stops a node, and flips a bit in every occurrence of text in its tables.
 func (c tampering) stopAndFlip(node int, text string) {
 	c.t.Helper()
 	if c.Runs(node) {
@@ -80,7 +80,8 @@ func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 	})
 }
 
-// The fourth node has no replica of the config group, and may get its map from the wrong one.
+// TestADifferentConfigReplicaLeavesNoWrongUsers checks that a repair corrects the users on all nodes. One of the four
+// nodes has no replica of the config group, and may get its map from the corrupted replica.
 func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
@@ -102,7 +103,7 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	})
 }
 
-// trimLog removes the first entry from a log of a stopped node.
+// trimLog removes the first entry from a replica's log. The node must be stopped.
 func (c tampering) trimLog(node int, key raft.ReplicaKey) {
 	log, err := logstore.Open(logstore.Options{
 		Dir: filepath.Join(c.Nodes[node].DataDir, "log"), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},

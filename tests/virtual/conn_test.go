@@ -13,20 +13,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// readTimeout is what docs/redis.md, Timeouts and retries, tells clients to set.
+// readTimeout is the timeout that docs/redis.md, Timeouts and retries, recommends to clients.
 const readTimeout = 3 * time.Second
 
-// conn is a connection to a Redis port, for one goroutine. Unlike a library it never repeats anything,
-// can leave a reply unread, and shows invalidations at the moment when they arrive.
+// conn is a connection to a Redis port. It is not safe for concurrent use. Unlike a client library, it never retries,
+// can leave a reply unread, and returns invalidations as soon as they arrive.
 type conn struct {
-	c      *nodetest.Cluster
-	node   int
-	finder bool     // to the finder port
-	nc     net.Conn // nil: the next command dials
-	in     *bufio.Reader
+	c    *nodetest.Cluster
+	node int
+	// finder is true if the connection uses the finder port.
+	finder bool
+	// nc is nil while disconnected. The next command then dials.
+	nc net.Conn
+	in *bufio.Reader
 }
 
-// refusal is an error reply. After all other errors the connection is closed.
+// refusal is an error reply. Any other error closes the connection.
 type refusal string
 
 func (r refusal) Error() string { return string(r) }
@@ -66,7 +68,7 @@ func (c *conn) send(args ...any) error {
 	return err
 }
 
-// do sends a command, whose arguments have no blanks, and returns its reply.
+// do sends an inline command and returns its reply. Spaces within args separate further arguments.
 func (c *conn) do(args ...any) (any, error) {
 	if err := c.send(args...); err != nil {
 		return nil, err
@@ -122,8 +124,8 @@ func parse(in *bufio.Reader) (any, error) {
 	return list, nil
 }
 
-// must is do for the test's goroutine, while nothing may fail.
-func (s *scene) must(c *conn, args ...any) any {
+// must is like do, but fails the test on an error. Only the test's goroutine may call it.
+func (s *scenario) must(c *conn, args ...any) any {
 	s.t.Helper()
 	v, err := c.do(args...)
 	if err != nil {
@@ -132,16 +134,16 @@ func (s *scene) must(c *conn, args ...any) any {
 	return v
 }
 
-// dial returns a connection that is open already.
-func (s *scene) dial(node int) *conn {
+// dial returns a connection that is already open.
+func (s *scenario) dial(node int) *conn {
 	s.t.Helper()
 	c := connTo(s.Cluster, node)
 	s.must(c, "PING")
 	return c
 }
 
-// served reports whether a call has succeeded. Only those at the victim may fail.
-func (s *scene) served(c *conn, err error) bool {
+// served reports whether a call succeeded. An error fails the test, unless the call went to the victim.
+func (s *scenario) served(c *conn, err error) bool {
 	if err != nil && c.node != s.victim {
 		s.t.Errorf("a command at %v has failed, %s: %v", c, s.when(time.Now()), err)
 	}

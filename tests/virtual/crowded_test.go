@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// refusedWatch answers like a node that has no room for another watch.
+// refusedWatch responds like a node that has reached its limit of watches.
 type refusedWatch struct{ grpc.ClientStream }
 
 func (refusedWatch) RecvMsg(m any) error {

@@ -17,8 +17,8 @@ import (
 // detourMax is the longest wait that docs/faults.md allows if one link is cut.
 const detourMax = 2 * time.Second
 
-// forEachCutAge runs a test for a link that was cut just before an order, and for older cuts. Each run has a new
-// cluster, so that the nodes still use the connections over which they joined it.
+// forEachCutAge runs a test several times, with different delays between cutting a link and sending an order. Each run
+// has a new cluster, so that the nodes still use the connections over which they joined.
 func forEachCutAge(t *testing.T, test func(t *testing.T, c *nodetest.Cluster, age time.Duration)) {
 	t.Parallel()
 	for _, age := range []time.Duration{0, 3 * time.Second, 20 * time.Second} {
@@ -51,7 +51,7 @@ func TestRedisOrdersAvoidACutLink(t *testing.T) {
 
 func TestAllOrdersAvoidACutLink(t *testing.T) {
 	forEachCutAge(t, func(t *testing.T, c *nodetest.Cluster, age time.Duration) {
-		kinds := ordersScene(c)
+		kinds := setUpOrders(c)
 		leader, from := c.Leader(uint64(raft.ConfigGroup)), 0
 		for from == leader || from == c.Leader(2) || from == c.Leader(3) {
 			from++
@@ -64,7 +64,7 @@ func TestAllOrdersAvoidACutLink(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), detourMax+time.Second)
 				_, err := send(ctx, c.Conn(from))
 				cancel()
-				// A refusal is an answer too. The leader refuses some orders because it takes the node for down.
+				// A refusal counts as a response. The leader refuses some orders because it considers the node down.
 				if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
 					t.Errorf("%s: %v", kind.name, err)
 				}

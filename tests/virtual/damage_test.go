@@ -17,15 +17,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// coldRows is a cluster of three nodes and two groups. Each of its rows fills a block of a table.
+// coldRows is a cluster of three nodes and two groups. Each of its rows fills one table block.
 type coldRows struct {
 	*nodetest.Cluster
 	t *testing.T
-	// keys are those of the first group, in ascending order.
+	// keys holds the keys of the first group, in ascending order.
 	keys []string
 }
 
-// coldValue cannot be compressed, so that it can be found in a table.
+// coldValue returns an incompressible value, so that a test can find it in a table file.
 func coldValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
 func newColdRows(t *testing.T, c *nodetest.Cluster) *coldRows {
@@ -46,7 +46,7 @@ func newColdRows(t *testing.T, c *nodetest.Cluster) *coldRows {
 	return r
 }
 
-// restart leaves all rows of a node in tables, and none in its caches.
+// restart restarts a node, which flushes its rows to tables and empties its caches.
 func (r *coldRows) restart(node int) {
 	r.Stop(node)
 	r.Start(node)
@@ -66,7 +66,7 @@ func (r *coldRows) check(kv *client.Client, key string, options ...client.ReadOp
 	}
 }
 
-// load counts at each node until stop is called. Every command must succeed and take effect once.
+// load increments counters at each node until stop is called. Every command must succeed and take effect exactly once.
 func (r *coldRows) load() (stop func()) {
 	var running sync.WaitGroup
 	done := make(chan struct{})
@@ -119,7 +119,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		afterLeader int
-		meet        func(r *coldRows, key string)
+		trigger     func(r *coldRows, key string)
 	}{
 		"leader-reads":     {0, redis("GET")},
 		"leader-runs":      {0, redis("EVAL", `"local v = redis.pcall('GET', KEYS[1]) redis.call('SET', KEYS[1], v) return v"`, 1)},
@@ -144,7 +144,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 				victim := (c.LeaderOf(key) + test.afterLeader) % 3
 				r.flip(victim, key)
 				defer r.load()()
-				test.meet(r, key)
+				test.trigger(r, key)
 				r.waitRepaired(victim)
 				kv := c.Client()
 				for _, key := range r.keys {

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestLongDistantNodes checks that nodes do not get the small windows of clients. Only round trips take virtual time.
+// TestLongDistantNodes checks that connections between nodes do not get the small flow-control windows of client
+// connections. Only round trips take virtual time, so the test can count them.
 func TestLongDistantNodes(t *testing.T) {
 	const values, valueBytes, roundTrip = 2000, 50_000, 100 * time.Millisecond
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

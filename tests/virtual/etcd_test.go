@@ -14,19 +14,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// leaseTTL is the shortest that there is, in seconds.
+// leaseTTL is the minimum TTL of a lease, in seconds.
 const leaseTTL = 2
 
-// TestEtcdWatchesAndLeases: a client writes to a virtual etcd, and watchers at all nodes follow it. If
-// their stream breaks, they resume at the next node. Each gets every revision once and in order. One
-// lease is kept alive and never ends. Others are not, and end on time: docs/etcd.md, What is different.
+// TestEtcdWatchesAndLeases has a client write to a virtual etcd while watchers at all nodes follow it. If a stream
+// breaks, its watcher resumes at the next node. Each watcher must get every revision exactly once and in order. One
+// lease is kept alive and must never expire. The others must expire on time (docs/etcd.md, What is different).
 func TestEtcdWatchesAndLeases(t *testing.T) {
-	throughFaults(t, "etcd:{default}", func(s *scene) {
-		e := &etcd{scene: s, puts: make(map[int64]string)}
+	throughFaults(t, "etcd:{default}", func(s *scenario) {
+		e := &etcd{scenario: s, puts: make(map[int64]string)}
 		for i := range nodes {
 			e.conns[i] = s.ConnAs(s.Etcd(i), nil)
 		}
-		e.home = e.conns[s.spared()[0]]
+		e.home = e.conns[s.survivors()[0]]
 		if s.victim != s.follower {
 			e.home = e.conns[s.follower]
 		}
@@ -36,8 +36,8 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 			watchers[i] = e.watch(i, first)
 		}
 
-		// The first lease ends before the strike, the second just after it, and the third is granted just before it.
-		s.plan(2500*time.Millisecond + 10*s.delay)
+		// The first lease expires before the fault, and the second just after it. The third is granted just before it.
+		s.scheduleFault(2500*time.Millisecond + 10*s.delay)
 		leases := make(chan lease, 3)
 		for l, before := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, pace + 10*s.delay} {
 			s.at(-before, func() { leases <- e.grant(fmt.Sprint("lease", l)) })
@@ -51,22 +51,23 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 			s.every(2*pace, func() { n++; e.put(fmt.Sprint("key", n), 0) })
 		})
 
-		s.begin()
+		s.beginFault()
 		e.put("struck", 0)
-		resumed := time.Now() // the new leader, or the new group, has had its first command
-		witness := watchers[s.spared()[0]]
+		resumed := time.Now() // the new leader or group has now served its first command
+		witness := watchers[s.survivors()[0]]
 		if s.victim < 0 {
 			witness = watchers[s.leader]
 		}
-		for range cap(leases) { // the fault lasts until then, because a leader that returns would prolong them
+		// Keep the fault in place until the leases have expired, because a returning leader would extend them.
+		for range cap(leases) {
 			l := <-leases
 			wait.For(s.t, "a lease ends", func() bool { return !witness.deletion(l.key).IsZero() })
 			e.checkEnd(l, witness.deletion(l.key), resumed)
 		}
-		s.end()
+		s.endFault()
 		last := e.put("last", 0)
 		for _, w := range watchers {
-			wait.Promised(s.t, failoverMax, func() error { return w.lacks(last) })
+			wait.Promised(s.t, failoverMax, func() error { return w.checkReached(last) })
 		}
 		s.finish()
 		for _, w := range watchers {
@@ -75,14 +76,16 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 	})
 }
 
-// etcd is a client of the virtual etcd "default". Its calls go to a node that the fault spares, and must not fail.
+// etcd is a client of the virtual etcd "default". Its calls go to a node that survives the fault, and must not fail.
 type etcd struct {
-	*scene
+	*scenario
 	conns [nodes]*grpc.ClientConn
 	home  *grpc.ClientConn
 
-	mu   sync.Mutex       // guards puts
-	puts map[int64]string // the key of each revision
+	// mu guards puts.
+	mu sync.Mutex
+	// puts maps each revision to the key that it wrote.
+	puts map[int64]string
 }
 
 func (e *etcd) failed(call string, err error) bool {
@@ -92,7 +95,7 @@ func (e *etcd) failed(call string, err error) bool {
 	return err != nil
 }
 
-// put returns the new revision.
+// put writes a key and returns the new revision.
 func (e *etcd) put(key string, lease int64) int64 {
 	r, err := pb.NewKVClient(e.home).Put(e.t.Context(), &pb.PutRequest{Key: []byte(key), Lease: lease})
 	if e.failed("Put", err) {
@@ -107,7 +110,7 @@ func (e *etcd) put(key string, lease int64) int64 {
 	return r.Header.Revision
 }
 
-// lease has one key.
+// lease is an etcd lease with one attached key.
 type lease struct {
 	id             int64
 	key            string
@@ -131,25 +134,26 @@ func (e *etcd) keepAlive(l lease) {
 	if e.failed("LeaseKeepAlive", err) {
 		return
 	}
-	stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv shows a failure
+	stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv reports any error
 	if r, err := stream.Recv(); !e.failed("LeaseKeepAlive", err) && r.TTL != leaseTTL {
 		e.t.Errorf("the lease that is kept alive has ended, %s", e.when(time.Now()))
 	}
 }
 
-// checkEnd checks when a watcher heard of the end of a lease.
+// checkEnd checks the time at which a watcher saw a lease expire.
 func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
 	const ttl = leaseTTL * time.Second
 	earliest, latest := l.asked.Add(ttl), l.granted.Add(ttl)
-	if earliest.After(e.strikeAt) {
-		if e.elects { // none ends within its time to live after an election
-			earliest = e.strikeAt.Add(ttl)
+	if earliest.After(e.faultAt) {
+		if e.elects { // an election restarts the TTL of every lease
+			earliest = e.faultAt.Add(ttl)
 		}
 		if e.elects || e.name == movedShard.name {
 			latest = resumed.Add(ttl)
 		}
 	}
-	// The docs give no figure for the last step. Leases are swept as fields are, and then the watcher's node reads the event.
+	// The docs give no figure for the last step. Leases are swept like hash fields, and then the watcher's node has to
+	// read the event.
 	latest = latest.Add(sweepMax + 8*e.delay)
 	e.t.Logf("%s has ended %v after the earliest and %v before the latest time", l.key, ended.Sub(earliest), latest.Sub(ended))
 	if ended.Before(earliest) || ended.After(latest) {
@@ -157,11 +161,13 @@ func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
 	}
 }
 
-// watcher follows all keys.
+// watcher watches all keys.
 type watcher struct {
-	node int // at first
+	// node is the node that the watcher connects to first.
+	node int
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	events  []*mvccpb.Event
 	deleted map[string]time.Time
 }
@@ -186,7 +192,7 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64
 		return err
 	}
 	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *next}
-	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}) // Recv shows a failure
+	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}) // Recv reports any error
 	for {
 		r, err := stream.Recv()
 		if err != nil {
@@ -194,7 +200,8 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64
 		}
 		w.mu.Lock()
 		for _, event := range r.Events {
-			w.events, *next = append(w.events, event), event.Kv.ModRevision+1
+			w.events = append(w.events, event)
+			*next = event.Kv.ModRevision + 1
 			if event.Type == mvccpb.Event_DELETE {
 				w.deleted[string(event.Kv.Key)] = time.Now()
 			}
@@ -203,14 +210,14 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64
 	}
 }
 
-// deletion returns when the watcher heard that a key is gone; zero: it has not.
+// deletion returns when the watcher saw the deletion of key, or the zero time if it has not.
 func (w *watcher) deletion(key string) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deleted[key]
 }
 
-func (w *watcher) lacks(revision int64) error {
+func (w *watcher) checkReached(revision int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if n := len(w.events); n == 0 || w.events[n-1].Kv.ModRevision < revision {
@@ -219,7 +226,8 @@ func (w *watcher) lacks(revision int64) error {
 	return nil
 }
 
-// checkEvents relies on each revision having one event: a put that was answered, or the end of a lease.
+// checkEvents checks a watcher's events. It assumes that each revision has one event: an acknowledged put, or the
+// expiry of a lease.
 func (e *etcd) checkEvents(w *watcher, first, last int64) {
 	for i, event := range w.events {
 		revision, key := first+int64(i), string(event.Kv.Key)

@@ -17,27 +17,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// countingConn calls a function when an export begins to compare the numbers of keys.
+// countingConn calls onCount when an export begins to compare key counts.
 type countingConn struct {
 	net.Conn
-	counts func()
+	onCount func()
 }
 
 func (c countingConn) Write(p []byte) (int, error) {
 	if bytes.Contains(p, []byte("keyspace")) {
-		c.counts()
+		c.onCount()
 	}
 	return c.Conn.Write(p)
 }
 
-// export runs an export, which calls counts when it first compares the numbers of keys.
-func (r *regions) export(to *redistest.Server, counts func()) *job {
-	counts = sync.OnceFunc(counts)
+// export starts an export, which calls onCount the first time that it compares key counts.
+func (r *regions) export(to *redistest.Server, onCount func()) *job {
+	onCount = sync.OnceFunc(onCount)
 	connect := func(_ context.Context, network, addr string) (net.Conn, error) {
 		conn, err := net.Dial(network, addr)
-		return countingConn{conn, counts}, err
+		return countingConn{conn, onCount}, err
 	}
-	e := &exporter.Export{From: r.place(), To: remote.Server{Addr: to.Addr, Connect: connect}, Say: r.t.Logf,
+	e := &exporter.Export{From: r.repo(), To: remote.Server{Addr: to.Addr, Connect: connect}, Say: r.t.Logf,
 		Dir:   filepath.Join(r.t.TempDir(), "d"),
 		Stage: func(string) (backup.Progress, func()) { return nil, func() {} },
 	}
@@ -47,10 +47,11 @@ func (r *regions) export(to *redistest.Server, counts func()) *job {
 	})
 }
 
-// TestAnExportNoticesAnUndoneFreeze, also when it has sent the last key, and if no record shows a serving cluster.
+// TestAnExportNoticesAnUndoneFreeze undoes a freeze after an export has sent its last key. The export must still get
+// the later writes, even if no archive record shows the cluster serving in between.
 func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
-	for _, serves := range []time.Duration{0, 3 * time.Second} {
-		t.Run(serves.String(), func(t *testing.T) {
+	for _, servingTime := range []time.Duration{0, 3 * time.Second} {
+		t.Run(servingTime.String(), func(t *testing.T) {
 			server := redistest.Start(t)
 			inRegions(t, 1, func(r *regions) {
 				t, ctx, primary := r.t, r.t.Context(), backupNodes{r.primary}
@@ -62,7 +63,7 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 				succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
 				command(t, r.primary.Client(), "SET", "later", "v")
 				close(thawed)
-				time.Sleep(serves)
+				time.Sleep(servingTime)
 				succeeds(t, backup.Freeze(ctx, primary))
 				succeeds(t, export.wait())
 				if has := server.Do(t, "KEYS", "*"); has != "*1\r\n$5\r\nlater\r\n" {
@@ -73,7 +74,8 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 	}
 }
 
-// TestAnExportKeepsTheKeysOfOthers, also when it is run again.
+// TestAnExportKeepsTheKeysOfOthers checks that a rerun export does not delete keys that other clients have written to
+// the target.
 func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 	server := redistest.Start(t)
 	inRegions(t, 1, func(r *regions) {
@@ -90,7 +92,8 @@ func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 	})
 }
 
-// TestAnExportNamesAllThatTheServerCannotStore, and changes nothing then.
+// TestAnExportNamesAllThatTheServerCannotStore checks that an export reports every key that the target cannot store,
+// and then changes nothing.
 func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 	server := redistest.Start(t, "--databases", "2", "--proto-max-bulk-len", "1mb")
 	inRegions(t, 1, func(r *regions) {
@@ -107,14 +110,15 @@ func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 	})
 }
 
-// TestAFreezeIsNotUndoneAfterAnExport, unless the operator insists. The next freeze is then an ordinary one.
+// TestAFreezeIsNotUndoneAfterAnExport checks that a freeze cannot be undone after an export, unless the operator
+// accepts the loss. The next freeze can be undone as usual.
 func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 	for name, key := range map[string][]byte{"directly": nil, "through the archive": locationKey} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
 			inRegions(t, 1, func(r *regions) {
 				r.key = key
-				r.followed()
+				r.startFollowing()
 				r.freeze()
 				succeeds(r.t, r.export(server, func() {}).wait())
 				for range 2 {
@@ -122,7 +126,7 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 				}
 				failsWith(r.t, r.takeOver(false).wait(), "was exported")
 				succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
-				r.catchesUp()
+				r.waitCaughtUp()
 				r.freeze()
 				succeeds(r.t, r.undo(backup.ThawOptions{}))
 			})

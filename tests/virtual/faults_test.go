@@ -20,9 +20,9 @@ import (
 const (
 	// failoverMax is "a wait of one or two seconds" in docs/faults.md, Networks.
 	failoverMax = 2 * time.Second
-	// recoveryMax is the time after a fault in which all must serve again: docs/testing.md, Chaos.
+	// recoveryMax is the time after a fault within which all nodes must serve again (docs/testing.md, Chaos).
 	recoveryMax = 30 * time.Second
-	// slowLink is the delay for which docs/faults.md, Networks, makes its promises too.
+	// slowLink is a link delay up to which the promises in docs/faults.md, Networks, still hold.
 	slowLink = 50 * time.Millisecond
 	// faultLasts is longer than the 2.5 s for which a node retries a Redis command.
 	faultLasts = 3 * time.Second
@@ -30,59 +30,69 @@ const (
 	pace = 100 * time.Millisecond
 )
 
-// fault is something that happens to a scene, and ends later.
+// fault is a failure that is injected into a scenario and undone later.
 type fault struct {
 	name         string
-	strike, mend func(*scene)
-	victim       func(*scene) int // the node that cannot serve meanwhile; nil: all can
-	elects       bool             // the leader is lost
-	deaf         bool             // the victim's clients hear nothing of it, not even that it is gone
-	delay        time.Duration    // of all links between nodes, also before and after
-	zoned        bool             // each node is in a zone of its own
+	inject, undo func(*scenario)
+	// victim returns the node that cannot serve during the fault. It is nil if all nodes can.
+	victim func(*scenario) int
+	// elects is true if the fault causes an election.
+	elects bool
+	// silent is true if the victim's clients receive nothing, not even a connection reset.
+	silent bool
+	// delay applies to all links between nodes, for the whole test.
+	delay time.Duration
+	// zoned is true if each node is in its own zone.
+	zoned bool
 }
 
-func leader(s *scene) int   { return s.leader }
-func follower(s *scene) int { return s.follower }
+func leader(s *scenario) int   { return s.leader }
+func follower(s *scenario) int { return s.follower }
 
-func kill(s *scene)    { s.Kill(s.victim) }
-func restart(s *scene) { s.Start(s.victim) }
-func isolate(s *scene) { s.Isolate(s.victim) }
-func unplug(s *scene)  { s.Unplug(s.victim) }
-func cutLink(s *scene) { s.Cut(s.leader, s.follower) }
-func heal(s *scene)    { s.Heal() }
-func move(s *scene)    { s.MoveShardOf(s.key) }
+func kill(s *scenario)    { s.Kill(s.victim) }
+func restart(s *scenario) { s.Start(s.victim) }
+func isolate(s *scenario) { s.Isolate(s.victim) }
+func unplug(s *scenario)  { s.Unplug(s.victim) }
+func cutLink(s *scenario) { s.Cut(s.leader, s.follower) }
+func heal(s *scenario)    { s.Heal() }
+func move(s *scenario)    { s.MoveShardOf(s.key) }
 
 var (
-	killedLeader     = fault{name: "killed-leader", strike: kill, mend: restart, victim: leader, elects: true}
-	killedFollower   = fault{name: "killed-follower", strike: kill, mend: restart, victim: follower}
-	isolatedLeader   = fault{name: "isolated-leader", strike: isolate, mend: heal, victim: leader, elects: true}
-	isolatedFollower = fault{name: "isolated-follower", strike: isolate, mend: heal, victim: follower}
-	unpluggedLeader  = fault{name: "unplugged-leader", strike: unplug, mend: heal, victim: leader, elects: true, deaf: true}
-	cutSlowLink      = fault{name: "cut-slow-link", strike: cutLink, mend: heal, delay: slowLink}
-	movedShard       = fault{name: "moved-shard", strike: move, mend: move}
+	killedLeader     = fault{name: "killed-leader", inject: kill, undo: restart, victim: leader, elects: true}
+	killedFollower   = fault{name: "killed-follower", inject: kill, undo: restart, victim: follower}
+	isolatedLeader   = fault{name: "isolated-leader", inject: isolate, undo: heal, victim: leader, elects: true}
+	isolatedFollower = fault{name: "isolated-follower", inject: isolate, undo: heal, victim: follower}
+	unpluggedLeader  = fault{name: "unplugged-leader", inject: unplug, undo: heal, victim: leader, elects: true, silent: true}
+	cutSlowLink      = fault{name: "cut-slow-link", inject: cutLink, undo: heal, delay: slowLink}
+	movedShard       = fault{name: "moved-shard", inject: move, undo: move}
 )
 
-// throughFaults runs a test once for each fault. Workloads have clients at all nodes, so a victim is
-// also some client's own node.
-func throughFaults(t *testing.T, key string, test func(*scene), more ...fault) {
+// throughFaults runs a test once for each fault. Workloads have clients at all nodes, so some clients are always
+// connected to the victim.
+func throughFaults(t *testing.T, key string, test func(*scenario), more ...fault) {
 	t.Parallel()
 	for _, f := range append(more, killedLeader, killedFollower, isolatedLeader, unpluggedLeader, cutSlowLink, movedShard) {
-		t.Run(f.name, func(t *testing.T) { play(t, f, key, test) })
+		t.Run(f.name, func(t *testing.T) { runScenario(t, f, key, test) })
 	}
 }
 
-// scene is a cluster of three nodes, a fault, and the clients that go through it.
-type scene struct {
+// scenario is a cluster of three nodes, a fault, and the clients that run during the fault.
+type scenario struct {
 	*nodetest.Cluster
 	fault
 	t *testing.T
 
-	key              string // the fault aims at its group
-	leader, follower int    // of that group at first. The follower leads the other group of data, if it can
-	victim           int    // -1: none
-	strikeAt         time.Time
+	// key selects the group that the fault targets.
+	key string
+	// leader and follower are the initial nodes of that group. If possible, follower is the node that leads the other
+	// data group.
+	leader, follower int
+	// victim is the node that cannot serve during the fault, or -1.
+	victim  int
+	faultAt time.Time
 
-	ctx     context.Context // ends when the clients should stop
+	// ctx ends when the clients should stop.
+	ctx     context.Context
 	stop    context.CancelFunc
 	clients sync.WaitGroup
 }
@@ -92,8 +102,8 @@ const (
 	shards = 8
 )
 
-// play runs a test in a new scene.
-func play(t *testing.T, f fault, key string, test func(*scene)) {
+// runScenario runs a test in a new scenario.
+func runScenario(t *testing.T, f fault, key string, test func(*scenario)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
@@ -101,21 +111,22 @@ func play(t *testing.T, f fault, key string, test func(*scene)) {
 			addInZones(c, "a", "b", "c")
 		}
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
-		c.LeadersRest = false // after a fault, that would cost half a minute
+		c.LeadersRest = false // waiting for the leaders to settle would take half a minute after each fault
 		c.Delay(f.delay)
-		s := &scene{Cluster: c, fault: f, t: t, key: key}
+		s := &scenario{Cluster: c, fault: f, t: t, key: key}
 		s.ctx, s.stop = context.WithCancel(t.Context())
 		defer s.finish()
 		_, group := c.Locate(key)
-		s.aimAt(group)
+		s.targetGroup(group)
 		test(s)
 	})
 }
 
-// aimAt chooses the group whose nodes the fault strikes.
-func (s *scene) aimAt(group uint64) {
+// targetGroup selects the group whose nodes the fault affects.
+func (s *scenario) targetGroup(group uint64) {
 	s.leader = s.Leader(group)
-	s.follower, s.victim = (s.leader+1)%nodes, -1
+	s.follower = (s.leader + 1) % nodes
+	s.victim = -1
 	for _, key := range keyOfEachGroup(s.Cluster) {
 		if other := s.LeaderOf(key); other != s.leader {
 			s.follower = other
@@ -126,73 +137,74 @@ func (s *scene) aimAt(group uint64) {
 	}
 }
 
-// plan sets the time of the strike, so that clients can aim at it. It falls anywhere between the
-// nodes' heartbeats, and never on the whole milliseconds at which messages arrive.
-func (s *scene) plan(after time.Duration) {
-	s.strikeAt = time.Now().Add(after + rand.N(pace).Truncate(time.Millisecond) + time.Millisecond/2)
+// scheduleFault sets the time of the fault, so that clients can time their calls around it. The time falls at a random
+// point between heartbeats, and never on a whole millisecond, when messages arrive.
+func (s *scenario) scheduleFault(after time.Duration) {
+	s.faultAt = time.Now().Add(after + rand.N(pace).Truncate(time.Millisecond) + time.Millisecond/2)
 }
 
-// suffer lets the fault strike as planned, and ends it after faultLasts.
-func (s *scene) suffer() {
-	s.begin()
-	s.end()
+// runFault injects the fault at its scheduled time, and undoes it after faultLasts.
+func (s *scenario) runFault() {
+	s.beginFault()
+	s.endFault()
 }
 
-func (s *scene) begin() {
-	if time.Now().After(s.strikeAt) {
-		s.t.Fatalf("the test is %v late for its fault", time.Since(s.strikeAt))
+func (s *scenario) beginFault() {
+	if time.Now().After(s.faultAt) {
+		s.t.Fatalf("the test is %v late for its fault", time.Since(s.faultAt))
 	}
-	sleepUntil(s.strikeAt)
-	s.strike(s)
+	sleepUntil(s.faultAt)
+	s.inject(s)
 }
 
-// end waits until the fault has lasted long enough, ends it, and waits until the cluster has settled.
-func (s *scene) end() {
-	sleepUntil(s.strikeAt.Add(faultLasts))
-	s.mend(s)
+// endFault undoes the fault once it has lasted for faultLasts, and waits until the cluster has settled.
+func (s *scenario) endFault() {
+	sleepUntil(s.faultAt.Add(faultLasts))
+	s.undo(s)
 	wait.Promised(s.t, recoveryMax, s.Unsettled)
 }
 
-// every calls f at a steady pace until the scene finishes. One call is under way at the strike.
-func (s *scene) every(period time.Duration, f func()) {
-	aimed := s.strikeAt.Add(-time.Millisecond - rand.N(4*time.Millisecond))
+// every calls f once per period until the scenario finishes. The calls are timed so that one is in flight when the
+// fault begins.
+func (s *scenario) every(period time.Duration, f func()) {
+	anchor := s.faultAt.Add(-time.Millisecond - rand.N(4*time.Millisecond))
 	s.clients.Go(func() {
 		for {
 			select {
 			case <-s.ctx.Done():
 				return
-			case <-time.After(period - (time.Since(aimed)%period+period)%period):
+			case <-time.After(period - (time.Since(anchor)%period+period)%period):
 				f()
 			}
 		}
 	})
 }
 
-// at calls f at a time that counts from the strike.
-func (s *scene) at(offset time.Duration, f func()) {
+// at calls f at the given offset from the start of the fault.
+func (s *scenario) at(offset time.Duration, f func()) {
 	s.clients.Go(func() {
-		sleepUntil(s.strikeAt.Add(offset))
+		sleepUntil(s.faultAt.Add(offset))
 		f()
 	})
 }
 
 // finish stops the clients, and waits for their last calls.
-func (s *scene) finish() {
+func (s *scenario) finish() {
 	s.stop()
 	s.clients.Wait()
 }
 
-// spared lists the nodes that serve all the time.
-func (s *scene) spared() []int {
+// survivors returns the nodes that keep serving during the fault.
+func (s *scenario) survivors() []int {
 	return slices.DeleteFunc([]int{0, 1, 2}, func(i int) bool { return i == s.victim })
 }
 
-// when describes a time for a message.
-func (s *scene) when(t time.Time) string {
-	return fmt.Sprintf("%+.3f s from the strike", t.Sub(s.strikeAt).Seconds())
+// when formats a time relative to the start of the fault.
+func (s *scenario) when(t time.Time) string {
+	return fmt.Sprintf("%+.3f s from the fault", t.Sub(s.faultAt).Seconds())
 }
 
-// keyOfEachGroup returns a key for each group of data, in the order of their IDs.
+// keyOfEachGroup returns one key in each data group, in the order of the group IDs.
 func keyOfEachGroup(c *nodetest.Cluster) (keys []string) {
 	m := c.Map()
 	for _, g := range m.Groups {
@@ -215,14 +227,15 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// longest keeps the longest of some times. It is safe for concurrent use.
-type longest struct {
-	mu   sync.Mutex // guards what follows
+// maxDuration tracks the longest of several durations. It is safe for concurrent use.
+type maxDuration struct {
+	// mu guards the fields below.
+	mu   sync.Mutex
 	time time.Duration
 	what string
 }
 
-func (l *longest) note(d time.Duration, format string, args ...any) {
+func (l *maxDuration) record(d time.Duration, format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if d > l.time || l.what == "" {
@@ -230,8 +243,8 @@ func (l *longest) note(d time.Duration, format string, args ...any) {
 	}
 }
 
-// atMost checks the longest time since its last call, and returns it.
-func (l *longest) atMost(t *testing.T, limit time.Duration) time.Duration {
+// atMost checks that the longest duration since its last call is within limit, and returns that duration.
+func (l *maxDuration) atMost(t *testing.T, limit time.Duration) time.Duration {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()

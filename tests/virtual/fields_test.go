@@ -10,42 +10,42 @@ import (
 )
 
 const (
-	// sweepMax is "removed up to 0.2 s later" in docs/redis.md, Differences. A group rounds
-	// the time up to 100 ms, and its leader looks every 100 ms for what is due. Two log writes follow.
+	// sweepMax is "removed up to 0.2 s later" in docs/redis.md, Differences. A group rounds an expiry time up to 100
+	// ms, and its leader checks for expired data every 100 ms. Two log writes follow.
 	sweepMax = 200*time.Millisecond + 10*memnet.Latency
-	// sweepAgainMax is when a group asks again for a sweep that a fault has swallowed. The docs give
-	// no figure: it is twice sweepAgain of shardkv/internal/machine.
+	// sweepAgainMax is the time within which a group retries a sweep that was lost in a fault. The docs give no
+	// figure, so it is twice sweepAgain of shardkv/internal/machine.
 	sweepAgainMax = 2 * time.Second
 )
 
-// sweptBy returns by when something that expires must be removed.
-func (s *scene) sweptBy(expiry time.Time) time.Time {
+// sweptBy returns the time by which data with the given expiry must have been removed.
+func (s *scenario) sweptBy(expiry time.Time) time.Time {
 	by := expiry.Add(sweepMax + 4*s.delay)
 	switch {
-	case by.Before(s.strikeAt):
+	case by.Before(s.faultAt):
 		return by
-	case s.name == movedShard.name || by.After(s.strikeAt.Add(faultLasts)): // after a fault, leaderships return at any moment
+	case s.name == movedShard.name || by.After(s.faultAt.Add(faultLasts)): // after a fault, leadership can move back at any time
 		by = by.Add(sweepAgainMax)
 	}
 	if s.elects {
-		return later(by, s.strikeAt.Add(failoverMax+sweepAgainMax))
+		return later(by, s.faultAt.Add(failoverMax+sweepAgainMax))
 	}
 	return by
 }
 
-// TestFieldsExpireOnTime: fields of a hash expire one after another, before, during and after a fault.
-// Each node shows a field until its time and never after. A hash whose only field has expired is removed.
+// TestFieldsExpireOnTime lets the fields of a hash expire one by one before, during and after a fault. Each node must
+// return a field until its expiry and never after. A hash must be removed once its only field has expired.
 func TestFieldsExpireOnTime(t *testing.T) {
 	const fields, step = 18, 230 * time.Millisecond
-	throughFaults(t, "{hash}", func(s *scene) {
-		s.plan(time.Second + 20*s.delay)
+	throughFaults(t, "{hash}", func(s *scenario) {
+		s.scheduleFault(time.Second + 20*s.delay)
 		writer, expiries, exists := s.dial(s.leader), make([]time.Time, fields), []any{"EXISTS"}
 		s.must(writer, "HSET", s.key, "stays", 1)
 		for f := range expiries {
-			expiries[f] = s.strikeAt.Add(time.Duration(f-2) * step).Truncate(time.Millisecond)
+			expiries[f] = s.faultAt.Add(time.Duration(f-2) * step).Truncate(time.Millisecond)
 			exists = append(exists, fmt.Sprint(s.key, f))
 			for _, hash := range []any{s.key, exists[1+f]} {
-				writer.send("HSETEX", hash, "PXAT", expiries[f].UnixMilli(), "FIELDS", 1, f, 1) // receive shows a failure
+				writer.send("HSETEX", hash, "PXAT", expiries[f].UnixMilli(), "FIELDS", 1, f, 1) // receive reports any error
 			}
 		}
 		for range 2 * fields {
@@ -76,21 +76,21 @@ func TestFieldsExpireOnTime(t *testing.T) {
 		count := func(c *conn) {
 			began := time.Now()
 			reply, err := c.do(exists...)
-			least, most := 0, 0
+			wantMin, wantMax := 0, 0
 			for _, expiry := range expiries {
 				if expiry.After(time.Now()) {
-					least++
+					wantMin++
 				}
 				if s.sweptBy(expiry).After(began) {
-					most++
+					wantMax++
 				}
 			}
-			if s.served(c, err) && (reply.(int) < least || reply.(int) > most) {
-				s.t.Errorf("%v has %d of the hashes with one field, %s; want %d to %d", c, reply, s.when(began), least, most)
+			if s.served(c, err) && (reply.(int) < wantMin || reply.(int) > wantMax) {
+				s.t.Errorf("%v has %d of the hashes with one field, %s; want %d to %d", c, reply, s.when(began), wantMin, wantMax)
 			}
 		}
 		for i := range nodes {
-			// Each node is asked just before and just after each expiry.
+			// Read at each node just before and just after each expiry.
 			early, late := s.dial(i), s.dial(i)
 			for c, offset := range map[*conn]time.Duration{early: -7*time.Millisecond - 4*s.delay, late: time.Microsecond} {
 				s.clients.Go(func() {
@@ -103,9 +103,9 @@ func TestFieldsExpireOnTime(t *testing.T) {
 				})
 			}
 		}
-		counter := s.dial(s.spared()[0])
+		counter := s.dial(s.survivors()[0])
 		s.every(pace, func() { count(counter) })
-		s.suffer()
+		s.runFault()
 		sleepUntil(s.sweptBy(expiries[fields-1]))
 		s.finish()
 		for i := range nodes {

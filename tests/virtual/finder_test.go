@@ -13,49 +13,50 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// switchMax is "+switch-master after half a second" in docs/redis.md, If a node fails. A node looks at
-// its peers every 50 ms, and the message has to travel.
+// switchMax is "+switch-master after half a second" in docs/redis.md, If a node fails. It adds the 50 ms between a
+// node's checks of its peers, and the latency of the message.
 const switchMax = 550*time.Millisecond + 2*memnet.Latency
 
-// TestAClusterClientGoesOn: go-redis, when one of its nodes is killed. For finder clients the docs
-// promise "within seconds". The limit is that of any failover.
+// TestAClusterClientGoesOn checks that the cluster client of go-redis continues when one of its nodes is killed. The
+// docs promise "within seconds" for finder clients. The test uses the general limit for a failover.
 //
 // The client dials only once for each attempt. By default it dials five times with pauses of 100 ms,
 // whatever the cluster does, and then needs 1.6 to 2.5 s.
 func TestAClusterClientGoesOn(t *testing.T) {
-	play(t, killedLeader, "key:0", func(s *scene) {
-		s.waitNamed()
+	runScenario(t, killedLeader, "key:0", func(s *scenario) {
+		s.waitAdvertised()
 		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.Finder(0), s.Finder(1), s.Finder(2)}, Dialer: s.Dial, DialerRetries: 1})
 		defer r.Close()
 		set := func(key string) error { return r.Set(s.t.Context(), key, 1, 0).Err() }
 		s.writeAll(set)
-		s.plan(0)
-		s.begin()
+		s.scheduleFault(0)
+		s.beginFault()
 		s.writeAll(set).atMost(s.t, failoverMax)
 	})
 }
 
-// TestASentinelClientGoesOn: its master is killed or lost. It hears of the new one from another node, and writes there.
+// TestASentinelClientGoesOn kills or unplugs the master of a Sentinel client. The client must learn of the new master
+// from another node, and write there.
 //
-// The test speaks the protocol itself. The Sentinel client of go-redis holds a mutex while it waits for
-// the network, and virtual time stands still while a goroutine waits for a mutex.
+// The test uses a raw connection. The Sentinel client of go-redis holds a mutex while it waits for the network, and
+// virtual time cannot advance while a goroutine waits for a mutex.
 func TestASentinelClientGoesOn(t *testing.T) {
 	t.Parallel()
 	for _, f := range []fault{killedLeader, unpluggedLeader} {
 		t.Run(f.name, func(t *testing.T) {
-			play(t, f, "", func(s *scene) {
-				s.waitNamed()
+			runScenario(t, f, "", func(s *scenario) {
+				s.waitAdvertised()
 				s.victim = s.masterAt(0)
-				listener := s.sentinel(s.spared()[0])
+				listener := s.sentinel(s.survivors()[0])
 				s.must(listener, "SUBSCRIBE +switch-master")
-				s.plan(0)
-				s.begin()
+				s.scheduleFault(0)
+				s.beginFault()
 				message, err := listener.receive(recoveryMax)
 				if err != nil {
 					s.t.Fatal(err)
 				}
-				var heard longest
-				heard.note(time.Since(s.strikeAt), "until +switch-master")
+				var heard maxDuration
+				heard.record(time.Since(s.faultAt), "until +switch-master")
 				heard.atMost(s.t, switchMax)
 
 				text := message.([]any)[2].(string) // name, old host and port, new host and port
@@ -71,8 +72,9 @@ func TestASentinelClientGoesOn(t *testing.T) {
 	}
 }
 
-// writeAll writes 18 keys in turn, with pauses of 10 ms, until each was written. It returns the time since the strike.
-func (s *scene) writeAll(set func(key string) error) *longest {
+// writeAll writes 18 keys in turn, 10 ms apart, until each has been written. It returns the time since the fault
+// began.
+func (s *scenario) writeAll(set func(key string) error) *maxDuration {
 	const keys = 18
 	for k, written, began := 0, make(map[int]bool), time.Now(); len(written) < keys; k = (k + 1) % keys {
 		time.Sleep(10 * time.Millisecond)
@@ -82,25 +84,25 @@ func (s *scene) writeAll(set func(key string) error) *longest {
 			s.t.Fatal(err)
 		}
 	}
-	return &longest{time: time.Since(s.strikeAt), what: "until all keys were written again"}
+	return &maxDuration{time: time.Since(s.faultAt), what: "until all keys were written again"}
 }
 
-func (s *scene) sentinel(node int) *conn { return &conn{c: s.Cluster, node: node, finder: true} }
+func (s *scenario) sentinel(node int) *conn { return &conn{c: s.Cluster, node: node, finder: true} }
 
-// waitNamed waits until each node names all of them to clients.
-func (s *scene) waitNamed() {
+// waitAdvertised waits until every node advertises all nodes to clients.
+func (s *scenario) waitAdvertised() {
 	for i := range nodes {
 		c := s.sentinel(i)
 		wait.For(s.t, "all nodes take clients", func() bool { return len(s.must(c, "CLUSTER SHARDS").([]any)) == nodes })
 	}
 }
 
-// masterAt returns the node that another one names to Sentinel clients.
-func (s *scene) masterAt(node int) int {
+// masterAt returns the master that node reports to Sentinel clients.
+func (s *scenario) masterAt(node int) int {
 	addr := s.must(s.sentinel(node), "SENTINEL get-master-addr-by-name mymaster").([]any)
 	return s.nodeAt(addr[0], addr[1])
 }
 
-func (s *scene) nodeAt(host, port any) int {
+func (s *scenario) nodeAt(host, port any) int {
 	return slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return s.RESP(i) == fmt.Sprint(host, ":", port) })
 }

@@ -25,7 +25,7 @@ import (
 
 var threeGroups = cluster.Shape{Shards: 4, Groups: 3}
 
-// forwardedClient returns a client that knows only nodetest.Forwarded.
+// forwardedClient returns a client whose only server address is nodetest.Forwarded.
 func forwardedClient(t *testing.T, dial nodetest.Dialer, o client.Options) *client.Client {
 	o.Servers = []string{nodetest.Forwarded}
 	o.Dialer = &client.GRPCDialer{Credentials: o.Credentials, Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
@@ -35,7 +35,7 @@ func forwardedClient(t *testing.T, dial nodetest.Dialer, o client.Options) *clie
 	return kv
 }
 
-// useEveryFeature needs the leaders of all groups, and each kind of connection.
+// useEveryFeature makes calls that reach the leaders of all groups and use every kind of connection.
 func useEveryFeature(t *testing.T, kv *client.Client) {
 	t.Helper()
 	const keys = 12

@@ -6,30 +6,33 @@ import (
 	"time"
 )
 
-// TestPipelinesKeepTheirOrder: the pipelines of several connections share frames, while transactions lock their keys
-// and so have single commands refused. Each command must take effect once, and after those before it.
+// TestPipelinesKeepTheirOrder sends pipelines from several connections, which share frames. Meanwhile transactions
+// lock the keys, so that the groups refuse individual commands. Each command must take effect exactly once, and after
+// the commands before it.
 func TestPipelinesKeepTheirOrder(t *testing.T) {
-	throughFaults(t, "pipelined", func(s *scene) {
-		s.plan(time.Second)
+	throughFaults(t, "pipelined", func(s *scenario) {
+		s.scheduleFault(time.Second)
 		for i := range 2 * nodes {
-			p := &pipeliner{scene: s, conn: s.dial(i % nodes)}
+			p := &pipeliner{scenario: s, conn: s.dial(i % nodes)}
 			p.keys = []string{fmt.Sprintf("{%s}%d", s.key, i), fmt.Sprint("a", i), fmt.Sprint("b", i)}
 			s.every(4*pace, p.count)
 			locker := s.dial((i + 1) % nodes)
 			s.every(12*pace, func() { p.lock(locker) })
 		}
-		s.suffer()
+		s.runFault()
 		s.finish()
 	})
 }
 
-// pipeliner is a connection that counts in strings and in lists of its own.
+// pipeliner is a connection that increments its own counters and appends to its own lists.
 type pipeliner struct {
-	*scene
+	*scenario
 	conn *conn
 	keys []string
-	n    int  // that all of them have
-	lost bool // a command has failed, so that is not known
+	// n is the value of every counter and the length of every list.
+	n int
+	// lost is true once a command has failed, which leaves n unknown.
+	lost bool
 }
 
 func (p *pipeliner) count() {
@@ -39,7 +42,7 @@ func (p *pipeliner) count() {
 	var want []any
 	for _, key := range p.keys {
 		for n := p.n + 1; n <= p.n+2; n++ {
-			p.conn.send("INCR", key) // receive shows a failure
+			p.conn.send("INCR", key) // receive reports any error
 			p.conn.send("RPUSH", key+"-list", "x")
 			p.conn.send("GET", key)
 			p.conn.send("LLEN", key+"-list")
@@ -48,11 +51,13 @@ func (p *pipeliner) count() {
 	}
 	p.n += 2
 	for i, one := range want {
-		if p.lost = p.conn.nc == nil; p.lost {
+		p.lost = p.conn.nc == nil
+		if p.lost {
 			return
 		}
 		got, err := p.conn.receive(readTimeout)
-		if p.lost = !p.served(p.conn, err); p.lost {
+		p.lost = !p.served(p.conn, err)
+		if p.lost {
 			return
 		}
 		if got != one {
@@ -61,12 +66,12 @@ func (p *pipeliner) count() {
 	}
 }
 
-// lock runs a transaction on the keys that changes none of them.
+// lock runs a transaction that locks the keys without changing them.
 func (p *pipeliner) lock(c *conn) {
 	c.do("MULTI")
 	for _, key := range p.keys {
 		c.do("PERSIST", key)
 		c.do("PERSIST", key+"-list")
 	}
-	c.do("EXEC") // it only has to disturb
+	c.do("EXEC") // the result does not matter
 }

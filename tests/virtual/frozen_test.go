@@ -18,7 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// TestALaggingFollowerServesNoReadAfterAFreeze: it learns of the freeze only while it waits for the read's index.
+// TestALaggingFollowerServesNoReadAfterAFreeze reads at a follower that learns of a freeze only while it waits for the
+// read index. The read must be refused.
 func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -26,7 +27,7 @@ func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
 		_, group := c.Locate("key")
 		leader, id := c.Leader(group), c.Map().GetClusterId()
 		follower := (leader + 1) % 3
-		if follower == c.Leader(1) { // The freeze's event would wait for the slow link.
+		if follower == c.Leader(1) { // avoid the config group's leader, or the freeze's event would wait for the slow link
 			follower = (leader + 2) % 3
 		}
 		c.Net.Delay(c.Nodes[leader].Host, c.Nodes[follower].Host, 100*time.Millisecond)
@@ -42,7 +43,8 @@ func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
 	})
 }
 
-// TestAFrozenClusterLetsNobodyWait, and tells load balancers. One of the two nodes has no shards.
+// TestAFrozenClusterLetsNobodyWait checks that a freeze ends all subscriptions and blocking commands, and that
+// /servingz reports it to load balancers. One of the two nodes has no shards.
 func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestTheConfigGroupIsSpreadOverZones: nodes join zone by zone, so the first three have the config group.
+// TestTheConfigGroupIsSpreadOverZones adds nodes zone by zone, so that the config group starts out in a single zone.
+// It must spread as further zones appear.
 func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -47,7 +48,7 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 		for i := range 3 {
 			c.Kill(i)
 		}
-		c.Map() // needs a majority of the config group
+		c.Map() // fails unless the config group still has a majority
 		if _, err := c.Client(3).Put(t.Context(), "key", nil); err != nil {
 			t.Errorf("without zone a: %v", err)
 		}

@@ -23,24 +23,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// importing is a cluster, and a master with some counters.
-type importing struct {
+// importFixture is a cluster, and a fake Redis master with some counters to import.
+type importFixture struct {
 	t      *testing.T
 	c      *nodetest.Cluster
-	keys   *client.Client
+	kv     *client.Client
 	master *redisMaster
 	temp   string
 
 	acceptLoss bool
-	// onNote gets the messages of commands, unless it is nil.
+	// onNote, if not nil, receives the messages that import commands print.
 	onNote func(string)
 }
 
-func testImport(t *testing.T, nodes int, test func(*importing)) {
+func testImport(t *testing.T, nodes int, test func(*importFixture)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
-		s := &importing{t: t, c: c, keys: c.Client(), master: newRedisMaster(), temp: t.TempDir()}
+		s := &importFixture{t: t, c: c, kv: c.Client(), master: newRedisMaster(), temp: t.TempDir()}
 		defer s.master.cut(true)
 		for i := range 20 {
 			s.master.increment(fmt.Sprint("counter", i))
@@ -49,18 +49,18 @@ func testImport(t *testing.T, nodes int, test func(*importing)) {
 	})
 }
 
-// writer returns a client whose writes pass during an import.
-func (s *importing) writer() (*client.Client, error) {
+// writer returns a client that may write during an import.
+func (s *importFixture) writer() (*client.Client, error) {
 	return client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
 		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
 }
 
-// command runs something as flotilla import does, with a client of its own.
-func (s *importing) command(do func(*importer.Import) error) error {
+// command runs do with a new importer and its own client, as flotilla import would.
+func (s *importFixture) command(do func(*importer.Import) error) error {
 	return s.commandThrough(backupNodes{s.c}, do)
 }
 
-func (s *importing) commandThrough(nodes backup.Cluster, do func(*importer.Import) error) error {
+func (s *importFixture) commandThrough(nodes backup.Cluster, do func(*importer.Import) error) error {
 	keys, err := s.writer()
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *importing) commandThrough(nodes backup.Cluster, do func(*importer.Impor
 	return do(importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
 }
 
-// liveImport is an import that runs beside the test.
+// liveImport is an import that runs in the background.
 type liveImport struct {
 	*importer.Import
 	t     *testing.T
@@ -82,9 +82,9 @@ type liveImport struct {
 	err   error
 }
 
-func (s *importing) start() *liveImport { return s.startThrough(backupNodes{s.c}) }
+func (s *importFixture) start() *liveImport { return s.startThrough(backupNodes{s.c}) }
 
-func (s *importing) startThrough(nodes backup.Cluster) *liveImport {
+func (s *importFixture) startThrough(nodes backup.Cluster) *liveImport {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	l, made := &liveImport{t: s.t, ended: make(chan struct{})}, make(chan *importer.Import)
 	l.kill = func() { cancel(); <-l.ended }
@@ -100,8 +100,8 @@ func (s *importing) startThrough(nodes backup.Cluster) *liveImport {
 	return l
 }
 
-// inStep waits until the import has all that the master has now.
-func (l *liveImport) inStep() *liveImport {
+// waitCaughtUp waits until the import has applied everything that the master has now.
+func (l *liveImport) waitCaughtUp() *liveImport {
 	l.t.Helper()
 	began := time.Now()
 	wait.NoError(l.t, func() error {
@@ -118,8 +118,8 @@ func (l *liveImport) inStep() *liveImport {
 	return l
 }
 
-// ends waits until the import has ended, with an error that has all the texts, or with none if there are none.
-func (l *liveImport) ends(texts ...string) {
+// wantEnd waits for the import to end with an error that contains all texts. Without texts, it must end successfully.
+func (l *liveImport) wantEnd(texts ...string) {
 	l.t.Helper()
 	select {
 	case <-l.ended:
@@ -141,12 +141,12 @@ func failsWith(t *testing.T, err error, texts ...string) {
 	}
 }
 
-func (s *importing) finish(stopped bool) error {
+func (s *importFixture) finish(stopped bool) error {
 	return s.command(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), stopped) })
 }
 
-// load raises counters until stop is called.
-func (s *importing) load() (stop func()) {
+// load increments counters at the master until stop is called.
+func (s *importFixture) load() (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -157,8 +157,8 @@ func (s *importing) load() (stop func()) {
 	return func() { cancel(); running.Wait() }
 }
 
-// has checks that the cluster is open, and has exactly these keys.
-func (s *importing) has(counters map[string]int) {
+// wantKeys checks that the cluster is open for writes, and has exactly the given counters.
+func (s *importFixture) wantKeys(counters map[string]int) {
 	s.t.Helper()
 	want, got := map[string]string{"open": "yes"}, make(map[string]string)
 	s.master.with(func() {
@@ -166,24 +166,25 @@ func (s *importing) has(counters map[string]int) {
 			want[key] = fmt.Sprint(n)
 		}
 	})
-	_, err := s.keys.Put(s.t.Context(), "open", []byte("yes"))
+	_, err := s.kv.Put(s.t.Context(), "open", []byte("yes"))
 	succeeds(s.t, err)
-	for item, err := range s.keys.Scan(s.t.Context()) {
+	for item, err := range s.kv.Scan(s.t.Context()) {
 		succeeds(s.t, err)
 		got[item.Key] = string(item.Value)
 	}
 	if !maps.Equal(got, want) {
 		s.t.Fatalf("the cluster has %v, want %v", got, want)
 	}
-	_, err = s.keys.Delete(s.t.Context(), "open")
+	_, err = s.kv.Delete(s.t.Context(), "open")
 	succeeds(s.t, err)
 }
 
-// TestAnImportAppliesEachWriteOnce while importers, links and nodes fail, and the source fails over.
+// TestAnImportAppliesEachWriteOnce checks that each write is applied exactly once while importers, links and nodes
+// fail, and the source fails over.
 func TestAnImportAppliesEachWriteOnce(t *testing.T) {
-	testImport(t, 3, func(s *importing) {
+	testImport(t, 3, func(s *importFixture) {
 		s.c.Delay(2 * time.Millisecond)
-		stop, live := s.load(), s.start().inStep()
+		stop, live := s.load(), s.start().waitCaughtUp()
 		defer stop()
 		for round := range 8 {
 			time.Sleep(rand.N(200 * time.Millisecond))
@@ -196,13 +197,13 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 			case 2:
 				victim := s.c.LeaderOf("flotilla:import")
 				s.c.Kill(victim)
-				live.inStep()
+				live.waitCaughtUp()
 				s.c.Start(victim)
 				s.c.WaitReady(victim)
 			case 3:
 				s.master.failOver(0)
 			}
-			live.inStep()
+			live.waitCaughtUp()
 		}
 		s.c.Settle()
 		began := time.Now()
@@ -210,66 +211,71 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 		if took := time.Since(began); took > time.Second {
 			s.t.Errorf("finish took %v", took)
 		}
-		live.ends()
-		if s.has(s.master.counters); s.master.copies != 1 {
+		live.wantEnd()
+		s.wantKeys(s.master.counters)
+		if s.master.copies != 1 {
 			s.t.Errorf("the source has made %d copies", s.master.copies)
 		}
 	})
 }
 
-// TestAnImportKeepsRenewedKeys stops the importer for longer than the margin of the held clock.
+// TestAnImportKeepsRenewedKeys stops the importer for longer than backup.ClockMargin while the source keeps renewing a
+// key's TTL. The key must not expire in the cluster.
 func TestAnImportKeepsRenewedKeys(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		soon := func() int64 { return time.Now().Add(10 * time.Second).UnixMilli() }
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		s.master.send(fmt.Sprint("SET session 1 PXAT ", soon()))
-		live.inStep().kill()
+		live.waitCaughtUp().kill()
 		for range 16 {
 			time.Sleep(5 * time.Second)
 			s.master.send(fmt.Sprint("PEXPIREAT session ", soon()))
 		}
 		failsWith(s.t, s.finish(false), "more than 1s behind", "Nothing was changed")
-		s.start().inStep()
+		s.start().waitCaughtUp()
 		succeeds(s.t, s.finish(false))
 		s.master.counters["session"] = 1
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestAnImportStopsBeforeACommandThatFails: all before it is applied, and nothing after it.
+// TestAnImportStopsBeforeACommandThatFails checks that all commands before a failing one are applied, and none after
+// it.
 func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		s.master.send("SET a 1", "INCR a", "INCR a", "LPUSH a x", "INCR a", "SET b 1")
-		live.ends(`"LPUSH" on "a"`, "WRONGTYPE", "flotilla backup abandon import")
-		s.start().ends(`"LPUSH" on "a"`)
-		if item, err := s.keys.Get(s.t.Context(), "a"); string(item.Value) != "3" {
+		live.wantEnd(`"LPUSH" on "a"`, "WRONGTYPE", "flotilla backup abandon import")
+		s.start().wantEnd(`"LPUSH" on "a"`)
+		if item, err := s.kv.Get(s.t.Context(), "a"); string(item.Value) != "3" {
 			s.t.Errorf("a is %q, %v", item.Value, err)
 		}
 		succeeds(s.t, s.abandon())
-		s.has(nil)
+		s.wantKeys(nil)
 		failsWith(s.t, s.finish(false), "no import is under way")
 	})
 }
 
-// TestAnImportSaysThatItHasMore when a transaction fails, although there was none behind the last one.
+// TestAnImportSaysThatItHasMore checks that the stored position reports pending commands after a transaction has
+// failed, even though none were pending after the previous transaction.
 func TestAnImportSaysThatItHasMore(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		s.master.send("LPUSH counter0 x")
-		live.ends("WRONGTYPE")
-		item, err := s.keys.Get(s.t.Context(), backup.ImportKey)
+		live.wantEnd("WRONGTYPE")
+		item, err := s.kv.Get(s.t.Context(), backup.ImportKey)
 		if !bytes.Contains(item.Value, []byte(`"more":true`)) {
 			s.t.Errorf("the position is %s, %v", item.Value, err)
 		}
 	})
 }
 
-// TestAnImportFetchesNoPages: writes to large collections of other groups take only the round trips of a transaction.
+// TestAnImportFetchesNoPages checks that writes to large collections in other groups need only the round trips of a
+// transaction.
 func TestAnImportFetchesNoPages(t *testing.T) {
-	testImport(t, 3, func(s *importing) {
+	testImport(t, 3, func(s *importFixture) {
 		const sets, members, delay = 8, 1000, 50 * time.Millisecond
-		live, long := s.start().inStep(), strings.Repeat("m", 20)
+		live, long := s.start().waitCaughtUp(), strings.Repeat("m", 20)
 		apply := func(command func(i int) string) time.Duration {
 			want := live.Status().Commands + sets
 			s.master.send("MULTI")
@@ -293,7 +299,8 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 		s.c.Delay(delay)
 		blind := apply(func(i int) string { return fmt.Sprint("SET {z", i, "} v") })
 		paged := apply(func(i int) string { return fmt.Sprint("ZINCRBY z", i, " 500 ", long, 7) })
-		if s.t.Log(blind, paged); paged > 16*delay { // the transaction takes 12, and with a fetch 20
+		s.t.Log(blind, paged)
+		if paged > 16*delay { // a transaction takes 12 delays, or 20 if it fetches pages
 			s.t.Errorf("ZINCRBY takes %v, and SET %v", paged, blind)
 		}
 		s.c.Delay(0)
@@ -301,78 +308,88 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 }
 
 func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		for want, spoil := range map[string]func([]byte) []byte{
+	testImport(t, 1, func(s *importFixture) {
+		for want, corrupt := range map[string]func([]byte) []byte{
 			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], hangUp...) },
 			"its checksum is wrong": func(b []byte) []byte { return append(b[:len(b)-1], 1) },
 			"Flotilla cannot store": func(b []byte) []byte {
 				return bytes.Replace(b, []byte("\x00\x08counter0"), []byte("\xfe\x10\x00\x06counte"), 1)
 			},
 		} {
-			s.master.with(func() { s.master.spoil = spoil })
-			s.start().ends(want, "The cluster is open, and has no keys")
-			s.has(nil)
+			s.master.with(func() { s.master.corrupt = corrupt })
+			s.start().wantEnd(want, "The cluster is open, and has no keys")
+			s.wantKeys(nil)
 		}
-		s.master.with(func() { s.master.spoil = nil })
-		live := s.start().inStep()
+		s.master.with(func() { s.master.corrupt = nil })
+		live := s.start().waitCaughtUp()
 		s.master.with(func() { s.master.stream = append(s.master.stream, "*1\r\n$1\r\nabcdef"...) })
-		live.ends("is damaged", "The cluster is open, and has no keys")
-		s.has(nil)
+		live.wantEnd("is damaged", "The cluster is open, and has no keys")
+		s.wantKeys(nil)
 	})
 }
 
 func TestAFileIsImported(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		file := s.master.file()
 		failsWith(s.t, s.importFiles(file[:len(file)-20]), "damaged or cut off")
 		failsWith(s.t, s.importFiles(nil), "not an RDB file")
-		s.has(nil)
+		s.wantKeys(nil)
 		expired := "REDIS0010\xfc\x01\x00\x00\x00\x00\x00\x00\x00\x00\x03old\x011"
 		succeeds(s.t, s.importFiles(append([]byte(expired), file[9:]...)))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 		failsWith(s.t, s.importFiles(file), "has keys")
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestAnImportCopiesAgain if the source cannot continue, but never from a source that has lost its data.
+// TestAnImportCopiesAgain checks that an import makes a new copy if the source cannot resume its stream, but never
+// from a source that has lost its data.
 func TestAnImportCopiesAgain(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		overrun := func() {
 			s.master.cut(true)
 			s.master.increment("total")
-			s.master.with(func() { s.master.first, s.master.down = len(s.master.stream), false })
+			s.master.with(func() {
+				s.master.backlogStart = len(s.master.stream)
+				s.master.down = false
+			})
 		}
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		s.master.increment("total")
 		shared := len(s.master.stream)
 		for _, command := range []string{"PING", "PUBLISH news hello", "REPLCONF GETACK *"} {
 			s.master.send(command)
-			live.inStep()
+			live.waitCaughtUp()
 		}
 		s.master.failOver(len(s.master.stream) - shared) // The new master lacks no write.
-		live.inStep()
+		live.waitCaughtUp()
 		overrun()
-		if live.inStep(); s.master.copies != 3 {
+		live.waitCaughtUp()
+		if s.master.copies != 3 {
 			s.t.Errorf("the source has made %d copies", s.master.copies)
 		}
 		overrun()
-		live.ends("repl-backlog-size 256mb", "run the command again")
-		live = s.start().inStep()
-		s.master.with(func() { s.master.id, s.master.oldID = strings.Repeat("z", 40), ""; s.master.hangUp() })
-		live.ends("has not got the history")
+		live.wantEnd("repl-backlog-size 256mb", "run the command again")
+		live = s.start().waitCaughtUp()
+		s.master.with(func() {
+			s.master.id, s.master.oldID = strings.Repeat("z", 40), ""
+			s.master.hangUp()
+		})
+		live.wantEnd("has not got the history")
 		failsWith(s.t, s.finish(false), "has not got the history")
 		failsWith(s.t, s.finish(true), "it has keys", "--accept-loss")
 		s.accepting().finishWithLoss(true)
-		if s.has(s.master.counters); s.master.setting != "0" {
+		s.wantKeys(s.master.counters)
+		if s.master.minReplicas != "0" {
 			s.t.Error("the source was changed")
 		}
 	})
 }
 
-// TestOneOfTwoImportersEnds, whether the other one begins during its copy or later.
+// TestOneOfTwoImportersEnds checks that one of two importers stops, whether the second starts during the first one's
+// copy or after it.
 func TestOneOfTwoImportersEnds(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		s.c.Delay(time.Millisecond)
 		defer s.load()()
 		first := s.start()
@@ -383,57 +400,62 @@ func TestOneOfTwoImportersEnds(t *testing.T) {
 		case <-second.ended:
 			first, second = second, first
 		}
-		first.ends("another flotilla import has taken over")
+		first.wantEnd("another flotilla import has taken over")
 		third := s.start()
 		select {
 		case <-second.ended:
 		case <-third.ended:
 			third = second
 		}
-		third.inStep()
+		third.waitCaughtUp()
 		succeeds(s.t, s.finish(false))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestAFailedFinishLetsTheSourceWrite: the link fails just when the source has begun to refuse writes.
+// TestAFailedFinishLetsTheSourceWrite stalls the stream just after finish has made the source refuse writes. The
+// failed finish must restore the source's settings.
 func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		s.master.with(func() {
-			s.master.onSet = func() { s.master.stream = append(s.master.stream, "*1\r\n"...) } // never complete
+			s.master.onSet = func() { s.master.stream = append(s.master.stream, "*1\r\n"...) } // an incomplete command stalls the stream
 		})
 		failsWith(s.t, s.finish(false), "more than 10s behind", "has its earlier settings")
-		if _, err := s.keys.Put(s.t.Context(), "k", nil); err == nil || s.master.setting != "0" {
-			s.t.Errorf("the cluster takes writes (%v), or the source does not (%s)", err, s.master.setting)
+		if _, err := s.kv.Put(s.t.Context(), "k", nil); err == nil || s.master.minReplicas != "0" {
+			s.t.Errorf("the cluster takes writes (%v), or the source does not (%s)", err, s.master.minReplicas)
 		}
 		live.kill()
 	})
 }
 
-// TestAFenceStopsAnOlderImporter: what it still sends must not reach the keys of its successor.
+// TestAFenceStopsAnOlderImporter checks that late requests of a replaced importer cannot affect the keys of its
+// successor.
 func TestAFenceStopsAnOlderImporter(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		ctx := s.t.Context()
 		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1)
 		succeeds(s.t, err)
 		older.Outrank(0)
 		succeeds(s.t, older.Clear(ctx))
-		s.start().inStep()
-		for range 4 { // its rounds rise
+		s.start().waitCaughtUp()
+		// Each attempt has a higher round number.
+		for range 4 {
 			failsWith(s.t, older.Clear(ctx), "another process has taken over")
 		}
 		succeeds(s.t, s.finish(false))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// watchedNodes tells a test of the requests of an abandon.
+// watchedNodes calls hooks for the requests that an abandon sends.
 type watchedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
-	afterClear func() // of a shard
-	beforeOpen func() // of a group
+	// afterClear is called after a shard has been cleared.
+	afterClear func()
+	// beforeOpen is called before a group is opened.
+	beforeOpen func()
 }
 
 func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
@@ -452,55 +474,57 @@ func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, op
 	return err
 }
 
-func (s *importing) abandon() error {
+func (s *importFixture) abandon() error {
 	return backup.Abandon(s.t.Context(), importer.Name, backupNodes{s.c})
 }
 
-// TestAnImportAfterHalfAnAbandonHasAllKeys, wherever that broke off.
+// TestAnImportAfterHalfAnAbandonHasAllKeys interrupts an abandon at several points. A new import must have all keys in
+// each case.
 func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		deletes := func(q any) bool { return isClear(q) || isStep(flotillav1.CloseRequest_OPEN_CLEARED)(q) }
 		for _, n := range []int{2, 6, 10} { // there are 8 shards, and 2 groups
 			ctx, cancel := context.WithCancel(s.t.Context())
 			nodes, _ := s.pausedAt(n, deletes, func() { time.Sleep(time.Second); cancel() })
 			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
 			cancel()
-			s.start().inStep().kill()
+			s.start().waitCaughtUp().kill()
 			for key := range s.master.counters {
-				_, err := s.keys.Get(s.t.Context(), key)
+				_, err := s.kv.Get(s.t.Context(), key)
 				succeeds(s.t, err)
 			}
 		}
-		s.start().inStep()
+		s.start().waitCaughtUp()
 		succeeds(s.t, s.finish(false))
-		s.has(s.master.counters)
-		_, err := s.keys.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
+		s.wantKeys(s.master.counters)
+		_, err := s.kv.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
 		succeeds(s.t, err)
-		s.start().ends("an earlier import has left")
+		s.start().wantEnd("an earlier import has left")
 	})
 }
 
 func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		defer s.load()()
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		slow := watchedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
 		slow.beforeOpen = func() {
-			for item, err := range s.keys.Scan(s.t.Context()) {
+			for item, err := range s.kv.Scan(s.t.Context()) {
 				s.t.Errorf("a group opens, and the cluster has %q (%v)", item.Key, err)
 			}
 		}
 		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
 		<-live.ended
-		s.has(nil)
+		s.wantKeys(nil)
 	})
 }
 
-// TestFinishWaitsForASlowImporter, whose temporary files have the only copy of the last writes.
+// TestFinishWaitsForASlowImporter checks that finish does not succeed while a slow importer still applies commands.
+// Its temporary files hold the only copy of the last writes.
 func TestFinishWaitsForASlowImporter(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		s.master.cut(true)
 		keys, err := s.writer()
 		succeeds(s.t, err)
@@ -516,26 +540,27 @@ func TestFinishWaitsForASlowImporter(t *testing.T) {
 	})
 }
 
-// TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile, which looks much like a failover.
+// TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile checks that an import does not mistake a restart from an old
+// file for a failover.
 func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		s.master.send("SET late 1")
-		live.inStep()
+		live.waitCaughtUp()
 		s.master.with(func() { s.master.uptime = 0 })
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
-		live.ends("it was restarted")
-		s.start().ends("it was restarted")
+		live.wantEnd("it was restarted")
+		s.start().wantEnd("it was restarted")
 		succeeds(s.t, s.finish(true))
 		s.master.counters["late"] = 1
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestFinishNoticesAnAbandon that comes when it has seen the last write arrive.
+// TestFinishNoticesAnAbandon abandons the import just after finish has seen the last write arrive.
 func TestFinishNoticesAnAbandon(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		s.master.cut(true)
 		finished := make(chan error, 1)
 		note := func(text string) {
@@ -552,10 +577,11 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 	})
 }
 
-// TestAFailedFinishDoesNotUndoAnotherOne, which has sealed the position. Nor does a later one trust the source.
+// TestAFailedFinishDoesNotUndoAnotherOne checks that a failing finish leaves the source read-only if another finish
+// has sealed the position. A later finish must check again that the source refuses writes.
 func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 		finished := make(chan error, 1)
 		go func() { finished <- s.finish(false) }()
@@ -565,11 +591,12 @@ func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
 		defer keys.Close()
 		_, err = keys.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
 		succeeds(s.t, err)
-		if failsWith(s.t, <-finished, "by another command"); s.master.setting != "99" {
+		failsWith(s.t, <-finished, "by another command")
+		if s.master.minReplicas != "99" {
 			s.t.Error("the source takes writes")
 		}
-		s.master.with(func() { s.master.setting = "0" })
+		s.master.with(func() { s.master.minReplicas = "0" })
 		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 )
 
-// pausedNodes calls before with each request to close, open or load a group. The request waits for it.
+// pausedNodes calls before ahead of each request that closes, opens or loads a group. The request waits until before
+// returns.
 type pausedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
@@ -34,11 +35,12 @@ func (n pausedNodes) Invoke(ctx context.Context, method string, in, out any, opt
 	return n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
 }
 
-// pausedAt returns nodes that call do before the nth request that counts. reached says whether they have.
-func (s *importing) pausedAt(n int, counts func(any) bool, do func()) (_ backup.Cluster, reached func() bool) {
+// pausedAt returns nodes that call do just before the nth request for which matches is true. reached reports whether
+// that has happened.
+func (s *importFixture) pausedAt(n int, matches func(any) bool, do func()) (_ backup.Cluster, reached func() bool) {
 	var seen atomic.Int64
 	before := func(request any) {
-		if counts(request) && seen.Add(1) == int64(n) {
+		if matches(request) && seen.Add(1) == int64(n) {
 			do()
 		}
 	}
@@ -49,8 +51,8 @@ func anyRequest(any) bool { return true }
 
 func isStep(step flotillav1.CloseRequest_Step) func(any) bool {
 	return func(request any) bool {
-		q, is := request.(*flotillav1.CloseRequest)
-		return is && q.GetStep() == step
+		q, ok := request.(*flotillav1.CloseRequest)
+		return ok && q.GetStep() == step
 	}
 }
 
@@ -59,43 +61,45 @@ func isClear(request any) bool {
 	return q.GetClear()
 }
 
-// abandonOneShard begins to abandon the import, and breaks off.
-func (s *importing) abandonOneShard() error {
+// abandonOneShard starts to abandon the import, and is interrupted after one shard.
+func (s *importFixture) abandonOneShard() error {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	defer cancel()
 	nodes, _ := s.pausedAt(2, isClear, cancel)
 	return backup.Abandon(ctx, importer.Name, nodes)
 }
 
-func (s *importing) finishThrough(ctx context.Context, nodes backup.Cluster) error {
+func (s *importFixture) finishThrough(ctx context.Context, nodes backup.Cluster) error {
 	return s.commandThrough(nodes, func(im *importer.Import) error { return im.Finish(ctx, s.master.server(), false) })
 }
 
-// outcome checks that the cluster has all keys and the source refuses writes if finish has succeeded, and otherwise
-// that the source takes writes. Then it prepares both for another import.
-func (s *importing) outcome(finished error) {
+// checkOutcome checks the state after a finish that returned finishErr. After a success, the cluster must have all
+// keys and the source must refuse writes. After a failure, the source must accept writes. It then resets both for
+// another import.
+func (s *importFixture) checkOutcome(finishErr error) {
 	s.t.Helper()
 	setting := ""
-	s.master.with(func() { setting, s.master.setting = s.master.setting, "0" })
-	if (finished == nil) != (setting == "99") {
-		s.t.Fatalf("finish returns %v, and the source needs %s replicas", finished, setting)
+	s.master.with(func() { setting, s.master.minReplicas = s.master.minReplicas, "0" })
+	if (finishErr == nil) != (setting == "99") {
+		s.t.Fatalf("finish returns %v, and the source needs %s replicas", finishErr, setting)
 	}
-	if finished != nil {
+	if finishErr != nil {
 		succeeds(s.t, s.abandon())
-		s.has(nil)
+		s.wantKeys(nil)
 		return
 	}
-	s.has(s.master.counters)
-	_, err := s.keys.Clear(s.t.Context())
+	s.wantKeys(s.master.counters)
+	_, err := s.kv.Clear(s.t.Context())
 	succeeds(s.t, err)
 }
 
-// TestAnAbandonDuringFinish comes before each of its requests in turn. Exactly one of the two succeeds.
+// TestAnAbandonDuringFinish runs an abandon before each request of finish in turn. Exactly one of the two must
+// succeed.
 func TestAnAbandonDuringFinish(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		for _, abandon := range []func() error{s.abandon, s.abandonOneShard} {
 			for n, reached := 1, true; reached; n++ {
-				s.start().inStep().kill()
+				s.start().waitCaughtUp().kill()
 				abandoned := errors.New("it has not run")
 				nodes, hasReached := s.pausedAt(n, anyRequest, func() { abandoned = abandon() })
 				finished := s.finishThrough(s.t.Context(), nodes)
@@ -104,16 +108,17 @@ func TestAnAbandonDuringFinish(t *testing.T) {
 				if hit == (finished == nil) {
 					s.t.Fatalf("before request %d: abandon returns %v, and finish %v", n, abandoned, finished)
 				}
-				s.outcome(finished)
+				s.checkOutcome(finished)
 			}
 		}
 	})
 }
 
-// TestAFinishDuringAnAbandon marks the groups, and breaks off, just before the first keys would be deleted.
+// TestAFinishDuringAnAbandon runs a finish just before an abandon deletes its first keys. The finish marks the groups
+// and is then interrupted. The abandon must delete nothing.
 func TestAFinishDuringAnAbandon(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		nodes, _ := s.pausedAt(1, isClear, func() {
 			ctx, cancel := context.WithCancel(s.t.Context())
 			defer cancel()
@@ -121,14 +126,15 @@ func TestAFinishDuringAnAbandon(t *testing.T) {
 			failsWith(s.t, s.finishThrough(ctx, nodes), "run the command again")
 		})
 		failsWith(s.t, backup.Abandon(s.t.Context(), importer.Name, nodes), "nothing was deleted")
-		s.outcome(s.finish(false))
+		s.checkOutcome(s.finish(false))
 	})
 }
 
-// TestALateAbandonLeavesTheNextImportAlone: it has deleted all keys, and opens the groups only after a new copy.
+// TestALateAbandonLeavesTheNextImportAlone delays an abandon that has deleted all keys, so that it tries to open the
+// groups only after a new import has made its copy.
 func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		var late sync.Once
 		copied, isOpening := make(chan struct{}), isStep(flotillav1.CloseRequest_OPEN_CLEARED)
 		ctx, cancel := context.WithCancel(s.t.Context())
@@ -138,7 +144,7 @@ func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 			ended <- backup.Abandon(ctx, importer.Name, pausedNodes{backupNodes: backupNodes{s.c}, before: func(q any) {
 				select {
 				case <-copied:
-					cancel() // it would begin again
+					cancel() // otherwise the abandon would start over
 				default:
 					if isOpening(q) {
 						late.Do(func() { close(opening) })
@@ -148,37 +154,39 @@ func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 			}})
 		}()
 		<-opening
-		s.start().inStep().kill()
+		s.start().waitCaughtUp().kill()
 		close(copied)
 		failsWith(s.t, <-ended, "cancel")
 		succeeds(s.t, s.finish(false))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestAnAbandonDuringTheCopy comes before each request that writes it. The import ends, and no key stays.
+// TestAnAbandonDuringTheCopy runs an abandon before each request of the initial copy in turn. The import must end, and
+// no key may remain.
 func TestAnAbandonDuringTheCopy(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		isLoad := func(request any) bool { _, is := request.(*flotillav1.LoadRequest); return is }
+	testImport(t, 1, func(s *importFixture) {
+		isLoad := func(request any) bool { _, ok := request.(*flotillav1.LoadRequest); return ok }
 		for n := 1; ; n++ {
 			abandoned := make(chan error, 1)
 			nodes, reached := s.pausedAt(n, isLoad, func() { abandoned <- s.abandon() })
 			live := s.startThrough(nodes)
-			if time.Sleep(2 * time.Second); !reached() {
+			time.Sleep(2 * time.Second)
+			if !reached() {
 				return
 			}
 			succeeds(s.t, <-abandoned)
-			live.ends("abandoned")
-			s.has(nil)
+			live.wantEnd("abandoned")
+			s.wantKeys(nil)
 		}
 	})
 }
 
-// TestAFileImportIsRunAgain after it has broken off while it opened the cluster.
+// TestAFileImportIsRunAgain reruns a file import that was interrupted while it opened the cluster.
 func TestAFileImportIsRunAgain(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		breakOff := func(n int, step flotillav1.CloseRequest_Step) {
-			_, err := s.keys.Clear(s.t.Context())
+	testImport(t, 1, func(s *importFixture) {
+		interrupt := func(n int, step flotillav1.CloseRequest_Step) {
+			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
 			s.interruptImport(n, isStep(step), s.master.file())
 		}
@@ -186,40 +194,42 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 			flotillav1.CloseRequest_OPEN_SOON, flotillav1.CloseRequest_OPEN_RESTORED,
 		} {
 			for n := 1; n <= 2; n++ {
-				breakOff(n, step)
+				interrupt(n, step)
 				n, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(s.master.file()))
 				if err != nil || !n.Earlier {
 					s.t.Fatalf("after %v: %+v, %v", step, n, err)
 				}
-				s.has(s.master.counters)
+				s.wantKeys(s.master.counters)
 			}
 		}
-		breakOff(1, flotillav1.CloseRequest_OPEN_SOON)
+		interrupt(1, flotillav1.CloseRequest_OPEN_SOON)
 		err := s.importFiles(newRedisMaster().file())
 		failsWith(s.t, err, "keys of another run")
 	})
 }
 
-// TestAFailedFinishWithoutTheCluster lets the source take writes again, unless another finish has taken over there.
+// TestAFailedFinishWithoutTheCluster checks that a finish that cannot reach the cluster lets the source accept writes
+// again, unless another finish has changed the source's settings since.
 func TestAFailedFinishWithoutTheCluster(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		for _, c := range []struct{ lag, says, setting string }{
 			{"", "has its earlier settings", "0"},
 			{"1000000007", "left as it is", "99"},
 		} {
 			s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
-			s.start().inStep().kill()
+			s.start().waitCaughtUp().kill()
 			ctx, cancel := context.WithCancel(s.t.Context())
 			finished := make(chan error)
 			go func() { finished <- s.finishThrough(ctx, backupNodes{s.c}) }()
 			time.Sleep(2 * time.Second)
 			s.c.Kill(0)
 			if c.lag != "" {
-				s.master.with(func() { s.master.lag = c.lag })
+				s.master.with(func() { s.master.maxLag = c.lag })
 			}
 			cancel()
-			if failsWith(s.t, <-finished, c.says); s.master.setting != c.setting {
-				s.t.Errorf("the source needs %s replicas, want %s", s.master.setting, c.setting)
+			failsWith(s.t, <-finished, c.says)
+			if s.master.minReplicas != c.setting {
+				s.t.Errorf("the source needs %s replicas, want %s", s.master.minReplicas, c.setting)
 			}
 			s.c.Start(0)
 			s.c.WaitReady(0)
@@ -227,23 +237,25 @@ func TestAFailedFinishWithoutTheCluster(t *testing.T) {
 	})
 }
 
-// TestFinishNoticesThatTheSourceTakesWrites again, before the seal or after it.
+// TestFinishNoticesThatTheSourceTakesWrites checks that finish fails if the source accepts writes again, both before
+// and after the position is sealed.
 func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
-		s.master.with(func() { s.master.onSet = func() { s.master.setting, s.master.onSet = "0", nil } })
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
+		s.master.with(func() { s.master.onSet = func() { s.master.minReplicas, s.master.onSet = "0", nil } })
 		failsWith(s.t, s.finish(false), "another command has changed min-replicas-to-write")
 		nodes, _ := s.pausedAt(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() {
-			s.master.with(func() { s.master.setting = "0" })
+			s.master.with(func() { s.master.minReplicas = "0" })
 		})
 		failsWith(s.t, s.finishThrough(s.t.Context(), nodes), "the cluster is open", "takes writes")
 	})
 }
 
-// TestFinishWaitsForAnImporterThatReports, however long its transaction takes. One that has nothing left says so.
+// TestFinishWaitsForAnImporterThatReports checks that finish does not succeed while an importer keeps reporting that
+// it is busy, however long its transaction takes. An importer with nothing left to apply lets finish succeed.
 func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		keys, err := s.writer()
 		succeeds(s.t, err)
 		defer keys.Close()
@@ -266,17 +278,18 @@ func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 		failsWith(s.t, err, "still applies commands")
 
 		s.master.cut(false)
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		s.master.cut(true)
 		succeeds(s.t, s.finish(true))
-		live.ends()
+		live.wantEnd()
 	})
 }
 
-// TestAnImportThatOnlyOpensSaysSo names another server after a finish has deleted the positions and was interrupted.
+// TestAnImportThatOnlyOpensSaysSo interrupts a finish after it has deleted the positions, and starts an import from
+// another server. That import only opens the cluster, and must warn that it imported nothing.
 func TestAnImportThatOnlyOpensSaysSo(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		ctx, cancel := context.WithCancel(s.t.Context())
 		defer cancel()
 		nodes, _ := s.pausedAt(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), cancel)
@@ -286,10 +299,10 @@ func TestAnImportThatOnlyOpensSaysSo(t *testing.T) {
 		other.master = newRedisMaster()
 		other.master.report("master_replid:other")
 		other.master.increment("other")
-		other.start().ends()
+		other.start().wantEnd()
 		if !strings.Contains(notes, "imported nothing from "+masterAddr) {
 			s.t.Errorf("the import says %q, want a warning that it has imported nothing", notes)
 		}
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // files writes a file for each of the contents.
-func (s *importing) files(contents ...[]byte) (from importer.Files) {
+func (s *importFixture) files(contents ...[]byte) (from importer.Files) {
 	dir := s.t.TempDir()
 	for i, content := range contents {
 		from.Paths = append(from.Paths, filepath.Join(dir, fmt.Sprint("file", i)))
@@ -27,7 +27,7 @@ func (s *importing) files(contents ...[]byte) (from importer.Files) {
 	return from
 }
 
-func (s *importing) importThrough(ctx context.Context, nodes backup.Cluster,
+func (s *importFixture) importThrough(ctx context.Context, nodes backup.Cluster,
 	from importer.Files) (n importer.Counts, err error) {
 	err = s.commandThrough(nodes, func(im *importer.Import) (err error) {
 		n, err = im.Files(ctx, from)
@@ -36,24 +36,24 @@ func (s *importing) importThrough(ctx context.Context, nodes backup.Cluster,
 	return n, err
 }
 
-func (s *importing) importFiles(contents ...[]byte) error {
+func (s *importFixture) importFiles(contents ...[]byte) error {
 	_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(contents...))
 	return err
 }
 
-func (s *importing) checkFiles(contents ...[]byte) error {
+func (s *importFixture) checkFiles(contents ...[]byte) error {
 	return s.command(func(im *importer.Import) error {
 		_, err := im.CheckFiles(s.t.Context(), s.files(contents...))
 		return err
 	})
 }
 
-// interruptImport imports files, and breaks off before the nth request that counts.
-func (s *importing) interruptImport(n int, counts func(any) bool, contents ...[]byte) {
+// interruptImport imports files, and is interrupted before the nth request for which matches is true.
+func (s *importFixture) interruptImport(n int, matches func(any) bool, contents ...[]byte) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
 	defer cancel()
-	nodes, _ := s.pausedAt(n, counts, cancel)
+	nodes, _ := s.pausedAt(n, matches, cancel)
 	_, err := s.importThrough(ctx, nodes, s.files(contents...))
 	failsWith(s.t, err, "run the command again")
 }
@@ -63,7 +63,7 @@ func hasRecords(request any) bool {
 	return len(q.GetRecords()) > 0
 }
 
-// aofWith returns an AOF whose preamble has the key base, with the value 1 and the given expiry.
+// aofWith returns an AOF whose RDB preamble sets the key "base" to 1, with the given expiry.
 func aofWith(expires time.Time, commands ...string) []byte {
 	file := binary.LittleEndian.AppendUint64([]byte("REDIS0009\xfa\x0caof-preamble\x011\xfc"), uint64(expires.UnixMilli()))
 	return slices.Concat(file, []byte("\x00\x04base\x011\xff"), make([]byte, 8), commandLog(commands...))
@@ -77,53 +77,53 @@ func commandLog(commands ...string) (file []byte) {
 }
 
 func TestAnAOFKeepsRenewedKeys(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		at := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
 		for _, baseExpires := range []time.Time{at(-9), at(-1)} {
 			succeeds(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
 				fmt.Sprint("SET renewed 7 PXAT ", at(-5).UnixMilli()), fmt.Sprint("EXPIREAT renewed ", at(1).Unix()),
 				fmt.Sprint("SET expired 1 PXAT ", at(-2).UnixMilli()), "INCR expired")))
-			s.has(map[string]int{"base": 2, "renewed": 7})
-			_, err := s.keys.Clear(s.t.Context())
+			s.wantKeys(map[string]int{"base": 2, "renewed": 7})
+			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
 		}
 	})
 }
 
 func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		flushed := aofWith(time.Now().Add(time.Hour), "SET early 1", "FLUSHALL", "INCR late", "SELECT 1", "SET k 1")
 		many := commandLog(slices.Repeat([]string{"INCR many"}, 1000)...)
 		succeeds(s.t, s.importFiles(s.master.file(), flushed, many))
 		s.master.counters["late"], s.master.counters["many"] = 1, 1000
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestAKeyOfAnAOFOutlivesItsFirstDatabase(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		succeeds(s.t, s.importFiles(commandLog("SELECT 1", "MSET a 1 b 2", "MOVE a 0", "FLUSHDB", "MOVE b 0")))
-		s.has(map[string]int{"a": 1})
+		s.wantKeys(map[string]int{"a": 1})
 	})
 }
 
 func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		failsWith(s.t, s.importFiles(commandLog("SET a 1", "LPUSH a x")), "WRONGTYPE", "is open, and has no keys")
-		s.has(nil)
+		s.wantKeys(nil)
 
 		for _, file := range [][]byte{commandLog("SET a 1"), aofWith(time.Now().Add(time.Hour))} {
 			from := s.files(file)
 			grows, _ := s.pausedAt(1, isClear, func() { os.WriteFile(from.Paths[0], append(file, commandLog("INCR a")...), 0) })
 			_, err := s.importThrough(s.t.Context(), grows, from)
 			failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
-			s.has(nil)
+			s.wantKeys(nil)
 		}
 	})
 }
 
 func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		renewed := aofWith(time.Now().Add(-time.Hour), "INCR base", "PERSIST base")
 		s.interruptImport(4, hasRecords, s.master.file())
 		failsWith(s.t, s.checkFiles(renewed), "would expire too early")
@@ -133,61 +133,62 @@ func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 		s.interruptImport(4, hasRecords, s.master.file(), renewed)
 		failsWith(s.t, s.finish(true), "no whole copy")
 		succeeds(s.t, s.importFiles(renewed))
-		s.has(map[string]int{"base": 2})
+		s.wantKeys(map[string]int{"base": 2})
 	})
 }
 
 // TestOnlyTheSameFilesCompleteAnImport interrupts an import before its last group opens.
 func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		for _, again := range []func(){
 			func() { succeeds(s.t, s.importFiles(commandLog("SET a 1"))) },
 			func() { failsWith(s.t, s.importFiles(commandLog("SET a 2")), "these files were not imported") },
-			func() { s.start().ends("this run has imported nothing") },
+			func() { s.start().wantEnd("this run has imported nothing") },
 		} {
 			s.interruptImport(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), commandLog("SET a 1"))
 			time.Sleep(70 * time.Second) // In an open group, the position would expire.
 			again()
-			s.has(map[string]int{"a": 1})
-			_, err := s.keys.Clear(s.t.Context())
+			s.wantKeys(map[string]int{"a": 1})
+			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
 		}
 	})
 }
 
-// TestThePositionOfFilesExpires cuts the import off from the keys just before the cluster opens.
+// TestThePositionOfFilesExpires closes the import's client just before the cluster opens, so that it cannot delete its
+// position. The position must expire by itself.
 func TestThePositionOfFilesExpires(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		keys, err := s.writer()
 		succeeds(s.t, err)
 		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { keys.Close() })
 		_, err = importer.New(importer.Options{Nodes: nodes, Client: keys}).Files(s.t.Context(), s.files(s.master.file()))
 		succeeds(s.t, err)
 		time.Sleep(70 * time.Second)
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestFilesDoNotDisturbALiveImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		failsWith(s.t, s.checkFiles(commandLog("SET a 1")), "an import from a server")
 		failsWith(s.t, s.importFiles(commandLog("SET a 1")), "an import from a server")
-		live.inStep()
+		live.waitCaughtUp()
 		succeeds(s.t, s.finish(false))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestADryRunNamesAllAndChangesNothing(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		checkLive := func(im *importer.Import) error {
 			_, err := im.CheckLive(s.t.Context(), s.master.server())
 			return err
 		}
 		succeeds(s.t, s.checkFiles(s.master.file()))
 		succeeds(s.t, s.command(checkLive))
-		s.has(nil)
+		s.wantKeys(nil)
 
 		succeeds(s.t, s.importFiles(commandLog("SET own 1")))
 		s.master.increment("", backup.ImportKey)
@@ -196,6 +197,6 @@ func TestADryRunNamesAllAndChangesNothing(t *testing.T) {
 		failsWith(s.t, s.checkFiles(file[:30], file, commandLog("SWAPDB 0 1", "EVAL x 0", "INCR counter0", "MULTI")),
 			"has keys", "file0: damaged", "cannot store (2 in all)", "cannot apply (2 in all)", "keys in common",
 			"unfinished command")
-		s.has(map[string]int{"own": 1})
+		s.wantKeys(map[string]int{"own": 1})
 	})
 }

@@ -18,25 +18,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// accepting returns the same setup for commands that run with --accept-loss.
-func (s *importing) accepting() *importing {
+// accepting returns a copy of the fixture whose commands run with --accept-loss.
+func (s *importFixture) accepting() *importFixture {
 	accepting := *s
 	accepting.acceptLoss = true
 	return &accepting
 }
 
-func (s *importing) checkAbandon() error { return s.checkAbandonWith("") }
+func (s *importFixture) checkAbandon() error { return s.checkAbandonWith("") }
 
-// checkAbandonWith returns a warning as an error that begins with "warning".
-func (s *importing) checkAbandonWith(password string) error {
+// checkAbandonWith runs the check that precedes an abandon. It returns a warning as an error that begins with
+// "warning".
+func (s *importFixture) checkAbandonWith(password string) error {
 	via := s.master.server().At("")
 	via.Password = password
 	warn := func(text string) error { return errors.New("warning: " + text) }
 	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), via, warn) })
 }
 
-// finishWithLoss finishes the import, which must not claim to have all writes.
-func (s *importing) finishWithLoss(stopped bool) {
+// finishWithLoss finishes the import, and checks that finish does not claim to have all writes.
+func (s *importFixture) finishWithLoss(stopped bool) {
 	s.t.Helper()
 	succeeds(s.t, s.command(func(im *importer.Import) error {
 		err := im.Finish(s.t.Context(), s.master.server(), stopped)
@@ -47,60 +48,63 @@ func (s *importing) finishWithLoss(stopped bool) {
 	}))
 }
 
-// fullMemory is what INFO says about a server that has reached its maxmemory of 16 MiB.
+// fullMemory holds the INFO fields of a server that has reached its maxmemory of 16 MiB.
 const fullMemory = "maxmemory:16777216 used_memory:16777216 maxmemory_policy:volatile-lru repl_backlog_size:1048576"
 
 func TestAnImportRefusesABacklogThatDoesNotFit(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		s.master.report(fullMemory + " used_memory:2000000 repl_backlog_size:16777216")
-		s.start().ends("will evict keys", "repl-backlog-size 1mb", "--accept-loss")
-		if s.has(nil); s.master.copies != 0 {
+		s.start().wantEnd("will evict keys", "repl-backlog-size 1mb", "--accept-loss")
+		s.wantKeys(nil)
+		if s.master.copies != 0 {
 			s.t.Error("the source has got a replica")
 		}
-		s.accepting().start().inStep()
+		s.accepting().start().waitCaughtUp()
 	})
 }
 
-// TestAnImportStopsBeforeAnEviction checks that no command deletes the last copy of the key without --accept-loss.
+// TestAnImportStopsBeforeAnEviction checks that no command deletes the last copy of an evicted key without
+// --accept-loss.
 func TestAnImportStopsBeforeAnEviction(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live := s.start().inStep()
+	testImport(t, 1, func(s *importFixture) {
+		live := s.start().waitCaughtUp()
 		s.master.send("SET deleted 1", "DEL deleted")
-		live.inStep()
+		live.waitCaughtUp()
 		s.master.evict("counter0")
-		live.ends("has evicted 1 of", "--accept-loss")
+		live.wantEnd("has evicted 1 of", "--accept-loss")
 		s.master.with(func() { s.master.evicted = 0 }) // CONFIG RESETSTAT
-		s.start().ends("has evicted 1 of")
-		s.master.with(func() { s.master.first = len(s.master.stream) }) // Only a new copy can continue.
-		s.start().ends("has evicted 1 of")
+		s.start().wantEnd("has evicted 1 of")
+		s.master.with(func() { s.master.backlogStart = len(s.master.stream) }) // Only a new copy can continue.
+		s.start().wantEnd("has evicted 1 of")
 		failsWith(s.t, s.finish(false), "has evicted 1 of", "Nothing was changed")
 		failsWith(s.t, s.finish(true), "has evicted 1 of", "Nothing was changed")
 		failsWith(s.t, s.checkAbandon(), "only copy")
-		_, err := s.keys.Get(s.t.Context(), "counter0")
+		_, err := s.kv.Get(s.t.Context(), "counter0")
 		succeeds(s.t, err)
 
-		s.accepting().start().inStep()
+		s.accepting().start().waitCaughtUp()
 		s.finishWithLoss(false)
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestACacheIsImported(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		s.master.report(fullMemory)
 		s.master.evict("counter0")
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		s.master.evict("counter1")
-		live.inStep()
+		live.waitCaughtUp()
 		s.master.report("repl_backlog_size:16777216")
 		failsWith(s.t, s.finish(false), "has evicted 1 of", "repl-backlog-size")
 		s.master.report(fullMemory)
 		s.finishWithLoss(false)
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
-// TestFinishAfterAFailover gives the address of the old master, which the import follows. The new one has more keys.
+// TestFinishAfterAFailover calls finish with the address of the old master, which the import still follows. The new
+// master has more keys, so finish must refuse.
 func TestFinishAfterAFailover(t *testing.T) {
 	for name, oldMaster := range map[string]func(*redisMaster){
 		"demoted": func(m *redisMaster) { m.report("role:slave") },
@@ -109,28 +113,29 @@ func TestFinishAfterAFailover(t *testing.T) {
 		"unaware": func(*redisMaster) {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testImport(t, 1, func(s *importing) {
-				live, copied := s.start().inStep(), maps.Clone(s.master.counters)
+			testImport(t, 1, func(s *importFixture) {
+				live, copied := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 				replica := s.master.addReplica()
 				time.Sleep(2 * time.Second)
 				s.master.promote()
-				live.inStep()
+				live.waitCaughtUp()
 				replica.increment("new")
 				oldMaster(s.master)
 				failsWith(s.t, s.finish(false), "Nothing was changed")
 				failsWith(s.t, s.finish(true), replicaAddr, "may have writes", "--accept-loss")
 				s.accepting().finishWithLoss(true)
-				s.has(copied)
+				s.wantKeys(copied)
 			})
 		})
 	}
 }
 
-// TestFinishLooksAgainAfterItsWait promotes a replica while finish watches the import.
+// TestFinishLooksAgainAfterItsWait promotes a replica while finish is waiting for the import. finish must notice the
+// promotion.
 func TestFinishLooksAgainAfterItsWait(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		replica := s.master.addReplica()
-		s.start().inStep()
+		s.start().waitCaughtUp()
 		s.master.cut(true)
 		time.AfterFunc(10*time.Second, func() {
 			s.master.promote()
@@ -141,9 +146,9 @@ func TestFinishLooksAgainAfterItsWait(t *testing.T) {
 }
 
 func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		failsWith(s.t, s.finish(true), "none has finished")
-		s.start().inStep()
+		s.start().waitCaughtUp()
 		stop := s.load()
 		err := s.finish(true)
 		stop()
@@ -158,32 +163,32 @@ func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
 		}), "same scheme")
 		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
 		succeeds(s.t, s.finish(true))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 		failsWith(s.t, s.finish(true), "its last import has finished")
 	})
 }
 
 func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		replica := s.master.addReplica()
-		s.start().inStep()
+		s.start().waitCaughtUp()
 		succeeds(s.t, s.finish(false))
-		if replica.setting != "99" {
+		if replica.minReplicas != "99" {
 			s.t.Error("the replica would take writes after a failover")
 		}
 	})
 }
 
 func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		live, stranger := s.start().inStep(), s.master.addReplica()
+	testImport(t, 1, func(s *importFixture) {
+		live, stranger := s.start().waitCaughtUp(), s.master.addReplica()
 		stranger.report("role:master master_replid:other")
 		s.master.with(func() { s.master.down = true }) // Only the running import still reaches the source.
 		failsWith(s.t, s.command(func(im *importer.Import) error {
 			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
 		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
-		live.inStep().kill()
+		live.waitCaughtUp().kill()
 		s.master.cut(false)
 		typo := s.master.server().At("typo:6379")
 		typo.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -194,12 +199,13 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 	})
 }
 
-// TestAnImportStoresAllThatItHasReceived empties the source while its copy and its last write are in temporary files.
+// TestAnImportStoresAllThatItHasReceived empties the source while the copy and the last write exist only in the
+// importer's temporary files.
 func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		want := maps.Clone(s.master.counters)
 		want["last"] = 1
-		isLoad := func(request any) bool { _, is := request.(*flotillav1.LoadRequest); return is }
+		isLoad := func(request any) bool { _, ok := request.(*flotillav1.LoadRequest); return ok }
 		nodes, _ := s.pausedAt(1, isLoad, func() {
 			s.master.increment("last")
 			time.Sleep(time.Second)
@@ -208,19 +214,20 @@ func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
 		})
 		for _, start := range []func() *liveImport{func() *liveImport { return s.startThrough(nodes) }, s.start} {
 			live := start()
-			if live.ends("only copy", "--source-stopped"); strings.Contains(live.err.Error(), "abandon") {
+			live.wantEnd("only copy", "--source-stopped")
+			if strings.Contains(live.err.Error(), "abandon") {
 				s.t.Errorf("the advice deletes the only copy: %v", live.err)
 			}
 		}
 		succeeds(s.t, s.finish(true))
-		s.has(want)
+		s.wantKeys(want)
 	})
 }
 
 func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		succeeds(s.t, s.checkAbandon())
-		live := s.start().inStep()
+		live := s.start().waitCaughtUp()
 		succeeds(s.t, s.checkAbandon())
 		s.master.with(func() { s.master.down = true }) // Only the import still reaches the source.
 		succeeds(s.t, s.checkAbandon())
@@ -241,34 +248,35 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 		s.master.increment("new")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 		failsWith(s.t, withPassword(masterPassword), "only copy")
-		s.start().ends("only copy")
+		s.start().wantEnd("only copy")
 		failsWith(s.t, withPassword(""), "only copy")
 	})
 }
 
-// TestARestartedSourceIsNoCopy lets the import ask for evictions only after the source has lost its data.
+// TestARestartedSourceIsNoCopy delays the import's check for evictions until the source has lost its data. The source
+// must then not count as a copy.
 func TestARestartedSourceIsNoCopy(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		nodes, _ := s.pausedAt(1, isClear, func() {
 			s.master.send("DEL counter0")
 			time.Sleep(time.Second)
 			s.master.restartEmpty()
 			s.master.increment("new")
 		})
-		s.startThrough(nodes).ends("only copy")
+		s.startThrough(nodes).wantEnd("only copy")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 	})
 }
 
-// needSecondCopy leaves the cluster with a whole copy that the master cannot continue.
-func (s *importing) needSecondCopy() {
-	s.start().inStep().kill()
+// needSecondCopy leaves the cluster with a complete copy from which the master cannot resume its stream.
+func (s *importFixture) needSecondCopy() {
+	s.start().waitCaughtUp().kill()
 	s.master.increment("missed")
-	s.master.with(func() { s.master.first = len(s.master.stream) })
+	s.master.with(func() { s.master.backlogStart = len(s.master.stream) })
 }
 
 // leftFiles returns the files in the temporary directory, and checks their number.
-func (s *importing) leftFiles(want int) []string {
+func (s *importFixture) leftFiles(want int) []string {
 	s.t.Helper()
 	paths, err := filepath.Glob(filepath.Join(s.temp, "*"))
 	if err != nil || len(paths) != want {
@@ -278,7 +286,7 @@ func (s *importing) leftFiles(want int) []string {
 }
 
 func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		for range 2 {
 			s.needSecondCopy()
 			s.leftFiles(0)
@@ -289,41 +297,42 @@ func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 		}
 		want := maps.Clone(s.master.counters)
 		s.master.restartEmpty()
-		s.start().inStep().kill() // A supervisor starts the import again, which copies the empty source.
+		s.start().waitCaughtUp().kill() // A supervisor starts the import again, which copies the empty source.
 		succeeds(s.t, s.abandon())
 		_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, importer.Files{Paths: s.leftFiles(1)})
 		succeeds(s.t, err)
-		s.has(want)
+		s.wantKeys(want)
 	})
 }
 
 // TestASecondCopyDoesNotHideEvictions evicts all keys between the request for the copy and the fork.
 func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		s.needSecondCopy()
 		s.master.with(func() {
-			s.master.spoil = func([]byte) []byte {
+			s.master.corrupt = func([]byte) []byte {
 				s.master.evicted = 21
 				return append([]byte("$18\r\n"), newRedisMaster().file()...)
 			}
 		})
-		s.start().ends("has evicted 21 of")
-		_, err := s.keys.Get(s.t.Context(), "counter0")
+		s.start().wantEnd("has evicted 21 of")
+		_, err := s.kv.Get(s.t.Context(), "counter0")
 		succeeds(s.t, err)
 		s.leftFiles(0)
 	})
 }
 
-// TestALaggingReplicaIsPromoted checks that only --accept-loss gives up a side, and that either side can be kept.
+// TestALaggingReplicaIsPromoted lets the cluster and a new master diverge. Either side can be kept, but only with
+// --accept-loss.
 func TestALaggingReplicaIsPromoted(t *testing.T) {
 	const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
 	t.Run("keep the cluster", func(t *testing.T) {
-		testImport(t, 1, func(s *importing) {
+		testImport(t, 1, func(s *importFixture) {
 			replica := s.master.addReplica()
-			live := s.start().inStep()
+			live := s.start().waitCaughtUp()
 			s.master.increment("paid")
 			s.master.send("PING")
-			live.inStep()
+			live.waitCaughtUp()
 			s.master.cut(true)
 			s.master.promote()
 			replica.increment("new")
@@ -335,28 +344,28 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 				return im.Live(ctx, s.master.server().At(replicaAddr))
 			}), "(39 bytes", "(52 bytes", keep)
 			s.accepting().finishWithLoss(true)
-			s.has(s.master.counters)
+			s.wantKeys(s.master.counters)
 		})
 	})
 	t.Run("keep the new master", func(t *testing.T) {
-		testImport(t, 1, func(s *importing) {
-			live := s.start().inStep()
+		testImport(t, 1, func(s *importFixture) {
+			live := s.start().waitCaughtUp()
 			shared := len(s.master.stream)
 			s.master.send("SET paid 1")
-			live.inStep()
+			live.waitCaughtUp()
 			s.master.failOver(len(s.master.stream) - shared)
-			live.ends("lacks writes that the cluster has", keep)
+			live.wantEnd("lacks writes that the cluster has", keep)
 			failsWith(s.t, s.finish(false), keep)
-			s.accepting().start().inStep()
+			s.accepting().start().waitCaughtUp()
 			s.finishWithLoss(false)
-			s.has(s.master.counters)
+			s.wantKeys(s.master.counters)
 		})
 	})
 }
 
 func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		s.master.restartEmpty()
 		failsWith(s.t, s.finish(false), "finish redis://redis:6379 --source-stopped")
 		s.master.with(func() { s.master.locked = true })
@@ -365,11 +374,11 @@ func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
 }
 
 func TestFinishWarnsOfAnotherFinish(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		for _, want := range []bool{false, true} {
-			_, err := s.keys.Clear(s.t.Context())
+			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
-			s.start().inStep().kill()
+			s.start().waitCaughtUp().kill()
 			watched, notes := *s, ""
 			watched.onNote = func(text string) { notes += text }
 			succeeds(s.t, watched.finish(false))
@@ -380,16 +389,16 @@ func TestFinishWarnsOfAnotherFinish(t *testing.T) {
 		for range 2 {
 			failsWith(s.t, importer.Abandon(s.t.Context(), backupNodes{s.c}), "has already finished")
 		}
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
-		live, want := s.start().inStep(), maps.Clone(s.master.counters)
+		live, want := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 		s.master.evict("counter0")
-		live.ends(keep)
+		live.wantEnd(keep)
 		failsWith(s.t, s.checkAbandon(), keep)
 		failsWith(s.t, s.finish(false), keep)
 		failsWith(s.t, s.accepting().finish(false), keep)
@@ -398,13 +407,13 @@ func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
 		if took := time.Since(began); took > 5*time.Second {
 			s.t.Errorf("finish has waited %v for an import that has ended", took)
 		}
-		s.has(want)
+		s.wantKeys(want)
 	})
 }
 
 func TestASourceThatHangsIsNotLost(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
-		s.start().inStep().kill()
+	testImport(t, 1, func(s *importFixture) {
+		s.start().waitCaughtUp().kill()
 		hanging := s.master.server()
 		hanging.Connect = func(context.Context, string, string) (net.Conn, error) {
 			conn, _ := net.Pipe()
@@ -416,9 +425,10 @@ func TestASourceThatHangsIsNotLost(t *testing.T) {
 	})
 }
 
-// TestANewMasterWaitsForTheOldImport starts a second import while only the first has the last write of a dead master.
+// TestANewMasterWaitsForTheOldImport starts an import from a new master while only the old importer has the dead
+// master's last write.
 func TestANewMasterWaitsForTheOldImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 		var old sync.WaitGroup
 		defer old.Wait()
@@ -447,23 +457,23 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 		failsWith(s.t, importFrom(promoted), "still applies", "--accept-loss")
 		failsWith(s.t, importFrom(promoted), "lacks writes that the cluster has")
 		succeeds(s.t, s.finish(true))
-		s.has(s.master.counters)
+		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestANewMasterTakesOverFromAnIdleImport(t *testing.T) {
-	testImport(t, 1, func(s *importing) {
+	testImport(t, 1, func(s *importFixture) {
 		next := *s
 		next.master = s.master.addReplica()
 		defer next.master.cut(true)
-		old := s.start().inStep()
+		old := s.start().waitCaughtUp()
 		s.master.cut(true)
 		s.master.promote()
 		next.master.increment("new")
 		live := next.start()
-		old.ends("taken over")
-		live.inStep()
+		old.wantEnd("taken over")
+		live.waitCaughtUp()
 		succeeds(s.t, next.finish(false))
-		next.has(next.master.counters)
+		next.wantKeys(next.master.counters)
 	})
 }

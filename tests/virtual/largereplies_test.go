@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestWritesWithLargeRepliesTakeEffectOnce counts with writes that a leader first refuses for lack of room, so that the
-// port sends them again under a new number. Meanwhile answers get lost.
+// TestWritesWithLargeRepliesTakeEffectOnce increments counters with writes that have large replies. The leader first
+// refuses them for lack of space, so the Redis port resends them under a new number. Meanwhile responses are lost.
 func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -48,7 +48,8 @@ func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 	})
 }
 
-// repeatUntilServed sends commands until the last of them has succeeded so many times, or has failed too often.
+// repeatUntilServed sends commands until the last one has succeeded the given number of times, or has failed too
+// often.
 func repeatUntilServed(redis *conn, commands []string, times int) (served, unknown int) {
 	for tries := 0; served < times && tries < 5*times; tries++ {
 		var err error

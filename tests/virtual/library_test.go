@@ -18,17 +18,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// lossyClient returns a client at a host of its own that loses one answer in ten.
-func (s *scene) lossyClient(ip string) *client.Client {
+// lossyClient returns a client on its own host that loses one response in ten.
+func (s *scenario) lossyClient(ip string) *client.Client {
 	return clientAt(s.t, s.Cluster, ip, client.Options{}, lossy.DialOption(func() bool { return rand.N(10) == 0 }))
 }
 
 // TestLocksUpdatesAndMirrors runs three workloads through each fault.
 func TestLocksUpdatesAndMirrors(t *testing.T) {
-	throughFaults(t, "{app}", func(s *scene) {
-		s.plan(500 * time.Millisecond)
-		checks := []func(){s.contend(), s.count(), s.mirror()}
-		s.suffer()
+	throughFaults(t, "{app}", func(s *scenario) {
+		s.scheduleFault(500 * time.Millisecond)
+		checks := []func(){s.contend(), s.transfer(), s.mirror()}
+		s.runFault()
 		s.finish()
 		for _, check := range checks {
 			check()
@@ -36,9 +36,9 @@ func TestLocksUpdatesAndMirrors(t *testing.T) {
 	})
 }
 
-// contend lets three clients take turns with a lock. The second holder pauses: it reaches no node for
-// longer than the TTL, then writes as if it still had the lock, and never unlocks.
-func (s *scene) contend() (check func()) {
+// contend has three clients take turns holding a lock. The second holder is cut off for longer than the TTL, then
+// writes as if it still held the lock, and never unlocks.
+func (s *scenario) contend() (check func()) {
 	var mu sync.Mutex
 	var holders []*client.Lock
 	for i := range 3 {
@@ -69,7 +69,7 @@ func (s *scene) contend() (check func()) {
 						s.Net.Heal(ip, n.Host)
 					}
 					mu.Lock()
-					replaced := len(holders) > 2 // not if the end of the fault has healed this cut early
+					replaced := len(holders) > 2 // false if the end of the fault healed this cut early
 					mu.Unlock()
 					r, err := c.Txn().If(lock.Held()).Then(client.CommandOp("SET", s.key, "late")).Commit(s.t.Context())
 					if replaced && err == nil && r.Succeeded {
@@ -79,7 +79,7 @@ func (s *scene) contend() (check func()) {
 					return
 				}
 				time.Sleep(7 * pace)
-				lock.Unlock(s.t.Context()) // the fault may have ended it
+				lock.Unlock(s.t.Context()) // the lock may have expired during the fault
 			}
 		})
 	}
@@ -90,8 +90,9 @@ func (s *scene) contend() (check func()) {
 	}
 }
 
-// count lets two clients move units from one group to another. The accounts must show each success once.
-func (s *scene) count() (check func()) {
+// transfer has two callers move units between accounts in different groups. The balances must reflect each successful
+// transfer exactly once.
+func (s *scenario) transfer() (check func()) {
 	keys, c := keyOfEachGroup(s.Cluster), s.lossyClient("10.2.1.1")
 	var moved atomic.Int64
 	move := func(by int) (to int, err error) {
@@ -104,7 +105,8 @@ func (s *scene) count() (check func()) {
 				}
 				n[i], _ = strconv.Atoi(string(item.Value))
 			}
-			if to = n[1] + by; n[0]+n[1] != 0 {
+			to = n[1] + by
+			if n[0]+n[1] != 0 {
 				s.t.Errorf("a transaction has read %v", n)
 			}
 			tx.Put(keys[0], []byte(strconv.Itoa(n[0]-by)))
@@ -128,8 +130,9 @@ func (s *scene) count() (check func()) {
 	}
 }
 
-// mirror changes keys of several shards. At rest, a mirror and one that is loaded then must equal a scan.
-func (s *scene) mirror() (check func()) {
+// mirror changes keys in several shards. Once the writes have stopped, both an existing mirror and a newly loaded one
+// must equal a scan.
+func (s *scenario) mirror() (check func()) {
 	c, ctx := s.Client(), s.t.Context()
 	load := func() *client.Mirror {
 		m, err := c.Mirror(ctx, "m/")
@@ -153,7 +156,7 @@ func (s *scene) mirror() (check func()) {
 		}
 	})
 	return func() {
-		time.Sleep(2 * pace) // keys expire
+		time.Sleep(2 * pace) // let the keys with a TTL expire
 		var want []client.Item
 		for item, err := range c.Scan(ctx, client.Prefix("m/")) {
 			if err != nil {
@@ -174,8 +177,8 @@ func (s *scene) mirror() (check func()) {
 	}
 }
 
-// TestAMirrorSurvivesAReset: it has missed more changes than the group remembers. It loads the shard again, drops the
-// keys that were deleted meanwhile, and never shows a part of them.
+// TestAMirrorSurvivesAReset has a mirror miss more changes than the group retains. The mirror must reload the shard,
+// drop the keys that were deleted meanwhile, and never expose a partially loaded shard.
 func TestAMirrorSurvivesAReset(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -195,14 +198,14 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 		noError(t, err)
 		changed := m.Changed()
 		cutOff(c, "10.2.0.1")
-		time.Sleep(5 * time.Second) // the client gives up its streams
+		time.Sleep(5 * time.Second) // until the client gives up on its streams
 		_, err = writer.Delete(ctx, "{m}0")
 		noError(t, err)
 		write(1, make([]byte, 60<<10))
-		c.Net.Limit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // the keys arrive in parts
+		c.Net.Limit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // so that the keys arrive in several messages
 		c.Net.HealAll()
 		if e, err := witness.Next(ctx); e.Kind != client.EventReset {
-			t.Fatalf("a watch got %v, %v, so the test proves too little", e.Kind, err)
+			t.Fatalf("a watch got %v, %v, want a reset", e.Kind, err)
 		}
 		select {
 		case <-changed:
@@ -220,9 +223,10 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 	})
 }
 
-// TestALossyClientLosesOnlyAnswersToWrites, whichever group of a transaction writes.
+// TestALossyClientLosesOnlyAnswersToWrites checks that a lossy client loses only the responses to writes, whichever
+// group of a transaction does the writing.
 func TestALossyClientLosesOnlyAnswersToWrites(t *testing.T) {
-	play(t, fault{}, "{app}", func(s *scene) {
+	runScenario(t, fault{}, "{app}", func(s *scenario) {
 		kv := clientAt(s.t, s.Cluster, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return true }))
 		keys := keyOfEachGroup(s.Cluster)
 		for i, key := range keys {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestEvenReadsAtOneNodeMoveNoShard: the node answers them all, whether it leads or follows, and all of them count.
+// TestEvenReadsAtOneNodeMoveNoShard spreads reads evenly over all shards, but sends them to one node, which serves
+// them as leader or follower. The load report must count all of them, and no shard may move.
 func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

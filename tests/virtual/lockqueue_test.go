@@ -26,7 +26,8 @@ func onOneNode(t *testing.T, test func(*testing.T, *nodetest.Cluster)) {
 	})
 }
 
-// TestWaitersMoveFewBytes counts both directions while 200 callers queue up, and each gets the lock once.
+// TestWaitersMoveFewBytes counts the bytes sent in both directions while 200 callers queue for a lock and each
+// acquires it once.
 func TestWaitersMoveFewBytes(t *testing.T) {
 	const waiters, bytesEach, ip = 200, 4 << 10, "10.2.0.1"
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -52,8 +53,9 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 	})
 }
 
-// TestOnlyHoldersAreNamed lets two callers become the first in the queue that never get the lock: one of TryLock, and
-// a waiter that has died. A lock that passes to the next waiter is not reported as free in between.
+// TestOnlyHoldersAreNamed checks that Holder and WatchHolder do not report callers that reach the front of the queue
+// but never acquire the lock: a TryLock, and a waiter that has died. A lock that passes to the next waiter must not be
+// reported as free in between.
 func TestOnlyHoldersAreNamed(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		kv, other, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
@@ -78,7 +80,7 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 			}
 		})
 
-		hold("b", pace*3/2) // It ends while the answer to the scan of TryLock is on its way.
+		hold("b", pace*3/2) // released while the response to TryLock's scan is in flight
 		if _, err := other.TryLock(ctx, "job", client.LockValue([]byte("refused"))); !errors.Is(err, client.ErrLocked) {
 			t.Errorf("TryLock: %v", err)
 		}
@@ -102,7 +104,8 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 	})
 }
 
-// TestAClearEndsALock also without a watch. The waiter queues up again.
+// TestAClearEndsALock checks that a holder notices a clear of its key, even if it has no watch. The waiter must queue
+// again.
 func TestAClearEndsALock(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		for pause, kv := range map[time.Duration]*client.Client{
@@ -146,8 +149,8 @@ func (s putRecorder) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// TestALateRenewalLeavesTheClaim delivers the renewal of a waiter after that has got the lock. The lock is in database 1,
-// whose keys are longer at the node than at the client.
+// TestALateRenewalLeavesTheClaim delivers a waiter's renewal after that waiter has acquired the lock. It must remain
+// the holder. The lock is in database 1, whose keys are longer at the node than at the client.
 func TestALateRenewalLeavesTheClaim(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		var last, renewal atomic.Pointer[flotillav1.Request]

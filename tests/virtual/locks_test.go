@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// clientAt returns a client at a host of its own.
+// clientAt returns a client on its own host.
 func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, more ...grpc.DialOption) *client.Client {
 	host := c.Net.Host(ip)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
@@ -39,7 +39,7 @@ func noError(t *testing.T, err error) {
 	}
 }
 
-// cutOff lets nothing pass between a host and the nodes.
+// cutOff drops all traffic between a host and the nodes.
 func cutOff(c *nodetest.Cluster, ip string) {
 	for _, n := range c.Nodes {
 		c.Net.Cut(ip, n.Host)
@@ -71,7 +71,8 @@ func (s scanCounter) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// TestWaitersTakeTurns: they get a lock in the order of their arrival, and only the next one wakes. One gives up.
+// TestWaitersTakeTurns checks that waiters acquire a lock in arrival order, and that only the next one wakes. One
+// waiter gives up.
 func TestWaitersTakeTurns(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -93,9 +94,9 @@ func TestWaitersTakeTurns(t *testing.T) {
 			}()
 			time.Sleep(pace)
 		}
-		// woken returns who has looked at the queue since its last call.
+		// woken returns the waiters that have scanned the queue since its last call.
 		woken := func() (all []int) {
-			time.Sleep(1500 * time.Millisecond) // longer than the TTL, so all must renew
+			time.Sleep(1500 * time.Millisecond) // longer than the TTL, so every waiter has to renew
 			for i := range scans {
 				if scans[i].Swap(0) > 0 {
 					all = append(all, i)
@@ -120,8 +121,8 @@ func TestWaitersTakeTurns(t *testing.T) {
 	})
 }
 
-// TestAPausedHolder: all clocks jump past the TTL, and none of the holder's timers fires. That is what a process sees
-// when it is continued.
+// TestAPausedHolder advances all clocks past a lock's TTL without firing the holder's timers. That is what a suspended
+// process sees when it resumes.
 func TestAPausedHolder(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -138,7 +139,7 @@ func TestAPausedHolder(t *testing.T) {
 		next, err := clientAt(t, c, "10.2.0.2", client.Options{Clock: clock}).Lock(t.Context(), "job")
 		noError(t, err)
 		if took := time.Since(began); took >= ttl/4 {
-			t.Fatalf("the holder's timers have fired after %v, so the test proves too little", took)
+			t.Fatalf("the holder's timers have fired after %v, so the test does not simulate a pause", took)
 		}
 		if working.Err() == nil || next.Err() != nil || next.Token() <= old.Token() {
 			t.Errorf("token %d (%v) follows token %d (%v)", next.Token(), next.Err(), old.Token(), old.Err())
@@ -154,7 +155,8 @@ func TestAPausedHolder(t *testing.T) {
 	})
 }
 
-// TestUnlockTellsOfALoss, also if no renewal has noticed it. A lost answer or a second call is no loss.
+// TestUnlockTellsOfALoss checks that Unlock reports a lost lock, even if no renewal has noticed the loss. A lost
+// response or a second Unlock must not be reported as a loss.
 func TestUnlockTellsOfALoss(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -4,12 +4,13 @@ package virtual
 
 import "testing"
 
-var cutFastLink = fault{name: "cut-link", strike: cutLink, mend: heal}
+var cutFastLink = fault{name: "cut-link", inject: cutLink, undo: heal}
 
-// oneWay cuts all that the victim sends to other nodes, or all that it receives from them.
-func oneWay(sends bool) func(*scene) {
-	return func(s *scene) {
-		for _, i := range s.spared() {
+// oneWay returns a fault injector that drops all the victim's traffic to other nodes if sends is true, and all its
+// traffic from them otherwise.
+func oneWay(sends bool) func(*scenario) {
+	return func(s *scenario) {
+		for _, i := range s.survivors() {
 			from, to := s.Nodes[s.victim].Host, s.Nodes[i].Host
 			if !sends {
 				from, to = to, from
@@ -22,8 +23,8 @@ func oneWay(sends bool) func(*scene) {
 // TestLongWaits is TestWaits with further faults.
 func TestLongWaits(t *testing.T) {
 	t.Parallel()
-	waits(t, fault{name: "leader-cannot-send", strike: oneWay(true), mend: heal, victim: leader}, failoverMax, failoverMax)
-	waits(t, fault{name: "leader-cannot-receive", strike: oneWay(false), mend: heal, victim: leader}, failoverMax, failoverMax)
+	waits(t, fault{name: "leader-cannot-send", inject: oneWay(true), undo: heal, victim: leader}, failoverMax, failoverMax)
+	waits(t, fault{name: "leader-cannot-receive", inject: oneWay(false), undo: heal, victim: leader}, failoverMax, failoverMax)
 	waits(t, cutFastLink, failoverMax, failoverMax)
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// loseLocation empties the location, also for processes that have it open. No archive may be running.
+// loseLocation empties the backup location, even for processes that have it open. No archive may be running.
 func (r *regions) loseLocation() {
 	r.lostTo = r.t.TempDir()
 	r.moveFiles(r.dir, r.lostTo)
@@ -52,21 +52,23 @@ func (r *regions) standbyHas(key string) {
 	}
 }
 
-// TestATakeOverWithoutTheLocationHasWholeTransactions if the follower still runs.
+// TestATakeOverWithoutTheLocationHasWholeTransactions checks that a take-over without the backup location has no
+// partial transactions, provided that the follow process still runs.
 func TestATakeOverWithoutTheLocationHasWholeTransactions(t *testing.T) {
 	inRegions(t, 3, func(r *regions) { loseThePrimary(r, locationIsLost, 0) })
 }
 
-// TestTheLastCopyOpens, and is not abandoned. When the location returns, the old primary is frozen after all.
+// TestTheLastCopyOpens checks that a standby with the only remaining copy can be opened, and cannot be abandoned. When
+// the location returns, the old primary must still get frozen.
 func TestTheLastCopyOpens(t *testing.T) {
 	for _, followerRuns := range []bool{true, false} {
 		t.Run(fmt.Sprint("follower runs: ", followerRuns), func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
 				t := r.t
-				archive, follower := r.followed()
+				archive, follower := r.startFollowing()
 				archive.stop()
 				r.loseLocation()
-				wait.For(t, "the follower's advice", func() bool { return r.times("take-over --accept-loss") > 0 })
+				wait.For(t, "the follower's advice", func() bool { return r.printed("take-over --accept-loss") > 0 })
 				if !followerRuns {
 					follower.stop()
 				}
@@ -88,17 +90,18 @@ func TestTheLastCopyOpens(t *testing.T) {
 				} else {
 					r.archive(r.standby)
 				}
-				r.primaryIsRetired()
+				r.waitPrimaryRetired()
 			})
 		})
 	}
 }
 
-// TestAMistakeIsNoLostLocation: with a wrong name or without the key, a take-over would lose what the archive has.
+// TestAMistakeIsNoLostLocation checks that a wrong name or a missing key is not treated as a lost location. A
+// take-over would otherwise lose the data in the archive.
 func TestAMistakeIsNoLostLocation(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
-		_, follower := r.followed()
+		_, follower := r.startFollowing()
 		_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
 		failsWith(r.t, err, "still receives new records")
 		follower.stop()
@@ -106,18 +109,19 @@ func TestAMistakeIsNoLostLocation(t *testing.T) {
 			_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
 			failsWith(r.t, err, want)
 		}
-		succeeds(r.t, r.abandon(backup.Location{}, false)) // The follower was healthy a moment ago.
+		succeeds(r.t, r.abandon(backup.Location{}, false)) // allowed, because the follow process was healthy a moment ago
 	})
 }
 
-// TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive, because it would seem to be a complete copy.
+// TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive checks that a partially filled standby refuses to open without the
+// archive. It would otherwise look like a complete copy.
 func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.archive(r.primary).stop()
 		ctx, interrupt := context.WithCancel(r.t.Context())
 		defer interrupt()
 		f := r.follower()
-		f.From = r.place()
+		f.From = r.repo()
 		f.Stage = func(string) (backup.Progress, func()) { return nil, interrupt }
 		failsWith(r.t, f.Run(ctx), "canceled")
 		r.loseLocation()
@@ -125,27 +129,28 @@ func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 	})
 }
 
-// TestAStandbyKeepsWhatTheArchiveHasLost: neither a follower nor a take-over goes back to an old copy unasked.
+// TestAStandbyKeepsWhatTheArchiveHasLost deletes the newest records of an archive. Neither the follow process nor a
+// take-over may roll the standby back without being told to.
 func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t := r.t
-		archive, follower := r.followed()
+		archive, follower := r.startFollowing()
 		archive.stop()
-		early, err := backup.Records(t.Context(), r.place())
+		early, err := backup.Records(t.Context(), r.repo())
 		succeeds(t, err)
 		command(t, r.primary.Client(), "SET", "late", "v")
 		archive = r.archive(r.primary)
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
-		all, err := backup.Records(t.Context(), r.place())
+		all, err := backup.Records(t.Context(), r.repo())
 		succeeds(t, err)
 		for _, record := range all[len(early):] {
 			succeeds(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
 		}
 
 		follower = r.follow()
-		wait.For(t, "the follower's warning", func() bool { return r.times("and keeps them") > 0 })
+		wait.For(t, "the follower's warning", func() bool { return r.printed("and keeps them") > 0 })
 		follower.stop()
 		failsWith(t, r.abandon(r.location(), false), "is intact only until")
 		failsWith(t, r.takeOver(true).wait(), "--ignore-archive")
@@ -157,23 +162,24 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 	})
 }
 
-// TestAMirrorAppliesARecordCompletelyOrNotAtAll, so that it can be settled if the location is lost in the middle of one.
+// TestAMirrorAppliesARecordCompletelyOrNotAtAll checks that a mirror applies each record atomically. That keeps it
+// consistent if the location is lost in the middle of a record.
 func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.archive(r.primary).stop()
-		m, err := backup.OpenMirror(ctx, r.place(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
+		m, err := backup.OpenMirror(ctx, r.repo(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
 		succeeds(t, err)
 		defer m.Close()
 		_, err = m.Changes(m.Last.Shards)
 		succeeds(t, err)
-		before, err := backup.Records(ctx, r.place())
+		before, err := backup.Records(ctx, r.repo())
 		succeeds(t, err)
 		for i := range 20 {
 			command(t, r.primary.Client(), "SET", i, "v")
 		}
 		r.archive(r.primary).stop()
-		records, err := backup.Records(ctx, r.place())
+		records, err := backup.Records(ctx, r.repo())
 		succeeds(t, err)
 		succeeds(t, os.Remove(filepath.Join(r.dir, records[len(before)].Groups[2].Log[0].Pieces[0])))
 		_, err = m.CatchUp(ctx, true)
@@ -184,7 +190,8 @@ func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
 	})
 }
 
-// TestATakeOverWithALossRaisesRevisions as a restore does. A planned one keeps them, and their history.
+// TestATakeOverWithALossRaisesRevisions checks that a take-over that may lose writes raises the revisions of virtual
+// etcds, as a restore does. A planned take-over keeps the revisions and their history.
 func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 	for name, prepare := range map[string]func(r *regions, archive, follower *job){
 		"planned":      func(r *regions, _, _ *job) { r.freeze() },
@@ -200,7 +207,7 @@ func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 				t, planned := r.t, name == "planned"
 				_, err := pb.NewKVClient(r.primary.ConnAs(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
 				succeeds(t, err)
-				archive, follower := r.followed()
+				archive, follower := r.startFollowing()
 				prepare(r, archive, follower)
 				succeeds(t, r.takeOver(!planned).wait())
 				info, err := virtual.Etcd{Cluster: r.standby.Client(), Name: "default"}.Describe(t.Context())

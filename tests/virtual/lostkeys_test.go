@@ -57,7 +57,8 @@ func portsOf(c *nodetest.Cluster) map[string]port {
 	}
 }
 
-// One group has some rows for each port. All replicas lose the same row, and each loses another one of its own nearby.
+// TestOnlyKeysWithoutAGoodCopyFail stores rows for each port in one group. It damages one row on all replicas, and a
+// different nearby row on each. Only the row without a good copy may fail.
 func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
@@ -112,7 +113,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	})
 }
 
-// recoverGroup orders a recovery from the replica of a node, or from the best one if node is 0.
+// recoverGroup recovers a group from its replica on node, or from the best replica if node is 0.
 func (c tampering) recoverGroup(group, node uint64) error {
 	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: node}}
 	_, err := c.Operator(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})

@@ -28,8 +28,8 @@ func (c countedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// TestAMoveSendsLittleToAnIdleClient: so does the loss of the node that the client watches. A client of release 0.3.0
-// still gets whole maps.
+// TestAMoveSendsLittleToAnIdleClient checks that an idle client receives few bytes when a shard moves, even if the
+// node that it watches has stopped. A client of release 0.3.0 must still get whole maps.
 func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -60,7 +60,8 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 			wait.For(t, "the client knows of the move", func() bool { return idle.Map().Shards[shard].Group == to })
 			time.Sleep(time.Second)
 			n := received.Swap(0)
-			if t.Logf("%s: %d bytes", what, n); n > bytesMax {
+			t.Logf("%s: %d bytes", what, n)
+			if n > bytesMax {
 				t.Errorf("%s: the client has received %d bytes, want at most %d", what, n, bytesMax)
 			}
 		}

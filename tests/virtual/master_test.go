@@ -16,29 +16,36 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// redisMaster is as much of a Redis as an import needs, because a real one cannot run in virtual time. Its keys are
-// counters. The tests of tests/process import from real servers.
+// redisMaster is a fake with just enough of Redis for an import, because a real server cannot run in virtual time. Its
+// keys are counters. The tests in tests/process import from real servers.
 type redisMaster struct {
-	mu       sync.Mutex // guards what follows
-	id       string
-	oldID    string
-	oldEnd   int // the offset up to which oldID is valid
+	// mu guards the fields below.
+	mu    sync.Mutex
+	id    string
+	oldID string
+	// oldEnd is the offset up to which oldID is valid.
+	oldEnd   int
 	counters map[string]int
 	stream   []byte
-	first    int                 // offset at which the backlog begins
-	spoil    func([]byte) []byte // changes copies, with their length
-	copies   int
-	uptime   int // seconds
-	down     bool
-	setting  string // min-replicas-to-write
-	lag      string // min-replicas-max-lag
-	onSet    func() // is called when these change
-	conns    []net.Conn
+	// backlogStart is the offset in stream at which the backlog begins.
+	backlogStart int
+	// corrupt, if not nil, modifies each full copy before it is sent, including the length prefix.
+	corrupt func([]byte) []byte
+	copies  int
+	// uptime is in seconds.
+	uptime int
+	down   bool
+	// minReplicas and maxLag are the settings min-replicas-to-write and min-replicas-max-lag.
+	minReplicas string
+	maxLag      string
+	// onSet, if not nil, is called after CONFIG SET.
+	onSet func()
+	conns []net.Conn
 
 	restarts, changes, evicted int
-	// reported has further lines of INFO, which override the usual ones.
+	// reported holds extra lines of INFO, which override the default ones.
 	reported string
-	// locked is true if the master wants masterPassword.
+	// locked is true if the master requires masterPassword.
 	locked bool
 	// replica is the server at replicaAddr, or nil.
 	replica *redisMaster
@@ -46,18 +53,18 @@ type redisMaster struct {
 
 func newRedisMaster() *redisMaster {
 	return &redisMaster{
-		id: strings.Repeat("a", 40), counters: make(map[string]int), setting: "0", lag: "10", uptime: 3600,
+		id: strings.Repeat("a", 40), counters: make(map[string]int), minReplicas: "0", maxLag: "10", uptime: 3600,
 	}
 }
 
-// with calls do while nothing else happens at the master.
+// with calls do while holding the master's lock.
 func (m *redisMaster) with(do func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	do()
 }
 
-// send adds commands to the stream, without an effect on the counters.
+// send appends commands to the replication stream, without changing the counters.
 func (m *redisMaster) send(commands ...string) {
 	m.with(func() { m.propagate(commands...) })
 }
@@ -68,10 +75,10 @@ func (m *redisMaster) propagate(commands ...string) {
 	}
 }
 
-// increment raises counters in a transaction, unless the master refuses writes.
+// increment increments counters in one transaction, unless the master refuses writes.
 func (m *redisMaster) increment(keys ...string) {
 	m.with(func() {
-		if m.setting != "0" {
+		if m.minReplicas != "0" {
 			return
 		}
 		m.propagate("MULTI")
@@ -84,7 +91,7 @@ func (m *redisMaster) increment(keys ...string) {
 	})
 }
 
-// cut closes all connections. While down, it takes no new ones.
+// cut closes all connections. If down is true, the master also refuses new ones.
 func (m *redisMaster) cut(down bool) {
 	m.with(func() { m.hangUp(); m.down = down })
 }
@@ -96,16 +103,18 @@ func (m *redisMaster) hangUp() {
 	m.conns = nil
 }
 
-// failOver makes a replica the master. It lacks the last bytes of the stream, which must not have changed counters.
+// failOver simulates the promotion of a replica that lacks the given number of bytes at the end of the stream. Those
+// bytes must not have changed any counter.
 func (m *redisMaster) failOver(lacks int) {
 	m.with(func() {
 		m.hangUp()
 		m.stream = slices.Clone(m.stream[:len(m.stream)-lacks])
-		m.oldID, m.oldEnd, m.id = m.id, len(m.stream), strings.Repeat(string(m.id[0]+1), 40)
+		m.oldID, m.oldEnd = m.id, len(m.stream)
+		m.id = strings.Repeat(string(m.id[0]+1), 40)
 	})
 }
 
-// report sets fields of INFO, which are separated by spaces.
+// report overrides fields of INFO. The fields are separated by spaces.
 func (m *redisMaster) report(fields string) {
 	m.with(func() { m.reported += strings.ReplaceAll(fields, " ", "\n") + "\n" })
 }
@@ -133,7 +142,7 @@ const masterPassword = "secret"
 
 const masterAddr, replicaAddr = "redis:6379", "replica:6379"
 
-// addReplica returns a replica that has what the master has now. It gets no later writes.
+// addReplica returns a replica with the master's current data. It receives no later writes.
 func (m *redisMaster) addReplica() *redisMaster {
 	r := newRedisMaster()
 	r.report("role:slave")
@@ -175,7 +184,7 @@ func (m *redisMaster) serve(c net.Conn) {
 	defer c.Close()
 	loggedIn := false
 	for buffer := make([]byte, 1024); ; {
-		n, err := c.Read(buffer) // a pipe keeps each command apart
+		n, err := c.Read(buffer) // over a net.Pipe, each read returns one command
 		args, _, _ := remote.ParseCommand(buffer[:n])
 		if err != nil || len(args) == 0 {
 			return
@@ -197,10 +206,11 @@ func (m *redisMaster) serve(c net.Conn) {
 	}
 }
 
-// hangUp at the end of a spoiled copy makes the master hang up.
+// hangUp makes the master close the connection if a corrupted copy ends with it.
 const hangUp = "cut off"
 
-// reply answers a command. from is where the stream goes on after it, -1 if it does not.
+// reply returns the reply to a command. from is the offset at which replication continues after the reply, or -1 if
+// the command does not start replication.
 func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 	switch now := time.Now(); string(args[0]) {
 	case "TIME":
@@ -208,7 +218,7 @@ func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 	case "INFO":
 		info := fmt.Sprintf("redis_version:7.0.0\nrole:master\nmaster_replid:%s\nmaster_replid2:%s\n"+
 			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.id, m.oldID, m.oldEnd+1, len(m.stream))
-		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptime, m.first+1)
+		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptime, m.backlogStart+1)
 		info += fmt.Sprintf("run_id:%p-%d\nrdb_changes_since_last_save:%d\nevicted_keys:%d\n",
 			m, m.restarts, m.changes, m.evicted)
 		if len(m.counters) > 0 {
@@ -218,21 +228,23 @@ func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 		return fmt.Sprintf("$%d\r\n%s\r\n", len(info), info), -1
 	case "CONFIG":
 		if string(args[1]) == "GET" {
-			values := map[string]string{"min-replicas-to-write": m.setting, "min-replicas-max-lag": m.lag}
+			values := map[string]string{"min-replicas-to-write": m.minReplicas, "min-replicas-max-lag": m.maxLag}
 			return string(remote.AppendCommand(nil, string(args[2]), values[string(args[2])])), -1
 		}
-		if m.setting, m.lag = string(args[3]), string(args[5]); m.onSet != nil {
+		m.minReplicas, m.maxLag = string(args[3]), string(args[5])
+		if m.onSet != nil {
 			m.onSet()
 		}
 	case "PSYNC":
 		next, _ := strconv.Atoi(string(args[2]))
-		if id := string(args[1]); next > m.first && (id == m.id || id == m.oldID && next <= m.oldEnd+1) {
+		if id := string(args[1]); next > m.backlogStart && (id == m.id || id == m.oldID && next <= m.oldEnd+1) {
 			return "+CONTINUE " + m.id + "\r\n", next - 1
 		}
 		file := m.file()
 		sent := fmt.Appendf(nil, "$%d\r\n%s", len(file), file)
-		if m.copies++; m.spoil != nil {
-			sent = m.spoil(sent)
+		m.copies++
+		if m.corrupt != nil {
+			sent = m.corrupt(sent)
 		}
 		return fmt.Sprintf("+FULLRESYNC %s %d\r\n%s", m.id, len(m.stream), sent), len(m.stream)
 	}
@@ -249,7 +261,7 @@ func (m *redisMaster) file() []byte {
 	return append(file, "\xff\x00\x00\x00\x00\x00\x00\x00\x00"...)
 }
 
-// replicate sends the stream in pieces that end within commands.
+// replicate sends the stream in chunks that split commands.
 func (m *redisMaster) replicate(c net.Conn, from int) {
 	closed := make(chan struct{})
 	go func() {

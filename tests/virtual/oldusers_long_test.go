@@ -16,24 +16,25 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongUsersAtNodesThatAreCutOff: two of five nodes have the majority of a data group, but not the config group.
+// TestLongUsersAtNodesThatAreCutOff cuts off two of five nodes. They have a majority of a data group, but not of the
+// config group.
 func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 1})
-		s := &scene{Cluster: c, t: t, key: "k"}
-		var island, others []int
+		s := &scenario{Cluster: c, t: t, key: "k"}
+		var minority, others []int
 		configLeader, members := c.Leader(uint64(raft.ConfigGroup)), c.Map().Groups[1].Members
 		for i := range c.Nodes {
 			member := slices.ContainsFunc(members, func(m *v1.GroupMember) bool { return m.NodeId == c.ID(i) })
-			if member && i != configLeader && len(island) < 2 {
-				island = append(island, i)
+			if member && i != configLeader && len(minority) < 2 {
+				minority = append(minority, i)
 			} else {
 				others = append(others, i)
 			}
 		}
 		cut := func() {
-			for _, a := range island {
+			for _, a := range minority {
 				for _, b := range others {
 					c.Cut(a, b)
 				}
@@ -42,13 +43,13 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 		revoke := func(name string) (unconfirmed []string) {
 			r := setUserRequest(name, "off")
 			r.Confirm = true
-			answer, err := v1.NewAccessClient(c.Conn(others[0])).ChangeAccess(t.Context(), r)
+			response, err := v1.NewAccessClient(c.Conn(others[0])).ChangeAccess(t.Context(), r)
 			if err != nil {
 				t.Fatal(err)
 			}
-			return slices.Sorted(slices.Values(answer.UnconfirmedNodes))
+			return slices.Sorted(slices.Values(response.UnconfirmedNodes))
 		}
-		admin, at := s.dial(island[0]), island[0]
+		admin, at := s.dial(minority[0]), minority[0]
 		for _, name := range []string{"first", "second", "keeper"} {
 			s.addUser(admin, name)
 		}
@@ -60,7 +61,7 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 			s.expect(connTo(c, i), "first", "after the confirmation", s.logInAndRead(i, "first", s.key), "WRONGPASS")
 		}
 		cut()
-		want := []string{c.Nodes[island[0]].Name, c.Nodes[island[1]].Name}
+		want := []string{c.Nodes[minority[0]].Name, c.Nodes[minority[1]].Name}
 		if got := revoke("second"); !slices.Equal(got, want) {
 			t.Errorf("%v have not confirmed, want %v", got, want)
 		}
@@ -91,12 +92,12 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 	})
 }
 
-// TestLongLateMessagesBringNoUserBack: links hold back maps in which a user is on, and answers that say that a node has
-// the latest users. They deliver them after the user was revoked.
+// TestLongLateMessagesBringNoUserBack delays maps in which a user is enabled, and responses that confirm that a node
+// has the latest users. They arrive after the user was revoked, and must not restore its access.
 func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 	const timeout = 5 * time.Second
-	play(t, fault{}, "k", func(s *scene) {
-		s.aimAt(uint64(raft.ConfigGroup))
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		s.targetGroup(uint64(raft.ConfigGroup))
 		admin, at := s.dial(s.leader), (s.leader+1)%nodes
 		s.Set("rights-timeout", timeout.String())
 		s.must(admin, "ACL SETUSER app off >secret +ping")
@@ -126,7 +127,8 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 		deliver(failoverMax)
 
 		s.must(admin, "ACL SETUSER app on")
-		for _, n := range s.Nodes { // its questions still arrive
+		// Cut only the links toward the node, so that its own requests still arrive.
+		for _, n := range s.Nodes {
 			if n != s.Nodes[at] {
 				s.Net.Cut(n.Host, s.Nodes[at].Host)
 			}

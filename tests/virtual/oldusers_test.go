@@ -8,14 +8,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// usersWaitMax is how long a node that starts waits for the users: docs/security.md, If a node is cut off.
+// usersWaitMax is how long a starting node waits for the latest users (docs/security.md, If a node is cut off).
 const usersWaitMax = 2 * time.Second
 
-// TestANodeThatStartsAsksForTheUsers: it does not serve a user that was revoked while it was down. Without the config
-// group it serves after a short wait, unless rights-timeout is on.
+// TestANodeThatStartsAsksForTheUsers checks that a node does not serve a user that was revoked while the node was
+// down. If it cannot reach the config group, it serves after a short wait, unless rights-timeout is set.
 func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
-	play(t, fault{}, "k", func(s *scene) {
-		s.aimAt(uint64(raft.ConfigGroup))
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		s.targetGroup(uint64(raft.ConfigGroup))
 		admin, at := s.dial(s.leader), (s.leader+1)%nodes
 		logIn := func(name string) (c *conn, err error) {
 			c = connTo(s.Cluster, at)

@@ -10,55 +10,61 @@ import (
 	"time"
 )
 
-// TestOnceCountsOnce: clients increment a counter with ONCE, and send a command to the next node if
-// they get no reply. Each increment counts once, and gets the same reply from all nodes for ever.
+// TestOnceCountsOnce has clients increment a counter with ONCE, and resend a command to the next node if they get no
+// reply. Each increment must count exactly once, and every node must always return the same reply for it.
 func TestOnceCountsOnce(t *testing.T) {
-	throughFaults(t, "counter", func(s *scene) {
-		o := &increments{scene: s, replies: make(map[string]int)}
-		s.plan(time.Second)
+	throughFaults(t, "counter", func(s *scenario) {
+		o := &increments{scenario: s, replies: make(map[string]int)}
+		s.scheduleFault(time.Second)
 		for i := range nodes {
 			steady, n := s.dial(i), 0
-			spared := s.victim >= 0 && i != s.victim
+			survives := s.victim >= 0 && i != s.victim
 			s.every(3*pace, func() {
-				if left := time.Until(s.strikeAt); spared && left > 0 && left < pace {
-					time.Sleep(left) // otherwise the entry that the strike meets may have no command of the victim
+				if left := time.Until(s.faultAt); survives && left > 0 && left < pace {
+					// Wait for the fault. Otherwise the log entry that is in flight then might contain no command from
+					// the victim.
+					time.Sleep(left)
 				}
 				n++
 				o.increment(steady, fmt.Sprint("steady-", i, "-", n))
 			})
 
-			// The strike finds a command at each step of its way.
-			for ms := 0; ms < 7 && !spared; ms++ {
+			// Time these commands so that the fault catches one at each step of its path.
+			for ms := 0; ms < 7 && !survives; ms++ {
 				c := s.dial(i)
 				s.at(-time.Duration(ms)*time.Millisecond-time.Millisecond/4, func() { o.increment(c, fmt.Sprint("aimed-", i, "-", ms)) })
 			}
 
-			// A client loses a reply by itself, and asks another node during the fault.
+			// This client never reads its reply, and retries at another node during the fault.
 			id := fmt.Sprint("dropped-", i)
 			if err := s.dial(i).send(o.command(id)...); err != nil {
 				s.t.Fatal(err)
 			}
 			s.at(time.Second, func() { o.increment(connTo(s.Cluster, (i+1)%nodes), id) })
 		}
-		s.suffer()
+		s.runFault()
 		s.finish()
 		o.check()
 	})
 }
 
-// increments are those of one counter.
+// increments tracks the increments of one counter.
 type increments struct {
-	*scene
+	*scenario
 
-	mu      sync.Mutex     // guards what follows
-	replies map[string]int // by ID
-	unknown int            // commands that were sent again after an unknown outcome
-	landed  int            // those of them that had taken effect
+	// mu guards the fields below.
+	mu sync.Mutex
+	// replies maps the ID of each increment to its reply.
+	replies map[string]int
+	// unknown counts the commands that were resent after an unknown outcome.
+	unknown int
+	// applied counts those resent commands that had already taken effect.
+	applied int
 }
 
 func (o *increments) command(id string) []any { return []any{"ONCE", id, 600, "INCR", o.key} }
 
-// increment sends a command until it gets a reply. c goes on to the node that has given it.
+// increment sends a command until it gets a reply. It leaves c connected to the node that replied.
 func (o *increments) increment(c *conn, id string) {
 	reply, err := c.do(o.command(id)...)
 	unknown, before := false, 0
@@ -78,7 +84,7 @@ func (o *increments) increment(c *conn, id string) {
 	if unknown {
 		o.unknown++
 		if o.replies[id] <= before {
-			o.landed++
+			o.applied++
 		}
 	}
 }
@@ -94,7 +100,7 @@ func (o *increments) check() {
 	for i := range nodes {
 		c := o.dial(i)
 		for n := 1; n <= len(owners); n++ {
-			c.send(o.command(owners[n])...) // receive shows a failure
+			c.send(o.command(owners[n])...) // receive reports any error
 		}
 		for n := 1; n <= len(owners); n++ {
 			if again, err := c.receive(readTimeout); again != n {
@@ -105,8 +111,8 @@ func (o *increments) check() {
 			t.Errorf("after %d increments the counter is %v at %v", len(o.replies), sum, c)
 		}
 	}
-	t.Logf("%d increments; %d were sent again after an unknown outcome, and %d of those had taken effect", len(o.replies), o.unknown, o.landed)
-	if o.victim >= 0 && o.landed == 0 {
-		t.Error("the fault has hidden the outcome of no command that took effect: the test shows nothing")
+	t.Logf("%d increments; %d were sent again after an unknown outcome, and %d of those had taken effect", len(o.replies), o.unknown, o.applied)
+	if o.victim >= 0 && o.applied == 0 {
+		t.Error("no applied command had an unknown outcome, so deduplication was not tested")
 	}
 }

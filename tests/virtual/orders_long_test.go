@@ -16,15 +16,19 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongOrdersOnABrokenLink breaks the link to the config group's leader under each kind of order, so that the node
-// sends it again through a third one. After a later order, the link delivers what it has held back.
+// TestLongOrdersOnABrokenLink cuts the link to the config group's leader during each kind of order, so that the node
+// resends the order through a third node. After a later order, the link delivers its delayed messages, which must have
+// no effect.
 func TestLongOrdersOnABrokenLink(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		for _, kind := range ordersScene(c) {
-			for attempt := range 2 { // the link breaks under the first one, or under that with the number
+		for _, kind := range setUpOrders(c) {
+			// An order first fetches a number, and is then sent with it. Cut the link during each of these two
+			// requests.
+			for attempt := range 2 {
 				leader := c.Leader(uint64(raft.ConfigGroup))
-				from := 0 // without data, because it may count as down while the link is broken
+				// Choose a node without data, because it may be marked down while the link is cut.
+				from := 0
 				for from == leader || from == c.Leader(2) || from == c.Leader(3) {
 					from++
 				}
@@ -40,14 +44,14 @@ func TestLongOrdersOnABrokenLink(t *testing.T) {
 					t.Fatalf("%s: %v", kind.name, err)
 				}
 				_, err = kind.then(t.Context(), c.Conn(leader))
-				if err != nil && !strings.HasSuffix(err.Error(), "it is down") { // which also refuses its drain
+				if err != nil && !strings.HasSuffix(err.Error(), "it is down") { // a node that is marked down cannot be drained
 					t.Fatalf("after %q: %v", kind.name, err)
 				}
-				before := ordered(t, c)
+				before := orderEvents(t, c)
 				c.Net.Replay(c.Nodes[from].Host, c.Nodes[leader].Host)
 				c.Heal()
 				time.Sleep(2 * failoverMax)
-				if after := ordered(t, c); len(after) != len(before) {
+				if after := orderEvents(t, c); len(after) != len(before) {
 					t.Errorf("%s: the broken link has caused %q", kind.name, after[len(before):])
 				}
 				c.Delay(0)

@@ -64,15 +64,16 @@ func transferLeader(group, to uint64) order {
 	return orderOf(v1.NewClusterClient, v1.ClusterClient.Execute, &v1.ExecuteRequest{Group: group, Operation: transfer})
 }
 
-// orderKind is an order, and a later one that a late copy of it would undo.
+// orderKind is an order, together with a later order that a delayed copy of the first would undo.
 type orderKind struct {
 	name        string
 	first, then order
-	refused     bool // the first one does not fit the cluster of ordersScene
+	// refused is true if the cluster of setUpOrders refuses the first order.
+	refused bool
 }
 
-// ordersScene founds a cluster in which one node is idle, and returns all kinds of orders.
-func ordersScene(c *nodetest.Cluster) []orderKind {
+// setUpOrders creates a cluster in which one node is idle, and returns every kind of order.
+func setUpOrders(c *nodetest.Cluster) []orderKind {
 	c.Found(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 	c.Set("balancing", "off")
 	m := c.Map()
@@ -95,7 +96,7 @@ func ordersScene(c *nodetest.Cluster) []orderKind {
 	relax := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{}})
 	recovery := &v1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &v1.RecoverGroup{Group: own}}
 	cancelMove := orderOf(v1.NewClusterClient, v1.ClusterClient.CancelMove, &v1.CancelMoveRequest{MoveId: 1 << 40})
-	some := setSetting("replace-after", "1h")
+	unrelated := setSetting("replace-after", "1h")
 	return []orderKind{
 		{"set a user", setUser("app", "on"), setUser("app", "off"), false},
 		{"set a user as it is", setUser("app", "off"), setUser("app", "on"), false},
@@ -106,19 +107,19 @@ func ordersScene(c *nodetest.Cluster) []orderKind {
 		{"transfer a leader", transferLeader(own, leader), transferLeader(own, leader), false},
 		{"move a shard", moveShard(0, other), moveShard(0, 0), false},
 		{"drain a node", drain, undrain, false},
-		{"drain it again", drain, some, false},
-		{"end a drain", undrain, some, false},
-		{"cancel a move", cancelMove, some, true},
-		{"remove a node", removeNode, some, true},
-		{"recover a group", changeCluster(&change{Change: recovery}), some, true},
-		{"remake a shard", remake, some, true},
-		{"add a group", addGroup, some, false},
-		{"remove a group", removeGroup, some, false},
+		{"drain it again", drain, unrelated, false},
+		{"end a drain", undrain, unrelated, false},
+		{"cancel a move", cancelMove, unrelated, true},
+		{"remove a node", removeNode, unrelated, true},
+		{"recover a group", changeCluster(&change{Change: recovery}), unrelated, true},
+		{"remake a shard", remake, unrelated, true},
+		{"add a group", addGroup, unrelated, false},
+		{"remove a group", removeGroup, unrelated, false},
 	}
 }
 
-// ordered returns the events that orders have caused.
-func ordered(t *testing.T, c *nodetest.Cluster) (events []string) {
+// orderEvents returns the events that orders have caused.
+func orderEvents(t *testing.T, c *nodetest.Cluster) (events []string) {
 	t.Helper()
 	all, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
 	if err != nil {
@@ -132,14 +133,14 @@ func ordered(t *testing.T, c *nodetest.Cluster) (events []string) {
 	return events
 }
 
-// TestLateCopiesOfOrders: a copy of each attempt of each kind of order arrives after a later order, at all nodes. It
-// changes nothing. If the order had succeeded, the copy gets the same answer.
+// TestLateCopiesOfOrders replays every attempt of every kind of order at all nodes, after a later order. A copy must
+// change nothing. If the order had succeeded, the copy must get the same response.
 func TestLateCopiesOfOrders(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		for _, kind := range ordersScene(c) {
+		for _, kind := range setUpOrders(c) {
 			var attempts []context.Context
-			answer, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
+			response, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
 				attempts = append(attempts, ctx)
 				return kind.first(ctx, c.Conn(len(attempts)%len(c.Nodes)))
 			})
@@ -149,24 +150,25 @@ func TestLateCopiesOfOrders(t *testing.T) {
 			if _, err := kind.then(t.Context(), c.Conn(0)); err != nil {
 				t.Fatalf("after %q: %v", kind.name, err)
 			}
-			before := ordered(t, c)
+			before := orderEvents(t, c)
 			for n, ctx := range attempts {
 				for i := range c.Nodes {
 					again, err := kind.first(ctx, c.Conn(i))
-					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(answer, again)) ||
+					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(response, again)) ||
 						!answered && status.Code(err) != codes.Aborted {
-						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, again, err, answer)
+						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, again, err, response)
 					}
 				}
 			}
-			if after := ordered(t, c); len(after) != len(before) {
+			if after := orderEvents(t, c); len(after) != len(before) {
 				t.Errorf("%s: late copies have caused %q", kind.name, after[len(before):])
 			}
 		}
 	})
 }
 
-// TestALateRegistrationBringsNoOldAddressBack: the node has started twice more, each time at another address.
+// TestALateRegistrationBringsNoOldAddressBack replays a node's registration after the node has registered again with
+// another address.
 func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -186,13 +188,14 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 		register("10.9.0.1:1")
 		late := register("10.9.0.2:1")
 		register("10.9.0.3:1")
-		if late(); c.Map().Nodes[1].Addr != "10.9.0.3:1" {
+		late()
+		if c.Map().Nodes[1].Addr != "10.9.0.3:1" {
 			t.Errorf("the node is %v", c.Map().Nodes[1])
 		}
 	})
 }
 
-// sameOutcome compares two answers, without the parts that tell of the present state.
+// sameOutcome compares two responses, and ignores the parts that describe the current state.
 func sameOutcome(a, b proto.Message) bool {
 	switch a := a.(type) {
 	case *v1.ClusterSettings:
@@ -203,10 +206,11 @@ func sameOutcome(a, b proto.Message) bool {
 	return proto.Equal(a, b)
 }
 
-// TestAnAbandonedOrderDoesNotUndoALaterOne: its sender has given up, so no copy has taken effect when the later order
-// does. Orders on other subjects do not stand in its way.
+// TestAnAbandonedOrderDoesNotUndoALaterOne delays an order whose sender has given up, so that it has not taken effect
+// when a later order on the same subject does. The delayed order must be refused. Delayed orders on other subjects
+// must still succeed.
 func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
-	play(t, fault{}, "k", func(s *scene) {
+	runScenario(t, fault{}, "k", func(s *scenario) {
 		hold := func(o order) (deliver func() error) {
 			var held context.Context
 			orders.Send(s.ctx, orders.New(), func(ctx context.Context) (proto.Message, error) {
@@ -225,7 +229,7 @@ func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
 		s.must(admin, "ACL SETUSER app off")
 		app, other := hold(setUser("app", "on")), hold(setUser("apple", "on"))
 		setting := hold(setSetting("replace-after", "1h"))
-		s.must(admin, "ACL SETUSER app off") // which changes nothing
+		s.must(admin, "ACL SETUSER app off") // a no-op, but it must still supersede the delayed order
 		if err := app(); status.Code(err) != codes.Aborted {
 			s.t.Errorf("the late order gets %v", err)
 		}

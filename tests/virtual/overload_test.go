@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestStarvedNodesKeepLeadersAndConnections: under load, all nodes again and again get nothing through
-// for longer than an election timeout.
+// TestStarvedNodesKeepLeadersAndConnections repeatedly stalls all traffic between nodes under load, for longer than an
+// election timeout. The nodes must adapt, so that further stalls cause no elections and no new connections.
 func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -28,7 +28,7 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 				<-pause
 			}
 		}
-		look := func() (terms map[uint64]int64, dials int) {
+		snapshot := func() (terms map[uint64]int64, dials int) {
 			terms = make(map[uint64]int64)
 			for _, g := range c.Status().Groups {
 				terms[g.Id] = g.Term
@@ -46,9 +46,9 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 			}
 		}
 		starve(2)
-		terms, dials := look()
+		terms, dials := snapshot()
 		starve(12)
-		if nowTerms, nowDials := look(); !maps.Equal(terms, nowTerms) || nowDials > dials {
+		if nowTerms, nowDials := snapshot(); !maps.Equal(terms, nowTerms) || nowDials > dials {
 			t.Errorf("the terms went from %v to %v, and there were %d new connections", terms, nowTerms, nowDials-dials)
 		}
 	})

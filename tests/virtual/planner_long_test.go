@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// roll restarts the nodes one by one with a number of cores. Each is away until it counts as down.
+// roll restarts the nodes one by one with the given CPU limit. Each stays away until it is marked down.
 func (e *elastic) roll(millicores int) {
 	e.Adjust = func(_ int, o *node.Options) {
 		o.Cores = 64
@@ -27,7 +27,8 @@ func (e *elastic) roll(millicores int) {
 	}
 }
 
-// awaitGroups waits until the cluster rests with so many groups, and returns the number and the bytes of all moves so far.
+// awaitGroups waits until the cluster has settled with want groups. It returns the number of moves so far, and their
+// total bytes.
 func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
 	e.t.Helper()
 	wait.Within(e.t, 10*time.Minute, func() error {
@@ -50,7 +51,8 @@ func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
 	return len(all.Moves), bytes
 }
 
-// TestLongShardsGetTheirOwnGroupsAndBack: the nodes get more cores and then fewer, while a client checks its writes.
+// TestLongShardsGetTheirOwnGroupsAndBack gives the nodes more cores and then fewer, while a client checks its writes.
+// The number of groups must follow.
 func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const keys, valueBytes = 1000, 10_000
@@ -59,7 +61,7 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 		moves, bytes := e.awaitGroups(16)
 		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
 
-		e.roll(3000) // Three such nodes need more than four groups, but two do not.
+		e.roll(3000) // Three nodes of this size need more than four groups, but two would not.
 		c.Kill(2)
 		time.Sleep(6 * time.Minute)
 		c.Start(2)

@@ -13,17 +13,18 @@ import (
 
 const deletedPrefix = "d/"
 
-// deletions follows keys that come and go, with a mirror and a watch.
+// deletions uses a mirror and a watch to track keys that are created and removed.
 type deletions struct {
 	*ledger
 	kv     *client.Client
 	mirror *client.Mirror
 	watch  *client.Watcher
-	// watched has the shard of each key that exists according to the watch.
+	// watched maps each key that exists according to the watch to its shard.
 	watched map[string]int
 }
 
-// checkDeletedKeys begins to follow a prefix. run creates keys in both groups, and removes them in each way in turn.
+// checkDeletedKeys starts to watch a prefix. run creates keys in both groups, and removes them in turn by delete,
+// clear and expiry.
 func (l *ledger) checkDeletedKeys() (run func()) {
 	d := &deletions{ledger: l, kv: l.clientAt("10.3.8.1"), watched: make(map[string]int)}
 	var err error
@@ -36,7 +37,7 @@ func (l *ledger) checkDeletedKeys() (run func()) {
 		for i := 0; i < len(ways) || l.ctx.Err() == nil; i++ {
 			way := ways[i%len(ways)]
 			err := d.createAndRemove(fmt.Sprint(deletedPrefix, i, "/"), way)
-			if !l.promise(err == nil, "mirrors and watches follow deletions", way, err) {
+			if !l.ensure(err == nil, "mirrors and watches follow deletions", way, err) {
 				return
 			}
 			time.Sleep(3 * pace)
@@ -73,7 +74,8 @@ func (d *deletions) createAndRemove(prefix string, way client.EventKind) error {
 	return errors.Join(err, d.awaitKeys(ctx, 0, way))
 }
 
-// awaitKeys waits until the watch and the mirror have n keys. way is how keys are expected to go.
+// awaitKeys waits until the watch and the mirror have n keys. way is the kind of event that is expected to remove
+// keys.
 func (d *deletions) awaitKeys(ctx context.Context, n int, way client.EventKind) error {
 	for loading := make(map[int]bool); len(d.watched) != n || len(loading) > 0; {
 		e, err := d.watch.Next(ctx)
@@ -91,9 +93,9 @@ func (d *deletions) awaitKeys(ctx context.Context, n int, way client.EventKind) 
 		case client.EventClear:
 			maps.DeleteFunc(d.watched, func(key string, shard int) bool { return shard == e.Shard && strings.HasPrefix(key, e.Prefix) })
 		default:
-			// The keys after a reset leave out those whose time is over, even if their events are still to come.
+			// After a reset, the snapshot omits expired keys, even if their expiry events arrive later.
 			_, existed := d.watched[e.Key]
-			d.promise(existed && e.Kind == way || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, way)
+			d.ensure(existed && e.Kind == way || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, way)
 			delete(d.watched, e.Key)
 		}
 	}

@@ -12,18 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// contest is the history of a lock whose keys have the ledger's prefix.
+// contest records the history of a lock whose keys share the ledger's prefix.
 type contest struct {
 	*ledger
 	name string
 
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	holders []*client.Lock
-	// calledAt is when the last holder has asked for the lock.
+	// calledAt is when the latest holder requested the lock.
 	calledAt time.Time
 }
 
-// contestTTL lets a lock outlast a fault, which takes less than half of it.
+// contestTTL is more than twice as long as a fault, so a lock survives it.
 const contestTTL = 4 * faultLasts
 
 // checkLock lets three callers of Lock and two of TryLock compete, while an observer watches the holder.
@@ -42,21 +43,21 @@ func (l *ledger) checkLock() (check func()) {
 	var named []client.Holder
 	l.clients.Go(func() {
 		for h, err := range c.WatchHolder(l.ctx, k.name) {
-			l.promise(err == nil || l.ctx.Err() != nil, "WatchHolder outlasts faults", err)
+			l.ensure(err == nil || l.ctx.Err() != nil, "WatchHolder outlasts faults", err)
 			if h.Token != 0 {
 				named = append(named, h)
 			}
 		}
 	})
 	return func() {
-		l.promise(len(k.holders) >= 3 && len(named) > 0, "callers get the lock", len(k.holders), len(named))
+		l.ensure(len(k.holders) >= 3 && len(named) > 0, "callers get the lock", len(k.holders), len(named))
 		for i, h := range named {
 			held := slices.ContainsFunc(k.holders, func(lock *client.Lock) bool { return lock.Token() == h.Token })
-			l.promise(held, "WatchHolder names only holders", h.Token, string(h.Value))
-			l.promise(i == 0 || h.Token > named[i-1].Token, "WatchHolder names each holder once and in order", h.Token)
+			l.ensure(held, "WatchHolder names only holders", h.Token, string(h.Value))
+			l.ensure(i == 0 || h.Token > named[i-1].Token, "WatchHolder names each holder once and in order", h.Token)
 		}
 		h, err := c.Holder(l.t.Context(), k.name)
-		l.promise(errors.Is(err, client.ErrNotFound), "a lock is free after Unlock", h, err)
+		l.ensure(errors.Is(err, client.ErrNotFound), "a lock is free after Unlock", h, err)
 	}
 }
 
@@ -69,41 +70,43 @@ func (k *contest) takeTurn(c *client.Client, waits bool) {
 	value := rand.Text()
 	waiting, cancel := context.WithTimeout(ctx, 2*recoveryMax)
 	lock, err := acquire(waiting, k.name, client.LockTTL(contestTTL), client.LockValue([]byte(value)))
-	cancel() // The lock must outlast it.
+	cancel() // the lock must outlive this context
 	if err != nil {
-		k.promise(errors.Is(err, client.ErrLocked) && !waits, "Lock waits through faults, and TryLock says ErrLocked", err)
+		k.ensure(errors.Is(err, client.ErrLocked) && !waits, "Lock waits through faults, and TryLock says ErrLocked", err)
 		return
 	}
-	if !waits { // After a lost answer it has arrived a second time.
+	// The arrival time of a TryLock is unknown, because it arrives again after a lost response.
+	if !waits {
 		calledAt = time.Time{}
 	}
 	former := k.addHolder(lock, calledAt)
 	h, err := c.Holder(ctx, k.name)
-	k.promise(h.Token == lock.Token() && string(h.Value) == value, "Holder names the holder", h.Token, lock.Token(), err)
+	k.ensure(h.Token == lock.Token() && string(h.Value) == value, "Holder names the holder", h.Token, lock.Token(), err)
 	err = k.writeIfHeld(c, lock)
-	k.promise(err == nil, "Held is true for the holder", err)
+	k.ensure(err == nil, "Held is true for the holder", err)
 	if former != nil {
 		err := k.writeIfHeld(c, former)
-		k.promise(errors.Is(err, client.ErrConditionFailed), "Held is false for a former holder", err)
+		k.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false for a former holder", err)
 	}
 	time.Sleep(pace)
 	err = lock.Unlock(ctx)
-	k.promise(err == nil, "a lock outlasts an outage of half its TTL", err)
-	k.promise(errors.Is(context.Cause(lock.Context()), client.ErrNotHeld), "Unlock ends the context", lock.Err())
+	k.ensure(err == nil, "a lock outlasts an outage of half its TTL", err)
+	k.ensure(errors.Is(context.Cause(lock.Context()), client.ErrNotHeld), "Unlock ends the context", lock.Err())
 }
 
-// addHolder returns the previous holder, or nil. calledAt is zero if the time of arrival is unknown.
+// addHolder records a new holder, and returns the previous one or nil. calledAt is zero if the arrival time is
+// unknown.
 func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (former *client.Lock) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, former = range k.holders {
-		k.promise(former.Context().Err() != nil, "a lock has one holder", former.Token(), lock.Token())
-		k.promise(former.Token() < lock.Token(), "tokens grow", former.Token(), lock.Token())
+		k.ensure(former.Context().Err() != nil, "a lock has one holder", former.Token(), lock.Token())
+		k.ensure(former.Token() < lock.Token(), "tokens grow", former.Token(), lock.Token())
 	}
 	k.holders = append(k.holders, lock)
 	if !calledAt.IsZero() {
 		overtakenBy := k.calledAt.Sub(calledAt)
-		k.promise(!k.calm() || overtakenBy < 10*k.roundTrip, "callers get the lock in the order of arrival", overtakenBy)
+		k.ensure(!k.beforeFault() || overtakenBy < 10*k.roundTrip, "callers get the lock in the order of arrival", overtakenBy)
 		k.calledAt = calledAt
 	}
 	return former
@@ -120,27 +123,28 @@ func (l *ledger) writeIfHeld(c *client.Client, lock *client.Lock) error {
 	})
 }
 
-// checkDeletedLock clears the keys of a lock again and again. Its TTL is so long that no renewal can notice that.
+// checkDeletedLock repeatedly clears the keys of a held lock. The TTL is so long that the holder cannot find out
+// through a renewal.
 func (l *ledger) checkDeletedLock() {
 	c, ctx, name := l.clientAt("10.3.5.1"), l.t.Context(), "cleared"+l.key
 	l.every(5*pace, func() {
 		lock, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
-		if !l.promise(err == nil, "Lock waits through faults", err) {
+		if !l.ensure(err == nil, "Lock waits through faults", err) {
 			return
 		}
 		time.Sleep(pace)
 		_, err = c.Clear(ctx, client.Prefix(name))
 		limit := 5 * l.roundTrip
-		if time.Now().Add(limit).After(l.calmUntil) {
+		if time.Now().Add(limit).After(l.firstFaultAt) {
 			limit = recoveryMax
 		}
-		l.promise(endsWithin(lock, limit), "a holder learns at once that its key is gone", limit, err)
+		l.ensure(endsWithin(lock, limit), "a holder learns at once that its key is gone", limit, err)
 		err = lock.Unlock(ctx)
-		l.promise(errors.Is(err, client.ErrNotHeld), "Unlock tells of a loss", err)
+		l.ensure(errors.Is(err, client.ErrNotHeld), "Unlock tells of a loss", err)
 	})
 }
 
-// checkLapse acquires a lock. run cuts its holder off, and lets another caller take over.
+// checkLapse acquires a lock. run cuts the holder off until the lock expires, and has another caller acquire it.
 func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
 	c, name := l.clientAt(ip+"0"), ip+l.key
 	old, err := l.clientAt(ip).Lock(l.t.Context(), name, client.LockTTL(ttl))
@@ -152,23 +156,23 @@ func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
 		ctx, cancel := context.WithTimeout(l.t.Context(), 2*recoveryMax)
 		defer cancel()
 		next, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
-		if !l.promise(err == nil, "a lock that is not renewed expires", err) ||
-			!l.promise(len(ended) > 0, "a lock has one holder", old.Token(), next.Token()) {
+		if !l.ensure(err == nil, "a lock that is not renewed expires", err) ||
+			!l.ensure(len(ended) > 0, "a lock has one holder", old.Token(), next.Token()) {
 			return
 		}
 		margin := time.Since(<-ended)
-		l.promise(margin >= ttl/5, "Context ends a fifth of the TTL before the lock expires", margin, ttl)
-		l.promise(errors.Is(old.Err(), client.ErrNotHeld), "Err tells of a lapse", old.Err())
-		l.promise(old.Token() < next.Token(), "tokens grow", old.Token(), next.Token())
+		l.ensure(margin >= ttl/5, "Context ends a fifth of the TTL before the lock expires", margin, ttl)
+		l.ensure(errors.Is(old.Err(), client.ErrNotHeld), "Err tells of a lapse", old.Err())
+		l.ensure(old.Token() < next.Token(), "tokens grow", old.Token(), next.Token())
 		err = l.writeIfHeld(c, old)
-		l.promise(errors.Is(err, client.ErrConditionFailed), "Held is false after a lapse", err)
+		l.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false after a lapse", err)
 		err = errors.Join(l.writeIfHeld(c, next), next.Unlock(ctx))
-		l.promise(err == nil, "Held is true for the holder", err)
+		l.ensure(err == nil, "Held is true for the holder", err)
 	}
 }
 
-// checkWakeUps queues callers up. run passes the lock on, before and during the first fault. The last caller must not
-// look at the queue until its turn has come.
+// checkWakeUps queues several callers for a lock. run passes the lock on, before and during the first fault. The last
+// caller must not scan the queue until its turn.
 func (l *ledger) checkWakeUps() (run func()) {
 	var scans atomic.Int64
 	c, last := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countScans(&scans))
@@ -179,7 +183,7 @@ func (l *ledger) checkWakeUps() (run func()) {
 			ctx, cancel := context.WithTimeout(l.t.Context(), 4*recoveryMax)
 			defer cancel()
 			lock, err := c.Lock(ctx, "queue"+l.key, client.LockTTL(time.Hour))
-			l.promise(err == nil, "a release wakes the next waiter", err)
+			l.ensure(err == nil, "a release wakes the next waiter", err)
 			holders <- lock
 		})
 		time.Sleep(2*pace + 5*l.roundTrip)
@@ -192,9 +196,9 @@ func (l *ledger) checkWakeUps() (run func()) {
 				return
 			}
 			time.Sleep(6*pace + 20*l.delay)
-			l.promise((scans.Load() > 0) == (c == last), "a release wakes only the next waiter", scans.Load())
+			l.ensure((scans.Load() > 0) == (c == last), "a release wakes only the next waiter", scans.Load())
 			err := lock.Unlock(l.t.Context())
-			l.promise(err == nil, "a lock outlasts an outage of half its TTL", err)
+			l.ensure(err == nil, "a lock outlasts an outage of half its TTL", err)
 		}
 	}
 }

@@ -16,7 +16,8 @@ import (
 
 var promiseSeeds = flag.Uint64("promise-seeds", 24, "the number of series of faults in TestLongPromises")
 
-// TestLongPromises is TestPromises with series of faults. A seed chooses the faults, but not the order of goroutines.
+// TestLongPromises runs the checks of TestPromises with sequences of faults. A seed determines the faults, but not the
+// scheduling of goroutines.
 func TestLongPromises(t *testing.T) {
 	t.Parallel()
 	all := []fault{killedLeader, killedFollower, isolatedLeader, isolatedFollower, unpluggedLeader, cutSlowLink, movedShard}
@@ -32,16 +33,16 @@ func TestLongPromises(t *testing.T) {
 	}
 }
 
-// TestLongASlowSubscriberBesideTransactions lets one subscription fall behind. It must learn of its loss, and the
-// checkers beside it must notice nothing.
+// TestLongASlowSubscriberBesideTransactions lets one subscription fall behind. It must be told that it has missed
+// messages, and the other checkers must not be affected.
 func TestLongASlowSubscriberBesideTransactions(t *testing.T) {
-	play(t, movedShard, "{app}", func(s *scene) {
+	runScenario(t, movedShard, "{app}", func(s *scenario) {
 		l := newLedger(s)
-		s.plan(3 * time.Second)
-		l.calmUntil = s.strikeAt
+		s.scheduleFault(3 * time.Second)
+		l.firstFaultAt = s.faultAt
 		checks := []func(){l.checkSubscribe(), l.checkUpdate()}
 		s.clients.Go(l.checkSlowSubscriber)
-		s.suffer()
+		s.runFault()
 		s.finish()
 		for _, check := range checks {
 			check()
@@ -61,12 +62,12 @@ func (l *ledger) checkSlowSubscriber() {
 	for i := 0; i < published && err == nil; i++ {
 		var m client.Message
 		m, err = slow.Next(ctx)
-		l.promise(err != nil || roundOf(m.Payload) == i, "a slow subscriber loses no message without notice", i)
+		l.ensure(err != nil || roundOf(m.Payload) == i, "a slow subscriber loses no message without notice", i)
 	}
-	if !l.promise(errors.Is(err, client.ErrMissed), "a subscriber that is too far behind gets ErrMissed", err) {
+	if !l.ensure(errors.Is(err, client.ErrMissed), "a subscriber that is too far behind gets ErrMissed", err) {
 		return
 	}
 	_, err = c.Publish(ctx, "bulk", []byte("again"))
 	m, nextErr := slow.Next(ctx)
-	l.promise(string(m.Payload) == "again", "a slow subscriber subscribes again", err, nextErr)
+	l.ensure(string(m.Payload) == "again", "a slow subscriber subscribes again", err, nextErr)
 }

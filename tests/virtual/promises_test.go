@@ -13,40 +13,41 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// TestPromises checks the doc comments of Update, Mirror, Watch, Lock and Subscribe beside transactions over both groups.
+// TestPromises checks the guarantees in the doc comments of Update, Mirror, Watch, Lock and Subscribe, while
+// transactions span both groups.
 func TestPromises(t *testing.T) {
 	t.Parallel()
 	slowMove := movedShard
-	slowMove.delay = 10 * time.Millisecond // A client then reaches a participant before the decision does.
+	slowMove.delay = 10 * time.Millisecond // lets a client reach a participant before the decision does
 	for _, f := range []fault{killedLeader, unpluggedLeader, slowMove} {
 		t.Run(f.name, func(t *testing.T) { checkPromises(t, f) })
 	}
 }
 
-// checkPromises runs all checkers while the faults strike, one after another.
+// checkPromises runs all checkers while it injects the faults one after another.
 func checkPromises(t *testing.T, faults ...fault) {
-	play(t, faults[0], "{app}", func(s *scene) {
+	runScenario(t, faults[0], "{app}", func(s *scenario) {
 		l := newLedger(s)
 		handOver := l.checkWakeUps()
-		lapseInCalm := l.checkLapse("10.3.6.1", 5*pace+10*s.delay)
+		lapseBeforeFault := l.checkLapse("10.3.6.1", 5*pace+10*s.delay)
 		lapseInFault := l.checkLapse("10.3.6.2", 2*time.Second+40*s.delay)
 		deleteKeys := l.checkDeletedKeys()
-		s.plan(time.Second + 40*s.delay)
-		l.calmUntil = s.strikeAt
-		s.clients.Go(lapseInCalm)
+		s.scheduleFault(time.Second + 40*s.delay)
+		l.firstFaultAt = s.faultAt
+		s.clients.Go(lapseBeforeFault)
 		s.clients.Go(lapseInFault)
 		checks := []func(){l.checkMirror(), l.checkWatch(), l.checkSubscribe(), l.checkLock(), l.checkUpdate()}
 		l.checkDeletedLock()
 		s.clients.Go(handOver)
 		s.clients.Go(deleteKeys)
 		l.checkCutMirror()
-		s.suffer()
+		s.runFault()
 		for i, f := range faults[1:] {
 			s.fault = f
 			_, group := s.Locate(l.tags[i%len(l.tags)])
-			s.aimAt(group)
-			s.plan(time.Second)
-			s.suffer()
+			s.targetGroup(group)
+			s.scheduleFault(time.Second)
+			s.runFault()
 		}
 		s.finish()
 		for _, check := range checks {
@@ -55,29 +56,32 @@ func checkPromises(t *testing.T, faults ...fault) {
 	})
 }
 
-// ledger is a set of keys in both groups. Each transaction, a round, writes the next number to all of them.
+// ledger is a set of keys in both groups. Each transaction writes the next number to all of them, and is called a
+// round.
 type ledger struct {
-	*scene
+	*scenario
 	tags, keys []string
-	// roundTrip is the time of a message between two nodes and its answer.
+	// roundTrip is the round-trip time between two nodes.
 	roundTrip time.Duration
-	// calmUntil is the time of the first fault. Some promises hold only while nodes reach each other.
-	calmUntil time.Time
+	// firstFaultAt is the time of the first fault. Some guarantees hold only before it, while all nodes reach each
+	// other.
+	firstFaultAt time.Time
 
-	mu sync.Mutex // guards acks
-	// acks has the time at which the Update of each round has returned.
+	// mu guards acks.
+	mu sync.Mutex
+	// acks holds the time at which the Update of each round returned.
 	acks map[int]time.Time
 }
 
 const (
 	ledgerPrefix = "p/"
-	// A round has more bytes in the first tag than a message of a watch, which has 32 KiB.
+	// A round writes more bytes under the first tag than fit in one watch message, which holds 32 KiB.
 	ledgerKeysOfFirstTag, ledgerValueBytes = 9, 4 << 10
 )
 
-func newLedger(s *scene) *ledger {
+func newLedger(s *scenario) *ledger {
 	l := &ledger{
-		scene: s, tags: append([]string{s.key}, keyOfEachGroup(s.Cluster)...),
+		scenario: s, tags: append([]string{s.key}, keyOfEachGroup(s.Cluster)...),
 		roundTrip: 2 * (s.delay + time.Millisecond), acks: make(map[int]time.Time),
 	}
 	for _, tag := range l.tags {
@@ -93,16 +97,16 @@ func newLedger(s *scene) *ledger {
 	return l
 }
 
-// promise reports a promise as broken unless it was kept.
-func (l *ledger) promise(kept bool, promise string, evidence ...any) bool {
+// ensure fails the test with the text of a promise and the evidence, unless kept is true. It returns kept.
+func (l *ledger) ensure(kept bool, promise string, evidence ...any) bool {
 	l.t.Helper()
 	if !kept {
-		l.t.Errorf("broken %v after the first fault: %s: %v", time.Since(l.calmUntil), promise, evidence)
+		l.t.Errorf("broken %v after the first fault: %s: %v", time.Since(l.firstFaultAt), promise, evidence)
 	}
 	return kept
 }
 
-func (l *ledger) calm() bool { return time.Now().Before(l.calmUntil) }
+func (l *ledger) beforeFault() bool { return time.Now().Before(l.firstFaultAt) }
 
 func (l *ledger) clientAt(ip string) *client.Client {
 	return clientAt(l.t, l.Cluster, ip, client.Options{})
@@ -124,7 +128,7 @@ func roundOf(value []byte) int {
 	return round
 }
 
-// ackedAt returns the last round that was acknowledged at a time.
+// ackedAt returns the last round that had been acknowledged by time t.
 func (l *ledger) ackedAt(t time.Time) (last int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,7 +142,7 @@ func (l *ledger) ackedAt(t time.Time) (last int) {
 
 func (l *ledger) acked() int { return l.ackedAt(time.Now()) }
 
-// read returns the round that a transaction sees in a key of each tag.
+// read reads one key of each tag in a transaction, and returns their round.
 func (l *ledger) read(tx *client.Tx) (round int, err error) {
 	acked := l.acked()
 	for i, key := range l.keys[:len(l.tags)] {
@@ -147,15 +151,15 @@ func (l *ledger) read(tx *client.Tx) (round int, err error) {
 			return 0, err
 		}
 		got := roundOf(item.Value)
-		l.promise(got >= acked, "an Update sees acknowledged writes, and none of a failed one", key, got, acked)
-		l.promise(i == 0 || got == round, "an Update reads all keys as of one time", key, got, round)
+		l.ensure(got >= acked, "an Update sees acknowledged writes, and none of a failed one", key, got, acked)
+		l.ensure(i == 0 || got == round, "an Update reads all keys as of one time", key, got, round)
 		round = got
 	}
 	return round, nil
 }
 
-// checkUpdate lets two clients compete for the rounds. They lose some answers. New mirrors and watches begin right after
-// an acknowledgement, when the participant has not applied the round yet.
+// checkUpdate has two lossy clients compete to write rounds. It starts new mirrors and watches right after each
+// acknowledgement, when the participant has not yet applied the round.
 func (l *ledger) checkUpdate() (check func()) {
 	reader := l.clientAt("10.3.0.9")
 	for i, begin := range []func(*client.Client){l.checkNewMirror, l.checkNewWatches} {
@@ -169,7 +173,7 @@ func (l *ledger) checkUpdate() (check func()) {
 	return func() {
 		noError(l.t, reader.Update(l.t.Context(), func(tx *client.Tx) error {
 			round, err := l.read(tx)
-			l.promise(err != nil || round == len(l.acks) && round > 0, "each Update takes effect once", round, len(l.acks))
+			l.ensure(err != nil || round == len(l.acks) && round > 0, "each Update takes effect once", round, len(l.acks))
 			return err
 		}))
 	}
@@ -185,23 +189,23 @@ func (l *ledger) addRound(c *client.Client) {
 		round = last + 1
 		l.write(tx, round)
 		own, err := tx.Get(l.keys[0])
-		l.promise(roundOf(own.Value) == round, "an Update sees its own writes", err)
+		l.ensure(roundOf(own.Value) == round, "an Update sees its own writes", err)
 		return nil
 	})
-	if l.promise(err == nil, "Update outlasts conflicts and lost answers", err) {
+	if l.ensure(err == nil, "Update outlasts conflicts and lost answers", err) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.promise(l.acks[round].IsZero(), "Updates are serializable", round)
+		l.ensure(l.acks[round].IsZero(), "Updates are serializable", round)
 		l.acks[round] = time.Now()
 	}
 }
 
-// failUpdate writes a round that no checker accepts, in a transaction that must have no effect.
+// failUpdate writes an invalid round in a transaction that fails. The checkers would notice if it took effect.
 func (l *ledger) failUpdate(c *client.Client) {
 	want := errors.New("the function has failed")
 	defer func() {
 		r := recover()
-		l.promise(r == nil || r == want, "only the function of an Update panics", r)
+		l.ensure(r == nil || r == want, "only the function of an Update panics", r)
 	}()
 	how := rand.N(3)
 	err := c.Update(l.t.Context(), func(tx *client.Tx) error {
@@ -217,5 +221,5 @@ func (l *ledger) failUpdate(c *client.Client) {
 		tx.Require(client.Absent(l.keys[0]))
 		return nil
 	})
-	l.promise(err == want || how == 2 && errors.Is(err, client.ErrConditionFailed), "Update says why it has failed", err)
+	l.ensure(err == want || how == 2 && errors.Is(err, client.ErrConditionFailed), "Update says why it has failed", err)
 }

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// ageMax is the limit in the comment of Mirror.Age.
+	// ageMax is the limit that the doc comment of Mirror.Age gives.
 	ageMax = 3 * time.Second
-	// ageMargin is the margin in that comment: a second, and the time of a message.
+	// ageMargin is the margin that the same comment allows: one second, plus the latency of a message.
 	ageMargin = time.Second + 2*pace
 )
 
-// roundsIn checks the keys of a mirror, and returns the round of each shard. None may be below least.
+// roundsIn checks the keys of a mirror, and returns the round of each shard. No round may be below least.
 func (l *ledger) roundsIn(m *client.Mirror, least int, promise string) map[shardmap.ShardID]int {
 	rounds := make(map[shardmap.ShardID]int)
 	var keys []string
@@ -31,26 +31,26 @@ func (l *ledger) roundsIn(m *client.Mirror, least int, promise string) map[shard
 		keys = append(keys, item.Key)
 		shard, round := shardmap.Shard([]byte(item.Key), shards), roundOf(item.Value)
 		if other, known := rounds[shard]; known {
-			l.promise(round == other, "a mirror shows whole transactions within a shard", item.Key, round, other)
+			l.ensure(round == other, "a mirror shows whole transactions within a shard", item.Key, round, other)
 		}
-		l.promise(round >= least, promise, item.Key, round, least)
+		l.ensure(round >= least, promise, item.Key, round, least)
 		rounds[shard] = round
 	}
-	l.promise(slices.Equal(keys, slices.Sorted(slices.Values(l.keys))), "a mirror has all keys in order, and no locks", keys)
+	l.ensure(slices.Equal(keys, slices.Sorted(slices.Values(l.keys))), "a mirror has all keys in order, and no locks", keys)
 	return rounds
 }
 
 func (l *ledger) checkNewMirror(c *client.Client) {
 	acked := l.acked()
 	m, err := c.Mirror(l.t.Context(), ledgerPrefix)
-	if l.promise(err == nil, "a mirror loads", err) {
+	if l.ensure(err == nil, "a mirror loads", err) {
 		m.Close()
-		l.promise(errors.Is(m.Err(), client.ErrClosed), "Err says why a mirror has ended", m.Err())
+		l.ensure(errors.Is(m.Err(), client.ErrClosed), "Err says why a mirror has ended", m.Err())
 		l.roundsIn(m, acked, "a new mirror has all acknowledged writes")
 	}
 }
 
-// checkMirror looks at a mirror after each change. Its links are slow, so that time passes between two messages.
+// checkMirror checks a mirror after each change. Its links are slow, so that time passes between messages.
 func (l *ledger) checkMirror() (check func()) {
 	const ip = "10.3.1.1"
 	for _, n := range l.Nodes {
@@ -58,21 +58,21 @@ func (l *ledger) checkMirror() (check func()) {
 	}
 	loading, cancel := context.WithCancel(l.t.Context())
 	m, err := l.clientAt(ip).Mirror(loading, ledgerPrefix)
-	cancel() // The mirror must outlast it.
+	cancel() // the mirror must outlive this context
 	noError(l.t, err)
 	l.clients.Go(func() {
 		var before map[shardmap.ShardID]int
 		var announced <-chan struct{}
-		for l.ctx.Err() == nil && l.promise(m.Err() == nil, "a mirror outlasts faults", m.Err()) {
+		for l.ctx.Err() == nil && l.ensure(m.Err() == nil, "a mirror outlasts faults", m.Err()) {
 			changed := m.Changed()
 			rounds := l.roundsByAge(m)
 			for shard, round := range rounds {
-				l.promise(round >= before[shard], "a mirror never goes back", before, rounds)
+				l.ensure(round >= before[shard], "a mirror never goes back", before, rounds)
 			}
 			select {
 			case <-announced:
 			default:
-				l.promise(before == nil || maps.Equal(before, rounds), "Changed tells of each change", before, rounds)
+				l.ensure(before == nil || maps.Equal(before, rounds), "Changed tells of each change", before, rounds)
 			}
 			before, announced = rounds, changed
 			select {
@@ -93,7 +93,7 @@ func (l *ledger) checkMirror() (check func()) {
 	}
 }
 
-// checkCutMirror checks the age of a mirror that loses its links early.
+// checkCutMirror checks the age of a mirror that is cut off from the start.
 func (l *ledger) checkCutMirror() {
 	const ip = "10.3.1.2"
 	m, err := l.clientAt(ip).Mirror(l.t.Context(), ledgerPrefix)
@@ -106,7 +106,7 @@ func (l *ledger) roundsByAge(m *client.Mirror) map[shardmap.ShardID]int {
 	return l.roundsIn(m, l.ackedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
 }
 
-// checkNewWatches checks where watches of a key begin, by default and with FromVersion.
+// checkNewWatches checks the version at which a key's watch starts, both by default and with FromVersion.
 func (l *ledger) checkNewWatches(c *client.Client) {
 	key, acked := l.keys[1], l.acked()
 	expect := func(w *client.Watcher, least, most int, promise string) {
@@ -114,27 +114,27 @@ func (l *ledger) checkNewWatches(c *client.Client) {
 			defer w.Close()
 			if e, err := w.Next(l.ctx); err == nil && e.Kind != client.EventReset {
 				round := roundOf(e.Value)
-				l.promise(e.Key == key && least <= round && round <= most, promise, e.Key, round, least, most)
+				l.ensure(e.Key == key && least <= round && round <= most, promise, e.Key, round, least, most)
 			}
 		})
 	}
 	now, err := c.Watch(l.t.Context(), key)
-	if !l.promise(err == nil, "a watch begins", err) {
+	if !l.ensure(err == nil, "a watch begins", err) {
 		return
 	}
 	item, err := c.Get(l.t.Context(), key)
-	if !l.promise(err == nil, "a key can be read", err) {
+	if !l.ensure(err == nil, "a key can be read", err) {
 		return
 	}
 	next := roundOf(item.Value) + 1
 	expect(now, acked+1, next, "a watch begins with the first change after its call")
 	after, err := c.Watch(l.t.Context(), key, client.FromVersion(item.Version))
-	if l.promise(err == nil, "a watch begins", err) {
+	if l.ensure(err == nil, "a watch begins", err) {
 		expect(after, next, next, "a watch begins after FromVersion")
 	}
 }
 
-// watchedShard is what the events of a shard have said so far.
+// watchedShard is the state of a shard according to its events so far.
 type watchedShard struct {
 	version uint64
 	loading bool
@@ -144,28 +144,28 @@ type watchedShard struct {
 func (l *ledger) checkEvent(s *watchedShard, e client.Event) {
 	switch {
 	case e.Kind == client.EventReset:
-		l.promise(e.Version >= s.version, "a reset does not go back", e.Version, s.version)
+		l.ensure(e.Version >= s.version, "a reset does not go back", e.Version, s.version)
 		*s = watchedShard{version: e.Version, loading: true, rounds: make(map[string]int)}
 	case e.Kind == client.EventComplete:
 		rounds := slices.Compact(slices.Collect(maps.Values(s.rounds)))
-		l.promise(s.loading && len(rounds) <= 1, "the keys after a reset are as of one version", s.rounds)
+		l.ensure(s.loading && len(rounds) <= 1, "the keys after a reset are as of one version", s.rounds)
 		s.loading = false
 	case s.loading:
-		l.promise(e.Version <= s.version, "the keys after a reset are as of its version", e.Version, s.version)
+		l.ensure(e.Version <= s.version, "the keys after a reset are as of its version", e.Version, s.version)
 	default:
-		l.promise(e.Version > s.version, "the events of a shard come once and in order", e.Version, s.version)
-		l.promise(strings.HasPrefix(e.Key, ledgerPrefix), "a watch reports only its keys", e.Key)
+		l.ensure(e.Version > s.version, "the events of a shard come once and in order", e.Version, s.version)
+		l.ensure(strings.HasPrefix(e.Key, ledgerPrefix), "a watch reports only its keys", e.Key)
 		s.version = e.Version
 	}
 	if slices.Contains(l.keys, e.Key) {
 		last, known := s.rounds[e.Key]
 		round := roundOf(e.Value)
-		l.promise(s.loading || known && round == last+1, "a watch leaves no change out", e.Key, round, last)
+		l.ensure(s.loading || known && round == last+1, "a watch leaves no change out", e.Key, round, last)
 		s.rounds[e.Key] = round
 	}
 }
 
-// checkWatch follows all keys. From time to time it replaces the watch by one that resumes from its token.
+// checkWatch watches all keys. It occasionally replaces the watch with one that resumes from its token.
 func (l *ledger) checkWatch() (check func()) {
 	c := l.clientAt("10.3.2.1")
 	w, err := c.WatchPrefix(l.t.Context(), ledgerPrefix, client.WithState())
@@ -188,14 +188,14 @@ func (l *ledger) checkWatch() (check func()) {
 		for err == nil {
 			err = step(l.ctx)
 		}
-		l.promise(l.ctx.Err() != nil, "a watch outlasts faults", err)
+		l.ensure(l.ctx.Err() != nil, "a watch outlasts faults", err)
 	})
 	return func() {
 		ctx, cancel := context.WithTimeout(l.t.Context(), recoveryMax)
 		defer cancel()
 		for _, key := range l.keys {
 			for seen[shardmap.Shard([]byte(key), shards)].rounds[key] < l.acked() {
-				if err := step(ctx); !l.promise(err == nil, "a watch reports the last change", key, err) {
+				if err := step(ctx); !l.ensure(err == nil, "a watch reports the last change", key, err) {
 					return
 				}
 			}
@@ -203,12 +203,12 @@ func (l *ledger) checkWatch() (check func()) {
 	}
 }
 
-// checkSubscribe publishes ascending numbers, every second one in a transaction over both groups.
+// checkSubscribe publishes ascending numbers. Every second one is published by a transaction that spans both groups.
 func (l *ledger) checkSubscribe() (check func()) {
 	c := l.clientAt("10.3.3.1")
-	var sent, sentInCalm atomic.Int64
-	byName := l.listen(c.Subscribe, "news", "", &sentInCalm)
-	byPattern := l.listen(c.SubscribePatterns, "n*", "n*", &sentInCalm)
+	var sent, sentBeforeFault atomic.Int64
+	byName := l.listen(c.Subscribe, "news", "", &sentBeforeFault)
+	byPattern := l.listen(c.SubscribePatterns, "n*", "n*", &sentBeforeFault)
 	publishIf := func(condition client.Compare, payload any) error {
 		_, err := c.Txn().If(condition).Then(client.CommandOp("INCR", "n"+l.tags[1]), client.CommandOp("INCR", "n"+l.tags[2]),
 			client.CommandOp("PUBLISH", "news", payload)).Commit(l.t.Context())
@@ -221,9 +221,9 @@ func (l *ledger) checkSubscribe() (check func()) {
 		} else {
 			err = errors.Join(publishIf(client.Absent("nothing"), n), publishIf(client.VersionIs("nothing", 1), "failed"))
 		}
-		if time.Now().Add(2 * l.roundTrip).Before(l.calmUntil) {
-			l.promise(err == nil, "a message can be published", err)
-			sentInCalm.Store(sent.Load())
+		if time.Now().Add(2 * l.roundTrip).Before(l.firstFaultAt) {
+			l.ensure(err == nil, "a message can be published", err)
+			sentBeforeFault.Store(sent.Load())
 		}
 	}
 	publish()
@@ -240,13 +240,14 @@ func (l *ledger) checkSubscribe() (check func()) {
 	}
 }
 
-// listen checks the messages of a subscription until the test ends. It returns the number of the latest one.
+// listen checks the messages of a subscription until the test ends. It returns a counter that holds the number of the
+// latest message.
 func (l *ledger) listen(
-	subscribe func(context.Context, ...string) (*client.Subscription, error), name, pattern string, sentInCalm *atomic.Int64,
+	subscribe func(context.Context, ...string) (*client.Subscription, error), name, pattern string, sentBeforeFault *atomic.Int64,
 ) *atomic.Int64 {
 	beginning, cancel := context.WithCancel(l.t.Context())
 	s, err := subscribe(beginning, name)
-	cancel() // The subscription must outlast it.
+	cancel() // the subscription must outlive this context
 	noError(l.t, err)
 	latest := new(atomic.Int64)
 	go func() {
@@ -257,14 +258,14 @@ func (l *ledger) listen(
 				continue
 			}
 			if err != nil {
-				return // If that is too early, the final check fails.
+				return // if this happens too early, the final check fails
 			}
 			n := int64(roundOf(m.Payload))
 			last := latest.Swap(n)
-			l.promise(n > 0, "a transaction publishes only if it takes effect", string(m.Payload))
-			l.promise(m.Channel == "news" && m.Pattern == pattern, "a message names its channel and pattern", m)
-			l.promise(missed || n > last, "messages come at most once and in order", n, last)
-			l.promise(missed || n == last+1 || last >= sentInCalm.Load(), "only a fault loses messages", n, last)
+			l.ensure(n > 0, "a transaction publishes only if it takes effect", string(m.Payload))
+			l.ensure(m.Channel == "news" && m.Pattern == pattern, "a message names its channel and pattern", m)
+			l.ensure(missed || n > last, "messages come at most once and in order", n, last)
+			l.ensure(missed || n == last+1 || last >= sentBeforeFault.Load(), "only a fault loses messages", n, last)
 			missed = false
 		}
 	}()

@@ -12,10 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestEveryReaderSeesAnAcknowledgedTransaction starts all kinds of reads when an Update has returned. The links between
-// nodes are slow, so the participant has not applied it yet.
+// TestEveryReaderSeesAnAcknowledgedTransaction starts every kind of read as soon as an Update has returned. The links
+// between nodes are slow, so the participant has not yet applied the transaction.
 func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
-	play(t, fault{delay: slowLink}, "", func(s *scene) {
+	runScenario(t, fault{delay: slowLink}, "", func(s *scenario) {
 		kv, ctx, tags := s.Client(), s.t.Context(), keyOfEachGroup(s.Cluster)
 		key, atHome := "r"+tags[0], "r"+tags[1]
 		var readers []func()
@@ -76,7 +76,8 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 	})
 }
 
-// TestAMirrorKnowsItsAge while nothing changes, while it is cut off, and afterwards.
+// TestAMirrorKnowsItsAge checks Mirror.Age while nothing changes, while the mirror is cut off, and after it has
+// reconnected.
 func TestAMirrorKnowsItsAge(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		m, err := clientAt(t, c, "10.2.0.1", client.Options{}).Mirror(t.Context(), "config/")

@@ -8,13 +8,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestLongFromThreeToTwelveNodesAndBack: 100 MB are copied about once, and no request fails.
+// TestLongFromThreeToTwelveNodesAndBack grows and shrinks a cluster with 100 MB of data. Growing must copy little more
+// than the minimum, and no request may fail.
 func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const shards, keys, valueBytes = 256, 5_000, 20_000
 		e := foundElastic(t, c, shards, keys, valueBytes)
-		between := func() (bytes int) {
+		sentBetweenNodes := func() (bytes int) {
 			for _, from := range c.Nodes {
 				for _, to := range c.Nodes {
 					bytes += c.Net.Sent(from.Host, to.Host)
@@ -22,23 +23,23 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 			}
 			return bytes
 		}
-		// After a move, the source sends its copy once more, and the target only compares it.
+		// After a move, the source sends its copy a second time, which the target only compares.
 		compared := func() (bytes int) {
 			for _, at := range c.Map().Shards {
 				bytes += int(at.Generation) * keys * valueBytes / shards
 			}
 			return bytes
 		}
-		sentBefore, comparedBefore := between(), compared()
+		sentBefore, comparedBefore := sentBetweenNodes(), compared()
 		e.growTo(12)
 		e.awaitEven(24, 3)
 		const least = 3 * keys * valueBytes * 9 / 12
-		sent := float64(between() - sentBefore)
+		sent := float64(sentBetweenNodes() - sentBefore)
 		copied := sent - float64(compared()-comparedBefore)
 		t.Logf("the nodes have sent %.2f times the least that has to be copied, and %.2f times without what is only compared",
 			sent/least, copied/least)
 		if copied > 1.3*least {
-			t.Error("that is too much")
+			t.Error("the nodes copied more than 1.3 times the minimum")
 		}
 		c.Set("replicas", "5")
 		e.awaitEven(24, 5)

@@ -18,7 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// elastic is a cluster in three zones that owns its groups, with data and a client that checks its own writes.
+// elastic is a cluster in three zones whose planner manages the number of groups. It has data, and a client that
+// checks its own writes.
 type elastic struct {
 	*nodetest.Cluster
 	t      *testing.T
@@ -76,26 +77,26 @@ func (e *elastic) growTo(nodes int) {
 
 func (e *elastic) change(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeClusterResponse {
 	e.t.Helper()
-	answer, err := e.Operator(0).ChangeCluster(e.t.Context(), r)
+	response, err := e.Operator(0).ChangeCluster(e.t.Context(), r)
 	if err != nil {
 		e.t.Fatalf("%v: %v", r, err)
 	}
-	return answer
+	return response
 }
 
-// drainTo drains all nodes but the first ones.
+// drainTo drains nodes until only the given number is left.
 func (e *elastic) drainTo(nodes int) {
 	for i := nodes; i < len(e.Nodes); i++ {
 		e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: e.ID(i)}})
 	}
 }
 
-// awaitEven waits until there are so many groups, and the nodes that are up store and lead as many shards
-// within 15 %.
+// awaitEven waits until there are the given number of groups, and every live node stores and leads within 15 % of the
+// mean number of shards.
 func (e *elastic) awaitEven(groups, replicas int) {
 	e.t.Helper()
 	wait.Within(e.t, 10*time.Minute, func() error {
-		time.Sleep(time.Second) // a status costs more than a second of the cluster's life
+		time.Sleep(time.Second) // poll slowly, because a status call costs more CPU than a virtual second
 		s := e.Status()
 		if len(s.Groups) != groups+1 {
 			return fmt.Errorf("there are %d groups", len(s.Groups)-1)
@@ -129,26 +130,28 @@ func (e *elastic) checkValues() {
 	}
 }
 
-// TestJoiningNodesGetGroups: nobody gives an order, no request fails, and what was foreseen comes true.
+// TestJoiningNodesGetGroups checks that new nodes get groups without an operator's order, and that no request fails.
+// It also checks the forecast of a dry run.
 func TestJoiningNodesGetGroups(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		e := foundElastic(t, c, 64, 200, 5_000)
 		wait.For(t, "the status has the sizes", func() bool { return c.Status().Nodes[0].StoredBytes >= 200*5_000 })
-		ahead := e.change(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
-		if n := ahead.Nodes; len(n) != 6 || ahead.CopiedBytes < 3*n[5].BytesAfter || 3*n[5].BytesAfter < n[0].BytesBefore {
-			t.Errorf("%d bytes would be copied, and the nodes would store %v", ahead.CopiedBytes, n)
+		forecast := e.change(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
+		if n := forecast.Nodes; len(n) != 6 || forecast.CopiedBytes < 3*n[5].BytesAfter || 3*n[5].BytesAfter < n[0].BytesBefore {
+			t.Errorf("%d bytes would be copied, and the nodes would store %v", forecast.CopiedBytes, n)
 		}
 		e.growTo(6)
 		e.awaitEven(12, 3)
 		e.checkValues()
-		if answer := e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !answer.GroupsFixed {
-			t.Errorf("after an order to add a group: %v", answer)
+		if response := e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !response.GroupsFixed {
+			t.Errorf("after an order to add a group: %v", response)
 		}
 	})
 }
 
-// TestSettingsAtAnyNode: they hold through a restart of all nodes, and nonsense gets a reason.
+// TestSettingsAtAnyNode changes settings through any node. They must survive a restart of all nodes, and an invalid
+// value must get an error that says why.
 func TestSettingsAtAnyNode(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -32,7 +32,8 @@ func TestRemovingTheLastWholeCopyNeedsConsent(t *testing.T) {
 		wait.For(t, "two damaged replicas", func() bool {
 			return c.Metric(0, "flotilla_replicas_damaged") > 0 && c.Metric(1, "flotilla_replicas_damaged") > 0
 		})
-		time.Sleep(5 * time.Second) // In virtual time, the config group learns of the damage and of the absence.
+		// Let the config group learn of the damage and of the stopped node.
+		time.Sleep(5 * time.Second)
 		if _, err := c.Operator(0).ChangeCluster(t.Context(), r); !strings.Contains(fmt.Sprint(err), "--accept-loss") {
 			t.Fatalf("the removal has returned %v", err)
 		}

@@ -14,20 +14,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// freezesWithin is how soon a replaced primary is frozen once its archive reaches the location.
+// freezesWithin is the time within which a replaced primary must be frozen, once its archive reaches the location.
 const freezesWithin = 30 * time.Second
 
 var locationKey = []byte("a key of more than thirty-two bytes")
 
-// followed starts an archive and a follower, and waits until the standby has the key "first".
-func (r *regions) followed() (archive, follower *job) {
+// startFollowing starts an archive and a follow process, and waits until the standby has the key "first".
+func (r *regions) startFollowing() (archive, follower *job) {
 	command(r.t, r.primary.Client(), "SET", "first", "v")
 	archive, follower = r.archive(r.primary), r.follow()
-	r.catchesUp()
+	r.waitCaughtUp()
 	return archive, follower
 }
 
-// takesWrites reports whether a cluster acknowledges a write to any of its groups.
+// takesWrites reports whether any group of a cluster acknowledges a write.
 func takesWrites(t *testing.T, c *nodetest.Cluster) bool {
 	kv := c.Client()
 	defer kv.Close()
@@ -42,8 +42,8 @@ func takesWrites(t *testing.T, c *nodetest.Cluster) bool {
 	return false
 }
 
-// primaryIsRetired waits until the primary knows that it has been replaced, and takes no writes.
-func (r *regions) primaryIsRetired() {
+// waitPrimaryRetired waits until the primary knows that it has been replaced, and refuses writes.
+func (r *regions) waitPrimaryRetired() {
 	r.t.Helper()
 	began := time.Now()
 	wait.For(r.t, "the old primary is frozen", func() bool {
@@ -62,11 +62,12 @@ func (r *regions) undo(o backup.ThawOptions) error {
 func (r *regions) freeze() { succeeds(r.t, backup.Freeze(r.t.Context(), backupNodes{r.primary})) }
 
 func (r *regions) backUpPrimary(o backup.Options) error {
-	_, err := backup.Create(r.t.Context(), backupNodes{r.primary}, r.place(), o)
+	_, err := backup.Create(r.t.Context(), backupNodes{r.primary}, r.repo(), o)
 	return err
 }
 
-// TestAReplacedPrimaryFreezesWhenItReturns, although its successor's archive holds the lock.
+// TestAReplacedPrimaryFreezesWhenItReturns checks that an old primary freezes when it comes back, even though its
+// successor's archive holds the location's lock.
 func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 	for name, comeBack := range map[string]func(r *regions){
 		"archive after the nodes": func(r *regions) {
@@ -90,22 +91,22 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 			succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, r.dir))
 		},
 		"after another switch": func(r *regions) {
-			current, err := r.place().Ownership(r.t.Context())
+			current, err := r.repo().Ownership(r.t.Context())
 			succeeds(r.t, err)
-			succeeds(r.t, r.place().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
+			succeeds(r.t, r.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
 			r.primary.Start(0)
 			r.archive(r.primary)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
-				archive, _ := r.followed()
+				archive, _ := r.startFollowing()
 				archive.stop()
 				r.primary.Kill(0)
 				succeeds(r.t, r.takeOver(true).wait())
 				r.archive(r.standby)
 				comeBack(r)
-				r.primaryIsRetired()
+				r.waitPrimaryRetired()
 				r.freeze()
 				failsWith(r.t, r.undo(backup.ThawOptions{}), "has taken over")
 				_, err := connTo(r.primary, 0).do("GET", "first")
@@ -115,32 +116,34 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 	}
 }
 
-// TestAStuckArchiveFreezesItsReplacedCluster: the archive does not get as far as its next record.
+// TestAStuckArchiveFreezesItsReplacedCluster checks that an archive freezes its replaced cluster even if it is stuck
+// before its next record.
 func TestAStuckArchiveFreezesItsReplacedCluster(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		archive, _ := r.followed()
+		archive, _ := r.startFollowing()
 		archive.stop()
 		r.archiveWith(r.primary, func(ctx context.Context, _ *backup.Record) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
 		succeeds(r.t, r.takeOver(true).wait())
-		r.primaryIsRetired()
+		r.waitPrimaryRetired()
 	})
 }
 
-// TestAFreezeIsNotUndoneAfterATakeOver, even if the archive has ended before it learned of that.
+// TestAFreezeIsNotUndoneAfterATakeOver checks that a freeze cannot be undone after a take-over, even if the archive
+// stopped before it learned of the take-over.
 func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
-		archive, _ := r.followed()
+		archive, _ := r.startFollowing()
 		r.freeze()
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		succeeds(r.t, r.takeOver(true).wait())
 		failsWith(r.t, r.undo(backup.ThawOptions{}), "cannot check")
 		failsWith(r.t, r.undo(backup.ThawOptions{Archive: r.location()}), "has taken over")
-		r.primaryIsRetired()
+		r.waitPrimaryRetired()
 		succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
 		if !takesWrites(r.t, r.primary) {
 			r.t.Error("the cluster is still frozen")
@@ -148,17 +151,18 @@ func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 	})
 }
 
-// TestAFreezeIsUndoneWithoutTheLocation, as scripts do that have no access to it.
+// TestAFreezeIsUndoneWithoutTheLocation undoes a freeze as a script would that has no access to the backup location.
 func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
-		archive, _ := r.followed()
+		archive, _ := r.startFollowing()
 		warnings := 0
 		o := backup.ThawOptions{Warn: func(string) error {
 			warnings++
 			return nil
 		}}
-		for want := range 2 { // The second time, the archive has never seen the freeze.
+		// In the second round, the archive is stopped and never sees the freeze.
+		for want := range 2 {
 			r.freeze()
 			time.Sleep(2 * time.Second)
 			succeeds(r.t, r.undo(o))
@@ -170,7 +174,8 @@ func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 	})
 }
 
-// TestAnUndoRevokesAClaimThatIsOnItsWay, directly or through the archive.
+// TestAnUndoRevokesAClaimThatIsOnItsWay checks that undoing a freeze makes a standby's in-flight claim of the location
+// fail. The undo reaches the location either directly or through the archive.
 func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 	for name, key := range map[string][]byte{"directly": nil, "through the archive": locationKey} {
 		t.Run(name, func(t *testing.T) {
@@ -179,20 +184,21 @@ func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 				r.archive(r.primary)
 				r.freeze()
 				time.Sleep(2 * time.Second)
-				seen, err := r.place().Ownership(r.t.Context())
+				seen, err := r.repo().Ownership(r.t.Context())
 				succeeds(r.t, err)
 				succeeds(r.t, r.undo(backup.ThawOptions{}))
 				claim := repository.Ownership{ID: "standby", Replaces: seen.ID}
-				failsWith(r.t, r.place().SwapOwnership(r.t.Context(), seen, claim), "in use")
+				failsWith(r.t, r.repo().SwapOwnership(r.t.Context(), seen, claim), "in use")
 			})
 		})
 	}
 }
 
-// TestThePrimaryGoesOnAfterItsStandbyWasAbandoned in the middle of a take-over.
+// TestThePrimaryGoesOnAfterItsStandbyWasAbandoned abandons a standby in the middle of a take-over. The primary must be
+// able to serve again.
 func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		archive, follower := r.followed()
+		archive, follower := r.startFollowing()
 		follower.stop()
 		takeOver := r.takeOver(true)
 		failsWith(r.t, archive.wait(), "frozen now")
@@ -209,7 +215,8 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 	})
 }
 
-// TestAnArchiveThatCannotFreezeIsNamed by the follower, long before it matters, and by the take-over.
+// TestAnArchiveThatCannotFreezeIsNamed checks the warnings about an archive that lacks the rights to freeze its
+// cluster. Both the follow process and the take-over must warn.
 func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		save := r.saver()
@@ -218,21 +225,22 @@ func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 			return save(ctx, record)
 		})
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		result, err := r.follower().TakeOver(r.t.Context(), r.options(true))
 		succeeds(r.t, err)
-		if r.times("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
+		if r.printed("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
 			r.t.Errorf("the take-over warns of %q", result.Warnings)
 		}
 	})
 }
 
-// TestANewLocationOfTheSameNameFreezesTheOldPrimary, whichever archive gets there first.
+// TestANewLocationOfTheSameNameFreezesTheOldPrimary recreates a lost location under the same name. The old primary
+// must freeze, whichever cluster's archive reaches the location first.
 func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 	for _, oldIsFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint(oldIsFirst), func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
-				archive, _ := r.followed()
+				archive, _ := r.startFollowing()
 				archive.stop()
 				r.loseLocation()
 				succeeds(r.t, r.takeOver(true).wait())
@@ -243,16 +251,17 @@ func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 				for _, c := range order {
 					r.archive(c)
 				}
-				r.primaryIsRetired()
+				r.waitPrimaryRetired()
 			})
 		})
 	}
 }
 
-// TestADrillDoesNotStopThePrimary, even if its cluster is pointed at the real location afterwards.
+// TestADrillDoesNotStopThePrimary checks that a take-over from a copy of the location does not affect the primary,
+// even if the standby is pointed at the real location afterwards.
 func TestADrillDoesNotStopThePrimary(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		archive, _ := r.followed()
+		archive, _ := r.startFollowing()
 		archive.stop()
 		succeeds(r.t, r.takeOver(true).wait())
 		r.dir = r.t.TempDir()
@@ -262,27 +271,29 @@ func TestADrillDoesNotStopThePrimary(t *testing.T) {
 	})
 }
 
-// TestNoPlannedTakeOverFromAReplacedPrimary, although it is frozen, and this location does not know its successor.
+// TestNoPlannedTakeOverFromAReplacedPrimary checks that a planned take-over is refused if another cluster has replaced
+// the primary through a second location. The primary is frozen, and the first location knows nothing of the successor.
 func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		r.followed()
+		r.startFollowing()
 		second := &regions{t: r.t, primary: r.primary, dir: r.t.TempDir()}
 		second.archive(r.primary).stop()
 		r.freeze()
-		current, err := second.place().Ownership(r.t.Context())
+		current, err := second.repo().Ownership(r.t.Context())
 		succeeds(r.t, err)
-		succeeds(r.t, second.place().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
+		succeeds(r.t, second.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
 		succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, second.dir))
 		failsWith(r.t, r.takeOver(false).wait(), "cluster third has replaced it")
 	})
 }
 
-// TestTakingTheLocationBackFreezesTheSuccessor, so that again only one cluster takes writes.
+// TestTakingTheLocationBackFreezesTheSuccessor checks that the successor freezes if the old primary takes the location
+// back, so that only one cluster accepts writes.
 func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		r.followed()
+		r.startFollowing()
 		succeeds(r.t, r.takeOver(true).wait())
-		r.primaryIsRetired()
+		r.waitPrimaryRetired()
 		successor := r.archive(r.standby)
 		succeeds(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
 		succeeds(r.t, r.undo(backup.ThawOptions{}))

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// foundInZones makes a cluster in three zones, with a group for each node.
+// foundInZones creates a cluster in three zones, with one group per node.
 func foundInZones(c *nodetest.Cluster, nodes int) {
 	for i := range nodes {
 		c.Nodes[c.Add()].Zone = fmt.Sprint("zone", i%3)
@@ -28,7 +28,7 @@ func sentByAll(c *nodetest.Cluster) (packets int) {
 	return packets
 }
 
-// writeEverywhere writes a key of most shards through each node.
+// writeEverywhere writes to most shards through each node.
 func writeEverywhere(t *testing.T, c *nodetest.Cluster) {
 	for i := range c.Nodes {
 		conn := connTo(c, i)
@@ -40,7 +40,8 @@ func writeEverywhere(t *testing.T, c *nodetest.Cluster) {
 	}
 }
 
-// TestLongAnIdleNodeSendsTheSameAtAnySize, also if each node has talked to all others before.
+// TestLongAnIdleNodeSendsTheSameAtAnySize checks that an idle node's traffic does not depend on the size of the
+// cluster, even after it has talked to all other nodes.
 func TestLongAnIdleNodeSendsTheSameAtAnySize(t *testing.T) {
 	perSecond := make(map[int]float64)
 	for _, nodes := range []int{6, 18} {
@@ -61,8 +62,8 @@ func TestLongAnIdleNodeSendsTheSameAtAnySize(t *testing.T) {
 	}
 }
 
-// strangerOf returns a node that shares no group with another one.
-func strangerOf(t *testing.T, c *nodetest.Cluster, node int) int {
+// nonPartnerOf returns a node that shares no group with the given node.
+func nonPartnerOf(t *testing.T, c *nodetest.Cluster, node int) int {
 	partners, id := make(map[uint64]bool), c.ID(node)
 	for _, g := range c.Map().Groups {
 		var members []uint64
@@ -82,7 +83,8 @@ func strangerOf(t *testing.T, c *nodetest.Cluster, node int) int {
 	return 0
 }
 
-// TestLongNodesThatDoNotPingEachOther: a node's clients need a leader with which it shares no group.
+// TestLongNodesThatDoNotPingEachOther checks requests whose leader shares no group with the client's node, so that the
+// two nodes do not ping each other.
 func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const nodes = 12
@@ -92,7 +94,7 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 			key += "+"
 		}
 		far := c.LeaderOf(key)
-		near := strangerOf(t, c, far)
+		near := nonPartnerOf(t, c, far)
 		redis, finder := connTo(c, near), &conn{c: c, node: near, finder: true}
 		set := func(when string, limit time.Duration) {
 			t.Helper()
@@ -101,7 +103,7 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 				t.Errorf("%s, a write takes %v: %v", when, time.Since(began), err)
 			}
 		}
-		named := func(want int) func() error {
+		advertises := func(want int) func() error {
 			return func() error {
 				shards, err := finder.do("CLUSTER", "SHARDS")
 				if all, _ := shards.([]any); len(all) != want {
@@ -110,18 +112,18 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 				return nil
 			}
 		}
-		wait.NoError(t, named(nodes))
+		wait.NoError(t, advertises(nodes))
 		set("at first", 100*time.Millisecond)
 		time.Sleep(5 * time.Second)
 		c.Cut(near, far)
 		set("after the link has broken", time.Second)
 		c.Heal()
 		time.Sleep(45 * time.Second)
-		wait.NoError(t, named(nodes))
+		wait.NoError(t, advertises(nodes))
 
 		c.Unplug(far)
 		time.Sleep(1200 * time.Millisecond)
-		if err := named(nodes - 1)(); err != nil {
+		if err := advertises(nodes - 1)(); err != nil {
 			t.Error(err)
 		}
 		c.Heal()
@@ -132,12 +134,12 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 		set("after the loss of the leader", 1500*time.Millisecond)
 		c.Heal()
 		c.Settle()
-		wait.NoError(t, named(nodes))
+		wait.NoError(t, advertises(nodes))
 
 		if watcher := c.Leader(1); watcher != near {
 			c.Unplug(watcher)
 			time.Sleep(2500 * time.Millisecond)
-			if err := named(nodes - 1)(); err != nil {
+			if err := advertises(nodes - 1)(); err != nil {
 				t.Errorf("without the node that watched: %v", err)
 			}
 		}

@@ -15,7 +15,8 @@ import (
 
 func errorOnly[T any](_ T, err error) error { return err }
 
-// checkLargeWrites sends a value in each kind of call over a link of 4 MiB/s, which takes longer than the timeout.
+// checkLargeWrites sends a value with each kind of call over a link of 4 MiB/s. The transfer takes longer than the
+// client's timeout.
 func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
@@ -43,7 +44,7 @@ func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 	})
 }
 
-// checkLargeReads fetches values in each kind of call over a link that needs 6 seconds for them.
+// checkLargeReads fetches values with each kind of call over a link that needs 6 seconds for them.
 func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})

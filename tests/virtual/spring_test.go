@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestSpringSession sends the commands of Spring Session, which CI cannot install. They were read from its source.
+// TestSpringSession replays the commands of Spring Session, which CI cannot install. The commands were taken from its
+// source code.
 func TestSpringSession(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -22,7 +23,8 @@ func TestSpringSession(t *testing.T) {
 	})
 }
 
-// replaySpringSession follows RedisIndexedSessionRepository as of July 2026. One application listens, and another changes sessions.
+// replaySpringSession mimics RedisIndexedSessionRepository as of July 2026. One application listens for events while
+// another changes sessions.
 func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 	const (
 		deleted, expired = "__keyevent@0__:del", "__keyevent@0__:expired"
@@ -52,36 +54,37 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 		_, err := events.ReceiveTimeout(ctx, wait.Deadline)
 		must(err)
 	}
-	hears := func(channel, payload string) {
+	wantMessage := func(channel, payload string) {
 		t.Helper()
 		for {
 			m, err := events.ReceiveTimeout(ctx, 5*time.Second)
 			if err != nil {
 				t.Fatalf("no message %q on %s: %v", payload, channel, err)
 			}
-			if m, is := m.(*redis.Message); is && m.Channel == channel && m.Payload == payload {
+			if m, ok := m.(*redis.Message); ok && m.Channel == channel && m.Payload == payload {
 				return
 			}
 		}
 	}
 
-	// A session is a hash, and an empty key whose end is the end of the session. The hash lives five minutes longer.
-	life := func(id string, seconds int, end string) {
+	// A session consists of a hash and an empty shadow key. The session ends when the shadow key expires or is
+	// deleted. The hash lives five minutes longer.
+	runSession := func(id string, seconds int, end string) {
 		shadow := sessions + "expires:" + id
 		must(other.HMSet(ctx, sessions+id, "creationTime", 1, "maxInactiveInterval", seconds, "lastAccessedTime", 1).Err())
 		must(other.Publish(ctx, created+id, "attributes").Err())
-		hears(created+id, "attributes")
+		wantMessage(created+id, "attributes")
 		must(other.Append(ctx, shadow, "").Err())
 		must(other.Expire(ctx, shadow, time.Duration(seconds)*time.Second).Err())
 		must(other.Expire(ctx, sessions+id, time.Duration(seconds+300)*time.Second).Err())
 		if end == deleted {
 			must(other.Del(ctx, shadow).Err())
 		}
-		hears(end, shadow)
+		wantMessage(end, shadow)
 		if fields, err := listener.HGetAll(ctx, sessions+id).Result(); len(fields) != 3 {
 			t.Errorf("after %s, the session is %v (%v)", end, fields, err)
 		}
 	}
-	life("session-1", 1800, deleted)
-	life("session-2", 1, expired)
+	runSession("session-1", 1800, deleted)
+	runSession("session-2", 1, expired)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestLongThePrimaryIsLostAtAnyTime is TestATakeOverAfterALossHasWholeTransactions at 20 times, also without a
-// follower or without the location.
+// TestLongThePrimaryIsLostAtAnyTime repeats TestATakeOverAfterALossHasWholeTransactions at 20 different times. Some
+// runs also lose the follow process or the location.
 func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	for i := range 20 {
 		later := time.Duration(i) * 173 * time.Millisecond
@@ -24,7 +24,8 @@ func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	}
 }
 
-// TestLongAFollowerKeepsUpWithNewGroups, and with groups that are removed, without beginning anew.
+// TestLongAFollowerKeepsUpWithNewGroups checks that the follow process handles added and removed groups without
+// starting over.
 func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 	inRegions(t, 3, func(r *regions) {
 		t := r.t
@@ -40,29 +41,29 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 			groups := 4 - i
 			wait.For(t, "the groups have changed", func() bool { return len(r.primary.Map().GetGroups()) == 1+groups })
 			r.primary.Settle()
-			r.catchesUp()
+			r.waitCaughtUp()
 		}
 		transfers.stop()
 		r.switchOver()
-		if n := r.times("follows it") + r.times("WARNING"); n != 1 {
+		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
 			t.Errorf("the follower has begun or repaired %d times", n)
 		}
 	})
 }
 
-// TestLongAFollowerBeginsAnewAfterAGap, here because records that it needs are gone.
+// TestLongAFollowerBeginsAnewAfterAGap deletes records that the follow process needs, so that it has to start over.
 func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, kv := r.t, r.t.Context(), r.primary.Client()
 		command(t, kv, "MSET", "deleted", 1, "kept", 2)
 		archive := r.archive(r.primary)
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		command(t, kv, "DEL", "deleted")
 		command(t, kv, "SET", "new", 3)
 		time.Sleep(20 * time.Second)
-		at := r.place()
+		at := r.repo()
 		record, err := backup.Create(ctx, backupNodes{r.primary}, at, backup.Options{})
 		succeeds(t, err)
 		names, err := at.Names(ctx)
@@ -70,25 +71,26 @@ func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 		succeeds(t, backup.Save(ctx, at, record))
 		succeeds(t, at.Delete(ctx, names...))
 		r.archive(r.primary)
-		wait.For(t, "the follower has begun anew", func() bool { return r.times("follows it") == 2 })
+		wait.For(t, "the follower has begun anew", func() bool { return r.printed("follows it") == 2 })
 		r.switchOver()
 	})
 }
 
-// TestLongAStandbyIsGivenUp: its keys are deleted, it serves, and its follower ends.
+// TestLongAStandbyIsGivenUp abandons a standby. Its keys must be deleted, it must serve, and its follow process must
+// exit.
 func TestLongAStandbyIsGivenUp(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		command(t, r.primary.Client(), "SET", "key", "v")
 		r.archive(r.primary)
 		follower := r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		closed, err := backup.Closed(ctx, backupNodes{r.standby})
 		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
 			t.Fatal(closed, err)
 		}
 		succeeds(t, r.abandon(backup.Location{}, false))
-		if err, has := follower.wait(), everything(t, r.standby); err == nil || len(has) > 0 {
+		if err, has := follower.wait(), dumpAll(t, r.standby); err == nil || len(has) > 0 {
 			t.Errorf("the follower has ended with %v, and the cluster has %v", err, has)
 		}
 		command(t, r.standby.Client(), "SET", "own", "v")
@@ -99,10 +101,11 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 	})
 }
 
-// TestLongATakeOverGoesBackBehindTheHeldClock, although keys of that time have expired at the standby.
+// TestLongATakeOverGoesBackBehindTheHeldClock has a take-over roll back to a time before the standby's held clock.
+// Some keys from that time have already expired at the standby.
 func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at := r.t, r.t.Context(), r.place()
+		t, ctx, at := r.t, r.t.Context(), r.repo()
 		command(t, r.primary.Client(), "SET", "expires", "v", "EX", 10)
 		command(t, r.primary.Client(), "SET", "stays", "v")
 		archive, follower := r.archive(r.primary), r.follow()
@@ -117,7 +120,7 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 		defer cancel()
 		_, err = r.follower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
 		succeeds(t, err)
-		if has := everything(t, r.standby); len(has) != 1 || has["stays"] == "" {
+		if has := dumpAll(t, r.standby); len(has) != 1 || has["stays"] == "" {
 			t.Errorf("the standby has %v", has)
 		}
 	})

@@ -25,18 +25,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// regions are a primary that archives to a directory, and a standby with other shards and groups.
+// regions is a primary that archives to a directory, and a standby with different numbers of shards and groups.
 type regions struct {
 	t                *testing.T
 	primary, standby *nodetest.Cluster
 	dir              string
-	// key encrypts the location. A command that lacks it cannot read the location.
+	// key encrypts the location. A command without it cannot read the location.
 	key []byte
-	// lostTo has the files of the location while that is lost.
+	// lostTo is the directory that holds the location's files while the location is lost.
 	lostTo string
 
-	mu   sync.Mutex // guards said
-	said []string   // by followers
+	// mu guards output.
+	mu sync.Mutex
+	// output holds the lines that follow processes have printed.
+	output []string
 }
 
 func inRegions(t *testing.T, nodes int, test func(*regions)) {
@@ -50,14 +52,14 @@ func inRegions(t *testing.T, nodes int, test func(*regions)) {
 	})
 }
 
-func (r *regions) place() *repository.Repository {
+func (r *regions) repo() *repository.Repository {
 	at, err := repository.Create(r.t.Context(), r.dir, repository.Options{Key: r.key})
 	succeeds(r.t, err)
 	r.t.Cleanup(func() { at.Close() })
 	return at
 }
 
-// job runs in the background.
+// job is a function that runs in the background.
 type job struct {
 	cancel context.CancelFunc
 	wait   func() error
@@ -80,7 +82,7 @@ func (j *job) stop() {
 func (r *regions) archive(c *nodetest.Cluster) *job { return r.archiveWith(c, r.saver()) }
 
 func (r *regions) saver() func(context.Context, *backup.Record) error {
-	at := r.place()
+	at := r.repo()
 	return func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, at, record) }
 }
 
@@ -89,7 +91,7 @@ func (r *regions) archiveWith(c *nodetest.Cluster, save func(context.Context, *b
 }
 
 func (r *regions) archiveOf(c backup.Cluster, save func(context.Context, *backup.Record) error) *job {
-	a := &backup.Archive{Cluster: c, To: r.place(), Every: time.Second,
+	a := &backup.Archive{Cluster: c, To: r.repo(), Every: time.Second,
 		Waits: func(error, time.Duration) {}, Save: save,
 		Saved: func(context.Context, *backup.Record) error { return nil },
 	}
@@ -102,7 +104,7 @@ func (r *regions) follower() *backup.Follower {
 	say := func(format string, args ...any) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.said = append(r.said, fmt.Sprintf(format, args...))
+		r.output = append(r.output, fmt.Sprintf(format, args...))
 		r.t.Logf(format, args...)
 	}
 	return &backup.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
@@ -111,7 +113,7 @@ func (r *regions) follower() *backup.Follower {
 
 func (r *regions) follow() *job {
 	f := r.follower()
-	f.From = r.place()
+	f.From = r.repo()
 	return startJob(r.t, f.Run)
 }
 
@@ -123,11 +125,11 @@ func (r *regions) options(acceptLoss bool) backup.TakeOverOptions {
 	return backup.TakeOverOptions{Archive: r.location(), AcceptLoss: acceptLoss}
 }
 
-// times counts how often followers have said something.
-func (r *regions) times(text string) int {
+// printed counts how often follow processes have printed text.
+func (r *regions) printed(text string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return strings.Count(strings.Join(r.said, "\n"), text)
+	return strings.Count(strings.Join(r.output, "\n"), text)
 }
 
 func (r *regions) lag() time.Duration {
@@ -135,11 +137,12 @@ func (r *regions) lag() time.Duration {
 	return closed.Lag
 }
 
-// lagMax is what status shows at most while all is well: one record, and the age of the report.
+// lagMax is the highest lag that the status of a healthy standby shows: the interval of one record, plus the age of
+// the report.
 const lagMax = 2500 * time.Millisecond
 
-// catchesUp waits until the standby has all that has happened until now.
-func (r *regions) catchesUp() {
+// waitCaughtUp waits until the standby has applied everything that was written before the call.
+func (r *regions) waitCaughtUp() {
 	r.t.Helper()
 	began := time.Now()
 	time.Sleep(lagMax)
@@ -148,7 +151,7 @@ func (r *regions) catchesUp() {
 	})
 }
 
-// switchOver is a planned switch. It checks that the standby has exactly what the primary had.
+// switchOver performs a planned switchover, and checks that the standby has exactly the primary's data.
 func (r *regions) switchOver() (pause time.Duration) {
 	r.t.Helper()
 	ctx, began := r.t.Context(), time.Now()
@@ -157,20 +160,22 @@ func (r *regions) switchOver() (pause time.Duration) {
 	succeeds(r.t, err)
 	pause = time.Since(began)
 	again, err := r.follower().TakeOver(ctx, r.options(false))
-	if succeeds(r.t, err); !first.SawFreeze || again.SawFreeze {
+	succeeds(r.t, err)
+	if !first.SawFreeze || again.SawFreeze {
 		r.t.Errorf("the freeze was seen at first: %v, and again: %v", first.SawFreeze, again.SawFreeze)
 	}
-	time.Sleep(5 * time.Second) // The old archive ends, so that it does not freeze the primary again.
+	// Let the old archive exit, so that it does not freeze the primary again.
+	time.Sleep(5 * time.Second)
 	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
 	last := first.Last
-	if want, has := everything(r.t, r.primary), everything(r.t, r.standby); !last.Frozen || !maps.Equal(want, has) {
+	if want, has := dumpAll(r.t, r.primary), dumpAll(r.t, r.standby); !last.Frozen || !maps.Equal(want, has) {
 		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", last.Frozen, has, want)
 	}
 	return pause
 }
 
-// everything returns all keys of database 0, each with its expiry and its value.
-func everything(t *testing.T, c *nodetest.Cluster) map[string]string {
+// dumpAll returns the expiry and value of every key in database 0.
+func dumpAll(t *testing.T, c *nodetest.Cluster) map[string]string {
 	t.Helper()
 	ctx, redis, all := t.Context(), goredis.At(t, c.Cluster.Cluster, 0), make(map[string]string)
 	keys, err := redis.Keys(ctx, "*").Result()
@@ -189,7 +194,7 @@ func command(t *testing.T, kv *client.Client, name string, args ...any) {
 	succeeds(t, err)
 }
 
-// largeHash stores a hash with pages.
+// largeHash stores a hash that is large enough to need pages.
 func largeHash(t *testing.T, kv *client.Client, key string) {
 	args := []any{key}
 	for i := range 300 {
@@ -200,10 +205,11 @@ func largeHash(t *testing.T, kv *client.Client, key string) {
 
 const bankAccounts = 8
 
-// bank moves money between accounts of several groups, and counts the transfers.
+// bank moves money between accounts in several groups, and counts the transfers.
 type bank struct {
 	*job
-	acknowledged []time.Time // may be read after the job has ended
+	// acknowledged holds the time of each transfer. Read it only after the job has ended.
+	acknowledged []time.Time
 }
 
 func startBank(t *testing.T, c *nodetest.Cluster) *bank {
@@ -224,7 +230,7 @@ func startBank(t *testing.T, c *nodetest.Cluster) *bank {
 	return b
 }
 
-// audit checks that no transfer is there in part, and returns how many there are.
+// audit checks that no transfer was partially applied, and returns the number of transfers.
 func audit(t *testing.T, c *nodetest.Cluster) (transfers int) {
 	t.Helper()
 	number := func(key string) int {
@@ -242,7 +248,8 @@ func audit(t *testing.T, c *nodetest.Cluster) (transfers int) {
 	return number("transfers")
 }
 
-// TestAPlannedSwitchLosesNothing, while keys are deleted and cleared, a shard moves, and transactions run.
+// TestAPlannedSwitchLosesNothing checks that a planned switchover loses nothing, after keys were deleted and cleared,
+// a shard moved, and transactions ran.
 func TestAPlannedSwitchLosesNothing(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
@@ -251,12 +258,12 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		}
 		archive := r.archive(r.primary)
 		follower, transfers := r.follow(), startBank(t, r.primary)
-		r.catchesUp()
+		r.waitCaughtUp()
 		old, err := kv.Get(t.Context(), "transfers")
 		succeeds(t, err)
 		_, err = kv.Clear(t.Context(), client.Prefix("cleared:"))
 		succeeds(t, err)
-		r.catchesUp()
+		r.waitCaughtUp()
 		command(t, kv, "DEL", "deleted")
 		r.primary.WaitMove(r.primary.MoveShardOf("changed").GetId())
 		command(t, kv, "HSET", "changed", 7, "other")
@@ -279,18 +286,19 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
 			t.Errorf("the archive of the old primary has ended with %v", err)
 		}
-		if n := r.times("WARNING") + r.times("waits") + r.times("No follower"); n > 0 {
+		if n := r.printed("WARNING") + r.printed("waits") + r.printed("No follower"); n > 0 {
 			t.Errorf("the follower has had trouble %d times", n)
 		}
 	})
 }
 
-// TestATakeOverAfterALossHasWholeTransactions. Messages take long, so that cuts have transactions that are under way.
+// TestATakeOverAfterALossHasWholeTransactions checks that a take-over has no partial transactions. The links are slow,
+// so the archive's records catch transactions in flight.
 func TestATakeOverAfterALossHasWholeTransactions(t *testing.T) {
 	inRegions(t, 3, func(r *regions) { loseThePrimary(r, followerSurvives, 0) })
 }
 
-// loss says what else is lost with the primary.
+// loss selects what is lost along with the primary.
 type loss int
 
 const (
@@ -305,11 +313,13 @@ func loseThePrimary(r *regions, what loss, later time.Duration) {
 	archive := r.archive(r.primary)
 	time.Sleep(2 * time.Second)
 	follower, transfers := r.follow(), startBank(t, r.primary)
-	r.catchesUp()
+	r.waitCaughtUp()
 	if what == followerIsLost {
 		follower.stop()
 	}
-	const pairs = 12 // of keys that count together. They begin in turn, so that each step is under way at any time
+	// Each transaction increments a pair of keys. The pairs start at staggered times, so that some transaction is at
+	// each step at any time.
+	const pairs = 12
 	kv := r.primary.Client()
 	for i := range pairs {
 		time.Sleep(37 * time.Millisecond)
@@ -351,7 +361,8 @@ func loseThePrimary(r *regions, what loss, later time.Duration) {
 	}
 }
 
-// TestARenewedKeySurvivesAStoppedArchive. Its pages do not change, so they would be lost if it expired at the standby.
+// TestARenewedKeySurvivesAStoppedArchive renews a key's TTL while the archive is stopped. The key's pages do not
+// change, so they would be lost if it expired at the standby.
 func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
@@ -359,7 +370,7 @@ func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 		command(t, kv, "EXPIRE", "session", 6)
 		archive := r.archive(r.primary)
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		command(t, kv, "EXPIRE", "session", 3600)
 		time.Sleep(15 * time.Second)
@@ -368,21 +379,22 @@ func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 		}
 		r.archive(r.primary)
 		r.switchOver()
-		if n := r.times("follows it") + r.times("WARNING"); n != 1 {
+		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
 			t.Errorf("the follower has begun or repaired %d times", n)
 		}
 	})
 }
 
-// TestAFollowerRepairsItsStandby, and a second follower ends the first.
+// TestAFollowerRepairsItsStandby checks that the follow process removes a stray key from the standby. It also checks
+// that a second follow process stops the first.
 func TestAFollowerRepairsItsStandby(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.archive(r.primary)
 		first := r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		if err := first.wait(); err == nil || !strings.Contains(err.Error(), "another process") {
 			t.Errorf("the first follower has ended with %v", err)
 		}
@@ -394,17 +406,17 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
 			Backup:  closed.GetName(),
 			Changes: true, Round: closed.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
-		time.Sleep(3 * time.Second) // the follower passes that round
+		time.Sleep(3 * time.Second) // let the follow process get past that round
 		a, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)
 		if err != nil || a.GetCode() != flotillav1.Code_OK {
 			t.Fatal(a, err)
 		}
-		wait.For(t, "the follower has found the key", func() bool { return r.times("differs from the archive") == 1 })
+		wait.For(t, "the follower has found the key", func() bool { return r.printed("differs from the archive") == 1 })
 		r.switchOver()
 	})
 }
 
-// TestATakeOverWaitsForTheFreeze: a frozen record from earlier does not count.
+// TestATakeOverWaitsForTheFreeze checks that a planned take-over does not accept a record from an earlier freeze.
 func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
@@ -414,7 +426,7 @@ func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 		archive := r.archive(r.primary)
 		follower := r.follow()
 		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
 		succeeds(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))

@@ -22,7 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// wantNext checks the next result of a subscription: "pattern channel payload", or a part of an error's text.
+// wantNext checks the next result of a subscription. want is either "pattern channel payload" or a part of an error
+// message.
 func wantNext(t *testing.T, s *client.Subscription, want string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
@@ -34,7 +35,8 @@ func wantNext(t *testing.T, s *client.Subscription, want string) {
 	}
 }
 
-// TestGoAndRedisClientsShareChannels, from the moment at which Subscribe returns until Close.
+// TestGoAndRedisClientsShareChannels checks that a Go subscription receives the messages of Redis clients, from the
+// moment that Subscribe returns until Close.
 func TestGoAndRedisClientsShareChannels(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -47,7 +49,7 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 			}
 		}
 		for i := range nodes {
-			publish(i, "0") // each now has leases, and leaves out what nobody wants
+			publish(i, "0") // each node now has leases, and drops messages that have no subscriber
 		}
 		news, err := kv.Subscribe(ctx, "news", "sport", "news")
 		noError(t, err)
@@ -68,7 +70,7 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 		_, err = kv.Put(ctx, "session", nil, client.TTL(pace))
 		noError(t, err)
 		wantNext(t, others, "__keyevent@0__:* __keyevent@0__:expired session")
-		wantNext(t, others, "deadline exceeded") // silence is no interruption
+		wantNext(t, others, "deadline exceeded") // an idle subscription must not report a gap
 
 		news.Close()
 		kv.Close()
@@ -84,7 +86,8 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 	})
 }
 
-// TestASubscriptionOutlastsItsNode: it tells of the gap once, and gets all that is published afterwards.
+// TestASubscriptionOutlastsItsNode checks that a subscription whose node fails reports the gap once, and then receives
+// all later messages.
 func TestASubscriptionOutlastsItsNode(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -92,13 +95,13 @@ func TestASubscriptionOutlastsItsNode(t *testing.T) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		c.LeadersRest = false
 		kv := clientAt(t, c, "10.2.0.1", client.Options{PreferZone: "a"})
-		for _, f := range []struct{ strike, mend func() }{
+		for _, f := range []struct{ inject, undo func() }{
 			{func() { c.Kill(0) }, func() { c.Start(0) }},
 			{func() { c.Unplug(0); c.Net.Cut(c.Nodes[0].Host, "10.2.0.1") }, c.Heal},
 		} {
 			s, err := kv.Subscribe(t.Context(), "news")
 			noError(t, err)
-			f.strike()
+			f.inject()
 			wantNext(t, s, client.ErrMissed.Error())
 			publisher := connTo(c, 1)
 			for i := range 3 {
@@ -107,13 +110,14 @@ func TestASubscriptionOutlastsItsNode(t *testing.T) {
 				wantNext(t, s, fmt.Sprint("news ", i))
 			}
 			s.Close()
-			f.mend()
+			f.undo()
 			c.Settle()
 		}
 	})
 }
 
-// TestASlowSubscriberMissesMessages, and is told so. Its node keeps only so many.
+// TestASlowSubscriberMissesMessages checks that a node buffers a limited number of messages, and that a subscriber is
+// told when it has missed some.
 func TestASlowSubscriberMissesMessages(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -138,27 +142,28 @@ func TestASlowSubscriberMissesMessages(t *testing.T) {
 	})
 }
 
-// TestSubscribePassesOldNodesBy: those of release 0.3.0 do not have the service.
+// TestSubscribePassesOldNodesBy checks that Subscribe skips nodes of release 0.3.0, which lack the service.
 func TestSubscribePassesOldNodesBy(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
-		wantPassedBy(t, c, status.Error(codes.Unimplemented, "unknown service"), client.ErrInvalid)
+		wantFailsOnlyIfAllRefuse(t, c, status.Error(codes.Unimplemented, "unknown service"), client.ErrInvalid)
 	})
 }
 
-// TestADenialCountsOnlyIfNoNodeAccepts: some nodes may not have heard of the user yet.
+// TestADenialCountsOnlyIfNoNodeAccepts checks that Subscribe tries other nodes after a denial, because some nodes may
+// not know the user yet.
 func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
-		wantPassedBy(t, c, status.Error(codes.PermissionDenied, "NOPERM no such user"), client.ErrDenied)
+		wantFailsOnlyIfAllRefuse(t, c, status.Error(codes.PermissionDenied, "NOPERM no such user"), client.ErrDenied)
 	})
 }
 
-// wantPassedBy checks that a refusal ends a subscription only if all nodes answer with it.
-func wantPassedBy(t *testing.T, c *nodetest.Cluster, refusal, final error) {
-	var refusing atomic.Int64 // so many of the next calls are refused
+// wantFailsOnlyIfAllRefuse checks that Subscribe fails with final only if all nodes respond with refusal.
+func wantFailsOnlyIfAllRefuse(t *testing.T, c *nodetest.Cluster, refusal, final error) {
+	var refusing atomic.Int64 // the number of further calls to refuse
 	kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
 		d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
 	) (grpc.ClientStream, error) {

@@ -30,19 +30,19 @@ func randomSwitches(t *testing.T, first, seeds uint64) {
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
-				d := &badDay{regions: r, random: rand.New(rand.NewPCG(seed, 0)), lastWrite: "first"}
+				d := &switchRun{regions: r, random: rand.New(rand.NewPCG(seed, 0)), lastWrite: "first"}
 				d.run()
 			})
 		})
 	}
 }
 
-// badDay is one sequence of TestRandomSwitches.
-type badDay struct {
+// switchRun is one random sequence of TestRandomSwitches.
+type switchRun struct {
 	*regions
 	random *rand.Rand
 
-	// A job is nil unless it has been started. It may have ended by itself.
+	// Each job is nil unless it has been started. A started job may have exited by itself.
 	oldArchive, newArchive, following *job
 	// archiveCut is true while the primary's archive cannot reach the primary.
 	archiveCut atomic.Bool
@@ -51,19 +51,19 @@ type badDay struct {
 	lastWrite string
 	// acceptedLoss is true once a take-over has run with --accept-loss.
 	acceptedLoss bool
-	// abandoned is true if the standby was given up while another copy existed.
+	// abandoned is true if the standby was abandoned while another copy existed.
 	abandoned bool
-	// heard counts the lines of followers whose advice the operator has considered.
-	heard int
+	// linesRead counts the lines of the follow processes' output that have been searched for advice.
+	linesRead int
 }
 
-func (d *badDay) run() {
+func (d *switchRun) run() {
 	if d.random.IntN(2) == 0 {
 		d.key = locationKey
 	}
-	d.oldArchive, d.following = d.followed()
+	d.oldArchive, d.following = d.startFollowing()
 	d.toggleArchive()
-	d.toggleArchive() // This one can be cut off.
+	d.toggleArchive() // restart the archive behind a link that can be cut
 	steps := []struct {
 		name string
 		do   func()
@@ -97,34 +97,35 @@ func (d *badDay) run() {
 	}
 }
 
-func (d *badDay) upTo(most time.Duration) time.Duration {
+func (d *switchRun) upTo(most time.Duration) time.Duration {
 	return time.Duration(d.random.Int64N(int64(most)))
 }
 
-// command runs a command, and interrupts it if it takes long, or sometimes earlier. It returns the error's text.
-func (d *badDay) command(run func(context.Context) error) string {
-	patience := 10 * time.Second
+// command runs a command with a timeout, which is sometimes short enough to interrupt it. It returns the text of the
+// error.
+func (d *switchRun) command(run func(context.Context) error) string {
+	timeout := 10 * time.Second
 	if d.random.IntN(4) == 0 {
-		patience = d.upTo(3 * time.Second)
+		timeout = d.upTo(3 * time.Second)
 	}
-	ctx, cancel := context.WithTimeout(d.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(d.t.Context(), timeout)
 	defer cancel()
 	output := fmt.Sprint(run(ctx))
 	d.t.Log(output)
 	return output
 }
 
-func (d *badDay) tryFreeze() {
+func (d *switchRun) tryFreeze() {
 	d.command(func(ctx context.Context) error { return backup.Freeze(ctx, backupNodes{d.primary}) })
 }
 
-func (d *badDay) tryUndo() {
+func (d *switchRun) tryUndo() {
 	d.followAdvice(d.command(func(ctx context.Context) error {
 		return backup.Thaw(ctx, backupNodes{d.primary}, backup.ThawOptions{})
 	}))
 }
 
-func (d *badDay) tryTakeOver(o backup.TakeOverOptions) {
+func (d *switchRun) tryTakeOver(o backup.TakeOverOptions) {
 	d.acceptedLoss = d.acceptedLoss || o.AcceptLoss
 	d.followAdvice(d.command(func(ctx context.Context) error {
 		_, err := d.follower().TakeOver(ctx, o)
@@ -132,7 +133,7 @@ func (d *badDay) tryTakeOver(o backup.TakeOverOptions) {
 	}))
 }
 
-func (d *badDay) raceUndo() {
+func (d *switchRun) raceUndo() {
 	d.tryFreeze()
 	takeOver := d.takeOver(false)
 	time.Sleep(d.upTo(2500 * time.Millisecond))
@@ -142,7 +143,7 @@ func (d *badDay) raceUndo() {
 	takeOver.stop()
 }
 
-func (d *badDay) tryAbandon(acceptLoss bool) {
+func (d *switchRun) tryAbandon(acceptLoss bool) {
 	if d.standbyIsOpen() {
 		return
 	}
@@ -160,10 +161,10 @@ func (d *badDay) tryAbandon(acceptLoss bool) {
 	}
 }
 
-func (d *badDay) tryTakeBack() {
+func (d *switchRun) tryTakeBack() {
 	if d.lostTo == "" {
 		d.followAdvice(d.command(func(ctx context.Context) error {
-			_, err := backup.Create(ctx, backupNodes{d.primary}, d.place(), backup.Options{TakeOver: true})
+			_, err := backup.Create(ctx, backupNodes{d.primary}, d.repo(), backup.Options{TakeOver: true})
 			return err
 		}))
 	}
@@ -171,9 +172,9 @@ func (d *badDay) tryTakeBack() {
 
 var advisedCommand = regexp.MustCompile(`flotilla (backup abandon|take-over|freeze --undo)[^.]*`)
 
-// followAdvice runs a command that a message names. It always follows the advice to abandon the standby, and insists
-// on it. Other advice it follows half of the time, so that the chain ends.
-func (d *badDay) followAdvice(message string) {
+// followAdvice runs a command that a message recommends. It always follows advice to abandon the standby, with
+// --accept-loss. It follows other advice half of the time, so that chains of advice end.
+func (d *switchRun) followAdvice(message string) {
 	for _, advice := range advisedCommand.FindAllStringSubmatch(message, -1) {
 		switch {
 		case advice[1] == "backup abandon":
@@ -191,10 +192,10 @@ func (d *badDay) followAdvice(message string) {
 	}
 }
 
-func (d *badDay) listenToFollower() {
+func (d *switchRun) listenToFollower() {
 	d.mu.Lock()
-	lines := strings.Join(d.said[d.heard:], ". ")
-	d.heard = len(d.said)
+	lines := strings.Join(d.output[d.linesRead:], ". ")
+	d.linesRead = len(d.output)
 	d.mu.Unlock()
 	d.followAdvice(lines)
 }
@@ -231,32 +232,32 @@ func (n cuttableNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 	return n.backupNodes.Conn(addr)
 }
 
-func (d *badDay) toggleArchive() {
+func (d *switchRun) toggleArchive() {
 	if !stopJob(&d.oldArchive) && d.lostTo == "" {
 		d.oldArchive = d.archiveOf(cuttableNodes{backupNodes{d.primary}, &d.archiveCut}, d.saver())
 	}
 }
 
-func (d *badDay) archiveStandby() {
+func (d *switchRun) archiveStandby() {
 	stopJob(&d.newArchive)
 	if d.lostTo == "" {
 		d.newArchive = d.archive(d.standby)
 	}
 }
 
-func (d *badDay) toggleFollower() {
+func (d *switchRun) toggleFollower() {
 	if stopJob(&d.following) || d.lostTo != "" {
 		return
 	}
 	f := d.follower()
-	f.From = d.place()
+	f.From = d.repo()
 	d.following = startJob(d.t, func(ctx context.Context) error {
 		f.Say("The follower has ended: %v", f.Run(ctx))
 		return nil
 	})
 }
 
-func (d *badDay) togglePrimary() {
+func (d *switchRun) togglePrimary() {
 	if d.primary.Runs(0) {
 		d.primary.Kill(0)
 	} else if d.lostTo == "" {
@@ -265,14 +266,14 @@ func (d *badDay) togglePrimary() {
 	}
 }
 
-func (d *badDay) restartStandby() {
+func (d *switchRun) restartStandby() {
 	d.standby.Kill(0)
 	d.standby.Start(0)
 	d.standby.WaitReady(0)
 }
 
-// toggleRegion loses the primary, its archive and the location, or brings all of them back.
-func (d *badDay) toggleRegion() {
+// toggleRegion takes the primary, its archive and the location away, or brings them all back.
+func (d *switchRun) toggleRegion() {
 	if d.lostTo != "" {
 		d.regainLocation()
 		d.toggleArchive()
@@ -284,7 +285,7 @@ func (d *badDay) toggleRegion() {
 	d.togglePrimary()
 }
 
-func (d *badDay) write(key string) {
+func (d *switchRun) write(key string) {
 	if !d.primary.Runs(0) {
 		return
 	}
@@ -297,13 +298,13 @@ func (d *badDay) write(key string) {
 	}
 }
 
-func (d *badDay) standbyIsOpen() bool {
+func (d *switchRun) standbyIsOpen() bool {
 	closed, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
 	succeeds(d.t, err)
 	return closed == nil
 }
 
-func (d *badDay) check() {
+func (d *switchRun) check() {
 	if d.abandoned || !d.standbyIsOpen() {
 		return
 	}
@@ -317,16 +318,17 @@ func (d *badDay) check() {
 	if d.oldArchive == nil || d.archiveCut.Load() || !d.primary.Runs(0) {
 		return
 	}
-	owner, err := d.place().Ownership(d.t.Context())
+	owner, err := d.repo().Ownership(d.t.Context())
 	succeeds(d.t, err)
-	if owner.Replaces == "" { // The take-over could not reach the location, and has said to run it again.
+	// The take-over could not reach the location, and told the operator to run it again.
+	if owner.Replaces == "" {
 		succeeds(d.t, d.takeOver(true).wait())
 	}
 	d.t.Log("checking that the old primary freezes")
-	d.primaryIsRetired()
+	d.waitPrimaryRetired()
 }
 
-func (d *badDay) loseAllButTheStandby() {
+func (d *switchRun) loseAllButTheStandby() {
 	if d.lostTo == "" {
 		d.toggleRegion()
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// damageAnyTable flips a random bit of a random table of a node. Sometimes it truncates the table there instead.
+// damageAnyTable flips a random bit in a random table of a node. Sometimes it truncates the table at that offset
+// instead.
 func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
 	tables := bitrot.Tables(dataDir)
 	table := tables[rng.IntN(len(tables))]
@@ -44,7 +45,7 @@ func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
 	}
 }
 
-// hasIntactFiles makes a node read all its files, and reports whether it has found nothing.
+// hasIntactFiles makes a node check all its files, and reports whether it found no damage.
 func hasIntactFiles(t *testing.T, c *nodetest.Cluster, node int) bool {
 	stream, err := flotillav1.NewVerifierClient(c.Conn(node)).CheckFiles(t.Context(), &flotillav1.CheckFilesRequest{NodeId: c.ID(node)})
 	found := 0
@@ -56,7 +57,8 @@ func hasIntactFiles(t *testing.T, c *nodetest.Cluster, node int) bool {
 	return found == 0 && errors.Is(err, io.EOF)
 }
 
-// In a small cluster all replicas of a node share their blocks, and that includes the config group.
+// TestAnyByteOfASmallTable damages random bytes of small tables. In a small cluster, all replicas of a node share
+// table blocks, including the config group's replica.
 func TestAnyByteOfASmallTable(t *testing.T) {
 	t.Parallel()
 	for seed := range size.Of(t, 1, 12) {
@@ -109,7 +111,8 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 	use()
 }
 
-// With one replica there is nobody to repair from, but a fault may end.
+// TestASingleNodeContinuesWhenItsDamageIsGone checks that a single node recovers from a transient fault, although it
+// has no other replica to repair from.
 func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -23,13 +23,14 @@ func (r *regions) takeOver(acceptLoss bool) *job {
 	})
 }
 
-// TestAFrozenBackupIsNoFrozenArchive: the follower passes over it, so it would lose the last writes.
+// TestAFrozenBackupIsNoFrozenArchive checks that a backup of a frozen cluster does not allow a planned take-over. The
+// follow process skips backups, so the standby would lose the last writes.
 func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at := r.t, r.t.Context(), r.place()
+		t, ctx, at := r.t, r.t.Context(), r.repo()
 		archive := r.archive(r.primary)
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		command(t, r.primary.Client(), "SET", "later", "v")
 		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
@@ -46,13 +47,14 @@ func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
 	})
 }
 
-// TestAnAbandonedStandbyHasNotTakenOver, although the place is claimed for it.
+// TestAnAbandonedStandbyHasNotTakenOver checks that an abandoned standby does not count as having taken over, even
+// though it has claimed the location.
 func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.archive(r.primary)
 		follower := r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		follower.stop()
 		takeOver := r.takeOver(true)
 		time.Sleep(time.Second)
@@ -69,7 +71,8 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 	})
 }
 
-// TestATakeOverGoesBackBeforeDamage, but only if it may lose writes. It reports the same time when it is repeated.
+// TestATakeOverGoesBackBeforeDamage checks that a take-over rolls back to before a damaged record, but only with
+// --accept-loss. A repeated take-over must report the same time.
 func TestATakeOverGoesBackBeforeDamage(t *testing.T) {
 	for name, damage := range map[string]func(dir string, r *backup.Record) error{
 		"missing log": func(dir string, r *backup.Record) error {
@@ -91,18 +94,18 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 	archive, follower := r.archive(r.primary), r.follow()
 	command(t, kv, "SET", "key", "early")
 	time.Sleep(2 * time.Second)
-	records, err := backup.Records(ctx, r.place())
+	records, err := backup.Records(ctx, r.repo())
 	succeeds(t, err)
 	intact := len(records) - 1
 	command(t, kv, "SET", "key", "late")
-	r.catchesUp()
+	r.waitCaughtUp()
 	follower.stop()
 	archive.stop()
-	records, err = backup.Records(ctx, r.place())
+	records, err = backup.Records(ctx, r.repo())
 	succeeds(t, err)
 	succeeds(t, damage(r.dir, records[intact+1]))
 
-	interrupted := r.takeOver(true) // it only claims the place
+	interrupted := r.takeOver(true) // gets only as far as claiming the location
 	time.Sleep(time.Second)
 	interrupted.stop()
 	if err := r.takeOver(false).wait(); !strings.Contains(fmt.Sprint(err), "With --accept-loss") {
@@ -121,13 +124,14 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 	}
 }
 
-// TestADelayedRecordProvesNoFreeze: the freeze was undone while the record was on its way.
+// TestADelayedRecordProvesNoFreeze undoes a freeze while the record of that freeze is in flight. The late record must
+// not count as proof of a freeze.
 func TestADelayedRecordProvesNoFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at, primary := r.t, r.t.Context(), r.place(), backupNodes{r.primary}
+		t, ctx, at, primary := r.t, r.t.Context(), r.repo(), backupNodes{r.primary}
 		archive := r.archive(r.primary)
 		r.follow()
-		r.catchesUp()
+		r.waitCaughtUp()
 		archive.stop()
 		succeeds(t, backup.Freeze(ctx, primary))
 		r.archiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {

@@ -23,33 +23,35 @@ import (
 const (
 	// lockedMax is "usable again within 1.5 s" in docs/faults.md, Transactions.
 	lockedMax = 1500 * time.Millisecond
-	// releasedMax is for a transaction that its client has given up. The docs give no figure. It is the
-	// time for which the client tries to release the keys: releaseTimeout of client/routing.
+	// releasedMax applies to a transaction that its client has given up on. The docs give no figure, so it is the time
+	// for which the client tries to release the keys: releaseTimeout of client/routing.
 	releasedMax = time.Second
-	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, and the way to the node and back.
+	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, plus one round trip to the node.
 	retriesMax = 2500*time.Millisecond + 2*memnet.Latency
-	// steps is more than the milliseconds that a transaction on two groups takes.
+	// steps exceeds the number of milliseconds that a transaction on two groups takes.
 	steps = 16
 )
 
-// TestWaitsDuringTransactions: the strike finds transactions on two groups at each step. They, and
-// single writes of their keys, wait no longer than in any failover. For a kill the docs say only "a
-// short wait": the limit is that for a client that dies, because a node dies with its clients' work.
+// TestWaitsDuringTransactions injects a fault while transactions on two groups are at each of their steps. Neither
+// they nor single writes of their keys may wait longer than in any failover.
+//
+// For a kill, the docs promise only "a short wait". The test uses the limit for a client that dies, because a node
+// coordinates the transactions of its Redis clients.
 func TestWaitsDuringTransactions(t *testing.T) {
 	t.Parallel()
-	waitsOfTransactions(t, killedLeader, lockedMax)   // of the group that decides
-	waitsOfTransactions(t, killedFollower, lockedMax) // which leads the other group
+	waitsOfTransactions(t, killedLeader, lockedMax)   // the leader of the deciding group
+	waitsOfTransactions(t, killedFollower, lockedMax) // the leader of the other group
 	waitsOfTransactions(t, cutSlowLink, failoverMax)
 }
 
 func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
-		play(t, f, "", func(s *scene) {
+		runScenario(t, f, "", func(s *scenario) {
 			g := newGauges(s)
 			_, deciding := s.Locate(g.keys[1])
-			s.aimAt(deciding)
+			s.targetGroup(deciding)
 			step := time.Millisecond + s.delay/2
-			s.plan(300*time.Millisecond + 30*s.delay + steps*step)
+			s.scheduleFault(300*time.Millisecond + 30*s.delay + steps*step)
 			var pairs [][]string
 			for n := range nodes * steps {
 				c, keys := s.dial(n%nodes), suffixed(g.keys, n)
@@ -60,19 +62,19 @@ func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
 				s.at(-time.Duration(n/nodes)*step-time.Millisecond/4, func() {
 					began := time.Now()
 					if _, err := c.do("MSET", keys[0], 100, keys[1], 100); s.served(c, err) {
-						g.note(time.Since(began), "MSET at %v, begun %s", c, s.when(began))
+						g.record(time.Since(began), "MSET at %v, begun %s", c, s.when(began))
 					}
 				})
 				for _, key := range keys {
-					single := connTo(s.Cluster, s.spared()[n%2])
+					single := connTo(s.Cluster, s.survivors()[n%2])
 					s.at(0, func() {
 						_, err := single.do("APPEND", key, "+")
 						s.served(single, err)
-						g.note(time.Since(s.strikeAt), "a write at %v of a key of an MSET at %v", single, c)
+						g.record(time.Since(s.faultAt), "a write at %v of a key of an MSET at %v", single, c)
 					})
 				}
 			}
-			s.suffer()
+			s.runFault()
 			s.finish()
 			g.atMost(s.t, limit)
 			s.allOrNothing(s.dial(0), pairs)
@@ -87,8 +89,8 @@ func suffixed(keys []string, suffix any) (all []string) {
 	return all
 }
 
-// allOrNothing checks that in each pair both keys begin with 100, or none does.
-func (s *scene) allOrNothing(c *conn, pairs [][]string) {
+// allOrNothing checks that in each pair, either both values begin with 100 or neither does.
+func (s *scenario) allOrNothing(c *conn, pairs [][]string) {
 	for _, keys := range pairs {
 		values := s.must(c, "MGET", keys[0], keys[1]).([]any)
 		if strings.HasPrefix(fmt.Sprint(values[0]), "100") != strings.HasPrefix(fmt.Sprint(values[1]), "100") {
@@ -102,21 +104,22 @@ func setBoth(ctx context.Context, kv *client.Client, keys []string) error {
 	return err
 }
 
-// appendAt writes to each key at the time of the strike, and notes how long that takes.
+// appendAt writes to each key when the fault begins, and records how long that takes.
 func (g *gauges) appendAt(keys []string) {
 	for _, key := range keys {
 		c := g.dial(0)
 		g.at(0, func() {
 			_, err := c.do("APPEND", key, "+")
 			g.served(c, err)
-			g.note(time.Since(g.strikeAt), "a write of %s", key)
+			g.record(time.Since(g.faultAt), "a write of %s", key)
 		})
 	}
 }
 
-// TestKeysOfAbandonedTransactions: the client dies, or the deadline passes, at each step of a transaction.
+// TestKeysOfAbandonedTransactions lets the client die, or the deadline pass, at each step of a transaction. The keys
+// must become writable again in time.
 func TestKeysOfAbandonedTransactions(t *testing.T) {
-	play(t, fault{}, "", func(s *scene) {
+	runScenario(t, fault{}, "", func(s *scenario) {
 		process := s.Net.Host("10.1.0.2")
 		dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return process.DialContext(ctx, "tcp", addr) })
 		kv, err := client.New(client.Options{Servers: s.Servers(), Dialer: &client.GRPCDialer{Options: []grpc.DialOption{dial}}})
@@ -129,13 +132,13 @@ func TestKeysOfAbandonedTransactions(t *testing.T) {
 			s.t.Fatal(err)
 		}
 		for _, dies := range []bool{false, true} {
-			s.plan(pace + 10*steps*time.Millisecond)
+			s.scheduleFault(pace + 10*steps*time.Millisecond)
 			var pairs [][]string
 			for n := range steps {
 				keys := suffixed(g.keys, fmt.Sprint(dies, "-", n))
 				pairs = append(pairs, keys)
 				s.at(-time.Duration(n)*time.Millisecond-time.Millisecond/4, func() {
-					deadline := s.strikeAt
+					deadline := s.faultAt
 					if dies {
 						deadline = deadline.Add(lockedMax)
 					}
@@ -146,21 +149,23 @@ func TestKeysOfAbandonedTransactions(t *testing.T) {
 				g.appendAt(keys)
 			}
 			limit := releasedMax
-			if sleepUntil(s.strikeAt); dies {
+			sleepUntil(s.faultAt)
+			if dies {
 				process.Kill()
 				limit = lockedMax
 			}
 			s.clients.Wait()
 			if took := g.atMost(s.t, limit); dies && took < pace {
-				s.t.Error("no key was locked when the client died: the test shows nothing")
+				s.t.Error("no key was locked when the client died, so the release of locks was not tested")
 			}
 			s.allOrNothing(s.dial(0), pairs)
 		}
 	})
 }
 
-// TestAGroupWithoutAMajority: its keys get "no quorum" by the deadline, other groups serve, and a
-// transaction that was refused leaves their keys free: docs/faults.md, Processes and Transactions.
+// TestAGroupWithoutAMajority checks that requests for a group without a majority fail by their deadline while other
+// groups serve. A refused transaction must leave the other groups' keys unlocked (docs/faults.md, Processes and
+// Transactions).
 func TestAGroupWithoutAMajority(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -175,8 +180,8 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 		time.Sleep(failoverMax)
 
 		const deadline = time.Second
-		door := connTo(c, config)
-		var free longest
+		conn := connTo(c, config)
+		var free maxDuration
 		for _, other := range others {
 			ctx, cancel := context.WithTimeout(t.Context(), deadline)
 			began := time.Now()
@@ -187,14 +192,14 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 			}
 			write := func(after string) {
 				began := time.Now()
-				if _, err := door.do("INCR", other); err != nil {
+				if _, err := conn.do("INCR", other); err != nil {
 					t.Errorf("after %s: %v", after, err)
 				}
-				free.note(time.Since(began), "a write after %s", after)
+				free.record(time.Since(began), "a write after %s", after)
 			}
 			write("a transaction of a Go client")
 			began = time.Now()
-			_, err = door.do("MSET", lost, "x", other, "x")
+			_, err = conn.do("MSET", lost, "x", other, "x")
 			if took := time.Since(began); !strings.HasPrefix(fmt.Sprint(err), "NOTAPPLIED") || took > retriesMax {
 				t.Errorf("MSET: %v after %v, want NOTAPPLIED within %v", err, took, retriesMax)
 			}

@@ -16,11 +16,14 @@ import (
 // changeMax is "a change counts at all nodes within a second" in docs/security.md, Rules.
 const changeMax = time.Second
 
-// revocation is a way to take a right from a user. Each may be repeated.
+// revocation is an idempotent command that takes a right from a user.
 type revocation struct {
-	command string // with %s for the user
-	open    string // what a read gets on a connection that was open before
-	fresh   string // and what a new client gets, at its login or at its read
+	// command is a format string, with %s for the user.
+	command string
+	// open is the expected outcome of a read on a connection that was already open.
+	open string
+	// fresh is the expected outcome when a new client logs in and reads.
+	fresh string
 }
 
 var revocations = []revocation{
@@ -31,13 +34,13 @@ var revocations = []revocation{
 	{"ACL SETUSER %s resetpass", "closed", "WRONGPASS"},
 }
 
-// TestRevokedUsersAreRefused: users lose their rights before, during and after a fault of the config
-// group's nodes. A second after the order was answered, all nodes refuse them, also on open connections.
-// The victim cannot hear of that while it is away, and must have caught up when it is ready again.
+// TestRevokedUsersAreRefused revokes users' rights before, during and after a fault of the config group's nodes. One
+// second after the order was acknowledged, all nodes must refuse the users, even on open connections. The victim
+// cannot learn of the change during the fault, but must have caught up when it is ready again.
 func TestRevokedUsersAreRefused(t *testing.T) {
 	offsets := []time.Duration{-1500, -50, -3, 0, 200, 700, 1500, 2900, 3000, 3100}
-	throughFaults(t, "{app}", func(s *scene) {
-		s.aimAt(uint64(raft.ConfigGroup))
+	throughFaults(t, "{app}", func(s *scenario) {
+		s.targetGroup(uint64(raft.ConfigGroup))
 		admin := s.dial(s.leader)
 		s.addUser(admin, "keeper")
 		for u := range offsets {
@@ -52,29 +55,29 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 			}
 		}
 
-		s.plan(1500 * time.Millisecond)
+		s.scheduleFault(1500 * time.Millisecond)
 		for u, ms := range offsets {
 			name, r := fmt.Sprint("user", u), revocations[u%len(revocations)]
-			admin := s.dial(s.spared()[u%len(s.spared())])
+			admin := s.dial(s.survivors()[u%len(s.survivors())])
 			s.at(ms*time.Millisecond, func() {
 				if err := wait.Poll(recoveryMax, func() error { _, err := admin.do(fmt.Sprintf(r.command, name)); return err }); err != nil {
 					s.t.Errorf("%s: %v", r.command, err)
 				}
 				time.Sleep(changeMax)
 				for i, c := range open[u] {
-					if i != s.victim || time.Until(s.strikeAt) > pace {
+					if i != s.victim || time.Until(s.faultAt) > pace {
 						s.clients.Go(func() { s.expect(c, name, "on an open connection", s.read(c), r.open) })
 						s.clients.Go(func() { s.expect(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.fresh) })
 					}
 				}
 			})
 		}
-		for _, i := range s.spared() {
+		for _, i := range s.survivors() {
 			c := connTo(s.Cluster, i)
 			s.must(c, "AUTH", "keeper", "secret")
 			s.every(5*pace, func() { s.expect(c, "keeper", "on an open connection", s.read(c), "served") })
 		}
-		s.suffer()
+		s.runFault()
 		s.finish()
 		for i := range nodes {
 			c := connTo(s.Cluster, i)
@@ -87,16 +90,17 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 	})
 }
 
-// TestRightsSurviveAKillOfAllNodes, at the moment when the last order is answered.
+// TestRightsSurviveAKillOfAllNodes kills all nodes as soon as the last revocation is acknowledged. All revocations
+// must survive the restart.
 func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
-	play(t, fault{}, "{app}", func(s *scene) {
+	runScenario(t, fault{}, "{app}", func(s *scenario) {
 		admin := s.dial(0)
 		s.addUser(admin, "keeper")
 		for u, r := range revocations {
 			s.addUser(admin, fmt.Sprint("user", u))
 			s.must(admin, fmt.Sprintf(r.command, fmt.Sprint("user", u)))
 		}
-		s.strikeAt = time.Now()
+		s.faultAt = time.Now()
 		for i := range nodes {
 			s.Kill(i)
 		}
@@ -114,23 +118,23 @@ func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
 	})
 }
 
-// addUser adds one that may read the scene's key, and nothing else.
-func (s *scene) addUser(admin *conn, name string) {
+// addUser adds a user that may only read the scenario's key.
+func (s *scenario) addUser(admin *conn, name string) {
 	s.must(admin, "ACL SETUSER", name, "on >secret +get", "~"+s.key)
 }
 
-func (s *scene) expectKeeper(i int) {
+func (s *scenario) expectKeeper(i int) {
 	c := connTo(s.Cluster, i)
 	s.expect(c, "keeper", "for its key", s.logInAndRead(i, "keeper", s.key), "served")
 	s.expect(c, "keeper", "for another key", s.logInAndRead(i, "keeper", "other"), "NOPERM")
 }
 
-func (s *scene) read(c *conn) error {
+func (s *scenario) read(c *conn) error {
 	_, err := c.do("GET", s.key)
 	return err
 }
 
-func (s *scene) logInAndRead(i int, user, key string) error {
+func (s *scenario) logInAndRead(i int, user, key string) error {
 	c := connTo(s.Cluster, i)
 	defer c.close()
 	_, err := c.do("AUTH", user, "secret")
@@ -140,8 +144,8 @@ func (s *scene) logInAndRead(i int, user, key string) error {
 	return err
 }
 
-// expect compares an outcome with "served", "closed" or the first word of an error reply.
-func (s *scene) expect(c *conn, user, how string, err error, want string) {
+// expect checks an outcome. want is "served", "closed" or the first word of an error reply.
+func (s *scenario) expect(c *conn, user, how string, err error, want string) {
 	got := "served"
 	if r, refused := errors.AsType[refusal](err); refused {
 		got, _, _ = strings.Cut(string(r), " ")

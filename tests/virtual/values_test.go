@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestCallsInFramesLeaveNothingToEachOther: they reuse their memory, but neither options nor results.
+// TestCallsInFramesLeaveNothingToEachOther checks that calls in frames reuse memory without leaking options or results
+// to each other.
 func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -25,7 +26,8 @@ func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 					_, first := kv.Put(t.Context(), key, nil, client.IfAbsent())
 					_, second := kv.Put(t.Context(), key, []byte(key))
 					item, err := kv.Get(t.Context(), key)
-					if kept = append(kept, item); first != nil || second != nil || err != nil {
+					kept = append(kept, item)
+					if first != nil || second != nil || err != nil {
 						t.Errorf("key %s: %v, %v, %v", key, first, second, err)
 					}
 				}

@@ -13,26 +13,27 @@ import (
 const (
 	// killMax is the longest wait after kill -9 in docs/perf.md, Failover.
 	killMax = 297 * time.Millisecond
-	// stopMax is the longest wait after SIGTERM there.
+	// stopMax is the longest wait after SIGTERM in the same section.
 	stopMax = 23 * time.Millisecond
-	// silentMax is failoverMax for a Go client whose node falls silent. It gives that node the two seconds
-	// (docs/architecture.md, What happens when a node dies), and then needs some round trips to others.
+	// silentMax is failoverMax for a Go client whose node stops responding. The client waits two seconds for that node
+	// (docs/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
 	silentMax = failoverMax + 20*memnet.Latency
-	// rollMax is for a rolling restart. The docs give no figure, only "at most a short wait". No timeout of
-	// the product may be part of it, and the shortest is that of an election, 250 ms.
+	// rollMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must not
+	// include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
 	rollMax = 200 * time.Millisecond
-	// healedMax is the longest wait after a slow link has come back: docs/testing.md, Chaos.
+	// healedMax is the longest wait after a slow link has come back (docs/testing.md, Chaos).
 	healedMax = 5 * time.Second
 )
 
-// gauges are clients that measure how long their calls take. No call may fail.
+// gauges is a set of clients that measure how long their calls take. No call may fail.
 type gauges struct {
-	*scene
-	longest
-	keys []string // one of each group
+	*scenario
+	maxDuration
+	// keys has one key in each group.
+	keys []string
 }
 
-func newGauges(s *scene) *gauges { return &gauges{scene: s, keys: keyOfEachGroup(s.Cluster)} }
+func newGauges(s *scenario) *gauges { return &gauges{scenario: s, keys: keyOfEachGroup(s.Cluster)} }
 
 func (g *gauges) measure(what string, call func() error) {
 	g.every(pace, func() {
@@ -40,16 +41,17 @@ func (g *gauges) measure(what string, call func() error) {
 		if err := call(); err != nil {
 			g.t.Errorf("%s, begun %s, has failed after %v: %v", what, g.when(began), time.Since(began), err)
 		}
-		g.note(time.Since(began), "%s, begun %s", what, g.when(began))
+		g.record(time.Since(began), "%s, begun %s", what, g.when(began))
 	})
 }
 
-// counting returns a call that checks that each increment counts once.
+// counting wraps increment in a check that each call counts exactly once.
 func counting(increment func() (any, error)) func() error {
 	n := 0
 	return func() error {
 		got, err := increment()
-		if n++; err == nil && fmt.Sprint(got) != fmt.Sprint(n) {
+		n++
+		if err == nil && fmt.Sprint(got) != fmt.Sprint(n) {
 			return fmt.Errorf("increment %d got %v", n, got)
 		}
 		return err
@@ -71,7 +73,7 @@ func (g *gauges) goClient(kv *client.Client) {
 	}
 }
 
-// worker hands a job from one node to a client that waits for it at another.
+// worker pushes jobs at one node to a client that blocks for them at another.
 func (g *gauges) worker(from, to int) {
 	producer, worker, n := connTo(g.Cluster, from), connTo(g.Cluster, to), 0
 	g.measure(fmt.Sprintf("a job from %v to %v", producer, worker), func() error {
@@ -90,12 +92,12 @@ func (g *gauges) worker(from, to int) {
 	})
 }
 
-// TestWaits: how long Go clients, and Redis clients of other nodes, wait during a fault and after it.
+// TestWaits measures how long Go clients, and Redis clients of surviving nodes, wait during and after a fault.
 func TestWaits(t *testing.T) {
 	t.Parallel()
-	stop := func(s *scene) { s.Stop(s.victim) }
+	stop := func(s *scenario) { s.Stop(s.victim) }
 	waits(t, killedLeader, killMax, killMax)
-	waits(t, fault{name: "stopped-leader", strike: stop, mend: restart, victim: leader}, stopMax, stopMax)
+	waits(t, fault{name: "stopped-leader", inject: stop, undo: restart, victim: leader}, stopMax, stopMax)
 	waits(t, unpluggedLeader, failoverMax, failoverMax)
 	waits(t, isolatedLeader, failoverMax, failoverMax)
 	waits(t, cutSlowLink, failoverMax, healedMax)
@@ -103,21 +105,21 @@ func TestWaits(t *testing.T) {
 
 func waits(t *testing.T, f fault, during, after time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
-		play(t, f, "{key}", func(s *scene) {
+		runScenario(t, f, "{key}", func(s *scenario) {
 			inRedis, inGo := newGauges(s), newGauges(s)
-			s.plan(3*pace + 10*s.delay)
+			s.scheduleFault(3*pace + 10*s.delay)
 			inGo.goClient(s.Client())
-			for _, i := range s.spared() {
+			for _, i := range s.survivors() {
 				inRedis.redis(i)
 			}
-			s.begin()
-			sleepUntil(s.strikeAt.Add(faultLasts))
+			s.beginFault()
+			sleepUntil(s.faultAt.Add(faultLasts))
 			inRedis.atMost(s.t, during)
-			if s.deaf {
+			if s.silent {
 				during = silentMax
 			}
 			inGo.atMost(s.t, during)
-			s.end()
+			s.endFault()
 			time.Sleep(time.Second)
 			s.finish()
 			inRedis.atMost(s.t, after)
@@ -126,19 +128,19 @@ func waits(t *testing.T, f fault, during, after time.Duration) {
 	})
 }
 
-// TestWorkersWaitLikeOthers: a client in BLPOP gets each job through a fault. The docs give no figure
-// for it but that of any command.
+// TestWorkersWaitLikeOthers checks that a client that blocks in BLPOP gets each job during a fault. The docs give no
+// separate limit for it, so the general one applies.
 func TestWorkersWaitLikeOthers(t *testing.T) { workers(t, killedLeader) }
 
 func workers(t *testing.T, faults ...fault) {
 	t.Parallel()
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) {
-			play(t, f, "{key}", func(s *scene) {
+			runScenario(t, f, "{key}", func(s *scenario) {
 				g := newGauges(s)
-				s.plan(3 * pace)
-				g.worker(s.spared()[0], s.spared()[1])
-				s.suffer()
+				s.scheduleFault(3 * pace)
+				g.worker(s.survivors()[0], s.survivors()[1])
+				s.runFault()
 				s.finish()
 				g.atMost(s.t, failoverMax)
 			})
@@ -146,9 +148,9 @@ func workers(t *testing.T, faults ...fault) {
 	}
 }
 
-// TestARollingRestart: each node in turn is stopped and started, while a shard moves.
+// TestARollingRestart stops and starts each node in turn, while a shard moves.
 func TestARollingRestart(t *testing.T) {
-	play(t, fault{}, "{key}", func(s *scene) {
+	runScenario(t, fault{}, "{key}", func(s *scenario) {
 		kv := s.Client()
 		for i := range nodes {
 			s.ctx, s.stop = context.WithCancel(s.t.Context())
@@ -158,10 +160,10 @@ func TestARollingRestart(t *testing.T) {
 				g.keys[k] += fmt.Sprint(i)
 			}
 			g.keys = append(g.keys, fmt.Sprint(s.key, i))
-			s.plan(pace)
+			s.scheduleFault(pace)
 			g.goClient(kv)
-			g.redis(s.spared()[0])
-			sleepUntil(s.strikeAt)
+			g.redis(s.survivors()[0])
+			sleepUntil(s.faultAt)
 			s.Stop(i)
 			move(s)
 			s.Start(i)
@@ -173,12 +175,12 @@ func TestARollingRestart(t *testing.T) {
 	})
 }
 
-// TestThePauseOfAMove: docs/perf.md, Moving shards. Clients write to the shard without a pause.
+// TestThePauseOfAMove checks the limits in docs/perf.md, Moving shards, while clients write to the shard continuously.
 func TestThePauseOfAMove(t *testing.T) {
 	const unservedMax, waitMax = 17 * time.Millisecond, 22 * time.Millisecond
-	play(t, fault{}, "{key}", func(s *scene) {
-		var waits, unserved longest
-		s.strikeAt = time.Now()
+	runScenario(t, fault{}, "{key}", func(s *scenario) {
+		var waits, unserved maxDuration
+		s.faultAt = time.Now()
 		for i := range nodes {
 			c := s.dial(i)
 			increment := counting(func() (any, error) { return c.do("INCR", s.key+c.String()) })
@@ -186,11 +188,11 @@ func TestThePauseOfAMove(t *testing.T) {
 			s.every(time.Millisecond, func() {
 				began := time.Now()
 				s.served(c, increment())
-				waits.note(time.Since(began), "INCR at %v", c)
+				waits.record(time.Since(began), "INCR at %v", c)
 			})
 		}
 		for n := range 2 {
-			unserved.note(time.Duration(s.MoveShardOf(s.key).PauseUs)*time.Microsecond, "nobody served the shard in move %d", n)
+			unserved.record(time.Duration(s.MoveShardOf(s.key).PauseUs)*time.Microsecond, "nobody served the shard in move %d", n)
 		}
 		s.finish()
 		unserved.atMost(s.t, unservedMax)
@@ -198,15 +200,15 @@ func TestThePauseOfAMove(t *testing.T) {
 	})
 }
 
-// TestAnIsolatedFollowerChangesNoLeader: "nothing; the leader stays" in docs/faults.md, Networks.
+// TestAnIsolatedFollowerChangesNoLeader checks "nothing; the leader stays" in docs/faults.md, Networks.
 func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
-	play(t, isolatedFollower, "{key}", func(s *scene) {
+	runScenario(t, isolatedFollower, "{key}", func(s *scenario) {
 		victim, before := s.ID(s.victim), s.Status().Groups
 		c := s.dial(s.leader)
 		g := newGauges(s)
-		s.plan(3 * pace)
+		s.scheduleFault(3 * pace)
 		g.measure("INCR", counting(func() (any, error) { return c.do("INCR", s.key) }))
-		s.suffer()
+		s.runFault()
 		time.Sleep(2 * time.Second)
 		s.finish()
 		g.atMost(s.t, stopMax)

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// tampering is a cluster whose replicas a test changes, with right checksums. It has no background checks.
+// tampering is a cluster whose replicas a test modifies while keeping their checksums valid. Its background checks are
+// off.
 type tampering struct {
 	*nodetest.Cluster
 	t *testing.T
@@ -28,7 +29,7 @@ func newTampering(t *testing.T, c *nodetest.Cluster, nodes int) tampering {
 	return tampering{c, t}
 }
 
-// replicaOf returns a node's replica of a group. Its number is 0 if there is none.
+// replicaOf returns the key of a node's replica of a group. The replica ID is 0 if the node has none.
 func (c tampering) replicaOf(node int, group uint64) raft.ReplicaKey {
 	key := raft.ReplicaKey{Group: raft.GroupID(group)}
 	for _, g := range c.Status().Groups {
@@ -74,7 +75,8 @@ func (c tampering) want(key, value string) {
 	}
 }
 
-// withWrongLeader returns a cluster in which node 0 leads the group of "key", and has another value than its followers.
+// withWrongLeader returns a cluster in which node 0 leads the group of "key", and has a different value for it than
+// its followers.
 func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tampering {
 	c := newTampering(t, nodes, 3)
 	c.put("key", "right")

@@ -21,18 +21,19 @@ import (
 const (
 	// zoneDelay is how long a message takes between zones.
 	zoneDelay = 5 * time.Millisecond
-	// zoneReadMax is "two round trips between zones" in docs/operations.md, Zone-local reads.
-	// Two more are within the zone.
+	// zoneReadMax is "two round trips between zones" in docs/operations.md, Zone-local reads, plus two round trips
+	// within the zone.
 	zoneReadMax = 4*zoneDelay + 4*memnet.Latency
-	// atOnce is "at once" there: no timeout is part of it, only the round trips of a pipeline of three commands.
+	// atOnce is "at once" in the same section. It includes no timeout, only the round trips for a pipeline of three
+	// commands.
 	atOnce = 30 * memnet.Latency
-	// replicaSilentMax is "after a second" there.
+	// replicaSilentMax is "after a second" in the same section.
 	replicaSilentMax = time.Second + atOnce
-	// zoneReturnMax is "within five seconds" there.
+	// zoneReturnMax is "within five seconds" in the same section.
 	zoneReturnMax = 5*time.Second + pace
 )
 
-// large is a value that stands out from all else that nodes send.
+// large is a value that is much larger than anything else that the nodes send.
 var large = strings.Repeat("v", 32<<10)
 
 func addInZones(c *nodetest.Cluster, zones ...string) {
@@ -41,7 +42,8 @@ func addInZones(c *nodetest.Cluster, zones ...string) {
 	}
 }
 
-// staysIn returns an error if a read by a client in a zone fails, or if a large value crosses zones meanwhile.
+// staysIn runs read for a client in zone. It returns an error if the read fails, or if a large value crosses zones
+// meanwhile.
 func staysIn(c *nodetest.Cluster, zone string, read func() error) error {
 	zones := map[string]string{embedded.ClientHost: zone}
 	for _, n := range c.Nodes {
@@ -67,7 +69,7 @@ func staysIn(c *nodetest.Cluster, zone string, read func() error) error {
 	return nil
 }
 
-// readLarge sends commands in a pipeline. Each reply must have the large value.
+// readLarge sends commands in a pipeline, and checks that each reply contains the large value.
 func readLarge(c *conn, commands ...string) error {
 	if err := c.send(strings.Join(commands, "\n")); err != nil {
 		return err
@@ -88,7 +90,8 @@ func getLarge(t *testing.T, kv *client.Client, key string) error {
 	return err
 }
 
-// TestReadsStayInTheirZone counts the bytes between zones. Zone a has two nodes, so one of them reads at the other.
+// TestReadsStayInTheirZone counts the bytes that cross zones during reads. Zone a has two nodes, so one of them has to
+// read from the other.
 func TestReadsStayInTheirZone(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -101,7 +104,7 @@ func TestReadsStayInTheirZone(t *testing.T) {
 				}
 			}
 		}
-		s := &scene{Cluster: c, t: t}
+		s := &scenario{Cluster: c, t: t}
 		keys := keyOfEachGroup(c)
 		key, far, near := keys[0], keys[1], neighbourOf(c, keys[0])
 		writer := s.dial(0)
@@ -109,12 +112,13 @@ func TestReadsStayInTheirZone(t *testing.T) {
 			s.must(writer, "SET", key, large)
 		}
 		s.must(writer, "HSET", key+"hash", "field", large)
-		time.Sleep(pace) // all replicas have the values
+		time.Sleep(pace) // until all replicas have the values
 
-		var took longest
+		var took maxDuration
 		for i, n := range c.Nodes {
 			redis := s.dial(i)
-			for range 2 { // the node finds the leaders, and connects
+			// Warm up, so that the node finds the leaders and connects to them.
+			for range 2 {
 				s.must(redis, "MGET", key+"none", far+"none")
 			}
 			for _, commands := range [][]string{
@@ -135,7 +139,7 @@ func TestReadsStayInTheirZone(t *testing.T) {
 			if got := s.must(redis, "GET", key+"small"); got != fmt.Sprint(i) {
 				t.Errorf("%v has written %d, and read %v", redis, i, got)
 			}
-			took.note(time.Since(began), "a GET after a SET at %v", redis)
+			took.record(time.Since(began), "a GET after a SET at %v", redis)
 		}
 		took.atMost(t, zoneReadMax)
 
@@ -146,7 +150,8 @@ func TestReadsStayInTheirZone(t *testing.T) {
 		clients := map[*client.Client]bool{c.ClientIn(zone): true, c.Client(): false, c.ClientIn("none"): false}
 		for kv, stays := range clients {
 			var err error
-			for range 4 { // the first ones find the leader, and connect
+			// Only the last read counts. The earlier ones find the leader and connect to it.
+			for range 4 {
 				err = staysIn(c, zone, func() error { return getLarge(t, kv, key) })
 			}
 			if stays != (err == nil) {
@@ -166,23 +171,23 @@ func neighbourOf(c *nodetest.Cluster, key string) string {
 	}
 }
 
-// TestZoneReadsThroughFaults: reads in a follower's zone see all writes before them, wait no longer than promised,
-// and return to the zone.
+// TestZoneReadsThroughFaults reads in a follower's zone during faults. Each read must see all earlier writes and wait
+// no longer than documented. After the fault, reads must stay in the zone again.
 func TestZoneReadsThroughFaults(t *testing.T) {
 	t.Parallel()
 	zoneReads(t, killedFollower, atOnce)
-	zoneReads(t, fault{name: "unplugged-follower", strike: unplug, mend: heal, victim: follower}, replicaSilentMax)
+	zoneReads(t, fault{name: "unplugged-follower", inject: unplug, undo: heal, victim: follower}, replicaSilentMax)
 	zoneReads(t, unpluggedLeader, silentMax)
 }
 
 func zoneReads(t *testing.T, f fault, limit time.Duration) {
 	f.zoned = true
 	t.Run(f.name, func(t *testing.T) {
-		play(t, f, "{key}", func(s *scene) {
+		runScenario(t, f, "{key}", func(s *scenario) {
 			zone, counter := s.Nodes[s.follower].Zone, s.key+"counter"
 			kv, writer, reads := s.ClientIn(zone), s.Client(), newGauges(s)
 			s.must(s.dial(s.leader), "MSET", s.key, large, counter, 0)
-			s.plan(5 * pace)
+			s.scheduleFault(5 * pace)
 
 			var written atomic.Int64
 			s.every(pace/3, func() {
@@ -198,15 +203,15 @@ func zoneReads(t *testing.T, f fault, limit time.Duration) {
 				}
 				return err
 			})
-			for _, i := range s.spared() {
+			for _, i := range s.survivors() {
 				reads.measure(fmt.Sprint("a pipeline at ", s.Nodes[i].Name), inOrder(s.dial(i), s.key))
 			}
-			s.begin()
-			sleepUntil(s.strikeAt.Add(limit + 2*pace))
+			s.beginFault()
+			sleepUntil(s.faultAt.Add(limit + 2*pace))
 			reads.atMost(s.t, limit)
-			sleepUntil(s.strikeAt.Add(faultLasts))
+			sleepUntil(s.faultAt.Add(faultLasts))
 			reads.atMost(s.t, atOnce) // no further read waits for the victim
-			s.end()
+			s.endFault()
 			s.finish()
 			wait.Promised(s.t, zoneReturnMax, func() error {
 				return staysIn(s.Cluster, zone, func() error { return getLarge(s.t, kv, s.key) })
