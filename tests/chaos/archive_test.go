@@ -19,12 +19,12 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestArchive keeps an archive of backups during random faults, and kills it again and again. In the end nothing may be missing: whatever
-// moment one goes back to, all writes are there that were acknowledged before it, and none that was sent later.
+// TestArchive runs an archive process during random faults, and kills it repeatedly. The archive must have no gaps. A
+// restore to any moment must have all writes that were acknowledged before it, and none that were sent after it.
 func TestArchive(t *testing.T) {
 	s := chosenSeed()
 	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-archive DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s, *networkKind))
-	r.recovered(time.Now(), "nothing") // which also writes all keys that it uses
+	r.waitRecovered(time.Now(), "nothing") // this also creates the probe keys
 	a := newArchive(r)
 	w := beginWrites(r)
 	defer w.end()
@@ -33,11 +33,11 @@ func TestArchive(t *testing.T) {
 	for end := time.Now().Add(*duration); time.Now().Before(end) && !r.failed(); {
 		drawn := faults.next()
 		if slices.ContainsFunc(drawn.faults, func(f fault) bool { return f.class == clockFaults }) {
-			continue // then a time may stand for several moments: see TestGoingBackToTimesOfWrongClocks
+			continue // wrong clocks make a time ambiguous; see TestGoingBackToTimesOfWrongClocks
 		}
 		if random.IntN(2) == 0 {
 			a.kill()
-			r.note("archive killed", "", "")
+			r.logEvent("archive killed", "", "")
 			kills++
 		}
 		if r.round(rounds+1, drawn) {
@@ -57,11 +57,12 @@ func TestArchive(t *testing.T) {
 	r.summary(t, fmt.Sprintf("an archive of %d nodes, seed %d: %d rounds, killed %d times, %d writes", *nodes, s, rounds, kills, len(w.all)))
 }
 
-// writes are keys that were written one after another.
+// writes is a client that writes new keys one after another.
 type writes struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
-	all     []written // for reading after end
+	// all holds the times of each write. Read it only after end.
+	all []written
 }
 
 type written struct{ began, ended time.Time }
@@ -73,7 +74,7 @@ func beginWrites(r *runner) *writes {
 		for ctx.Err() == nil {
 			one := written{began: time.Now()}
 			if probe(r.clients.store, fmt.Sprint("archived-", len(w.all))) != nil {
-				return // recovered reports it
+				return // waitRecovered reports the failure
 			}
 			one.ended = time.Now()
 			w.all = append(w.all, one)
@@ -90,22 +91,23 @@ func (w *writes) end() {
 
 // archive is a process that runs flotilla backup archive.
 type archive struct {
-	r       *runner
-	place   string
-	process *processes.Process // nil: it was killed
+	r        *runner
+	location string
+	// process is nil after kill.
+	process *processes.Process
 }
 
 func newArchive(r *runner) *archive {
-	a := &archive{r: r, place: filepath.Join(r.dir, "backups")}
+	a := &archive{r: r, location: filepath.Join(r.dir, "backups")}
 	a.start()
-	wait.NoError(r.t, func() error { _, err := a.r.cluster.archived(a.place); return err })
+	wait.NoError(r.t, func() error { _, err := a.r.cluster.archived(a.location); return err })
 	return a
 }
 
-// start starts the archive, unless it runs.
+// start starts the archive process, unless it is already running.
 func (a *archive) start() {
 	if a.process == nil {
-		a.process = a.r.cluster.startArchive(a.place)
+		a.process = a.r.cluster.startArchive(a.location)
 	}
 	select {
 	case <-a.process.Exited:
@@ -120,16 +122,16 @@ func (a *archive) kill() {
 }
 
 // startArchive starts an archive that saves every second.
-func (c *faultyCluster) startArchive(place string) *processes.Process {
-	return processes.Launch(c.t, c.Binary, "the archive", "backup", "archive", place, "--every", "1s", "--server", strings.Join(c.Servers(), ","))
+func (c *faultyCluster) startArchive(location string) *processes.Process {
+	return processes.Launch(c.t, c.Binary, "the archive", "backup", "archive", location, "--every", "1s", "--server", strings.Join(c.Servers(), ","))
 }
 
-// span is a time that one can go back to.
+// span is a range of times to which an archive can restore.
 type span struct{ From, Until time.Time }
 
-// archived returns the spans of the archive at a place. It is an error if there are none.
-func (c *faultyCluster) archived(place string) ([]span, error) {
-	out, err := c.Try(context.Background(), "backup", "list", place, "-o", "json")
+// archived returns the spans of the archive at a location. It returns an error if there are none.
+func (c *faultyCluster) archived(location string) ([]span, error) {
+	out, err := c.Try(context.Background(), "backup", "list", location, "-o", "json")
 	if err != nil {
 		return nil, err
 	}
@@ -143,40 +145,40 @@ func (c *faultyCluster) archived(place string) ([]span, error) {
 	return list.Archived, nil
 }
 
-// complete waits until the archive has the time until last, ends it, and requires that no time is missing.
+// complete waits until the archive covers last, stops it, and checks that it has no gaps.
 func (a *archive) complete(last time.Time) {
 	a.r.must(wait.Poll(wait.Deadline, func() error {
-		all, err := a.r.cluster.archived(a.place)
+		all, err := a.r.cluster.archived(a.location)
 		if err == nil && all[len(all)-1].Until.Before(last) {
 			err = fmt.Errorf("the archive has nothing after %v", all[len(all)-1].Until)
 		}
 		return err
 	}))
 	a.process.Terminate(wait.Deadline)
-	if all, err := a.r.cluster.archived(a.place); a.r.must(err) && len(all) > 1 {
+	if all, err := a.r.cluster.archived(a.location); a.r.must(err) && len(all) > 1 {
 		a.r.problem("time is missing between %v", all)
 	}
 }
 
-// check goes back to the moment at which a write was acknowledged.
+// check checks the archive's keys at the moment when write i was acknowledged.
 func (a *archive) check(w *writes, i int) {
 	at := w.all[i].ended
-	keys := a.r.cluster.keysAt(a.place, at) - len(a.r.probes) - len(a.r.cluster.Nodes) // without those of recovered
-	most := i + 1
-	for most < len(w.all) && !w.all[most].began.After(at) {
-		most++
+	keys := a.r.cluster.keysAt(a.location, at) - len(a.r.probes) - len(a.r.cluster.Nodes) // not counting the probe keys
+	wantMax := i + 1
+	for wantMax < len(w.all) && !w.all[wantMax].began.After(at) {
+		wantMax++
 	}
-	if keys < i+1 || keys > most {
-		a.r.problem("at %v there are %d keys, want %d to %d", at, keys, i+1, most)
+	if keys < i+1 || keys > wantMax {
+		a.r.problem("at %v there are %d keys, want %d to %d", at, keys, i+1, wantMax)
 	}
-	a.r.note("went back", "", fmt.Sprintf("to %v: %d keys", at.Format(time.TimeOnly), keys))
+	a.r.logEvent("went back", "", fmt.Sprintf("to %v: %d keys", at.Format(time.TimeOnly), keys))
 }
 
-// keysAt returns how many keys an archive has for a time.
-func (c *faultyCluster) keysAt(place string, at time.Time) int {
+// keysAt returns the number of keys that an archive holds for a given time.
+func (c *faultyCluster) keysAt(location string, at time.Time) int {
 	c.t.Helper()
 	var has struct{ Keys int }
-	if err := json.Unmarshal([]byte(c.Must("backup", "verify", place, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &has); err != nil {
+	if err := json.Unmarshal([]byte(c.Must("backup", "verify", location, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &has); err != nil {
 		c.t.Fatal(err)
 	}
 	return has.Keys

@@ -12,14 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestGoingBackToTimesOfWrongClocks: an archive runs while all clocks are two hours ahead, and after they were put right. Each real time
-// leads to what the cluster held then.
+// TestGoingBackToTimesOfWrongClocks runs an archive while all clocks are two hours ahead, and after they were
+// corrected. Each real time must map to the data that the cluster held at that time.
 func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
-	s := newClockStory(t, clusterOptions{ahead: 2 * time.Hour})
+	s := newClockTest(t, clusterOptions{ahead: 2 * time.Hour})
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := s.cluster.startArchive(dir)
 	var last time.Time
-	saved := func() { // waits for the next record
+	// waitRecord waits for the archive's next record.
+	waitRecord := func() {
 		t.Helper()
 		wait.NoError(t, func() error {
 			all, err := s.cluster.archived(dir)
@@ -33,15 +34,17 @@ func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
 			return nil
 		})
 	}
-	saved()
-	var times []time.Time // after each write
+	waitRecord()
+	var times []time.Time // a time after each write
 	for i := range 8 {
 		if i == 4 {
 			s.setClocks(0)
 		}
 		s.must(s.redis[0].Set(t.Context(), fmt.Sprint("step-", i), "x", 0).Err())
-		for n := range 4 { // the first record may have been begun before the write, and the last one ends before the next write
-			saved()
+		// Wait for four records. The first may have begun before the write, and the last must end before the next
+		// write.
+		for n := range 4 {
+			waitRecord()
 			if n == 1 {
 				times = append(times, time.Now())
 			}

@@ -42,25 +42,24 @@ func TestChaos(t *testing.T) {
 func (r *runner) chaos(s *schedule, d time.Duration) (rounds int) {
 	for end := time.Now().Add(d); time.Now().Before(end) && !r.failed(); {
 		if r.epoch == nil {
-			r.load()
+			r.startEpoch()
 		}
 		if !r.round(rounds+1, s.next()) {
 			continue
 		}
 		rounds++
 		if rounds%roundsPerEpoch == 0 {
-			r.judge()
+			r.checkEpoch()
 		}
 	}
 	if r.epoch != nil {
-		r.judge()
+		r.checkEpoch()
 	}
 	return rounds
 }
 
-// round injects the faults of a round, waits, heals them and requires that
-// everything serves again. It returns false if none of the faults is possible
-// here.
+// round injects the faults of a round, waits, heals them, and checks that everything serves again. It returns false if
+// this network supports none of the faults.
 func (r *runner) round(number int, drawn round) bool {
 	var names []string
 	drawn.heal = slices.Clone(drawn.heal)
@@ -71,7 +70,8 @@ func (r *runner) round(number int, drawn round) bool {
 			continue
 		}
 		r.inject(f)
-		names, done = append(names, f.name), append(done, i)
+		names = append(names, f.name)
+		done = append(done, i)
 	}
 	if len(done) == 0 {
 		return false
@@ -84,21 +84,21 @@ func (r *runner) round(number int, drawn round) bool {
 	}
 	healed := time.Now()
 	what := fmt.Sprintf("round %d: %s", number, strings.Join(names, "+"))
-	r.note("healed", "", fmt.Sprintf("%s, held %s", what, drawn.hold))
-	r.recovered(healed, what)
+	r.logEvent("healed", "", fmt.Sprintf("%s, held %s", what, drawn.hold))
+	r.waitRecovered(healed, what)
 	return true
 }
 
 func (r *runner) inject(f fault) {
 	where, err := f.inject(r, f)
 	r.must(err)
-	r.note(f.name, where, "")
-	r.injured[f.name]++
+	r.logEvent(f.name, where, "")
+	r.injected[f.name]++
 }
 
 func (r *runner) heal(f fault) {
 	if f.heal == nil {
-		r.must(r.mend(f.class, f.order))
+		r.must(r.healClass(f.class, f.order))
 		return
 	}
 	r.must(f.heal(r, f))

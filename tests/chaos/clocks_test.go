@@ -17,20 +17,21 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// clockStory is a cluster whose clocks are wrong, and clients that must not notice.
-type clockStory struct {
+// clockTest is a cluster with wrong clocks, and clients that must not be affected by them.
+type clockTest struct {
 	*testing.T
 	cluster *faultyCluster
 	clients map[string]*client.Client
 	redis   []*redis.Client
-	keys    []string // one in each shard
-	round   int
+	// keys has one key in each shard.
+	keys  []string
+	round int
 }
 
-func newClockStory(t *testing.T, o clusterOptions) *clockStory {
+func newClockTest(t *testing.T, o clusterOptions) *clockTest {
 	o.nodes, o.dir = 3, t.TempDir()
 	c := newCluster(t, o, func(err error) { t.Error(err) })
-	s := &clockStory{T: t, cluster: c, clients: make(map[string]*client.Client)}
+	s := &clockTest{T: t, cluster: c, clients: make(map[string]*client.Client)}
 	for name, off := range map[string]time.Duration{
 		"right": 0, "90 s fast": 90 * time.Second, "2 h fast": 2 * time.Hour, "a year fast": 365 * 24 * time.Hour, "2 h slow": -2 * time.Hour, "a year slow": -365 * 24 * time.Hour,
 	} {
@@ -48,23 +49,23 @@ func newClockStory(t *testing.T, o clusterOptions) *clockStory {
 	return s
 }
 
-func (s *clockStory) must(err error) {
+func (s *clockTest) must(err error) {
 	s.Helper()
 	if err != nil {
 		s.Fatal(err)
 	}
 }
 
-// setClocks changes all clocks by the same amount.
-func (s *clockStory) setClocks(ahead time.Duration) {
+// setClocks sets the same offset on all clocks.
+func (s *clockTest) setClocks(ahead time.Duration) {
 	s.Helper()
 	for i := range s.cluster.Nodes {
 		s.must(s.cluster.set(i, func(settings *chaos.Settings) { settings.ClockOffset = ahead }))
 	}
 }
 
-// writeAll writes to each shard through every client and every node's Redis port. None may fail.
-func (s *clockStory) writeAll(when string) {
+// writeAll writes to each shard through every client and every node's Redis port. No write may fail.
+func (s *clockTest) writeAll(when string) {
 	s.Helper()
 	s.round++
 	value, writes, began := fmt.Sprint(s.round), 0, time.Now()
@@ -75,9 +76,9 @@ func (s *clockStory) writeAll(when string) {
 				s.Errorf("%s: a client whose clock is %s cannot write: %v", when, name, err)
 			}
 		}
-		for i, door := range s.redis {
+		for i, rdb := range s.redis {
 			writes++
-			if err := door.Set(s.Context(), key, value, 0).Err(); err != nil {
+			if err := rdb.Set(s.Context(), key, value, 0).Err(); err != nil {
 				s.Errorf("%s: %s refuses SET: %v", when, s.cluster.Nodes[i].Name, err)
 			}
 		}
@@ -89,7 +90,7 @@ func (s *clockStory) writeAll(when string) {
 }
 
 // expiring writes a key with a time to live to each shard, and returns the keys.
-func (s *clockStory) expiring(ttl time.Duration) (keys []string) {
+func (s *clockTest) expiring(ttl time.Duration) (keys []string) {
 	s.Helper()
 	s.round++
 	for i, key := range s.keys {
@@ -99,9 +100,9 @@ func (s *clockStory) expiring(ttl time.Duration) (keys []string) {
 	return keys
 }
 
-// gone waits until the keys have expired. They were written between two points in time, and may
-// expire late by the time that the clocks were off.
-func (s *clockStory) gone(keys []string, from, to time.Time, ttl, late time.Duration) {
+// waitExpired waits until the keys have expired. They were written between from and to. They may expire up to late
+// after their TTL, which allows for the offset of the clocks.
+func (s *clockTest) waitExpired(keys []string, from, to time.Time, ttl, late time.Duration) {
 	s.Helper()
 	for _, key := range keys {
 		wait.NoError(s, func() error {
@@ -115,7 +116,7 @@ func (s *clockStory) gone(keys []string, from, to time.Time, ttl, late time.Dura
 				return wait.Final(fmt.Errorf("%s expired %v early", key, early))
 			case n == 0:
 				return nil
-			case over > time.Second: // also a slow machine cannot cause this: the read began too late
+			case over > time.Second: // a slow machine cannot cause this, because the read itself began that late
 				return wait.Final(fmt.Errorf("%s is still there %v after its time", key, over))
 			}
 			return fmt.Errorf("%s is still there", key)
@@ -123,17 +124,18 @@ func (s *clockStory) gone(keys []string, from, to time.Time, ttl, late time.Dura
 	}
 }
 
-// onTime writes keys that live for a second. They must not expire early, and not by the clocks that were hours ahead.
-func (s *clockStory) onTime(when string) {
+// checkExpiry writes keys with a TTL of one second. They must expire neither early nor hours late, as they would by
+// the wrong clocks.
+func (s *clockTest) checkExpiry(when string) {
 	s.Helper()
 	from := time.Now()
 	keys := s.expiring(time.Second)
-	s.gone(keys, from, time.Now(), time.Second, wait.Deadline)
+	s.waitExpired(keys, from, time.Now(), time.Second, wait.Deadline)
 	s.Logf("%s: keys of one second were gone after %v", when, time.Since(from).Round(time.Millisecond))
 }
 
 // moveAll moves each shard to another group.
-func (s *clockStory) moveAll() {
+func (s *clockTest) moveAll() {
 	s.Helper()
 	for shard, owner := range s.cluster.Map().Shards {
 		s.cluster.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(owner.Group-2+1)%groups))
@@ -141,8 +143,8 @@ func (s *clockStory) moveAll() {
 	s.cluster.Settle()
 }
 
-// restart ends all nodes at once, and starts them again with clocks that are ahead.
-func (s *clockStory) restart(ahead time.Duration) {
+// restart kills all nodes at once, and restarts them with the given clock offset.
+func (s *clockTest) restart(ahead time.Duration) {
 	s.Helper()
 	all := s.cluster.Running()
 	s.must(s.cluster.kill(all))
@@ -153,36 +155,37 @@ func (s *clockStory) restart(ahead time.Duration) {
 	s.cluster.Settle()
 }
 
-// TestClocksThatWereWrong: all clocks are two hours ahead when the cluster starts, each group gets
-// writes, and the clocks are put right. From then on every write succeeds, whatever the clients'
-// clocks show, also after moves and restarts. Only keys written meanwhile expire late.
+// TestClocksThatWereWrong starts a cluster with all clocks two hours ahead, writes to each group, and corrects the
+// clocks. From then on every write must succeed, whatever the clients' clocks show, even after moves and restarts.
+// Only keys that were written before the correction may expire late.
 func TestClocksThatWereWrong(t *testing.T) {
 	const ahead = 2 * time.Hour
-	s := newClockStory(t, clusterOptions{ahead: ahead})
+	s := newClockTest(t, clusterOptions{ahead: ahead})
 	s.writeAll("while all clocks are 2 h ahead")
 	late := s.expiring(time.Second)
 	written := time.Now()
 
 	s.setClocks(0)
 	s.writeAll("after the clocks were put right")
-	s.onTime("after the clocks were put right")
+	s.checkExpiry("after the clocks were put right")
 	for i, key := range late {
-		most := time.Until(written.Add(ahead + time.Second))
+		ttlMax := time.Until(written.Add(ahead + time.Second))
 		left, err := s.redis[i%len(s.redis)].PTTL(t.Context(), key).Result()
-		if s.must(err); left > most+time.Second {
-			t.Errorf("%s lives for another %v, want at most %v", key, left, most)
+		s.must(err)
+		if left > ttlMax+time.Second {
+			t.Errorf("%s lives for another %v, want at most %v", key, left, ttlMax)
 		}
 	}
 	s.moveAll()
 	s.writeAll("after all shards were moved")
 	s.restart(0)
 	s.writeAll("after all nodes were restarted")
-	s.onTime("after all nodes were restarted")
+	s.checkExpiry("after all nodes were restarted")
 
 	long := s.expiring(ahead / 2)
 	s.setClocks(ahead)
 	s.writeAll("while running clocks have jumped 2 h ahead")
-	s.onTime("while running clocks have jumped 2 h ahead")
+	s.checkExpiry("while running clocks have jumped 2 h ahead")
 	s.must(wait.Poll(wait.Deadline, func() error {
 		out, err := s.cluster.Try(t.Context(), "status")
 		if want := "its clock has jumped 2h0m0s ahead"; err == nil && strings.Count(out, want) != 3 {
@@ -194,18 +197,19 @@ func TestClocksThatWereWrong(t *testing.T) {
 	s.writeAll("after the jump")
 	for i, key := range long {
 		n, err := s.redis[i%len(s.redis)].Exists(t.Context(), key).Result()
-		if s.must(err); n != 1 {
+		s.must(err)
+		if n != 1 {
 			t.Errorf("%s has expired an hour early", key)
 		}
 	}
 	s.cluster.MustVerify()
 }
 
-// TestAReleasedClientAfterWrongClocks: the client of release 0.1.0 does not know that a refusal
-// tells the time, and writes as well.
+// TestAReleasedClientAfterWrongClocks checks that the client of release 0.1.0 can still write after a clock
+// correction, although it does not read the cluster's time from a refusal.
 func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 	old := releases.All[0].Binary(t)
-	s := newClockStory(t, clusterOptions{ahead: 2 * time.Hour})
+	s := newClockTest(t, clusterOptions{ahead: 2 * time.Hour})
 	for _, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.setClocks(ahead)
 		for _, key := range s.keys {
@@ -217,10 +221,10 @@ func TestAReleasedClientAfterWrongClocks(t *testing.T) {
 	s.cluster.MustVerify()
 }
 
-// TestClocksThatWereWrongBeforeTheUpgradeIsFinished: the time of a group does not go back at
-// feature level 1. Clients get it in answers.
+// TestClocksThatWereWrongBeforeTheUpgradeIsFinished corrects the clocks at feature level 1, where a group's time
+// cannot go back. Clients must learn that time from responses.
 func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
-	s := newClockStory(t, clusterOptions{binary: releases.All[0].Binary(t)})
+	s := newClockTest(t, clusterOptions{binary: releases.All[0].Binary(t)})
 	s.cluster.Binary, s.cluster.binaries = binary, slices.Repeat([]string{binary}, len(s.cluster.Nodes))
 	for i, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.restart(ahead)
@@ -239,14 +243,15 @@ func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 	s.cluster.MustVerify()
 }
 
-// TestKeysExpireLateByNoMoreThanTheClocksWereOff waits for it.
+// TestKeysExpireLateByNoMoreThanTheClocksWereOff uses a small clock offset, so that it can wait for the keys to
+// expire.
 func TestKeysExpireLateByNoMoreThanTheClocksWereOff(t *testing.T) {
 	const ahead = 15 * time.Second
-	s := newClockStory(t, clusterOptions{ahead: ahead})
+	s := newClockTest(t, clusterOptions{ahead: ahead})
 	from := time.Now()
 	keys := s.expiring(2 * time.Second)
 	to := time.Now()
 	s.setClocks(0)
-	s.gone(keys, from, to, 2*time.Second, ahead)
+	s.waitExpired(keys, from, to, 2*time.Second, ahead)
 	s.cluster.MustVerify()
 }

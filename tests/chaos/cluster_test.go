@@ -23,60 +23,72 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// The clusters have few shards, so that each can be tested after each fault, and
-// more groups than nodes, so that every node leads some.
+// The clusters have few shards, so that all can be probed after each fault. They have more groups than nodes, so that
+// every node leads some.
 const (
 	shards = 32
 	groups = 6
 )
 
-// faultyCluster is a cluster whose nodes have a network, disks and clocks that can fail. Only the
-// test's goroutine starts, ends and changes nodes.
+// faultyCluster is a cluster whose network, disks and clocks can fail. Only the test's goroutine may start, stop or
+// reconfigure nodes.
 type faultyCluster struct {
 	*processes.Cluster
-	t        testing.TB
-	dir      string // for data, settings and logs
-	network  network
-	problem  func(error)      // called if a process ends unexpectedly
-	settings []chaos.Settings // by node
-	binaries []string         // by node, for its next start
-	lives    [][]*life        // by node, the oldest first
+	t testing.TB
+	// dir holds the nodes' data, settings and logs.
+	dir     string
+	network network
+	// problem is called if a process exits unexpectedly.
+	problem func(error)
+	// settings holds the settings of each node.
+	settings []chaos.Settings
+	// binaries holds the binary for each node's next start.
+	binaries []string
+	// runs holds all processes of each node, oldest first.
+	runs [][]*nodeProcess
 }
 
-// life is one process of a node.
-type life struct {
+// nodeProcess is one run of a node.
+type nodeProcess struct {
 	*processes.Process
-	mayExit atomic.Bool // set before something ends it on purpose
+	// mayExit is set before the test ends the process on purpose.
+	mayExit atomic.Bool
 }
 
 // clusterOptions configures a cluster. Zero fields mean defaults.
 type clusterOptions struct {
-	nodes  int
-	binary string // default: the product with the tag chaos
+	nodes int
+	// binary defaults to flotilla built with the tag "chaos".
+	binary string
 	dir    string
-	disks  map[int]string // parent directories for the data of some nodes
-	leases bool           // groups serve reads from leases
-	ahead  time.Duration  // of all clocks, from the start
+	// disks overrides the parent directory of some nodes' data dirs.
+	disks map[int]string
+	// leases makes groups serve reads from leases.
+	leases bool
+	// ahead is the initial offset of all clocks.
+	ahead time.Duration
 
-	network string // default: the one that -chaos.network selects
+	// network defaults to the value of -chaos.network.
+	network string
 }
 
-// newCluster returns a cluster that has settled.
+// newCluster starts a cluster and waits until it has settled.
 func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyCluster {
 	t.Helper()
-	c := &faultyCluster{Cluster: processes.New(t, o.nodes), t: t, dir: o.dir, problem: problem, lives: make([][]*life, o.nodes)}
+	c := &faultyCluster{Cluster: processes.New(t, o.nodes), t: t, dir: o.dir, problem: problem, runs: make([][]*nodeProcess, o.nodes)}
 	c.Binary = cmp.Or(o.binary, binary)
 	c.binaries = slices.Repeat([]string{c.Binary}, o.nodes)
 	c.network = newNetwork(t, cmp.Or(o.network, *networkKind), c.Servers())
 	c.Adjust = func(i int, line []string) []string {
 		program := []string{"env", chaos.Environment + "=" + c.control(i), c.binaries[i]}
-		return slices.Concat(c.network.place(i).under, program, line[1:], []string{"--insecure"})
+		return slices.Concat(c.network.placement(i).wrapper, program, line[1:], []string{"--insecure"})
 	}
 	t.Cleanup(c.saveLogs)
 	for i, n := range c.Nodes {
-		place := c.network.place(i)
-		n.Host, n.DataDir = place.host, filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
-		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
+		location := c.network.placement(i)
+		n.Host = location.host
+		n.DataDir = filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
+		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: location.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
 		if err := c.settings[i].Write(c.control(i)); err != nil {
 			t.Fatal(err)
 		}
@@ -88,20 +100,20 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	return c
 }
 
-// control returns the file with a node's settings.
+// control returns the path of a node's settings file.
 func (c *faultyCluster) control(i int) string {
 	return filepath.Join(c.dir, c.Nodes[i].Name+".settings")
 }
 
-// life returns the last process of a node.
-func (c *faultyCluster) life(i int) *life { return c.lives[i][len(c.lives[i])-1] }
+// lastRun returns the most recent process of a node.
+func (c *faultyCluster) lastRun(i int) *nodeProcess { return c.runs[i][len(c.runs[i])-1] }
 
-// start starts a node, and reports a problem if it ends by itself.
+// start starts a node, and reports a problem if it exits unexpectedly.
 func (c *faultyCluster) start(i int) {
 	c.t.Helper()
 	c.Start(i)
-	l := &life{Process: c.Process(i)}
-	c.lives[i] = append(c.lives[i], l)
+	l := &nodeProcess{Process: c.Process(i)}
+	c.runs[i] = append(c.runs[i], l)
 	watched := make(chan struct{})
 	c.t.Cleanup(func() { <-watched })
 	go func() {
@@ -116,10 +128,10 @@ func (c *faultyCluster) start(i int) {
 	}()
 }
 
-// kill kills nodes at the same time, so that none notices the end of the others.
+// kill kills nodes simultaneously, so that none notices the death of the others.
 func (c *faultyCluster) kill(nodes []int) error {
 	for _, i := range nodes {
-		c.life(i).mayExit.Store(true)
+		c.lastRun(i).mayExit.Store(true)
 	}
 	err := c.signal(nodes, syscall.SIGKILL)
 	for _, i := range nodes {
@@ -128,19 +140,19 @@ func (c *faultyCluster) kill(nodes []int) error {
 	return err
 }
 
-// signal sends a signal to those of the nodes that run.
+// signal sends a signal to those of the given nodes that are running.
 func (c *faultyCluster) signal(nodes []int, s syscall.Signal) error {
 	for _, i := range nodes {
-		if err := c.life(i).Cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		if err := c.lastRun(i).Cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			return fmt.Errorf("%v to %s: %w", s, c.Nodes[i].Name, err)
 		}
 	}
 	return nil
 }
 
-// ends waits for a node's end. It requires an exit code, and a text in the last lines.
-func (c *faultyCluster) ends(i, code int, text string) error {
-	l := c.life(i)
+// waitExit waits for a node to exit. It checks the exit code, and that the last lines of output contain text.
+func (c *faultyCluster) waitExit(i, code int, text string) error {
+	l := c.lastRun(i)
 	select {
 	case <-l.Exited:
 	case <-time.After(wait.Deadline):
@@ -169,19 +181,19 @@ func (c *faultyCluster) set(i int, change func(*chaos.Settings)) error {
 	})
 }
 
-// resident returns a node's memory in bytes, or 0 if it does not run.
+// resident returns a node's resident memory in bytes, or 0 if it is not running.
 func (c *faultyCluster) resident(i int) int64 {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.life(i).Cmd.Process.Pid))
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.lastRun(i).Cmd.Process.Pid))
 	_, value, _ := strings.Cut(string(status), "VmRSS:")
 	var kib int64
 	fmt.Sscan(value, &kib)
 	return kib << 10
 }
 
-// busiest returns the node that leads the most groups. Unlike Busiest, it works without a quorum:
-// it believes the node that knows the most leaders, because an isolated node knows none.
+// busiest returns the node that leads the most groups. Unlike Busiest, it works without a quorum. It trusts the node
+// that knows the most leaders, because an isolated node knows none.
 func (c *faultyCluster) busiest() (node int, known bool) {
-	most := 0
+	mostLeaders := 0
 	for _, i := range c.Running() {
 		s, err := c.StatusAt(i)
 		if err != nil {
@@ -196,19 +208,19 @@ func (c *faultyCluster) busiest() (node int, known bool) {
 				}
 			}
 		}
-		if leaders > most {
-			node, most = slices.Index(led, slices.Max(led)), leaders
+		if leaders > mostLeaders {
+			node, mostLeaders = slices.Index(led, slices.Max(led)), leaders
 		}
-		if most == len(s.Groups) {
+		if mostLeaders == len(s.Groups) {
 			break
 		}
 	}
-	return node, most > 0
+	return node, mostLeaders > 0
 }
 
-// saveLogs writes all that a node has printed to a file beside its data.
+// saveLogs writes each node's output to a file next to its data.
 func (c *faultyCluster) saveLogs() {
-	for i, lives := range c.lives {
+	for i, lives := range c.runs {
 		var log bytes.Buffer
 		for _, l := range lives {
 			fmt.Fprintln(&log, l.Tail(math.MaxInt))

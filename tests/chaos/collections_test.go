@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// pusher returns a writer that appends tokens to lists of Redis instead of strings. They soon get pages.
+// pusher returns a writer that appends tokens to Redis lists instead of strings. The lists soon grow large enough to
+// need pages.
 func pusher(w writer) writer {
 	switch w := w.(type) {
 	case redisWriter:
@@ -23,7 +24,7 @@ func pusher(w writer) writer {
 type redisPusher struct{ redisWriter }
 
 func (w redisPusher) append(ctx context.Context, key, token string) effect {
-	return effectOf(settle(w.RPush(ctx, key, token).Err()))
+	return effectOf(convertError(w.RPush(ctx, key, token).Err()))
 }
 
 type goPusher struct{ goWriter }
@@ -33,11 +34,11 @@ func (w goPusher) append(ctx context.Context, key, token string) effect {
 	return w.effect(err)
 }
 
-// readListPatiently reads all elements of a list of Redis.
-func readListPatiently(c *client.Client) getter {
+// readListWithRetries returns a getter that reads all elements of a Redis list.
+func readListWithRetries(c *client.Client) getter {
 	return func(ctx context.Context, key string) (string, error) {
 		var elements [][]byte
-		err := patiently(ctx, func() (err error) {
+		err := withRetries(ctx, func() (err error) {
 			elements, err = c.List(key).Range(ctx, 0, -1)
 			return err
 		})

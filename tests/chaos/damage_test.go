@@ -18,12 +18,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestDamage is TestChaos with bits that flip on all disks before each round. A backup is taken meanwhile, and a node
-// is killed as soon as it has noticed its damage. After each round the cluster must become whole again.
+// TestDamage is like TestChaos, but flips bits on the disks before each round. A backup runs meanwhile, and a node is
+// killed as soon as it has noticed its damage. After each round, the cluster must repair all damage.
 func TestDamage(t *testing.T) {
 	s := chosenSeed()
 	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-damage DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s, *networkKind))
-	d := &decay{runner: r, random: rand.New(rand.NewPCG(s, 3))}
+	d := &corruptor{runner: r, random: rand.New(rand.NewPCG(s, 3))}
 	d.writeCold()
 	d.flush(r.order(0))
 	o, faults, rounds := r.operate(s), newSchedule(s, *nodes), 0
@@ -44,13 +44,14 @@ func TestDamage(t *testing.T) {
 		*nodes, s, rounds, repairs, d.logged("snapshot installed", r.order(0)...)))
 }
 
-// decay damages the disks of a cluster.
-type decay struct {
+// corruptor damages the disks of a cluster.
+type corruptor struct {
 	*runner
 	random *rand.Rand
 }
 
-// The load does not use the cold keys. They are stored in runs of neighbours, and each fills a block.
+// Cold keys are keys that the load does not use. They are stored in runs of adjacent keys, and each fills a table
+// block.
 const (
 	coldRuns      = 6
 	coldRunLength = 20
@@ -59,15 +60,15 @@ const (
 
 func coldKey(run, i int) string { return fmt.Sprintf("{cold%d}%02d", run, i) }
 
-func (d *decay) writeCold() {
+func (d *corruptor) writeCold() {
 	for i := range coldRuns * coldRunLength {
 		key := coldKey(i/coldRunLength, i%coldRunLength)
 		d.must(d.put(0, key, string(bitrot.Value(key, coldBytes))))
 	}
 }
 
-func (d *decay) checkCold() {
-	get := readPatiently(d.clients.store)
+func (d *corruptor) checkCold() {
+	get := readWithRetries(d.clients.store)
 	for i := 0; i < coldRuns*coldRunLength && !d.failed(); i++ {
 		key := coldKey(i/coldRunLength, i%coldRunLength)
 		if value, err := get(d.t.Context(), key); value != string(bitrot.Value(key, coldBytes)) {
@@ -77,16 +78,16 @@ func (d *decay) checkCold() {
 }
 
 // flush restarts nodes, which makes them write their recent changes to tables.
-func (d *decay) flush(nodes []int) {
+func (d *corruptor) flush(nodes []int) {
 	for _, i := range nodes {
 		d.during(fault{kind: kindNamed("terminate"), order: d.order(i)}, func() {})
 	}
 }
 
-// play runs one round, from a whole cluster to a whole cluster.
-func (d *decay) play(number int, drawn round) {
-	d.load()
-	d.must(wait.Poll(wait.Deadline, d.epoch.enough))
+// play runs one round. The cluster is free of damage before and after it.
+func (d *corruptor) play(number int, drawn round) {
+	d.startEpoch()
+	d.must(wait.Poll(wait.Deadline, d.epoch.checkProgress))
 	order := d.random.Perm(len(d.cluster.Nodes))
 	d.flush(order[:2])
 	const noticed = "replica is damaged"
@@ -107,9 +108,9 @@ func (d *decay) play(number int, drawn round) {
 			d.wait(time.Duration(d.random.IntN(50)) * time.Millisecond)
 			d.must(d.cluster.kill([]int{victim}))
 			d.cluster.start(victim)
-			d.note("kill-in-repair", d.names([]int{victim}), "")
-			d.injured["kill-in-repair"]++
-			d.recovered(time.Now(), "a kill during a repair")
+			d.logEvent("kill-in-repair", d.names([]int{victim}), "")
+			d.injected["kill-in-repair"]++
+			d.waitRecovered(time.Now(), "a kill during a repair")
 			break
 		}
 	}
@@ -125,7 +126,7 @@ func (d *decay) play(number int, drawn round) {
 		d.epoch.halt()
 		return
 	}
-	d.judge()
+	d.checkEpoch()
 	if _, stderr, code := backup.Wait(wait.Deadline); code != 0 {
 		d.problem("the backup has failed: %s", stderr)
 		return
@@ -135,25 +136,25 @@ func (d *decay) play(number int, drawn round) {
 }
 
 // flipAndModify makes a node apply writes to keys that it cannot read. Its replicas halt, and need snapshots.
-func (d *decay) flipAndModify(node int) {
+func (d *corruptor) flipAndModify(node int) {
 	for _, run := range d.random.Perm(coldRuns)[:3] {
 		key := coldKey(run, d.random.IntN(coldRunLength))
 		d.flipKey(node, key)
-		d.must(patiently(d.t.Context(), func() error {
+		d.must(withRetries(d.t.Context(), func() error {
 			_, err := d.clients.store.Append(d.t.Context(), key, nil)
 			return err
 		}))
 	}
 }
 
-func (d *decay) flipKey(node int, key string) {
+func (d *corruptor) flipKey(node int, key string) {
 	for _, b := range bitrot.Find(d.t, d.cluster.Nodes[node].DataDir, bitrot.Value(key, coldBytes)) {
 		d.flip(node, b, key)
 	}
 }
 
-// flipCold damages all replicas of some groups, each in another cold key.
-func (d *decay) flipCold() {
+// flipCold damages all replicas of some groups, each replica in a different cold key.
+func (d *corruptor) flipCold() {
 	for _, run := range d.random.Perm(coldRuns)[:2] {
 		for i := range d.cluster.Nodes {
 			d.flipKey(i, coldKey(run, 3+3*i))
@@ -161,20 +162,20 @@ func (d *decay) flipCold() {
 	}
 }
 
-// flipAnywhere flips up to two random bits on each node. Such damage may stop a replica from applying its log, so each
-// group keeps one whole replica.
-func (d *decay) flipAnywhere(order []int) {
-	harmed := make([][]bitrot.Groups, len(order))
+// flipAnywhere flips up to two random bits on each node. Such damage may stop a replica from applying its log, so it
+// leaves one replica of each group intact.
+func (d *corruptor) flipAnywhere(order []int) {
+	damaged := make([][]bitrot.Groups, len(order))
 	for _, i := range slices.Concat(order, order) {
 		for range 8 {
 			b, groups, ok := bitrot.Draw(d.t, d.random, d.cluster.Nodes[i].DataDir)
 			if !ok {
 				continue
 			}
-			then := slices.Clone(harmed)
-			then[i] = append(slices.Clip(then[i]), groups)
-			if mostHarmed(then) < 3 {
-				harmed = then
+			tentative := slices.Clone(damaged)
+			tentative[i] = append(slices.Clip(tentative[i]), groups)
+			if mostDamaged(tentative) < 3 {
+				damaged = tentative
 				d.flip(i, b, fmt.Sprintf("groups %d to %d", groups.First, min(groups.Last, 999)))
 				break
 			}
@@ -182,8 +183,8 @@ func (d *decay) flipAnywhere(order []int) {
 	}
 }
 
-// mostHarmed returns the highest number of nodes on which the same group is harmed.
-func mostHarmed(byNode [][]bitrot.Groups) (most int) {
+// mostDamaged returns the highest number of nodes on which any one group is damaged.
+func mostDamaged(byNode [][]bitrot.Groups) (most int) {
 	for _, candidate := range slices.Concat(byNode...) {
 		count := 0
 		for _, ranges := range byNode {
@@ -199,17 +200,17 @@ func mostHarmed(byNode [][]bitrot.Groups) (most int) {
 // bitFlip is the name of the fault.
 const bitFlip = "bit-flip"
 
-func (d *decay) flip(node int, b bitrot.Bit, what string) {
+func (d *corruptor) flip(node int, b bitrot.Bit, what string) {
 	if err := b.Flip(); !errors.Is(err, fs.ErrNotExist) && d.must(err) {
-		d.note(bitFlip, d.names([]int{node}), fmt.Sprintf("%s at %d: %s", filepath.Base(b.Path), b.Offset, what))
-		d.injured[bitFlip]++
+		d.logEvent(bitFlip, d.names([]int{node}), fmt.Sprintf("%s at %d: %s", filepath.Base(b.Path), b.Offset, what))
+		d.injected[bitFlip]++
 	}
 }
 
 // logged counts how often nodes have logged a text.
-func (d *decay) logged(text string, nodes ...int) (count int) {
+func (d *corruptor) logged(text string, nodes ...int) (count int) {
 	for _, i := range nodes {
-		for _, l := range d.cluster.lives[i] {
+		for _, l := range d.cluster.runs[i] {
 			count += strings.Count(l.Tail(math.MaxInt), text)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// smallDisk mounts a new file system. The test is skipped if it may not do so.
+// smallDisk mounts a new ext4 file system. It skips the test if that is not possible.
 func smallDisk(t *testing.T, bytes int64) (dir string) {
 	t.Helper()
 	if _, err := exec.LookPath("mkfs.ext4"); err != nil || os.Getuid() != 0 {
@@ -65,23 +65,23 @@ func TestDiskReallyFull(t *testing.T) {
 	disk := smallDisk(t, 1<<30)
 	const victim = 2
 	r := newRunner(t, clusterOptions{nodes: 3, disks: map[int]string{victim: disk}}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestDiskReallyFull")
-	r.load()
+	r.startEpoch()
 	ballast, err := fill(disk)
 	if !r.must(err) {
 		return
 	}
-	r.note("disk-full", r.cluster.Nodes[victim].Name, "not a block is free")
-	r.injured["disk-full"]++
+	r.logEvent("disk-full", r.cluster.Nodes[victim].Name, "not a block is free")
+	r.injected["disk-full"]++
 	for range 20 { // preallocated files still have space for a while
 		r.must(r.flood(256, 64<<10))
 	}
-	r.serves()
+	r.checkServing()
 	if !r.cluster.Runs(victim) {
 		t.Error("the node with the full disk has ended")
 	}
 	r.must(os.Remove(ballast))
-	r.recovered(time.Now(), "a full disk")
-	r.judge()
+	r.waitRecovered(time.Now(), "a full disk")
+	r.checkEpoch()
 	if !r.failed() {
 		r.finish()
 	}

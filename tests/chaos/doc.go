@@ -1,6 +1,5 @@
-// Package chaos tests clusters of real processes. Under the load of many clients
-// it kills, pauses and stops nodes, cuts the network in every shape, changes
-// clocks, and makes disks slow, full or faulty.
+// Package chaos tests clusters of real processes. While many clients run, it kills, pauses and stops nodes, partitions
+// the network in many ways, changes clocks, and makes disks slow, full or faulty.
 //
 // # Running it
 //
@@ -18,12 +17,12 @@
 //
 // # What is checked
 //
-//   - Answers are linearizable.
-//   - Every acknowledged write is there.
+//   - Responses are linearizable.
+//   - Every acknowledged write is present.
 //   - Every increment and every token that was appended to a string or a list
 //     took effect once, and a watch reported it once.
 //   - Transfers between 100 accounts in all shards took effect once and as a
-//     whole, and the accounts have the same sum at any time.
+//     whole, and the total of the accounts never changed.
 //   - After the faults are healed, every shard serves again.
 //   - No process ends unless the test ended it, or its disk failed.
 //   - No node uses more than 1 GiB of memory.
@@ -31,8 +30,8 @@
 //   - In the end flotilla verify finds no damage. Unless the test has flipped bits,
 //     the cluster has never found any.
 //
-// The tests log how long clients waited, and fail only at a generous deadline. Limits
-// on time are asserted in virtual time. tests/mutants plants bugs that these tests must find.
+// The tests log how long clients waited, and fail only at a generous deadline. The tests in virtual time assert the
+// time limits. tests/mutants plants bugs that these tests must find.
 //
 // # Reading a failure
 //
@@ -41,9 +40,8 @@
 // command that runs the same seed again. A seed determines which faults happen,
 // but not their exact timing, so a failure may need several runs to happen again.
 //
-// If the answers are not linearizable, the message names an HTML page that shows
-// the operations on a time axis. Start with the last answer, which no order of
-// the operations explains.
+// If the history is not linearizable, the message names an HTML page that shows the operations on a timeline. Start
+// with the last response, which no order of the operations can explain.
 //
 // # How it works
 //

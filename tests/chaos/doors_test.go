@@ -18,27 +18,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
-// Timing of the clients.
+// These constants set the timing of the clients.
 const (
-	opTimeout = 3 * time.Second // per operation
-	think     = 4 * time.Millisecond
+	opTimeout = 3 * time.Second
+	thinkTime = 4 * time.Millisecond
 )
 
-// door returns a client for a node's Redis port, whose commands end with their context.
-func (c *faultyCluster) door(i, connections int) *redis.Client {
+// redisClient returns a client for a node's Redis port. Its commands respect the deadline of their context.
+func (c *faultyCluster) redisClient(i, connections int) *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(i), DialerRetries: 1, PoolSize: connections, ContextTimeoutEnabled: true})
 }
 
-// errWithout marks a failure that certainly had no effect.
-var errWithout = errors.New("without effect")
+// errNoEffect marks a failure that certainly had no effect.
+var errNoEffect = errors.New("without effect")
 
-// settle converts a Redis error of a write to the error that the Go client would
-// return. The write may have had an effect unless it is certain that it had none.
-func settle(err error) error {
+// convertError converts the error of a Redis write to the error that the Go client would return. The outcome is
+// unknown unless the write certainly had no effect.
+func convertError(err error) error {
 	var reply redis.Error
 	var network *net.OpError
 	switch {
-	case err == nil, errors.Is(err, errWithout), errors.Is(err, client.ErrConditionFailed):
+	case err == nil, errors.Is(err, errNoEffect), errors.Is(err, client.ErrConditionFailed):
 		return err
 	case errors.As(err, &reply):
 		if strings.Contains(reply.Error(), "outcome unknown") {
@@ -51,11 +51,11 @@ func settle(err error) error {
 	return &client.UnknownOutcomeError{Cause: err}
 }
 
-// redisStore makes a node's Redis port a store whose history can be recorded.
+// redisStore adapts a node's Redis port to history.Store.
 type redisStore struct{ *redis.Client }
 
-// otherReads is how many reads of other keys are sent before every fourth read,
-// because a node only answers from its own replica when many reads are waiting.
+// otherReads is the number of reads of other keys that precede every fourth read. A node reads from its own replica
+// only if many reads are waiting.
 const otherReads = 100
 
 func (s redisStore) Get(ctx context.Context, key string, _ ...client.ReadOption) (client.Item, error) {
@@ -75,22 +75,21 @@ func (s redisStore) Get(ctx context.Context, key string, _ ...client.ReadOption)
 }
 
 func (s redisStore) Put(ctx context.Context, key string, value []byte, _ ...client.PutOption) (client.PutResult, error) {
-	return client.PutResult{Version: history.Untold}, settle(s.Set(ctx, key, value, 0).Err())
+	return client.PutResult{Version: history.Untold}, convertError(s.Set(ctx, key, value, 0).Err())
 }
 
 func (s redisStore) Delete(ctx context.Context, key string, _ ...client.DeleteOption) (client.DeleteResult, error) {
 	n, err := s.Del(ctx, key).Result()
-	return client.DeleteResult{Existed: n == 1}, settle(err)
+	return client.DeleteResult{Existed: n == 1}, convertError(err)
 }
 
 func (s redisStore) Incr(ctx context.Context, key string, by int64) (int64, error) {
 	n, err := s.IncrBy(ctx, key, by).Result()
-	return n, settle(err)
+	return n, convertError(err)
 }
 
-// CompareAndSwap uses WATCH, GET, MULTI, SET and EXEC. If EXEC refuses, the key
-// was written in the meantime, but may have the same value. The operation then
-// had no effect, and its answer says nothing about the value.
+// CompareAndSwap uses WATCH, GET, MULTI, SET and EXEC. If EXEC aborts, the key was written in the meantime, but may
+// still have the same value. The operation then had no effect, and its result says nothing about the value.
 func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value []byte, _ ...client.PutOption) (client.PutResult, error) {
 	err := s.Watch(ctx, func(tx *redis.Tx) error {
 		found, err := tx.Get(ctx, key).Bytes()
@@ -98,7 +97,7 @@ func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value [
 		case errors.Is(err, redis.Nil):
 			found = nil
 		case err != nil:
-			return fmt.Errorf("%w: %w", errWithout, err)
+			return fmt.Errorf("%w: %w", errNoEffect, err)
 		}
 		if (found == nil) != (old == nil) || !bytes.Equal(found, old) {
 			return client.ErrConditionFailed
@@ -106,47 +105,49 @@ func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value [
 		_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error { return p.Set(ctx, key, value, 0).Err() })
 		return err
 	}, key)
-	return client.PutResult{Version: history.Untold}, settle(err)
+	return client.PutResult{Version: history.Untold}, convertError(err)
 }
 
-// anyDoor is a store that uses a random connection for each operation.
-type anyDoor []history.Store
+// randomStore is a store that uses a random connection for each operation.
+type randomStore []history.Store
 
-func (a anyDoor) pick() history.Store { return a[rand.IntN(len(a))] }
+func (a randomStore) pick() history.Store { return a[rand.IntN(len(a))] }
 
-func (a anyDoor) Get(ctx context.Context, key string, o ...client.ReadOption) (client.Item, error) {
+func (a randomStore) Get(ctx context.Context, key string, o ...client.ReadOption) (client.Item, error) {
 	return a.pick().Get(ctx, key, o...)
 }
 
-func (a anyDoor) Put(ctx context.Context, key string, value []byte, o ...client.PutOption) (client.PutResult, error) {
+func (a randomStore) Put(ctx context.Context, key string, value []byte, o ...client.PutOption) (client.PutResult, error) {
 	return a.pick().Put(ctx, key, value, o...)
 }
 
-func (a anyDoor) Delete(ctx context.Context, key string, o ...client.DeleteOption) (client.DeleteResult, error) {
+func (a randomStore) Delete(ctx context.Context, key string, o ...client.DeleteOption) (client.DeleteResult, error) {
 	return a.pick().Delete(ctx, key, o...)
 }
 
-func (a anyDoor) Incr(ctx context.Context, key string, by int64) (int64, error) {
+func (a randomStore) Incr(ctx context.Context, key string, by int64) (int64, error) {
 	return a.pick().Incr(ctx, key, by)
 }
 
-func (a anyDoor) CompareAndSwap(ctx context.Context, key string, old, value []byte, o ...client.PutOption) (client.PutResult, error) {
+func (a randomStore) CompareAndSwap(ctx context.Context, key string, old, value []byte, o ...client.PutOption) (client.PutResult, error) {
 	return a.pick().CompareAndSwap(ctx, key, old, value, o...)
 }
 
-// effect is what is known about a write.
+// effect is what is known about the outcome of a write.
 type effect uint8
 
 const (
-	applied effect = iota // took effect: it was answered, or a later question confirmed it
-	without               // had no effect and never will
-	open                  // unknown
+	// applied means that the write was acknowledged, or that a later Outcome call confirmed it.
+	applied effect = iota
+	// notApplied means that the write had no effect and never will.
+	notApplied
+	uncertain
 )
 
-// writer makes increments and appends. known is false if the result of an
-// increment is not known, although it took effect.
+// writer sends increments and appends. incr returns known = false if an increment's result is unknown, even if it took
+// effect.
 type writer interface {
-	incr(ctx context.Context, key string) (answer int64, known bool, e effect)
+	incr(ctx context.Context, key string) (response int64, known bool, e effect)
 	append(ctx context.Context, key, token string) effect
 }
 
@@ -155,26 +156,25 @@ type redisWriter struct{ *redis.Client }
 
 func (w redisWriter) incr(ctx context.Context, key string) (int64, bool, effect) {
 	n, err := w.Client.Incr(ctx, key).Result()
-	e := effectOf(settle(err))
+	e := effectOf(convertError(err))
 	return n, e == applied, e
 }
 
 func (w redisWriter) append(ctx context.Context, key, token string) effect {
-	return effectOf(settle(w.Client.Append(ctx, key, token).Err()))
+	return effectOf(convertError(w.Client.Append(ctx, key, token).Err()))
 }
 
 func effectOf(err error) effect {
 	switch {
 	case err == nil:
 		return applied
-	case errors.Is(err, client.ErrUnknownOutcome) && !errors.Is(err, errWithout):
-		return open
+	case errors.Is(err, client.ErrUnknownOutcome) && !errors.Is(err, errNoEffect):
+		return uncertain
 	}
-	return without
+	return notApplied
 }
 
-// goWriter writes through the Go client. If the outcome of a write is unknown, it
-// asks for it.
+// goWriter writes through the Go client. It calls Outcome if the outcome of a write is unknown.
 type goWriter struct{ *client.Client }
 
 func (w goWriter) incr(ctx context.Context, key string) (int64, bool, effect) {
@@ -197,11 +197,11 @@ func (w goWriter) effect(err error) effect {
 	outcome, err := w.Outcome(ctx, unknown.Write)
 	switch {
 	case err != nil:
-		return open
+		return uncertain
 	case outcome == client.Applied:
 		return applied
 	case outcome == client.NotApplied || outcome == client.Refused:
-		return without
+		return notApplied
 	}
-	return open
+	return uncertain
 }

@@ -30,7 +30,7 @@ type clients struct {
 func newClients(c *faultyCluster) *clients {
 	cs := &clients{store: c.Client()}
 	for i := range c.Nodes {
-		cs.redis = append(cs.redis, c.door(i, 16))
+		cs.redis = append(cs.redis, c.redisClient(i, 16))
 	}
 	return cs
 }
@@ -38,40 +38,43 @@ func newClients(c *faultyCluster) *clients {
 // An epoch is a period of load with its own keys, from its start to its check. It
 // is short, so that its history can be checked in reasonable time.
 type epoch struct {
-	name    string
-	clients *clients
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	deafen  context.CancelFunc // stops the follower
-	hearing sync.WaitGroup
+	name        string
+	clients     *clients
+	stop        context.CancelFunc
+	running     sync.WaitGroup
+	stopWatch   context.CancelFunc
+	watcherDone sync.WaitGroup
 
-	history  *history.History // set when the load has stopped
+	// history is set when the load has stopped.
+	history  *history.History
 	counters []*counter
-	lists    []*list // the first one appends to strings, the second one to lists of Redis
+	// lists[0] appends to strings, and lists[1] to Redis lists.
+	lists    []*list
 	bank     *bank
 	ledger   *ledger
-	follower *follower // watches the counters
+	follower *follower
 }
 
-// Shape of an epoch.
+// These constants size an epoch.
 const (
 	registers       = 6
 	registerClients = 6
-	epochMax        = 10 * time.Minute // limit for the load, which is normally stopped earlier
-	searchMax       = 2 * time.Minute
+	// epochMax limits the load, which is normally stopped much earlier.
+	epochMax  = 10 * time.Minute
+	searchMax = 2 * time.Minute
 )
 
 // beginEpoch starts a new load.
 func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	ctx, stop := context.WithCancel(context.Background())
 	watching, deafen := context.WithCancel(context.Background())
-	e := &epoch{name: name, clients: cs, stop: stop, deafen: deafen, bank: &bank{prefix: name + "-bank"}, ledger: newLedger(name), follower: newFollower(name + "-counter-")}
-	e.hearing.Go(func() { e.follower.work(watching, cs.store) })
-	doors := anyDoor{cs.store}
+	e := &epoch{name: name, clients: cs, stop: stop, stopWatch: deafen, bank: &bank{prefix: name + "-bank"}, ledger: newLedger(name), follower: newFollower(name + "-counter-")}
+	e.watcherDone.Go(func() { e.follower.work(watching, cs.store) })
+	stores := randomStore{cs.store}
 	writers := []writer{goWriter{cs.store}}
 	tellers := []teller{goTeller{cs.store}}
 	for _, r := range cs.redis {
-		doors = append(doors, redisStore{r})
+		stores = append(stores, redisStore{r})
 		writers = append(writers, redisWriter{r})
 		tellers = append(tellers, redisTeller{r})
 	}
@@ -88,14 +91,15 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 		})
 	}
 	plan := history.Plan{
-		Clients: registerClients, Keys: registers, Duration: epochMax, OpTimeout: opTimeout, Pause: think,
+		Clients: registerClients, Keys: registers, Duration: epochMax, OpTimeout: opTimeout, Pause: thinkTime,
 		Prefix: name + "-register-", Reads: []client.ReadOption{client.Follower(), client.Lease()}, Seed: seed,
 	}
-	e.running.Go(func() { e.history = history.Record(ctx, doors, plan) })
+	e.running.Go(func() { e.history = history.Record(ctx, stores, plan) })
 	for i := range 2 {
-		c := &counter{key: fmt.Sprintf("%s-counter-%d", name, i), heard: make(map[int64]bool)}
+		c := &counter{key: fmt.Sprintf("%s-counter-%d", name, i), seen: make(map[int64]bool)}
 		l := &list{prefix: fmt.Sprintf("%s-list-%d-", name, i), tokens: make(map[token]effect)}
-		e.counters, e.lists = append(e.counters, c), append(e.lists, l)
+		e.counters = append(e.counters, c)
+		e.lists = append(e.lists, l)
 		for j, w := range []writer{writers[0], writers[1+i%len(cs.redis)], writers[1+(i+1)%len(cs.redis)]} {
 			e.running.Go(func() { c.work(ctx, w) })
 			appender := w
@@ -109,8 +113,8 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	return e
 }
 
-// enough returns an error until the load has done so much that its check proves something.
-func (e *epoch) enough() error {
+// checkProgress returns an error until the load has done enough for its checks to be meaningful.
+func (e *epoch) checkProgress() error {
 	increments := int64(0)
 	for _, c := range e.counters {
 		c.mu.Lock()
@@ -131,18 +135,17 @@ func (e *epoch) halt() {
 	e.running.Wait()
 }
 
-// watched compares what the watch of the counters has reported with what is
-// stored, and ends the watch.
-func (e *epoch) watched() (problems []string) {
+// checkWatch compares the events of the counters' watch with the stored values, and ends the watch.
+func (e *epoch) checkWatch() (problems []string) {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	var keys []string
 	for _, c := range e.counters {
 		keys = append(keys, c.key)
 	}
-	problems = e.follower.check(ctx, readPatiently(e.clients.store), keys)
-	e.deafen()
-	e.hearing.Wait()
+	problems = e.follower.check(ctx, readWithRetries(e.clients.store), keys)
+	e.stopWatch()
+	e.watcherDone.Wait()
 	return problems
 }
 
@@ -159,31 +162,29 @@ func (e *epoch) tally() (sum tally) {
 	return sum
 }
 
-// readBack compares what is stored with the answers that the clients of counters,
-// lists and accounts got.
+// readBack compares the stored counters, lists and accounts with the responses that their clients got.
 func (e *epoch) readBack() (problems []string) {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	get := readPatiently(e.clients.store)
+	get := readWithRetries(e.clients.store)
 	for _, c := range e.counters {
 		problems = append(problems, c.check(ctx, get)...)
 	}
 	problems = append(problems, e.lists[0].check(ctx, get)...)
-	problems = append(problems, e.lists[1].check(ctx, readListPatiently(e.clients.store))...)
+	problems = append(problems, e.lists[1].check(ctx, readListWithRetries(e.clients.store))...)
 	problems = append(problems, e.bank.check(ctx, e.clients.store)...)
 	return append(problems, e.ledger.check(ctx, goTeller{e.clients.store})...)
 }
 
-// trouble returns one of the errors that the clients of the registers got.
-func (e *epoch) trouble() string {
+// sampleError formats one of the errors that the clients of the registers got.
+func (e *epoch) sampleError() string {
 	if e.history.Error == nil {
 		return ""
 	}
 	return ", one of them: " + strings.SplitN(e.history.Error.Error(), "\n", 2)[0]
 }
 
-// linearizable checks the history. If it is not linearizable, it stores the
-// operations and a page that shows them.
+// linearizable checks the history. If the check fails, it saves the operations and a page that shows them.
 func (e *epoch) linearizable(dir string) error {
 	finding := history.Check(e.history, searchMax)
 	if finding.Verdict == history.Linearizable {
@@ -210,9 +211,9 @@ func (e *epoch) linearizable(dir string) error {
 
 // lastOps lists the latest operations of a history, sorted by start.
 func lastOps(ops []history.Op) string {
-	const most = 20
+	const opsMax = 20
 	var b strings.Builder
-	for _, op := range ops[max(0, len(ops)-most):] {
+	for _, op := range ops[max(0, len(ops)-opsMax):] {
 		end := "never"
 		if op.End != history.Open {
 			end = op.End.Round(time.Microsecond).String()

@@ -21,8 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// scenarios are the faults in docs/faults.md, each with the whole load and its
-// own check.
+// scenarios lists the faults in docs/faults.md. Each runs under the full load, and has its own checks.
 var scenarios = []struct {
 	name string
 	play func(*runner)
@@ -48,10 +47,10 @@ var scenarios = []struct {
 func TestFaults(t *testing.T) {
 	r := newRunner(t, clusterOptions{nodes: 3, leases: true}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestFaults -chaos.network "+*networkKind)
 	for _, s := range scenarios {
-		r.part(t, s.name, func() {
-			r.load()
+		r.subtest(t, s.name, func() {
+			r.startEpoch()
 			s.play(r)
-			r.judge()
+			r.checkEpoch()
 		})
 		if t.Failed() {
 			break // the next scenario expects a healthy cluster
@@ -63,19 +62,19 @@ func TestFaults(t *testing.T) {
 	r.summary(t, fmt.Sprintf("each fault by itself: 3 nodes on %s, %s", r.cluster.network, time.Since(r.began).Round(time.Second)))
 }
 
-// TestMajoritiesRing: five nodes that each see a different majority. At worst,
-// the three members of a group are then connected in a chain. They must serve.
+// TestMajoritiesRing partitions five nodes so that each sees a different majority. At worst, the three members of a
+// group are then connected in a chain. All groups must serve.
 func TestMajoritiesRing(t *testing.T) {
 	r := newRunner(t, clusterOptions{nodes: 5}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestMajoritiesRing -chaos.network "+*networkKind)
-	r.load()
+	r.startEpoch()
 	r.play("ring", 0)
-	r.judge()
+	r.checkEpoch()
 	if !t.Failed() {
 		r.finish()
 	}
 }
 
-// order returns all nodes, starting with one of them.
+// order returns all nodes, with first at the front.
 func (r *runner) order(first int) []int {
 	order := []int{first}
 	for i := range r.cluster.Nodes {
@@ -86,15 +85,14 @@ func (r *runner) order(first int) []int {
 	return order
 }
 
-// during injects a fault, calls do, heals the fault and requires that everything
-// serves again.
+// during injects a fault, calls do, heals the fault, and checks that everything serves again.
 func (r *runner) during(f fault, do func()) {
 	r.inject(f)
 	do()
 	r.heal(f)
 	healed := time.Now()
-	r.note("healed", "", f.name)
-	r.recovered(healed, f.name)
+	r.logEvent("healed", "", f.name)
+	r.waitRecovered(healed, f.name)
 }
 
 // play injects a fault for two seconds.
@@ -112,9 +110,8 @@ func (r *runner) put(i int, key, value string) error {
 	})
 }
 
-// pausedLeader: a leader is paused while another one is elected and a key is
-// overwritten. When it resumes, it must not return the old value, not even to a
-// read that was waiting. The pause is longer than any lease.
+// pausedLeader pauses a leader while a new one is elected and a key is overwritten. When it resumes, it must not
+// return the old value, even to a read that arrived during the pause. The pause is longer than any lease.
 func pausedLeader(r *runner) {
 	key := r.probes[0]
 	leader := r.cluster.LeaderOf(key)
@@ -124,14 +121,14 @@ func pausedLeader(r *runner) {
 		return
 	}
 	defer conn.Close()
-	answers := bufio.NewReader(conn)
+	replies := bufio.NewReader(conn)
 	ask := func() string {
 		conn.SetDeadline(time.Now().Add(wait.Deadline))
-		head, err := answers.ReadString('\n')
+		head, err := replies.ReadString('\n')
 		if err != nil || !strings.HasPrefix(head, "$") {
 			return head
 		}
-		body, _ := answers.ReadString('\n')
+		body, _ := replies.ReadString('\n')
 		return strings.TrimSpace(body)
 	}
 	r.must(r.put(other, key, "old"))
@@ -151,18 +148,18 @@ func pausedLeader(r *runner) {
 	}
 	r.must(r.cluster.signal([]int{leader}, syscall.SIGSTOP))
 	err = r.put(other, key, "new")
-	fmt.Fprintf(conn, "GET %s\r\n", key) // its kernel accepts the request
+	fmt.Fprintf(conn, "GET %s\r\n", key) // the kernel buffers the request
 	r.must(errors.Join(err, r.cluster.signal([]int{leader}, syscall.SIGCONT)))
 	resumed := time.Now()
 	if got := ask(); got == "old" {
 		r.problem("the paused leader returned a value that had been overwritten during the pause")
 	}
-	r.injured["pause-leader"]++
-	r.recovered(resumed, "a pause of the leader")
+	r.injected["pause-leader"]++
+	r.waitRecovered(resumed, "a pause of the leader")
 }
 
-// leasedLeader: a leader with a lease is disconnected from its followers but not
-// from its clients. It must never return an overwritten value.
+// leasedLeader disconnects a leader with a lease from its followers, but not from its clients. It must never return an
+// overwritten value.
 func leasedLeader(r *runner) {
 	key := r.probes[0]
 	_, group := r.cluster.Locate(key)
@@ -170,12 +167,12 @@ func leasedLeader(r *runner) {
 	read := func() (value int64, ok bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		answer, err := flotillav1.NewKVClient(r.cluster.Conn(leader)).Do(ctx, &flotillav1.Request{Shard: 0, Group: group, Consistency: flotillav1.Consistency_LEASE,
+		response, err := flotillav1.NewKVClient(r.cluster.Conn(leader)).Do(ctx, &flotillav1.Request{Shard: 0, Group: group, Consistency: flotillav1.Consistency_LEASE,
 			Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key)}}}}})
-		if err != nil || answer.GetCode() != flotillav1.Code_OK || len(answer.GetResults()) != 1 {
+		if err != nil || response.GetCode() != flotillav1.Code_OK || len(response.GetResults()) != 1 {
 			return 0, false
 		}
-		value, err = strconv.ParseInt(string(answer.GetResults()[0].GetValue()), 10, 64)
+		value, err = strconv.ParseInt(string(response.GetResults()[0].GetValue()), 10, 64)
 		return value, err == nil
 	}
 	r.must(r.put(0, key, "1"))
@@ -209,7 +206,7 @@ func leasedLeader(r *runner) {
 	})
 	answered := 0
 	r.during(fault{kind: kindNamed("isolate"), order: r.order(leader)}, func() {
-		// The cut lasts for longer than any lease, and until a write that began after it was acknowledged.
+		// Keep the cut for longer than any lease, and until a write that began after the cut has been acknowledged.
 		for cut, before := time.Now(), acked.Load(); time.Since(cut) < 4*time.Second || acked.Load() < before+3; {
 			if time.Since(cut) > wait.Deadline {
 				r.problem("nothing was written while the leader was cut off")
@@ -230,11 +227,10 @@ func leasedLeader(r *runner) {
 	})
 	stop()
 	running.Wait()
-	r.note("lease reads", r.cluster.Nodes[leader].Name, fmt.Sprintf("%d answered while it was cut off, %d writes acknowledged", answered, acked.Load()))
+	r.logEvent("lease reads", r.cluster.Nodes[leader].Name, fmt.Sprintf("%d answered while it was cut off, %d writes acknowledged", answered, acked.Load()))
 }
 
-// clockJump: the clock of one node after the other is an hour wrong. No key may
-// expire early, and every node must keep serving.
+// clockJump sets each node's clock an hour off in turn. No key may expire early, and every node must keep serving.
 func clockJump(r *runner) {
 	const key, ttl, slack = "expires-in-half-an-hour", 30 * time.Minute, time.Minute
 	ctx, written := context.Background(), time.Now()
@@ -243,8 +239,8 @@ func clockJump(r *runner) {
 		for _, name := range []string{"clock-jump", "clock-strobe"} {
 			f := fault{kind: kindNamed(name), order: r.order(i), amount: 3600}
 			r.during(f, func() {
-				r.serves()
-				r.must(r.doorsServe())
+				r.checkServing()
+				r.must(r.probeRedisPorts())
 			})
 		}
 		var left time.Duration
@@ -258,8 +254,7 @@ func clockJump(r *runner) {
 	}
 }
 
-// clockRate: clocks whose speeds differ by 14 % do not break the promises of
-// leases, which the load's reads use.
+// clockRate checks that leases, which the load's reads use, stay safe if clock rates differ by 14 %.
 func clockRate(r *runner) {
 	slow := fault{kind: kindNamed("clock-rate"), order: r.order(r.leader(0)), amount: 93}
 	fast := fault{kind: slow.kind, order: slow.order[1:], amount: 107}
@@ -270,61 +265,57 @@ func clockRate(r *runner) {
 	})
 }
 
-// isolatedFollower: a node is isolated for several election timeouts, and returns.
-// That it deposes no leader is asserted in virtual time, because on a busy machine
-// the others may lose each other too.
+// isolatedFollower isolates a node for several election timeouts, and reconnects it. Only a test in virtual time
+// asserts that this deposes no leader, because on a busy machine the other nodes may lose contact too.
 func isolatedFollower(r *runner) {
 	victim := r.order(r.leader(0))[1]
 	r.during(fault{kind: kindNamed("isolate"), order: r.order(victim)}, func() {
-		r.serves()
+		r.checkServing()
 		r.wait(2500 * time.Millisecond)
 	})
 }
 
-// oneWay: the node with the most leaderships can no longer send, then no longer
-// receive.
+// oneWay stops the node that leads the most groups from sending, and then from receiving.
 func oneWay(r *runner) {
 	for _, name := range []string{"one-way-out", "one-way-in"} {
 		f := fault{kind: kindNamed(name), order: r.order(r.leader(0))}
-		r.during(f, r.serves)
+		r.during(f, r.checkServing)
 	}
 }
 
-// leaderAtTheEnd: the node with the most leaderships only sees one of the other
-// two.
+// leaderAtTheEnd lets the node that leads the most groups reach only one of the other two.
 func leaderAtTheEnd(r *runner) {
 	f := fault{kind: kindNamed("chain"), order: r.order(r.leader(0))}
 	r.during(f, func() {
-		r.serves()
+		r.checkServing()
 		r.wait(time.Second)
-		r.serves()
+		r.checkServing()
 	})
 }
 
-// transferToTheDead: the node with the most leaderships stops gracefully while a
-// node that could take over is paused.
+// transferToTheDead gracefully stops the node that leads the most groups, while a node that could take over is paused.
 func transferToTheDead(r *runner) {
 	order := r.order(r.leader(0))
 	r.must(r.cluster.signal(order[1:2], syscall.SIGSTOP))
-	r.note("stopped", r.names(order[1:2]), "")
+	r.logEvent("stopped", r.names(order[1:2]), "")
 	f := fault{kind: kindNamed("terminate"), order: order}
 	r.inject(f)
 	r.must(r.cluster.signal(order[1:2], syscall.SIGCONT))
-	r.serves()
+	r.checkServing()
 	r.heal(f)
-	r.recovered(time.Now(), "a graceful stop while another node was paused")
+	r.waitRecovered(time.Now(), "a graceful stop while another node was paused")
 }
 
-// stalledPeer: a follower receives nothing while the others are written to at
-// full speed. They must keep serving, with limited memory.
+// stalledPeer isolates a follower while the other nodes take writes at full speed. They must keep serving, with
+// bounded memory.
 func stalledPeer(r *runner) {
 	f := fault{kind: kindNamed("isolate"), order: r.order(r.order(r.leader(0))[2])}
 	r.during(f, func() {
 		r.must(r.flood(512, 128<<10))
-		r.serves()
+		r.checkServing()
 		for _, i := range f.order[1:] {
 			held := r.cluster.resident(i)
-			r.note("memory", r.cluster.Nodes[i].Name, fmt.Sprintf("%d MiB", held>>20))
+			r.logEvent("memory", r.cluster.Nodes[i].Name, fmt.Sprintf("%d MiB", held>>20))
 			if held > residentMax {
 				r.problem("%s uses %d MiB while a follower receives nothing", r.cluster.Nodes[i].Name, held>>20)
 			}
@@ -348,28 +339,28 @@ func (r *runner) flood(values, size int) error {
 	return errors.Join(errs...)
 }
 
-// diskFails: a node whose disk fails must end and say why. The others keep
-// serving. The node returns when its disk works again.
+// diskFails makes a node's disk fail. The node must exit with a message that contains says, and the other nodes must
+// keep serving. The node returns when its disk works again.
 func (r *runner) diskFails(says string, fail func(*chaos.Settings)) {
 	victim := r.leader(0)
-	r.cluster.life(victim).mayExit.Store(true)
+	r.cluster.lastRun(victim).mayExit.Store(true)
 	begin := time.Now()
 	r.must(r.cluster.set(victim, fail))
-	r.note("disk fails", r.cluster.Nodes[victim].Name, says)
-	r.injured["disk fails: "+says]++
-	r.serves()
-	if !r.must(r.cluster.ends(victim, 1, says)) {
+	r.logEvent("disk fails", r.cluster.Nodes[victim].Name, says)
+	r.injected["disk fails: "+says]++
+	r.checkServing()
+	if !r.must(r.cluster.waitExit(victim, 1, says)) {
 		return
 	}
-	r.note("ended", r.cluster.Nodes[victim].Name, "by itself, after "+time.Since(begin).Round(time.Millisecond).String())
-	r.serves()
-	r.must(r.mend(processFaults, r.order(victim)))
-	r.recovered(time.Now(), "a disk that failed")
+	r.logEvent("ended", r.cluster.Nodes[victim].Name, "by itself, after "+time.Since(begin).Round(time.Millisecond).String())
+	r.checkServing()
+	r.must(r.healClass(processFaults, r.order(victim)))
+	r.waitRecovered(time.Now(), "a disk that failed")
 }
 
-// diskFull: the others keep serving. The node takes its disk for full for some
-// seconds after there is room again, and the scenario lasts until that is over.
-// Otherwise the next one would have two impaired nodes.
+// diskFull fills a node's disk, and checks that the other nodes keep serving. The node still considers its disk full
+// for a few seconds after there is space again. The scenario waits for that to end, or the next scenario would have
+// two impaired nodes.
 func diskFull(r *runner) {
 	victim := r.leader(0)
 	r.during(fault{kind: kindNamed("disk-full"), order: r.order(victim)}, func() { r.wait(2 * time.Second) })
@@ -381,35 +372,33 @@ func diskFull(r *runner) {
 		}
 		return err
 	})) {
-		r.note("has room", n.Name, "")
+		r.logEvent("has room", n.Name, "")
 	}
 }
 
-// slowDisk: syncs take half a second on the node with the most leaderships.
-// All shards must serve.
+// slowDisk makes syncs take half a second on the node that leads the most groups. All shards must serve.
 func slowDisk(r *runner) {
 	f := fault{kind: kindNamed("slow-disk-leader"), order: r.order(r.leader(0)), amount: 500}
 	r.during(f, func() {
-		r.serves()
+		r.checkServing()
 		r.wait(time.Second)
-		r.serves()
+		r.checkServing()
 	})
 }
 
-// halfOpen: connections whose other end has disappeared silently. Without
-// proxies, which can forget connections, the node is killed while its network is
-// cut.
+// halfOpen creates connections whose other end has silently disappeared. Proxies can simply forget connections.
+// Without proxies, it kills the node while its network is cut.
 func halfOpen(r *runner) {
 	victim := r.leader(0)
 	if _, can := r.cluster.network.(forgetter); can {
-		r.during(fault{kind: kindNamed("half-open"), order: r.order(victim)}, r.serves)
+		r.during(fault{kind: kindNamed("half-open"), order: r.order(victim)}, r.checkServing)
 		return
 	}
 	f := fault{kind: kindNamed("isolate"), order: r.order(victim)}
 	r.during(f, func() {
 		r.must(r.cluster.kill([]int{victim}))
 		r.startAll([]int{victim})
-		r.serves()
+		r.checkServing()
 	})
-	r.injured["half-open"]++
+	r.injected["half-open"]++
 }

@@ -24,23 +24,22 @@ import (
 var (
 	duration    = flag.Duration("duration", 30*time.Second, "tests with random faults: for how long faults happen")
 	nodes       = flag.Int("nodes", 3, "tests with random faults: the number of nodes, 3 or 5")
-	linkDelay   = flag.Duration("delay", 50*time.Millisecond, "TestLinks: for how long everything that a node sends to another is under way")
+	linkDelay   = flag.Duration("delay", 50*time.Millisecond, "TestLinks: the one-way delay between nodes")
 	seed        = flag.Uint64("chaos.seed", 4711, "tests with random faults: the seed of the faults; 0 means a new one")
 	networkKind = flag.String("chaos.network", "auto", "auto, proxies or namespaces")
-	given       = flag.String("chaos.binary", "", "the binary under test, built with the tag chaos; by default it is built first")
+	givenBinary = flag.String("chaos.binary", "", "the binary under test, built with the tag chaos; by default it is built first")
 	keepDir     = flag.String("chaos.dir", "", "the directory for logs, data and histories; by default a temporary one, which is kept if a test fails")
 )
 
 // chosenSeed returns the seed of the faults.
 func chosenSeed() uint64 { return cmp.Or(*seed, 1+rand.Uint64N(1_000_000)) }
 
-// binary is the product built with the tag chaos. TestMain builds it once if none
-// is given.
+// binary is the path of flotilla built with the tag "chaos". TestMain builds it once, unless -chaos.binary is set.
 var binary string
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	redis.SetLogger(silence{})
+	redis.SetLogger(discardLogger{})
 	code, err := build(m)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -49,13 +48,14 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// silence prevents go-redis from logging every failed connection.
-type silence struct{}
+// discardLogger prevents go-redis from logging every failed connection.
+type discardLogger struct{}
 
-func (silence) Printf(context.Context, string, ...any) {}
+func (discardLogger) Printf(context.Context, string, ...any) {}
 
 func build(m *testing.M) (code int, err error) {
-	if binary = *given; binary != "" {
+	binary = *givenBinary
+	if binary != "" {
 		return m.Run(), nil
 	}
 	dir, err := os.MkdirTemp("", "flotilla-chaos-bin-")
@@ -70,7 +70,8 @@ func build(m *testing.M) (code int, err error) {
 	return m.Run(), nil
 }
 
-// buildBinary builds the product with the tag chaos, and with a planted bug if tests/mutants runs the tests.
+// buildBinary builds flotilla with the tag "chaos". If tests/mutants runs the tests, the build includes its planted
+// bug.
 func buildBinary(path string) error {
 	args := []string{"build", "-tags", "chaos", "-o", path, "-overlay=" + os.Getenv(overlay.Environment)}
 	flags, err := exec.Command("go", "env", "GOFLAGS").Output()
@@ -78,7 +79,8 @@ func buildBinary(path string) error {
 		return fmt.Errorf("go env GOFLAGS: %w", err)
 	}
 	if !bytes.Contains(flags, []byte("-pgo=")) {
-		args = append(args, "-pgo=off") // as the tests were compiled; the product's profile would compile everything anew
+		// Build without the profile, like the tests. Otherwise everything would be recompiled.
+		args = append(args, "-pgo=off")
 	}
 	command := exec.Command("go", append(args, "../../cmd/flotilla")...)
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")

@@ -13,38 +13,41 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// follower watches counters. It must receive each value of each counter once and
-// in order, or get the error that this is impossible. It repeatedly closes the watch
-// and resumes it, like a program that restarts.
+// follower is a client that watches counters. It must receive every value of every counter exactly once and in order,
+// unless the watch reports a reset. It repeatedly closes and resumes the watch, like a program that restarts.
 type follower struct {
-	prefix string // of the counters
+	// prefix is the common prefix of the counters' keys.
+	prefix string
 
-	mu       sync.Mutex // guards what follows
-	keys     map[string]followed
-	shards   map[int]followedShard
+	// mu guards the fields below.
+	mu       sync.Mutex
+	keys     map[string]counterState
+	shards   map[int]shardState
 	resets   int
 	events   int
 	problems []string
 }
 
-// followed is the last known state of a counter.
-type followed struct {
+// counterState is the last known state of a counter.
+type counterState struct {
 	value int64
 	shard int
-	told  bool // reported since the shard's last reset
+	// reported is true if the watch has reported the counter since the shard's last reset.
+	reported bool
 }
 
-type followedShard struct {
-	version uint64 // reported through this version
-	reset   bool   // its keys are being reported again
+type shardState struct {
+	// version is the latest version that the watch has reported.
+	version uint64
+	// reset is true while the watch resends the shard's keys.
+	reset bool
 }
 
-// followedAtOnce is the number of events after which the watch is closed and
-// resumed.
-const followedAtOnce = 150
+// eventsPerWatch is the number of events after which the watch is closed and resumed.
+const eventsPerWatch = 150
 
 func newFollower(prefix string) *follower {
-	return &follower{prefix: prefix, keys: make(map[string]followed), shards: make(map[int]followedShard)}
+	return &follower{prefix: prefix, keys: make(map[string]counterState), shards: make(map[int]shardState)}
 }
 
 // work watches until ctx ends.
@@ -67,7 +70,7 @@ func (f *follower) work(ctx context.Context, c *client.Client) {
 }
 
 func (f *follower) follow(ctx context.Context, w *client.Watcher) error {
-	for range followedAtOnce {
+	for range eventsPerWatch {
 		e, err := w.Next(ctx)
 		if err != nil {
 			return err
@@ -81,7 +84,7 @@ func (f *follower) follow(ctx context.Context, w *client.Watcher) error {
 	return nil
 }
 
-// handle handles an event and returns what is wrong with it, or "".
+// handle processes an event. It returns what is wrong with the event, or "".
 func (f *follower) handle(e *client.Event) (problem string) {
 	f.events++
 	s := f.shards[e.Shard]
@@ -91,21 +94,21 @@ func (f *follower) handle(e *client.Event) (problem string) {
 			problem = fmt.Sprintf("it had already reported version %d", s.version)
 		}
 		f.resets++
-		f.shards[e.Shard] = followedShard{version: e.Version, reset: true}
+		f.shards[e.Shard] = shardState{version: e.Version, reset: true}
 		for name, k := range f.keys {
 			if k.shard == e.Shard {
-				k.told = false
+				k.reported = false
 				f.keys[name] = k
 			}
 		}
 		return problem
 	case client.EventComplete:
 		for name, k := range f.keys {
-			if k.shard == e.Shard && !k.told {
+			if k.shard == e.Shard && !k.reported {
 				problem = fmt.Sprintf("%s is missing, its last value was %d", name, k.value)
 			}
 		}
-		f.shards[e.Shard] = followedShard{version: s.version}
+		f.shards[e.Shard] = shardState{version: s.version}
 		return problem
 	case client.EventPut:
 	default:
@@ -113,7 +116,7 @@ func (f *follower) handle(e *client.Event) (problem string) {
 	}
 	value, err := strconv.ParseInt(string(e.Value), 10, 64)
 	before := f.keys[e.Key]
-	f.keys[e.Key] = followed{value, e.Shard, true}
+	f.keys[e.Key] = counterState{value, e.Shard, true}
 	switch {
 	case err != nil:
 		return err.Error()
@@ -126,15 +129,14 @@ func (f *follower) handle(e *client.Event) (problem string) {
 	case value != before.value+1:
 		problem = fmt.Sprintf("its last value was %d", before.value)
 	}
-	f.shards[e.Shard] = followedShard{version: e.Version}
+	f.shards[e.Shard] = shardState{version: e.Version}
 	return problem
 }
 
-// check waits until the follower has received what is stored, and returns all
-// problems.
+// check waits until the follower has received the stored values, and returns all problems.
 func (f *follower) check(ctx context.Context, get getter, keys []string) []string {
 	for _, key := range keys {
-		err := patiently(ctx, func() error {
+		err := withRetries(ctx, func() error {
 			text, err := get(ctx, key)
 			value, parseErr := strconv.ParseInt("0"+text, 10, 64)
 			f.mu.Lock()
@@ -167,9 +169,9 @@ func TestFollowerNotices(t *testing.T) {
 	}
 	begin := []client.Event{reset(4), put("a", 4, "7"), complete(4), put("a", 9, "8"), put("b", 10, "1")}
 	for _, x := range []struct {
-		name string
-		then []client.Event
-		well bool
+		name  string
+		then  []client.Event
+		valid bool
 	}{
 		{"goes on", []client.Event{put("b", 12, "2"), put("a", 13, "9")}, true},
 		{"is reset", []client.Event{reset(20), put("b", 11, "2"), put("a", 15, "11"), complete(20), put("a", 21, "12")}, true},
@@ -189,7 +191,7 @@ func TestFollowerNotices(t *testing.T) {
 		for _, e := range append(begin[:len(begin):len(begin)], x.then...) {
 			problems += f.handle(&e)
 		}
-		if (problems == "") != x.well {
+		if (problems == "") != x.valid {
 			t.Errorf("%s: %q", x.name, problems)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 )
 
-// class is what a fault affects. A round has at most one fault of each class, so
-// that healing one does not undo another.
+// class is the part of the system that a fault affects. A round has at most one fault of each class, so that healing
+// one does not undo another.
 type class uint8
 
 const (
@@ -27,29 +27,30 @@ const (
 
 // kind is a kind of fault.
 type kind struct {
-	name   string
-	class  class
-	weight int // relative probability within its class; 0 means 1
-	// amounts are the possible strengths, in a unit of the kind's own.
+	name  string
+	class class
+	// weight is the kind's relative probability within its class. 0 means 1.
+	weight int
+	// amounts lists the possible strengths of the fault. The unit depends on the kind.
 	amounts []int
 	// needs reports whether the network supports the fault; nil means that every
 	// network does.
 	needs func(network) bool
-	// inject causes the fault and returns which nodes are affected. heal must be
-	// able to undo everything.
+	// inject causes the fault and describes the affected nodes. heal must be able to undo all of it.
 	inject func(*runner, fault) (where string, err error)
-	// heal ends the fault; nil means to mend the whole class.
+	// heal ends the fault. If it is nil, healClass ends all faults of the class.
 	heal func(*runner, fault) error
 }
 
-// fault is a fault that was drawn.
+// fault is a randomly chosen instance of a kind.
 type fault struct {
 	*kind
-	order  []int // the nodes in random order; the first ones are affected
+	// order lists all nodes in random order. The fault affects the first ones.
+	order  []int
 	amount int
 }
 
-// minority returns the affected nodes if a minority is.
+// minority returns the nodes that a fault on a minority affects.
 func (f fault) minority() []int { return f.order[:max(1, (len(f.order)-1)/2)] }
 
 // kinds lists all kinds of faults.
@@ -91,7 +92,7 @@ var kinds = []*kind{
 	}},
 	{name: "isolate-leader", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		victim := []int{r.leader(f.order[0])}
-		return r.names(victim), r.split(victim, without1(f.order, victim[0]))
+		return r.names(victim), r.split(victim, allExcept(f.order, victim[0]))
 	}},
 	{name: "partition", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
 		few := f.minority()
@@ -144,7 +145,7 @@ var kinds = []*kind{
 	}},
 }
 
-// kindNamed returns the kind with a name.
+// kindNamed returns the kind with the given name.
 func kindNamed(name string) *kind {
 	for _, k := range kinds {
 		if k.name == name {
@@ -154,8 +155,8 @@ func kindNamed(name string) *kind {
 	panic("no kind of fault is named " + name)
 }
 
-// mend ends all faults of a class.
-func (r *runner) mend(c class, order []int) error {
+// healClass ends all faults of a class.
+func (r *runner) healClass(c class, order []int) error {
 	switch c {
 	case processFaults:
 		err := r.setEach(order, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false })
@@ -180,18 +181,17 @@ func (r *runner) names(nodes []int) string {
 // wait lets a fault last for some time.
 func (r *runner) wait(d time.Duration) { sleep(context.Background(), d) }
 
-// leader returns the node that leads the most groups, or the given one if the
-// status is not available.
-func (r *runner) leader(or int) int {
+// leader returns the node that leads the most groups, or fallback if no status is available.
+func (r *runner) leader(fallback int) int {
 	i, known := r.cluster.busiest()
 	if !known {
-		r.note("no status", r.cluster.Nodes[or].Name, "is used instead of the leader")
-		return or
+		r.logEvent("no status", r.cluster.Nodes[fallback].Name, "is used instead of the leader")
+		return fallback
 	}
 	return i
 }
 
-func without1(nodes []int, one int) (others []int) {
+func allExcept(nodes []int, one int) (others []int) {
 	for _, i := range nodes {
 		if i != one {
 			others = append(others, i)
@@ -226,15 +226,14 @@ func crashLoop(r *runner, f fault) (string, error) {
 }
 
 func terminate(r *runner, f fault) (string, error) {
-	r.cluster.life(f.order[0]).mayExit.Store(true)
-	return r.names(f.order[:1]), errors.Join(r.cluster.signal(f.order[:1], syscall.SIGTERM), r.cluster.ends(f.order[0], 0, ""))
+	r.cluster.lastRun(f.order[0]).mayExit.Store(true)
+	return r.names(f.order[:1]), errors.Join(r.cluster.signal(f.order[:1], syscall.SIGTERM), r.cluster.waitExit(f.order[0], 0, ""))
 }
 
-// breakDisk makes the disk of a node fail. The node must end and say why. If it
-// does not write anything for some seconds, for example because it is isolated, it
-// is killed.
+// breakDisk makes a node's disk fail. The node must exit with a message that contains says. If it writes nothing for a
+// few seconds, for example because it is isolated, it is killed instead.
 func (r *runner) breakDisk(i int, says string, fail func(*chaos.Settings)) error {
-	l := r.cluster.life(i)
+	l := r.cluster.lastRun(i)
 	l.mayExit.Store(true)
 	if err := r.cluster.set(i, fail); err != nil {
 		return err
@@ -243,11 +242,11 @@ func (r *runner) breakDisk(i int, says string, fail func(*chaos.Settings)) error
 	case <-l.Exited:
 	case <-time.After(5 * time.Second):
 		if !l.Printed(says) {
-			r.note("wrote nothing", l.Name, "and is killed")
+			r.logEvent("wrote nothing", l.Name, "and is killed")
 			return r.cluster.kill([]int{i})
 		}
 	}
-	return r.cluster.ends(i, 1, says)
+	return r.cluster.waitExit(i, 1, says)
 }
 
 // each calls do for each pair of nodes.
@@ -284,16 +283,15 @@ func (r *runner) delay(from, to []int, by time.Duration) error {
 	return errors.Join(r.each(from, to, set), r.each(to, from, set))
 }
 
-// bridge separates two halves. Only one node sees both.
+// bridge partitions the nodes into two halves, with one node that can reach both.
 func bridge(r *runner, f fault) (string, error) {
 	middle, half := f.order[0], (len(f.order)+1)/2
 	left, right := f.order[1:half], f.order[half:]
 	return r.names(left) + "-" + r.names([]int{middle}) + "-" + r.names(right), r.split(left, right)
 }
 
-// ring connects each node only to its neighbours. With five nodes each then sees
-// a different majority. With three nodes all are neighbours, so one pair is
-// disconnected.
+// ring connects each node only to its neighbours. With five nodes, each then sees a different majority. With three
+// nodes all are neighbours, so it disconnects one pair instead.
 func ring(r *runner, f fault) (string, error) {
 	n := len(f.order)
 	if n < 5 {
@@ -328,7 +326,7 @@ func swizzle(r *runner, f fault) (string, error) {
 	var errs []error
 	victims := f.order[:(len(f.order)+1)/2]
 	for _, i := range victims {
-		errs = append(errs, r.split([]int{i}, without1(f.order, i)))
+		errs = append(errs, r.split([]int{i}, allExcept(f.order, i)))
 		r.wait(300 * time.Millisecond)
 	}
 	return r.names(victims), errors.Join(errs...)
@@ -339,7 +337,7 @@ func unswizzle(r *runner, f fault) error {
 	victims := append([]int(nil), f.order[:(len(f.order)+1)/2]...)
 	rand.New(rand.NewPCG(uint64(f.order[0]), uint64(len(victims)))).Shuffle(len(victims), func(i, j int) { victims[i], victims[j] = victims[j], victims[i] })
 	for _, i := range victims {
-		others := without1(f.order, i)
+		others := allExcept(f.order, i)
 		errs = append(errs, r.each([]int{i}, others, r.cluster.network.join), r.each(others, []int{i}, r.cluster.network.join))
 		r.wait(300 * time.Millisecond)
 	}

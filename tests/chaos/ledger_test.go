@@ -19,29 +19,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ledger is a set of accounts in all shards. Several clients move money between them, and
-// write each transfer into their journals in the same transaction. So the accounts have the
-// same sum at any time, and the journals say what each of them must have.
+// ledger is a set of accounts across all shards. Several clients move money between them, and append each transfer to
+// their journal in the same transaction. So the total never changes, and the journals determine each balance.
 type ledger struct {
 	name     string
 	accounts []string
 
-	mu        sync.Mutex // guards what follows
-	done      tally
-	sums      int                 // how often the accounts were added up
-	transfers map[transfer]effect // all that were attempted
+	// mu guards the fields below.
+	mu   sync.Mutex
+	done tally
+	// sums counts the completed audits.
+	sums int
+	// transfers holds the outcome of every transfer that was attempted.
+	transfers map[transfer]effect
 	problems  []string
 }
 
-// transfer moves money from one account to another. It is the only one with its client and number.
+// transfer moves money from one account to another. Its client and number identify it.
 type transfer struct{ client, number, from, to, amount int }
 
 const (
 	ledgerAccounts = 100
 	ledgerBalance  = 1_000
-	ledgerBusy     = 5                      // accounts from which half of the transfers come
-	journalEntries = 500                    // in one key
-	auditPause     = 100 * time.Millisecond // between two sums
+	// Half of all transfers come from the first ledgerBusy accounts.
+	ledgerBusy = 5
+	// journalEntries is the number of entries per journal key.
+	journalEntries = 500
+	auditPause     = 100 * time.Millisecond
 )
 
 func newLedger(name string) *ledger {
@@ -63,19 +67,19 @@ func (t transfer) String() string {
 	return fmt.Sprintf("%d.%d:%d>%d=%d ", t.client, t.number, t.from, t.to, t.amount)
 }
 
-// teller is a way to the accounts.
+// teller accesses the accounts through one kind of client.
 type teller interface {
 	// add moves the amount with increments.
 	add(ctx context.Context, from, to string, amount int, journal, entry string) error
 	// swap reads both accounts and writes them if they have not changed.
 	swap(ctx context.Context, from, to string, amount int, journal, entry string) error
-	// read reads keys as of one time. Absent ones are "".
+	// read reads keys atomically. A missing key has the value "".
 	read(ctx context.Context, keys []string) ([]string, error)
-	// effect says what became of a transfer that returned err.
+	// effect returns the outcome of a transfer that returned err.
 	effect(err error) effect
 }
 
-// open gives all accounts their first money, unless another writer has.
+// open creates all accounts with their initial balance, unless another client already has.
 func (l *ledger) open(ctx context.Context, c *client.Client) {
 	t := c.Txn().If(client.Absent(l.accounts[0]))
 	for _, account := range l.accounts {
@@ -88,7 +92,7 @@ func (l *ledger) open(ctx context.Context, c *client.Client) {
 		if err == nil {
 			return
 		}
-		sleep(ctx, think)
+		sleep(ctx, thinkTime)
 	}
 }
 
@@ -110,14 +114,14 @@ func (l *ledger) work(ctx context.Context, by teller, name int) {
 		l.transfers[t] = e
 		l.done.add(e)
 		l.mu.Unlock()
-		sleep(ctx, think)
+		sleep(ctx, thinkTime)
 	}
 }
 
-// audit adds the accounts up again and again.
+// audit repeatedly checks the total of all accounts.
 func (l *ledger) audit(ctx context.Context, by teller) {
 	for ctx.Err() == nil {
-		// On a slow machine a read of all accounts takes longer than other operations may.
+		// On a slow machine, reading all accounts can take longer than opTimeout.
 		opCtx, cancel := context.WithTimeout(ctx, wait.Deadline)
 		values, err := by.read(opCtx, l.accounts)
 		cancel()
@@ -152,8 +156,8 @@ func (l *ledger) problem(format string, args ...any) {
 	l.problems = append(l.problems, fmt.Sprintf(format, args...))
 }
 
-// check reads accounts and journals as of one time and compares them with each other and with
-// the answers that the clients got. It runs when the load has stopped.
+// check reads the accounts and journals atomically. It compares them with each other, and with the responses that the
+// clients got. Call it after the load has stopped.
 func (l *ledger) check(ctx context.Context, by teller) []string {
 	var journals []string
 	last := make(map[int]int)
@@ -166,7 +170,7 @@ func (l *ledger) check(ctx context.Context, by teller) []string {
 		}
 	}
 	var values []string
-	err := patiently(ctx, func() (err error) {
+	err := withRetries(ctx, func() (err error) {
 		values, err = by.read(ctx, append(journals, l.accounts...))
 		return err
 	})
@@ -190,8 +194,8 @@ func (l *ledger) check(ctx context.Context, by teller) []string {
 		switch e, attempted := l.transfers[t]; {
 		case !attempted:
 			problems = append(problems, fmt.Sprintf("the transfer %vof %s took effect, but nobody attempted it", t, l.name))
-		case e == without:
-			problems = append(problems, fmt.Sprintf("the transfer %vof %s took effect, although the answer said that it did not", t, l.name))
+		case e == notApplied:
+			problems = append(problems, fmt.Sprintf("the transfer %vof %s took effect, although the response said that it did not", t, l.name))
 		case times > 1:
 			problems = append(problems, fmt.Sprintf("the transfer %vof %s took effect %d times", t, l.name, times))
 		}
@@ -220,12 +224,12 @@ func (g goTeller) add(ctx context.Context, from, to string, amount int, journal,
 func (g goTeller) swap(ctx context.Context, from, to string, amount int, journal, entry string) error {
 	balances, err := g.read(ctx, []string{from, to})
 	if err != nil {
-		return fmt.Errorf("%w: %w", errWithout, err)
+		return fmt.Errorf("%w: %w", errNoEffect, err)
 	}
 	left, leftErr := strconv.Atoi(balances[0])
 	right, rightErr := strconv.Atoi(balances[1])
 	if err := errors.Join(leftErr, rightErr); err != nil {
-		return fmt.Errorf("%w: %w", errWithout, err)
+		return fmt.Errorf("%w: %w", errNoEffect, err)
 	}
 	r, err := g.Txn().
 		If(client.ValueIs(from, []byte(balances[0])), client.ValueIs(to, []byte(balances[1]))).
@@ -254,8 +258,8 @@ func (g goTeller) read(ctx context.Context, keys []string) ([]string, error) {
 }
 
 func (g goTeller) effect(err error) effect {
-	if errors.Is(err, errWithout) {
-		return without // what is unknown is the outcome of a read
+	if errors.Is(err, errNoEffect) {
+		return notApplied // only a read failed, so nothing was written
 	}
 	return goWriter(g).effect(err)
 }
@@ -278,7 +282,7 @@ func (r redisTeller) swap(ctx context.Context, from, to string, amount int, jour
 		left, leftErr := tx.Get(ctx, from).Int()
 		right, rightErr := tx.Get(ctx, to).Int()
 		if err := errors.Join(leftErr, rightErr); err != nil {
-			return fmt.Errorf("%w: %w", errWithout, err)
+			return fmt.Errorf("%w: %w", errNoEffect, err)
 		}
 		_, err := tx.TxPipelined(ctx, func(p redis.Pipeliner) error {
 			p.Set(ctx, from, left-amount, 0)
@@ -290,7 +294,7 @@ func (r redisTeller) swap(ctx context.Context, from, to string, amount int, jour
 	}, from, to)
 }
 
-// read reads with MGET or in MULTI.
+// read uses MGET or MULTI, at random.
 func (r redisTeller) read(ctx context.Context, keys []string) ([]string, error) {
 	values := make([]string, len(keys))
 	if rand.IntN(2) == 0 {
@@ -300,21 +304,21 @@ func (r redisTeller) read(ctx context.Context, keys []string) ([]string, error) 
 		}
 		return values, err
 	}
-	answers, err := r.TxPipelined(ctx, func(p redis.Pipeliner) error {
+	replies, err := r.TxPipelined(ctx, func(p redis.Pipeliner) error {
 		for _, key := range keys {
 			p.Get(ctx, key)
 		}
 		return nil
 	})
-	if len(answers) != len(keys) {
+	if len(replies) != len(keys) {
 		return nil, err
 	}
-	for i, answer := range answers {
-		if values[i], err = answer.(*redis.StringCmd).Result(); err != nil && !errors.Is(err, redis.Nil) {
+	for i, response := range replies {
+		if values[i], err = response.(*redis.StringCmd).Result(); err != nil && !errors.Is(err, redis.Nil) {
 			return nil, err
 		}
 	}
 	return values, nil
 }
 
-func (r redisTeller) effect(err error) effect { return effectOf(settle(err)) }
+func (r redisTeller) effect(err error) effect { return effectOf(convertError(err)) }

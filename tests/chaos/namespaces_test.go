@@ -14,16 +14,16 @@ import (
 	"testing"
 )
 
-// namespaces gives each node its own network namespace and address. A bridge
-// connects them and the clients. Everything that a node sends can be cut,
-// including gossip, with a blackhole route for an address.
+// namespaces gives each node its own network namespace and address. A bridge connects the nodes and the clients. A
+// blackhole route can cut all traffic from one node to another, including gossip.
 type namespaces struct {
-	id     int // of the network; part of all its names and addresses
+	// id identifies the network. It is part of all its names and addresses.
+	id     int
 	nodes  int
 	subnet string
 }
 
-// namespacesMade numbers the networks of a process.
+// namespacesMade counts the networks that this process has created.
 var namespacesMade atomic.Int32
 
 const namespacePrefix = "chaos-"
@@ -34,7 +34,7 @@ func newNamespaces(t testing.TB, nodes int) (*namespaces, error) {
 		return nil, errors.New("only root may create them")
 	}
 	sweepNamespaces()
-	id := os.Getpid()%4000*16 + int(namespacesMade.Add(1)-1)%16 // in 16 bits
+	id := os.Getpid()%4000*16 + int(namespacesMade.Add(1)-1)%16 // fits in 16 bits
 	n := &namespaces{id: id, nodes: nodes, subnet: fmt.Sprintf("10.%d.%d", 128+id>>8&127, id&255)}
 	t.Cleanup(n.remove)
 	lines := []string{
@@ -87,8 +87,8 @@ func (n *namespaces) namespace(i int) string {
 func (n *namespaces) port(i int) string { return fmt.Sprintf("chv%dn%d", n.id, i) }
 func (n *namespaces) host(i int) string { return fmt.Sprintf("%s.%d", n.subnet, i+1) }
 
-func (n *namespaces) place(i int) place {
-	return place{host: n.host(i), under: []string{"ip", "netns", "exec", n.namespace(i)}}
+func (n *namespaces) placement(i int) placement {
+	return placement{host: n.host(i), wrapper: []string{"ip", "netns", "exec", n.namespace(i)}}
 }
 
 func (n *namespaces) cut(from, to int) error {
@@ -103,8 +103,8 @@ func (n *namespaces) join(from, to int) error {
 	return err
 }
 
-// limit limits the node's bandwidth: for sending at its own end of the cable, for
-// receiving at the other.
+// limit limits a node's bandwidth. It shapes outgoing traffic at the node's end of the veth pair, and incoming traffic
+// at the other end.
 func (n *namespaces) limit(i, bytesPerSecond int) error {
 	for _, end := range []string{"tc -n " + n.namespace(i) + " qdisc %s dev eth0 root", "tc qdisc %s dev " + n.port(i) + " root"} {
 		line := fmt.Sprintf(end, "del")

@@ -10,36 +10,38 @@ import (
 	"time"
 )
 
-// network connects the nodes, which are numbered from 0, and can cause faults
-// between them. Connections of clients are not affected.
+// network connects the nodes, which are numbered from 0, and can inject faults between them. It does not affect the
+// connections of clients.
 type network interface {
 	String() string
-	// place returns where a node runs.
-	place(node int) place
-	// cut silently drops everything that one node sends to another, without a
-	// reset or end of a connection. join ends it.
+	// placement returns where a node runs.
+	placement(node int) placement
+	// cut silently drops everything that one node sends to another, without resetting or closing connections. join
+	// undoes it.
 	cut(from, to int) error
 	join(from, to int) error
 	// limit sets a node's bandwidth in bytes per second; 0 means unlimited.
 	limit(node, bytesPerSecond int) error
 }
 
-// place is where a node runs: the host on which it listens, the words before its
-// command line, and the addresses to dial instead of other nodes' gRPC addresses.
-type place struct {
-	host  string
-	under []string
+// placement describes where a node runs.
+type placement struct {
+	// host is the address on which the node listens.
+	host string
+	// wrapper is the command prefix that runs the node there.
+	wrapper []string
+	// dials maps the gRPC addresses of other nodes to the addresses to dial instead.
 	dials map[string]string
 }
 
-// Networks that see each connection can do more.
+// A network that sees individual connections can also implement these interfaces.
 type (
 	// delayer delays everything that one node sends to another.
 	delayer interface {
 		delay(from, to int, by time.Duration) error
 	}
-	// forgetter drops the current connections between two nodes for good, while
-	// new ones work. Both ends keep a socket without a peer.
+	// forgetter permanently drops the traffic of the current connections between two nodes, while new connections
+	// work. Both ends are left with a half-open socket.
 	forgetter interface{ forget(a, b int) error }
 )
 

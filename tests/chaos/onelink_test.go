@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestOneLinkIsCut: the leaders of two groups cannot reach each other, while transactions on both are under way.
-// A third node reaches both, so every key must serve at every node, and go on doing so when the link is back.
+// TestOneLinkIsCut cuts the link between the leaders of two groups while transactions on both are in flight. A third
+// node reaches both, so every key must stay available at every node, during the cut and after it.
 func TestOneLinkIsCut(t *testing.T) {
 	t.Run("fast links", func(t *testing.T) { oneLinkIsCut(t, *networkKind, 0) })
 	t.Run("slow links", func(t *testing.T) { oneLinkIsCut(t, "proxies", 50*time.Millisecond) })
@@ -31,11 +31,11 @@ func oneLinkIsCut(t *testing.T, network string, delay time.Duration) {
 		})
 		return other >= 0
 	})
-	v := newVisitors(r)
-	defer v.leave()
-	for i, door := range r.clients.redis {
-		v.begin("MSET on both groups at "+r.cluster.Nodes[i].Name, func(ctx context.Context, value string) error {
-			return door.MSet(ctx, r.probes[0], value, r.probes[other], value).Err()
+	v := newProbers(r)
+	defer v.close()
+	for i, rdb := range r.clients.redis {
+		v.add("MSET on both groups at "+r.cluster.Nodes[i].Name, func(ctx context.Context, value string) error {
+			return rdb.MSet(ctx, r.probes[0], value, r.probes[other], value).Err()
 		})
 	}
 	v.cutAndHeal([]int{a}, []int{b}, holdMax)

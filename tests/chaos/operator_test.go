@@ -15,18 +15,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// groupsMost limits the number of groups that the operator creates.
-const groupsMost = 6
+// groupsMax limits the number of groups that the operator creates.
+const groupsMax = 6
 
-// operator moves shards, adds and removes groups and drains nodes, like an operator
-// who does not know that this is a bad time.
+// operator randomly moves shards, adds and removes groups, and drains nodes, without regard to the faults in progress.
 type operator struct {
-	r       *runner
-	random  *rand.Rand
-	ordered map[string]int // accepted orders, by kind
-	last    string         // the number of the last move
-	done    chan struct{}
-	stop    context.CancelFunc
+	r      *runner
+	random *rand.Rand
+	// ordered counts the accepted orders of each kind.
+	ordered map[string]int
+	// last is the ID of the last move.
+	last string
+	done chan struct{}
+	stop context.CancelFunc
 }
 
 func (r *runner) operate(seed uint64) *operator {
@@ -41,36 +42,36 @@ func (r *runner) operate(seed uint64) *operator {
 	return o
 }
 
-// order gives a random order. It may be refused, or find no leader.
+// order sends a random order. It may be refused, or find no leader.
 func (o *operator) order() {
-	group := fmt.Sprint(2 + o.random.IntN(groupsMost+2))
+	group := fmt.Sprint(2 + o.random.IntN(groupsMax+2))
 	switch draw := o.random.IntN(100); {
 	case draw < 70:
-		if out := o.say("move", "shard", "move", fmt.Sprint(o.random.IntN(shards)), group); strings.HasPrefix(out, "move ") {
+		if out := o.command("move", "shard", "move", fmt.Sprint(o.random.IntN(shards)), group); strings.HasPrefix(out, "move ") {
 			o.last = strings.Fields(out)[1]
 		}
 	case draw < 80 && o.last != "":
-		o.say("cancel", "move", "cancel", o.last)
+		o.command("cancel", "move", "cancel", o.last)
 	case draw < 86:
-		if s, err := o.r.cluster.StatusAt(o.random.IntN(len(o.r.cluster.Nodes))); err == nil && len(s.Groups)-1 < groupsMost {
-			o.say("group-add", "group", "add")
+		if s, err := o.r.cluster.StatusAt(o.random.IntN(len(o.r.cluster.Nodes))); err == nil && len(s.Groups)-1 < groupsMax {
+			o.command("group-add", "group", "add")
 		}
 	case draw < 92:
-		o.say("group-remove", "group", "remove", group)
+		o.command("group-remove", "group", "remove", group)
 	case len(o.r.cluster.Nodes) > 3:
 		node := o.r.cluster.Nodes[o.random.IntN(len(o.r.cluster.Nodes))].Name
 		if o.random.IntN(2) == 0 {
-			o.say("drain", "node", "drain", node)
+			o.command("drain", "node", "drain", node)
 		} else {
-			o.say("drain-back", "node", "drain", node, "--back")
+			o.command("drain-back", "node", "drain", node, "--back")
 		}
 	}
 }
 
-// say runs a command. It may be refused or find no leader, but must not be a
+// command runs a command. It may be refused or find no leader, but must not be a
 // usage error.
-func (o *operator) say(kind string, args ...string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // then the next order is due
+func (o *operator) command(kind string, args ...string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // leave time for further orders
 	defer cancel()
 	out, err := o.r.cluster.Try(ctx, args...)
 	if err == nil {
@@ -84,13 +85,12 @@ func (o *operator) say(kind string, args ...string) string {
 	return ""
 }
 
-// end stops the operator and requires that everything that it ordered gets
-// finished.
+// end stops the operator, and checks that everything it ordered finishes.
 func (o *operator) end() {
 	o.stop()
 	<-o.done
 	for _, n := range o.r.cluster.Nodes {
-		o.say("drain-back", "node", "drain", n.Name, "--back")
+		o.command("drain-back", "node", "drain", n.Name, "--back")
 	}
 	o.r.must(wait.Poll(wait.Deadline, o.r.cluster.Unsettled))
 	out, err := o.r.cluster.Try(context.Background(), "move", "list", "-o", "json")
@@ -109,5 +109,5 @@ func (o *operator) end() {
 			o.r.problem("move %d has failed", m.ID)
 		}
 	}
-	o.r.note("operator", "", fmt.Sprintf("ordered %v; the last moves: %v", o.ordered, phases))
+	o.r.logEvent("operator", "", fmt.Sprintf("ordered %v; the last moves: %v", o.ordered, phases))
 }

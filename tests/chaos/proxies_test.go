@@ -14,13 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// proxies puts a TCP proxy between every two nodes, one for each direction of
-// dialling. Only gRPC goes through them. Gossip, which decides nothing, does not.
+// proxies puts a TCP proxy between every two nodes, one for each dialling direction. Only gRPC goes through the
+// proxies. Gossip, which decides nothing, bypasses them.
 type proxies struct {
 	links map[pair]*link
 }
 
-// pair is a direction from one node to another.
+// pair is an ordered pair of nodes.
 type pair struct{ from, to int }
 
 func newProxies(t testing.TB, servers []string) *proxies {
@@ -44,35 +44,38 @@ func newProxies(t testing.TB, servers []string) *proxies {
 
 func (p *proxies) String() string { return "TCP proxies" }
 
-func (p *proxies) place(node int) place {
+func (p *proxies) placement(node int) placement {
 	dials := make(map[string]string)
 	for direction, l := range p.links {
 		if direction.from == node {
 			dials[l.target] = l.listener.Addr().String()
 		}
 	}
-	return place{host: "127.0.0.1", dials: dials}
+	return placement{host: "127.0.0.1", dials: dials}
 }
 
-// each calls change for everything that one node sends to another: on the
-// connections that it has dialled and on those that the other has.
-func (p *proxies) each(from, to int, change func(*way)) error {
-	p.links[pair{from, to}].change(there, change)
-	p.links[pair{to, from}].change(back, change)
+// each applies change to all traffic from one node to another, whichever of the two dialled the connection.
+func (p *proxies) each(from, to int, change func(*linkFaults)) error {
+	p.links[pair{from, to}].change(forward, change)
+	p.links[pair{to, from}].change(backward, change)
 	return nil
 }
 
-func (p *proxies) cut(from, to int) error  { return p.each(from, to, func(w *way) { w.cut = true }) }
-func (p *proxies) join(from, to int) error { return p.each(from, to, func(w *way) { w.cut = false }) }
+func (p *proxies) cut(from, to int) error {
+	return p.each(from, to, func(w *linkFaults) { w.cut = true })
+}
+func (p *proxies) join(from, to int) error {
+	return p.each(from, to, func(w *linkFaults) { w.cut = false })
+}
 
 func (p *proxies) delay(from, to int, by time.Duration) error {
-	return p.each(from, to, func(w *way) { w.delay = by })
+	return p.each(from, to, func(w *linkFaults) { w.delay = by })
 }
 
 func (p *proxies) limit(node, bytesPerSecond int) error {
 	for direction := range p.links {
 		if direction.from == node || direction.to == node {
-			p.each(direction.from, direction.to, func(w *way) { w.rate = bytesPerSecond })
+			p.each(direction.from, direction.to, func(w *linkFaults) { w.rate = bytesPerSecond })
 		}
 	}
 	return nil
@@ -84,38 +87,44 @@ func (p *proxies) forget(a, b int) error {
 	return nil
 }
 
-// The directions of a link.
+// A link has two directions.
 const (
-	there = 0 // from the node that dialled
-	back  = 1
+	// forward is the direction away from the node that dialled.
+	forward  = 0
+	backward = 1
 )
 
-// way holds the faults of one direction.
-type way struct {
+// linkFaults holds the faults of one direction of a link.
+type linkFaults struct {
 	cut   bool
 	delay time.Duration
-	rate  int // bytes per second on each connection; 0 means unlimited
+	// rate limits each connection, in bytes per second. 0 means unlimited.
+	rate int
 }
 
 // link is the proxy for one node's connections to another.
 type link struct {
 	target   string
 	listener net.Listener
-	ctx      context.Context // ends with close
-	stop     context.CancelFunc
-	running  sync.WaitGroup
+	// ctx ends when the link is closed.
+	ctx     context.Context
+	stop    context.CancelFunc
+	running sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows
-	ways    [2]way
-	changed chan struct{} // closed and replaced when a direction changes
+	// mu guards the fields below.
+	mu     sync.Mutex
+	faults [2]linkFaults
+	// changed is closed and replaced whenever the faults change.
+	changed chan struct{}
 	tunnels []*tunnel
 }
 
 // tunnel is a connection through a link.
 type tunnel struct {
 	near, far net.Conn
-	ctx       context.Context // ends when the tunnel is closed or forgotten
-	end       context.CancelFunc
+	// ctx ends when the tunnel is closed or forgotten.
+	ctx context.Context
+	end context.CancelFunc
 }
 
 func newLink(target string) (*link, error) {
@@ -129,26 +138,25 @@ func newLink(target string) (*link, error) {
 	return l, nil
 }
 
-func (l *link) change(i int, change func(*way)) {
+func (l *link) change(i int, change func(*linkFaults)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	change(&l.ways[i])
+	change(&l.faults[i])
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
-// look returns the current faults of a direction, and a channel that is closed
-// when they change.
-func (l *link) look(i int) (way, <-chan struct{}) {
+// current returns the faults of a direction, and a channel that is closed when they change.
+func (l *link) current(i int) (linkFaults, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.ways[i], l.changed
+	return l.faults[i], l.changed
 }
 
-// passable waits while a direction is cut. It returns false if ctx ends.
-func (l *link) passable(ctx context.Context, i int) bool {
+// waitOpen blocks while a direction is cut. It returns false if ctx ends.
+func (l *link) waitOpen(ctx context.Context, i int) bool {
 	for {
-		w, changed := l.look(i)
+		w, changed := l.current(i)
 		if !w.cut || ctx.Err() != nil {
 			return ctx.Err() == nil
 		}
@@ -169,9 +177,9 @@ func (l *link) accept() {
 	}
 }
 
-// serve handles one connection. Its handshake needs both directions.
+// serve handles one connection. It waits until both directions are open, as a TCP handshake would.
 func (l *link) serve(near net.Conn) {
-	if !l.passable(l.ctx, there) || !l.passable(l.ctx, back) {
+	if !l.waitOpen(l.ctx, forward) || !l.waitOpen(l.ctx, backward) {
 		near.Close()
 		return
 	}
@@ -186,8 +194,8 @@ func (l *link) serve(near net.Conn) {
 	l.mu.Lock()
 	l.tunnels = append(l.tunnels, t)
 	l.mu.Unlock()
-	l.running.Go(func() { l.carry(t, there, near, far) })
-	l.running.Go(func() { l.carry(t, back, far, near) })
+	l.running.Go(func() { l.carry(t, forward, near, far) })
+	l.running.Go(func() { l.carry(t, backward, far, near) })
 }
 
 // chunk is the result of one read, with its time.
@@ -196,13 +204,13 @@ type chunk struct {
 	at    time.Time
 }
 
-// carry copies bytes in one direction. While that is cut, carry does not read.
-// The data then fills the sender's buffers, as if a network dropped everything.
+// carry copies bytes in one direction. While that direction is cut, it does not read. The data then fills the sender's
+// buffers, as if the network dropped every packet.
 func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
 	chunks := make(chan chunk, 64)
 	l.running.Go(func() {
 		defer close(chunks)
-		for l.passable(t.ctx, i) {
+		for l.waitOpen(t.ctx, i) {
 			buffer := make([]byte, 16<<10)
 			n, err := from.Read(buffer)
 			if err != nil {
@@ -216,20 +224,20 @@ func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
 		}
 	})
 	for c := range chunks {
-		w, _ := l.look(i)
+		w, _ := l.current(i)
 		pause := time.Until(c.at.Add(w.delay))
 		if w.rate > 0 {
 			pause += time.Duration(len(c.bytes)) * time.Second / time.Duration(w.rate)
 		}
-		if !sleep(t.ctx, pause) || !l.passable(t.ctx, i) {
+		if !sleep(t.ctx, pause) || !l.waitOpen(t.ctx, i) {
 			return
 		}
 		if _, err := to.Write(c.bytes); err != nil {
 			break
 		}
 	}
-	// While the direction is cut, the end of a connection is lost too.
-	if l.passable(t.ctx, i) {
+	// Do not pass on the close while the direction is cut.
+	if l.waitOpen(t.ctx, i) {
 		l.drop(t)
 	}
 }
@@ -258,7 +266,7 @@ func (l *link) drop(t *tunnel) {
 	t.far.Close()
 }
 
-// forget leaves the connections open, but copies nothing any more.
+// forget stops copying on all current connections, but leaves them open.
 func (l *link) forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -279,8 +287,8 @@ func (l *link) close() {
 	l.running.Wait()
 }
 
-// TestProxies: data in a cut direction waits until the direction is joined, while
-// the other one works. Forgotten connections stay silent while new ones work.
+// TestProxies checks that data in a cut direction waits until the cut is healed, while the other direction works. It
+// also checks that forgotten connections stay silent while new ones work.
 func TestProxies(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -311,47 +319,47 @@ func TestProxies(t *testing.T) {
 		fmt.Fprint(near, "?")
 		far = <-accepted
 		t.Cleanup(func() { far.Close() })
-		heard(t, far, "?")
+		wantRead(t, far, "?")
 		return near, far
 	}
 
 	near, far := dial()
-	l.change(there, func(w *way) { w.cut = true })
+	l.change(forward, func(w *linkFaults) { w.cut = true })
 	fmt.Fprint(near, "a")
 	fmt.Fprint(far, "b")
-	heard(t, near, "b")
-	silent(t, far)
-	l.change(there, func(w *way) { w.cut = false })
-	heard(t, far, "a")
+	wantRead(t, near, "b")
+	wantSilence(t, far)
+	l.change(forward, func(w *linkFaults) { w.cut = false })
+	wantRead(t, far, "a")
 
 	l.forget()
 	fmt.Fprint(near, "c")
-	silent(t, far)
+	wantSilence(t, far)
 	near, far = dial()
 	begin := time.Now()
-	l.change(back, func(w *way) { w.delay = 50 * time.Millisecond })
+	l.change(backward, func(w *linkFaults) { w.delay = 50 * time.Millisecond })
 	fmt.Fprint(far, "d")
-	heard(t, near, "d")
+	wantRead(t, near, "d")
 	if took := time.Since(begin); took < 50*time.Millisecond {
 		t.Errorf("a delay of 50 ms took %v", took)
 	}
 }
 
-func heard(t *testing.T, conn net.Conn, want string) {
+func wantRead(t *testing.T, conn net.Conn, want string) {
 	t.Helper()
 	conn.SetReadDeadline(time.Now().Add(wait.Deadline))
 	buffer := make([]byte, 16)
 	n, err := conn.Read(buffer)
 	if err != nil || string(buffer[:n]) != want {
-		t.Fatalf("heard %q, %v; want %q", buffer[:n], err, want)
+		t.Fatalf("read %q, %v; want %q", buffer[:n], err, want)
 	}
 }
 
-func silent(t *testing.T, conn net.Conn) {
+func wantSilence(t *testing.T, conn net.Conn) {
 	t.Helper()
 	conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 	buffer := make([]byte, 16)
 	if n, err := conn.Read(buffer); err == nil {
-		t.Fatalf("heard %q over what is cut", buffer[:n])
+		t.Fatalf("read %q over a link that is cut", buffer[:n])
 	}
 }

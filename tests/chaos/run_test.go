@@ -24,34 +24,44 @@ import (
 // residentMax limits the memory of a node, in bytes.
 const residentMax = 1 << 30
 
-// runner causes faults in a cluster under load and collects the results.
+// runner injects faults into a cluster under load, and collects the results.
 type runner struct {
-	dir     string // for logs and histories
+	// dir holds logs and histories.
+	dir     string
 	cluster *faultyCluster
 	clients *clients
-	probes  []string // a key in each shard
-	replay  string   // the command that runs this again
-	began   time.Time
+	// probes has one key in each shard.
+	probes []string
+	// replay is the command that repeats this run.
+	replay string
+	began  time.Time
 
-	epochs  []*epoch
-	epoch   *epoch // the current one
-	ops     tally
-	injured map[string]int // faults by kind
-	skipped map[string]string
-	longest time.Duration // longest recovery
-	slowest string        // the fault before it
-	memory  int64         // the highest memory use of a node
+	epochs []*epoch
+	// epoch is the current epoch, or nil.
+	epoch *epoch
+	ops   tally
+	// injected counts the faults of each kind.
+	injected map[string]int
+	skipped  map[string]string
+	// longest is the longest recovery time, and slowest describes the fault that caused it.
+	longest time.Duration
+	slowest string
+	// memory is the peak memory usage of any node.
+	memory int64
 
-	mu       sync.Mutex // guards what follows
-	t        *testing.T // the current test or subtest
+	// mu guards the fields below.
+	mu sync.Mutex
+	// t is the current test or subtest.
+	t        *testing.T
 	timeline []string
-	problems int // in that test
+	// problems counts the problems reported in t.
+	problems int
 }
 
 // newRunner starts a cluster.
 func newRunner(t *testing.T, o clusterOptions, replay string) *runner {
 	t.Helper()
-	r := &runner{t: t, dir: runDir(t), replay: replay, began: time.Now(), injured: make(map[string]int), skipped: make(map[string]string)}
+	r := &runner{t: t, dir: runDir(t), replay: replay, began: time.Now(), injected: make(map[string]int), skipped: make(map[string]string)}
 	o.dir = r.dir
 	t.Cleanup(func() { r.explain(t) })
 	r.cluster = newCluster(t, o, func(err error) { r.problem("%v", err) })
@@ -59,7 +69,7 @@ func newRunner(t *testing.T, o clusterOptions, replay string) *runner {
 	for shard := range shards {
 		r.probes = append(r.probes, keyOf(shard))
 	}
-	r.note("ready", "", fmt.Sprintf("%d nodes on %s", len(r.cluster.Nodes), r.cluster.network))
+	r.logEvent("ready", "", fmt.Sprintf("%d nodes on %s", len(r.cluster.Nodes), r.cluster.network))
 	return r
 }
 
@@ -95,8 +105,8 @@ func runDir(t *testing.T) string {
 	return dir
 }
 
-// note adds a line to the timeline.
-func (r *runner) note(what, where, how string) {
+// logEvent adds a line to the timeline.
+func (r *runner) logEvent(what, where, how string) {
 	line := strings.TrimRight(fmt.Sprintf("%8.2f s  %-18s %-12s %s", time.Since(r.began).Seconds(), what, where, how), " ")
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -107,7 +117,7 @@ func (r *runner) note(what, where, how string) {
 // problem reports a failed check. The run ends soon after it.
 func (r *runner) problem(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	r.note("PROBLEM", "", strings.SplitN(text, "\n", 2)[0])
+	r.logEvent("PROBLEM", "", strings.SplitN(text, "\n", 2)[0])
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.problems++
@@ -128,63 +138,64 @@ func (r *runner) must(err error) bool {
 	return err == nil
 }
 
-// explain prints at the end of a failed run where to look.
+// explain logs the latest events and the location of the logs, if the test has failed.
 func (r *runner) explain(t *testing.T) {
 	if !t.Failed() {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	const most = 60
-	t.Logf("the latest events:\n%s", strings.Join(r.timeline[max(0, len(r.timeline)-most):], "\n"))
+	const eventsMax = 60
+	t.Logf("the latest events:\n%s", strings.Join(r.timeline[max(0, len(r.timeline)-eventsMax):], "\n"))
 	t.Logf("look for PROBLEM above; \"go doc ./tests/chaos\" explains how to continue\nlogs, data directories and histories: %s\nrun it again: %s", r.dir, r.replay)
 }
 
-// part runs a part of the run as a subtest.
-func (r *runner) part(t *testing.T, name string, play func()) {
+// subtest runs a part of the run as a subtest.
+func (r *runner) subtest(t *testing.T, name string, play func()) {
 	t.Run(name, func(t *testing.T) {
-		r.become(t)
+		r.setTest(t)
 		play()
 	})
-	r.become(t)
+	r.setTest(t)
 }
 
-func (r *runner) become(t *testing.T) {
+func (r *runner) setTest(t *testing.T) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.t, r.problems = t, 0
+	r.t = t
+	r.problems = 0
 }
 
-// load starts an epoch.
-func (r *runner) load() {
+// startEpoch starts an epoch.
+func (r *runner) startEpoch() {
 	r.epoch = beginEpoch(r.clients, fmt.Sprintf("e%d", len(r.epochs)), uint64(len(r.epochs)))
 	r.epochs = append(r.epochs, r.epoch)
 }
 
-// judge ends the current epoch and checks it.
-func (r *runner) judge() {
+// checkEpoch ends the current epoch and checks it.
+func (r *runner) checkEpoch() {
 	e := r.epoch
-	r.must(wait.Poll(wait.Deadline, e.enough))
+	r.must(wait.Poll(wait.Deadline, e.checkProgress))
 	e.halt()
 	r.epoch = nil
 	t := e.tally()
 	r.ops.plus(t)
 	begin := time.Now()
-	for i, problem := range append(e.readBack(), e.watched()...) {
+	for i, problem := range append(e.readBack(), e.checkWatch()...) {
 		if i < 10 {
 			r.problem("%s: %s", e.name, problem)
 		}
 	}
 	r.must(e.linearizable(r.dir))
 	e.history.Ops = nil // frees memory; it is not needed any more
-	r.note("check", e.name, fmt.Sprintf("took %s; %d ok, %d failed, %d unknown%s; %d transfers, %d sums; %d events, %d resets", time.Since(begin).Round(10*time.Millisecond), t.ok, t.failed, t.unknown, e.trouble(),
+	r.logEvent("check", e.name, fmt.Sprintf("took %s; %d ok, %d failed, %d unknown%s; %d transfers, %d sums; %d events, %d resets", time.Since(begin).Round(10*time.Millisecond), t.ok, t.failed, t.unknown, e.sampleError(),
 		e.ledger.done.ok, e.ledger.sums, e.follower.events, e.follower.resets))
 }
 
-// recovered waits until every shard and every node serves again after the faults
-// were healed.
-func (r *runner) recovered(since time.Time, from string) {
-	err := errors.Join(r.shardsServe(), r.doorsServe())
+// waitRecovered waits until every shard and every node serves again. since is when the faults were healed, and from
+// describes them.
+func (r *runner) waitRecovered(since time.Time, from string) {
+	err := errors.Join(r.probeShards(), r.probeRedisPorts())
 	took := time.Since(since)
 	if err != nil {
 		s, statusErr := r.cluster.StatusAt(0)
@@ -193,12 +204,12 @@ func (r *runner) recovered(since time.Time, from string) {
 	if took > r.longest {
 		r.longest, r.slowest = took, from
 	}
-	r.note("recovered", "", "in "+took.Round(time.Millisecond).String())
-	r.weigh()
+	r.logEvent("recovered", "", "in "+took.Round(time.Millisecond).String())
+	r.checkMemory()
 }
 
-// weigh checks how much memory each node uses.
-func (r *runner) weigh() {
+// checkMemory checks how much memory each node uses.
+func (r *runner) checkMemory() {
 	for i, n := range r.cluster.Nodes {
 		if held := r.cluster.resident(i); held > residentMax {
 			r.problem("%s uses %d MiB of memory; the limit is %d", n.Name, held>>20, residentMax>>20)
@@ -208,16 +219,16 @@ func (r *runner) weigh() {
 	}
 }
 
-// serves requires that every shard serves during a fault that leaves a majority.
-func (r *runner) serves() {
+// checkServing checks that every shard serves. Use it during a fault that leaves a majority.
+func (r *runner) checkServing() {
 	begin := time.Now()
-	if r.must(r.shardsServe()) {
-		r.note("serves", "", "all shards after "+time.Since(begin).Round(time.Millisecond).String())
+	if r.must(r.probeShards()) {
+		r.logEvent("serves", "", "all shards after "+time.Since(begin).Round(time.Millisecond).String())
 	}
 }
 
-// shardsServe waits until each shard has accepted a write and answered a read.
-func (r *runner) shardsServe() error {
+// probeShards waits until each shard has served a write and a read.
+func (r *runner) probeShards() error {
 	errs := make([]error, len(r.probes))
 	var asking sync.WaitGroup
 	for i, key := range r.probes {
@@ -246,9 +257,8 @@ func probe(c *client.Client, key string) error {
 	})
 }
 
-// doorsServe waits until each node has accepted a write and answered a read on
-// its Redis port.
-func (r *runner) doorsServe() error {
+// probeRedisPorts waits until each node has served a write and a read on its Redis port.
+func (r *runner) probeRedisPorts() error {
 	var errs []error
 	for i, n := range r.cluster.Nodes {
 		key := "door-" + n.Name
@@ -280,20 +290,20 @@ func (r *runner) finish() {
 	r.must(wait.Poll(wait.Deadline, r.cluster.Unsettled))
 	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
 	if r.must(err) {
-		r.note("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
+		r.logEvent("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
 	}
 	r.verify()
 }
 
-// verify requires that flotilla verify finds no damage. If the test has flipped bits, repairs may come first.
+// verify checks that flotilla verify finds no damage. If the test has flipped bits, it first waits for repairs.
 func (r *runner) verify() {
 	check := r.cluster.Verify
-	if r.injured[bitFlip] > 0 {
+	if r.injected[bitFlip] > 0 {
 		check = r.cluster.VerifyRepaired
 	}
 	begin := time.Now()
 	if r.must(check()) {
-		r.note("verified", "", "in "+time.Since(begin).Round(time.Millisecond).String())
+		r.logEvent("verified", "", "in "+time.Since(begin).Round(time.Millisecond).String())
 	}
 }
 
@@ -305,9 +315,9 @@ func (r *runner) summary(t *testing.T, title string) {
 	}
 	total := 0
 	var kinds []string
-	for _, kind := range slices.Sorted(maps.Keys(r.injured)) {
-		total += r.injured[kind]
-		kinds = append(kinds, fmt.Sprintf("%s %d", kind, r.injured[kind]))
+	for _, kind := range slices.Sorted(maps.Keys(r.injected)) {
+		total += r.injected[kind]
+		kinds = append(kinds, fmt.Sprintf("%s %d", kind, r.injected[kind]))
 	}
 	lines := []string{
 		title,

@@ -11,18 +11,20 @@ import (
 
 // round is a set of simultaneous faults.
 type round struct {
-	faults []fault // in the order in which they are injected
-	heal   []int   // the order in which they are healed
-	hold   time.Duration
+	// faults lists the faults in the order of injection.
+	faults []fault
+	// heal lists the indexes of the faults in the order of healing.
+	heal []int
+	hold time.Duration
 }
 
-// schedule draws rounds from a seed. The same seed gives the same schedule on
-// every machine. Which node is "the leader" is only decided when a fault is
-// injected.
+// schedule generates rounds from a seed. The same seed gives the same schedule on every machine. Which node is "the
+// leader" is decided only when a fault is injected.
 type schedule struct {
 	random *rand.Rand
 	nodes  int
-	unseen []*kind // kinds that were not drawn yet; they come first, in random order
+	// unseen holds the kinds that have not been drawn yet, in random order. They are drawn first.
+	unseen []*kind
 }
 
 func newSchedule(seed uint64, nodes int) *schedule {
@@ -54,9 +56,8 @@ func (s *schedule) next() round {
 	return r
 }
 
-// draw returns a kind of a free class: one that was not drawn yet, or else a
-// random one by weight. Processes and networks are drawn twice as often as clocks
-// and disks.
+// draw returns a kind whose class is not taken. It prefers a kind that has not been drawn yet, and otherwise picks one
+// by weight. Process and network faults are twice as likely as clock and disk faults.
 func (s *schedule) draw(taken map[class]bool) *kind {
 	for i, k := range s.unseen {
 		if !taken[k.class] {
@@ -82,8 +83,8 @@ func (s *schedule) draw(taken map[class]bool) *kind {
 	return all[s.random.IntN(len(all))]
 }
 
-// TestSchedule: a seed always gives the same rounds, different seeds give
-// different ones, and every kind of fault appears soon.
+// TestSchedule checks that a seed always gives the same rounds, that different seeds give different rounds, and that
+// every kind of fault appears soon.
 func TestSchedule(t *testing.T) {
 	const rounds = 40
 	draw := func(seed uint64) (names []string) {

@@ -18,17 +18,18 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestServiceRestarts: by the unit's rules, systemd starts a node again after whatever ends it but a
-// stop and settings that cannot work.
+// TestServiceRestarts checks that the systemd unit restarts a node after any exit, except after a requested stop or
+// invalid settings.
 func TestServiceRestarts(t *testing.T) {
 	unit := readUnit(t)
 	port := porttest.Block(t)
-	works := []string{"--name", "n1", "--listen", fmt.Sprintf("127.0.0.1:%d", port), "--data-dir"}
+	validArgs := []string{"--name", "n1", "--listen", fmt.Sprintf("127.0.0.1:%d", port), "--data-dir"}
 	const started = "flotilla: waiting for init"
 	for _, test := range []struct {
 		what     string
 		settings chaos.Settings
-		args     []string // instead of those that work
+		// args, if set, replaces validArgs.
+		args     []string
 		signal   syscall.Signal
 		says     string
 		restarts bool
@@ -51,7 +52,7 @@ func TestServiceRestarts(t *testing.T) {
 			}
 			args := test.args
 			if args == nil {
-				args = append(slices.Clip(works), filepath.Join(dir, "data"))
+				args = append(slices.Clip(validArgs), filepath.Join(dir, "data"))
 			}
 			line := slices.Concat(unit["Environment"], []string{chaos.Environment + "=" + control, binary, "start"}, args)
 			p := processes.Launch(t, "env", "n1", line...)
@@ -70,7 +71,7 @@ func TestServiceRestarts(t *testing.T) {
 	}
 }
 
-// readUnit returns the settings of the systemd unit. Each may be there several times.
+// readUnit returns the settings of the systemd unit. A setting may occur several times.
 func readUnit(t *testing.T) map[string][]string {
 	text, err := os.ReadFile("../../deploy/flotilla.service")
 	if err != nil {
@@ -88,7 +89,7 @@ func readUnit(t *testing.T) map[string][]string {
 	return unit
 }
 
-// restarts decides as systemd does with Restart=on-failure (systemd.service(5)).
+// restarts reports whether systemd would restart the process under Restart=on-failure; see systemd.service(5).
 func restarts(t *testing.T, unit map[string][]string, ended *os.ProcessState) bool {
 	status := ended.Sys().(syscall.WaitStatus)
 	if status.Signaled() {

@@ -21,9 +21,9 @@ func (t *tally) add(e effect) {
 	switch e {
 	case applied:
 		t.ok++
-	case without:
+	case notApplied:
 		t.failed++
-	case open:
+	case uncertain:
 		t.unknown++
 	}
 }
@@ -38,9 +38,11 @@ func (t *tally) plus(o tally) {
 type counter struct {
 	key string
 
-	mu       sync.Mutex // guards what follows
-	done     tally
-	heard    map[int64]bool // answers received
+	// mu guards the fields below.
+	mu   sync.Mutex
+	done tally
+	// seen holds the results that increments have returned.
+	seen     map[int64]bool
 	problems []string
 }
 
@@ -49,26 +51,26 @@ func (c *counter) work(ctx context.Context, w writer) {
 	last := int64(0)
 	for ctx.Err() == nil {
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
-		answer, heard, e := w.incr(opCtx, c.key)
+		response, known, e := w.incr(opCtx, c.key)
 		cancel()
 		c.mu.Lock()
 		c.done.add(e)
-		if heard {
-			if c.heard[answer] {
-				c.problems = append(c.problems, fmt.Sprintf("two increments of %s returned %d", c.key, answer))
+		if known {
+			if c.seen[response] {
+				c.problems = append(c.problems, fmt.Sprintf("two increments of %s returned %d", c.key, response))
 			}
-			if answer <= last {
-				c.problems = append(c.problems, fmt.Sprintf("an increment of %s returned %d after an earlier one of the same client had returned %d", c.key, answer, last))
+			if response <= last {
+				c.problems = append(c.problems, fmt.Sprintf("an increment of %s returned %d after an earlier one of the same client had returned %d", c.key, response, last))
 			}
-			c.heard[answer] = true
-			last = answer
+			c.seen[response] = true
+			last = response
 		}
 		c.mu.Unlock()
-		sleep(ctx, think)
+		sleep(ctx, thinkTime)
 	}
 }
 
-// check compares the stored value with the answers.
+// check compares the stored value with the responses.
 func (c *counter) check(ctx context.Context, get getter) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +83,7 @@ func (c *counter) check(ctx context.Context, get getter) []string {
 	case value < c.done.ok:
 		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged increments: %d are lost", c.key, value, c.done.ok, c.done.ok-value))
 	case value > c.done.ok+c.done.unknown:
-		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged and %d unknown increments: %d took effect twice, or although the answer said that they had not",
+		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged and %d unknown increments: %d took effect twice, or although the response said that they had not",
 			c.key, value, c.done.ok, c.done.unknown, value-c.done.ok-c.done.unknown))
 	}
 	return problems
@@ -90,16 +92,19 @@ func (c *counter) check(ctx context.Context, get getter) []string {
 // getter reads a key. It returns "" if the key does not exist.
 type getter func(ctx context.Context, key string) (string, error)
 
-// list is a key to which several clients append tokens. Each client uses its own
-// numbers. When the key's value gets long, a new key is used.
+// list is a key to which several clients append tokens. Each client numbers its own tokens. When the value gets long,
+// the list continues in a new key.
 type list struct {
 	prefix string
 
-	mu     sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu     sync.Mutex
 	done   tally
 	tokens map[token]effect
-	fresh  int // number of the current key
-	length int // tokens in the current key
+	// part is the number of the current key.
+	part int
+	// length counts the tokens in the current key.
+	length int
 }
 
 type token struct {
@@ -115,10 +120,12 @@ func (t token) String() string { return fmt.Sprintf("%d.%d ", t.client, t.number
 func (l *list) next(client, number int) token {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.length++; l.length > listTokensMax {
-		l.fresh, l.length = l.fresh+1, 1
+	l.length++
+	if l.length > listTokensMax {
+		l.part++
+		l.length = 1
 	}
-	return token{fmt.Sprintf("%s%d", l.prefix, l.fresh), client, number}
+	return token{fmt.Sprintf("%s%d", l.prefix, l.part), client, number}
 }
 
 // work appends to the list as one client.
@@ -132,18 +139,17 @@ func (l *list) work(ctx context.Context, w writer, client int) {
 		l.tokens[t] = e
 		l.done.add(e)
 		l.mu.Unlock()
-		sleep(ctx, think)
+		sleep(ctx, thinkTime)
 	}
 }
 
-// check reads the lists. Each acknowledged token must be there once, none may be
-// there twice, none that had no effect may be there, and the acknowledged tokens
-// of a client must be in their order.
+// check reads the lists. Every acknowledged token must be present, no token may appear twice, and no rejected token
+// may appear. A client's acknowledged tokens must be in order.
 func (l *list) check(ctx context.Context, get getter) (problems []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	found := make(map[token]int)
-	for i := range l.fresh + 1 {
+	for i := range l.part + 1 {
 		key := fmt.Sprintf("%s%d", l.prefix, i)
 		text, err := get(ctx, key)
 		if err != nil {
@@ -161,8 +167,8 @@ func (l *list) check(ctx context.Context, get getter) (problems []string) {
 			switch {
 			case !appended:
 				problems = append(problems, fmt.Sprintf("list %s contains %v, which nobody appended", key, t))
-			case e == without:
-				problems = append(problems, fmt.Sprintf("list %s contains %v, although the answer said that it had no effect", key, t))
+			case e == notApplied:
+				problems = append(problems, fmt.Sprintf("list %s contains %v, although the response said that it had no effect", key, t))
 			case e == applied && t.number < last[t.client]:
 				problems = append(problems, fmt.Sprintf("list %s contains %v after %d of the same client", key, t, last[t.client]))
 			}
@@ -182,12 +188,12 @@ func (l *list) check(ctx context.Context, get getter) (problems []string) {
 	return problems
 }
 
-// bank is a set of accounts in one shard. Transactions move money between them,
-// so their sum must be the same at any time.
+// bank is a set of accounts in one shard. Transactions move money between them, so their total must never change.
 type bank struct {
 	prefix string
 
-	mu       sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu       sync.Mutex
 	done     tally
 	problems []string
 }
@@ -208,7 +214,7 @@ func (b *bank) work(ctx context.Context, c *client.Client, name int) {
 		b.mu.Lock()
 		b.done.add(effectOf(err))
 		b.mu.Unlock()
-		sleep(ctx, think)
+		sleep(ctx, thinkTime)
 	}
 }
 
@@ -220,7 +226,7 @@ func (b *bank) transfer(ctx context.Context, c *client.Client, from, to int, amo
 		return b.open(ctx, c)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", errWithout, err)
+		return fmt.Errorf("%w: %w", errNoEffect, err)
 	}
 	if from == to || balances[from] < amount {
 		return nil
@@ -281,10 +287,10 @@ func (b *bank) check(ctx context.Context, c *client.Client) []string {
 	return b.problems
 }
 
-// readPatiently returns a getter that retries until it gets an answer.
-func readPatiently(c *client.Client) getter {
+// readWithRetries returns a getter that retries until it gets a response.
+func readWithRetries(c *client.Client) getter {
 	return func(ctx context.Context, key string) (value string, err error) {
-		err = patiently(ctx, func() error {
+		err = withRetries(ctx, func() error {
 			item, err := c.Get(ctx, key)
 			value = string(item.Value)
 			if errors.Is(err, client.ErrNotFound) {
@@ -296,8 +302,8 @@ func readPatiently(c *client.Client) getter {
 	}
 }
 
-// patiently calls try until it succeeds or ctx ends.
-func patiently(ctx context.Context, try func() error) error {
+// withRetries calls try until it succeeds or ctx ends.
+func withRetries(ctx context.Context, try func() error) error {
 	return wait.Poll(wait.Deadline, func() error {
 		err := try()
 		if err != nil && ctx.Err() != nil {
