@@ -1,5 +1,4 @@
-// Package overlay makes the go command compile changed texts instead of files, so
-// that the work tree is never touched.
+// Package overlay makes the go command compile modified versions of files, without touching the work tree.
 package overlay
 
 import (
@@ -9,11 +8,11 @@ import (
 	"path/filepath"
 )
 
-// Environment is the variable with the file for -overlay, for tests that build the product themselves.
+// Environment names the variable that holds the file for -overlay. Tests that build flotilla themselves read it.
 const Environment = "FLOTILLA_OVERLAY"
 
-// Write puts texts, by the absolute paths of the files that they stand for, into
-// dir, and returns the file for go's -overlay.
+// Write stores replacement texts in dir, and returns the file to pass to go's -overlay flag. texts is keyed by the
+// absolute paths of the files to replace.
 func Write(dir string, texts map[string]string) (string, error) {
 	replace := make(map[string]string)
 	for path, text := range texts {

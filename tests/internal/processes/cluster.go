@@ -40,20 +40,20 @@ func Product(t testing.TB) string {
 // Cluster is a cluster whose nodes are processes on loopback.
 type Cluster struct {
 	*cluster.Cluster
-	// Binary runs the nodes and the commands. If it is empty, the Product does.
+	// Binary is the program for nodes and commands. If it is empty, [Product] is used.
 	Binary string
 	// Adjust may change the command line of a node before each start. The first word is the binary.
 	Adjust func(i int, line []string) []string
-	// Flags are added to the commands of Run, and to flotilla init.
+	// Flags are added to the commands that Run starts, and to flotilla init.
 	Flags []string
-	// Output has files for the output of some nodes. The harness cannot see when these are ready.
+	// Output redirects the output of some nodes to files. The harness cannot tell when those nodes are ready.
 	Output map[int]*os.File
 
 	t    testing.TB
 	last map[int]*Process
 }
 
-// New returns a cluster of nodes that are still to be started.
+// New returns a cluster whose nodes have not been started yet.
 func New(t testing.TB, nodes int) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t, last: make(map[int]*Process)}
@@ -64,7 +64,7 @@ func New(t testing.TB, nodes int) *Cluster {
 	return c
 }
 
-// Found returns a new cluster that has settled.
+// Found starts a new cluster and waits until it has settled.
 func Found(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
 	c := New(t, nodes)
@@ -72,7 +72,7 @@ func Found(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	return c
 }
 
-// Process returns the last process of a node.
+// Process returns the most recent process of a node.
 func (c *Cluster) Process(i int) *Process { return c.last[i] }
 
 func (c *Cluster) binary() string {
@@ -83,7 +83,7 @@ func (c *Cluster) binary() string {
 	return c.Binary
 }
 
-// StartAll starts the nodes that do not run, and does not wait for them.
+// StartAll starts all nodes that are not running. It does not wait for them.
 func (c *Cluster) StartAll() {
 	c.t.Helper()
 	for i := range c.Nodes {
@@ -93,7 +93,7 @@ func (c *Cluster) StartAll() {
 	}
 }
 
-// KillAll kills the nodes that run.
+// KillAll kills all running nodes.
 func (c *Cluster) KillAll() {
 	c.t.Helper()
 	for _, i := range c.Running() {
@@ -101,7 +101,8 @@ func (c *Cluster) KillAll() {
 	}
 }
 
-// Args completes the arguments of a command. It goes to all nodes, unless args has --server.
+// Args adds [Cluster.Flags] to the arguments of a command. Unless args has --server, it also adds the addresses of all
+// nodes.
 func (c *Cluster) Args(args ...string) []string {
 	line := append(append([]string(nil), c.Flags...), args...)
 	if !strings.Contains(strings.Join(args, " "), "--server") {
@@ -116,13 +117,13 @@ func (c *Cluster) Begin(args ...string) *Command {
 	return Begin(c.t, c.binary(), c.Args(args...)...)
 }
 
-// Run runs a command with [Cluster.Args] to its end.
+// Run runs a command with [Cluster.Args], and waits for it to exit.
 func (c *Cluster) Run(args ...string) (stdout, stderr string, code int) {
 	c.t.Helper()
 	return c.Begin(args...).Wait(wait.Deadline)
 }
 
-// Must is Run for a command that has to succeed.
+// Must is like Run, but fails the test unless the command succeeds.
 func (c *Cluster) Must(args ...string) (stdout string) {
 	c.t.Helper()
 	stdout, stderr, code := c.Run(args...)
@@ -135,7 +136,7 @@ func (c *Cluster) Must(args ...string) (stdout string) {
 // Redis returns a client of a node's Redis port; see goredis.At.
 func (c *Cluster) Redis(i int) *redis.Client { return goredis.At(c.t, c.Cluster, i) }
 
-// RedisWith is Redis with the given address, login and certificates.
+// RedisWith is like Redis, but takes the address, login and certificates from o.
 func (c *Cluster) RedisWith(o redis.Options) *redis.Client { return goredis.With(c.t, c.Cluster, o) }
 
 // backend implements cluster.Backend.
@@ -174,7 +175,7 @@ func (b backend) Init(shape cluster.Shape) {
 	for i := range b.Nodes {
 		b.last[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
-	shape.Groups = cmp.Or(shape.Groups, 4) // without the flag, the number would not be fixed
+	shape.Groups = cmp.Or(shape.Groups, 4) // without --groups, the planner could change the number
 	b.Must(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
 }
 

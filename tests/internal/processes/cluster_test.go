@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// TestTheHarness: what the harness calls settled is a cluster that an operator's check accepts.
+// TestTheHarness checks that a cluster which the harness considers settled also passes flotilla status --check.
 func TestTheHarness(t *testing.T) {
 	c := Found(t, 3, cluster.Shape{Shards: 16})
 	c.Must("status", "--check")
@@ -28,7 +28,7 @@ func TestTheHarness(t *testing.T) {
 	}
 }
 
-// TestTheHarnessWithDev: all nodes end and start together, and keep their data.
+// TestTheHarnessWithDev checks that all nodes of flotilla dev stop and start together, and keep their data.
 func TestTheHarnessWithDev(t *testing.T) {
 	c := FoundDev(t, 3, cluster.Shape{Shards: 16})
 	c.Must("put", "key", "value")

@@ -10,11 +10,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 )
 
-// devPortsOfNode is the distance between the ports of two nodes of flotilla dev.
+// devPortsOfNode is the distance between the base ports of two nodes of flotilla dev.
 const devPortsOfNode = 10
 
-// NewDev returns a cluster that flotilla dev runs, and that StartAll has still to start. Its nodes are
-// one process: to start, kill or stop any of them does that to all. The shape cannot have Replicas.
+// NewDev returns a cluster that runs under flotilla dev. Call StartAll to start it. Its nodes share one process, so
+// starting, killing or stopping one of them affects all. The shape must not set Replicas.
 func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
 	if nodes*devPortsOfNode > porttest.DevPorts+1 {
@@ -31,7 +31,7 @@ func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	return c
 }
 
-// FoundDev is NewDev for a cluster that runs and has settled.
+// FoundDev is like NewDev, but also starts the cluster and waits until it has settled.
 func FoundDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
 	c := NewDev(t, nodes, shape)
@@ -63,7 +63,7 @@ func (b *devBackend) Launch(int) cluster.Life {
 	return b
 }
 
-// Init has nothing to do: flotilla dev makes its cluster by itself.
+// Init does nothing, because flotilla dev initializes its cluster itself.
 func (*devBackend) Init(cluster.Shape) {}
 
 func (b *devBackend) Runs() bool   { return life{b.last[0]}.Runs() }

@@ -17,17 +17,20 @@ import (
 	"time"
 )
 
-// Process is one running flotilla with what it printed.
+// Process is a running program, together with its output.
 type Process struct {
-	Name   string
-	Cmd    *exec.Cmd
-	Exited chan struct{} // closed when the process has ended
+	Name string
+	Cmd  *exec.Cmd
+	// Exited is closed when the process has exited.
+	Exited chan struct{}
 
 	t testing.TB
 
-	mu    sync.Mutex // guards what stands below
+	// mu guards the fields below.
+	mu    sync.Mutex
 	lines []string
-	grown chan struct{} // closed and replaced at each line
+	// grown is closed and replaced whenever a line is added.
+	grown chan struct{}
 }
 
 // Launch starts the binary at path with args. It is killed when the test ends.
@@ -52,7 +55,7 @@ func Launch(t testing.TB, path, name string, args ...string) *Process {
 	readers.Go(func() { p.read(stderr) })
 	go func() {
 		readers.Wait()
-		p.Cmd.Wait() // its outcome is in ProcessState
+		p.Cmd.Wait() // the result is in ProcessState
 		close(p.Exited)
 	}()
 	t.Cleanup(func() {
@@ -64,7 +67,7 @@ func Launch(t testing.TB, path, name string, args ...string) *Process {
 	return p
 }
 
-// LaunchTo is Launch with the output going to a file, such as a pipe that the test reads.
+// LaunchTo is like Launch, but sends the output to a file, such as a pipe that the test reads.
 func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Process {
 	t.Helper()
 	p := &Process{t: t, Name: name, Cmd: exec.Command(path, args...), Exited: make(chan struct{}), grown: make(chan struct{})}
@@ -73,7 +76,7 @@ func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Pr
 		t.Fatal(err)
 	}
 	go func() {
-		p.Cmd.Wait() // its outcome is in ProcessState
+		p.Cmd.Wait() // the result is in ProcessState
 		close(p.Exited)
 	}()
 	t.Cleanup(p.Kill)
@@ -83,11 +86,11 @@ func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Pr
 func (p *Process) read(from io.Reader) {
 	scanner := bufio.NewScanner(from)
 	scanner.Buffer(nil, 1<<20)
-	kept := p.keptLog()
-	defer kept.Close()
+	logFile := p.openLog()
+	defer logFile.Close()
 	for scanner.Scan() {
-		if kept != nil {
-			fmt.Fprintln(kept, scanner.Text())
+		if logFile != nil {
+			fmt.Fprintln(logFile, scanner.Text())
 		}
 		p.mu.Lock()
 		p.lines = append(p.lines, scanner.Text())
@@ -97,8 +100,9 @@ func (p *Process) read(from io.Reader) {
 	}
 }
 
-// keptLog opens the file that gets all output, if FLOTILLA_LOGS names a directory for it. Otherwise it returns nil.
-func (p *Process) keptLog() *os.File {
+// openLog opens a file for a copy of all output, in the directory that FLOTILLA_LOGS names. It returns nil if that
+// variable is not set.
+func (p *Process) openLog() *os.File {
 	dir := os.Getenv("FLOTILLA_LOGS")
 	if dir == "" {
 		return nil
@@ -188,7 +192,7 @@ func (p *Process) WaitExit(within time.Duration) (code int) {
 	return p.Cmd.ProcessState.ExitCode()
 }
 
-// Command is one flotilla command that runs beside the test.
+// Command is a command that runs in the background.
 type Command struct {
 	t      testing.TB
 	cmd    *exec.Cmd
@@ -206,7 +210,7 @@ func Begin(t testing.TB, path string, args ...string) *Command {
 		t.Fatal(err)
 	}
 	go func() {
-		c.cmd.Wait() // its outcome is in ProcessState
+		c.cmd.Wait() // the result is in ProcessState
 		close(c.exited)
 	}()
 	t.Cleanup(c.Kill)
@@ -229,7 +233,7 @@ func (c *Command) Runs() bool {
 	}
 }
 
-// Wait waits for the command's end.
+// Wait waits for the command to exit, and returns its output and exit code.
 func (c *Command) Wait(within time.Duration) (stdout, stderr string, code int) {
 	c.t.Helper()
 	select {
@@ -240,7 +244,7 @@ func (c *Command) Wait(within time.Duration) (stdout, stderr string, code int) {
 	return c.out.String(), c.errs.String(), c.cmd.ProcessState.ExitCode()
 }
 
-// Interrupt is Ctrl-C.
+// Interrupt sends SIGINT, as Ctrl-C does.
 func (c *Command) Interrupt() {
 	c.t.Helper()
 	if err := c.cmd.Process.Signal(os.Interrupt); err != nil {

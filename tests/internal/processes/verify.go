@@ -31,7 +31,7 @@ func (c *Cluster) MustVerify() {
 	}
 }
 
-// VerifyRepaired is for a cluster that the test has damaged. It repeats flotilla verify until that finds nothing.
+// VerifyRepaired repeats flotilla verify until it finds no damage. Use it after a test has damaged the cluster.
 func (c *Cluster) VerifyRepaired() error { return c.verify(true) }
 
 func (c *Cluster) verify(damaged bool) error {

@@ -1,14 +1,15 @@
 package releases
 
-// Format is a version of something that is stored or replicated, with the first release that writes it.
+// Format is a version of a stored or replicated format, together with the first release that writes it.
 type Format struct {
-	Const   string // file and constant that has the version
+	// Const names the file and the constant that hold the version.
+	Const   string
 	Version string
 	Release string
 }
 
-// Formats has every format version since the first release. The tests of upgrades open the directories
-// of all releases in All, so each format that a release has written stays readable.
+// Formats lists every format version since the first release. The upgrade tests open the directories of all releases
+// in All, which ensures that every released format stays readable.
 var Formats = []Format{
 	{"raft/membership.go membershipVersion", "1", "0.1.0"},
 	{"raft/membership.go membershipVersionRecovered", "2", "0.1.0"},

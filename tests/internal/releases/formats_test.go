@@ -15,15 +15,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/version"
 )
 
-// formatDirs are the packages that define what is on disks and in logs.
+// formatDirs lists the packages that define on-disk and log formats.
 var formatDirs = []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "internal/base/disk", "internal/keys/mapcodec", "internal/base/protocol",
 	"shardkv/internal/machine", "shardctrler/internal/topology"}
 
-// formatName matches the constants that are versions of formats.
+// formatName matches the names of constants that hold format versions.
 var formatName = regexp.MustCompile(`^(highest|format|\w*(Version|Format|WithLevel)(Recovered)?)$`)
 
-// TestEveryFormatHasARelease: a format version that is new in the source needs a row in Formats, and the
-// release that writes it one in All as soon as it is out. Only then the tests of upgrades open its
+// TestEveryFormatHasARelease checks that every format version in the source has a row in Formats, and that the release
+// that writes it is in All once it is published. Otherwise the upgrade tests would not open that release's
 // directories.
 func TestEveryFormatHasARelease(t *testing.T) {
 	found := make(map[string]bool)
@@ -52,7 +52,7 @@ func constants(t *testing.T, dir string) map[string]string {
 	values := make(map[string]string)
 	for _, name := range goFiles(t, filepath.Join(Root(t), dir)) {
 		if built, err := build.Default.MatchFile(filepath.Split(name)); err != nil || !built {
-			continue // a variant for tests
+			continue // the file is built only with a test tag
 		}
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		if err != nil {

@@ -1,8 +1,8 @@
-// Package releases builds earlier releases from the history of the repository, for tests that run
-// them beside the present build.
+// Package releases builds earlier releases from the repository's history, for tests that run them alongside the
+// current build.
 //
-// What it has built is kept in the user's cache directory, by commit. A release is built with the
-// flags of the environment, so it shares compiled dependencies with the present build.
+// Builds are cached by commit in the user's cache directory. A release is built with the environment's flags, so it
+// shares compiled dependencies with the current build.
 package releases
 
 import (
@@ -26,11 +26,11 @@ import (
 type Release struct {
 	Version string
 	Commit  string
-	Level   uint32 // the highest feature level that it supports
+	// Level is the highest feature level that the release supports.
+	Level uint32
 }
 
-// All has every release, the oldest first. A new release is one more row here, and all tests of
-// upgrades run for it as well.
+// All lists every release, oldest first. Adding a row makes all upgrade tests cover that release.
 var All = []Release{
 	{Version: "0.1.0", Commit: "334dac6d271754322139b44aff6889f52289d7d5", Level: 1},
 	{Version: "0.2.0", Commit: "2c6c574ac6a362dbb2cb3f9fa5997820bb9f22c4", Level: 2},
@@ -38,11 +38,11 @@ var All = []Release{
 	{Version: "0.4.0", Commit: "fb908509724f78c2769f2b707d6975a5e99251ce", Level: 4},
 }
 
-// building lets tests that run at the same time build a release once.
+// building prevents concurrent tests from building the same release twice.
 var building sync.Mutex
 
-// Binary returns the path of the release's flotilla. It skips the test if the release cannot be
-// had from here. tags are build tags.
+// Binary returns the path of the release's flotilla binary, built with the given tags. It skips the test if the
+// release's source is not available.
 func (r Release) Binary(t testing.TB, tags ...string) string {
 	t.Helper()
 	building.Lock()
@@ -51,7 +51,7 @@ func (r Release) Binary(t testing.TB, tags ...string) string {
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
-	// Another process may build it at the same time. Each renames a complete binary.
+	// Another process may be building the same binary, so build to a temporary name and rename.
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
 	compile(t, r.Source(t), "-tags="+strings.Join(tags, ","), "-o", fresh, "./cmd/flotilla")
 	if err := os.Rename(fresh, path); err != nil {
@@ -60,17 +60,16 @@ func (r Release) Binary(t testing.TB, tags ...string) string {
 	return path
 }
 
-// Program builds the main package in dir as if it were a part of the release, so that it uses the
-// release's client. The packages in with, directories below the root of the repository, are taken
-// from the present tree.
+// Program builds the main package in dir as if it were part of the release, so that it uses the release's client. with
+// lists packages to take from the current tree instead, as directories relative to the repository's root.
 func (r Release) Program(t testing.TB, dir string, with ...string) string {
 	t.Helper()
 	source, root := r.Source(t), Root(t)
-	const place = "tests/program"
+	const programDir = "tests/program"
 	texts := make(map[string]string)
-	read(t, dir, filepath.Join(source, place), texts)
+	read(t, dir, filepath.Join(source, programDir), texts)
 	for _, name := range with {
-		// A file that the present tree does not have any more must not be compiled either.
+		// Blank out the release's files, because the current tree may no longer have some of them.
 		for _, old := range goFiles(t, filepath.Join(source, name)) {
 			texts[old] = "package " + filepath.Base(name) + "\n"
 		}
@@ -82,11 +81,11 @@ func (r Release) Program(t testing.TB, dir string, with ...string) string {
 		t.Fatal(err)
 	}
 	path := filepath.Join(temporary, filepath.Base(dir)+"-"+r.Version)
-	compile(t, source, "-overlay", replaced, "-o", path, "./"+place)
+	compile(t, source, "-overlay", replaced, "-o", path, "./"+programDir)
 	return path
 }
 
-// Root returns the root of the repository, also to tests that have a module of their own.
+// Root returns the root of the repository. It also works for tests in a separate module.
 func Root(t testing.TB) string {
 	t.Helper()
 	dir, err := os.Getwd()
@@ -105,7 +104,7 @@ func Root(t testing.TB) string {
 
 func compile(t testing.TB, dir string, args ...string) {
 	t.Helper()
-	// Without -pgo, go build would use the release's own profile, and compile all dependencies anew for it.
+	// Without -pgo, go build would use the release's own profile, and recompile all dependencies for it.
 	flags, err := exec.Command("go", "env", "GOFLAGS").Output()
 	if err != nil {
 		t.Fatalf("go env GOFLAGS: %v", err)
@@ -121,7 +120,7 @@ func compile(t testing.TB, dir string, args ...string) {
 	}
 }
 
-// read adds the Go files of a directory, without its tests, as if they were in the directory to.
+// read adds the non-test Go files in the directory from to texts, under paths in the directory to.
 func read(t testing.TB, from, to string, texts map[string]string) {
 	t.Helper()
 	for _, name := range goFiles(t, from) {
@@ -147,8 +146,8 @@ func goFiles(t testing.TB, dir string) (names []string) {
 	return names
 }
 
-// Source returns the directory with the release's source, which must not be changed. It skips the test
-// if the release cannot be had from here.
+// Source returns the directory with the release's source, which must not be modified. It skips the test if the source
+// is not available.
 func (r Release) Source(t testing.TB) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
@@ -171,7 +170,7 @@ func (r Release) Source(t testing.TB) string {
 	if err := errors.Join(extract(archive, fresh), os.Mkdir(filepath.Join(fresh, "bin"), 0o755)); err != nil {
 		t.Fatal(err)
 	}
-	// Another test may have been faster, and then its directory stays.
+	// If another test has created the directory first, keep that one.
 	if err := os.Rename(fresh, dir); err != nil && !errors.Is(err, fs.ErrExist) {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 // Compare waits until all replicas of each group hold the same keys, values and versions, and
 // returns the number of keys. All nodes must run, and clients must have stopped.
 //
-// It waits because a shard or a replica may move, and a write without an answer may still be
-// applied. A real difference does not go away.
+// It retries because a shard or a replica may be moving, and a write with an unknown outcome may still be applied. A
+// real difference does not go away.
 func Compare(c *cluster.Cluster) (keys int, err error) {
 	err = wait.Poll(wait.Deadline, func() error {
 		keys = 0

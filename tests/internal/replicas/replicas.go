@@ -1,5 +1,4 @@
-// Package replicas reads what the replicas of one node hold, each from its own
-// state, so that tests can compare nodes.
+// Package replicas reads the local state of a node's replicas, so that tests can compare nodes.
 package replicas
 
 import (
@@ -17,9 +16,8 @@ type Shard struct {
 	Group uint64 `json:"group"`
 }
 
-// Digest hashes all keys, values and versions as the replicas of one node hold
-// them: follower reads, which that node answers from its own state once it has
-// applied what its leader had committed.
+// Digest hashes all keys, values and versions in the replicas of one node. It uses follower reads, which the node
+// serves from its own state once it has applied all that its leader has committed.
 func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest string, keys int, err error) {
 	hash := sha256.New()
 	for _, s := range shards {
@@ -39,12 +37,11 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 	return fmt.Sprintf("%x", hash.Sum(nil)), keys, nil
 }
 
-// leaderWithin is how long a replica may be without a leader. One that does not
-// serve for longer is not there, or not any more.
+// leaderWithin is how long a replica may be without a leader. If it fails to serve for longer, it is assumed not to
+// exist on that node.
 const leaderWithin = 10 * time.Second
 
-// page reads one page of a shard. Only a replica that has lost its leader for a
-// short time is asked again.
+// page reads one page of a shard. It retries only while the replica is briefly without a leader.
 func page(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*flotillav1.Result, error) {
 	began := time.Now()
 	for {
@@ -60,7 +57,7 @@ func page(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*
 	}
 }
 
-// FollowerScan asks for the page of a shard that begins at a key.
+// FollowerScan returns a request for the page of a shard that begins at start.
 func FollowerScan(s Shard, start []byte) *flotillav1.Request {
 	return &flotillav1.Request{
 		Shard: s.Shard, Group: s.Group, Follower: true,
