@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// upgradeStatus is the JSON of flotilla upgrade status.
+// upgradeStatus is the JSON output of flotilla upgrade status.
 type upgradeStatus struct {
 	Level, Next uint32
 	WaitingFor  []string `json:"waiting_for"`
@@ -33,30 +33,31 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	return s
 }
 
-// refusesToFinish requires that upgrade finish names what is in the way, and changes nothing.
-// After a release of the present feature level there is nothing to finish, and so nothing in the way.
-func (c *mixedCluster) refusesToFinish(level uint32, names string) {
+// refusesToFinish checks that upgrade finish fails with a message that contains blocker, and changes nothing. If level
+// is already the highest, there is nothing to finish, and the command must succeed.
+func (c *mixedCluster) refusesToFinish(level uint32, blocker string) {
 	c.t.Helper()
 	if level == protocol.Highest {
 		c.Must("upgrade", "finish")
 		return
 	}
 	_, stderr, code := c.Run("upgrade", "finish", "--timeout", "5s")
-	if code == 0 || !strings.Contains(stderr, names) {
-		c.t.Errorf("upgrade finish: exit %d, want a refusal that names %s: %s", code, names, stderr)
+	if code == 0 || !strings.Contains(stderr, blocker) {
+		c.t.Errorf("upgrade finish: exit %d, want a refusal that names %s: %s", code, blocker, stderr)
 	}
 	s := c.upgradeStatus()
-	if s.Level != level || !strings.Contains(strings.Join(s.WaitingFor, "; "), names) {
-		c.t.Errorf("upgrade status: %+v, want level %d and that it waits for %s", s, level, names)
+	if s.Level != level || !strings.Contains(strings.Join(s.WaitingFor, "; "), blocker) {
+		c.t.Errorf("upgrade status: %+v, want level %d and that it waits for %s", s, level, blocker)
 	}
 	c.t.Logf("%s", strings.TrimSpace(stderr))
 }
 
-// TestBrokenOff stops an upgrade half-way: one node still runs the release, one is away during the whole
-// upgrade, one is dead for good, and the command that finishes the upgrade and the node that leads it are
-// killed. Each time the cluster serves and says what it waits for, and the upgrade can be completed. A
-// node that is started with the release afterwards names the release to start instead, unless the
-// release has the present feature level: then it runs.
+// TestBrokenOff interrupts an upgrade in several ways. One node still runs the old release, one is down for the whole
+// upgrade, and one is lost for good. Later, upgrade finish and the first node that obeys it are killed. In each case
+// the cluster must serve and say what it is waiting for, and the upgrade must be able to complete.
+//
+// If a node is then started with the old release, it must say that it needs a newer one. The exception is a release
+// with the current feature level, which must run.
 func TestBrokenOff(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, r releases.Release) { brokenOff(t, released(t, r), present(t)) })
@@ -72,7 +73,7 @@ func brokenOff(t *testing.T, old, now build) {
 	t.Log("a node is dead for good")
 	c.Kill(4)
 	c.refusesToFinish(old.level, "n5")
-	c.waitSuccess("node", "remove", "n5", "--server", c.GRPC(0)) // as soon as it counts as down
+	c.waitSuccess("node", "remove", "n5", "--server", c.GRPC(0)) // succeeds once the node is marked down
 	c.Nodes = c.Nodes[:4]
 	c.waitHealthy()
 
@@ -89,7 +90,7 @@ func brokenOff(t *testing.T, old, now build) {
 
 	if old.level < now.level {
 		c.finishWithKills(old, d)
-		c.refuses(old, 0)
+		c.wantStartRefused(old, 0)
 		c.refusesNewNode(old)
 	} else {
 		c.Must("upgrade", "finish")
@@ -113,7 +114,8 @@ func (c *mixedCluster) finishWithKills(old build, d *content) {
 	t.Logf("%s was killed when its files were prepared; now %+v", c.Nodes[first].Name, c.upgradeStatus())
 	c.start(first, now)
 	c.WaitReady(first)
-	wait.NoError(t, func() error { // without another command
+	// The upgrade must complete without another command.
+	wait.NoError(t, func() error {
 		if s := c.upgradeStatus(); s.Level <= old.level || len(s.WaitingFor) > 0 {
 			return fmt.Errorf("the upgrade does not complete itself: %+v", s)
 		}
@@ -126,7 +128,7 @@ func (c *mixedCluster) finishWithKills(old build, d *content) {
 	}
 }
 
-// firstPrepared waits until a node has prepared its files for a higher feature level than level, and returns it.
+// firstPrepared waits until a node has prepared its files for a feature level above level, and returns that node.
 func (c *mixedCluster) firstPrepared(level uint32) int {
 	c.t.Helper()
 	first := -1
@@ -140,25 +142,25 @@ func (c *mixedCluster) firstPrepared(level uint32) int {
 	return first
 }
 
-// wrongWords must not be in what a node says about data that only needs a newer build.
+// wrongWords matches words that a node must not use for data that merely needs a newer build.
 var wrongWords = regexp.MustCompile(`(?i)damage|corrupt|malformed|delete|panic|something else`)
 
-// refuses starts a node with a release that cannot open its data any more.
-func (c *mixedCluster) refuses(b build, i int) {
+// wantStartRefused restarts a node with a release that can no longer open its data, and checks the error.
+func (c *mixedCluster) wantStartRefused(b build, i int) {
 	c.t.Helper()
 	c.Stop(i)
 	c.start(i, b)
 	code := c.Process(i).WaitExit(wait.Deadline)
-	said := c.Process(i).Tail(20)
-	if code == 0 || !strings.Contains(said, "newer") || wrongWords.MatchString(said) {
-		c.t.Errorf("%s after the upgrade is finished: exit %d; want that its data needs a newer version:\n%s", b.name, code, said)
+	output := c.Process(i).Tail(20)
+	if code == 0 || !strings.Contains(output, "newer") || wrongWords.MatchString(output) {
+		c.t.Errorf("%s after the upgrade is finished: exit %d; want that its data needs a newer version:\n%s", b.name, code, output)
 	}
-	c.t.Logf("%s", said)
+	c.t.Logf("%s", output)
 	c.start(i, present(c.t))
 	c.WaitReady(i)
 }
 
-// refusesNewNode starts a new node of a release that the cluster no longer works with.
+// refusesNewNode checks that the cluster refuses a new node that runs an outdated release.
 func (c *mixedCluster) refusesNewNode(b build) {
 	c.t.Helper()
 	i := c.Add()

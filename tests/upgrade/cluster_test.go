@@ -15,12 +15,13 @@ import (
 
 // build is one build of the product.
 type build struct {
-	name  string
-	path  string
-	level uint32 // the highest feature level that it supports
+	name string
+	path string
+	// level is the highest feature level that the build supports.
+	level uint32
 }
 
-// present is the build under test.
+// present returns the build under test.
 func present(t testing.TB) build {
 	t.Helper()
 	return build{name: "present", path: processes.Product(t), level: protocol.Highest}
@@ -31,27 +32,28 @@ func released(t testing.TB, r releases.Release) build {
 	return build{name: r.Version, path: r.Binary(t), level: r.Level}
 }
 
-// mixedCluster has nodes that may be of different builds. Commands are those of the present build.
+// mixedCluster is a cluster whose nodes may run different builds. Commands use the current build.
 type mixedCluster struct {
 	*processes.Cluster
-	t      testing.TB
-	builds map[int]build // of each node's last start
+	t testing.TB
+	// builds holds the build with which each node was last started.
+	builds map[int]build
 }
 
-// newCluster starts a node for each build. The command of the first build makes a cluster of them.
+// newCluster starts one node for each build, and initializes the cluster with the first build's command.
 func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster {
 	t.Helper()
 	c := &mixedCluster{Cluster: processes.New(t, len(builds)), t: t, builds: make(map[int]build)}
 	c.Adjust = func(i int, line []string) []string { return append([]string{c.builds[i].path}, line[1:]...) }
 	for i, b := range builds {
-		c.Nodes[i].Zone = string(rune('a' + i%3)) // so reads go to followers of either build
+		c.Nodes[i].Zone = string(rune('a' + i%3)) // with zones, reads go to followers of either build
 		c.start(i, b)
 	}
 	c.as(builds[0], func() { c.Found(len(builds), shape) })
 	return c
 }
 
-// as calls do, whose commands are those of a build.
+// as calls do with build b as the binary for commands.
 func (c *mixedCluster) as(b build, do func()) {
 	c.t.Helper()
 	c.Binary = b.path
@@ -75,8 +77,8 @@ func (c *mixedCluster) restart(i int, b build) {
 	c.WaitReady(i)
 }
 
-// waitHealthy does what docs/upgrading.md asks for between two nodes. Unlike Settle, it does not
-// wait for shards that move.
+// waitHealthy runs the check that docs/upgrading.md requires between two restarts. Unlike Settle, it does not wait for
+// shard moves.
 func (c *mixedCluster) waitHealthy() {
 	c.t.Helper()
 	c.waitSuccess("status", "--check")
@@ -91,7 +93,7 @@ func (c *mixedCluster) waitSuccess(args ...string) {
 	})
 }
 
-// verify completes the upgrade, and requires that flotilla verify finds no damage in what earlier releases have written.
+// verify completes the upgrade, and checks that flotilla verify finds no damage in the data of earlier releases.
 func (c *mixedCluster) verify() {
 	c.t.Helper()
 	for i := range c.Nodes {
@@ -103,7 +105,7 @@ func (c *mixedCluster) verify() {
 	c.MustVerify()
 }
 
-// sameReplicas requires that the replicas of each group hold the same keys, values and versions.
+// sameReplicas checks that the replicas of each group hold the same keys, values and versions.
 func (c *mixedCluster) sameReplicas() {
 	c.t.Helper()
 	keys, err := replicas.Compare(c.Cluster.Cluster)

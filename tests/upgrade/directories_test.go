@@ -24,9 +24,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestDirectories has a release fill the data directories of a cluster. Then all nodes stop at once while
-// shards move and a new replica is being made, and start with the other build, there and back. Each time
-// every key is there, a write that is sent again gets its first answer, and the moves go on.
+// TestDirectories has an old release fill the data directories of a cluster. It then repeatedly stops all nodes at
+// once and starts them with the other build, while shards move and a new replica is being created. After each switch,
+// every key must be present, a retried write must get its original response, and the moves must continue.
 func TestDirectories(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
@@ -84,7 +84,7 @@ func (c *mixedCluster) restartAll(signal syscall.Signal, b build) {
 	}
 }
 
-// movesNow says in which phases moves are.
+// movesNow counts the moves in each phase, for the log.
 func (c *mixedCluster) movesNow() string {
 	phases := make(map[string]int)
 	for _, m := range c.moves() {
@@ -93,26 +93,28 @@ func (c *mixedCluster) movesNow() string {
 	return fmt.Sprintf("moves by phase: %v", phases)
 }
 
-// content is what the test has written, and what the cluster must still know.
+// content is the data that the test has written, which the cluster must keep.
 type content struct {
 	c      *mixedCluster
 	shards int
 	client *client.Client
 
-	items   map[string]client.Item // that must be there
-	gone    []string               // deleted or expired
-	answers []numbered
-	replies []replied
+	// items holds the keys that must exist.
+	items map[string]client.Item
+	// gone lists the keys that were deleted or have expired.
+	gone    []string
+	writes  []numberedWrite
+	replies []expectedReply
 }
 
-// replied is a Redis command that reads, and the reply that it must get.
-type replied struct {
+// expectedReply is a Redis read command and the reply that it must get.
+type expectedReply struct {
 	command []any
 	reply   string
 }
 
-// numbered is a write with its number, and the answer that it got. Sent again, it must get it again.
-type numbered struct {
+// numberedWrite is a write with a session number, and its result. A retry must get the same result.
+type numberedWrite struct {
 	request *flotillav1.Request
 	result  *flotillav1.Result
 }
@@ -122,7 +124,7 @@ func newContent(c *mixedCluster, shards int) *content {
 	return &content{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
 }
 
-// write makes keys of all kinds, and numbered writes.
+// write creates keys of all kinds, and sends numbered writes.
 func (d *content) write() {
 	t, ctx := d.c.t, context.Background()
 	t.Helper()
@@ -164,7 +166,7 @@ func (d *content) write() {
 		key := []byte(fmt.Sprint("counter-", i))
 		q := &flotillav1.Request{
 			Id: uint64(i + 1), Shard: uint64(shardmap.Shard(key, d.shards)),
-			// A session for each write, so that no number has to wait for another.
+			// Each write has its own session, so that none has to wait for another.
 			Session: &flotillav1.Session{ClientId: random.Uint64(), BirthMs: birth, Seq: 1, Lowest: 1},
 			Ops:     []*flotillav1.Op{{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: int64(i + 1)}}}},
 		}
@@ -172,7 +174,7 @@ func (d *content) write() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.answers = append(d.answers, numbered{q, p.Results[0]})
+		d.writes = append(d.writes, numberedWrite{q, p.Results[0]})
 	}
 	if d.c.builds[0].level >= protocol.Level2 {
 		d.writeCollections()
@@ -185,7 +187,7 @@ func (d *content) write() {
 	}
 }
 
-// writeCollections makes collections of one page and of many, which feature level 2 has brought.
+// writeCollections creates collections of one page and of many pages. Collections need feature level 2.
 func (d *content) writeCollections() {
 	d.c.t.Helper()
 	for _, size := range []int{3, 5000} {
@@ -193,7 +195,9 @@ func (d *content) writeCollections() {
 			name, pairs, members, scores := fmt.Sprint("-", size), []any{}, []any{}, []any{}
 			for j := i; j < min(i+100, size); j++ {
 				member := fmt.Sprint("member-", j)
-				pairs, members, scores = append(pairs, member, j), append(members, member), append(scores, j, member)
+				pairs = append(pairs, member, j)
+				members = append(members, member)
+				scores = append(scores, j, member)
 			}
 			d.run("HSET", append([]any{"hash" + name}, pairs...)...)
 			d.run("RPUSH", append([]any{"list" + name}, members...)...)
@@ -207,7 +211,7 @@ func (d *content) writeCollections() {
 		{"HLEN", "hash-5000"}, {"HMGET", "hash-5000", "member-0", "member-4999"}, {"HGETALL", "hash-3"}, {"LRANGE", "list-5000", 0, -1}, {"SCARD", "set-5000"}, {"SMISMEMBER", "set-5000", "member-77", "none"},
 		{"ZRANGE", "sorted-5000", 0, -1, "WITHSCORES"}, {"ZRANK", "sorted-5000", "member-4321"}, {"XRANGE", "stream-5000", "-", "+"}, {"EXPIRETIME", "hash-3"},
 	} {
-		d.replies = append(d.replies, replied{command, d.run(command[0].(string), command[1:]...)})
+		d.replies = append(d.replies, expectedReply{command, d.run(command[0].(string), command[1:]...)})
 	}
 }
 
@@ -236,7 +240,7 @@ func textOf(r client.Reply) string {
 	return text
 }
 
-// do sends a request to the nodes until the leader of the shard's group has answered it.
+// do tries a request at each node and group until the shard's leader has executed it.
 func (d *content) do(q *flotillav1.Request) (p *flotillav1.Response, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
@@ -255,7 +259,7 @@ func (d *content) do(q *flotillav1.Request) (p *flotillav1.Response, err error) 
 	return p, err
 }
 
-// check requires that all is as it was written.
+// check verifies that the cluster still has everything that was written.
 func (d *content) check() {
 	t, ctx := d.c.t, context.Background()
 	t.Helper()
@@ -276,7 +280,7 @@ func (d *content) check() {
 			t.Errorf("%v replies %.200s, want %.200s", r.command, got, r.reply)
 		}
 	}
-	for _, n := range d.answers {
+	for _, n := range d.writes {
 		p, err := d.do(n.request)
 		if err != nil || !p.Replayed || !proto.Equal(p.Results[0], n.result) {
 			t.Errorf("%v, sent again, gets %v, %v; want %v again", n.request, p, err, n.result)
@@ -284,23 +288,23 @@ func (d *content) check() {
 	}
 }
 
-// startMoves orders moves, and returns their ids at a random moment after that.
+// startMoves starts shard moves, waits for a random time, and returns their IDs.
 func (d *content) startMoves() (ids []uint64) {
 	d.c.t.Helper()
 	server, owners := d.c.Operator(0), d.c.Map().Shards
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	for shard := range uint64(d.shards) {
-		// One is refused if the planner moves the shard already.
+		// A move is refused if the planner is already moving the shard.
 		to := 2 + (owners[shard].Group-2+1+rand.Uint64N(2))%3 // one of the two other groups
-		answer, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
-		if err == nil && answer.MoveId != 0 {
-			ids = append(ids, answer.MoveId)
+		response, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+		if err == nil && response.MoveId != 0 {
+			ids = append(ids, response.MoveId)
 		}
 	}
 	if len(ids) < d.shards/4 {
-		d.c.t.Errorf("only %d moves were ordered: the test tests little", len(ids))
+		d.c.t.Errorf("only %d moves were accepted, want at least a quarter of the shards", len(ids))
 	}
-	time.Sleep(rand.N(200 * time.Millisecond)) // any stage will do
+	time.Sleep(rand.N(200 * time.Millisecond)) // so that the moves are at a random stage
 	return ids
 }

@@ -1,5 +1,5 @@
-// Package upgrade tries real processes of earlier releases beside the present build: clusters that
-// are upgraded node by node under load and go back, mixed clusters, and data directories.
+// Package upgrade tests real processes of earlier releases together with the current build. It covers rolling upgrades
+// and rollbacks under load, mixed clusters, and old data directories.
 //
 // The releases are built from git history; tests/internal/releases lists them. The tests need the
 // binary (make build):

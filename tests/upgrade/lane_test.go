@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// laneKeepsOrder sends many calls on one key through a lane of the present client. They must travel in few requests,
-// take effect in order, and each get their own results.
+// laneKeepsOrder sends many calls for one key through a lane of the current client. They must be merged into few
+// requests, take effect in order, and each get their own results.
 func (c *mixedCluster) laneKeepsOrder() {
 	c.t.Helper()
 	sent := &tap{open: make(chan struct{})}
@@ -33,11 +33,11 @@ func (c *mixedCluster) laneKeepsOrder() {
 	defer kv.Close()
 	var answered sync.WaitGroup
 	lane, calls := kv.NewLane(), laneCalls()
-	answers, errs := make([]*flotillav1.Response, len(calls)), make([]error, len(calls))
+	responses, errs := make([]*flotillav1.Response, len(calls)), make([]error, len(calls))
 	for i, call := range calls {
 		answered.Add(1)
 		lane.Submit(&flotillav1.Request{Ops: call.ops}, func(r *flotillav1.Response, err error) {
-			answers[i], errs[i] = r, err
+			responses[i], errs[i] = r, err
 			answered.Done()
 		})
 	}
@@ -45,7 +45,7 @@ func (c *mixedCluster) laneKeepsOrder() {
 	answered.Wait()
 	for i, call := range calls {
 		var got []laneResult
-		for _, r := range answers[i].GetResults() {
+		for _, r := range responses[i].GetResults() {
 			got = append(got, laneResult{r.Status, string(r.Value), r.Number})
 		}
 		if errs[i] != nil || !slices.Equal(got, call.want) {
@@ -53,7 +53,7 @@ func (c *mixedCluster) laneKeepsOrder() {
 		}
 	}
 	if reads, writes := sent.mergedReads.Load(), sent.mergedWrites.Load(); reads == 0 || writes == 0 {
-		c.t.Errorf("%d requests have merged reads, and %d merged writes: the test tests nothing", reads, writes)
+		c.t.Errorf("%d requests have merged reads, and %d merged writes, want some of each", reads, writes)
 	}
 }
 
@@ -71,8 +71,8 @@ type laneResult struct {
 	Number int64
 }
 
-// laneCalls returns more writes and more reads than one request can merge. Some writes fail, and the key is absent
-// in the end.
+// laneCalls returns more writes and more reads than one request can merge. Some of the writes fail, and the last one
+// deletes the key.
 func laneCalls() (calls []laneCall) {
 	key := []byte("{lane}")
 	get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}
@@ -99,8 +99,8 @@ func laneCalls() (calls []laneCall) {
 	return calls
 }
 
-// tap holds the requests of a client back until open is closed, so that its calls queue up. It counts the requests
-// that have the operations of several calls.
+// tap holds back a client's requests until open is closed, so that its calls queue up. It counts the requests that
+// merge several calls.
 type tap struct {
 	open                      chan struct{}
 	mergedReads, mergedWrites atomic.Int64

@@ -23,7 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// report is the Report of testdata/load.
+// report mirrors the Report type of testdata/load.
 type report struct {
 	Ops, Failed, Unknown int
 	Error, Verdict, Key  string
@@ -36,7 +36,7 @@ func loadProgram(t testing.TB, r releases.Release) string {
 	return r.Program(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/load"), "internal/ops/history", "internal/base/tick")
 }
 
-// startLoad starts a load program, and returns when its clients work.
+// startLoad starts a load program, and waits until its clients are running.
 func (c *mixedCluster) startLoad(program string) *processes.Process {
 	c.t.Helper()
 	load := processes.Launch(c.t, program, filepath.Base(program), "-servers", strings.Join(c.Servers(), ","), "-timeout", wait.Deadline.String())
@@ -44,11 +44,11 @@ func (c *mixedCluster) startLoad(program string) *processes.Process {
 	return load
 }
 
-// judgeLoad ends a load program. It requires that nothing failed, and that the history is linearizable.
-func (c *mixedCluster) judgeLoad(load *processes.Process) {
+// checkLoad stops a load program. It checks that no request failed, and that the history is linearizable.
+func (c *mixedCluster) checkLoad(load *processes.Process) {
 	c.t.Helper()
 	load.WaitLine("enough calls", wait.Deadline)
-	load.Terminate(2 * wait.Deadline) // it checks two histories
+	load.Terminate(2 * wait.Deadline) // the program checks two histories before it exits
 	var r report
 	if err := json.Unmarshal([]byte(load.Tail(1)), &r); err != nil {
 		c.t.Fatalf("%s: %v", load.Name, err)
@@ -60,18 +60,19 @@ func (c *mixedCluster) judgeLoad(load *processes.Process) {
 	c.t.Logf("%s: %d requests; longest waits: %v", load.Name, r.Ops, r.Longest)
 }
 
-// redisLoad has a client at each node's Redis port that increments counters. It pauses while its node
-// restarts, because such clients have to connect to another node.
+// redisLoad has one client at each node's Redis port, which increments a counter. A client pauses while its node
+// restarts, because a real client would have to connect to another node.
 type redisLoad struct {
-	doors   []*redisDoor
-	running sync.WaitGroup
-	stop    context.CancelFunc
+	counters []*redisCounter
+	running  sync.WaitGroup
+	stop     context.CancelFunc
 }
 
-type redisDoor struct {
-	client  *redis.Client
-	sent    atomic.Int64
-	using   sync.Mutex // held during a command, and while the node restarts
+type redisCounter struct {
+	client *redis.Client
+	sent   atomic.Int64
+	// mu is held during a command, and while the node restarts.
+	mu      sync.Mutex
 	acked   int64
 	errs    []error
 	longest time.Duration
@@ -81,8 +82,8 @@ func (c *mixedCluster) startRedisLoad() *redisLoad {
 	ctx, stop := context.WithCancel(c.t.Context())
 	l := &redisLoad{stop: stop}
 	for i, n := range c.Nodes {
-		d := &redisDoor{client: c.Redis(i)}
-		l.doors = append(l.doors, d)
+		d := &redisCounter{client: c.Redis(i)}
+		l.counters = append(l.counters, d)
 		l.running.Go(func() {
 			for tick := time.NewTicker(10 * time.Millisecond); ctx.Err() == nil; <-tick.C {
 				d.incr("redis-" + n.Name)
@@ -92,9 +93,9 @@ func (c *mixedCluster) startRedisLoad() *redisLoad {
 	return l
 }
 
-func (d *redisDoor) incr(key string) {
-	d.using.Lock()
-	defer d.using.Unlock()
+func (d *redisCounter) incr(key string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	d.sent.Add(1)
 	began := time.Now()
 	n, err := d.client.Incr(context.Background(), key).Result()
@@ -108,15 +109,15 @@ func (d *redisDoor) incr(key string) {
 	d.acked = n
 }
 
-// judge stops the load and requires that nothing failed.
-func (l *redisLoad) judge(t testing.TB) {
+// check stops the load, and checks that no command failed.
+func (l *redisLoad) check(t testing.TB) {
 	t.Helper()
 	wait.For(t, "100 increments of each Redis client", func() bool {
-		return !slices.ContainsFunc(l.doors, func(d *redisDoor) bool { return d.sent.Load() < 100 })
+		return !slices.ContainsFunc(l.counters, func(d *redisCounter) bool { return d.sent.Load() < 100 })
 	})
 	l.stop()
 	l.running.Wait()
-	for i, d := range l.doors {
+	for i, d := range l.counters {
 		if len(d.errs) > 0 {
 			t.Errorf("Redis client of n%d: %d commands failed, the first: %v", i+1, len(d.errs), d.errs[0])
 		}
@@ -124,7 +125,7 @@ func (l *redisLoad) judge(t testing.TB) {
 	}
 }
 
-// moves has shards move between groups all the time.
+// moves continuously moves shards between groups.
 type moves struct {
 	running sync.WaitGroup
 	stop    context.CancelFunc
@@ -141,7 +142,7 @@ func (c *mixedCluster) startMoves(shards int, groups []uint64) *moves {
 		for tick := time.NewTicker(200 * time.Millisecond); ctx.Err() == nil; <-tick.C {
 			order := &flotillav1.MoveShardRequest{Shard: uint64(rand.IntN(shards)), ToGroup: groups[rand.IntN(len(groups))]}
 			call, cancel := context.WithTimeout(ctx, 2*time.Second)
-			// Some are refused, because the shard moves already or a node is down. Others follow.
+			// Ignore refusals, which occur if the shard is already moving or a node is down.
 			_, _ = servers[rand.IntN(len(servers))].MoveShard(call, order)
 			cancel()
 		}
@@ -149,7 +150,7 @@ func (c *mixedCluster) startMoves(shards int, groups []uint64) *moves {
 	return m
 }
 
-// end stops ordering moves, and requires that all that were ordered have ended well.
+// end stops starting moves, and checks that all moves have succeeded.
 func (m *moves) end(c *mixedCluster) {
 	c.t.Helper()
 	wait.For(c.t, "five moves", func() bool { return len(c.moves()) >= 5 })
@@ -158,7 +159,7 @@ func (m *moves) end(c *mixedCluster) {
 	c.Settle()
 	all := c.moves()
 	for _, move := range all {
-		if move.Ended == "" { // its order was under way
+		if move.Ended == "" { // this move was started just before the stop
 			move = c.WaitMove(move.Id)
 		}
 		if !move.Verified {

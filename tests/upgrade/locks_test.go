@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestReleasesShareALock lets an old and a new client count under one lock, at an old node and at a new one.
+// TestReleasesShareALock has an old and a new client increment a counter under one lock. It runs on old nodes and on
+// new nodes.
 func TestReleasesShareALock(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
 		if r.Level < 4 {

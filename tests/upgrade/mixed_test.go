@@ -17,16 +17,16 @@ import (
 
 var allOrders = flag.Bool("orders", false, "TestMixed tries every mixture of three nodes, not only one")
 
-// reads are the commands that change nothing. Each build's command has to work with nodes of the other.
+// reads lists the read-only commands. The commands of each build must work with the nodes of the other.
 var reads = [][]string{
 	{"status"}, {"status", "-o", "json"}, {"node", "list"}, {"group", "list"}, {"shard", "list"}, {"shard", "locate", "greeting"},
 	{"move", "list"}, {"events"}, {"config", "show"}, {"plan", "--what-if", "--add-groups", "1"}, {"explain", "shard", "1"}, {"get", "greeting"}, {"get", "greeting", "--follower"},
 	{"scan", "--prefix", "greet"},
 }
 
-// TestMixed runs clusters of old and new nodes. The first node makes the cluster and leads the config
-// group. Clients of both builds work all the time while shards move, a node of each build is killed with
-// -9, and a fourth node comes and goes. The commands of both builds work at each node.
+// TestMixed runs clusters of old and new nodes. The first node initializes the cluster and leads the config group.
+// Clients of both builds run continuously while shards move, one node of each build is killed with -9, and a fourth
+// node joins and leaves. The commands of both builds must work at each node.
 func TestMixed(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
 		old, now := released(t, r), present(t)
@@ -54,7 +54,8 @@ func mixed(t *testing.T, programs []string, order []build, old, now build) {
 			c.as(b, func() { c.tryCommands(i, "hello from "+b.name) })
 		}
 	}
-	for i := range 2 { // of different builds
+	// The first two nodes run different builds.
+	for i := range 2 {
 		c.Kill(i)
 		c.start(i, order[i])
 		c.WaitReady(i)
@@ -65,13 +66,13 @@ func mixed(t *testing.T, programs []string, order []build, old, now build) {
 
 	moving.end(c)
 	for _, load := range loads {
-		c.judgeLoad(load)
+		c.checkLoad(load)
 	}
 	c.sameReplicas()
 	c.verify()
 }
 
-// presentLoadProgram builds testdata/load with the present client.
+// presentLoadProgram builds testdata/load with the current client.
 func presentLoadProgram(t testing.TB) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "load-present")
@@ -95,7 +96,8 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 	}
 	kv := c.ClientIn(c.Nodes[i].Zone)
 	defer kv.Close()
-	for range 20 { // the first ones go to the leader in any case
+	// Read several times, because the first reads always go to the leader.
+	for range 20 {
 		if item, err := kv.Get(c.t.Context(), "greeting"); err != nil || string(item.Value) != greeting {
 			c.t.Errorf("a client near %s reads %q, %v; want %q", c.Nodes[i].Name, item.Value, err, greeting)
 		}
@@ -111,7 +113,7 @@ func (c *mixedCluster) comeAndGo(joins, commands build) {
 	c.WaitReady(i)
 	c.as(commands, func() {
 		c.Must("node", "drain", name, "--server", c.GRPC(0))
-		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // as soon as it is empty
+		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // succeeds once the node is empty
 	})
 	c.Process(i).WaitExit(wait.Deadline)
 	c.Nodes = c.Nodes[:i]

@@ -14,41 +14,41 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestRoll upgrades three nodes of the newest release one by one, and finishes the upgrade. Clients of
-// the release write all the time, and shards move. No request fails, nothing is lost, and in the end
-// all replicas hold the same. Before that, the present client uses the nodes of the release.
+// TestRoll upgrades three nodes from the newest release one by one, and finishes the upgrade. Meanwhile clients of
+// that release write continuously, and shards move. No request may fail, nothing may be lost, and all replicas must
+// end up equal. Before the upgrade, the current client runs against the old nodes.
 func TestRoll(t *testing.T) {
 	newest := releases.All[len(releases.All)-1]
 	r := beginRoll(t, released(t, newest), loadProgram(t, newest))
 	r.laneKeepsOrder()
 	r.rollTo(present(t))
 	r.finish()
-	r.judge()
+	r.check()
 }
 
 // roll is a cluster of three nodes under load.
 type roll struct {
 	*mixedCluster
-	clients *processes.Process
-	doors   *redisLoad
-	moving  *moves
-	hasUser bool
+	clients   *processes.Process
+	redisLoad *redisLoad
+	moving    *moves
+	hasUser   bool
 }
 
-// usersLevel is the feature level that has brought users.
+// usersLevel is the feature level that introduced users.
 const usersLevel = protocol.Level3
 
 func beginRoll(t *testing.T, old build, program string) *roll {
 	const shards = 32
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})
-	r := &roll{mixedCluster: c, clients: c.startLoad(program), doors: c.startRedisLoad(), moving: c.startMoves(shards, []uint64{2, 3, 4, 5})}
+	r := &roll{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), moving: c.startMoves(shards, []uint64{2, 3, 4, 5})}
 	if old.level >= usersLevel {
 		r.createUser()
 	}
 	return r
 }
 
-// rollTo restarts one node after the other with a build, as docs/upgrading.md says.
+// rollTo restarts the nodes one by one with build b, as docs/upgrading.md describes.
 func (r *roll) rollTo(b build) {
 	r.t.Helper()
 	for i := range r.Nodes {
@@ -66,12 +66,12 @@ func (r *roll) rollTo(b build) {
 // replace restarts a node. Its Redis client waits meanwhile.
 func (r *roll) replace(i int, b build) {
 	r.t.Helper()
-	r.doors.doors[i].using.Lock()
-	defer r.doors.doors[i].using.Unlock()
+	r.redisLoad.counters[i].mu.Lock()
+	defer r.redisLoad.counters[i].mu.Unlock()
 	r.restart(i, b)
 }
 
-// finish finishes the upgrade. From then on there can be users.
+// finish finishes the upgrade, and creates a user if there is none yet.
 func (r *roll) finish() {
 	r.t.Helper()
 	r.Must("upgrade", "finish")
@@ -80,11 +80,11 @@ func (r *roll) finish() {
 	}
 }
 
-func (r *roll) judge() {
+func (r *roll) check() {
 	r.t.Helper()
 	r.moving.end(r.mixedCluster)
-	r.doors.judge(r.t)
-	r.judgeLoad(r.clients)
+	r.redisLoad.check(r.t)
+	r.checkLoad(r.clients)
 	r.sameReplicas()
 	r.MustVerify()
 }
@@ -97,7 +97,7 @@ func (r *roll) createUser() {
 	r.hasUser = true
 }
 
-// userWorks requires that a node knows the user and its rights.
+// userWorks checks that a node knows the user and enforces its rights.
 func (r *roll) userWorks(i int) {
 	r.t.Helper()
 	app := r.RedisWith(redis.Options{Addr: r.RESP(i), Username: "app", Password: "secret"})
@@ -106,7 +106,8 @@ func (r *roll) userWorks(i int) {
 	}
 }
 
-// noUsersYet requires that a new node tells what to do first, whichever build leads the config group.
+// noUsersYet checks that an upgraded node refuses to create a user and names the command to run first, whichever build
+// leads the config group.
 func (r *roll) noUsersYet(i int) {
 	r.t.Helper()
 	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()

@@ -12,15 +12,15 @@ import (
 
 var rolls = flag.Int("rolls", 1, "how often TestRollThereAndBack upgrades a cluster of each release")
 
-// forEachRelease runs a test for each release beside the present build.
+// forEachRelease runs a subtest for each earlier release.
 func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
 	for _, r := range releases.All {
 		t.Run(r.Version, func(t *testing.T) { test(t, r) })
 	}
 }
 
-// TestRollThereAndBack is TestRoll for each release, with more steps: it goes back to the release and
-// upgrades again before it finishes the upgrade, and restarts each node once more after that.
+// TestRollThereAndBack is like TestRoll, but runs for each release and has more steps. It rolls back and upgrades
+// again before it finishes the upgrade, and then restarts each node once more.
 func TestRollThereAndBack(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, release releases.Release) {
 		old, now, program := released(t, release), present(t), loadProgram(t, release)
@@ -32,7 +32,7 @@ func TestRollThereAndBack(t *testing.T) {
 				r.rollTo(now)
 				r.finish()
 				r.rollTo(now)
-				r.judge()
+				r.check()
 			})
 		}
 	})

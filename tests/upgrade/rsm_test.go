@@ -18,8 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestTheBankIsUpgradedAndGoesBack replaces the processes of examples/bank one by one, from the first release with
-// package rsm to the present build, back, and forward again. While one is down, the two others must work together.
+// TestTheBankIsUpgradedAndGoesBack replaces the processes of examples/bank one by one: from the first release that has
+// package rsm to the current build, back, and forward again. While one process is down, the other two must work
+// together.
 func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
 	first := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.4.0" })]
 	old := first.Program(t, filepath.Join(first.Source(t), "examples/bank"))
@@ -39,7 +40,8 @@ func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
 		for branch := 1; branch <= 4; branch++ {
 			fmt.Fprintln(b.in, branch, "mint shop 1")
 			want := fmt.Sprintf("mint has %d, shop has %d", -sum, sum)
-			if b.out.Scan(); b.out.Text() != want {
+			b.out.Scan()
+			if b.out.Text() != want {
 				t.Fatalf("branch %d: got %q, want %q", branch, b.out.Text(), want)
 			}
 		}

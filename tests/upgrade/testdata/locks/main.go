@@ -1,5 +1,5 @@
-// Locks increments the key "count" under a named lock, with a plain read and a plain write. It begins when the key
-// exists. The argument is the address of a node.
+// Locks increments the key "count" under a named lock, with a plain read and a plain write. It starts once the key
+// exists. Its argument is the address of a node.
 package main
 
 import (
