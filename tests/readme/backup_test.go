@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestBackupDrill runs the commands of docs/backup.md as an operator would, but with ports and a folder of its own.
+// TestBackupDrill runs the commands in docs/backup.md as an operator would, but with its own ports and directory.
 func TestBackupDrill(t *testing.T) {
 	commands := consoleCommands(t, filepath.Join(root, "docs/backup.md"))
 	if len(commands) < 8 {
@@ -23,9 +23,9 @@ func TestBackupDrill(t *testing.T) {
 	}
 	at := ports.terminal(dir)
 	at.env = append(at.env, "PATH="+dir+":"+os.Getenv("PATH"))
-	place := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
+	paths := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
-		c = ports.translate(c).edited(place.Replace)
+		c = ports.translate(c).edited(paths.Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") {
 			defer startServer(t, at, c)()
 			continue

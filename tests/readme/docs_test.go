@@ -12,7 +12,7 @@ import (
 
 const root = "../.."
 
-// The parts of a Markdown page that the tests look at.
+// These patterns match the parts of a Markdown page that the tests check.
 var (
 	link     = regexp.MustCompile(`\]\(([^()\s]+)\)`)
 	heading  = regexp.MustCompile(`^#{1,6} +(.+)$`)
@@ -21,9 +21,8 @@ var (
 	testFunc = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)[A-Z]\w*)\(`)
 )
 
-// TestLinks follows all links between files of the repository, to the heading
-// that they name, and looks for the files named in `code`. Links to other sites are
-// left out.
+// TestLinks checks that every link between files of the repository leads to an existing file and heading. It also
+// checks the file names that appear in `code` spans. It ignores links to other sites.
 func TestLinks(t *testing.T) {
 	pages := files(t, ".md")
 	anchors := make(map[string]map[string]bool)
@@ -54,8 +53,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestPagesInComments looks for the pages that Go files name. A decision is named
-// by its number alone.
+// TestPagesInComments checks that the pages that Go files mention exist. A decision may be mentioned by its number
+// alone.
 func TestPagesInComments(t *testing.T) {
 	page := regexp.MustCompile(`\bdocs/[\w/-]+(?:\.md)?`)
 	for path, text := range files(t, ".go") {
@@ -67,7 +66,7 @@ func TestPagesInComments(t *testing.T) {
 	}
 }
 
-// TestNamedTestsExist looks for the tests that the pages name.
+// TestNamedTestsExist checks that the tests that the pages mention exist.
 func TestNamedTestsExist(t *testing.T) {
 	tests := testsByName(t)
 	for path, text := range files(t, ".md") {
@@ -79,7 +78,8 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 }
 
-// TestTheGoOfTheReadmeIsItsExample: the README's lines of Go are those of the program that its tour runs.
+// TestTheGoOfTheReadmeIsItsExample checks that the README's Go snippet is part of the example program that its tour
+// runs.
 func TestTheGoOfTheReadmeIsItsExample(t *testing.T) {
 	page := read(t, "README.md")
 	_, block, _ := strings.Cut(page, "```go\n")
@@ -103,7 +103,7 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-// testsByName returns the packages that have a test of each name.
+// testsByName maps each test name to the packages that have such a test.
 func testsByName(t *testing.T) map[string][]string {
 	t.Helper()
 	tests := make(map[string][]string)
@@ -115,7 +115,7 @@ func testsByName(t *testing.T) map[string][]string {
 	return tests
 }
 
-// files reads all files of the repository whose names end so.
+// files reads all files of the repository whose names end in suffix.
 func files(t *testing.T, suffix string) map[string]string {
 	t.Helper()
 	found := make(map[string]string)
@@ -126,7 +126,7 @@ func files(t *testing.T, suffix string) map[string]string {
 		case entry.IsDir() && path != root && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "testdata" || entry.Name() == "node_modules"):
 			return filepath.SkipDir
 		case entry.IsDir() && (path == filepath.Join(root, "bin") || path == filepath.Join(root, "dist")):
-			return filepath.SkipDir // what make has built or downloaded, such as the source of Redis
+			return filepath.SkipDir // build output and downloads, such as the source of Redis
 		case entry.IsDir() || !strings.HasSuffix(path, suffix):
 			return nil
 		}
@@ -147,8 +147,8 @@ func files(t *testing.T, suffix string) map[string]string {
 	return found
 }
 
-// anchorsOf makes a page's anchors from its headings as GitHub does: lower
-// case, without punctuation, with dashes for blanks.
+// anchorsOf derives a page's anchors from its headings as GitHub does: in lower case, without punctuation, and with
+// dashes for spaces.
 func anchorsOf(text string) map[string]bool {
 	anchors := make(map[string]bool)
 	for line := range strings.Lines(withoutCode(text)) {
@@ -169,7 +169,7 @@ func anchorsOf(text string) map[string]bool {
 	return anchors
 }
 
-// withoutCode leaves out fenced blocks, in which "#" begins a comment.
+// withoutCode removes fenced code blocks, in which "#" begins a comment rather than a heading.
 func withoutCode(text string) string {
 	var kept strings.Builder
 	inside := false

@@ -31,7 +31,7 @@ func TestEachFaultHasTests(t *testing.T) {
 	}
 }
 
-// describedFaults returns the first cell of each row of a page's tables, without their heads.
+// describedFaults returns the first cell of each table row in a page, except for header rows.
 func describedFaults(page string) (faults []string) {
 	inBody := false
 	for line := range strings.Lines(page) {

@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// image is what an engine reads from an image before it starts a container.
+// image is the configuration that a container engine reads from an image.
 type image struct {
 	Config struct {
 		User       string
@@ -28,9 +28,9 @@ type image struct {
 	} `json:"config"`
 }
 
-// TestImage makes a cluster of three containers from the image in dist/, as docs/install.md
-// does with podman. Where no engine can run, each container is a folder with the image's files
-// and a process that is number 1 for itself and has the image's user.
+// TestImage creates a cluster of three containers from the image in dist/, as docs/install.md does with podman. It
+// needs no container engine. Each container is a chroot with the image's files, in which the server runs as PID 1
+// under the image's user.
 func TestImage(t *testing.T) {
 	archives, _ := filepath.Glob("../../dist/*.image.tar")
 	switch {
@@ -62,7 +62,7 @@ func TestImage(t *testing.T) {
 		t.Errorf("the third container reads %q", got)
 	}
 	containers[0].run("backup", "create", "/var/lib/flotilla/backups")
-	if got := containers[0].run("backup", "verify", "/var/lib/flotilla/backups"); !strings.Contains(got, " 1 keys") { // needs /tmp
+	if got := containers[0].run("backup", "verify", "/var/lib/flotilla/backups"); !strings.Contains(got, " 1 keys") { // verify needs /tmp in the image
 		t.Errorf("the backup is verified with %q", got)
 	}
 	for _, c := range containers {
@@ -76,10 +76,11 @@ type container struct {
 	root   string
 	addr   string
 	server *exec.Cmd
-	lines  chan string // what the server prints
+	// lines receives the server's output.
+	lines chan string
 }
 
-// unpack makes a container from an image with one layer.
+// unpack creates a container from a single-layer image.
 func unpack(t *testing.T, archive string) *container {
 	t.Helper()
 	folder := t.TempDir()
@@ -106,7 +107,7 @@ func unpack(t *testing.T, archive string) *container {
 	return c
 }
 
-// command returns a process in the container. The flags say in which namespaces of its own.
+// command returns a command that runs in the container. flags are the clone flags for its namespaces.
 func (c *container) command(flags uintptr, args ...string) *exec.Cmd {
 	c.t.Helper()
 	user, group, _ := strings.Cut(c.image.Config.User, ":")
@@ -121,7 +122,7 @@ func (c *container) command(flags uintptr, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// start runs the server as process 1, to which the kernel delivers only signals that it handles.
+// start runs the server as PID 1. The kernel delivers a signal to PID 1 only if it has a handler.
 func (c *container) start(args ...string) {
 	c.t.Helper()
 	c.server = c.command(syscall.CLONE_NEWPID, args...)
@@ -177,7 +178,7 @@ func (c *container) run(args ...string) string {
 	return string(out)
 }
 
-// stop sends SIGTERM, as engines do.
+// stop sends SIGTERM, as container engines do.
 func (c *container) stop() {
 	c.t.Helper()
 	if err := c.server.Process.Signal(syscall.SIGTERM); err != nil {

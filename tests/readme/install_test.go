@@ -14,14 +14,13 @@ import (
 
 var install = flag.Bool("install", false, "test every way to install the product; the Debian package is installed on this machine, and removed again")
 
-// installed marks that this test has installed the package, so that the next run can clean up
-// after one that was killed.
-const installed = "/var/tmp/flotilla-install-test"
+// installMarker is a file that exists while this test has the package installed. It lets the next run clean up after a
+// run that was killed.
+const installMarker = "/var/tmp/flotilla-install-test"
 
-// TestInstall follows the part of docs/install.md for Debian on three machines: mount namespaces
-// with /etc/flotilla and /var/lib/flotilla of their own, in a network with the page's addresses.
-// Then it upgrades, removes and purges the package. There is no systemd, so the test does what
-// the unit says.
+// TestInstall follows the Debian part of docs/install.md on three simulated machines. Each is a mount namespace with
+// its own /etc/flotilla and /var/lib/flotilla, in a network that has the page's addresses. The test then upgrades,
+// removes and purges the package. There is no systemd, so the test interprets the unit file itself.
 func TestInstall(t *testing.T) {
 	packages := needPackages(t)
 	machines := newMachines(t, "n1", "n2", "n3")
@@ -45,7 +44,7 @@ func TestInstall(t *testing.T) {
 			exports += c.text + "; "
 		default:
 			c.text = exports + c.text
-			runCommand(t, terminal{dir: packages, through: machines[0].inside()}, c)
+			runCommand(t, terminal{dir: packages, wrapper: machines[0].inside()}, c)
 		}
 		if t.Failed() {
 			t.FailNow()
@@ -83,7 +82,7 @@ func needPackages(t *testing.T) string {
 			t.Skipf("SKIPPED install: %s is not installed", tool)
 		}
 	}
-	if _, err := os.Stat(installed); err == nil {
+	if _, err := os.Stat(installMarker); err == nil {
 		purge(t)
 	}
 	for _, path := range []string{"/usr/bin/flotilla", "/etc/flotilla", "/var/lib/flotilla"} {
@@ -91,7 +90,7 @@ func needPackages(t *testing.T) string {
 			t.Fatalf("%s exists: the test would use your installation. Remove it first", path)
 		}
 	}
-	if err := os.WriteFile(installed, nil, 0o600); err != nil {
+	if err := os.WriteFile(installMarker, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { purge(t) })
@@ -102,14 +101,14 @@ func needPackages(t *testing.T) string {
 	return packages
 }
 
-// purge removes all that the test has installed.
+// purge removes everything that the test has installed.
 func purge(t *testing.T) {
 	t.Helper()
-	shell(t, "dpkg --purge flotilla; rm -rf /var/lib/flotilla; ! getent passwd flotilla || deluser --quiet flotilla; rm "+installed)
+	shell(t, "dpkg --purge flotilla; rm -rf /var/lib/flotilla; ! getent passwd flotilla || deluser --quiet flotilla; rm "+installMarker)
 }
 
-// configure writes the page's configuration on the first machine, and what it says about the
-// others on those.
+// configure writes the page's configuration to the first machine, and the variants that the page describes to the
+// others.
 func configure(t *testing.T, page string, machines []*machine) {
 	t.Helper()
 	text, err := os.ReadFile(page)
@@ -122,9 +121,9 @@ func configure(t *testing.T, page string, machines []*machine) {
 		t.Fatal("the page shows no configuration")
 	}
 	for i, m := range machines {
-		m.open()
+		m.copyInstallation()
 		other := first
-		if i > 0 { // changes places with the first
+		if i > 0 { // swap this machine's address with the first one's
 			name, host := m.name, m.host()
 			other = strings.NewReplacer("n1", name, "10.0.0.1:", host+":", host+":", "10.0.0.1:").Replace(first)
 		}
@@ -159,7 +158,7 @@ func upgrade(t *testing.T, packages string, machines []*machine) {
 	}
 }
 
-// remove removes and purges the package beside data.
+// remove removes and purges the package, and checks that the data is kept.
 func remove(t *testing.T, machines []*machine) {
 	for _, m := range machines {
 		m.stop()
@@ -173,18 +172,18 @@ func remove(t *testing.T, machines []*machine) {
 	if exists("/usr/bin/flotilla") || !exists("/etc/flotilla/flotilla.conf") || !exists(data) {
 		t.Error("dpkg --remove must delete the program, and keep configuration and data")
 	}
-	if said := shell(t, "dpkg --purge flotilla"); !strings.Contains(said, "/var/lib/flotilla is kept") {
-		t.Errorf("dpkg --purge does not say that it keeps the data:\n%s", said)
+	if output := shell(t, "dpkg --purge flotilla"); !strings.Contains(output, "/var/lib/flotilla is kept") {
+		t.Errorf("dpkg --purge does not say that it keeps the data:\n%s", output)
 	}
 	if exists("/etc/flotilla") || !exists(data) {
 		t.Error("dpkg --purge must delete the configuration, and keep the data")
 	}
 }
 
-// shell runs a command line, by means of the program before, if one is given.
-func shell(t *testing.T, line string, before ...string) string {
+// shell runs a command line with bash. wrapper, if given, is a command prefix that runs bash.
+func shell(t *testing.T, line string, wrapper ...string) string {
 	t.Helper()
-	args := append(before[:len(before):len(before)], "bash", "-c", line)
+	args := append(wrapper[:len(wrapper):len(wrapper)], "bash", "-c", line)
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.WaitDelay = time.Minute
 	out, err := cmd.CombinedOutput()

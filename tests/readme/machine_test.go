@@ -20,20 +20,23 @@ import (
 // unitFile is where the package puts the unit.
 const unitFile = "/usr/lib/systemd/system/flotilla.service"
 
-// machine has its own configuration and data, and an address in a network of its own.
+// machine is a simulated host with its own configuration and data, and an address in a private network.
 type machine struct {
-	t       *testing.T
-	name    string
-	number  int // the last of its address
+	t    *testing.T
+	name string
+	// number is the last byte of the machine's IP address.
+	number  int
 	network string
-	folder  string // has etc and var
+	// folder holds the machine's etc and var directories.
+	folder string
 
 	cmd    *exec.Cmd
 	exited chan struct{}
-	status chan string // what the node tells the service manager
+	// status receives the node's notifications to the service manager.
+	status chan string
 }
 
-// newMachines makes a network with a machine for each name.
+// newMachines creates a network with one machine for each name.
 func newMachines(t *testing.T, names ...string) []*machine {
 	t.Helper()
 	network := fmt.Sprintf("install-%d", os.Getpid())
@@ -50,8 +53,8 @@ func newMachines(t *testing.T, names ...string) []*machine {
 
 func (m *machine) host() string { return fmt.Sprintf("10.0.0.%d", m.number) }
 
-// open gives the machine what the package has installed.
-func (m *machine) open() {
+// copyInstallation copies the directories that the package has installed to the machine.
+func (m *machine) copyInstallation() {
 	m.t.Helper()
 	shell(m.t, "cp -a /etc/flotilla "+m.folder+"/etc && cp -a /var/lib/flotilla "+m.folder+"/var")
 }
@@ -63,17 +66,17 @@ func (m *machine) write(name, text string) {
 	}
 }
 
-// inside returns the program that runs another one on the machine.
+// inside returns a command prefix that runs a program on the machine.
 func (m *machine) inside() []string {
 	return []string{"ip", "netns", "exec", m.network, "sh", "-ec",
 		"mount --bind " + m.folder + "/etc /etc/flotilla; mount --bind " + m.folder + `/var /var/lib/flotilla; exec "$@"`, "sh"}
 }
 
-// start starts the node as the unit says, and waits until it has started.
+// start starts the node as the unit specifies, and waits until it reports that it is ready.
 func (m *machine) start() {
 	m.t.Helper()
 	unit := readUnit(m.t)
-	public, err := os.MkdirTemp("/run", "flotilla-test-") // the service's user can reach it
+	public, err := os.MkdirTemp("/run", "flotilla-test-") // a directory that the service's user can access
 	if err == nil {
 		err = os.Chmod(public, 0o755)
 	}
@@ -107,7 +110,7 @@ func (m *machine) start() {
 	}
 	m.exited = make(chan struct{})
 	go func() {
-		m.cmd.Wait() // its outcome is in ProcessState
+		m.cmd.Wait() // the result is in ProcessState
 		listener.Close()
 		close(m.exited)
 	}()
@@ -140,7 +143,7 @@ func readUnit(t *testing.T) map[string]string {
 	return unit
 }
 
-// readStatus passes on what a node tells until the socket is closed.
+// readStatus forwards a node's notifications until the socket is closed.
 func readStatus(from *net.UnixConn, to chan<- string) {
 	text := make([]byte, 4096)
 	for {
@@ -162,9 +165,9 @@ func (m *machine) waitStatus(want string) {
 				return
 			}
 		case <-m.exited:
-			m.t.Fatalf("%s exited before it told %q", m.name, want)
+			m.t.Fatalf("%s exited before it reported %q", m.name, want)
 		case <-deadline:
-			m.t.Fatalf("%s did not tell %q in time", m.name, want)
+			m.t.Fatalf("%s did not report %q in time", m.name, want)
 		}
 	}
 }
@@ -178,7 +181,7 @@ func (m *machine) runs() bool {
 	}
 }
 
-// stop stops the node as systemd does, and wants a clean end.
+// stop stops the node as systemd does, and checks that it exits cleanly.
 func (m *machine) stop() {
 	m.t.Helper()
 	if err := m.cmd.Process.Signal(syscall.SIGTERM); err != nil {

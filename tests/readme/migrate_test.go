@@ -30,7 +30,8 @@ func TestLeave(t *testing.T) {
 	})
 }
 
-// migrationSteps returns the commands of a section of docs/migrate.md, for a Redis of the test.
+// migrationSteps returns the commands in one section of docs/migrate.md, with the Redis port replaced by that of
+// server.
 func migrationSteps(t *testing.T, heading string, server *redistest.Server) []command {
 	_, port, _ := net.SplitHostPort(server.Addr)
 	path := filepath.Join(root, "docs/migrate.md")

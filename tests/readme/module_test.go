@@ -21,10 +21,10 @@ import (
 
 const module = "github.com/flotilla-kv/flotilla"
 
-// TestOutsideTheCheckout uses the module as others do: go install puts the program into
-// their GOBIN, and their own module gets the client, whose examples it then runs against
-// that program. It also runs a test with flotillatest, and the bank on three processes.
-// Git takes the module from a bare clone of the checkout's last commit.
+// TestOutsideTheCheckout uses the module as an outside user would. It installs the program with go install, adds the
+// client to a separate module, and runs the client's examples against that program. It also runs a test with
+// flotillatest, and the bank example on three processes. Git fetches the module from a bare clone of the checkout's
+// last commit.
 func TestOutsideTheCheckout(t *testing.T) {
 	if !*install {
 		t.Skip("SKIPPED go install: it compiles everything; make packages runs it")
@@ -37,9 +37,9 @@ func TestOutsideTheCheckout(t *testing.T) {
 		t.Skip("SKIPPED go install: this is no git checkout")
 	}
 	home := t.TempDir()
-	o := outside{t: t, folder: filepath.Join(home, "shop"), env: append(os.Environ(),
+	o := outsideModule{t: t, folder: filepath.Join(home, "shop"), env: append(os.Environ(),
 		"GOBIN="+home,
-		"GOFLAGS="+os.Getenv("GOFLAGS")+" -trimpath -modcacherw", // dependencies come from the build cache, and the test can delete the folder
+		"GOFLAGS="+os.Getenv("GOFLAGS")+" -trimpath -modcacherw", // reuse the build cache, and let the test delete the module cache
 		"GOWORK=off",
 		"GOMODCACHE="+filepath.Join(home, "mod"),
 		"GOPROXY=file://"+filepath.Join(strings.TrimSpace(shell(t, "go env GOMODCACHE")), "cache/download")+","+strings.TrimSpace(shell(t, "go env GOPROXY")),
@@ -66,20 +66,20 @@ func TestOutsideTheCheckout(t *testing.T) {
 	o.run("go", "mod", "init", "example.com/shop")
 	o.copy(root+"/client/example_test.go", ".")
 	o.copy(root+"/client/example_coordination_test.go", ".")
-	o.run("go", "get", gotPackage(t, root+"/docs/install.md")+"@"+commit)
+	o.run("go", "get", goGetArgument(t, root+"/docs/install.md")+"@"+commit)
 	o.run("go", "build", module+"/client")
 	o.run("go", "mod", "tidy")
 	o.env = append(o.env, fmt.Sprintf("FLOTILLA_SERVER=127.0.0.1:%d", port))
-	runExamples := func(of string) {
+	runExamples := func(source string) {
 		t.Helper()
 		if got := o.run("go", "test", "-v", "-run", "^Example($|Client_)"); !strings.Contains(got, "--- PASS: Example (") {
-			t.Errorf("with %s, no example has run:\n%s", of, got)
+			t.Errorf("with %s, no example has run:\n%s", source, got)
 		}
 	}
 	runExamples("the published module")
 
 	o.copy(root+"/examples/bank/main.go", "bank")
-	o.run("go", "get", gotPackage(t, root+"/docs/raft.md")+"@"+commit)
+	o.run("go", "get", goGetArgument(t, root+"/docs/raft.md")+"@"+commit)
 	o.run("go", "build", "-o", home+"/bank", "./bank")
 	runBank(t, home+"/bank")
 
@@ -87,7 +87,7 @@ func TestOutsideTheCheckout(t *testing.T) {
 	o.run("go", "get", module+"/node/flotillatest@"+commit)
 	o.run("go", "test", "./orders")
 
-	// A checkout on the disk takes its place, as docs/install.md says.
+	// Replace the module with a local checkout, as docs/install.md describes.
 	if err := os.Symlink(root, filepath.Join(home, "flotilla-checkout")); err != nil {
 		t.Fatal(err)
 	}
@@ -99,8 +99,8 @@ func TestOutsideTheCheckout(t *testing.T) {
 	runExamples("a checkout")
 }
 
-// gotPackage returns what a page first gives to go get.
-func gotPackage(t *testing.T, path string) string {
+// goGetArgument returns the argument of the first go get on a page.
+func goGetArgument(t *testing.T, path string) string {
 	t.Helper()
 	page, err := os.ReadFile(path)
 	found := regexp.MustCompile("go get ([^`\\s]+)").FindSubmatch(page)
@@ -110,7 +110,7 @@ func gotPackage(t *testing.T, path string) string {
 	return string(found[1])
 }
 
-// replaceCommands returns what docs/install.md says about using a checkout.
+// replaceCommands returns the commands that docs/install.md gives for using a local checkout.
 func replaceCommands(t *testing.T, root string) string {
 	t.Helper()
 	page, err := os.ReadFile(filepath.Join(root, "docs/install.md"))
@@ -118,7 +118,7 @@ func replaceCommands(t *testing.T, root string) string {
 		t.Fatal(err)
 	}
 	for block := range strings.SplitSeq(string(page), "```") {
-		if commands, is := strings.CutPrefix(block, "sh\n"); is && strings.Contains(commands, "go mod edit -replace") {
+		if commands, ok := strings.CutPrefix(block, "sh\n"); ok && strings.Contains(commands, "go mod edit -replace") {
 			return commands
 		}
 	}
@@ -126,14 +126,14 @@ func replaceCommands(t *testing.T, root string) string {
 	return ""
 }
 
-// outside is another module's folder, with the environment of its owner.
-type outside struct {
+// outsideModule is the directory and environment of a user's module.
+type outsideModule struct {
 	t      *testing.T
 	folder string
 	env    []string
 }
 
-func (o *outside) run(args ...string) string {
+func (o *outsideModule) run(args ...string) string {
 	o.t.Helper()
 	cmd := exec.CommandContext(o.t.Context(), args[0], args[1:]...)
 	cmd.Dir, cmd.Env = o.folder, o.env
@@ -145,7 +145,7 @@ func (o *outside) run(args ...string) string {
 }
 
 // copy copies a file into a folder of the module.
-func (o *outside) copy(path, folder string) {
+func (o *outsideModule) copy(path, folder string) {
 	o.t.Helper()
 	folder = filepath.Join(o.folder, folder)
 	content, err := os.ReadFile(path)
@@ -160,7 +160,7 @@ func (o *outside) copy(path, folder string) {
 	}
 }
 
-// runBank starts three processes of the bank, and makes a transfer in each group at each of them.
+// runBank starts three processes of the bank example, and makes a transfer in each group through each of them.
 func runBank(t *testing.T, program string) {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
@@ -182,7 +182,8 @@ func runBank(t *testing.T, program string) {
 		for group := 1; group <= 4; group++ {
 			fmt.Fprintln(ins[i], group, "mint shop 10")
 			want := fmt.Sprintf("mint has -%[1]d, shop has %[1]d", 10*(i+1))
-			if outs[i].Scan(); outs[i].Text() != want {
+			outs[i].Scan()
+			if outs[i].Text() != want {
 				t.Fatalf("group %d at process %d: got %q, want %q", group, i+1, outs[i].Text(), want)
 			}
 		}

@@ -16,8 +16,8 @@ import (
 // devPort is the default of --base-port, and of the port in --server.
 const devPort = 7000
 
-// ports moves the clusters of a page to ports of the test's own, so that it neither needs the
-// page's ports nor touches a cluster that runs there. It maps the page's base ports to the test's.
+// ports maps the base ports on a page to free ports. The test then neither needs the page's ports nor touches a
+// cluster that uses them.
 type ports map[int]int
 
 func newPorts(t *testing.T, bases ...int) ports {
@@ -29,14 +29,14 @@ func newPorts(t *testing.T, bases ...int) ports {
 	return p
 }
 
-// terminal returns one whose commands go to the moved cluster by default.
+// terminal returns a terminal whose commands go to the test's cluster by default.
 func (p ports) terminal(dir string) terminal {
 	return terminal{dir: dir, env: []string{fmt.Sprint("FLOTILLA_SERVER=127.0.0.1:", p[devPort])}}
 }
 
 var fourDigits = regexp.MustCompile(`\b\d{4}\b`)
 
-// translate moves the ports in a command and in its output.
+// translate replaces the ports in a command and in its output.
 func (p ports) translate(c command) command {
 	if strings.Contains(c.text, "flotilla dev") && !strings.Contains(c.text, "--base-port") {
 		c.text += fmt.Sprint(" --base-port ", devPort)
@@ -45,7 +45,7 @@ func (p ports) translate(c command) command {
 }
 
 func (p ports) move(number string) string {
-	n, _ := strconv.Atoi(number) // it has only digits
+	n, _ := strconv.Atoi(number) // cannot fail, because number has only digits
 	for from, to := range p {
 		if n >= from && n < from+porttest.DevPorts {
 			return strconv.Itoa(n - from + to)
@@ -54,9 +54,10 @@ func (p ports) move(number string) string {
 	return number
 }
 
-// edited returns the command with the same edit to its text and to each line of its output.
+// edited returns a copy of the command with edit applied to its text and to each line of its output.
 func (c command) edited(edit func(string) string) command {
-	c.text, c.shown = edit(c.text), slices.Clone(c.shown)
+	c.text = edit(c.text)
+	c.shown = slices.Clone(c.shown)
 	for i, line := range c.shown {
 		c.shown[i] = edit(line)
 	}

@@ -20,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// A command that a page shows: what follows "$ " in a console block, and
-// the output below it. An ellipsis in a shown line stands for anything.
+// command is a command that a page shows after "$ " in a console block, together with the output below it. An ellipsis
+// in that output matches anything.
 type command struct {
 	page  string
 	line  int
@@ -29,8 +29,8 @@ type command struct {
 	shown []string
 }
 
-// servers are the commands of the README that do not end by themselves. Both do
-// the same: each replaces the one before, and the other commands run beside the last.
+// servers lists the README's commands that keep running. Both start the same cluster, so the test stops one before it
+// starts the next. The other commands run against the latest.
 var servers = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
@@ -59,22 +59,25 @@ func TestCommandsOfTheReadme(t *testing.T) {
 	}
 }
 
-// terminal is where the commands of a page are typed.
+// terminal is the environment in which the commands of a page run.
 type terminal struct {
-	dir     string
-	env     []string // added to the test's own, whose settings for flotilla are left out
-	through []string // a program that runs the shell, if there is one
+	dir string
+	// env is added to the test's environment, from which the FLOTILLA_ variables are removed.
+	env []string
+	// wrapper is an optional command prefix that runs the shell.
+	wrapper []string
 }
 
 func (at terminal) shell(ctx context.Context, line string) *exec.Cmd {
-	args := append(slices.Clone(at.through), "bash", "-c", line)
+	args := append(slices.Clone(at.wrapper), "bash", "-c", line)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir = at.dir
 	cmd.Env = append(slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "FLOTILLA_") }), at.env...)
 	return cmd
 }
 
-// timeout is how long a command may take. One that compiles has only the timeout of go test.
+// timeout returns how long a command may take. A command that compiles is in effect limited only by the timeout of go
+// test.
 func (c command) timeout() time.Duration {
 	if strings.Contains(c.text, " go ") {
 		return time.Hour
@@ -82,7 +85,7 @@ func (c command) timeout() time.Duration {
 	return wait.Deadline
 }
 
-// consoleCommands reads the console blocks.
+// consoleCommands returns the commands in the console blocks of a page.
 func consoleCommands(t *testing.T, path string) []command {
 	t.Helper()
 	content, err := os.ReadFile(path)
@@ -105,12 +108,12 @@ func consoleCommands(t *testing.T, path string) []command {
 	return commands
 }
 
-// startServer runs the command in the background until it has printed all that
-// the page shows and is ready, and returns what ends it as Ctrl-C would.
+// startServer starts a command in the background, and waits until it is ready and has printed everything that the page
+// shows. stop interrupts it, as Ctrl-C would.
 func startServer(t *testing.T, at terminal, c command) (stop func()) {
 	t.Helper()
 	cmd := at.shell(context.Background(), c.text)         // stop ends it
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // go run and what it started
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that stop also reaches the child of go run
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -181,7 +184,7 @@ func runCommand(t *testing.T, at terminal, c command) {
 			}
 		})
 	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
-		strings.HasPrefix(c.text, "flotilla import finish "): // it refuses while the lag is high
+		strings.HasPrefix(c.text, "flotilla import finish "): // this command is refused while the lag is high
 		wait.NoError(t, func() error { return c.try(t.Context(), at) })
 	default:
 		if err := c.try(t.Context(), at); err != nil {
@@ -204,7 +207,7 @@ func (c command) try(ctx context.Context, at terminal) error {
 	return nil
 }
 
-// matchesAll compares line by line. A shown line that is only an ellipsis leaves the rest out.
+// matchesAll compares the output line by line. A shown line that is only an ellipsis matches all remaining lines.
 func matchesAll(shown, printed []string) bool {
 	for i, line := range shown {
 		if line == "…" {
@@ -217,8 +220,8 @@ func matchesAll(shown, printed []string) bool {
 	return len(shown) == len(printed)
 }
 
-// matches compares a printed line with a shown one: blanks count as one, and
-// an ellipsis stands for anything.
+// matches compares a printed line with a shown one. Runs of spaces count as one space, and an ellipsis matches
+// anything.
 func matches(shown, printed string) bool {
 	shown = strings.Join(strings.Fields(shown), " ")
 	printed = strings.Join(strings.Fields(printed), " ")

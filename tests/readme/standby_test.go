@@ -17,7 +17,7 @@ func TestASecondRegion(t *testing.T) {
 	followSteps(t, consoleCommands(t, filepath.Join(root, "docs/standby.md")), nil)
 }
 
-// followSteps runs commands with ports and a place of its own. after, if not nil, is called after each one.
+// followSteps runs commands with its own ports and backup location. after, if not nil, is called after each command.
 func followSteps(t *testing.T, commands []command, after func(command)) {
 	if len(commands) < 7 {
 		t.Fatalf("found only %d commands", len(commands))
@@ -41,7 +41,7 @@ func followSteps(t *testing.T, commands []command, after func(command)) {
 	}
 }
 
-// isJob reports whether a command keeps running, but is no node.
+// isJob reports whether a command keeps running but is not a node.
 func (c command) isJob() bool {
 	jobs := []string{"flotilla backup archive ", "flotilla follow ", "flotilla export ", "flotilla import redis:"}
 	return slices.ContainsFunc(jobs, func(job string) bool { return strings.HasPrefix(c.text, job) })
