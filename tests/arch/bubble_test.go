@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestBubblesSurviveTheRaceDetector: package internal/testkit/bubble says why.
+// TestBubblesSurviveTheRaceDetector checks that tests use bubble.Test instead of synctest.Test, which can crash under
+// the race detector. See package internal/testkit/bubble.
 func TestBubblesSurviveTheRaceDetector(t *testing.T) {
 	users := 0
 	eachFile(t, func(pkg, file string, imports []string) {
@@ -27,6 +28,6 @@ func TestBubblesSurviveTheRaceDetector(t *testing.T) {
 		}
 	})
 	if users == 0 {
-		t.Error("no test uses internal/testkit/bubble: this test looks at nothing")
+		t.Error("no test uses internal/testkit/bubble: the check is probably broken")
 	}
 }

@@ -1,3 +1,2 @@
-// Package arch holds the structure of the house to its plan: which package may
-// import which. There is nothing in it but tests.
+// Package arch checks the structure of the code, such as which package may import which. It contains only tests.
 package arch

@@ -14,10 +14,9 @@ import (
 
 const module = "github.com/flotilla-kv/flotilla/"
 
-// arrows says which of our own packages each package may import, itself and
-// its subpackages aside. A package that is not named here is refused: a new
-// one is placed first.
-var arrows = map[string][]string{
+// allowedImports lists the packages of this module that each package may import. Every package outside wiringPackages
+// must have an entry.
+var allowedImports = map[string][]string{
 	"examples/bank":                {"raft", "raft/rsm"},
 	"examples/hello":               {"client"},
 	"examples/jobs":                {},
@@ -115,17 +114,17 @@ var arrows = map[string][]string{
 	"resp/internal/parsertest":       {},
 }
 
-// everything may be imported by those who wire it.
-var wires = []string{"node", "cmd/", "tests/", "internal/testkit/"}
+// wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.
+var wiringPackages = []string{"node", "cmd/", "tests/", "internal/testkit/"}
 
 func TestArrowsPointAtTheCore(t *testing.T) {
 	eachFile(t, func(pkg, file string, imports []string) {
 		if strings.HasSuffix(file, "_test.go") || isWiring(pkg) {
 			return
 		}
-		allowed, placed := arrows[pkg]
-		if !placed {
-			t.Errorf("%s is a package with no place in the house: name it in this test's table with what it may import", pkg)
+		allowed, listed := allowedImports[pkg]
+		if !listed {
+			t.Errorf("%s is not in allowedImports: add it, with the packages that it may import", pkg)
 			return
 		}
 		for _, path := range imports {
@@ -138,9 +137,10 @@ func TestArrowsPointAtTheCore(t *testing.T) {
 	})
 }
 
-// TestOneFileKnowsTheLanguages: to all other code of a group, a program is a function on keys.
+// TestOneFileKnowsTheLanguages checks that only one file of shardkv imports the Redis and etcd implementations. To the
+// rest of shardkv, a program is just a function on keys.
 func TestOneFileKnowsTheLanguages(t *testing.T) {
-	known := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // Options.Scripts is released
+	known := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // options.go has the released field Options.Scripts
 	eachFile(t, func(pkg, file string, imports []string) {
 		isKnown := slices.ContainsFunc(known, func(name string) bool { return strings.HasSuffix(file, name) })
 		serves := pkg == "shardkv" || strings.HasPrefix(pkg, "shardkv/internal/")
@@ -172,7 +172,7 @@ func TestTheCoreIsPure(t *testing.T) {
 	})
 }
 
-// TestThePeerStandsAlone: who wants one Raft peer gets nothing else with it.
+// TestThePeerStandsAlone checks that raft/peer imports only raft and the standard library.
 func TestThePeerStandsAlone(t *testing.T) {
 	seen := 0
 	eachFile(t, func(pkg, file string, imports []string) {
@@ -187,12 +187,12 @@ func TestThePeerStandsAlone(t *testing.T) {
 		}
 	})
 	if seen == 0 {
-		t.Fatal("raft/peer has no files: the test looks at nothing")
+		t.Fatal("raft/peer has no files: nothing was checked")
 	}
 }
 
-// TestTheClientPullsInNoServer looks at all that the client and the controller are built of. Both need to know Redis commands, but
-// only as the catalog describes them.
+// TestTheClientPullsInNoServer checks the transitive imports of the client and the controller. Both need to know about
+// Redis commands, but only through the catalog.
 func TestTheClientPullsInNoServer(t *testing.T) {
 	redis := []string{module + "internal/redis/", module + "internal/keys/keyspace", "github.com/yuin/gopher-lua"}
 	server := []string{
@@ -213,10 +213,11 @@ func TestTheClientPullsInNoServer(t *testing.T) {
 	}
 }
 
-// folders are those of internal/, from the lowest to the highest.
+// folders lists the directories of internal/, from the lowest layer to the highest.
 var folders = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
 
-// TestFoldersImportOnlyThoseBelow also follows imports through packages outside internal/.
+// TestFoldersImportOnlyThoseBelow checks that each layer of internal/ imports only lower layers, even through packages
+// outside internal/.
 func TestFoldersImportOnlyThoseBelow(t *testing.T) {
 	height := func(path string) (int, bool) {
 		rest, internal := strings.CutPrefix(path, module+"internal/")
@@ -253,8 +254,8 @@ func importGraph(t *testing.T) map[string][]string {
 	return graph
 }
 
-// pulledIn follows the imports of a package through our packages. It returns each import path that it meets, with a chain of
-// packages that leads to it.
+// pulledIn returns the transitive imports of a package, following only this module's packages. It maps each import
+// path to a chain of packages that leads to it.
 func pulledIn(graph map[string][]string, pkg string) map[string]string {
 	pulled := make(map[string]string)
 	var visit func(pkg, chain string)
@@ -274,7 +275,7 @@ func pulledIn(graph map[string][]string, pkg string) map[string]string {
 }
 
 func isWiring(pkg string) bool {
-	return slices.ContainsFunc(wires, func(w string) bool { return strings.HasPrefix(pkg+"/", strings.TrimSuffix(w, "/")+"/") })
+	return slices.ContainsFunc(wiringPackages, func(w string) bool { return strings.HasPrefix(pkg+"/", strings.TrimSuffix(w, "/")+"/") })
 }
 
 // eachFile calls visit for every Go file of the module with its package's
@@ -319,7 +320,7 @@ func eachFile(t *testing.T, visit func(pkg, file string, imports []string)) {
 	}
 }
 
-// skipFolder leaves out what is not this module's code.
+// skipFolder skips directories that do not hold this module's code.
 func skipFolder(root, path, name string) error {
 	if path == root {
 		return nil

@@ -14,22 +14,23 @@ import (
 	"testing"
 )
 
-// replicated are the packages that decide what a log entry does. Each replica runs them on its own, and all must
-// come to the same result, today and when they replay the log.
+// replicated lists the packages that decide what a log entry does. Every replica runs them independently, and all must
+// get the same result, including when they replay the log.
 var replicated = []string{
 	"raft",
 	"shardctrler/internal/topology",
 	"shardkv/internal/machine",
-	"shardkv/internal/leader", // not replicated, but a seed of the simulator has to replay it
+	"shardkv/internal/leader", // not replicated, but the simulator must be able to replay it from a seed
 }
 
-// trusted are packages of ours that replicated code may import although they are not pure, with the reason. Their
+// trusted lists impure packages of this module that replicated code may still import, each with the reason. Their
 // imports are not followed.
 var trusted = map[string]string{
 	"raft/statestore": "a state machine reads and writes its records there, and reads only what the log made it write",
 }
 
-// notPure are packages that replicated code must not import, nor anything below them, with what to do instead.
+// notPure lists the packages that replicated code must not import, including their subpackages. Each maps to advice on
+// what to do instead.
 var notPure = map[string]string{
 	"context":                    "replicated code cannot be interrupted: take a func() error that says when to stop, or return in steps",
 	"net":                        "return what is to be sent, and let the package that runs the state machine send it",
@@ -44,8 +45,8 @@ var notPure = map[string]string{
 	module + "raft/multiraft":    "let the package that runs the state machine implement multiraft.StateMachine",
 }
 
-// notReproducible are functions whose result differs between replicas, with what to do instead. Of math/rand all but
-// its constructors are forbidden: see globalRandom.
+// notReproducible lists the functions whose results differ between replicas. Each maps to advice on what to do
+// instead. For math/rand, see globalRandom.
 var notReproducible = map[string]string{
 	"time.Now":       readsClock,
 	"time.Since":     readsClock,
@@ -63,7 +64,7 @@ const (
 	waits      = "let the package that runs the state machine wait, and apply a command when the time has come"
 )
 
-// TestReplicatedCodeIsPure: code that every replica runs must not depend on anything but the log.
+// TestReplicatedCodeIsPure checks that the code that every replica runs depends on nothing but the log.
 func TestReplicatedCodeIsPure(t *testing.T) {
 	for _, pkg := range replicated {
 		found, err := impurities(filepath.Join("..", ".."), pkg)
@@ -76,7 +77,8 @@ func TestReplicatedCodeIsPure(t *testing.T) {
 	}
 }
 
-// TestImpuritiesAreFound: the test above would otherwise pass because it sees nothing.
+// TestImpuritiesAreFound checks that impurities detects each kind of violation. Otherwise TestReplicatedCodeIsPure
+// could pass by mistake.
 func TestImpuritiesAreFound(t *testing.T) {
 	for code, want := range map[string]string{
 		"import \"context\"\nvar _ context.Context":                            "imports context",
@@ -116,8 +118,8 @@ func TestImpuritiesAreFound(t *testing.T) {
 	}
 }
 
-// impurities are the reasons why the result of a package may differ between replicas. It follows the imports of our
-// own packages.
+// impurities returns the reasons why a package's results may differ between replicas. It follows the imports of this
+// module's packages.
 func impurities(root, pkg string) (found []string, err error) {
 	seen := []string{pkg}
 	for i := 0; i < len(seen); i++ {
@@ -143,7 +145,7 @@ func impurities(root, pkg string) (found []string, err error) {
 				found = append(found, fmt.Sprintf("%s. Replicas must not differ: %s", text, instead))
 			}
 			for _, own := range checkFile(syntax, report) {
-				if _, is := trusted[own]; !is && !slices.Contains(seen, own) {
+				if _, ok := trusted[own]; !ok && !slices.Contains(seen, own) {
 					seen = append(seen, own)
 				}
 			}
@@ -152,13 +154,13 @@ func impurities(root, pkg string) (found []string, err error) {
 	return found, nil
 }
 
-// checkFile reports what a file must not do, and returns the packages of ours that it imports.
+// checkFile reports each impurity in a file, and returns the packages of this module that the file imports.
 func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) (own []string) {
-	names := make(map[string]string) // as the file calls its imports
+	names := make(map[string]string) // maps local names to import paths
 	for _, spec := range file.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
 		if err != nil {
-			continue // it does not compile
+			continue // the file would not compile
 		}
 		name := path.Base(strings.TrimSuffix(imported, "/v2"))
 		if spec.Name != nil {
@@ -170,7 +172,7 @@ func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) 
 		}
 		if instead := forbiddenImport(imported); instead != "" {
 			report(spec.Pos(), "imports "+imported, instead)
-		} else if pkg, is := strings.CutPrefix(imported, module); is {
+		} else if pkg, ok := strings.CutPrefix(imported, module); ok {
 			own = append(own, pkg)
 		}
 	}
@@ -179,15 +181,15 @@ func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) 
 		case *ast.GoStmt:
 			report(n.Pos(), "starts a goroutine", "do the work in the caller's goroutine, or return what is to be done")
 		case *ast.SelectorExpr:
-			of, is := n.X.(*ast.Ident)
-			if !is {
+			qualifier, ok := n.X.(*ast.Ident)
+			if !ok {
 				break
 			}
-			called := path.Base(strings.TrimSuffix(names[of.Name], "/v2")) + "." + n.Sel.Name
+			called := path.Base(strings.TrimSuffix(names[qualifier.Name], "/v2")) + "." + n.Sel.Name
 			if instead := notReproducible[called]; instead != "" {
 				report(n.Pos(), "calls "+called, instead)
 			}
-			if strings.HasPrefix(names[of.Name], "math/rand") && globalRandom(n.Sel.Name) {
+			if strings.HasPrefix(names[qualifier.Name], "math/rand") && globalRandom(n.Sel.Name) {
 				report(n.Pos(), "calls "+called, "use a source with a seed that all replicas know")
 			}
 		}
@@ -196,7 +198,7 @@ func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) 
 	return own
 }
 
-// forbiddenImport says what to do instead of an import; "" allows it.
+// forbiddenImport returns the advice for a forbidden import, or "" if the import is allowed.
 func forbiddenImport(imported string) string {
 	for forbidden, instead := range notPure {
 		if imported == forbidden || strings.HasPrefix(imported, forbidden+"/") {
@@ -206,7 +208,8 @@ func forbiddenImport(imported string) string {
 	return ""
 }
 
-// globalRandom reports whether a name of math/rand uses the global source: all but types and constructors do.
+// globalRandom reports whether a name in math/rand uses the global source. All names do, except for types and
+// constructors.
 func globalRandom(name string) bool {
 	return !strings.HasPrefix(name, "New") && !slices.Contains([]string{"Rand", "Source", "Source64", "PCG", "ChaCha8", "Zipf"}, name)
 }

@@ -11,12 +11,12 @@ import (
 	"testing"
 )
 
-// TestTheTagLongGoesWithTheName: "make long" runs the tests named TestLong... of the packages that have
-// files with the tag long. Any other test in such a file would never run, and a TestLong... elsewhere
-// would have its long size in "make test".
+// TestTheTagLongGoesWithTheName checks that a test is named TestLong... exactly if its file has the build tag "long".
+// "make long" selects tests by that name, so any other test in such a file would never run. A TestLong... in another
+// file would run at its long size in "make test".
 func TestTheTagLongGoesWithTheName(t *testing.T) {
 	constraint := regexp.MustCompile(`(?m)^//go:build (.*)$`)
-	ofProcesses := regexp.MustCompile(`\b(process|chaos|browser)\b`)
+	processTags := regexp.MustCompile(`\b(process|chaos|browser)\b`)
 	eachFile(t, func(_, file string, _ []string) {
 		if !strings.HasSuffix(file, "_test.go") {
 			return
@@ -29,8 +29,8 @@ func TestTheTagLongGoesWithTheName(t *testing.T) {
 		if found := constraint.FindSubmatch(text); found != nil {
 			tags = string(found[1])
 		}
-		if ofProcesses.MatchString(tags) {
-			return // their targets select by tag alone
+		if processTags.MatchString(tags) {
+			return // the make targets for these tags do not select by name
 		}
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution)
 		if err != nil {
