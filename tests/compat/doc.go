@@ -1,7 +1,8 @@
-// Package compat tests that everything still works that earlier releases offered: programs, scripts and dashboards of our
-// users rely on it. Add to it, and neither rename nor remove.
+// Package compat tests that everything that earlier releases offered still works, because users' programs, scripts and
+// dashboards rely on it. Features may be added, but not renamed or removed.
 //
-// The latest release has a folder with lists. It offers all that the releases before it offered, so its lists replace theirs:
+// The latest release has a directory of lists. It offers everything that earlier releases did, so its lists replace
+// theirs:
 //
 //   - commands.txt: commands, numbers of arguments, and flags with type and default.
 //   - json.txt: the fields that commands print with -o json.

@@ -10,16 +10,15 @@ import (
 	"testing"
 )
 
-// Offers is what one part of the product offers today: the kind of each thing by its
-// name, such as "flotilla get --timeout" and "duration, default 10s".
+// Offers lists what one part of the product offers today. It maps each name to a description of its type, such as
+// "flotilla get --timeout" to "duration, default 10s".
 type Offers map[string]string
 
-// Compare fails for each thing that the latest release offered and that is missing or of another
-// kind today. The release's list is the file list in the folder v* of folder, which is the path
-// to this package from the test.
+// Compare fails the test for each entry of the latest release that is now missing or has changed. It reads the
+// release's entries from folder/v*/list, where folder is the path from the test to this package.
 //
-// To record the lists of a release, run the tests in a checkout of its commit, with the name of
-// the new folder in COMPAT_RECORD. Then replace the old folder by it.
+// To record the lists of a release, run the tests in a checkout of its commit, with COMPAT_RECORD set to the name of
+// the new directory. Then delete the old directory and keep the new one.
 //
 //	COMPAT_RECORD=v0_5 go test ./tests/compat ./cmd/flotilla -run Compat
 func (o Offers) Compare(t *testing.T, folder, list string) {
@@ -39,7 +38,7 @@ func (o Offers) Compare(t *testing.T, folder, list string) {
 	}
 }
 
-// read returns the name of the release that has a folder, such as v0.3, and one of its lists.
+// read returns the name of the recorded release, such as v0.3, and one of its lists.
 func read(t *testing.T, folder, list string) (release string, released Offers) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(folder, "v*", list))

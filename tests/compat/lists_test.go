@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestListsAreOfTheLatestRelease: what only a later release offers would have no test.
+// TestListsAreOfTheLatestRelease checks that the lists were recorded from the latest release. Otherwise that release's
+// new features would not be protected.
 func TestListsAreOfTheLatestRelease(t *testing.T) {
 	latest := releases.All[len(releases.All)-1].Version
 	for _, list := range []string{"commands.txt", "json.txt", "metrics.txt", "wire.txt"} {

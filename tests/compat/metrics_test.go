@@ -19,27 +19,30 @@ import (
 // label matches the name of a label of a series.
 var label = regexp.MustCompile(`[{,](\w+)="`)
 
-// TestMetricsCompat: dashboards and alerts find their series, with their types and
-// labels. Some series exist only with TLS, and some only after a call at the etcd port. The manual must list them all.
+// TestMetricsCompat checks that the released metrics still exist with the same types and labels, and that the manual
+// lists all metrics. Some series exist only with TLS, and some only after a call at the etcd port.
 func TestMetricsCompat(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		ca, files := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
 		files.Write(t, ca.Node(t, c.Nodes[c.Add()].Host), ca)
-		c.Adjust = func(i int, o *node.Options) { o.TLS, o.EtcdListen = tlsfiles.Paths(files), c.Etcd(i) }
+		c.Adjust = func(i int, o *node.Options) {
+			o.TLS = tlsfiles.Paths(files)
+			o.EtcdListen = c.Etcd(i)
+		}
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
 		call, err := c.Browser(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		call.Body.Close() // a refused call counts too
+		call.Body.Close() // even a refused call creates the series
 		_, page := c.Get(0, "/metrics")
 		seriesIn(page).Compare(t, ".", "metrics.txt")
 		reference.Check(t, "../../docs/metrics.md", metricsReference(page))
 	})
 }
 
-// metricsReference returns the manual's page for the series in the text format of Prometheus.
+// metricsReference generates docs/metrics.md from a page in the Prometheus text format.
 func metricsReference(page string) string {
 	var text strings.Builder
 	text.WriteString("# Metrics\n\nA node serves these series at `/metrics`, beside those of the Go runtime and the process. " +
@@ -62,7 +65,7 @@ func metricsReference(page string) string {
 	return text.String()
 }
 
-// seriesIn reads the text format of Prometheus.
+// seriesIn parses a page in the Prometheus text format.
 func seriesIn(page string) Offers {
 	offers := make(Offers)
 	for line := range strings.Lines(page) {

@@ -11,12 +11,14 @@ import (
 	_ "github.com/flotilla-kv/flotilla/api/flotilla/v1" // registers the files
 )
 
-// TestWireCompat: nodes and clients of earlier releases still understand ours.
+// TestWireCompat checks that the released RPCs, fields and enums are unchanged, so that nodes and clients of earlier
+// releases can still talk to this build.
 func TestWireCompat(t *testing.T) {
 	wire().Compare(t, ".", "wire.txt")
 }
 
-// TestReleasedServicesGetNoRPC: programs that implement the Go interface of a service's client still compile.
+// TestReleasedServicesGetNoRPC checks that no released service has gained an RPC. That would break programs that
+// implement the service's Go client interface.
 func TestReleasedServicesGetNoRPC(t *testing.T) {
 	release, released := read(t, ".", "wire.txt")
 	services := make(map[string]bool)
@@ -26,7 +28,7 @@ func TestReleasedServicesGetNoRPC(t *testing.T) {
 		}
 	}
 	if !services["rpc flotilla.v1.Backup"] {
-		t.Fatalf("the released services are %v: the test looks at nothing", services)
+		t.Fatalf("the released services are %v: the list was not parsed correctly", services)
 	}
 	for name := range wire() {
 		if service, _, _ := strings.Cut(name, "/"); services[service] && released[name] == "" {

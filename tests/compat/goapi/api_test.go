@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestReleasedAPI: a program that compiles with a release compiles with the present source.
+// TestReleasedAPI checks that any program that compiles against a release also compiles against the current source.
 func TestReleasedAPI(t *testing.T) {
 	text, err := os.ReadFile("exceptions.txt")
 	if err != nil {
@@ -30,15 +30,16 @@ func TestReleasedAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	broken := make(map[string][]string) // the releases by break
+	broken := make(map[string][]string) // maps each break to the releases that it affects
 	for _, r := range releases.All {
 		released, err := load(t, os.DirFS(r.Source(t)), others)
 		if err != nil {
-			// It may import what the present source does not. If that is a part of its API, a break says "invalid type".
+			// The release may import a package that the current source does not. If its API uses that package, a break
+			// that says "invalid type" is reported below.
 			t.Logf("release %s: %v", r.Version, err)
 		}
 		if !slices.ContainsFunc(released, func(p *types.Package) bool { return p.Name() == "client" && p.Scope().Lookup("Client") != nil }) {
-			t.Fatalf("release %s has no client.Client: the test looks at nothing", r.Version)
+			t.Fatalf("release %s has no client.Client: nothing would be checked", r.Version)
 		}
 		for _, message := range breaks(released, present, accepted) {
 			broken[message] = append(broken[message], r.Version)
@@ -52,7 +53,7 @@ func TestReleasedAPI(t *testing.T) {
 	}
 }
 
-// breaks returns the incompatible changes that are no exceptions.
+// breaks returns the incompatible changes that are not listed as exceptions.
 func breaks(released, present []*types.Package, accepted exceptions) (messages []string) {
 	unmoved := func(name string) string { return name }
 	for _, change := range apidiff.Changes(merge(released, accepted.moved), merge(present, unmoved)).Changes {
@@ -70,10 +71,10 @@ func breaks(released, present []*types.Package, accepted exceptions) (messages [
 
 func isInternal(name string) bool { return strings.Contains("/"+name, "/internal/") }
 
-// arrow stands between the old and the present name of an internal type or package.
+// arrow separates the old and the current name of an internal type or package.
 const arrow = " -> "
 
-// exceptions has the lines of exceptions.txt, and whether they have matched.
+// exceptions maps each line of exceptions.txt to whether it has matched anything.
 type exceptions map[string]bool
 
 func parseExceptions(text string) (exceptions, error) {
@@ -103,7 +104,7 @@ func (e exceptions) allow(message string) bool {
 	return listed
 }
 
-// moved returns the present name of a type. A line for the type goes before one for its package.
+// moved returns the current name of a type. An entry for the type takes precedence over one for its package.
 func (e exceptions) moved(name string) string {
 	dir, _, _ := strings.Cut(name, ".")
 	for _, from := range []string{name, dir} {

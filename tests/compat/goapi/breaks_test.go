@@ -34,7 +34,8 @@ var sample = map[string]string{
 		func Read(Paths)`,
 }
 
-// edit replaces a text in a package of the sample. Without an old text it adds a package, and without any text it removes one.
+// edit replaces text in a package of the sample. If old is empty, it adds a package. If old and new are both empty, it
+// removes one.
 type edit struct{ dir, old, new string }
 
 // TestBreaksAreFound changes the sample in ways that break programs, and in ways that do not.
@@ -49,7 +50,8 @@ func TestBreaksAreFound(t *testing.T) {
 	for _, c := range []struct {
 		name, exception string
 		edits           []edit
-		want            string // a part of a message; "": no message
+		// want is a part of the expected message, or "" if there must be none.
+		want string
 	}{
 		{name: "no change"},
 		{name: "additions", edits: []edit{{"kv", "Name string", "Name, Zone string"}, {"kv", "const", "func (Key) Prev() Key; const"}, {"more", "", "type T int"}}},

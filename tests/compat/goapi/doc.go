@@ -1,17 +1,18 @@
-// Package goapi tests that Go programs which were written for a release compile with the present source:
+// Package goapi tests that Go programs written for a release still compile against the current source:
 //
 //	make api
 //
-// It compares the API with that of each release's commit, by the rules of [golang.org/x/exp/apidiff]. All packages count that
-// another module can import, except those below tests. So do the types of internal packages that a program reaches from
-// them, through an alias, a field or a signature.
+// It compares the API with that of each release's commit, by the rules of [golang.org/x/exp/apidiff]. The API consists
+// of all packages that another module can import, except those under tests. It also includes the internal types that a
+// program can reach from them through an alias, a field or a signature.
 //
-// If the test fails, bring the old name back, as an alias or a thin wrapper that is marked Deprecated. A released interface
-// gets no new method: declare another interface. exceptions.txt has the breaks that are accepted, and the internal types
-// that have moved.
+// If the test fails, bring the old name back as an alias or a thin wrapper, and mark it Deprecated. Do not add a
+// method to a released interface; declare another interface instead. exceptions.txt lists the accepted breaks, and the
+// internal types that have moved.
 //
-// No release is compiled. The test checks the types of its declarations, without the bodies of functions, and takes other
-// modules in the versions that the present source requires. It sees the files for the platform on which it runs.
+// The test does not compile any release. It type-checks the release's declarations without function bodies, against
+// the dependency versions that the current source requires. It sees only the files for the platform on which it runs.
 //
-// The package is a module of its own, because the product requires an older golang.org/x/exp, whose apidiff knows no aliases.
+// The package is a separate module, because Flotilla requires an older golang.org/x/exp whose apidiff does not support
+// aliases.
 package goapi

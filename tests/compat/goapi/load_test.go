@@ -23,14 +23,16 @@ const module = "github.com/flotilla-kv/flotilla/"
 
 // tree is the source of one version of the module.
 type tree struct {
-	files   fs.FS
-	others  types.Importer // of the packages that are not the module's
+	files fs.FS
+	// others imports the packages from outside the module.
+	others  types.Importer
 	set     *token.FileSet
 	checked map[string]*types.Package
 	errs    []error
 }
 
-// load returns the packages that other modules can import. They are complete except for what the error names.
+// load type-checks the packages that other modules can import. If it returns an error, the packages are still complete
+// except for what the error names.
 func load(t *testing.T, files fs.FS, others types.Importer) ([]*types.Package, error) {
 	t.Helper()
 	tr := &tree{files: files, others: others, set: token.NewFileSet(), checked: make(map[string]*types.Package)}
@@ -94,7 +96,7 @@ func list(files fs.FS, dir string) (*build.Package, error) {
 	return context.ImportDir(dir, 0)
 }
 
-// publicDirs returns the directories of the packages that count.
+// publicDirs returns the directories of the packages that make up the API.
 func publicDirs(t *testing.T, files fs.FS) (dirs []string) {
 	t.Helper()
 	err := fs.WalkDir(files, ".", func(dir string, entry fs.DirEntry, err error) error {
@@ -121,8 +123,8 @@ func publicDirs(t *testing.T, files fs.FS) (dirs []string) {
 	return dirs
 }
 
-// dependencies imports what the source in root needs from the standard library and other modules. It reads the compiler's
-// export data, which the build cache has if that source was built with the same flags.
+// dependencies returns an importer for the standard and third-party packages that the source in root needs. It reads
+// the compiler's export data, which is in the build cache if that source was built with the same flags.
 func dependencies(t *testing.T, root string) types.Importer {
 	t.Helper()
 	args := []string{"-deps", "-f", "{{if not (and .Module .Module.Main)}}{{.ImportPath}}{{end}}"}

@@ -7,18 +7,21 @@ import (
 	"strings"
 )
 
-// exported begins the names in a merged package that programs can reach. Its capital letter makes apidiff look at them.
+// exported is the prefix of the names in a merged package that programs can reach. Its capital letter makes apidiff
+// treat them as exported.
 const exported = "EXPORTED·"
 
-// merger copies an API into one package, in which the names have their directories: raft/peer.Options.
+// merger copies an API into a single package, in which each name includes its directory, such as raft/peer.Options.
 //
-// apidiff compares one package, and compares the types of other packages by name only. It would miss a field that an internal
-// type has lost, and it would take a type that has moved and left an alias behind for another one. In one package, it compares
-// all types by structure.
+// apidiff compares one package at a time, and compares types from other packages only by name. So it would miss a
+// field that an internal type has lost. It would also report a type as changed that has moved and left an alias
+// behind. Within one package, it compares all types by structure.
 type merger struct {
-	pkg    *types.Package
-	moved  func(name string) string  // the present name of an internal type
-	copies map[types.Type]types.Type // of defined types and type parameters
+	pkg *types.Package
+	// moved returns the current name of an internal type.
+	moved func(name string) string
+	// copies maps defined types and type parameters to their copies.
+	copies map[types.Type]types.Type
 }
 
 func merge(public []*types.Package, moved func(string) string) *types.Package {
@@ -92,15 +95,15 @@ func (m *merger) copy(t types.Type) types.Type {
 	return t
 }
 
-// named copies the module's types. It copies the generic types of other modules too, because apidiff would ignore their
-// arguments, such as the message of a gRPC stream.
+// named copies a named type of this module. It also copies generic types of other modules, because apidiff would
+// otherwise ignore their type arguments, such as the message type of a gRPC stream.
 func (m *merger) named(t *types.Named) types.Type {
 	if t.Origin() != t {
 		var args []types.Type
 		for arg := range t.TypeArgs().Types() {
 			args = append(args, m.copy(arg))
 		}
-		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false) // fails only if it validates
+		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false) // cannot fail without validation
 		return instance
 	}
 	if pkg := t.Obj().Pkg(); pkg == nil || !strings.HasPrefix(pkg.Path(), module) && t.TypeParams().Len() == 0 {
@@ -120,7 +123,8 @@ func (m *merger) named(t *types.Named) types.Type {
 		if _, ok := types.Unalias(method.Signature().Recv().Type()).(*types.Pointer); ok {
 			receiver = types.NewPointer(copied)
 		}
-		for i := range method.Signature().RecvTypeParams().Len() { // each method has names of its own for them
+		// Each method has its own names for the receiver's type parameters.
+		for i := range method.Signature().RecvTypeParams().Len() {
 			m.copies[method.Signature().RecvTypeParams().At(i)] = copied.TypeParams().At(i)
 		}
 		copied.AddMethod(m.method(receiver, method))
@@ -128,7 +132,8 @@ func (m *merger) named(t *types.Named) types.Type {
 	return copied
 }
 
-// structure leaves out the types of unexported fields, which no program reaches. It keeps whether they can be compared.
+// structure copies a struct. It replaces the types of unexported fields, which no program can reach, but preserves
+// whether they are comparable.
 func (m *merger) structure(t *types.Struct) types.Type {
 	var fields []*types.Var
 	var tags []string
@@ -149,7 +154,7 @@ func (m *merger) structure(t *types.Struct) types.Type {
 }
 
 func (m *merger) methodSet(receiver types.Type, t *types.Interface) types.Type {
-	if !t.IsMethodSet() { // a constraint
+	if !t.IsMethodSet() { // t is a type constraint
 		return t
 	}
 	var methods []*types.Func
@@ -159,7 +164,8 @@ func (m *merger) methodSet(receiver types.Type, t *types.Interface) types.Type {
 	return types.NewInterfaceType(methods, nil)
 }
 
-// method keeps only the name of an unexported method, which decides whether its type implements an interface.
+// method copies a method. Of an unexported method it keeps only the name, which decides whether its type implements an
+// interface.
 func (m *merger) method(receiver types.Type, f *types.Func) *types.Func {
 	signature := f.Signature()
 	if !f.Exported() {
