@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// toy is a module with a test for each way to end.
+// toy is a module with one test for each way in which a test can end.
 var toy = map[string]string{
 	"go.mod":                "module toy\n\ngo 1.26\n",
 	"broken/broken_test.go": "package broken\n\nvar _ = undeclared\n",

@@ -54,20 +54,25 @@ type event struct{ Action, Package, Test, Output string }
 
 // report turns events back into the output of go test.
 type report struct {
-	out     io.Writer
-	verbose bool // print all output at once
+	out io.Writer
+	// verbose prints all output immediately.
+	verbose bool
 	running map[string]*pkg
 
 	failed bool
-	tests  []string // all that were started
-	empty  []string // packages that have tests, none of which was selected
-	skips  []skip
+	// tests lists all tests that were started.
+	tests []string
+	// empty lists the packages that have tests, none of which was selected.
+	empty []string
+	skips []skip
 }
 
-// pkg holds the output of a package until it is known whether anybody needs it.
+// pkg buffers the output of a package until it is clear whether to print it.
 type pkg struct {
-	own   []string            // written outside of tests, or directly to the standard streams by tests that passed
-	tests map[string][]string // by test
+	// own holds the output from outside any test, and what passing tests wrote directly to stdout or stderr.
+	own []string
+	// tests holds the output of each running test.
+	tests map[string][]string
 }
 
 func (r *report) read(events io.Reader) error {
@@ -83,7 +88,8 @@ func (r *report) read(events io.Reader) error {
 		if err == nil {
 			continue
 		}
-		for _, name := range slices.Sorted(maps.Keys(r.running)) { // go test was killed
+		// A package that is still running at this point was cut off when go test was killed.
+		for _, name := range slices.Sorted(maps.Keys(r.running)) {
 			r.endPackage(event{Action: "fail", Package: name})
 		}
 		if err == io.EOF {
@@ -94,7 +100,7 @@ func (r *report) read(events io.Reader) error {
 }
 
 func (r *report) take(e event) {
-	if e.Package == "" { // from the compiler
+	if e.Package == "" { // compiler output
 		fmt.Fprint(r.out, e.Output)
 		r.failed = r.failed || e.Action == "build-fail"
 		return
@@ -131,7 +137,7 @@ var frame = regexp.MustCompile(`^=== (RUN|PAUSE|CONT|NAME) `)
 // take removes a test's output, and returns its result line, such as "--- FAIL: TestA (0.01s)", and
 // its other lines.
 func (p *pkg) take(test string) (result string, lines []string) {
-	for line := range strings.Lines(strings.Join(p.tests[test], "")) { // a long line comes in several events
+	for line := range strings.Lines(strings.Join(p.tests[test], "")) { // a long line spans several events
 		switch {
 		case frame.MatchString(line):
 		case result == "" && strings.HasPrefix(strings.TrimSpace(line), "--- ") && strings.Contains(line, ": "+test+" ("):
@@ -153,7 +159,7 @@ func (r *report) endTest(p *pkg, e event) {
 		return
 	}
 	messages, direct := split(lines)
-	p.own = append(p.own, direct...) // it may be about another test, like the report of a data race
+	p.own = append(p.own, direct...) // this may concern another test, as a data race report can
 	if e.Action == "skip" && len(messages) == 0 {
 		messages = []string{""}
 	}
@@ -179,7 +185,8 @@ func (r *report) endPackage(e event) {
 		return
 	}
 	r.failed = true
-	for _, test := range slices.Sorted(maps.Keys(p.tests)) { // a crash or a timeout has cut them off
+	// These tests were cut off by a crash or a timeout.
+	for _, test := range slices.Sorted(maps.Keys(p.tests)) {
 		if result, lines := p.take(test); result != "" || len(lines) > 0 {
 			r.print("=== NAME  "+test+"\n", result)
 			r.print(lines...)
@@ -198,7 +205,7 @@ func (r *report) print(lines ...string) {
 // nameList matches a pattern that is a list of names, such as ^(TestA|TestB)$.
 var nameList = regexp.MustCompile(`^\^\(([\w|]+)\)\$$`)
 
-// verdict returns why a run has failed although go test was content.
+// verdict returns an error if the run must fail even though go test has succeeded.
 func (r *report) verdict(pattern string) error {
 	switch {
 	case r.failed:
@@ -218,7 +225,7 @@ func (r *report) verdict(pattern string) error {
 	return nil
 }
 
-// messageStart matches what t.Log puts before a message. It indents further lines by moreIndent.
+// messageStart matches the prefix that t.Log puts before a message. t.Log indents continuation lines by moreIndent.
 var messageStart = regexp.MustCompile(`^ {4}\S+\.go:\d+: `)
 
 const moreIndent = "        "

@@ -17,7 +17,7 @@ const usage = "usage: gate test [-C DIR] ARGUMENTS, or gate run [-strict] COMMAN
 // recordVariable names the file in which a run collects its skips.
 const recordVariable = "GATE_SKIPS"
 
-// stopTimeout is how long an interrupted command may take to end. Then it is killed.
+// stopTimeout is how long an interrupted command has to exit before it is killed.
 const stopTimeout = 30 * time.Second
 
 func main() {
@@ -28,10 +28,12 @@ func main() {
 	os.Exit(status)
 }
 
-// gate is one call of the program.
+// gate is one invocation of the program.
 type gate struct {
-	record         string // the file of skips; "" until the outermost gate has created it
-	expected       string // the text of expected.txt
+	// record is the file that collects skips. It is "" until the outermost gate creates it.
+	record string
+	// expected is the text of expected.txt.
+	expected       string
 	root           bool
 	stdout, stderr io.Writer
 }
@@ -41,11 +43,11 @@ func (g gate) command(ctx context.Context, args []string) int {
 	var err error
 	switch {
 	case len(args) > 0 && args[0] == "test":
-		err = g.listing(false, func(g gate) error { return g.test(ctx, args[1:]) })
+		err = g.withSkipList(false, func(g gate) error { return g.test(ctx, args[1:]) })
 	case len(args) > 2 && args[0] == "run" && args[1] == "-strict":
-		err = g.listing(true, func(g gate) error { return g.child(ctx, args[2:]).Run() })
+		err = g.withSkipList(true, func(g gate) error { return g.child(ctx, args[2:]).Run() })
 	case len(args) > 1 && args[0] == "run" && args[1] != "-strict":
-		err = g.listing(false, func(g gate) error { return g.child(ctx, args[1:]).Run() })
+		err = g.withSkipList(false, func(g gate) error { return g.child(ctx, args[1:]).Run() })
 	default:
 		fmt.Fprintln(g.stderr, usage)
 		return 2
@@ -57,9 +59,9 @@ func (g gate) command(ctx context.Context, args []string) int {
 	return 0
 }
 
-// listing does the work. Then the outermost gate lists the skips, also after a failure. A strict gate
-// judges them even inside another one.
-func (g gate) listing(strict bool, work func(gate) error) error {
+// withSkipList runs work. The outermost gate then lists the skips, even after a failure. A strict gate fails on
+// unexpected skips even if it runs inside another gate.
+func (g gate) withSkipList(strict bool, work func(gate) error) error {
 	expected, err := parseExpected(g.expected, g.root)
 	if err != nil {
 		return err
@@ -91,7 +93,7 @@ func (g gate) listing(strict bool, work func(gate) error) error {
 	return failure
 }
 
-// child returns a command whose gates add their skips to the record of this one.
+// child returns a command whose nested gates add their skips to this gate's record.
 func (g gate) child(ctx context.Context, args []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), recordVariable+"="+g.record)

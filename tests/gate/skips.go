@@ -16,7 +16,7 @@ import (
 //go:embed expected.txt
 var expectedFile string
 
-// skip is a test that was skipped. The record of a run has one in each line, as JSON.
+// skip is a test that was skipped. The record of a run has one skip per line, as JSON.
 type skip struct{ Package, Test, Why string }
 
 func appendSkips(record string, skips []skip) error {
@@ -30,11 +30,11 @@ func appendSkips(record string, skips []skip) error {
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(lines.Bytes()) // in one piece, because make -j runs several gates at once
+	_, err = file.Write(lines.Bytes()) // a single write, because make -j runs several gates at once
 	return errors.Join(err, file.Close())
 }
 
-// readSkips returns the skips of a record, sorted, and each once.
+// readSkips returns the skips in a record, sorted and without duplicates.
 func readSkips(record string) (skips []skip, err error) {
 	lines, err := os.ReadFile(record)
 	if err != nil {
@@ -80,8 +80,8 @@ func (e expectation) covers(s skip) bool {
 		(e.test == "*" || e.test == s.Test || strings.HasPrefix(s.Test, e.test+"/"))
 }
 
-// list returns the text that ends a run, and the number of unexpected skips. It groups the tests of a
-// package by their reason. If strict, it marks those that are unexpected.
+// list returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package by
+// reason. If strict is true, it marks the unexpected ones.
 func list(skips []skip, expected []expectation, strict bool) (_ string, unexpected int) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "== skipped tests: %d\n", len(skips))
