@@ -1,7 +1,6 @@
-// Package etcd holds the parts that connect other projects' tests to the etcd
-// port. It is a module of its own, so that the product does not depend on
-// Kubernetes or on etcd's server. Its go.mod pins the versions of those tests,
-// and none of their code is in this repository.
+// Package etcd holds the code that runs other projects' tests against the etcd port. It is a separate module, so that
+// Flotilla does not depend on Kubernetes or on etcd's server. Its go.mod pins the versions of those tests, and none of
+// their code is in this repository.
 //
 //	testserver  gives each of Kubernetes' storage tests a virtual etcd
 //	robustness  runs etcd's traffic, and etcd's validators on its history
@@ -13,6 +12,6 @@
 //
 //	make etcd-judges
 //
-// The files have the build tag judges, so that "make modules" does not compile
-// their 750 packages a second time, with optimisation.
+// The files have the build tag "judges", so that "make modules" does not compile their 750 dependencies a second time,
+// with optimisation.
 package etcd

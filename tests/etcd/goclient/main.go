@@ -1,7 +1,6 @@
 //go:build judges
 
-// Goclient does with etcd's Go client what programs do in large numbers, and fails if it loses anything. It needs an
-// empty etcd.
+// Goclient runs large workloads with etcd's Go client, and fails if anything is lost. It needs an empty etcd.
 //
 //	goclient leases HOST:PORT...   keeps 25,000 leases of 10 s for half a minute
 //	goclient fill HOST:PORT...     makes 50,000 puts
@@ -52,7 +51,7 @@ func connect(endpoints []string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 }
 
-// each calls do with the numbers below n, some at a time, and returns the first error.
+// each calls do for each number below n, with at most atOnce calls in parallel. It returns the first error.
 func each(n, atOnce int, do func(i int) error) error {
 	calls, failed := errgroup.WithContext(context.Background())
 	calls.SetLimit(atOnce)
@@ -69,12 +68,12 @@ func keepLeases(ctx context.Context, c *clientv3.Client) error {
 		if err != nil {
 			return err
 		}
-		answers, err := c.KeepAlive(ctx, lease.ID)
+		responses, err := c.KeepAlive(ctx, lease.ID)
 		if err != nil {
 			return err
 		}
 		go func() {
-			for range answers {
+			for range responses {
 				renewals.Add(1)
 			}
 			lost.Add(1)
@@ -115,11 +114,13 @@ func resume(ctx context.Context, first *clientv3.Client) error {
 		version, header := int64(0), int64(0)
 		for r := range c.Watch(ctx, keyOf(i), clientv3.WithRev(2)) {
 			for _, e := range r.Events {
-				if version++; e.Kv.Version != version || e.Kv.ModRevision <= header {
+				version++
+				if e.Kv.Version != version || e.Kv.ModRevision <= header {
 					return fmt.Errorf("after a header with revision %d comes %v, want version %d", header, e.Kv, version)
 				}
 			}
-			if header = r.Header.Revision; r.Err() != nil || version == puts/watchers {
+			header = r.Header.Revision
+			if r.Err() != nil || version == puts/watchers {
 				return r.Err()
 			}
 		}

@@ -55,7 +55,7 @@ func run(kind traffic.Traffic, endpoints []string, finish <-chan struct{}) error
 	}
 	counts := count(h.reports)
 	fmt.Printf("%d revisions, %+v\n", len(h.revisions), counts)
-	if err := judge(log, kind, h); err != nil {
+	if err := validateHistory(log, kind, h); err != nil {
 		return errors.Join(err, keep(log, kind, h))
 	}
 	if err := checkFailures(h.reports); err != nil {
@@ -67,8 +67,8 @@ func run(kind traffic.Traffic, endpoints []string, finish <-chan struct{}) error
 	return nil
 }
 
-// judge runs all of etcd's validators.
-func judge(log *zap.Logger, kind traffic.Traffic, h history) error {
+// validateHistory runs all of etcd's validators.
+func validateHistory(log *zap.Logger, kind traffic.Traffic, h history) error {
 	persisted, err := persistedRequests(h)
 	if err != nil {
 		return err
@@ -115,9 +115,10 @@ func keep(log *zap.Logger, kind traffic.Traffic, h history) error {
 	return saved.SaveEtcdData()
 }
 
-// counts says how much a history has of everything that the validators check.
+// counts tallies each kind of operation that the validators check.
 type counts struct {
-	Writes, Reads, OldReads, Compactions int // those that got a response
+	// These fields count only the operations that got a response.
+	Writes, Reads, OldReads, Compactions int
 	FailedWrites, FailedReads            int
 	Watches, Events, ProgressNotices     int
 }

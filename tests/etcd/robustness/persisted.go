@@ -16,9 +16,10 @@ import (
 
 // operation is a request of a client with its outcome.
 type operation struct {
-	request        model.EtcdRequest
-	response       model.MaybeEtcdResponse
-	call, returned int64 // nanoseconds since the start of the run
+	request  model.EtcdRequest
+	response model.MaybeEtcdResponse
+	// call and returned are in nanoseconds since the start of the run.
+	call, returned int64
 }
 
 // failed reports whether the outcome is unknown to the client.
@@ -33,11 +34,10 @@ func operations(reports []report.ClientReport) (all []operation) {
 	return all
 }
 
-// persistedRequests returns the requests that took effect, in order. etcd's
-// tests read them from its write-ahead log. Here the witness's events only
-// identify the client's request behind each revision. The validators replay
-// those requests in etcd's model, so the model and not the server decides
-// which events and values are expected.
+// persistedRequests returns the requests that took effect, in order. etcd's own tests read them from its write-ahead
+// log. Here they are inferred from the witness's events, which serve only to identify the request behind each
+// revision. The validators replay those requests in etcd's model, so the model, not the server, decides which events
+// and values are expected.
 func persistedRequests(h history) ([]model.EtcdRequest, error) {
 	var persisted []model.EtcdRequest
 	all := operations(h.reports)
@@ -45,7 +45,7 @@ func persistedRequests(h history) ([]model.EtcdRequest, error) {
 	for _, op := range all {
 		switch {
 		case op.request.Type == model.LeaseGrant && !op.failed():
-			persisted = append(persisted, op.request) // a grant has no revision, so all come first
+			persisted = append(persisted, op.request) // grants have no revision, so they all go first
 		case op.request.Type == model.Txn:
 			for _, step := range op.request.Txn.AllOperations() {
 				if step.Type == model.PutOperation {
@@ -76,11 +76,11 @@ func persistedRequests(h history) ([]model.EtcdRequest, error) {
 	return persisted, nil
 }
 
-// deleteBehind returns a delete, if one can have caused the events of a revision without puts.
+// deleteBehind returns a delete request that can have caused the events of a revision without puts, if there is one.
 //
-// A delete that failed counts if it was sent before any client saw the revision. The true
-// cause may then be the revocation of the key's lease. That does no harm: the events are the
-// same, and the delete fits into the history right after the revocation, without an effect.
+// A failed delete qualifies if it was sent before any client saw the revision. The true cause may then be the
+// revocation of the key's lease. That is harmless, because the events are the same, and the delete fits into the
+// history as a no-op right after the revocation.
 func deleteBehind(events []*clientv3.Event, all []operation) (model.EtcdRequest, bool) {
 	if len(events) != 1 {
 		return model.EtcdRequest{}, false
@@ -98,7 +98,7 @@ func deleteBehind(events []*clientv3.Event, all []operation) (model.EtcdRequest,
 			continue
 		}
 		if op.failed() && op.call < seen || !op.failed() && op.response.Revision == revision && deletedOne(op.response.Txn) {
-			// Without its conditions, because several failed deletes with different ones may qualify.
+			// Drop the conditions, because several failed deletes with different conditions may qualify.
 			return model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: steps}}, true
 		}
 	}
@@ -119,10 +119,10 @@ func revokeOf(lease int64, all []operation) (model.EtcdRequest, bool) {
 	return model.EtcdRequest{}, false
 }
 
-// withoutLostLeaseRequests removes the grants and revocations that failed and changed no key.
-// etcd's validators do that only for transactions. Each such revocation would double the
-// model's states for the rest of the history: with the lease and without. A history that is
-// valid without some failed requests is also valid with them, so this hides no violation.
+// withoutLostLeaseRequests removes the grants and revocations that failed and changed no key. etcd's validators do
+// that only for transactions. Each such revocation would double the model's states for the rest of the history,
+// because the lease may or may not exist. A history that is valid without some failed requests is also valid with
+// them, so this hides no violation.
 func withoutLostLeaseRequests(reports []report.ClientReport, persisted []model.EtcdRequest) []report.ClientReport {
 	revoked := map[int64]bool{}
 	for _, request := range persisted {

@@ -24,28 +24,29 @@ import (
 )
 
 const (
-	// requestsPerSecond leaves three nodes enough of two cores to elect leaders and move shards.
+	// requestsPerSecond is low enough that three nodes on two cores can still elect leaders and move shards.
 	requestsPerSecond = 400
 
 	// requestTimeout replaces etcd's 200 ms. On a busy machine too many writes would miss that,
 	// and each write with an unknown outcome widens the search for a linearization.
 	requestTimeout = time.Second
 
-	// compactionLagMax is how many revisions a compaction may stay behind the witness.
-	// The traffic starts watches up to 100 revisions back, so some find their start compacted.
+	// compactionLagMax is the most revisions by which a compaction trails the witness. The traffic starts watches up
+	// to 100 revisions back, so some of them start at a compacted revision.
 	compactionLagMax = 150
 
-	// progressInterval is how often askProgress asks.
+	// progressInterval is the time between two progress requests of askProgress.
 	progressInterval = 25 * time.Millisecond
 
 	// settleTimeMax bounds the wait for the last write and its events. At the limit, the run fails.
 	settleTimeMax = time.Minute
 )
 
-// history is what the clients of one run have seen.
+// history is everything that the clients of one run have observed.
 type history struct {
-	reports   []report.ClientReport
-	revisions [][]*clientv3.Event // the events of revision 2, 3, and so on, as the witness got them
+	reports []report.ClientReport
+	// revisions holds the events of revision 2, 3 and so on, as the witness received them.
+	revisions [][]*clientv3.Event
 }
 
 // record runs traffic, watches and compactions until finish is closed.
@@ -98,7 +99,8 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 	return history{reports: slices.Concat(callers.Reports(), watchers.Reports()), revisions: w.revisions}, nil
 }
 
-// send runs etcd's clients, and ours that compact and ask for progress, until finish is closed.
+// send runs etcd's traffic, together with our own clients for compactions and progress requests, until finish is
+// closed.
 func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints []string, set *client.ClientSet, w *witness, finish <-chan struct{}) error {
 	var clients sync.WaitGroup
 	profile := traffic.KeyValueMedium
@@ -138,9 +140,9 @@ func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints 
 	return nil
 }
 
-// askProgress starts watches in the past and asks for progress while events flow, as Kubernetes
-// does for consistent lists. etcd's traffic asks only after 100 ms without events, when a
-// progress notification has nothing to overtake.
+// askProgress starts watches in the past and requests progress while events are flowing, as Kubernetes does for
+// consistent lists. etcd's traffic requests progress only after 100 ms without events, when a notification cannot
+// overtake any event.
 func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, finish <-chan struct{}) {
 	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
@@ -156,7 +158,7 @@ func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, fin
 			select {
 			case _, open = <-responses:
 			case <-tick.C:
-				_ = c.RequestProgress(watching) // it fails only if the watch ends, too
+				_ = c.RequestProgress(watching) // fails only if the watch is ending anyway
 			}
 		}
 		cancel()
@@ -174,8 +176,8 @@ func compact(ctx context.Context, c *client.RecordingClient, w *witness, finish 
 		case <-tick.C:
 		}
 		revision := w.revision.Load() - rand.Int64N(compactionLagMax)
-		// The validators assume that a compaction had no effect if it failed, was not repeated,
-		// and is not among the persisted requests. So each is repeated until it has a response.
+		// The validators assume that a failed compaction had no effect, unless it was repeated or is among the
+		// persisted requests. So retry each compaction until it gets a response.
 		for ; revision > compacted && ctx.Err() == nil; <-tick.C {
 			if _, err := c.Compact(ctx, revision); err == nil || errors.Is(err, rpctypes.ErrCompacted) {
 				compacted = revision
@@ -202,7 +204,8 @@ func writeLast(ctx context.Context, endpoints []string, set *client.ClientSet) (
 
 // witness watches all keys from the first revision on.
 type witness struct {
-	revision  atomic.Int64 // the latest in revisions
+	// revision is the last revision in revisions.
+	revision  atomic.Int64
 	revisions [][]*clientv3.Event
 }
 
