@@ -24,9 +24,10 @@ func (noGroups) Map(context.Context) (*shardmap.Map, error) {
 }
 func (noGroups) Conn(string) (grpc.ClientConnInterface, error) { return nil, errors.New("no nodes") }
 
-// TestAnArchiveWaitsForTheServer: it survives a server that is away for longer than its lock lasts. Before it has reached the server once, it ends.
+// TestAnArchiveWaitsForTheServer checks that an archive survives a server outage that lasts longer than its lock. An
+// archive that has never reached the server must exit instead.
 func TestAnArchiveWaitsForTheServer(t *testing.T) {
-	const away = 55 * time.Second
+	const outage = 55 * time.Second
 	eachServer(t, func(t *testing.T, p *proxy) {
 		if strings.HasSuffix(t.Name(), "versitygw") {
 			t.Skip("the proxy does not let either server answer")
@@ -34,8 +35,8 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 		to := create(t, p, "")
 		ctx, stop := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer stop()
-		var gone time.Time
-		var said []string
+		var outageStart time.Time
+		var messages []string
 		a := backup.Archive{Cluster: noGroups{}, To: to, Every: time.Second,
 			Save: func(ctx context.Context, r *backup.Record) error {
 				r.Cut = time.Now().UnixMilli()
@@ -43,31 +44,31 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 			},
 			Saved: func(context.Context, *backup.Record) error {
 				switch {
-				case gone.IsZero():
-					gone = time.Now()
+				case outageStart.IsZero():
+					outageStart = time.Now()
 					p.set(func() {
-						p.decide = func(*http.Request) trouble {
-							if time.Since(gone) < away {
+						p.decide = func(*http.Request) fault {
+							if time.Since(outageStart) < outage {
 								return refuse
 							}
 							return none
 						}
 					})
-				case time.Since(gone) > away:
+				case time.Since(outageStart) > outage:
 					stop()
 				}
 				return nil
 			},
-			Waits: func(reason error, waited time.Duration) { said = append(said, fmt.Sprint(reason, " ", waited)) },
+			Waits: func(reason error, waited time.Duration) { messages = append(messages, fmt.Sprint(reason, " ", waited)) },
 		}
 		err := a.Run(ctx)
-		if !errors.Is(err, context.Canceled) || time.Since(gone) > away+time.Minute {
-			t.Errorf("it ended after %v with %v", time.Since(gone), err)
+		if !errors.Is(err, context.Canceled) || time.Since(outageStart) > outage+time.Minute {
+			t.Errorf("it ended after %v with %v", time.Since(outageStart), err)
 		}
-		if len(said) != 2 || !strings.Contains(said[0], p.bucket) || !strings.Contains(said[0], "closed") || !strings.HasPrefix(said[1], "<nil>") {
-			t.Errorf("it said %q, want why it waits, and that it goes on", said)
+		if len(messages) != 2 || !strings.Contains(messages[0], p.bucket) || !strings.Contains(messages[0], "closed") || !strings.HasPrefix(messages[1], "<nil>") {
+			t.Errorf("it said %q, want why it waits, and that it goes on", messages)
 		}
-		p.set(func() { p.decide = func(*http.Request) trouble { return forbid } })
+		p.set(func() { p.decide = func(*http.Request) fault { return forbid } })
 		a = backup.Archive{Cluster: noGroups{}, To: to, Every: time.Second, Waits: a.Waits}
 		if err := a.Run(t.Context()); err == nil || errors.Is(err, repository.ErrAway) {
 			t.Errorf("the server refuses everything: %v", err)

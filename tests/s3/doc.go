@@ -1,6 +1,6 @@
-// Package s3 tests internal/ops/backup/repository on S3 servers: a small one in memory, and a real one
-// that keeps objects in a directory. Between them and the client is a proxy that delays, refuses, cuts
-// and loses answers. It is a module of its own, because the servers bring many others.
+// Package s3 tests internal/ops/backup/repository against two S3 servers: a small in-memory fake, and a real one that
+// stores objects in a directory. A proxy in front of them delays, refuses, truncates and loses responses. The package
+// is a separate module, because the servers have many dependencies.
 //
 //	make s3
 package s3

@@ -12,34 +12,48 @@ import (
 	"time"
 )
 
-// A trouble is what a proxy does to a request.
-type trouble int
+// fault is what the proxy does to a request.
+type fault int
 
 const (
-	none     trouble = iota
-	slow             // the answer comes late
-	throttle         // 503 SlowDown
-	fail             // 500 InternalError
-	refuse           // the connection breaks before the server gets the request
-	lose             // the server does it, but its answer is lost
-	cut              // half the answer comes
-	troubles         // how many kinds there are that may happen at any time
-	forbid           // 403 AccessDenied
+	none fault = iota
+	// slow delays the response.
+	slow
+	// throttle responds with 503 SlowDown.
+	throttle
+	// fail responds with 500 InternalError.
+	fail
+	// refuse breaks the connection before the server gets the request.
+	refuse
+	// lose lets the server handle the request, but drops the response.
+	lose
+	// cut sends only half of the response.
+	cut
+	// faultKinds is the number of values above. Only those occur at random.
+	faultKinds
+	// forbid responds with 403 AccessDenied.
+	forbid
 )
 
-// proxy stands in front of a server.
+// proxy injects faults between a client and a server.
 type proxy struct {
 	*httptest.Server
 	bucket string
-	server *http.Transport // connects to the server, whatever the address is
+	// server connects to the server, whatever address a request has.
+	server *http.Transport
 
-	mu      sync.Mutex // guards what follows
-	random  *rand.Rand
-	drawn   int                         // requests in trouble so far
-	percent int                         // of the requests that get into trouble
-	decide  func(*http.Request) trouble // instead, if not nil
-	count   [troubles]int
-	pages   int // of lists that continue a list
+	// mu guards the fields below.
+	mu     sync.Mutex
+	random *rand.Rand
+	// drawn counts the random faults so far.
+	drawn int
+	// percent is the share of requests that get a random fault.
+	percent int
+	// decide, if not nil, chooses the fault for each request. It overrides percent.
+	decide func(*http.Request) fault
+	count  [faultKinds]int
+	// pages counts the requests that continue a listing.
+	pages int
 }
 
 func newProxy(t *testing.T, dial dialer) *proxy {
@@ -60,7 +74,7 @@ func (p *proxy) set(change func()) {
 }
 
 // draw decides what happens to a request.
-func (p *proxy) draw(r *http.Request) trouble {
+func (p *proxy) draw(r *http.Request) fault {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if r.URL.Query().Get("start-after") != "" || r.URL.Query().Get("continuation-token") != "" {
@@ -69,13 +83,13 @@ func (p *proxy) draw(r *http.Request) trouble {
 	if p.decide != nil {
 		return p.decide(r)
 	}
-	happens := none
+	chosen := none
 	if p.random.IntN(100) < p.percent {
 		p.drawn++
-		happens = 1 + trouble(p.drawn)%(troubles-1) // each kind in turn
+		chosen = 1 + fault(p.drawn)%(faultKinds-1) // each kind in turn
 	}
-	p.count[happens]++
-	return happens
+	p.count[chosen]++
+	return chosen
 }
 
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -83,50 +97,50 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	happens := p.draw(r)
-	switch happens {
+	chosen := p.draw(r)
+	switch chosen {
 	case forbid:
-		answer(w, http.StatusForbidden, "AccessDenied")
+		writeError(w, http.StatusForbidden, "AccessDenied")
 		return
 	case slow:
 		time.Sleep(300 * time.Millisecond)
 	case throttle:
-		answer(w, http.StatusServiceUnavailable, "SlowDown")
+		writeError(w, http.StatusServiceUnavailable, "SlowDown")
 		return
 	case fail:
-		answer(w, http.StatusInternalServerError, "InternalError")
+		writeError(w, http.StatusInternalServerError, "InternalError")
 		return
 	case refuse:
 		panic(http.ErrAbortHandler) // breaks the connection
 	}
-	p.forward(w, r, body, happens)
+	p.forward(w, r, body, chosen)
 }
 
-func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, happens trouble) {
+func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, chosen fault) {
 	out := r.Clone(r.Context())
 	out.URL = &url.URL{Scheme: "http", Host: "server", Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
 	out.RequestURI, out.Body, out.ContentLength = "", io.NopCloser(bytes.NewReader(body)), int64(len(body))
-	response, err := p.server.RoundTrip(out) // the host stays what the client has signed
+	response, err := p.server.RoundTrip(out) // keep the Host header, which the client has signed
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
 	defer response.Body.Close()
 	data, err := io.ReadAll(response.Body)
-	if err != nil || happens == lose {
+	if err != nil || chosen == lose {
 		panic(http.ErrAbortHandler)
 	}
 	for name, values := range response.Header {
 		w.Header()[name] = values
 	}
 	w.WriteHeader(response.StatusCode)
-	if happens == cut {
+	if chosen == cut {
 		_, _ = w.Write(data[:len(data)/2])
 		panic(http.ErrAbortHandler)
 	}
 	_, _ = w.Write(data)
 }
 
-func answer(w http.ResponseWriter, status int, code string) {
+func writeError(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/xml")
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+`</Code><Message>as planned</Message></Error>`)

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// TestNothingIsLost makes backups while the server is in trouble, removes one, and reads the others.
+// TestNothingIsLost makes backups while requests fail, removes one backup, and reads the others.
 func TestNothingIsLost(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		r := create(t, p, "some/prefix")
@@ -39,7 +39,8 @@ func TestNothingIsLost(t *testing.T) {
 		if freed, err := r.Sweep(t.Context()); err != nil || freed == 0 {
 			t.Fatal(freed, err)
 		}
-		p.set(func() { p.percent = 0 }) // a user who opens a repository soon gets the error that the server does not answer
+		// Open without faults, because opening gives up quickly if the server does not respond.
+		p.set(func() { p.percent = 0 })
 		r = create(t, p, "some/prefix")
 		p.set(func() { p.percent = 40 })
 		if names, err := r.Names(t.Context()); err != nil || len(names) != len(data) {
@@ -53,15 +54,15 @@ func TestNothingIsLost(t *testing.T) {
 			expect(t, r, s, want)
 		}
 		t.Logf("requests by what happened to them: %v", p.count)
-		for trouble, n := range p.count {
+		for kind, n := range p.count {
 			if n == 0 {
-				t.Errorf("trouble %d did not happen", trouble)
+				t.Errorf("fault %d was never injected", kind)
 			}
 		}
 	})
 }
 
-// TestManyFiles needs lists of several pages.
+// TestManyFiles lists more files than fit on one page of an S3 listing.
 func TestManyFiles(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		r := create(t, p, "")
@@ -84,7 +85,7 @@ func TestWritingIsForbidden(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		r := create(t, p, "")
 		p.set(func() {
-			p.decide = func(r *http.Request) trouble {
+			p.decide = func(r *http.Request) fault {
 				if r.Method == http.MethodPut {
 					return forbid
 				}
@@ -112,20 +113,21 @@ func TestTheServerIsGone(t *testing.T) {
 		r := create(t, p, "")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		p.set(func() { p.decide = func(*http.Request) trouble { return refuse } })
+		p.set(func() { p.decide = func(*http.Request) fault { return refuse } })
 		err := r.Save(ctx, "one", "lost")
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "records/one") || !strings.Contains(err.Error(), "closed") {
 			t.Errorf("error %v, want one that names the file and the reason", err)
 		}
 		began := time.Now()
-		_, err = repository.Open(t.Context(), place(p, p.bucket, ""), repository.Options{})
+		_, err = repository.Open(t.Context(), location(p, p.bucket, ""), repository.Options{})
 		if took := time.Since(began); err == nil || took > time.Minute {
 			t.Errorf("open returned after %v: %v", took, err)
 		}
 	})
 }
 
-// TestARecordIsNotReplaced: but if only the answer was lost, it is the same record.
+// TestARecordIsNotReplaced checks that Save refuses to overwrite a record, but succeeds if it retries its own write
+// after a lost response.
 func TestARecordIsNotReplaced(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		r := create(t, p, "")
@@ -139,7 +141,7 @@ func TestARecordIsNotReplaced(t *testing.T) {
 		}
 		lost := false
 		p.set(func() {
-			p.decide = func(r *http.Request) trouble {
+			p.decide = func(r *http.Request) fault {
 				if lost || r.Method != http.MethodPut {
 					return none
 				}
@@ -176,10 +178,10 @@ func TestOneBackupAtATime(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		for dest, want := range map[string]string{
-			place(p, p.bucket, "nothing"):                              "no backups",
-			place(p, "missing", ""):                                    "bucket",
-			place(p, p.bucket, "") + "&color=red":                      "color",
-			strings.Replace(place(p, p.bucket, ""), "//", "//k:s@", 1): "credentials",
+			location(p, p.bucket, "nothing"):                              "no backups",
+			location(p, "missing", ""):                                    "bucket",
+			location(p, p.bucket, "") + "&color=red":                      "color",
+			strings.Replace(location(p, p.bucket, ""), "//", "//k:s@", 1): "credentials",
 		} {
 			_, err := repository.Open(t.Context(), dest, repository.Options{})
 			if err == nil || !strings.Contains(err.Error(), want) {
@@ -187,19 +189,19 @@ func TestRefusals(t *testing.T) {
 			}
 		}
 		t.Setenv("AWS_ACCESS_KEY_ID", "")
-		if _, err := repository.Open(t.Context(), place(p, p.bucket, ""), repository.Options{}); err == nil || !strings.Contains(err.Error(), "AWS_ACCESS_KEY_ID") {
+		if _, err := repository.Open(t.Context(), location(p, p.bucket, ""), repository.Options{}); err == nil || !strings.Contains(err.Error(), "AWS_ACCESS_KEY_ID") {
 			t.Errorf("without credentials: %v", err)
 		}
 	})
 }
 
-func place(p *proxy, bucket, prefix string) string {
+func location(p *proxy, bucket, prefix string) string {
 	return fmt.Sprintf("s3://%s/%s?endpoint=%s&region=us-east-1", bucket, prefix, p.URL)
 }
 
 func create(t *testing.T, p *proxy, prefix string) *repository.Repository {
 	t.Helper()
-	r, err := repository.Create(t.Context(), place(p, p.bucket, prefix), repository.Options{Key: bytes.Repeat([]byte("k"), 32)})
+	r, err := repository.Create(t.Context(), location(p, p.bucket, prefix), repository.Options{Key: bytes.Repeat([]byte("k"), 32)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func makeBucket(t *testing.T, p *proxy) {
 	}
 }
 
-// gatewaySocket is where the one gateway listens that a process can have.
+// gatewaySocket is the Unix socket of the gateway. A process can run only one gateway.
 var gatewaySocket string
 
 func dialGateway(ctx context.Context, _, _ string) (net.Conn, error) {

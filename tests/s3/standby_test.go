@@ -25,7 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// oneNode is a cluster of one node, as package backup needs it.
+// oneNode adapts a cluster of one node to the interface that package backup needs.
 type oneNode struct{ c *nodetest.Cluster }
 
 func foundOneNode(t *testing.T, shape cluster.Shape) oneNode {
@@ -61,11 +61,11 @@ func inBackground(t *testing.T, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// TestAStandbyFollowsThroughABucket, while each link, the follower and the archive fail in turn. In the end the standby
-// has all acknowledged transactions.
+// TestAStandbyFollowsThroughABucket fails each link, the follow process and the archive in turn. In the end, the
+// standby must have all acknowledged transactions.
 func TestAStandbyFollowsThroughABucket(t *testing.T) {
 	eachServer(t, func(t *testing.T, near *proxy) {
-		far := newProxy(t, near.server.DialContext) // the link of the standby's region
+		far := newProxy(t, near.server.DialContext) // the link from the standby's region
 		far.bucket = near.bucket
 		primary := foundOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
 		standby := foundOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
@@ -103,7 +103,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			return nil
 		})
 		cut := func(p *proxy) {
-			p.set(func() { p.decide = func(*http.Request) trouble { return refuse } })
+			p.set(func() { p.decide = func(*http.Request) fault { return refuse } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
 				closed, _ := backup.Closed(t.Context(), standby)
@@ -117,20 +117,20 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			func() { cut(near) },
 			func() { stopFollower(); stopFollower = inBackground(t, follower().Run) },
 			func() { stopArchive(); stopArchive = archive() },
-			func() { far.set(func() { far.percent = 20 }) }, // until the end
+			func() { far.set(func() { far.percent = 20 }) }, // this fault stays until the end
 		} {
 			fail()
-			mended := time.Now().UnixMilli()
+			healed := time.Now().UnixMilli()
 			wait.For(t, "the standby has caught up", func() bool {
 				closed, _ := backup.Closed(t.Context(), standby)
-				return closed.GetReached() > mended && closed.GetUntil() > 1
+				return closed.GetReached() > healed && closed.GetUntil() > 1
 			})
 		}
 		stopWriting()
 		if err := backup.Freeze(t.Context(), primary); err != nil {
 			t.Fatal(err)
 		}
-		at := backup.Location{Name: place(far, far.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
+		at := backup.Location{Name: location(far, far.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
 		if r, err := follower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: at}); err != nil || !r.Last.Frozen {
 			t.Fatal(r, err)
 		}
