@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestChartsFitTheirSamples: the lines of a young cluster fill the charts, and the labels say how long they are.
+// TestChartsFitTheirSamples checks that the lines of a young cluster fill the charts, and that the labels show their
+// time span.
 func TestChartsFitTheirSamples(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
@@ -26,54 +27,54 @@ func TestChartsFitTheirSamples(t *testing.T) {
 	}{
 		{10 * second, "10 s ago 5 s now"},
 		{minute, "1 min ago 30 s now"},
-		{130 * second, "3 min ago 90 s now"}, // the most that rounding adds
+		{130 * second, "3 min ago 90 s now"}, // the worst case for rounding up
 		{25 * minute, "25 min ago 12.5 min now"},
 		{60 * minute, "1 hour ago 30 min now"},
 	} {
 		s.set(aged(c.age))
-		p.reads("#latency", c.labels)
+		p.waitText("#latency", c.labels)
 		if err := p.chartsAreFilled(); err != nil {
 			t.Errorf("after %d s: %v", c.age/second, err)
 		}
 	}
 }
 
-// TestThePointerFollowsTheSpan: the middle of a chart of one minute is 30 seconds ago.
+// TestThePointerFollowsTheSpan checks that the middle of a one-minute chart shows the sample from 30 seconds ago.
 func TestThePointerFollowsTheSpan(t *testing.T) {
 	state := aged(minute)
 	state.History[start-30*second] = console.Sample{Reads: 777}
 	p := newSite(t, state).tab(1440, 1000)
-	p.reads("#latency", "1 min ago")
+	p.waitText("#latency", "1 min ago")
 	const floor = "document.querySelector('#rates .floor').getBoundingClientRect()"
 	x, y := js[float64](p, floor+".x + "+floor+".width / 2"), js[float64](p, floor+".y - 10")
 	p.do(chromedp.MouseEvent(chromedp.MouseMoved, x, y))
-	p.reads("#rates", "reads 777")
+	p.waitText("#rates", "reads 777")
 }
 
-// TestTheTour looks at flotilla dev as the README's tour does. Its picture is that of the README.
+// TestTheTour opens the page of flotilla dev as the README's tour does. The README uses its screenshot.
 func TestTheTour(t *testing.T) {
 	needBrowser(t)
 	c := processes.FoundDev(t, 3, cluster.Shape{})
 	p := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 940)
 	c.Must("shard", "move", "7", "3")
 	c.Must("move", "wait")
-	p.reads("#moves", "shard 7", "moved")
-	c.Begin("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // ends with the test
+	p.waitText("#moves", "shard 7", "moved")
+	c.Begin("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // killed when the test ends
 	wait.NoError(t, p.chartsAreFilled)
 	if *screenshots != "" {
-		time.Sleep(time.Minute) // for some more samples
+		time.Sleep(time.Minute) // collect more samples for the screenshot
 	}
-	p.picture("tour")
+	p.screenshot("tour")
 }
 
-// aged is the healthy cluster, with only the samples of its last milliseconds.
+// aged returns the healthy cluster with only the samples of the last ms milliseconds.
 func aged(ms int64) *console.State {
 	s := healthy()
 	maps.DeleteFunc(s.History, func(at int64, _ console.Sample) bool { return at < start-ms })
 	return s
 }
 
-// chartsAreFilled checks that the lines are at least 70 % as wide as their charts, and no wider than these.
+// chartsAreFilled checks that each line spans between 70 % and 100 % of its chart's width.
 func (p *tab) chartsAreFilled() error {
 	p.t.Helper()
 	for _, chart := range []string{"#rates", "#latency"} {

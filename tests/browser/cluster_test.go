@@ -11,59 +11,60 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestCluster looks at a real cluster while things happen to it.
+// TestCluster checks the page of a real cluster during load, a move, a new group and a node failure.
 func TestCluster(t *testing.T) {
 	needBrowser(t)
-	c := processes.Found(t, 3, cluster.Shape{Shards: 64}) // few, so that a new group soon has its share
+	c := processes.Found(t, 3, cluster.Shape{Shards: 64}) // with few shards, a new group soon has its share
 	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1000)
-	page.reads("#summary", "All 4 groups serve, and all 3 nodes are up.")
+	page.waitText("#summary", "All 4 groups serve, and all 3 nodes are up.")
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	client := c.Redis(0)
 	go func() {
 		for ctx.Err() == nil {
-			client.Incr(ctx, hostile) // only the load counts, not the reply
+			client.Incr(ctx, hostile) // the reply does not matter
 		}
 	}()
-	page.reads("#hot", hostile)
-	page.picture("cluster")
+	page.waitText("#hot", hostile)
+	page.screenshot("cluster")
 	stop()
 
-	page.soon("a move", func() {
+	page.showsAfter("a move", func() {
 		c.Must("shard", "move", "7", "3")
 		c.Settle()
 	}, "#moves", "shard 7", "moved", "both copies had the same digest")
-	page.soon("a new group", func() {
+	page.showsAfter("a new group", func() {
 		c.Must("group", "add")
 		c.Settle()
 	}, "#summary", "All 5 groups serve")
-	page.soon("the death of a node", func() { c.Kill(2) }, "#summary", "n3")
-	page.reads("#nodes", "2 of 3 are up")
-	page.picture("cluster-dead-node")
+	page.showsAfter("the death of a node", func() { c.Kill(2) }, "#summary", "n3")
+	page.waitText("#nodes", "2 of 3 are up")
+	page.screenshot("cluster-dead-node")
 	c.Start(2)
-	page.reads("#summary", "All 5 groups serve, and all 3 nodes are up.")
+	page.waitText("#summary", "All 5 groups serve, and all 3 nodes are up.")
 }
 
-// soon does something, waits until the page shows it, and logs how long that took.
-func (p *tab) soon(what string, do func(), selector string, parts ...string) {
+// showsAfter runs do, waits until the page shows the result, and logs how long that took.
+func (p *tab) showsAfter(what string, do func(), selector string, parts ...string) {
 	p.t.Helper()
 	do()
 	began := time.Now()
-	p.reads(selector, parts...)
+	p.waitText(selector, parts...)
 	p.t.Logf("the page showed %s after %v", what, time.Since(began).Round(time.Millisecond))
 }
 
-// TestGrowth: the page shows progress, and never a warning, while a cluster grows from 3 to 7 nodes and shrinks again.
+// TestGrowth checks that the page shows progress, and never a warning, while a cluster grows from 3 to 7 nodes and
+// shrinks again.
 func TestGrowth(t *testing.T) {
 	needBrowser(t)
 	c := processes.Found(t, 3, cluster.Shape{Shards: 64})
 	c.Must("bench", "--keys", "2000", "--value-size", "10000", "--clients", "2", "--duration", "1s", "--keep")
 	c.Set("copy-rate", "512KiB")
 	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1500)
-	page.reads("#summary", "all 3 nodes are up")
-	page.reads("#legend", "idle", "low to high load", "not served")
-	page.reads("#nodes", "CPU", "Memory", "uptime", "core")
+	page.waitText("#summary", "all 3 nodes are up")
+	page.waitText("#legend", "idle", "low to high load", "not served")
+	page.waitText("#nodes", "CPU", "Memory", "uptime", "core")
 	js[int](page, `window.alarms = new Set(); setInterval(() => {
 		for (const sign of document.querySelectorAll(':is(#problems, .body) .sign:is(.warning, .problem)')) alarms.add(sign.closest('li, tr').innerText);
 	}, 100)`)
@@ -72,24 +73,24 @@ func TestGrowth(t *testing.T) {
 	for range 4 {
 		c.Start(c.Add())
 	}
-	page.reads("#summary", "all 7 nodes are up")
-	page.reads("#progress", "done", "left", "/s", "to go")
-	page.picture("growing")
+	page.waitText("#summary", "all 7 nodes are up")
+	page.waitText("#progress", "done", "left", "/s", "to go")
+	page.screenshot("growing")
 	c.Set("copy-rate", "default")
-	page.reads("#problems", "Nothing is moving")
+	page.waitText("#problems", "Nothing is moving")
 	c.Set("copy-rate", "512KiB")
 	for _, n := range c.Nodes[3:] {
 		c.Must("node", "drain", n.Name)
 	}
-	page.reads("#progress", "replica", "to go")
-	page.picture("shrinking")
+	page.waitText("#progress", "replica", "to go")
+	page.screenshot("shrinking")
 	c.Set("copy-rate", "default")
 	for i := 3; i < 7; i++ {
 		c.Must("node", "drain", c.Nodes[i].Name, "--wait")
 		c.Stop(i)
 		c.Must("node", "remove", c.Nodes[i].Name)
 	}
-	page.reads("#summary", "all 3 nodes are up")
+	page.waitText("#summary", "all 3 nodes are up")
 	if alarms := js[[]string](page, "[...alarms]"); len(alarms) > 0 {
 		t.Errorf("the page has warned: %q", alarms)
 	}

@@ -19,18 +19,18 @@ const (
 
 var start = time.Now().UnixMilli() / second * second
 
-// hostile is a key whose name would run as a script, if the page took it for HTML.
+// hostile is a key name that would run a script if the page treated it as HTML.
 const hostile = `<img src=x onerror=alert(1)>`
 
-// healthy is a cluster of 5 nodes in 3 zones, with 4 groups besides the config group.
+// healthy returns a cluster of 5 nodes in 3 zones, with 4 data groups.
 func healthy() *console.State {
 	s := sized(5, 4, 256)
 	s.Loads[7] = console.Load{Reads: 8100, Writes: 1100, Bytes: 410_000, Keys: []console.HotKey{
 		{Name: "cart:{7781}:total", Share: 62, Type: "string", Size: 12},
 		{Name: "leaderboard:eu", Share: 21, Type: "zset", Size: 48_210},
 	}}
-	give(s, 7, 3)
-	give(s, 19, 3)
+	assignShard(s, 7, 3)
+	assignShard(s, 19, 3)
 	s.Moves[12] = console.Move{Shard: 7, From: 2, To: 3, Phase: "done", Percent: 100, Bytes: 48 << 20, Pause: 2100, Verified: true,
 		Reason: "group 2 had 2.4 times the load of group 3", Started: start - 4*minute, Ended: start - 4*minute + 900}
 	s.Moves[13] = console.Move{Shard: 19, From: 2, To: 3, Phase: "done", Percent: 100, Bytes: 31 << 20, Pause: 1700, Verified: true,
@@ -46,7 +46,7 @@ func healthy() *console.State {
 	return s
 }
 
-// sized is a healthy cluster of any size.
+// sized returns a healthy cluster of the given size.
 func sized(nodes, groups, shards int) *console.State {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := &console.State{
@@ -90,8 +90,8 @@ func sized(nodes, groups, shards int) *console.State {
 	return s
 }
 
-// give makes a group the owner of a shard.
-func give(s *console.State, shard, to uint64) {
+// assignShard makes a group the owner of a shard.
+func assignShard(s *console.State, shard, to uint64) {
 	from := s.Shards[shard]
 	for group, n := range map[uint64]uint64{from: s.Groups[from].Shards - 1, to: s.Groups[to].Shards + 1} {
 		g := s.Groups[group]
@@ -114,7 +114,7 @@ func history() map[int64]console.Sample {
 	return samples
 }
 
-// withDeadNode is the healthy cluster two minutes after node 3 died.
+// withDeadNode returns the healthy cluster two minutes after node 3 has died.
 func withDeadNode() *console.State {
 	s := healthy()
 	s.Health = console.Health{Level: "warning", Summary: "All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", Problems: []console.Problem{
@@ -138,7 +138,7 @@ func withDeadNode() *console.State {
 	return s
 }
 
-// withoutQuorum is the cluster after a second node of group 3 died.
+// withoutQuorum returns the cluster after a second node of group 3 has died.
 func withoutQuorum() *console.State {
 	s := withDeadNode()
 	s.Health = console.Health{Level: "problem", Summary: "Group 3 does not serve, the other 3 do. n3 has been down for 2 min. n4 has been down for 20 s.", Problems: []console.Problem{
@@ -153,7 +153,7 @@ func withoutQuorum() *console.State {
 	return s
 }
 
-// withMoves has a move at work and one that is stuck.
+// withMoves returns a cluster with one move in progress and one that is stuck.
 func withMoves() *console.State {
 	s := healthy()
 	s.Health = console.Health{Level: "warning", Summary: "All 4 groups serve, and all 5 nodes are up.", Problems: []console.Problem{

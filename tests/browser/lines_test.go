@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
-// withLongNames is a cluster whose texts are as long as in real ones: nodes are named after their hosts.
+// withLongNames returns a cluster with realistically long texts, in which nodes are named after their hosts.
 func withLongNames() *console.State {
 	s := withDeadNode()
 	long := func(i uint64) string {
@@ -49,21 +49,21 @@ func withLongNames() *console.State {
 	return s
 }
 
-// cutLines lists elements whose text does not fit: it ends in an ellipsis, or the reader has to scroll sideways.
+// cutLines is a script that lists the elements whose text is truncated or needs horizontal scrolling.
 const cutLines = `[...document.querySelectorAll('body *')].filter(e => {
 	const style = getComputedStyle(e);
 	return e.checkVisibility() && !e.matches('.unseen, .skip, #cells, canvas, svg *, input') && !e.closest('.unseen') &&
 		style.overflowX !== 'visible' && e.scrollWidth > e.clientWidth + 1 && e.clientWidth > 0;
 }).map(e => (e.closest('[id]')?.id ?? '') + ' ' + e.nodeName + '.' + e.className + ': ' + e.innerText.slice(0, 80)).join('\n')`
 
-// TestLinesAreWhole: on a laptop and on a phone, everybody can read the whole of each line.
+// TestLinesAreWhole checks that no line is truncated, on a laptop or on a phone.
 func TestLinesAreWhole(t *testing.T) {
 	for _, size := range [][2]int64{{1280, 800}, {390, 844}} {
 		t.Run(fmt.Sprint(size[0]), func(t *testing.T) {
 			p := newSite(t, withLongNames()).tab(size[0], size[1])
-			p.reads("#summary", "survives no further node failure")
-			p.reads("#events", "no message from node 3")
-			whole := func(view string) {
+			p.waitText("#summary", "survives no further node failure")
+			p.waitText("#events", "no message from node 3")
+			checkNotCut := func(view string) {
 				t.Helper()
 				if cut := js[string](p, cutLines); cut != "" {
 					t.Errorf("%s: these lines are cut:\n%s", view, cut)
@@ -72,16 +72,16 @@ func TestLinesAreWhole(t *testing.T) {
 					t.Errorf("%s: the page is wider than the window", view)
 				}
 			}
-			whole("the page")
+			checkNotCut("the page")
 			for _, part := range []string{"health", "map", "hot", "nodes", "moves", "groups", "events"} {
 				js[any](p, fmt.Sprintf("document.querySelector('#%s').scrollIntoView() ?? 0", part))
-				p.picture(fmt.Sprintf("lines-%d-%s", size[0], part))
+				p.screenshot(fmt.Sprintf("lines-%d-%s", size[0], part))
 			}
 			for _, what := range []string{"7", "node " + withLongNames().Nodes[3].Name, "group 2"} {
 				p.do(chromedp.SendKeys(chromedp.CSS("#find"), what+"\r"))
-				p.reads("#why", "it had the lowest load")
-				whole("why " + what)
-				p.picture(fmt.Sprintf("lines-%d-why-%.4s", size[0], what))
+				p.waitText("#why", "it had the lowest load")
+				checkNotCut("why " + what)
+				p.screenshot(fmt.Sprintf("lines-%d-why-%.4s", size[0], what))
 				p.do(chromedp.KeyEvent("\x1b"))
 				js[any](p, "document.querySelector('#find').value = ''")
 			}

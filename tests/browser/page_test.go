@@ -74,7 +74,7 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// tab is an open page. At the end of the test it must have had no error.
+// tab is an open page. The test fails if the page logs an error.
 type tab struct {
 	t   *testing.T
 	ctx context.Context
@@ -89,7 +89,8 @@ func (s *site) tab(width, height int64) *tab {
 	go func() {
 		defer close(read)
 		for message, err := range messages {
-			if err == nil && message.Source != "network" { // that a node does not answer is no error of the page
+			// A network error is expected if a node does not respond, and is not the page's fault.
+			if err == nil && message.Source != "network" {
 				s.t.Errorf("the browser complains: %v", message)
 			}
 		}
@@ -123,14 +124,14 @@ func ask[T any](p *tab, action chromedp.Action[T]) T {
 	return value
 }
 
-// js returns what an expression gives.
+// js evaluates a JavaScript expression in the page.
 func js[T any](p *tab, expression string) T {
 	p.t.Helper()
 	return ask(p, chromedp.Evaluate[T](expression))
 }
 
-// reads waits until the text of an element has all parts, as a user reads it.
-func (p *tab) reads(selector string, parts ...string) {
+// waitText waits until the visible text of an element contains all parts.
+func (p *tab) waitText(selector string, parts ...string) {
 	p.t.Helper()
 	name, _ := json.Marshal(selector)
 	wait.NoError(p.t, func() error {
@@ -159,13 +160,13 @@ func (p *tab) dark() {
 	}
 }
 
-// picture writes a screenshot, if they are wanted.
-func (p *tab) picture(name string) {
+// screenshot saves a screenshot if -screenshots is set.
+func (p *tab) screenshot(name string) {
 	p.t.Helper()
 	if *screenshots == "" {
 		return
 	}
-	time.Sleep(400 * time.Millisecond) // the page fades for 300 ms
+	time.Sleep(400 * time.Millisecond) // the page's transitions take 300 ms
 	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), ask(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		p.t.Fatal(err)
 	}

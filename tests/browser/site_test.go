@@ -1,7 +1,7 @@
 //go:build browser
 
-// Package browser tries the page that shows a cluster, in Chromium, with a feed that the tests control. It shows what an
-// operator reads. With -screenshots DIR, it writes pictures of the main states.
+// Package browser tests the cluster's web page in Chromium, mostly with a feed that the tests control. The tests check
+// the text that an operator would read. With -screenshots DIR, they save screenshots of the main states.
 package browser
 
 import (
@@ -26,8 +26,9 @@ type site struct {
 	addr   string
 	server *http.Server
 
-	mu      sync.Mutex
-	state   any // as decoded JSON
+	mu sync.Mutex
+	// state is a console.State, decoded from JSON into maps.
+	state   any
 	changed chan struct{}
 	streams int
 }
@@ -39,7 +40,7 @@ func newSite(t *testing.T, state *console.State) *site {
 	return s
 }
 
-// start listens, after a stop at the same address as before.
+// start starts the server. After a stop, it listens at the same address again.
 func (s *site) start() {
 	listener, err := net.Listen("tcp", s.addr)
 	if err != nil {
@@ -61,7 +62,7 @@ func (s *site) start() {
 
 func (s *site) stop() { s.server.Close() }
 
-// set changes what the cluster is like. Open pages get a patch.
+// set changes the cluster's state. Open pages receive a patch.
 func (s *site) set(state *console.State) {
 	next := decoded(s.t, state)
 	s.mu.Lock()
@@ -77,7 +78,7 @@ func (s *site) now() (state any, changed chan struct{}) {
 	return s.state, s.changed
 }
 
-func (s *site) open(n int) int {
+func (s *site) addStreams(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.streams += n
@@ -85,8 +86,8 @@ func (s *site) open(n int) int {
 }
 
 func (s *site) live(w http.ResponseWriter, r *http.Request) {
-	s.open(1)
-	defer s.open(-1)
+	s.addStreams(1)
+	defer s.addStreams(-1)
 	w.Header().Set("Content-Type", "text/event-stream")
 	state, changed := s.now()
 	send(w, "state", state)
@@ -106,7 +107,7 @@ func (s *site) live(w http.ResponseWriter, r *http.Request) {
 }
 
 func send(w http.ResponseWriter, event string, value any) {
-	data, _ := json.Marshal(value) // it was decoded from JSON
+	data, _ := json.Marshal(value) // cannot fail, because value was decoded from JSON
 	fmt.Fprintf(w, "event: %s\ndata: %s\n\n", event, data)
 	w.(http.Flusher).Flush()
 }
@@ -144,7 +145,7 @@ func decoded(t *testing.T, state *console.State) any {
 	return value
 }
 
-// why answers as "flotilla explain -o json" does.
+// why responds as "flotilla explain -o json" does.
 func why(w http.ResponseWriter, r *http.Request) {
 	if r.URL.RawQuery == "shard=9" {
 		http.Error(w, "the config group has no leader", http.StatusServiceUnavailable)

@@ -17,85 +17,85 @@ import (
 
 func TestAHealthyCluster(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
-	p.reads("#summary", "All 4 groups serve")
-	p.reads("#feed", "Live")
-	p.reads("#map-says", "256 shards in 4 groups, the hottest is shard 7")
-	p.reads("#hot li", "shard 7", "group 3", "8.1K reads/s", "cart:{7781}:total")
-	p.reads("#moves", "none under way", "shard 7 group 2 → 3", "paused 2.1 ms", "group 2 had 2.4 times the load")
-	p.reads("#nodes", "all 5 are up", "310 GiB free")
-	p.reads("#rates", "reads 34.", "writes 8.")
-	p.picture("light")
+	p.waitText("#summary", "All 4 groups serve")
+	p.waitText("#feed", "Live")
+	p.waitText("#map-says", "256 shards in 4 groups, the hottest is shard 7")
+	p.waitText("#hot li", "shard 7", "group 3", "8.1K reads/s", "cart:{7781}:total")
+	p.waitText("#moves", "none under way", "shard 7 group 2 → 3", "paused 2.1 ms", "group 2 had 2.4 times the load")
+	p.waitText("#nodes", "all 5 are up", "310 GiB free")
+	p.waitText("#rates", "reads 34.", "writes 8.")
+	p.screenshot("light")
 	p.dark()
-	p.picture("dark")
+	p.screenshot("dark")
 }
 
 func TestADeadNode(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
-	p.reads("#nodes", "all 5 are up")
+	p.waitText("#nodes", "all 5 are up")
 	s.set(withDeadNode())
-	p.reads("#summary", "n3 has been down for 2 min")
-	p.reads("#problems", "its replicas move in 3 min", "flotilla explain node n3", "another node failure may stop requests")
-	p.reads("#nodes tbody tr", "n3", "down for 2 min, replicas move in 3 min", "config group, 2, 3")
-	p.reads("#groups tbody", "replica missing", "n3 (no answer)")
-	p.picture("dead-node")
+	p.waitText("#summary", "n3 has been down for 2 min")
+	p.waitText("#problems", "its replicas move in 3 min", "flotilla explain node n3", "another node failure may stop requests")
+	p.waitText("#nodes tbody tr", "n3", "down for 2 min, replicas move in 3 min", "config group, 2, 3")
+	p.waitText("#groups tbody", "replica missing", "n3 (no answer)")
+	p.screenshot("dead-node")
 }
 
 func TestAGroupWithoutQuorum(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
-	p.reads("#groups", "all serve")
+	p.waitText("#groups", "all serve")
 	s.set(withoutQuorum())
-	p.reads("#summary", "Group 3 does not serve, the other 3 do")
-	p.reads("#names .broken", "group 3", "no quorum")
-	p.reads("#groups", "1 cannot serve")
-	p.reads("#groups tbody tr:nth-child(2)", "3", "no quorum")
-	p.picture("no-quorum")
+	p.waitText("#summary", "Group 3 does not serve, the other 3 do")
+	p.waitText("#names .broken", "group 3", "no quorum")
+	p.waitText("#groups", "1 cannot serve")
+	p.waitText("#groups tbody tr:nth-child(2)", "3", "no quorum")
+	p.screenshot("no-quorum")
 	p.dark()
-	p.picture("no-quorum-dark")
+	p.screenshot("no-quorum-dark")
 }
 
 func TestMoves(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
-	p.reads("#moves-say", "none under way")
+	p.waitText("#moves-say", "none under way")
 	s.set(withMoves())
-	p.reads("#moves li", "shard 31", "stuck: waits for room on the disk of n2", "flotilla explain shard 31")
-	p.reads("#moves li:nth-child(2)", "shard 40", "42% of 1.2 GiB copied")
-	p.reads("#map-says", "2 moving")
-	p.reads("#names", "← 40")
-	p.picture("moves")
+	p.waitText("#moves li", "shard 31", "stuck: waits for room on the disk of n2", "flotilla explain shard 31")
+	p.waitText("#moves li:nth-child(2)", "shard 40", "42% of 1.2 GiB copied")
+	p.waitText("#map-says", "2 moving")
+	p.waitText("#names", "← 40")
+	p.screenshot("moves")
 	p.do(chromedp.Click(chromedp.CSS("#moves [data-copy]")))
-	p.reads("#moves [data-copy]", "Copied")
+	p.waitText("#moves [data-copy]", "Copied")
 
 	moved := withMoves()
-	give(moved, 40, 5)
+	assignShard(moved, 40, 5)
 	move := moved.Moves[14]
 	move.Phase, move.Percent, move.Pause, move.Verified, move.Ended = "done", 100, 1900, true, start
 	moved.Moves[14] = move
 	s.set(moved)
-	p.reads("#map-says", "1 moving")
-	p.reads("#moves li:nth-child(2)", "shard 40", "just now", "moved, paused 1.9 ms, both copies had the same digest")
-	p.reads("#groups tbody tr:nth-child(6)", "5", "63")
+	p.waitText("#map-says", "1 moving")
+	p.waitText("#moves li:nth-child(2)", "shard 40", "just now", "moved, paused 1.9 ms, both copies had the same digest")
+	p.waitText("#groups tbody tr:nth-child(6)", "5", "63")
 }
 
 func TestWhy(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
-	p.reads("#feed", "Live")
+	p.waitText("#feed", "Live")
 	p.do(chromedp.SendKeys(chromedp.CSS("#find"), "7\r"))
-	p.reads("#why", "Shard 7", "Group 3 serves it", "Group 2 → 3, 3 min ago: group 2 had 2.4 times the load", "since config 9", "it had the lowest load", "flotilla explain shard 7")
-	p.picture("why")
+	p.waitText("#why", "Shard 7", "Group 3 serves it", "Group 2 → 3, 3 min ago: group 2 had 2.4 times the load", "since config 9", "it had the lowest load", "flotilla explain shard 7")
+	p.screenshot("why")
 	p.do(chromedp.KeyEvent("\x1b"))
 	if focus := js[string](p, "document.activeElement.id"); focus != "find" || !js[bool](p, "document.querySelector('#why').hidden") {
 		t.Errorf("Escape leaves the focus at %q, want it to close the panel and return to the field", focus)
 	}
 	p.do(chromedp.SendKeys(chromedp.CSS("#find"), "node 3\r"))
-	p.reads("#why", "n3", "It is up. It leads 1 group and has 3 replicas.")
+	p.waitText("#why", "n3", "It is up. It leads 1 group and has 3 replicas.")
 	p.do(chromedp.KeyEvent("\x1b"), chromedp.SendKeys(chromedp.CSS("#find"), "9\r"))
-	p.reads("#why", "Shard 9", "the config group has no leader")
+	p.waitText("#why", "Shard 9", "the config group has no leader")
 }
 
-// TestNamesAreText: whoever can write a key must not be able to change the page.
+// TestNamesAreText checks that key names and other untrusted texts cannot inject markup into the page.
 func TestNamesAreText(t *testing.T) {
 	s := healthy()
 	names := []string{hostile, "\u202egnirts", strings.Repeat("k", 128)}
@@ -109,32 +109,32 @@ func TestNamesAreText(t *testing.T) {
 	s.Health.Problems = []console.Problem{{Level: hostile, Text: hostile, Command: hostile}}
 	s.Nodes[2] = console.Node{Name: hostile, Zone: hostile, State: hostile, HTTP: `"><script>alert(1)</script>`, Version: hostile}
 	p := newSite(t, s).tab(1440, 1000)
-	p.reads("#hot li", hostile, `\u202egnirts`, names[2])
-	p.reads("#events li", hostile)
-	p.reads("#nodes", hostile)
-	p.reads("#problems", hostile)
+	p.waitText("#hot li", hostile, `\u202egnirts`, names[2])
+	p.waitText("#events li", hostile)
+	p.waitText("#nodes", hostile)
+	p.waitText("#problems", hostile)
 	if n := js[int](p, "document.querySelectorAll('img, script:not([src]), [onerror]').length"); n != 0 {
 		t.Errorf("the page has %d elements that came from names", n)
 	}
 	if !js[bool](p, "document.documentElement.scrollWidth <= innerWidth") {
 		t.Error("a long name makes the page wider than the window")
 	}
-	p.picture("names")
+	p.screenshot("names")
 }
 
-// TestPatches: who has followed the changes must see the same as who has just come.
+// TestPatches checks that a page that has applied patches shows the same as a freshly loaded page.
 func TestPatches(t *testing.T) {
 	s := newSite(t, healthy())
 	follower := s.tab(1440, 1000)
-	follower.reads("#feed", "Live")
+	follower.waitText("#feed", "Live")
 	for i, next := range []*console.State{withMoves(), withoutQuorum(), sized(3, 7, 64), withDeadNode()} {
 		s.set(next)
-		follower.reads("#summary", next.Health.Summary)
+		follower.waitText("#summary", next.Health.Summary)
 		newcomer := s.tab(1440, 1000)
-		newcomer.reads("#summary", next.Health.Summary)
+		newcomer.waitText("#summary", next.Health.Summary)
 		const text = "document.querySelector('main').innerText"
-		if followed, came := js[string](follower, text), js[string](newcomer, text); followed != came {
-			t.Errorf("after change %d, a page that followed reads\n%s\nand a new one\n%s", i, followed, came)
+		if followed, fresh := js[string](follower, text), js[string](newcomer, text); followed != fresh {
+			t.Errorf("after change %d, a page that followed reads\n%s\nand a new one\n%s", i, followed, fresh)
 		}
 	}
 }
@@ -143,37 +143,37 @@ func TestTheNodeIsGone(t *testing.T) {
 	began := time.Now()
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
-	p.reads("#feed", "Live")
+	p.waitText("#feed", "Live")
 	s.stop()
-	p.reads("#feed", "Not connected")
-	p.reads("#lost", "as it was then", "Ask another node: n2 n3 n4 n5")
+	p.waitText("#feed", "Not connected")
+	p.waitText("#lost", "as it was then", "Ask another node: n2 n3 n4 n5")
 	lost, since := js[string](p, "document.querySelector('#lost').innerText"), "n1 has not answered since "
 	if !strings.Contains(lost, since+began.Format("15:")) && !strings.Contains(lost, since+time.Now().Format("15:")) {
 		t.Errorf("the page reads %q, want the time of day since which n1 has not answered", lost)
 	}
-	p.picture("lost")
+	p.screenshot("lost")
 	s.start()
 	s.set(withDeadNode())
-	p.reads("#feed", "Live")
-	p.reads("#summary", "n3 has been down")
+	p.waitText("#feed", "Live")
+	p.waitText("#summary", "n3 has been down")
 	if !js[bool](p, "document.querySelector('#lost').hidden") {
 		t.Error("the page still says that the node is gone")
 	}
 }
 
-// TestAHiddenPageCostsNothing: a page in a hidden tab has no stream.
+// TestAHiddenPageCostsNothing checks that a page in a hidden tab closes its stream.
 func TestAHiddenPageCostsNothing(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
-	p.reads("#feed", "Live")
+	p.waitText("#feed", "Live")
 	hide := func(hidden bool) {
 		js[bool](p, fmt.Sprintf("Object.defineProperty(document, 'hidden', {value: %v, configurable: true}), document.dispatchEvent(new Event('visibilitychange'))", hidden))
 	}
 	hide(true)
-	wait.For(t, "the hidden page ends its stream", func() bool { return s.open(0) == 0 })
+	wait.For(t, "the hidden page ends its stream", func() bool { return s.addStreams(0) == 0 })
 	s.set(withDeadNode())
 	hide(false)
-	p.reads("#summary", "n3 has been down")
+	p.waitText("#summary", "n3 has been down")
 }
 
 func TestALargeCluster(t *testing.T) {
@@ -181,65 +181,66 @@ func TestALargeCluster(t *testing.T) {
 	large.Groups[9000] = console.Group{Replicas: large.Groups[9000].Replicas, Shards: 6}
 	s := newSite(t, large)
 	p := s.tab(1440, 1000)
-	p.reads("#map-says", "65,536 shards in 10,000 groups")
-	p.reads("#groups", "1 cannot serve")
-	p.reads("#groups tbody tr:nth-child(2)", "9000", "no quorum")
+	p.waitText("#map-says", "65,536 shards in 10,000 groups")
+	p.waitText("#groups", "1 cannot serve")
+	p.waitText("#groups tbody tr:nth-child(2)", "9000", "no quorum")
 	if rows := js[int](p, "document.querySelectorAll('#groups tr').length"); rows > 60 {
 		t.Errorf("the list of groups has %d rows, want only those in view", rows)
 	}
-	p.picture("large")
+	p.screenshot("large")
 	p.dark()
-	p.picture("large-dark")
+	p.screenshot("large-dark")
 	js[float64](p, "document.querySelector('#groups .body').scrollTop = 1e9")
-	p.reads("#groups", "10001")
+	p.waitText("#groups", "10001")
 	p.do(chromedp.SendKeys(chromedp.CSS("#filter"), "4321"))
-	p.reads("#groups", "1 found", "4321")
+	p.waitText("#groups", "1 found", "4321")
 }
 
 func TestAPhone(t *testing.T) {
 	p := newSite(t, withDeadNode()).tab(360, 780)
-	p.reads("#summary", "n3 has been down")
+	p.waitText("#summary", "n3 has been down")
 	if !js[bool](p, "document.documentElement.scrollWidth <= innerWidth") {
 		t.Error("the page is wider than the phone")
 	}
-	p.picture("phone")
+	p.screenshot("phone")
 	for _, part := range []string{"map", "nodes", "groups", "events"} {
 		js[any](p, fmt.Sprintf("document.querySelector('#%s').scrollIntoView() ?? 0", part))
-		p.picture("phone-" + part)
+		p.screenshot("phone-" + part)
 	}
 }
 
 func TestAWallScreen(t *testing.T) {
 	p := newSite(t, withMoves()).tab(1920, 1080)
-	p.reads("#problems", "waits for room on the disk of n2")
-	p.picture("wall")
+	p.waitText("#problems", "waits for room on the disk of n2")
+	p.screenshot("wall")
 }
 
-// TestTheMap: the pointer and the keys tell what a shard is, and open it.
+// TestTheMap checks that the pointer and the keyboard can select a shard on the map, and that a click opens its
+// details.
 func TestTheMap(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
-	p.reads("#feed", "Live")
+	p.waitText("#feed", "Live")
 	p.do(chromedp.Focus(chromedp.CSS("#cells")), chromedp.KeyEvent(kb.Home+kb.ArrowDown+kb.ArrowRight))
-	p.reads("#tip", "shard 28 in group 2, led by n2")
+	p.waitText("#tip", "shard 28 in group 2, led by n2")
 	p.do(chromedp.Click(chromedp.CSS("[name=colour][value=group]")))
 	x, y := js[float64](p, "document.querySelector('#cells').getBoundingClientRect().x"), js[float64](p, "document.querySelector('#cells').getBoundingClientRect().y")
 	p.do(chromedp.MouseEvent(chromedp.MouseMoved, x+285, y+35))
-	p.reads("#tip", "shard 7 in group 3, led by n3", "8.1K reads/s", "cart:{7781}:total 62%")
-	p.picture("map")
+	p.waitText("#tip", "shard 7 in group 3, led by n3", "8.1K reads/s", "cart:{7781}:total 62%")
+	p.screenshot("map")
 	p.do(chromedp.MouseClickXY(x+285, y+35))
-	p.reads("#why h2", "Shard 7")
+	p.waitText("#why h2", "Shard 7")
 }
 
-// TestANewCluster: before there are groups, most of the state is missing.
+// TestANewCluster checks the page before any data group exists, when most of the state is missing.
 func TestANewCluster(t *testing.T) {
 	s := newSite(t, &console.State{Via: "n1", Now: start, Health: console.Health{Level: "warning", Summary: "Waits for 2 more nodes."},
 		Nodes: map[uint64]console.Node{1: {Name: "n1", State: "up", Leaders: -1, Replicas: -1}}, Groups: map[uint64]console.Group{1: {Quorum: true, Leader: 1}}})
 	p := s.tab(1440, 1000)
-	p.reads("#summary", "Waits for 2 more nodes")
-	p.reads("#problems", "created when enough nodes are up")
-	p.reads("#map-says", "none yet")
-	p.reads("#hot", "No shard has requests")
-	p.reads("#rates", "reads unknown")
+	p.waitText("#summary", "Waits for 2 more nodes")
+	p.waitText("#problems", "created when enough nodes are up")
+	p.waitText("#map-says", "none yet")
+	p.waitText("#hot", "No shard has requests")
+	p.waitText("#rates", "reads unknown")
 	s.set(healthy())
-	p.reads("#map-says", "256 shards in 4 groups")
+	p.waitText("#map-says", "256 shards in 4 groups")
 }
