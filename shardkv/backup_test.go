@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestVersionsHaveRoomAfterARestore: versions share a word with the type of a record, so they must not begin too high.
+// TestVersionsHaveRoomAfterARestore checks that a restore cannot start versions too high, because a version shares a
+// word with the type of its record.
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	for after, fits := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
 		if _, err := loaded(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: after}, 1); (err == nil) != fits {
@@ -21,40 +22,42 @@ func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	}
 }
 
-// TestAWriteIsNotBeforeWhatItsClientKnows: the client knows a moment that the group reaches only later by its clock.
+// TestAWriteIsNotBeforeWhatItsClientKnows checks that a write never gets an earlier moment than the one that its client
+// sends, even if the group's clock is behind that moment.
 func TestAWriteIsNotBeforeWhatItsClientKnows(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
-		write := func(knows time.Duration) (moment, reached int64, commands int) {
+		write := func(clientMoment time.Duration) (moment, reached int64, commands int) {
 			before := b.host.committed()
 			q := ask(wirePut(keyIn(0), "v"))
-			q.Moment = time.Now().Add(knows).UnixMilli()
+			q.Moment = time.Now().Add(clientMoment).UnixMilli()
 			r := b.want(b.do(q), flotillav1.Code_OK)
 			return q.Moment, r.Moment, b.host.committed() - before
 		}
-		if knows, reached, commands := write(-time.Second); reached < knows || commands != 1 {
-			t.Errorf("the group has reached %d with %d commands, want at least %d with one", reached, commands, knows)
+		if clientMoment, reached, commands := write(-time.Second); reached < clientMoment || commands != 1 {
+			t.Errorf("the group has reached %d with %d commands, want at least %d with one", reached, commands, clientMoment)
 		}
-		if knows, reached, _ := write(time.Minute); reached < knows {
-			t.Errorf("the group has reached %d, but the client knew of %d", reached, knows)
+		if clientMoment, reached, _ := write(time.Minute); reached < clientMoment {
+			t.Errorf("got moment %d, want at least the client's moment %d", reached, clientMoment)
 		}
 		if _, _, commands := write(30 * time.Second); commands != 1 {
-			t.Errorf("%d commands for a moment that the group had reached", commands)
+			t.Errorf("got %d commands for a moment that the group had already reached, want 1", commands)
 		}
-		var told int64
+		var moment int64
 		w := b.server.WatchDirectly(&flotillav1.WatchRequest{Group: uint64(rigGroup), Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_STATE}}},
-			func(r *flotillav1.WatchResponse) error { told = max(told, r.GetMoment()); return nil })
+			func(r *flotillav1.WatchResponse) error { moment = max(moment, r.GetMoment()); return nil })
 		defer w.End()
 		for range 5 {
 			w.Turn(time.Now())
 		}
-		if want := b.do(ask(wireGet(keyIn(0)))).Moment; told != want {
-			t.Errorf("a watch told moment %d, and a read %d", told, want)
+		if want := b.do(ask(wireGet(keyIn(0)))).Moment; moment != want {
+			t.Errorf("the watch reported moment %d, want %d as for a read", moment, want)
 		}
 	})
 }
 
-// TestNoClientCanEndBackups sends moments at the end of time, in a write and in a transaction. Backups must still find cuts.
+// TestNoClientCanEndBackups sends the largest possible moment in a write and in a transaction. Backups must still be
+// able to choose a cut afterwards.
 func TestNoClientCanEndBackups(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		write := ask(wirePut(keyIn(0), "v"))
@@ -79,23 +82,23 @@ func TestNoClientCanEndBackups(t *testing.T) {
 		again := ask(wirePut(keyIn(0), "v"))
 		again.Moment = cut + 1
 		if r := w.want(w.do(again), flotillav1.Code_OK); r.Moment <= cut {
-			t.Errorf("a write of a client that knew of moment %d has %d", again.Moment, r.Moment)
+			t.Errorf("a write sent with moment %d got the earlier moment %d", again.Moment, r.Moment)
 		}
 	})
 }
 
-// TestAnAnswerTellsTheMomentOfItsEntry: other commands of the same entry may have raised the group's moment further than the
-// answered one. A backup has all of them or none.
+// TestAnAnswerTellsTheMomentOfItsEntry checks that a response carries the moment of its whole log entry. Other commands
+// in the entry may have raised the moment, and a backup contains either all of them or none.
 func TestAnAnswerTellsTheMomentOfItsEntry(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		g := b.server.group(rigGroup)
 		g.machine.answerMoment.Store(20)
-		for told, want := range map[int64]int64{0: 20, 10: 20, 30: 30} {
+		for moment, want := range map[int64]int64{0: 20, 10: 20, 30: 30} {
 			(&call{server: b.server, group: g, done: func(r *flotillav1.Response) {
 				if r.Moment != want {
-					t.Errorf("the answer with moment %d tells %d, want %d", told, r.Moment, want)
+					t.Errorf("a response with moment %d was sent with %d, want %d", moment, r.Moment, want)
 				}
-			}}).answer(&flotillav1.Response{Moment: told})
+			}}).answer(&flotillav1.Response{Moment: moment})
 		}
 	})
 }
@@ -113,7 +116,7 @@ func TestTheLogTellsWhetherAGroupHasShards(t *testing.T) {
 			b := newBench(t, rigGroup, nil)
 			defer b.server.Close()
 			b.level.Store(2)
-			b.born(shards...)
+			b.assignShards(shards...)
 			node := &backups{server: b.server, copies: func() Copies { return noEntries{} }}
 			r, err := node.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})
 			if err != nil || r.HasShards != (shards != nil) {

@@ -20,18 +20,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// otherGroups are the keys of other groups, as the node's client sees them.
+// otherGroups fakes the keys of the other groups, as the node's client sees them.
 type otherGroups struct {
-	mu      sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu      sync.Mutex
 	values  map[string]*flotillav1.Result
 	version uint64
 	fetches int
 	commits int
 	running sync.WaitGroup
-	higher  atomic.Bool // shard 3 is in a group with a higher ID than the bench's
+	// higher is true if shard 3 belongs to a group with a higher ID than the group under test.
+	higher atomic.Bool
 }
 
-// send answers a request of a batch after 1 ms: a read or a transaction.
+// send responds to a batch's read or transaction after 1 ms.
 func (o *otherGroups) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	o.running.Go(func() {
 		time.Sleep(time.Millisecond)
@@ -44,8 +46,11 @@ func (o *otherGroups) answer(q *flotillav1.Request) *flotillav1.Response {
 	defer o.mu.Unlock()
 	if len(q.Compares) == 0 {
 		o.fetches++
-	} else if o.commits++; slices.ContainsFunc(q.Compares, o.differs) {
-		return &flotillav1.Response{}
+	} else {
+		o.commits++
+		if slices.ContainsFunc(q.Compares, o.differs) {
+			return &flotillav1.Response{}
+		}
 	}
 	r := &flotillav1.Response{Compared: true}
 	for _, op := range q.Ops {
@@ -77,7 +82,7 @@ func (o *otherGroups) differs(c *flotillav1.Compare) bool {
 	return now == nil
 }
 
-// acrossBench is a server whose group has shards 0 and 1. The others belong to other groups.
+// acrossBench returns a server whose group has shards 0 and 1, and a fake for the groups that have the other shards.
 func acrossBench(t *testing.T) (*bench, *otherGroups) {
 	others := &otherGroups{values: make(map[string]*flotillav1.Result)}
 	b := newBench(t, rigGroup, nil, func(o *Options) {
@@ -89,25 +94,26 @@ func acrossBench(t *testing.T) (*bench, *otherGroups) {
 			return rigGroup - raft.GroupID(shard/2)
 		}
 	})
-	b.born(0, 1)
+	b.assignShards(0, 1)
 	b.level.Store(2)
 	time.Sleep(time.Second)
 	return b, others
 }
 
-// askToEval is a request to run a script. Its first key is in the bench's group.
+// askToEval returns a request to run a script. The script's first key belongs to the group under test.
 func askToEval(code string, keys ...string) *flotillav1.Request {
 	run := &flotillav1.Run{Keys: []uint32{3}}
 	args := append([]string{"eval", code, fmt.Sprint(1 + len(keys)), keyIn(0)}, keys...)
 	for i, arg := range args {
-		if run.Args = append(run.Args, []byte(arg)); i > 3 {
+		run.Args = append(run.Args, []byte(arg))
+		if i > 3 {
 			run.Keys = append(run.Keys, uint32(i))
 		}
 	}
 	return ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
 }
 
-// eval runs a script, and returns the number that it replies.
+// eval runs a script and returns its integer reply.
 func (b *bench) eval(code string, keys ...string) int64 {
 	r := b.want(b.do(askToEval(code, keys...)), flotillav1.Code_OK)
 	got, err := reply.Decode(r.Results[0].Value)
@@ -117,8 +123,8 @@ func (b *bench) eval(code string, keys ...string) int64 {
 	return got.N
 }
 
-// TestWorkersThatShareAQueue has scripts use keys of other groups that depend on what earlier scripts have done.
-// Half of the jobs name a further key. They must not need a batch each.
+// TestWorkersThatShareAQueue runs scripts that use keys of other groups. The names of these keys depend on what earlier
+// scripts did, and half of the jobs refer to another key. The scripts must still share batches.
 func TestWorkersThatShareAQueue(t *testing.T) {
 	const take = `
 		local n = redis.call('INCR', KEYS[2])
@@ -152,8 +158,8 @@ func TestWorkersThatShareAQueue(t *testing.T) {
 	})
 }
 
-// TestKeysFoundInData: a script finds the names of very many keys in data. It must not need a read of other groups for
-// each of them, nor for each hundred.
+// TestKeysFoundInData runs a script that finds the names of thousands of keys in a value. It must fetch them from the
+// other groups in a few large reads.
 func TestKeysFoundInData(t *testing.T) {
 	const drain = `
 		local deleted = 0
@@ -181,7 +187,7 @@ func TestKeysFoundInData(t *testing.T) {
 	})
 }
 
-// TestScriptsThatRunLong: a script may take longer than its caller waits for others, if it says so.
+// TestScriptsThatRunLong checks that a script may exceed the request's timeout if the request has a grace period.
 func TestScriptsThatRunLong(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
@@ -196,7 +202,8 @@ func TestScriptsThatRunLong(t *testing.T) {
 			{0, true, flotillav1.Code_UNAVAILABLE},
 			{10 * time.Second, true, flotillav1.Code_OK},
 		} {
-			for range batches.ScriptsAtOnce { // so that the script waits
+			// Occupy all script slots, so that the script has to wait.
+			for range batches.ScriptsAtOnce {
 				b.server.interpreter.Running <- struct{}{}
 			}
 			time.AfterFunc(5*time.Second, func() {
@@ -205,9 +212,11 @@ func TestScriptsThatRunLong(t *testing.T) {
 				}
 			})
 			q := askToEval("return redis.call('EXISTS', KEYS[1])")
-			q.TimeoutMs, q.GraceMs = 1_000, uint32(test.grace.Milliseconds())
+			q.TimeoutMs = 1_000
+			q.GraceMs = uint32(test.grace.Milliseconds())
 			if run := q.Ops[0].GetRun(); test.reads {
-				run.Args[0], run.Reads = []byte("eval_ro"), true
+				run.Args[0] = []byte("eval_ro")
+				run.Reads = true
 			}
 			b.want(b.do(q), test.want)
 			time.Sleep(10 * time.Second)
@@ -215,8 +224,8 @@ func TestScriptsThatRunLong(t *testing.T) {
 	})
 }
 
-// TestOneLargeScript: a script that reads too much is refused. Others that run with it are not, and the rest of its
-// values is not read.
+// TestOneLargeScript checks that a script that reads too much is refused, and that its remaining values are not
+// fetched. The other scripts of its batch must succeed.
 func TestOneLargeScript(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, others := acrossBench(t)
@@ -226,9 +235,11 @@ func TestOneLargeScript(t *testing.T) {
 		var keys []string
 		for n := range 20 * fetchedApart {
 			key := fmt.Sprintf("{%s}%d", keyIn(2), n)
-			keys, others.values[key] = append(keys, key), value
+			keys = append(keys, key)
+			others.values[key] = value
 		}
-		for range batches.ScriptsAtOnce { // so that the first script waits until all others are there
+		// Occupy all script slots, so that the first script waits until the others have arrived.
+		for range batches.ScriptsAtOnce {
 			b.server.interpreter.Running <- struct{}{}
 		}
 		var scripts sync.WaitGroup
@@ -249,13 +260,15 @@ func TestOneLargeScript(t *testing.T) {
 	})
 }
 
-// TestLargeBatches: a batch ends after the program that exceeds its limit. That one must not run for nothing.
+// TestLargeBatches checks that a batch ends after the program that exceeds its size limit, so that the work of that
+// program is not wasted.
 func TestLargeBatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()
 		before := b.host.committed()
-		for range batches.ScriptsAtOnce { // so that the first program waits until all others are there
+		// Occupy all script slots, so that the first program waits until the others have arrived.
+		for range batches.ScriptsAtOnce {
 			b.server.interpreter.Running <- struct{}{}
 		}
 		var programs sync.WaitGroup
@@ -273,8 +286,8 @@ func TestLargeBatches(t *testing.T) {
 	})
 }
 
-// TestBatchesRemember: a script that follows another need not read the keys that it has left in other groups. If
-// others write them too, one script fails and runs again, and later ones read them first.
+// TestBatchesRemember checks that a script need not fetch keys of other groups that the previous script wrote. If
+// another client writes such a key, one script fails and runs again, and later scripts fetch the key first.
 func TestBatchesRemember(t *testing.T) {
 	const count = "return redis.call('INCR', KEYS[2])"
 	bubble.Test(t, func(t *testing.T) {
@@ -282,9 +295,11 @@ func TestBatchesRemember(t *testing.T) {
 		defer others.running.Wait()
 		defer b.server.Close()
 		for _, step := range []struct {
-			written          string // by another client
-			want             int64
-			fetches, commits int // so far
+			// written is the value that another client writes before the step.
+			written string
+			want    int64
+			// fetches and commits are running totals.
+			fetches, commits int
 		}{
 			{"", 1, 1, 1},
 			{"", 2, 1, 2},
@@ -304,7 +319,7 @@ func TestBatchesRemember(t *testing.T) {
 		time.Sleep(batches.ForeignMs * time.Millisecond)
 		b.eval(count, keyIn(2))
 		if before := others.fetches; b.eval(count, keyIn(2)) != 24 || others.fetches != before {
-			t.Error("the key is read although nobody else has written it for long")
+			t.Error("the key is still fetched, although no other client has written it for a long time")
 		}
 		others.put(keyIn(2), "30")
 		if n := b.eval("return tonumber(redis.call('GET', KEYS[2]))", keyIn(2)); n != 30 {
@@ -313,8 +328,8 @@ func TestBatchesRemember(t *testing.T) {
 	})
 }
 
-// TestAHigherGroupIsTheHome: a group sends a script away that uses a key of a group with a higher ID, even if it knows
-// the key.
+// TestAHigherGroupIsTheHome checks that a group redirects a script that uses a key of a group with a higher ID, even if
+// it has that key cached.
 func TestAHigherGroupIsTheHome(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, others := acrossBench(t)
@@ -325,13 +340,13 @@ func TestAHigherGroupIsTheHome(t *testing.T) {
 		code := fmt.Sprintf("redis.call('GET', '%s') return redis.call('INCR', KEYS[2])", keyIn(3))
 		r := b.want(b.do(askToEval(code, keyIn(2))), flotillav1.Code_ELSEWHERE)
 		if len(r.Parts) != 1 || r.Parts[0].Shard != 3 || others.commits != 1 {
-			t.Errorf("the group answered %v after %d transactions, want shard 3 and 1", r, others.commits)
+			t.Errorf("the group returned %v after %d transactions, want shard 3 and 1", r, others.commits)
 		}
 	})
 }
 
-// TestProgramsOnTheSameKeysHaveOneHome: if a group with a higher ID runs programs on a key, others on this key are sent
-// there, unless they use keys of this group only.
+// TestProgramsOnTheSameKeysHaveOneHome lets a group with a higher ID run a program on a key. Later programs on that key
+// must be redirected to that group, unless all their keys are local.
 func TestProgramsOnTheSameKeysHaveOneHome(t *testing.T) {
 	const count = "return redis.call('INCR', KEYS[1])"
 	bubble.Test(t, func(t *testing.T) {
@@ -349,7 +364,8 @@ func TestProgramsOnTheSameKeysHaveOneHome(t *testing.T) {
 			t.Errorf("the script was sent to %v, want shard 3", r.Parts)
 		}
 		resolve := step(number(0), &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number(0), Verdict: flotillav1.Txn_COMPARED})
-		resolve.Session, resolve.Group = nil, uint64(b.id)
+		resolve.Session = nil
+		resolve.Group = uint64(b.id)
 		b.want(b.do(resolve), flotillav1.Code_OK)
 		if n := b.eval(count); n != 2 {
 			t.Errorf("a script on one group counted %d, want 2", n)

@@ -10,27 +10,27 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// clientOf is a client of one session that keeps its numbers for each shard.
-type clientOf struct {
+// sessionClient is a client with one session. It numbers its writes separately for each shard.
+type sessionClient struct {
 	*testing.T
 	id    uint64
 	birth int64
 	seqs  map[shardmap.ShardID]uint64
 }
 
-func newClient(t *testing.T, id uint64, birth int64) *clientOf {
-	return &clientOf{T: t, id: id, birth: birth, seqs: make(map[shardmap.ShardID]uint64)}
+func newClient(t *testing.T, id uint64, birth int64) *sessionClient {
+	return &sessionClient{T: t, id: id, birth: birth, seqs: make(map[shardmap.ShardID]uint64)}
 }
 
-// request is the client's next write of the shard.
-func (c *clientOf) request(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Request {
+// request returns the client's next write to the shard.
+func (c *sessionClient) request(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Request {
 	c.seqs[shard]++
 	seq := c.seqs[shard]
 	return &flotillav1.Request{Id: seq, Group: uint64(b.id), Shard: uint64(shard), Ops: []*flotillav1.Op{op},
 		Session: &flotillav1.Session{ClientId: c.id, BirthMs: c.birth, Seq: seq, Lowest: seq}}
 }
 
-func (c *clientOf) write(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Response {
+func (c *sessionClient) write(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Response {
 	c.Helper()
 	return b.want(b.do(c.request(b, shard, op)), flotillav1.Code_OK)
 }
@@ -45,9 +45,8 @@ func (b *bench) has(shard shardmap.ShardID, key string) bool {
 	return b.want(b.do(q), flotillav1.Code_OK).Results[0].GetExisted()
 }
 
-// TestAllClocksAreAheadForSeconds sets the clocks of all nodes two hours ahead, writes once to
-// each group, and sets them right. Every client must be able to write on, after restarts too, and
-// wherever shards move.
+// TestAllClocksAreAheadForSeconds sets the clocks of all nodes two hours ahead, writes to each group, and corrects the
+// clocks. Every client must still be able to write, also after restarts and shard moves.
 func TestAllClocksAreAheadForSeconds(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.level.Store(2)
@@ -61,7 +60,8 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 				return to.shard(shard).State == machine.ShardOwned && !to.importing(shard) && from.shard(shard).State == machine.ShardAbsent
 			})
 		}
-		move(a, b, 1, 1) // each group has a shard
+		// Give each group one shard.
+		move(a, b, 1, 1)
 		at := []*bench{a, b}
 		now := func() int64 { return time.Now().UnixMilli() }
 		known := newClient(w.T, 1, now())
@@ -70,7 +70,7 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 		}
 
 		for _, g := range at {
-			g.host.wrong.Store(2 * time.Hour.Milliseconds())
+			g.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		}
 		var repeated []*flotillav1.Request
 		for shard, g := range at {
@@ -81,7 +81,7 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		for _, g := range at {
-			g.host.wrong.Store(0)
+			g.host.clockSkew.Store(0)
 		}
 
 		next := uint64(100)
@@ -91,7 +91,7 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 				shard := shardmap.ShardID(shard)
 				next++
 				short := fmt.Sprintf("{%s}%d", keyIn(shard), next)
-				for _, c := range []*clientOf{known, newClient(w.T, next, now()), newClient(w.T, next+1000, now()+90_000)} {
+				for _, c := range []*sessionClient{known, newClient(w.T, next, now()), newClient(w.T, next+1000, now()+90_000)} {
 					c.write(g, shard, wirePutFor(short, time.Second))
 				}
 				if !g.has(shard, short) || !g.has(shard, keyIn(shard)) {
@@ -128,9 +128,8 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 	})
 }
 
-// TestAShardMovesToAGroupThatWasAhead sets the clocks of a group two hours ahead for a short time, when a
-// shard is about to move there. The shard's keys must survive, and the source must serve them until
-// the target can.
+// TestAShardMovesToAGroupThatWasAhead briefly sets a group's clock two hours ahead, just before a shard moves to that
+// group. The shard's keys must survive, and the source must serve them until the target can.
 func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.level.Store(2)
@@ -147,9 +146,9 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 		a.want(a.do(ask(wirePutFor(keyIn(0), time.Hour))), flotillav1.Code_OK)
 		time.Sleep(time.Minute + 3*time.Second)
 
-		b.host.wrong.Store(2 * time.Hour.Milliseconds())
+		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.host.commit(machine.EncodeCommand(machine.TimeOnly{}))
-		b.host.wrong.Store(0)
+		b.host.clockSkew.Store(0)
 		begun := time.Now()
 		w.begin(b, a.id, 0, 2, 1)
 		w.until("the shard is served there", func() bool { return b.shard(0).State == machine.ShardOwned })
@@ -168,9 +167,9 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 // if it takes the time from the refusal.
 func TestARefusedClientIsToldTheTime(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.host.wrong.Store(2 * time.Hour.Milliseconds())
+		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.do(ask(wirePut(keyIn(0), "v")))
-		b.host.wrong.Store(0)
+		b.host.clockSkew.Store(0)
 		for i, off := range []time.Duration{0, 90 * time.Second, -5 * time.Hour, 1000 * time.Hour} {
 			c := newClient(t, uint64(i+1), time.Now().Add(off).UnixMilli())
 			r := b.want(b.do(c.request(b, 0, wirePut(keyIn(0), "v"))), flotillav1.Code_SESSION_EXPIRED)
@@ -179,8 +178,8 @@ func TestARefusedClientIsToldTheTime(t *testing.T) {
 	})
 }
 
-// TestSessionsEndWhenClocksAgree checks that sessions end after ten minutes in which the clock has
-// said that they are over, and that an idle group then writes nothing.
+// TestSessionsEndWhenClocksAgree checks that a session ends only after the clock has shown it as expired for ten
+// minutes, and that an idle group then writes nothing.
 func TestSessionsEndWhenClocksAgree(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.level.Store(2)
@@ -194,10 +193,11 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 				t.Fatalf("%s the write took effect again", when)
 			}
 		}
-		for range 3 { // the clock is ahead for less than ten minutes
-			b.host.wrong.Store(2 * time.Hour.Milliseconds())
+		// Each time, the clock is ahead for less than ten minutes.
+		for range 3 {
+			b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 			time.Sleep(9 * time.Minute)
-			b.host.wrong.Store(0)
+			b.host.clockSkew.Store(0)
 			time.Sleep(time.Minute)
 			replayed("after wrong clocks")
 		}
@@ -205,18 +205,18 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 		replayed("after 69 minutes")
 		time.Sleep(15 * time.Minute)
 		if r := b.want(b.do(q), flotillav1.Code_SESSION_EXPIRED); r.GetClockMs() != time.Now().UnixMilli() {
-			t.Errorf("the client is told %d", r.GetClockMs())
+			t.Errorf("the refusal has clock %d, want the current time", r.GetClockMs())
 		}
 		entries := b.host.committed()
 		time.Sleep(3 * time.Hour)
 		if n := b.host.committed() - entries; n != 0 {
-			t.Errorf("an idle group has %d entries more", n)
+			t.Errorf("an idle group committed %d entries, want 0", n)
 		}
 	})
 }
 
-// TestAnIdleGroupGetsRidOfExpiredKeys sets the clock back while many expired keys are left.
-// No client writes, so the leader has to remove them.
+// TestAnIdleGroupGetsRidOfExpiredKeys sets the clock back while many expired keys are still stored. No client writes,
+// so the leader has to remove them on its own.
 func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.level.Store(2)
@@ -237,7 +237,7 @@ func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 		entries := b.host.committed()
 		time.Sleep(time.Hour)
 		if n := b.host.committed() - entries; n != 0 {
-			t.Errorf("an idle group has %d entries more", n)
+			t.Errorf("an idle group committed %d entries, want 0", n)
 		}
 	})
 }

@@ -25,31 +25,31 @@ import (
 )
 
 const (
-	crowdedMemory    = 64 << 20
+	memoryLimit      = 64 << 20
 	nodeIP, clientIP = "10.0.0.1", "10.0.0.2"
 )
 
-// bulky is a value for which a connection has to wait if the node has no free memory.
-var bulky = strings.Repeat("x", 500_000)
+// largeValue is large enough that a connection has to wait if the node has no free memory.
+var largeValue = strings.Repeat("x", 500_000)
 
 type fakeHeap struct{ atomic.Int64 }
 
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// crowded is a bench with all shards, one processor, and a heap that the test sets.
-type crowded struct {
+// memoryBench is a server with all shards, one processor, and a heap size that the test controls.
+type memoryBench struct {
 	*bench
 	heap    fakeHeap
 	gate    *admit.Gate
 	network *memnet.Network
 }
 
-// serveCrowded runs a test, and checks that it leaves no memory promised or reserved.
-func serveCrowded(t *testing.T, test func(t *testing.T, b *crowded)) {
+// serveWithMemoryLimit runs a test, and checks that no memory is still promised or reserved afterwards.
+func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryBench)) {
 	bubble.Test(t, func(t *testing.T) {
-		b := &crowded{network: memnet.New()}
-		b.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: crowdedMemory}, Heap: &b.heap, Cores: 1})
+		b := &memoryBench{network: memnet.New()}
+		b.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: memoryLimit}, Heap: &b.heap, Cores: 1})
 		b.bench = newBench(t, rigGroup, nil, func(o *Options) {
 			o.Gate = b.gate
 			o.Send = new(otherGroups).send
@@ -62,32 +62,33 @@ func serveCrowded(t *testing.T, test func(t *testing.T, b *crowded)) {
 			}
 			b.gate.Close()
 		})
-		b.born(0, 1, 2, 3)
+		b.assignShards(0, 1, 2, 3)
 		b.level.Store(protocol.Highest)
 		time.Sleep(time.Second)
 		test(t, b)
 	})
 }
 
-func (b *crowded) must(err error) {
+func (b *memoryBench) must(err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
 	}
 }
 
-func (b *crowded) connect() *admit.Owner { return b.gate.Connect(admit.GRPC, "other:1", func() {}) }
+func (b *memoryBench) connect() *admit.Owner { return b.gate.Connect(admit.GRPC, "other:1", func() {}) }
 
 // fill promises all free memory to another client.
-func (b *crowded) fill() (free func()) {
-	synctest.Wait() // The promise of a read ends just after its answer.
+func (b *memoryBench) fill() (free func()) {
+	// A read releases its memory just after it responds.
+	synctest.Wait()
 	promise, err := b.connect().Take(b.Context(), b.gate.Stats().Free)
 	b.must(err)
 	return promise.End
 }
 
 // submit starts a request of a client, or of another node if from is nil.
-func (b *crowded) submit(from *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
+func (b *memoryBench) submit(from *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
 	done := make(chan *flotillav1.Response, 1)
 	b.server.Submit(admit.WithOwner(b.Context(), from), []*flotillav1.Request{q}, func(r *flotillav1.Response) { done <- r })
 	time.Sleep(100 * time.Millisecond)
@@ -100,11 +101,11 @@ func (m fixedMap) Current() *shardmap.Map { return m.Map }
 func (fixedMap) Changed() <-chan struct{} { return nil }
 func (fixedMap) Refresh(uint64)           {}
 
-// goClient opens the gRPC port, and returns a client of it.
-func (b *crowded) goClient(options client.Options) *client.Client {
+// goClient opens the gRPC port and returns a client that is connected to it.
+func (b *memoryBench) goClient(options client.Options) *client.Client {
 	server := admitrpc.NewServer(admitrpc.Options{
 		Gate: b.gate, Port: admit.GRPC, Credentials: insecure.NewCredentials(),
-		MessageBytesMax: crowdedMemory, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
+		MessageBytesMax: memoryLimit, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
 		User: func(context.Context) string { return "" }, Logger: slog.New(slog.DiscardHandler),
 	}, wire.ServerOptions()...)
 	flotillav1.RegisterKVServer(server, b.server)
@@ -131,7 +132,7 @@ func (b *crowded) goClient(options client.Options) *client.Client {
 	return kv
 }
 
-// askToRead is a request for a command that reads the key of shard 0.
+// askToRead returns a request for a Redis command that reads the key of shard 0.
 func askToRead(name string, args ...string) *flotillav1.Request {
 	run := &flotillav1.Run{Args: [][]byte{[]byte(name), []byte(keyIn(0))}, Keys: []uint32{1}, Reads: true}
 	for _, arg := range args {

@@ -65,7 +65,9 @@ func TestAHaltedReplicaServesNothing(t *testing.T) {
 		s, m := b.server, b.host.rig.machine
 		backups := &backups{server: s, copies: func() Copies { return new(multiraft.Host) }}
 		stale, follower := ask(wireGet(keyIn(0))), ask(wireGet(keyIn(0)))
-		stale.Consistency, stale.StalenessMs, follower.Follower = flotillav1.Consistency_STALE, 60_000, true
+		stale.Consistency = flotillav1.Consistency_STALE
+		stale.StalenessMs = 60_000
+		follower.Follower = true
 
 		m.SetDamage(raft.Halted)
 		_, watch := s.newWatch(&flotillav1.WatchRequest{Group: uint64(b.id)}, nil)

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestSessionsDoNotGrowWithShardsTimesClients: 24 young clients write to 256 shards, with room for 1,024 sessions.
-// Without watermarks or their feature level, the group is full after a sixth of that.
+// TestSessionsDoNotGrowWithShardsTimesClients has 24 new clients write to 256 shards, with a limit of 1,024 sessions.
+// Without watermarks, or below their feature level, the group reaches the limit after a sixth of the writes.
 func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 	const clients, shards, room = 24, 256, 1024
 	keys := make(map[uint64]string)
@@ -26,21 +26,23 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, room}, {protocol.Level3, true, room}} {
 		bubble.Test(t, func(t *testing.T) {
 			b := newBench(t, rigGroup, nil, func(o *Options) {
-				o.Shards, o.Limits.Sessions = func() int { return shards }, room
+				o.Shards = func() int { return shards }
+				o.Limits.Sessions = room
 			})
 			defer b.server.Close()
 			all := make([]shardmap.ShardID, shards)
 			for i := range all {
 				all[i] = shardmap.ShardID(i)
 			}
-			b.born(all...)
+			b.assignShards(all...)
 			b.level.Store(test.level)
 			time.Sleep(time.Second)
 			written, birth := 0, time.Now().UnixMilli()
 			for ; written < clients*shards; written++ {
 				shard, client := uint64(written/clients), uint64(written%clients)
 				q, seq := ask(wirePut(keys[shard], "")), 2*shard+2
-				q.Shard, q.Session = shard, &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq, Lowest: seq}
+				q.Shard = shard
+				q.Session = &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq, Lowest: seq}
 				if test.watermarks {
 					q.Session.Watermark = seq - 1
 				}

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// commandsOf encodes the commands of one caller. Each has one operation.
+// commandsOf encodes the commands of one caller. Each command has one operation.
 func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	for _, op := range ops {
 		key, _ := wire.Key(op)
@@ -30,7 +30,7 @@ func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	return encoded
 }
 
-// frame is a request with the commands of several callers.
+// frame returns a request with the commands of several callers.
 func (w *pair) frame(home shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
 	q := w.numbered(home)
 	for _, commands := range callers {
@@ -39,7 +39,8 @@ func (w *pair) frame(home shardmap.ShardID, callers ...[]byte) *flotillav1.Reque
 	return q
 }
 
-// answers describes the answers to a frame: a value, a number or a reply for each command, or "-" if it was refused.
+// answers sends a frame and formats its results: a value, a number or a reply for each command, or "-" if the command
+// was refused.
 func (w *pair) answers(q *flotillav1.Request) string {
 	w.Helper()
 	return describeAnswers(q, w.want(w.do(q), flotillav1.Code_OK))
@@ -73,7 +74,7 @@ func (w *pair) wantAnswers(q *flotillav1.Request, want string) {
 	}
 }
 
-// counter makes frames that count or read, as operations or as programs.
+// counter encodes commands that increment or read keys, either as operations or as programs.
 type counter struct{ programs frame.Kind }
 
 func (c counter) incr(keys ...string) []byte { return c.each(frame.Writes, "incr", wireIncr, keys) }
@@ -82,7 +83,8 @@ func (c counter) get(keys ...string) []byte  { return c.each(0, "get", wireGet, 
 func (c counter) each(kind frame.Kind, name string, plain func(string) *flotillav1.Op, keys []string) []byte {
 	var ops []*flotillav1.Op
 	for _, key := range keys {
-		if ops = append(ops, plain(key)); c.programs != 0 {
+		ops = append(ops, plain(key))
+		if c.programs != 0 {
 			ops[len(ops)-1] = wireRun(name, key)
 		}
 	}
@@ -104,31 +106,32 @@ func inBothKinds(t *testing.T, test func(*testing.T, *pair, counter)) {
 	}
 }
 
-// beside is another key in the same shard.
-func beside(key string) string { return "{" + key + "}beside" }
+// keyInSameShard returns another key in the same shard.
+func keyInSameShard(key string) string { return "{" + key + "}beside" }
 
 func TestAFrameIsOneCommand(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
 		a, b, host := keyIn(0), keyIn(1), w.participant.host
 		entries, q := host.committed(), w.frame(1, c.incr(a, b, a), c.incr(a))
 		w.wantAnswers(q, "1 1 2 3")
-		w.wantAnswers(q, "1 1 2 3") // a retry
-		asked := len(host.asked)
-		w.wantAnswers(w.frame(1, c.get(b, a, beside(a))), "1 3 0")
-		if n := host.committed() - entries; n != 2 || len(host.asked) != asked+1 {
-			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.asked)-asked)
+		w.wantAnswers(q, "1 1 2 3") // A retry gets the same results.
+		asked := len(host.readIndexCalls)
+		w.wantAnswers(w.frame(1, c.get(b, a, keyInSameShard(a))), "1 3 0")
+		if n := host.committed() - entries; n != 2 || len(host.readIndexCalls) != asked+1 {
+			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.readIndexCalls)-asked)
 		}
 	})
 }
 
-// TestAFrameWaitsForNoLock: the refusal concerns no other shard. It is recorded, and the outcome tells it.
+// TestAFrameWaitsForNoLock checks that a command on a locked key is refused, and that commands on other shards are not.
+// The refusal is recorded, so an outcome request reports it.
 func TestAFrameWaitsForNoLock(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
 		locked, free := keyIn(0), keyIn(1)
 		w.lock()
-		q := w.frame(0, c.incr(free, locked, beside(locked), free))
+		q := w.frame(0, c.incr(free, locked, keyInSameShard(locked), free))
 		w.wantAnswers(q, "1 - - 2")
-		w.wantAnswers(w.frame(0, c.get(locked, beside(locked), free), c.get(beside(locked))), "- - 2 0")
+		w.wantAnswers(w.frame(0, c.get(locked, keyInSameShard(locked), free), c.get(keyInSameShard(locked))), "- - 2 0")
 		for command, want := range map[uint32]flotillav1.OutcomeState{
 			1: flotillav1.OutcomeState_APPLIED, 2: flotillav1.OutcomeState_NOT_APPLIED,
 			4: flotillav1.OutcomeState_APPLIED,
@@ -152,11 +155,12 @@ func TestAFrameWithAShardOfAnotherGroup(t *testing.T) {
 	})
 }
 
-// TestWhatIsWrongIsRefusedByItself: it must not reach the log in a form that takes effect.
+// TestWhatIsWrongIsRefusedByItself checks that an invalid command in a frame has no effect, and does not affect the
+// valid commands.
 func TestWhatIsWrongIsRefusedByItself(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
 		elsewhere := c.incr(keyIn(0))
-		elsewhere[1] = 1 // its shard
+		elsewhere[1] = 1 // Overwrite the command's shard.
 		garbage := frame.End(append(frame.Begin(nil, frame.Head{Kind: frame.Writes | c.programs}), 0xff, 0xff), 0)
 		disguised := c.incr(keyIn(0))
 		disguised[0] &^= byte(frame.Writes)
@@ -174,10 +178,10 @@ func TestLargeValuesStayOutOfFrames(t *testing.T) {
 		paged, large := keyIn(0), keyIn(1)
 		w.want(w.do(w.numbered(0, wirePut(paged, strings.Repeat("v", 300<<10)))), flotillav1.Code_OK)
 		w.want(w.do(w.numbered(1, wirePut(large, strings.Repeat("v", 20<<10)))), flotillav1.Code_OK)
-		w.wantAnswers(w.frame(0, counter{}.get(paged, beside(large))), "- 0")
+		w.wantAnswers(w.frame(0, counter{}.get(paged, keyInSameShard(large))), "- 0")
 		swap := wirePut(large, "small")
 		swap.GetPut().Previous = true
-		w.wantAnswers(w.frame(0, commandsOf(frame.Writes, swap, wireIncr(beside(paged)))), "- 1")
+		w.wantAnswers(w.frame(0, commandsOf(frame.Writes, swap, wireIncr(keyInSameShard(paged)))), "- 1")
 	})
 }
 
@@ -187,14 +191,15 @@ func wireScript(code, key string) *flotillav1.Op {
 	return op
 }
 
-// TestScriptsInAFrameAreConfined: none of them delays the others, and nothing stays of one that is refused.
+// TestScriptsInAFrameAreConfined checks that no script delays the other commands of its frame, and that a refused
+// script has no effect.
 func TestScriptsInAFrameAreConfined(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *pair) {
 		const incr = "local n = redis.call('incr', KEYS[1]) "
 		var callers [][]byte
 		for _, code := range []string{
 			"while true do end",
-			"redis.call('get', '" + keyIn(1) + "')", // the space has that key already
+			"redis.call('get', '" + keyIn(1) + "')", // An earlier command has already loaded this key.
 			"redis.call('publish', 'channel', 'message')",
 			"return n",
 		} {
@@ -205,7 +210,7 @@ func TestScriptsInAFrameAreConfined(t *testing.T) {
 	})
 }
 
-// heldLog keeps proposals until it is released.
+// heldLog is a host that holds proposals back until the test releases them.
 type heldLog struct {
 	Host
 	held chan func()
@@ -215,7 +220,8 @@ func (h heldLog) Propose(g raft.GroupID, command []byte, done func(multiraft.Res
 	h.held <- func() { h.Host.Propose(g, command, done) }
 }
 
-// whileTheLogIsHeld submits requests one after another, and then commits their entries. It returns their answers.
+// whileTheLogIsHeld submits requests one after another, and only then commits their entries. It returns their
+// responses.
 func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.Response {
 	b, answers := w.participant, make([]*flotillav1.Response, len(requests))
 	log := heldLog{b.host, make(chan func(), 16)}
@@ -232,7 +238,8 @@ func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.
 	return answers
 }
 
-// TestAConflictConcernsOneShard: a plain write comes between the run of a frame of programs and its entry.
+// TestAConflictConcernsOneShard commits a plain write after a frame of programs has run, but before the frame's entry.
+// Only the command on the written shard must be refused.
 func TestAConflictConcernsOneShard(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *pair) {
 		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
@@ -240,13 +247,14 @@ func TestAConflictConcernsOneShard(t *testing.T) {
 		if got := describeAnswers(q, answers[1]); got != "1 -" || w.value(1) != "10" {
 			t.Errorf("the answers are %q, and the key has %q", got, w.value(1))
 		}
-		w.wantAnswers(q, "1 -") // as recorded
+		w.wantAnswers(q, "1 -") // A retry gets the recorded results.
 	})
 }
 
-// TestAFrameWaitsOnlyForQuickPrograms: others have one of its keys.
+// TestAFrameWaitsOnlyForQuickPrograms sends a frame while an earlier program holds one of its keys. The frame must wait
+// only if that program is known to be quick.
 func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
-	unknown := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // it may take long
+	unknown := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // This script might take long.
 	for first, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", unknown: "1 -"} {
 		atLevel4(t, func(t *testing.T, w *pair) {
 			q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
@@ -277,7 +285,8 @@ func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
 	})
 }
 
-// TestFramesThatWaitShareAnEntry: so a key that all nodes use costs two entries a round, and not one for each node.
+// TestFramesThatWaitShareAnEntry checks that waiting frames are merged, so that a key that all nodes use costs two
+// entries per round instead of one per node.
 func TestFramesThatWaitShareAnEntry(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *pair) {
 		entries, incr := w.participant.host.committed(), counter{frame.Programs}.incr(keyIn(0))
@@ -293,7 +302,8 @@ func TestFramesThatWaitShareAnEntry(t *testing.T) {
 	})
 }
 
-// TestAFrameReadsNoKeyThatHasExpiredByTheClock: only the leader can commit the time first.
+// TestAFrameReadsNoKeyThatHasExpiredByTheClock checks that a frame refuses to read a key that has expired by the clock
+// but not yet by group time. Such a read needs the leader to commit the time first.
 func TestAFrameReadsNoKeyThatHasExpiredByTheClock(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
 		put := wirePut(keyIn(0), "v")

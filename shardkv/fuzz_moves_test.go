@@ -15,24 +15,23 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// pieces splits a fuzzer's input into messages. Each begins with a flag and two bytes of
-// length.
-func pieces(b []byte, most int) (all []piece) {
+// splitFuzzInput splits a fuzzer's input into messages. Each message begins with a flag byte and a two-byte length.
+func splitFuzzInput(b []byte, most int) (all []fuzzMessage) {
 	for len(b) >= 3 && len(all) < most {
 		n := min(int(binary.BigEndian.Uint16(b[1:])), len(b)-3)
-		all = append(all, piece{b[0], b[3 : 3+n]})
+		all = append(all, fuzzMessage{b[0], b[3 : 3+n]})
 		b = b[3+n:]
 	}
 	return all
 }
 
-type piece struct {
+type fuzzMessage struct {
 	flag byte
 	b    []byte
 }
 
-// pieceOf is the reverse of pieces, for one message.
-func pieceOf(f *testing.F, flag byte, m proto.Message) []byte {
+// encodeFuzzMessage encodes one message as input for the fuzzer.
+func encodeFuzzMessage(f *testing.F, flag byte, m proto.Message) []byte {
 	b, err := proto.Marshal(m)
 	if err != nil {
 		f.Fatal(err)
@@ -40,30 +39,30 @@ func pieceOf(f *testing.F, flag byte, m proto.Message) []byte {
 	return append(binary.BigEndian.AppendUint16([]byte{flag}, uint16(len(b))), b...)
 }
 
-// FuzzPullAnswers feeds arbitrary answers of a source to an importer. Every replica must be
-// able to apply what it proposes, and a shard may be served only if its copy has the right
-// digest.
+// FuzzPullAnswers feeds arbitrary responses from a source to an importer. Every replica must be able to apply the
+// importer's proposals, and the shard may be served only if its copy has the right digest.
 func FuzzPullAnswers(f *testing.F) {
 	item := &flotillav1.MoveItem{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: storedKey(1, "v")}
-	scan := pieceOf(f, 1, &flotillav1.PullResponse{Done: true, Begun: machine.TouchPosition(1, 0), To: []byte{1}, Items: []*flotillav1.MoveItem{item}})
-	nothing := pieceOf(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
-	handed := pieceOf(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: epoch, Writes: 1}})
+	scan := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Begun: machine.TouchPosition(1, 0), To: []byte{1}, Items: []*flotillav1.MoveItem{item}})
+	nothing := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
+	handed := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: epoch, Writes: 1}})
 	f.Add(append(append(scan, nothing...), handed...))
-	f.Add(append(scan, pieceOf(f, 1, &flotillav1.PullResponse{Ended: true, Code: flotillav1.Code_INVALID})...))
-	f.Add(pieceOf(f, 0, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 99}}}))
-	f.Add(pieceOf(f, 1, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 'a', Name: make([]byte, 24), There: true}}}))
+	f.Add(append(scan, encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Ended: true, Code: flotillav1.Code_INVALID})...))
+	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 99}}}))
+	f.Add(encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 'a', Name: make([]byte, 24), There: true}}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := newReplica(t)
-		r.born(0)
+		r.assignShards(0)
 		r.apply(epoch, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
 		var v moves.Importer
 		now := time.Unix(0, 0)
-		for _, p := range pieces(b, 20) {
+		for _, p := range splitFuzzInput(b, 20) {
 			answer := new(flotillav1.PullResponse)
 			if proto.Unmarshal(p.b, answer) != nil {
 				return
 			}
-			if p.flag&1 != 0 { // a fuzzer cannot find checksums
+			// Correct the checksum, because a fuzzer cannot guess it.
+			if p.flag&1 != 0 {
 				answer.Checksum = wireform.ItemsChecksum(answer.Items)
 			}
 			now = now.Add(time.Minute)
@@ -77,10 +76,10 @@ func FuzzPullAnswers(f *testing.F) {
 				act = v.Next(now.Add(time.Hour), moves.Target{ImportStatus: &x})
 			}
 			for _, c := range act.Entries {
-				mustSurvive(t, c)
+				mustRoundTrip(t, c)
 				a := r.apply(epoch, c)[0]
 				if now, unverified := r.machine.movesNow().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && unverified && now.Record.State == machine.ShardOwned && now.Import.Digest != c.Digest {
-					t.Fatalf("it is served with the digest %v, and is to have %v", now.Import.Digest, c.Digest)
+					t.Fatalf("the shard is served with digest %v, want %v", now.Import.Digest, c.Digest)
 				}
 				v.Applied(now, true)
 			}
@@ -91,12 +90,14 @@ func FuzzPullAnswers(f *testing.F) {
 	})
 }
 
-// FuzzPullRequests sends arbitrary requests to the source of a move. The source must answer,
-// and must then either serve the shard or have handed it off to the move that asked.
+// FuzzPullRequests sends arbitrary requests to the source of a move. The source must respond. Afterwards it must either
+// still serve the shard, or have handed it off because a request asked for that.
 func FuzzPullRequests(f *testing.F) {
 	question := func(q *flotillav1.PullRequest) []byte {
-		q.ClusterId, q.Group, q.ToGroup = "cluster", uint64(rigGroup), uint64(otherGroup)
-		return pieceOf(f, 0, q)
+		q.ClusterId = "cluster"
+		q.Group = uint64(rigGroup)
+		q.ToGroup = uint64(otherGroup)
+		return encodeFuzzMessage(f, 0, q)
 	}
 	scan := question(&flotillav1.PullRequest{Migration: 1, Generation: 1})
 	hand := question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: machine.TouchPosition(1, 0)})
@@ -104,13 +105,13 @@ func FuzzPullRequests(f *testing.F) {
 	f.Add(append(append(scan, hand...), question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_DELETE})...))
 	f.Add(append(scan, question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_CANCEL})...))
 	f.Add(question(&flotillav1.PullRequest{Shard: 1 << 63, Migration: 1 << 63, Generation: 1 << 63, Want: 77, BytesMax: 1 << 31}))
-	f.Add(pieceOf(f, 0, &flotillav1.PullRequest{}))
+	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullRequest{}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		serve(t, func(t *testing.T, host *bench) {
 			key := keyIn(0)
 			host.want(host.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
 			given := false
-			for _, p := range pieces(b, 20) {
+			for _, p := range splitFuzzInput(b, 20) {
 				q := new(flotillav1.PullRequest)
 				if proto.Unmarshal(p.b, q) != nil {
 					return
@@ -132,15 +133,15 @@ func FuzzPullRequests(f *testing.F) {
 	})
 }
 
-// FuzzWatchRequests begins arbitrary watches. Each must be refused, or must report all its
-// shards as they are.
+// FuzzWatchRequests starts arbitrary watches. A watch may report only the shards that it asked for, and no part may end
+// before it begins.
 func FuzzWatchRequests(f *testing.F) {
 	for _, q := range []*flotillav1.WatchRequest{
-		from(flotillav1.WatchFrom_NOW, 0, 0, 1),
-		from(flotillav1.WatchFrom_AFTER, 1, 0),
-		from(flotillav1.WatchFrom_AFTER, 1<<63, 0),
-		from(flotillav1.WatchFrom_STATE, 0, 1),
-		from(99, 0, 3),
+		watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1),
+		watchRequest(flotillav1.WatchFrom_AFTER, 1, 0),
+		watchRequest(flotillav1.WatchFrom_AFTER, 1<<63, 0),
+		watchRequest(flotillav1.WatchFrom_STATE, 0, 1),
+		watchRequest(99, 0, 3),
 		{Key: []byte("k"), Prefix: []byte("p")},
 		{},
 	} {
@@ -165,7 +166,7 @@ func FuzzWatchRequests(f *testing.F) {
 			d := host.server.WatchDirectly(q, func(p *flotillav1.WatchResponse) error {
 				for _, part := range p.GetParts() {
 					if !asked[part.GetShard()] || part.GetVersion() < part.GetAfter() {
-						t.Fatalf("%v is told %v", q, part)
+						t.Fatalf("watch %v got the unexpected part %v", q, part)
 					}
 				}
 				return nil

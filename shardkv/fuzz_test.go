@@ -42,17 +42,17 @@ func FuzzRequest(f *testing.F) {
 		}
 		switch {
 		case r.Ask != nil:
-			mustSurvive(t, r.Ask)
+			mustRoundTrip(t, r.Ask)
 		case r.Write != nil:
 			checkOps(t, r.Shard, r.Write.Compares, r.Write.Ops, r.Write.Otherwise)
-			mustSurvive(t, r.Write)
+			mustRoundTrip(t, r.Write)
 		default:
 			checkOps(t, r.Shard, r.Read.Compares, r.Read.Ops, r.Read.Otherwise)
 		}
 	})
 }
 
-func mustSurvive(t *testing.T, c machine.Command) {
+func mustRoundTrip(t *testing.T, c machine.Command) {
 	if _, err := machine.DecodeCommand(machine.EncodeCommand(c), nil); err != nil {
 		t.Fatalf("%#v: %v", c, err)
 	}

@@ -16,8 +16,9 @@ type hosted struct {
 	replica *statestore.Replica
 	machine *Machine
 	index   raft.Index
-	floor   raft.ReplicaID // of the group's membership; 0 if it was never recovered
-	stored  *statestore.Store
+	// floor is the Floor of the group's membership. It is 0 if the group was never recovered.
+	floor  raft.ReplicaID
+	stored *statestore.Store
 }
 
 func newHosted(t testing.TB, store *statestore.Store, group raft.GroupID, machine func(*statestore.Replica) multiraft.StateMachine) *hosted {
@@ -28,18 +29,18 @@ func newHosted(t testing.TB, store *statestore.Store, group raft.GroupID, machin
 	return h
 }
 
-// newReplica is a replica without a server.
+// newReplica returns a replica without a server.
 func newReplica(t testing.TB) *hosted {
 	t.Helper()
-	return alone(t, statestore.OpenModel(statestore.NewModel(), nil))
+	return newReplicaOn(t, statestore.OpenModel(statestore.NewModel(), nil))
 }
 
-func alone(t testing.TB, store *statestore.Store) *hosted {
+func newReplicaOn(t testing.TB, store *statestore.Store) *hosted {
 	t.Helper()
 	return newHosted(t, store, rigGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(rigGroup) })
 }
 
-// restart makes the machine rebuild its memory.
+// restart makes the state machine rebuild its in-memory state from the store.
 func (h *hosted) restart(t testing.TB) {
 	t.Helper()
 	if err := h.machine.Restored(h.replica); err != nil {
@@ -77,14 +78,14 @@ func (h *hosted) store(stamp int64, commands ...machine.Command) (answers []*mac
 func (h *hosted) apply(stamp int64, commands ...machine.Command) []*machine.Answer {
 	answers, err := h.store(stamp, commands...)
 	if err != nil {
-		panic(err) // there may be no test to report to
+		panic(err) // The caller may not have a testing.T.
 	}
 	h.machine.Committed(h.index)
 	return answers
 }
 
-// born gives the group shards 0 to n-1.
-func (h *hosted) born(n int) {
+// assignShards gives the group shards 0 to n-1.
+func (h *hosted) assignShards(n int) {
 	c := &machine.Birth{Generation: 1}
 	for shard := range n {
 		c.Shards = append(c.Shards, shardmap.ShardID(shard))
@@ -92,7 +93,7 @@ func (h *hosted) born(n int) {
 	h.apply(epoch, c)
 }
 
-// shard is the stored record of a shard.
+// shard returns the stored record of a shard.
 func (h *hosted) shard(id shardmap.ShardID) machine.ShardRecord {
 	view, err := h.replica.View()
 	if err != nil {
@@ -110,21 +111,21 @@ const (
 	rigGroup   raft.GroupID     = 7
 	otherGroup                  = rigGroup + 1
 	movedShard shardmap.ShardID = 0
-	epoch      int64            = 1_800_000_000_000 // unix ms
+	epoch      int64            = 1_800_000_000_000 // Unix milliseconds
 )
 
-// entryOf is an entry of kind in the same move.
+// entryOf returns a copy of c with the given kind.
 func entryOf(c machine.MoveEntry, kind machine.MoveKind) *machine.MoveEntry {
 	c.Kind = kind
 	return &c
 }
 
-// storedKey is the record of a key without expiry.
+// storedKey returns the stored record of a key that does not expire.
 func storedKey(version uint64, value string) []byte {
 	return append(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, version), 0), value...)
 }
 
-// Short forms of commands that tests apply without the server.
+// The functions below build commands that tests apply without the server.
 
 func plain(shard shardmap.ShardID, ops ...machine.Op) *machine.Write {
 	return &machine.Write{Shard: shard, Ops: ops}

@@ -21,7 +21,7 @@ import (
 // shard again.
 func TestNoTimerTakesAShardBack(t *testing.T) {
 	r := newReplica(t)
-	r.born(1)
+	r.assignShards(1)
 	x := machine.MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Peer: otherGroup}
 	r.apply(epoch, entryOf(x, machine.MoveBeginExport), entryOf(x, machine.MoveHandOff))
 	in := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
@@ -37,7 +37,8 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 		switch {
 		case act.Ask != nil && (act.Ask.Want == flotillav1.PullRequest_WANT_TAKE_BACK || act.Ask.Want == flotillav1.PullRequest_WANT_CANCEL):
 			t.Fatalf("after %d hours the target asks for %v", hour+1, act.Ask.Want)
-		case act.Ask != nil && hour%10 == 0: // sometimes it gets everything for Activate, but its log is blocked
+		case act.Ask != nil && hour%10 == 0:
+			// Sometimes the target gets all that it needs for Activate, but cannot commit the entry.
 			v.Answered(now, act.Ask, &flotillav1.PullResponse{To: act.Ask.From, Done: true, Frozen: true, Summed: true, Checksum: wireform.ItemsChecksum(nil), Handed: &flotillav1.HandedOff{}})
 		case act.Ask != nil:
 			v.Answered(now, act.Ask, nil)
@@ -46,7 +47,7 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 				v.Applied(now, false)
 			}
 		default:
-			t.Fatalf("after %d hours it does nothing", hour+1)
+			t.Fatalf("after %d hours the importer does nothing", hour+1)
 		}
 	}
 }
@@ -57,7 +58,7 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		key := keyIn(0)
 		a.want(a.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
-		w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want != flotillav1.PullRequest_WANT_SCAN
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
@@ -77,11 +78,12 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 	})
 }
 
-// TestAnEndedReadBackIsNoneThatPassed stops the server while it computes a digest.
+// TestAnEndedReadBackIsNoneThatPassed stops the server before it reads a copy back. The interrupted check must return
+// an error, so that it does not count as passed.
 func TestAnEndedReadBackIsNoneThatPassed(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
@@ -91,17 +93,17 @@ func TestAnEndedReadBackIsNoneThatPassed(t *testing.T) {
 			t.Errorf("%q, %v", differs, err)
 		}
 		if wait := b.server.driveOnce(time.Now()); wait != 0 {
-			t.Error("a server that ends drives moves")
+			t.Error("a stopping server still drives moves")
 		}
 	})
 }
 
-// TestAClearBetweenCommitAndPublishIsNoDamage compares a page while the store already has a
-// clear of all keys that the machine has not published yet.
+// TestAClearBetweenCommitAndPublishIsNoDamage compares a page after a clear of all keys has reached the store, but
+// before the machine has published it. The difference must not count as damage.
 func TestAClearBetweenCommitAndPublishIsNoDamage(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
@@ -130,7 +132,8 @@ func TestAClearBetweenCommitAndPublishIsNoDamage(t *testing.T) {
 	})
 }
 
-// TestAShardOfManyPagesMoves commits the progress of the comparison more than once.
+// TestAShardOfManyPagesMoves moves a shard with so many pages that the progress of the comparison is committed more
+// than once.
 func TestAShardOfManyPagesMoves(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		for i := range 10 {
@@ -142,24 +145,25 @@ func TestAShardOfManyPagesMoves(t *testing.T) {
 	})
 }
 
-// TestWhoWaitsAtAFollowerIsNotForgotten checks that a waiting request is sent elsewhere even if
-// no entry arrives.
+// TestWhoWaitsAtAFollowerIsNotForgotten checks that a request that waits at a follower is redirected even if no entry
+// arrives.
 func TestWhoWaitsAtAFollowerIsNotForgotten(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)
 		b.host.set(func() { b.host.leader, b.host.err = self+1, &multiraft.NotLeaderError{} })
 		began := time.Now()
 		q := ask(wirePut(keyIn(0), "v"))
-		q.Group, q.TimeoutMs = uint64(otherGroup), 60_000
+		q.Group = uint64(otherGroup)
+		q.TimeoutMs = 60_000
 		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(began) > 2*leader.ArrivalWaitMax {
-			t.Errorf("answered %v after %v", r.GetCode(), time.Since(began))
+			t.Errorf("got %v after %v", r.GetCode(), time.Since(began))
 		}
 	})
 }
 
-// TestALongDigestHoldsUpOnlyDigests: that of a large shard takes minutes. A move that waits for it is not stalled, and
-// its source goes on with other work.
+// TestALongDigestHoldsUpOnlyDigests blocks the computation of digests, which takes minutes for a large shard. A move
+// that waits for a digest must not count as stalled, and its source must continue with other work.
 func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// raises are the positions of the commands that raise the level.
+// raises returns the positions of the RaiseLevel commands among all proposals.
 func (h *fakeHost) raises() (at []int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -23,8 +23,8 @@ func (h *fakeHost) raises() (at []int) {
 	return at
 }
 
-// TestAGroupFollowsTheClusterLevel checks that the leader raises its group once, repeats what
-// failed, and writes nothing otherwise.
+// TestAGroupFollowsTheClusterLevel checks that the leader raises its group's level once, retries if that fails, and
+// otherwise writes nothing.
 func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		begun := b.host.committed()
@@ -50,7 +50,7 @@ func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if b.host.committed() != begun+1 {
-			t.Fatalf("an idle group has %d entries more", b.host.committed()-begun)
+			t.Fatalf("an idle group committed %d entries", b.host.committed()-begun)
 		}
 		if b.server.GroupLevel(99) != 0 {
 			t.Error("a group that is not here has a level")
@@ -82,13 +82,13 @@ func TestAReplicaThatArrivesLateIsRaised(t *testing.T) {
 	})
 }
 
-// TestANewGroupBeginsAtTheClusterLevel checks that nothing precedes the level.
+// TestANewGroupBeginsAtTheClusterLevel checks that the first command of a new group raises its level.
 func TestANewGroupBeginsAtTheClusterLevel(t *testing.T) {
 	serveTwo(t, func(_ *twoGroups, _, _ *bench) {
 		b := newBench(t, rigGroup, nil)
 		defer b.server.Close()
 		b.level.Store(2)
-		b.born(0)
+		b.assignShards(0)
 		if got := b.host.raises(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != 2 {
 			t.Errorf("the level was proposed at %v and is %d", got, b.server.GroupLevel(b.id))
 		}
@@ -109,11 +109,11 @@ func TestTypedWritesNeedLevel2(t *testing.T) {
 		writes := []*flotillav1.Request{ask(hash), ask(wireGet(key), splice), otherwise}
 
 		b.want(b.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
-		before := b.host.increments()
+		before := b.host.proposedWrites()
 		for _, q := range writes {
 			b.want(b.do(q), flotillav1.Code_BUSY)
 		}
-		if n := b.host.increments() - before; n != 0 {
+		if n := b.host.proposedWrites() - before; n != 0 {
 			t.Errorf("%d of the writes were proposed", n)
 		}
 		b.level.Store(2)
@@ -132,28 +132,30 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 	}
 	for _, x := range []struct {
 		name string
-		when flotillav1.PullRequest_Want // the source is raised before it answers this
-		back bool                        // the target has the higher level
+		// when is the kind of pull request at which the source's level is raised.
+		when flotillav1.PullRequest_Want
+		// targetHigher is true if the target has the higher level.
+		targetHigher bool
 	}{
 		{name: "before the scan", when: flotillav1.PullRequest_WANT_SCAN},
 		{name: "after the scan", when: flotillav1.PullRequest_WANT_TOUCHED},
 		{name: "before the hand-off", when: flotillav1.PullRequest_WANT_HAND_OFF},
-		{name: "from a lower level", back: true},
+		{name: "from a lower level", targetHigher: true},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-				raised := x.back
-				if x.back {
+				raised := x.targetHigher
+				if x.targetHigher {
 					raise(b)
 				}
-				w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					if raised || q.GetWant() != x.when {
 						return false
 					}
 					raised = true
 					raise(a)
-					return true // the target asks again
+					return true // Drop the response, so that the target asks again.
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
 				w.until("it is served at the target", func() bool { return b.shard(0).State == machine.ShardOwned && !b.importing(0) })

@@ -9,14 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestANearbyRead is answered as the leader would, or sent to the leader. So is one of several shards.
+// TestANearbyRead checks that a follower either responds to a nearby read as the leader would, or redirects it to the
+// leader. The same holds for a read of several shards.
 func TestANearbyRead(t *testing.T) {
 	const other = self + 1
 	for name, c := range map[string]struct {
 		happens func(*bench, string)
 		code    flotillav1.Code
 		value   string
-		healthy bool // the refusal says that the replica works
+		// healthy is true if the refusal must say that the replica itself works.
+		healthy bool
 	}{
 		"in step":              {happens: func(*bench, string) {}, value: "v"},
 		"without a leader":     {happens: func(b *bench, _ string) { b.host.set(func() { b.host.leader = 0 }) }, code: flotillav1.Code_NOT_LEADER},
@@ -25,7 +27,7 @@ func TestANearbyRead(t *testing.T) {
 		"a key that expired by the clock only": {
 			happens: func(b *bench, key string) {
 				b.host.rig.apply(time.Now().UnixMilli(), plain(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
-				time.Sleep(60 * time.Millisecond) // by the bubble's clock
+				time.Sleep(60 * time.Millisecond) // virtual time
 			},
 			code:    flotillav1.Code_NOT_LEADER,
 			healthy: true,
@@ -45,10 +47,11 @@ func TestANearbyRead(t *testing.T) {
 				b.host.set(func() { b.host.leader = other })
 				c.happens(b, key)
 				for _, q := range []*flotillav1.Request{ask(wireGet(key)), readParts(partOf(0, wireGet(key)))} {
-					q.Group, q.Nearby = uint64(rigGroup), true
+					q.Group = uint64(rigGroup)
+					q.Nearby = true
 					r := b.want(b.do(q), c.code)
 					if r.LeaderOnly != c.healthy {
-						t.Errorf("answered %v", r)
+						t.Errorf("got %v", r)
 					}
 					if len(r.Parts) > 0 {
 						r.Results = r.Parts[0].Results

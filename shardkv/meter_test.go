@@ -12,18 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// asked is a request for a key of a shard.
-func asked(shard shardmap.ShardID, key string, writes bool, bytes int) *requests.Request {
+// meterRequest returns a request for one key of a shard.
+func meterRequest(shard shardmap.ShardID, key string, writes bool, bytes int) *requests.Request {
 	ops := []machine.Op{{Kind: machine.OpGet, Key: []byte(key)}}
 	r := &requests.Request{Shard: shard, Bytes: bytes, Read: machine.Query{Ops: ops}}
 	if writes {
-		r.Write, r.Read = &machine.Write{Shard: shard, Ops: ops}, machine.Query{}
+		r.Write = &machine.Write{Shard: shard, Ops: ops}
+		r.Read = machine.Query{}
 	}
 	return r
 }
 
-// run sends a number of requests per second for some seconds, and reads the load every two
-// seconds.
+// run counts perSecond requests in each of the given seconds, and reads the load every two seconds. It returns the last
+// load.
 func (m *meter) run(now *time.Time, seconds int, perSecond int, next func(i int) *requests.Request) (last *flotillav1.GroupLoad) {
 	for second := range seconds {
 		for i := range perSecond {
@@ -42,10 +43,10 @@ func (m *meter) run(now *time.Time, seconds int, perSecond int, next func(i int)
 func TestRatesFollowTheRequests(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	if m.load(2, 7, now, false) != nil {
-		t.Error("something is known at once")
+		t.Error("a new meter reports a load, want nil")
 	}
 	near := func(got, want uint64) bool { return math.Abs(float64(got)-float64(want)) <= 0.1*float64(want) }
-	mixed := func(i int) *requests.Request { return asked(700, "k", i%4 == 0, 100) }
+	mixed := func(i int) *requests.Request { return meterRequest(700, "k", i%4 == 0, 100) }
 	got := m.run(&now, 4, 400, mixed)
 	if got == nil || len(got.Shards) != 1 || got.MeasuredMs != 4000 {
 		t.Fatalf("%v", got)
@@ -58,15 +59,16 @@ func TestRatesFollowTheRequests(t *testing.T) {
 	if s := got.Shards[0]; !near(s.ReadsPerS, 35) && !near(s.ReadsPerS, 30) {
 		t.Errorf("30 reads a second for forty seconds: %v", s)
 	}
-	if got = m.run(&now, 120, 0, nil); len(got.Shards) != 0 {
+	got = m.run(&now, 120, 0, nil)
+	if len(got.Shards) != 0 {
 		t.Errorf("nothing for two minutes: %v", got)
 	}
 }
 
-// TestANewLeaderBeginsAnew checks that a new leader does not report what it has not counted.
+// TestANewLeaderBeginsAnew checks that a new leader does not report load from an earlier term.
 func TestANewLeaderBeginsAnew(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	m.run(&now, 10, 400, func(int) *requests.Request { return asked(1, "k", true, 1) })
+	m.run(&now, 10, 400, func(int) *requests.Request { return meterRequest(1, "k", true, 1) })
 	if got := m.load(2, 8, now, false); got != nil {
 		t.Errorf("in a new term %v", got)
 	}
@@ -76,18 +78,18 @@ func TestANewLeaderBeginsAnew(t *testing.T) {
 	}
 }
 
-// TestTheHottestKeysAreNamed checks this with thousands of other keys, and with clients that
-// take turns.
+// TestTheHottestKeysAreNamed checks that the meter finds the hot keys among thousands of cold ones, even if requests
+// arrive in a fixed rotation.
 func TestTheHottestKeysAreNamed(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	got := m.run(&now, 20, 4000, func(i int) *requests.Request {
 		switch i % 8 {
 		case 0, 1, 2:
-			return asked(3, "hot", true, 1)
+			return meterRequest(3, "hot", true, 1)
 		case 3:
-			return asked(3, "warm", false, 1)
+			return meterRequest(3, "warm", false, 1)
 		}
-		return asked(3, fmt.Sprint("cold", i), false, 1)
+		return meterRequest(3, fmt.Sprint("cold", i), false, 1)
 	})
 	keys := got.GetShards()[0].HotKeys
 	if len(keys) < 2 || string(keys[0].Key) != "hot" || string(keys[1].Key) != "warm" {
@@ -95,27 +97,27 @@ func TestTheHottestKeysAreNamed(t *testing.T) {
 	}
 	for i, want := range []float64{0.375, 0.125} {
 		if share := keys[i].Share; math.Abs(share-want) > 0.06 {
-			t.Errorf("%s has %.2f of the requests, not %.2f", keys[i].Key, want, share)
+			t.Errorf("%s has %.2f of the requests, want %.2f", keys[i].Key, share, want)
 		}
 	}
 	if len(keys) > 2 && keys[2].Share > 0.05 {
 		t.Errorf("a cold key is hot: %v", keys[2])
 	}
-	got = m.run(&now, 60, 4000, func(int) *requests.Request { return asked(3, "new", true, 1) })
+	got = m.run(&now, 60, 4000, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
 	if keys := got.Shards[0].HotKeys; len(keys) == 0 || string(keys[0].Key) != "new" {
 		t.Errorf("a minute later the hottest are %v", keys)
 	}
-	m.run(&now, 120, 1, func(int) *requests.Request { return asked(3, "new", true, 1) })
-	if m.shard(3, 1024).keys.Load() != nil { // the request created a meter
-		t.Error("the keys of a shard that is cold are still looked at")
+	m.run(&now, 120, 1, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
+	if m.shard(3, 1024).keys.Load() != nil {
+		t.Error("the meter still tracks the keys of a cold shard")
 	}
 }
 
-// TestOperationsAreCounted checks that operations count, not the requests that combine them.
-// Keys of a shard with large values are counted even if it gets few requests.
+// TestOperationsAreCounted checks that the meter counts operations, not requests. It must also track the keys of a
+// shard that gets few requests with large values.
 func TestOperationsAreCounted(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	joined := asked(4, "first", false, 1000)
+	joined := meterRequest(4, "first", false, 1000)
 	for range 9 {
 		joined.Read.Ops = append(joined.Read.Ops, machine.Op{Kind: machine.OpGet, Key: []byte("second")})
 	}
@@ -126,16 +128,16 @@ func TestOperationsAreCounted(t *testing.T) {
 	if len(got.HotKeys) != 2 || string(got.HotKeys[0].Key) != "second" || math.Abs(got.HotKeys[0].Share-0.9) > 0.05 {
 		t.Errorf("the hottest are %v", got.HotKeys)
 	}
-	got = new(meter).run(&now, 60, 16, func(int) *requests.Request { return asked(5, "large", false, 256<<10) }).Shards[0]
+	got = new(meter).run(&now, 60, 16, func(int) *requests.Request { return meterRequest(5, "large", false, 256<<10) }).Shards[0]
 	if got.ReadsPerS != 16 || len(got.HotKeys) != 1 || string(got.HotKeys[0].Key) != "large" {
 		t.Errorf("4 MiB a second in 16 reads: %v", got)
 	}
 }
 
-// TestCountingAllocatesNothing checks this once the meters exist.
+// TestCountingAllocatesNothing checks that counting a request does not allocate once the shard's meter exists.
 func TestCountingAllocatesNothing(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	r := asked(3, "hot", true, 1)
+	r := meterRequest(3, "hot", true, 1)
 	m.run(&now, 4, 4000, func(int) *requests.Request { return r })
 	if n := testing.AllocsPerRun(1000, func() { m.count(r, 1024) }); n != 0 {
 		t.Errorf("%v allocations a request", n)

@@ -20,22 +20,25 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// comparedMove is a move of shard 0 in which the test decides what the comparisons of replicas find.
+// comparedMove is a move of shard 0 in which the test controls the results of replica comparisons.
 type comparedMove struct {
 	*twoGroups
 	source, target *bench
 	// disputed makes comparisons end without a majority.
 	disputed atomic.Bool
 
-	stepsMu sync.Mutex // guards steps
-	// steps has the states of the shard at the source and at the target during each step of a comparison.
+	// stepsMu guards steps.
+	stepsMu sync.Mutex
+	// steps records the shard's state at the source and at the target for each step of a comparison.
 	steps []string
 }
 
 func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
 	m := new(comparedMove)
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		m.twoGroups, m.source, m.target = w, a, b
+		m.twoGroups = w
+		m.source = a
+		m.target = b
 		for _, x := range []*bench{a, b} {
 			x.level.Store(level)
 			w.until("the group has its level", func() bool { return x.server.GroupLevel(x.id) == level })
@@ -45,7 +48,7 @@ func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
 	}, func(o *Options) { o.Compare = m.compare })
 }
 
-// compare needs two steps for the keys of the source, and one for each other range.
+// compare fakes Options.Compare. It takes two steps for the source's keys, and one step for any other range.
 func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
 	time.Sleep(time.Millisecond)
 	if machine.CoversKeysOf(1, keys.Lo, keys.Hi) {
@@ -64,7 +67,7 @@ func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statesto
 	return c, nil
 }
 
-// wantSteps checks how many steps a group has compared while the shard had these states.
+// wantSteps checks how many comparison steps a group ran while the shard was in the given states.
 func (m *comparedMove) wantSteps(want int, at *bench, states string) {
 	m.Helper()
 	m.stepsMu.Lock()
@@ -74,10 +77,10 @@ func (m *comparedMove) wantSteps(want int, at *bench, states string) {
 	}
 }
 
-// start begins the move, and passes each answer of the source to spoil.
-func (m *comparedMove) start(spoil func(*flotillav1.PullRequest, *flotillav1.PullResponse)) {
-	m.spoils(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
-		spoil(q, r)
+// start begins the move, and passes each of the source's responses to tamper.
+func (m *comparedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.PullResponse)) {
+	m.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
+		tamper(q, r)
 		return false
 	})
 	m.begin(m.target, m.source.id, 0, 1, 1)
@@ -102,8 +105,8 @@ func (m *comparedMove) force() {
 	m.target.server.Import(m.target.id, 1, order, func(*flotillav1.MoveReport, error) {})
 }
 
-// falsify changes a value in a page, with a right checksum.
-func falsify(r *flotillav1.PullResponse) {
+// corruptPage changes a value in a page, and updates the checksum to match.
+func corruptPage(r *flotillav1.PullResponse) {
 	if len(r.Items) > 0 {
 		r.Items[0].Stored = bytes.Replace(r.Items[0].Stored, []byte("right"), []byte("wrong"), 1)
 		r.Checksum = wireform.ItemsChecksum(r.Items)
@@ -142,9 +145,10 @@ func TestNothingIsCopiedFromAnUnconfirmedLeader(t *testing.T) {
 	})
 }
 
-// The source's state is replaced after the target has read it back, as if another replica had become the leader.
+// TestOldCopiesStayWithoutAMajority replaces the source's state after the target has read its copy back, as if another
+// replica had become the leader. The source must keep its copies until a majority agrees, or the move is forced.
 func TestOldCopiesStayWithoutAMajority(t *testing.T) {
-	for _, wayOut := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.disputed.Store(false) }} {
+	for _, unblock := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.disputed.Store(false) }} {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Frozen && r.Done {
@@ -153,13 +157,14 @@ func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 				}
 			})
 			m.waitHeld(machine.ShardHandedOff, "move finish")
-			wayOut(m)
+			unblock(m)
 			m.waitDone()
 		})
 	}
 }
 
-// The leader that has handed the shard off had a key that the majority lacks. Only the digests show that.
+// TestOldCopiesStayIfTheMajorityHasOtherData has a leader hand off a shard with a key that the majority lacks. Only the
+// digests show the difference.
 func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 		repair := sync.OnceFunc(func() {
@@ -195,7 +200,7 @@ func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 				if r.Frozen {
 					m.disputed.Store(disputed)
 				} else {
-					falsify(r)
+					corruptPage(r)
 				}
 			})
 			if disputed {
@@ -213,7 +218,7 @@ func TestBothGroupsCompareAgainIfTheirLeadersDiffer(t *testing.T) {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if r.Frozen && q.Round < rounds {
-					falsify(r)
+					corruptPage(r)
 				}
 			})
 			if rounds > 1 {

@@ -21,14 +21,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// twoGroups are the servers of two groups that can reach each other.
+// twoGroups holds the servers of two groups that can reach each other.
 type twoGroups struct {
 	*testing.T
 	byID  map[raft.GroupID]*bench
 	pulls sync.WaitGroup
 
-	mu    sync.Mutex                                                          // guards what follows
-	spoil func(*flotillav1.PullRequest, *flotillav1.PullResponse) (lost bool) // may change or lose an answer
+	// mu guards the field below.
+	mu sync.Mutex
+	// interceptor may change the response to a pull request, or drop it by returning true.
+	interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) (lost bool)
 }
 
 func serveTwo(t *testing.T, test func(w *twoGroups, a, b *bench), change ...func(*Options)) {
@@ -40,21 +42,21 @@ func serveTwo(t *testing.T, test func(w *twoGroups, a, b *bench), change ...func
 		defer w.pulls.Wait()
 		defer a.server.Close()
 		defer b.server.Close()
-		a.born(0, 1)
-		b.born()
+		a.assignShards(0, 1)
+		b.assignShards()
 		test(w, a, b)
 	})
 }
 
-// pull asks the other group, which is some milliseconds away.
+// pull sends a request to the other group, with a delay of 1 ms in each direction.
 func (w *twoGroups) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	w.pulls.Go(func() {
 		time.Sleep(time.Millisecond)
 		r, err := w.byID[raft.GroupID(q.GetGroup())].server.Pull(context.Background(), q)
 		w.mu.Lock()
-		spoil := w.spoil
+		interceptor := w.interceptor
 		w.mu.Unlock()
-		if err != nil || spoil != nil && spoil(q, r) {
+		if err != nil || interceptor != nil && interceptor(q, r) {
 			r = nil
 		}
 		time.Sleep(time.Millisecond)
@@ -62,10 +64,10 @@ func (w *twoGroups) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRe
 	})
 }
 
-func (w *twoGroups) spoils(how func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool) {
+func (w *twoGroups) intercept(how func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.spoil = how
+	w.interceptor = how
 }
 
 // begin starts a move of a shard.
@@ -97,11 +99,12 @@ func (w *twoGroups) until(what string, done func() bool) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	w.Fatalf("never: %s", what)
+	w.Fatalf("timed out waiting until %s", what)
 }
 
-// caller increments a key wherever its shard is. It retries with the same number.
-func (w *twoGroups) caller(client uint64, key string, stop <-chan struct{}) (acked int) {
+// incrementUntil increments a key until stop is closed, and follows the key's shard between the groups. Retries keep
+// their sequence number.
+func (w *twoGroups) incrementUntil(client uint64, key string, stop <-chan struct{}) (acked int) {
 	at := rigGroup
 	for seq := uint64(1); ; seq++ {
 		for {
@@ -110,7 +113,7 @@ func (w *twoGroups) caller(client uint64, key string, stop <-chan struct{}) (ack
 				return acked
 			default:
 			}
-			q := &flotillav1.Request{Id: seq, Group: uint64(at), TimeoutMs: 1000, Session: &flotillav1.Session{ClientId: client, BirthMs: epochNow, Seq: seq, Lowest: seq}, Ops: []*flotillav1.Op{wireIncr(key)}}
+			q := &flotillav1.Request{Id: seq, Group: uint64(at), TimeoutMs: 1000, Session: &flotillav1.Session{ClientId: client, BirthMs: bubbleStartMs, Seq: seq, Lowest: seq}, Ops: []*flotillav1.Op{wireIncr(key)}}
 			r, err := w.byID[at].server.Do(context.Background(), q)
 			time.Sleep(time.Duration(rand.IntN(3)) * time.Millisecond)
 			switch {
@@ -124,7 +127,7 @@ func (w *twoGroups) caller(client uint64, key string, stop <-chan struct{}) (ack
 				continue
 			}
 			if r.GetCode() != flotillav1.Code_OK {
-				w.Errorf("an increment was answered %v %s", r.GetCode(), r.GetMessage())
+				w.Errorf("an increment got %v %s", r.GetCode(), r.GetMessage())
 				return acked
 			}
 			acked++
@@ -137,15 +140,15 @@ func wireIncr(key string) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: []byte(key), By: 1}}}
 }
 
-// epochNow is the time at which a bubble begins.
-var epochNow = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
+// bubbleStartMs is the time at which a synctest bubble starts, in Unix milliseconds.
+var bubbleStartMs = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
 
 // TestAShardMovesUnderItsWriters moves a shard back and forth while clients increment. No
 // increment may be lost or count twice.
 func TestAShardMovesUnderItsWriters(t *testing.T) {
 	for _, x := range []struct {
-		name  string
-		spoil func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool
+		name        string
+		interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool
 	}{
 		{"quiet", nil},
 		{"answers are lost", func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return rand.IntN(3) == 0 }},
@@ -164,12 +167,12 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 						a.want(a.do(ask(wirePut(k, "v"))), flotillav1.Code_OK)
 					}
 				}
-				w.spoils(x.spoil)
+				w.intercept(x.interceptor)
 				stop := make(chan struct{})
 				acked := make(chan int)
 				const callers = 5
 				for i := range callers {
-					go func() { acked <- w.caller(uint64(i+1), key, stop) }()
+					go func() { acked <- w.incrementUntil(uint64(i+1), key, stop) }()
 				}
 				for id := machine.MigrationID(1); id <= 4; id++ {
 					from, to := a, b
@@ -195,19 +198,20 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 	}
 }
 
-// TestADamageThatPassesTheChecksumIsNotServed checks that the copy is made again, and that the
-// source serves the shard again after the third attempt.
+// TestADamageThatPassesTheChecksumIsNotServed checks that a damaged copy is made again, and that the source takes the
+// shard back after the third failed attempt.
 func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 	for _, x := range []struct {
-		name    string
-		damaged int // damaged attempts
+		name string
+		// damaged is the number of attempts that the test damages.
+		damaged int
 		serves  raft.GroupID
 	}{{"once", 1, otherGroup}, {"always", 3, rigGroup}} {
 		t.Run(x.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				left := x.damaged
-				w.spoils(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
+				w.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
 					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetItems()) > 0 && left > 0 {
 						left--
 						r.Items[0].Stored[len(storedKey(0, ""))] ^= 1
@@ -237,7 +241,7 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 func TestACancelledMoveStays(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_HAND_OFF || q.Want == flotillav1.PullRequest_WANT_TOUCHED
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
@@ -252,12 +256,13 @@ func TestACancelledMoveStays(t *testing.T) {
 	})
 }
 
-// TestWhoComesEarlyWaits checks that a request which reaches the target early is answered when
-// the target serves the shard, or sent to the source if that takes too long.
+// TestWhoComesEarlyWaits checks that a request that reaches the target early waits until the target serves the shard.
+// If that takes too long, the request is redirected to the source.
 func TestWhoComesEarlyWaits(t *testing.T) {
 	for _, x := range []struct {
-		name   string
-		closed time.Duration // how long the source does not hand off
+		name string
+		// closed is how long the source delays the hand-off.
+		closed time.Duration
 		code   flotillav1.Code
 	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax,
 		flotillav1.Code_MOVED}} {
@@ -265,13 +270,14 @@ func TestWhoComesEarlyWaits(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				open := time.Now().Add(x.closed)
-				w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(open)
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
 				for _, op := range []*flotillav1.Op{wireGet(keyIn(0)), wirePut(keyIn(0), "w")} {
 					q := ask(op)
-					q.Group, q.TimeoutMs = uint64(otherGroup), 5000
+					q.Group = uint64(otherGroup)
+					q.TimeoutMs = 5000
 					if r := b.want(b.do(q), x.code); x.code == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup) {
 						t.Errorf("sent to group %d", r.GetGroup())
 					}
@@ -281,11 +287,11 @@ func TestWhoComesEarlyWaits(t *testing.T) {
 	}
 }
 
-// TestAFollowerKeepsNoWrites checks that a follower refuses writes at once. It might learn late
-// that its group serves the shard.
+// TestAFollowerKeepsNoWrites checks that a follower refuses writes at once instead of holding them, because it might
+// learn late that its group serves the shard.
 func TestAFollowerKeepsNoWrites(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)
 		b.host.set(func() { b.host.leader, b.host.err = self+1, multiraft.ErrNotLeader })
 		began := time.Now()
@@ -293,7 +299,7 @@ func TestAFollowerKeepsNoWrites(t *testing.T) {
 		q.Group = uint64(otherGroup)
 		b.want(b.do(q), flotillav1.Code_NOT_LEADER)
 		if took := time.Since(began); took > 0 {
-			t.Errorf("it said so after %v", took)
+			t.Errorf("the refusal took %v, want no delay", took)
 		}
 	})
 }
@@ -303,8 +309,9 @@ type gateHost struct {
 	Host
 	kind  machine.MoveKind
 	early func()
-	mu    sync.Mutex // guards what follows
-	kept  []func(lost error)
+	// mu guards the field below.
+	mu   sync.Mutex
+	kept []func(lost error)
 }
 
 func (h *gateHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
@@ -325,7 +332,8 @@ func (h *gateHost) propose(command []byte, done func(multiraft.Result), pass fun
 	keep := is && m.Kind == h.kind || len(h.kept) > 0
 	if is && m.Kind == h.kind && h.early != nil {
 		h.mu.Unlock()
-		h.early() // a request that arrives while Activate is being proposed
+		// Submit a request while Activate is being proposed.
+		h.early()
 		h.mu.Lock()
 	}
 	if keep {
@@ -349,7 +357,7 @@ func (h *gateHost) waiting() int {
 	return len(h.kept)
 }
 
-// open releases what was held back. If lost is set, the first entry fails with it.
+// open releases the held entries. If lost is not nil, the first entry fails with that error.
 func (h *gateHost) open(lost error) {
 	h.mu.Lock()
 	kept := h.kept
@@ -363,15 +371,15 @@ func (h *gateHost) open(lost error) {
 	}
 }
 
-// TestWritesFollowActivate checks that waiting writes, and those that arrive then, follow
-// Activate in the log. Waiting reads are answered when Activate is applied. If Activate is
-// lost, the writes have no effect.
+// TestWritesFollowActivate checks that writes follow Activate in the log, both those that already wait and those that
+// arrive while it is proposed. Waiting reads get their responses when Activate is applied. If Activate is lost, the
+// writes have no effect.
 func TestWritesFollowActivate(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		gate := &gateHost{Host: b.host, kind: machine.MoveActivate}
 		b.server.Attach(gate)
 		var hold atomic.Bool
-		w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_TOUCHED && hold.Load()
 		})
 		hold.Store(true)
@@ -381,9 +389,10 @@ func TestWritesFollowActivate(t *testing.T) {
 		var calls sync.WaitGroup
 		call := func(name string, seq uint64, op *flotillav1.Op) {
 			q := ask(op)
-			q.Group, q.TimeoutMs = uint64(otherGroup), 5000
+			q.Group = uint64(otherGroup)
+			q.TimeoutMs = 5000
 			if seq != 0 {
-				q.Session = &flotillav1.Session{ClientId: 7, BirthMs: epochNow, Seq: seq, Lowest: 1}
+				q.Session = &flotillav1.Session{ClientId: 7, BirthMs: bubbleStartMs, Seq: seq, Lowest: 1}
 			}
 			calls.Go(func() {
 				r := b.do(q)
@@ -400,11 +409,11 @@ func TestWritesFollowActivate(t *testing.T) {
 			defer mu.Unlock()
 			for name, r := range answers {
 				if code, is := all[name]; !is || r.GetCode() != code {
-					t.Fatalf("%s, %s was answered %v %s", when, name, r.GetCode(), r.GetMessage())
+					t.Fatalf("%s, %s got %v %s", when, name, r.GetCode(), r.GetMessage())
 				}
 			}
 			if len(answers) != len(all) {
-				t.Fatalf("%s, %d are answered", when, len(answers))
+				t.Fatalf("%s, %d requests have a response", when, len(answers))
 			}
 			clear(answers)
 		}
@@ -414,7 +423,9 @@ func TestWritesFollowActivate(t *testing.T) {
 		gate.early = func() {
 			gate.early = nil
 			q := ask(wireIncr(keyIn(0)))
-			q.Group, q.TimeoutMs, q.Session = uint64(otherGroup), 5000, &flotillav1.Session{ClientId: 7, BirthMs: epochNow, Seq: 3, Lowest: 1}
+			q.Group = uint64(otherGroup)
+			q.TimeoutMs = 5000
+			q.Session = &flotillav1.Session{ClientId: 7, BirthMs: bubbleStartMs, Seq: 3, Lowest: 1}
 			b.server.Submit(t.Context(), []*flotillav1.Request{q}, func(*flotillav1.Response) {})
 			if n := gate.waiting(); n != 0 {
 				t.Errorf("%d entries are proposed before Activate", n)
@@ -424,11 +435,11 @@ func TestWritesFollowActivate(t *testing.T) {
 		w.until("Activate is proposed", func() bool { return gate.waiting() > 0 })
 		synctest.Wait()
 		if n := gate.waiting(); n != 3 {
-			t.Fatalf("%d entries wait, not Activate and two writes", n)
+			t.Fatalf("%d entries wait, want Activate and two writes", n)
 		}
 		call("behind", 2, wireIncr(keyIn(0)))
 		if n := gate.waiting(); n != 4 {
-			t.Fatalf("%d entries wait, not Activate and three writes", n)
+			t.Fatalf("%d entries wait, want Activate and three writes", n)
 		}
 		want("while it is not decided", nil)
 		gate.open(multiraft.ErrNotLeader)
@@ -443,14 +454,14 @@ func TestWritesFollowActivate(t *testing.T) {
 		q := ask(wireGet(keyIn(0)))
 		q.Group = uint64(otherGroup)
 		if r := b.want(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "2" {
-			t.Errorf("two increments make %q", r.Results[0].Value)
+			t.Errorf("got %q after two increments, want 2", r.Results[0].Value)
 		}
 		calls.Wait()
 	})
 }
 
-// TestWritesGoAhead checks that writes during the hand-off are sent to the new group at once,
-// without the log. If the hand-off is lost, they are carried out.
+// TestWritesGoAhead checks that writes during the hand-off are redirected to the new group at once, without a log
+// entry. If the hand-off is lost, the source accepts writes again.
 func TestWritesGoAhead(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		gate := &gateHost{Host: a.host, kind: machine.MoveHandOff}
@@ -459,13 +470,13 @@ func TestWritesGoAhead(t *testing.T) {
 			entries := a.host.committed()
 			r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
 			if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries {
-				t.Errorf("%s: %d entries say that the shard is at group %d", when, a.host.committed()-entries, r.GetGroup())
+				t.Errorf("%s: the redirect took %d entries and names group %d, want no entry and the target", when, a.host.committed()-entries, r.GetGroup())
 			}
 		}
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("HandOff is proposed", func() bool { return gate.waiting() > 0 })
 		away("before it is lost")
-		a.want(a.do(ask(wireGet(keyIn(0)))), flotillav1.Code_OK) // the shard is still served
+		a.want(a.do(ask(wireGet(keyIn(0)))), flotillav1.Code_OK) // The source still serves reads.
 		gate.open(multiraft.ErrNotLeader)
 		a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 		w.until("HandOff is proposed again", func() bool { return gate.waiting() > 0 })
@@ -475,7 +486,7 @@ func TestWritesGoAhead(t *testing.T) {
 	})
 }
 
-// slowHost delays the answers to writes.
+// slowHost delays the results of proposals that are not urgent.
 type slowHost struct {
 	*fakeHost
 	answers sync.WaitGroup
@@ -494,16 +505,15 @@ func (h *slowHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multi
 	h.fakeHost.Propose(g, encoded, done)
 }
 
-// TestHandOffFollowsRequests checks that HandOff is proposed right after the next request for
-// the shard, whose answer names the new group. If there is no request, HandOff is proposed soon
-// anyway.
+// TestHandOffFollowsRequests checks that HandOff is proposed right after the next request for the shard, and that the
+// response to that request names the new group. Without a request, HandOff is proposed after a short wait.
 func TestHandOffFollowsRequests(t *testing.T) {
 	for _, comes := range []bool{true, false} {
 		serveTwo(t, func(w *twoGroups, a, b *bench) {
 			host := &slowHost{fakeHost: a.host}
 			defer host.answers.Wait()
 			a.server.Attach(host)
-			w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+			w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 				if q.Want == flotillav1.PullRequest_WANT_TOUCHED {
 					a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 				}
@@ -529,15 +539,14 @@ func TestHandOffFollowsRequests(t *testing.T) {
 			w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
 			q := ask(wireGet(keyIn(0)))
 			q.Group = uint64(otherGroup)
-			if r, n := b.want(b.do(q), flotillav1.Code_OK), a.host.increments(); string(r.Results[0].Value) != fmt.Sprint(n) {
-				t.Errorf("%d increments make %s", n, r.Results[0].Value)
+			if r, n := b.want(b.do(q), flotillav1.Code_OK), a.host.proposedWrites(); string(r.Results[0].Value) != fmt.Sprint(n) {
+				t.Errorf("after %d increments the key is %s", n, r.Results[0].Value)
 			}
 		})
 	}
 }
 
-// behindHost applies the last entry only when a read asks for its index, like a leader that was
-// just elected.
+// behindHost acts like a newly elected leader: it applies the last entry only when a read asks for a read index.
 type behindHost struct {
 	Host
 	last func()
@@ -553,18 +562,19 @@ func (h *behindHost) ReadIndex(g raft.GroupID, options multiraft.ReadOptions, do
 	h.Host.ReadIndex(g, options, done)
 }
 
-// TestAnOldStateSendsNoClientAway checks that a new leader does not send clients away if a
+// TestAnOldStateSendsNoClientAway checks that a new leader does not redirect clients based on stale state, because the
 // shard may have come back.
 func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		b.server.Attach(&gateHost{Host: b.host, kind: machine.MoveActivate}) // Activate is held back, so the shard stays handed off
+		// Hold Activate back, so that the shard stays handed off.
+		b.server.Attach(&gateHost{Host: b.host, kind: machine.MoveActivate})
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("the shard is handed off", func() bool { return a.shard(0).State == machine.ShardHandedOff })
 		record := a.shard(0)
 		entries := a.host.committed()
 		r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
 		if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries {
-			t.Errorf("%d entries say that the shard is at group %d", a.host.committed()-entries, r.GetGroup())
+			t.Errorf("the redirect took %d entries and names group %d, want no entry and the target", a.host.committed()-entries, r.GetGroup())
 		}
 		a.server.Attach(&behindHost{a.host, func() {
 			a.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveTakeBack, ID: record.Migration, Generation: record.Generation, Peer: record.Peer}))
@@ -573,11 +583,11 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	})
 }
 
-// TestTheSourceRestsToo checks that a group which has just given a shard away under load does
-// not begin another move.
+// TestTheSourceRestsToo checks that a group that has just handed off a shard under load pauses before its next move.
 func TestTheSourceRestsToo(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		const rest = 600 * time.Millisecond // after a move of 40 ms
+		// This is the pause that follows a move of 40 ms.
+		const rest = 600 * time.Millisecond
 		a.server.drivers.mu.Lock()
 		a.server.drivers.importers.RestAfterMove(rigGroup, time.Now().Add(-40*time.Millisecond), time.Now())
 		a.server.drivers.mu.Unlock()
@@ -585,12 +595,12 @@ func TestTheSourceRestsToo(t *testing.T) {
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
 		if took := time.Since(began); took < rest {
-			t.Errorf("it was moved after %v", took)
+			t.Errorf("the shard moved after only %v", took)
 		}
 		b.server.drivers.mu.Lock()
 		defer b.server.drivers.mu.Unlock()
 		if b.server.drivers.importers.Rests(otherGroup, time.Now().Add(rest)) {
-			t.Error("the target rests long: the rest of the source counts as a move")
+			t.Error("the target pauses too long: it counts the source's pause as part of the move")
 		}
 	})
 }
@@ -614,7 +624,7 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 		t.Run(x.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"), wirePut(keyIn(0)+"{"+keyIn(0)+"}", "w"))), flotillav1.Code_OK)
-				w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
+				w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 					return b.shard(0).State == machine.ShardOwned
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
@@ -632,7 +642,7 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 						}
 					})
 				}
-				w.spoils(nil)
+				w.intercept(nil)
 				time.Sleep(10 * time.Second)
 				if gone := a.shard(0).State == machine.ShardAbsent; gone == x.alarm {
 					t.Fatalf("the source's copy is deleted: %v", gone)
@@ -645,11 +655,11 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 	}
 }
 
-// TestWhoWaitsForAShardIsAnsweredAtTheEnd checks that waiting requests are answered when the
+// TestWhoWaitsForAShardIsAnsweredAtTheEnd checks that waiting requests get a response when the
 // server closes.
 func TestWhoWaitsForAShardIsAnsweredAtTheEnd(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)
 		answered := make(chan *flotillav1.Response, 1)
 		q := ask(wireGet(keyIn(0)))

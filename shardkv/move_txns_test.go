@@ -10,9 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// move has a shard move to a group.
+// move starts to move a shard to a group. The returned function reports whether that group serves the shard, and if so
+// records it as the owner.
 func (w *pair) move(shard shardmap.ShardID, to *bench) (over func() bool) {
-	from := w.of(shard)
+	from := w.ownerOf(shard)
 	w.begin(to, from.id, shard, 1, 1)
 	return func() bool {
 		if to.shard(shard).State != machine.ShardOwned {
@@ -23,31 +24,32 @@ func (w *pair) move(shard shardmap.ShardID, to *bench) (over func() bool) {
 	}
 }
 
-// TestAHandOffWaitsForLocks moves a shard while one transaction after the other locks its key.
+// TestAHandOffWaitsForLocks moves a shard while successive transactions lock one of its keys.
 func TestAHandOffWaitsForLocks(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		over := w.move(0, w.home)
-		time.Sleep(200 * time.Millisecond) // the hand-off is in line
+		time.Sleep(200 * time.Millisecond) // Let the hand-off enter the wait queue.
 		next, _ := w.steps(partOf(0, wirePut(keyIn(0), "b")), partOf(3, wireGet(keyIn(3))))
 		next.Txn.Wait = true
-		late := w.later(next)
-		neighbour := w.later(readOf(0, wirePut(keyIn(0)+"x", "")))
+		late := w.doAsync(next)
+		neighbour := w.doAsync(shardRequest(0, wirePut(keyIn(0)+"x", "")))
 		w.want(w.do(w.resolve(prepare, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
 		if r := w.want(<-late, flotillav1.Code_MOVED); r.Group != uint64(otherGroup) {
-			t.Errorf("a transaction behind the hand-off is answered %v", r)
+			t.Errorf("a transaction queued after the hand-off got %v", r)
 		}
 		<-neighbour
 		w.until("the shard has moved", over)
 		if got := w.value(0); got != "a" {
 			t.Errorf("the key is %q", got)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestAMoveSaysWhatItWaitsFor keeps a lock for long. The shard's other transactions go on.
+// TestAMoveSaysWhatItWaitsFor holds a lock for a long time, and checks that the move reports it. Other transactions on
+// the shard must continue.
 func TestAMoveSaysWhatItWaitsFor(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		other := keyIn(0) + "x"
@@ -56,7 +58,7 @@ func TestAMoveSaysWhatItWaitsFor(t *testing.T) {
 		}
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.cut.Store(true)
+		w.partitioned.Store(true)
 		over := w.move(0, w.home)
 		time.Sleep(5 * time.Second)
 		reports := w.home.server.MoveReports(otherGroup)
@@ -72,37 +74,38 @@ func TestAMoveSaysWhatItWaitsFor(t *testing.T) {
 		}
 		next, _ := w.steps(partOf(0, wirePut(other, "b")), partOf(3, wireGet(keyIn(3))))
 		if r := w.want(w.do(next), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
-			t.Errorf("another transaction is answered %v", r)
+			t.Errorf("another transaction got %v", r)
 		}
-		w.cut.Store(false)
+		w.partitioned.Store(false)
 		w.until("the shard has moved", over)
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestADecisionMovesWithItsShard moves the home before the participant has confirmed.
+// TestADecisionMovesWithItsShard moves a transaction's home shard before the participant has confirmed the decision.
 func TestADecisionMovesWithItsShard(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.cut.Store(true)
+		w.partitioned.Store(true)
 		w.want(w.do(decide), flotillav1.Code_OK)
 		time.Sleep(2 * time.Second)
 		if waits := w.home.server.TxnWaits(otherGroup); len(waits) != 1 || waits[0].ForGroup != uint64(rigGroup) || !waits[0].Decided || waits[0].Count != 1 {
 			t.Errorf("the transactions that wait: %v", waits)
 		}
-		next, n := readOf(3, wirePut(keyIn(3), "c")), w.number(3)
+		next, n := shardRequest(3, wirePut(keyIn(3), "c")), w.number(3)
 		next.Session = &flotillav1.Session{ClientId: n.ClientId, BirthMs: n.BirthMs, Seq: n.Seq, Lowest: n.Seq}
-		w.want(w.do(next), flotillav1.Code_OK) // it acknowledges the answer, so only the decision tells the verdict
+		// This write acknowledges the response to Decide, so the verdict survives only in the stored decision.
+		w.want(w.do(next), flotillav1.Code_OK)
 		w.until("the home has moved", w.move(3, w.participant))
 		if n := w.home.server.Stats().TxnsOpen; n != 0 {
 			t.Errorf("the old home still has %d decisions", n)
 		}
-		w.cut.Store(false)
+		w.partitioned.Store(false)
 		time.Sleep(5 * time.Second)
 		if a, b := w.value(0), w.value(3); a != "a" || b != "c" {
 			t.Errorf("the keys are %q and %q", a, b)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }

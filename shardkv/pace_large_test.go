@@ -14,14 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// TestAMoveOfLargeValuesConverges writes values that each fill a page. The target copies ten a
-// second, and four writers write sixty. The writers must be slowed down enough, and none
-// refused.
+// TestAMoveOfLargeValuesConverges writes values that each fill a page. The target copies ten of them per second, while
+// four writers write sixty. The source must slow the writers down enough, without failing a write.
 func TestAMoveOfLargeValuesConverges(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		key := keyIn(0)
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
-			time.Sleep(100 * time.Millisecond) // like a slow disk at the target
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
+			time.Sleep(100 * time.Millisecond) // Simulate a slow disk at the target.
 			return false
 		})
 		value := strings.Repeat("x", moves.PageBytesDefault)
@@ -40,13 +39,14 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 					began := time.Now()
 					for answered := false; !answered; time.Sleep(60 * time.Millisecond) {
 						q := ask(wirePut(fmt.Sprintf("{%s}%d", key, n%20), value))
-						q.Group, q.TimeoutMs = uint64(at), 5_000
+						q.Group = uint64(at)
+						q.TimeoutMs = 5_000
 						r, err := w.byID[at].server.Do(context.Background(), q)
 						switch {
 						case err == nil && r.GetCode() == flotillav1.Code_MOVED:
 							at = rigGroup + otherGroup - at
 						case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
-							t.Errorf("a write was answered %v: %v", r, err)
+							t.Errorf("a write got %v: %v", r, err)
 							return
 						default:
 							answered = r.GetCode() == flotillav1.Code_OK

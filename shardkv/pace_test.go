@@ -14,16 +14,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestAMoveConvergesAtAnyRate writes faster than the target can copy. The writers must be
-// slowed down, none refused, and the shard handed off.
+// TestAMoveConvergesAtAnyRate writes faster than the target can copy. The source must slow the writers down without
+// failing a write, and hand the shard off.
 func TestAMoveConvergesAtAnyRate(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		key := keyIn(0)
 		a.want(a.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
 		var pages atomic.Int64
-		w.spoils(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			pages.Add(1)
-			time.Sleep(5 * time.Millisecond) // like a slow disk at the target
+			time.Sleep(5 * time.Millisecond) // Simulate a slow disk at the target.
 			return false
 		})
 		value := strings.Repeat("x", 2<<10)
@@ -41,7 +41,8 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 					}
 					began := time.Now()
 					q := ask(wirePut(fmt.Sprintf("{%s}%d", key, n%2_000), value))
-					q.Group, q.TimeoutMs = uint64(at), 5_000
+					q.Group = uint64(at)
+					q.TimeoutMs = 5_000
 					r, err := w.byID[at].server.Do(context.Background(), q)
 					slowest.Store(max(slowest.Load(), int64(time.Since(began))))
 					time.Sleep(time.Duration(rand.IntN(2000)) * time.Microsecond)
@@ -50,7 +51,7 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 						at = rigGroup + otherGroup - at
 						moved.Add(1)
 					case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
-						t.Errorf("a write was answered %v: %v", r, err)
+						t.Errorf("a write got %v: %v", r, err)
 						return
 					}
 				}

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// logHost keeps what is proposed, until the test answers it.
+// logHost holds proposals until the test completes them.
 type logHost struct {
 	Host
 	proposed []proposal
@@ -32,7 +32,7 @@ func (h *logHost) ProposeUrgent(g raft.GroupID, command []byte, done func(multir
 	h.Propose(g, command, done)
 }
 
-// next answers the oldest proposal, and returns it if it is a piece.
+// next completes the oldest proposal with r, and returns the proposal if it is a piece.
 func (h *logHost) next(t *testing.T, r multiraft.Result) *machine.Piece {
 	t.Helper()
 	if len(h.proposed) == 0 {
@@ -52,27 +52,28 @@ func (h *logHost) next(t *testing.T, r multiraft.Result) *machine.Piece {
 	return piece
 }
 
-const pieceTest = 100
+const testPieceBytes = 100
 
-func newPieceTest(level uint32) (*logHost, *pieceHost) {
+func newTestPieceHost(level uint32) (*logHost, *pieceHost) {
 	host := new(logHost)
-	return host, newPieceHost(host, func(raft.GroupID) uint32 { return level }, pieceTest, time.Now)
+	return host, newPieceHost(host, func(raft.GroupID) uint32 { return level }, testPieceBytes, time.Now)
 }
 
-// TestLargeCommandsEnterTheLogInPieces: one piece after another, the last one only when all others are committed, and
-// one command of a group after another. Small commands wait for none of them.
+// TestLargeCommandsEnterTheLogInPieces checks that the pieces of a command are proposed one at a time, and the last one
+// only after all others are committed. The large commands of a group take turns, and small commands do not wait for
+// them.
 func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
-	host, pieces := newPieceTest(protocol.Highest)
+	host, pieces := newTestPieceHost(protocol.Highest)
 	answers := make(map[string]multiraft.Result)
 	propose := func(name string, group raft.GroupID, size int) {
 		pieces.Propose(group, make([]byte, size), func(r multiraft.Result) { answers[name] = r })
 	}
-	propose("first", 1, 2*pieceTest+1)
-	propose("second", 1, pieceTest+1)
+	propose("first", 1, 2*testPieceBytes+1)
+	propose("second", 1, testPieceBytes+1)
 	if len(host.proposed) != 1 {
 		t.Fatalf("%d pieces were proposed at once", len(host.proposed))
 	}
-	propose("other group", 2, pieceTest+1)
+	propose("other group", 2, testPieceBytes+1)
 	if len(host.proposed) != 2 || host.proposed[1].group != 2 {
 		t.Fatal("a group waits for another one")
 	}
@@ -81,7 +82,7 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 		at   uint64
 		last bool
 		of   uint64
-	}{{0, false, 1}, {pieceTest, false, 1}, {2 * pieceTest, true, 1}, {0, false, 2}, {pieceTest, true, 2}} {
+	}{{0, false, 1}, {testPieceBytes, false, 1}, {2 * testPieceBytes, true, 1}, {0, false, 2}, {testPieceBytes, true, 2}} {
 		if len(answers) != i/3 {
 			t.Fatalf("before piece %d there are %d answers", i, len(answers))
 		}
@@ -90,19 +91,23 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 			t.Fatalf("piece %d is at %d, last %t, of command %d", i, p.At, p.Last, p.Command)
 		}
 	}
-	if len(answers) != 2 || len(host.proposed) != 0 || len(pieces.queues) != 1 { // of the other group
+	// The other group's queue remains.
+	if len(answers) != 2 || len(host.proposed) != 0 || len(pieces.queues) != 1 {
 		t.Errorf("%d answers, %d more proposals, %d queues", len(answers), len(host.proposed), len(pieces.queues))
 	}
-	if pieces.Propose(1, make([]byte, pieceTest), func(multiraft.Result) {}); len(host.proposed[0].command) != pieceTest {
+	pieces.Propose(1, make([]byte, testPieceBytes), func(multiraft.Result) {})
+	if len(host.proposed[0].command) != testPieceBytes {
 		t.Error("a small command went in pieces")
 	}
 }
 
-// TestALargeCommandFails: as long as its last piece was not proposed, it has had no effect, and the answer says so.
+// TestALargeCommandFails checks that a command that fails before its last piece is proposed has no effect, and that its
+// error says so.
 func TestALargeCommandFails(t *testing.T) {
 	refused := &machine.Answer{Refused: machine.CodeInvalid, NoSpace: true}
 	for name, c := range map[string]struct {
-		at   int // the piece that fails
+		// at is the index of the piece that fails.
+		at   int
 		with multiraft.Result
 		err  error
 	}{
@@ -111,15 +116,15 @@ func TestALargeCommandFails(t *testing.T) {
 		"another leader":               {1, multiraft.Result{Err: multiraft.ErrNotLeader}, multiraft.ErrNotLeader},
 		"a full disk":                  {0, multiraft.Result{Value: refused}, nil},
 	} {
-		host, pieces := newPieceTest(protocol.Highest)
+		host, pieces := newTestPieceHost(protocol.Highest)
 		var got multiraft.Result
-		pieces.Propose(1, make([]byte, 3*pieceTest), func(r multiraft.Result) { got = r })
+		pieces.Propose(1, make([]byte, 3*testPieceBytes), func(r multiraft.Result) { got = r })
 		for range c.at {
 			host.next(t, multiraft.Result{})
 		}
 		host.next(t, c.with)
 		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refused {
-			t.Errorf("%s: answered %v %v, want %v", name, got.Value, got.Err, c.err)
+			t.Errorf("%s: got %v %v, want %v", name, got.Value, got.Err, c.err)
 		}
 		if len(host.proposed) != 0 || len(pieces.queues) != 0 {
 			t.Errorf("%s: something is left", name)
@@ -128,7 +133,7 @@ func TestALargeCommandFails(t *testing.T) {
 }
 
 func TestLargeCommandsAreBounded(t *testing.T) {
-	_, pieces := newPieceTest(protocol.Highest)
+	_, pieces := newTestPieceHost(protocol.Highest)
 	outcome := func(size int) (err error) {
 		pieces.Propose(1, make([]byte, size), func(r multiraft.Result) { err = r.Err })
 		return err
@@ -136,19 +141,21 @@ func TestLargeCommandsAreBounded(t *testing.T) {
 	if err := outcome(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
 		t.Errorf("one that is too large: %v", err)
 	}
-	host, old := newPieceTest(protocol.Level2)
+	host, old := newTestPieceHost(protocol.Level2)
 	pieces = old
-	if outcome(3 * pieceTest); len(host.proposed) != 1 || len(host.proposed[0].command) != 3*pieceTest {
+	outcome(3 * testPieceBytes)
+	if len(host.proposed) != 1 || len(host.proposed[0].command) != 3*testPieceBytes {
 		t.Error("at level 2 a command must stay whole")
 	}
 }
 
-// TestOnlyHugePagesOfMovesGoInPieces: all others stay in order with the entries that follow them.
+// TestOnlyHugePagesOfMovesGoInPieces checks that an urgent command is split only if it does not fit into one entry. All
+// others must keep their order with the entries that follow them.
 func TestOnlyHugePagesOfMovesGoInPieces(t *testing.T) {
-	host, pieces := newPieceTest(protocol.Highest)
+	host, pieces := newTestPieceHost(protocol.Highest)
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax), func(multiraft.Result) {})
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax+1), func(multiraft.Result) {})
-	if whole, cut := len(host.proposed[0].command), len(host.proposed[1].command); whole != limits.EntryBytesMax || cut > 2*pieceTest {
+	if whole, cut := len(host.proposed[0].command), len(host.proposed[1].command); whole != limits.EntryBytesMax || cut > 2*testPieceBytes {
 		t.Errorf("the first entries have %d and %d bytes", whole, cut)
 	}
 }

@@ -10,25 +10,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// pushElements makes the key of shard 0 a list. Two elements need a page.
-func (b *crowded) pushElements(n int) {
+// pushElements pushes n elements onto a list at the key of shard 0. Two elements fill a page.
+func (b *memoryBench) pushElements(n int) {
 	b.eval(fmt.Sprintf("local e = string.rep('x', 1000) for i = 1, %d do redis.call('RPUSH', KEYS[1], e) end return 1", n))
 }
 
-func (b *crowded) replyOf(r *flotillav1.Response) reply.Reply {
+func (b *memoryBench) replyOf(r *flotillav1.Response) reply.Reply {
 	b.Helper()
 	got, err := reply.Decode(b.want(r, flotillav1.Code_OK).Results[0].Value)
 	b.must(err)
 	return got
 }
 
-// TestProgramsWaitForMemory: others have all memory. Programs that need much wait, without an effect, and get their
-// whole results later. Small ones do not wait for them.
+// TestProgramsWaitForMemory gives all memory to other clients. Programs that need much memory must wait without any
+// effect, and return their full results later. Small programs must not wait behind them.
 func TestProgramsWaitForMemory(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		const elements = 2000
 		b.pushElements(elements)
-		synctest.Wait() // The write releases its memory after its answer.
+		// The write releases its memory just after it responds.
+		synctest.Wait()
 		other := admit.Claim{Gate: b.gate}
 		other.Grant(b.gate.Stats().Free)
 		ranged := b.submit(nil, askToRead("lrange", "0", "-1"))
@@ -49,7 +50,7 @@ func TestProgramsWaitForMemory(t *testing.T) {
 }
 
 func TestSlowReadsTakeTurnsAndEndWithTheirCaller(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		b.pushElements(8 * pagesTogether)
 		endTurn, err := b.connect().Turn(t.Context())
 		b.must(err)

@@ -11,12 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// scanOf is a scan of several shards.
+// scanOf returns a request that scans several shards.
 func scanOf(scan *flotillav1.Scan, keys int, run ...uint32) *flotillav1.Request {
 	return shardscan.Ask(inShard(0, scanOp(scan)), run, keys)
 }
 
-// wantScanned checks the values in the answer to a scan of shards 0 and 1, and how many shards it covers.
+// wantScanned checks the values in the response to a scan, and how many shards the response covers.
 func (w *pair) wantScanned(r *flotillav1.Response, want string) {
 	w.Helper()
 	pages, done, err := shardscan.Read([]uint32{0, 1, 2}, w.want(r, flotillav1.Code_OK))
@@ -31,25 +31,27 @@ func (w *pair) wantScanned(r *flotillav1.Response, want string) {
 	}
 }
 
-// TestAScanStopsBeforeALock: the transaction may be decided, so the old value must not be returned.
+// TestAScanStopsBeforeALock checks that a scan does not continue into a shard with a locked key. The transaction may
+// already be committed, so the old value must not be returned.
 func TestAScanStopsBeforeALock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		w.want(w.do(inShard(0, wirePut(keyIn(0), "a"))), flotillav1.Code_OK)
 		w.want(w.do(inShard(1, wirePut(keyIn(1), "old"))), flotillav1.Code_OK)
 		all := new(flotillav1.Scan)
-		w.wantScanned(w.do(scanOf(all, 0, 0, 1, 2)), "[a old] 2") // another group has shard 2
+		w.wantScanned(w.do(scanOf(all, 0, 0, 1, 2)), "[a old] 2") // Shard 2 belongs to another group.
 		w.wantScanned(w.do(scanOf(all, 1, 0, 1)), "[a] 1")
 		prepare, decide := w.steps(partOf(1, wirePut(keyIn(1), "new")), partOf(3, wirePut(keyIn(3), "")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a] 1")
 		w.wantScanned(w.do(scanOf(&flotillav1.Scan{Prefix: []byte("other")}, 0, 0, 1)), "[] 2")
 		w.want(w.do(decide), flotillav1.Code_OK)
-		w.settled()
+		w.wantIdle()
 		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a new] 2")
 	})
 }
 
-// TestAScanStopsBeforeAShardThatHasLeft: its copy may still be there.
+// TestAScanStopsBeforeAShardThatHasLeft checks that a scan does not continue into a shard that was handed off, although
+// the old copy may still be stored.
 func TestAScanStopsBeforeAShardThatHasLeft(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		w.want(w.do(inShard(1, wirePut(keyIn(1), "b"))), flotillav1.Code_OK)
@@ -77,14 +79,15 @@ func TestAKeyExpiresInAFurtherShard(t *testing.T) {
 	})
 }
 
-// TestFurtherShardsKeepToRights: a scan that has to be filtered reads only its first shard.
+// TestFurtherShardsKeepToRights checks that a scan reads only its first shard if its results have to be filtered by the
+// user's rights.
 func TestFurtherShardsKeepToRights(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		w.setUser(grants{{nil, "R", "a:*"}}.rules()...)
 		for prefix, further := range map[string]uint32{"": 0, "a": 0, "a:": 1} {
 			r := w.want(w.asUser(scanOf(&flotillav1.Scan{Prefix: []byte(prefix)}, 0, 0, 1)), flotillav1.Code_OK)
 			if text := r.String(); r.FurtherDone != further || strings.Contains(text, `"b:`) {
-				t.Errorf("the prefix %q is answered %v", prefix, r)
+				t.Errorf("the prefix %q got %v", prefix, r)
 			}
 		}
 	})

@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// largeReads stores large values, and returns a read of each kind for them.
-func (b *crowded) largeReads() map[string]*flotillav1.Request {
-	b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
+// largeReads stores large values, and returns one request of each kind that reads them.
+func (b *memoryBench) largeReads() map[string]*flotillav1.Request {
+	b.want(b.do(ask(wirePut(keyIn(0), largeValue))), flotillav1.Code_OK)
 	paged := "{" + keyIn(0) + "}paged"
 	b.want(b.do(ask(wirePut(paged, strings.Repeat("x", limits.ValueBytesMax+1)))), flotillav1.Code_OK)
 	get, parts := wireGet(keyIn(0)), ask()
@@ -29,7 +29,7 @@ func (b *crowded) largeReads() map[string]*flotillav1.Request {
 }
 
 func TestAnAnswerNeedsRoom(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		for name, q := range b.largeReads() {
 			t.Log(name)
 			whole := largePart(b.want(b.do(q), flotillav1.Code_OK))
@@ -40,12 +40,14 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 				}
 			}
 			free := b.fill()
-			q.Owner, q.ReplyBytes = 7, 1000
+			q.Owner = 7
+			q.ReplyBytes = 1000
 			q.ReplyBytes = b.want(b.do(q), flotillav1.Code_BUSY).NeedBytes
 			if q.ReplyBytes == 0 {
 				t.Error("the refusal does not say how much room is needed")
 			}
-			wantWhole(b.do(q)) // Another node does not wait for promises.
+			// A request from another node does not wait for memory.
+			wantWhole(b.do(q))
 
 			direct := b.submit(b.connect(), q)
 			if len(direct) > 0 {
@@ -58,8 +60,8 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 }
 
 func TestAFrameLeavesOutWhatDoesNotFit(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
-		b.do(ask(wirePut(keyIn(0), bulky)))
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+		b.do(ask(wirePut(keyIn(0), largeValue)))
 		q := ask()
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Shard: 1}, wireGet(keyIn(1)))
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, wireGet(keyIn(0)))
@@ -72,10 +74,11 @@ func TestAFrameLeavesOutWhatDoesNotFit(t *testing.T) {
 }
 
 func TestAShortLeaderRefusesLargeForwardedRequests(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
-		b.heap.Store(crowdedMemory)
-		for _, q := range []*flotillav1.Request{ask(wirePut(keyIn(0), bulky)), ask(wireGet(keyIn(0)))} {
-			b.want(b.do(q), flotillav1.Code_OK) // It has no owner, so it is the other node's own work.
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+		b.heap.Store(memoryLimit)
+		for _, q := range []*flotillav1.Request{ask(wirePut(keyIn(0), largeValue)), ask(wireGet(keyIn(0)))} {
+			// A request without an owner counts as the other node's own work.
+			b.want(b.do(q), flotillav1.Code_OK)
 			q.Owner = 7
 			b.want(b.do(q), flotillav1.Code_BUSY)
 		}
@@ -86,7 +89,7 @@ func TestAShortLeaderRefusesLargeForwardedRequests(t *testing.T) {
 }
 
 func TestALargeStringIsReadInATurn(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		q := b.largeReads()["paged"]
 		q.Owner = 7
 		endTurn, err := b.connect().Turn(t.Context())
@@ -102,7 +105,7 @@ func TestALargeStringIsReadInATurn(t *testing.T) {
 }
 
 func TestReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		b.pushElements(1000)
 		q := ask()
 		for range 50 {

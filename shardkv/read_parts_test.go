@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// neighbour is another key of shard 0.
+// neighbour returns another key of shard 0.
 func neighbour() string {
 	key := keyIn(0) + "x"
 	for shardmap.Shard([]byte(key), 4) != 0 {
@@ -23,7 +23,7 @@ func readParts(parts ...*flotillav1.TxnPart) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Shard: parts[len(parts)-1].Shard, Txn: &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: parts}}
 }
 
-// TestAReadIsCheckedAgain reads keys of two shards, has something happen, and asks whether they may have
+// TestAReadIsCheckedAgain reads keys of two shards, causes an event, and then asks the group whether the keys may have
 // changed.
 func TestAReadIsCheckedAgain(t *testing.T) {
 	there, absent, key1 := keyIn(0), neighbour(), keyIn(1)
@@ -36,14 +36,16 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 		changed bool
 	}{
 		{"nothing", func(*pair) {}, false},
-		{"another key is written", func(w *pair) { w.want(w.do(readOf(0, wirePut(keyOther(), ""))), flotillav1.Code_OK) }, false},
-		{"the key is written", func(w *pair) { w.do(readOf(0, wirePut(there, "w"))) }, true},
-		{"the key is deleted", func(w *pair) { w.do(readOf(0, deletes(there))) }, true},
-		{"the absent key is written and deleted", func(w *pair) { w.do(readOf(0, wirePut(absent, ""), deletes(absent))) }, true},
-		{"all keys are cleared", func(w *pair) { w.do(readOf(0, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}})) }, true},
+		{"another key is written", func(w *pair) { w.want(w.do(shardRequest(0, wirePut(unreadKey(), ""))), flotillav1.Code_OK) }, false},
+		{"the key is written", func(w *pair) { w.do(shardRequest(0, wirePut(there, "w"))) }, true},
+		{"the key is deleted", func(w *pair) { w.do(shardRequest(0, deletes(there))) }, true},
+		{"the absent key is written and deleted", func(w *pair) { w.do(shardRequest(0, wirePut(absent, ""), deletes(absent))) }, true},
+		{"all keys are cleared", func(w *pair) {
+			w.do(shardRequest(0, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
+		}, true},
 		{"a key expires", func(*pair) { time.Sleep(time.Minute) }, true},
 		{"the replica forgets its history", func(w *pair) {
-			w.do(readOf(0, wirePut(keyOther(), "")))
+			w.do(shardRequest(0, wirePut(unreadKey(), "")))
 			w.participant.host.rig.restart(w.T)
 		}, true},
 		{"a transaction has locked a key", func(w *pair) {
@@ -53,8 +55,8 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
-				w.want(w.do(readOf(0, wirePut(there, "v"))), flotillav1.Code_OK)
-				w.want(w.do(readOf(1, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key1), Value: []byte("short"), TtlMs: 30_000}}})), flotillav1.Code_OK)
+				w.want(w.do(shardRequest(0, wirePut(there, "v"))), flotillav1.Code_OK)
+				w.want(w.do(shardRequest(1, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key1), Value: []byte("short"), TtlMs: 30_000}}})), flotillav1.Code_OK)
 				parts := []*flotillav1.TxnPart{partOf(0, wireGet(there), wireGet(absent)), partOf(1, wireGet(key1))}
 				first := w.want(w.do(readParts(parts...)), flotillav1.Code_OK)
 				if len(first.Parts) != 2 || string(first.Parts[0].Results[0].Value) != "v" || first.Parts[0].Results[1].Existed || string(first.Parts[1].Results[0].Value) != "short" {
@@ -73,8 +75,8 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 	}
 }
 
-// keyOther is a key of shard 0 that the test does not read.
-func keyOther() string {
+// unreadKey returns a key of shard 0 that the test does not read.
+func unreadKey() string {
 	key := neighbour() + "y"
 	for shardmap.Shard([]byte(key), 4) != 0 {
 		key += "y"
@@ -82,8 +84,8 @@ func keyOther() string {
 	return key
 }
 
-// TestWhereToReadInstead names the part whose shard the group does not serve, and answers a part without
-// keys although a transaction has locked some.
+// TestWhereToReadInstead checks that a MOVED response names the part whose shard the group does not serve. A part
+// without keys must succeed even if its shard has locks.
 func TestWhereToReadInstead(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wireGet(keyIn(3))))
@@ -92,34 +94,35 @@ func TestWhereToReadInstead(t *testing.T) {
 		q := readParts(partOf(1, wireGet(keyIn(1))), partOf(2, wireGet(keyIn(2))))
 		q.Group = uint64(rigGroup)
 		if r := w.want(w.participant.do(q), flotillav1.Code_MOVED); len(r.Parts) != 1 || r.Parts[0].Shard != 2 {
-			t.Errorf("answered %v", r)
+			t.Errorf("got %v", r)
 		}
 		q = step(w.number(2), &flotillav1.Txn{Step: flotillav1.Txn_DECIDE, Verdict: flotillav1.Txn_COMPARED, Parts: []*flotillav1.TxnPart{partOf(1, wirePut(keyIn(1), "")), partOf(2, wirePut(keyIn(2), ""))}})
 		q.Group = uint64(rigGroup)
 		if r := w.want(w.participant.do(q), flotillav1.Code_MOVED); len(r.Parts) != 1 || r.Parts[0].Shard != 2 {
-			t.Errorf("answered %v", r)
+			t.Errorf("got %v", r)
 		}
 	})
 }
 
-// TestAFollowerThatFindsALock waits until it has applied the end. It sends a nearby read to the leader.
+// TestAFollowerThatFindsALock checks that a follower read waits until the follower has applied the end of the
+// transaction. A nearby read is redirected to the leader instead.
 func TestAFollowerThatFindsALock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		w.participant.host.set(func() { w.participant.host.leader = 5 })
-		read, several := readOf(0, wireGet(keyIn(0))), readOf(0, wireGet(keyIn(0)), wireGet(neighbour()))
+		read, several := shardRequest(0, wireGet(keyIn(0))), shardRequest(0, wireGet(keyIn(0)), wireGet(neighbour()))
 		read.Follower, several.Follower = true, true
-		one, two := w.later(read), w.later(several)
-		w.waits(one, two)
+		one, two := w.doAsync(read), w.doAsync(several)
+		w.wantPending(one, two)
 		get := wireGet(keyIn(0))
-		for _, q := range []*flotillav1.Request{readOf(0, get), readParts(partOf(0, get))} {
+		for _, q := range []*flotillav1.Request{shardRequest(0, get), readParts(partOf(0, get))} {
 			q.Nearby = true
 			if r := w.want(w.do(q), flotillav1.Code_NOT_LEADER); r.LeaderNode != 5 || !r.LeaderOnly {
-				t.Errorf("a nearby read is told %v", r)
+				t.Errorf("a nearby read got %v", r)
 			}
 		}
-		w.waits(one, two)
+		w.wantPending(one, two)
 		number := machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: w.birth}, Seq: prepare.Session.Seq}
 		w.participant.host.commit(machine.EncodeCommand(&machine.Resolve{Number: number, Verdict: machine.VerdictCompared}))
 		for _, answer := range []<-chan *flotillav1.Response{one, two} {
@@ -130,10 +133,11 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 	})
 }
 
-// TestAKeyThatIsAlwaysLocked can be read: a lock that is younger than the read does not matter.
+// TestAKeyThatIsAlwaysLocked checks that a read of one key ignores a lock that was taken after the read began.
+// Otherwise a key that is locked all the time could never be read.
 func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		w.want(w.do(readOf(0, wirePut(keyIn(0), "old"))), flotillav1.Code_OK)
+		w.want(w.do(shardRequest(0, wirePut(keyIn(0), "old"))), flotillav1.Code_OK)
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		s := w.participant.server
@@ -142,7 +146,9 @@ func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 			answer := make(chan *flotillav1.Response, 1)
 			r := &read{call: &call{server: s, group: s.group(rigGroup),
 				done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: at, exact: true}
-			r.call.Caller, r.call.read, r.asked = r.call, r, true
+			r.call.Caller = r.call
+			r.call.read = r
+			r.asked = true
 			for _, key := range keys {
 				r.request.Ops = append(r.request.Ops, get(key))
 			}
@@ -153,7 +159,7 @@ func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 			t.Errorf("read %v", r)
 		}
 		after, several := begun(locked, keyIn(0)), begun(locked-1, keyIn(0), neighbour())
-		w.waits(after, several)
+		w.wantPending(after, several)
 		w.want(w.do(w.resolve(prepare, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
 		for _, answer := range []<-chan *flotillav1.Response{after, several} {
 			if r := w.want(<-answer, flotillav1.Code_OK); string(r.Results[0].Value) != "new" {

@@ -21,17 +21,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// grant is one pattern in some databases, with all commands. letters are R, W or RW.
+// grant allows all commands on the keys that match one pattern in some databases. letters is R, W or RW.
 type grant struct {
-	databases []int // nil: all
+	// databases is nil if the grant applies to all databases.
+	databases []int
 	letters   string
 	pattern   string
 }
 
-// grants are the model of a user. It does not use package access.
+// grants models a user's rights, independently of package access.
 type grants []grant
 
-// may reports whether one grant has all letters for a key. Nobody has a right to a page.
+// may reports whether a single grant gives all the rights in letters for a key. No user has rights to a page.
 func (all grants) may(letters string, stored []byte) bool {
 	db, name := keyname.Split(stored)
 	return !keyname.Hidden(stored) && slices.ContainsFunc(all, func(g grant) bool {
@@ -40,7 +41,8 @@ func (all grants) may(letters string, stored []byte) bool {
 	})
 }
 
-// rules has a selector for each grant. None has channels, so the user is never unrestricted.
+// rules returns ACL rules with one selector for each grant. No selector allows channels, so the user is never
+// unrestricted.
 func (all grants) rules() []string {
 	rules := []string{"on"}
 	for _, g := range all {
@@ -63,17 +65,21 @@ func (c *testCaller) User() *access.User      { return c.user.Load() }
 func (c *testCaller) Name() string            { return c.User().Name }
 func (c *testCaller) Refused(*access.Refusal) { c.refused.Add(1) }
 
-// tenancy is two groups with keys of three tenants in three databases, and a client with a user.
+// tenancy holds two groups with the keys of three tenants in three databases, and a client that acts as a user.
 type tenancy struct {
 	*pair
 	*rand.Rand
 	caller testCaller
 	grants grants
 
-	keys    [][]byte          // all, as they are stored
-	named   [][]byte          // those that requests name; the others have their marks in their names
-	marks   map[string]string // of each key: a number that only its value has
-	version map[string]uint64 // of each key, and of each page of the list
+	// keys holds the stored names of all keys.
+	keys [][]byte
+	// named holds the keys that requests may name. The other keys have their marks in their names.
+	named [][]byte
+	// marks maps each key to its mark: a unique number in its value, by which the test detects leaks.
+	marks map[string]string
+	// version holds the version of each key, and of each page of pagedList.
+	version map[string]uint64
 	pages   [][]byte
 }
 
@@ -90,7 +96,8 @@ func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
 		add := func(db int, name string) {
 			mark := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
 			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", mark)))
-			w.keys, w.marks[string(key)] = append(w.keys, key), mark
+			w.keys = append(w.keys, key)
+			w.marks[string(key)] = mark
 			if !strings.Contains(name, "MARK") {
 				w.named = append(w.named, key)
 			}
@@ -103,7 +110,7 @@ func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
 				}
 			}
 		}
-		add(0, "\xff\xffMARK") // after all reserved names
+		add(0, "\xff\xffMARK") // This key sorts after all reserved names.
 		add(0, pagedList)
 		test(t, w)
 	})
@@ -113,7 +120,7 @@ func oneOf[T any](w *tenancy, from ...T) T { return from[w.IntN(len(from))] }
 
 func shardOf(key []byte) shardmap.ShardID { return shardmap.Shard(key, 4) }
 
-// setUser gives the caller the user app with some rules. There is also a user root, who may do everything.
+// setUser makes the caller the user "app" with the given rules. It also creates a user "root" with all rights.
 func (w *tenancy) setUser(rules ...string) {
 	w.Helper()
 	users := w.home.server.interpreter.Users
@@ -144,12 +151,12 @@ func (w *tenancy) callerContext() context.Context { return access.WithCaller(w.C
 // asUser sends a request as the caller.
 func (w *tenancy) asUser(q *flotillav1.Request) *flotillav1.Response {
 	w.Helper()
-	b := w.of(shardmap.ShardID(q.Shard))
+	b := w.ownerOf(shardmap.ShardID(q.Shard))
 	q.Group = uint64(b.id)
 	before := w.caller.refused.Load()
 	r, err := b.server.Do(w.callerContext(), proto.CloneOf(q))
 	if err != nil || r.Id != q.Id {
-		w.Fatalf("%v is answered %v, %v", q, r, err)
+		w.Fatalf("%v got %v, %v", q, r, err)
 	}
 	if recorded := w.caller.refused.Load() > before; recorded != isNoPerm(r) {
 		w.Fatalf("the record of refusals does not fit the answer %v to %v", r, q)
@@ -167,7 +174,7 @@ func scanOp(s *flotillav1.Scan) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: s}}
 }
 
-// restore gives a key its mark.
+// restore resets a key to its original value, which contains its mark.
 func (w *tenancy) restore(key []byte) {
 	w.Helper()
 	mark := w.marks[string(key)]
@@ -183,12 +190,14 @@ func (w *tenancy) restore(key []byte) {
 	w.pages = nil
 	for name, version := range w.versions() {
 		if _, old := before[name]; keyname.IsPage([]byte(name)) && !old {
-			w.pages, w.version[name] = append(w.pages, []byte(name)), version
+			w.pages = append(w.pages, []byte(name))
+			w.version[name] = version
 		} else if name == pagedList {
 			w.version[name] = version
 		}
 	}
-	if slices.SortFunc(w.pages, bytes.Compare); len(w.pages) == 0 {
+	slices.SortFunc(w.pages, bytes.Compare)
+	if len(w.pages) == 0 {
 		w.Fatal("the list has no pages")
 	}
 }
@@ -226,7 +235,8 @@ func (w *tenancy) changed() (keys [][]byte) {
 	return keys
 }
 
-// secretIn returns a key that the user may not read and whose mark is in a message, nil if there is none.
+// secretIn returns a key whose mark appears in m although the user may not read the key. It returns nil if there is
+// none.
 func (w *tenancy) secretIn(m proto.Message) []byte {
 	text := fmt.Sprint(m)
 	for _, key := range w.keys {
@@ -237,7 +247,7 @@ func (w *tenancy) secretIn(m proto.Message) []byte {
 	return nil
 }
 
-// span returns the bounds of a range. odd says that they may be reserved names, or lie in different databases.
+// span returns the bounds of a random range. odd is true if they may be reserved names, or lie in different databases.
 func (w *tenancy) span() (start, end, prefix []byte, odd bool) {
 	db := oneOf(w, 0, 0, 1, 2)
 	bound := func() []byte {

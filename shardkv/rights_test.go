@@ -20,17 +20,21 @@ import (
 
 var requestsFlag = flag.Int("requests", 4000, "how many requests and scans the tests of rights send")
 
-// drawnRequest is a random request while it is made.
-type drawnRequest struct {
+// requestBuilder builds a random request, and records which keys the request uses.
+type requestBuilder struct {
 	*tenancy
-	uses     [][]byte // keys that it names
-	guesses  [][]byte // those of them whose values it compares
-	receipts [][]byte // those that get a receipt
-	special  bool     // the rights to read and write these keys may not be enough
+	// uses holds the keys that the request names.
+	uses [][]byte
+	// guesses holds the keys whose values the request compares.
+	guesses [][]byte
+	// receipts holds the keys that get a receipt.
+	receipts [][]byte
+	// special is true if the request may need more than the rights to read and write its keys.
+	special bool
 }
 
-// key returns a key of a shard, and now and then a page.
-func (d *drawnRequest) key(shard shardmap.ShardID) []byte {
+// key returns a random key of the shard, or occasionally a page.
+func (d *requestBuilder) key(shard shardmap.ShardID) []byte {
 	key := oneOf(d.tenancy, d.named...)
 	for shardOf(key) != shard {
 		key = oneOf(d.tenancy, d.named...)
@@ -42,13 +46,13 @@ func (d *drawnRequest) key(shard shardmap.ShardID) []byte {
 	return key
 }
 
-func (d *drawnRequest) maybe() bool { return d.IntN(3) == 0 }
+func (d *requestBuilder) maybe() bool { return d.IntN(3) == 0 }
 
-func (d *drawnRequest) get(shard shardmap.ShardID) *flotillav1.Op {
+func (d *requestBuilder) get(shard shardmap.ShardID) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: d.key(shard), NoValue: d.maybe(), AnyType: d.maybe()}}}
 }
 
-func (d *drawnRequest) op(shard shardmap.ShardID) *flotillav1.Op {
+func (d *requestBuilder) op(shard shardmap.ShardID) *flotillav1.Op {
 	if d.IntN(5) == 0 {
 		return d.get(shard)
 	}
@@ -71,7 +75,7 @@ func (d *drawnRequest) op(shard shardmap.ShardID) *flotillav1.Op {
 		Version: version, Expected: []byte("guess"), Previous: d.maybe(), KeepTtl: d.maybe()}}}
 }
 
-func (d *drawnRequest) part(shard shardmap.ShardID) *flotillav1.TxnPart {
+func (d *requestBuilder) part(shard shardmap.ShardID) *flotillav1.TxnPart {
 	p := partOf(shard, d.op(shard))
 	if d.maybe() {
 		p.Ops = append(p.Ops, d.op(shard))
@@ -81,20 +85,23 @@ func (d *drawnRequest) part(shard shardmap.ShardID) *flotillav1.TxnPart {
 		if c.Target >= flotillav1.Compare_VALUE {
 			d.guesses = append(d.guesses, c.Key)
 		}
-		p.Compares, p.Otherwise = []*flotillav1.Compare{c}, []*flotillav1.Op{d.op(shard)}
+		p.Compares = []*flotillav1.Compare{c}
+		p.Otherwise = []*flotillav1.Op{d.op(shard)}
 	}
 	return p
 }
 
 // run returns a Redis command that claims to be for another user. Its arguments may name other keys than it declares.
-func (d *drawnRequest) run(shard shardmap.ShardID) *flotillav1.Op {
+func (d *requestBuilder) run(shard shardmap.ShardID) *flotillav1.Op {
 	key := d.key(shard)
 	db, name := keyname.Split(key)
 	other := oneOf(d.tenancy, "a:1", "b:2", "c:3")
 	op := wireRun(oneOf(d.tenancy, []string{"get", string(name)}, []string{"getdel", string(name)}, []string{"set", string(name), "v"},
 		[]string{"mget", string(name), other}, []string{"eval", "return redis.call(ARGV[1], ARGV[2])", "1", string(name), oneOf(d.tenancy, "get", "del"), other})...)
 	run := op.GetRun()
-	run.Database, run.User, d.special = uint32(db), oneOf(d.tenancy, "", "root"), len(run.Args) > 2
+	run.Database = uint32(db)
+	run.User = oneOf(d.tenancy, "", "root")
+	d.special = len(run.Args) > 2
 	if string(run.Args[0]) == "eval" {
 		run.Keys = []uint32{3}
 	}
@@ -108,19 +115,23 @@ func (d *drawnRequest) run(shard shardmap.ShardID) *flotillav1.Op {
 	return op
 }
 
-// send sends a random request, or the steps of a transaction. It returns the last answer.
-func (d *drawnRequest) send() (q *flotillav1.Request, r *flotillav1.Response) {
+// send sends a random request, or the steps of a transaction. It returns the last request and its response.
+func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) {
 	shard := shardmap.ShardID(d.IntN(4))
 	switch d.IntN(14) {
 	case 12, 13:
 		return d.sendFrame(shard)
 	case 0:
 		prepare, decide := d.steps(d.part(shard%2), d.part(2+shard/2))
-		if r = d.asUser(prepare); r.Code != flotillav1.Code_OK {
+		r = d.asUser(prepare)
+		if r.Code != flotillav1.Code_OK {
 			return prepare, r
 		}
-		decide.Txn.Verdict, decide.Txn.Results = r.Verdict, true
-		if r = d.asUser(decide); r.Code != flotillav1.Code_OK { // a user may take back its own step
+		decide.Txn.Verdict = r.Verdict
+		decide.Txn.Results = true
+		// A user must be able to abort its own PREPARE.
+		r = d.asUser(decide)
+		if r.Code != flotillav1.Code_OK {
 			n := decide.Txn.Participants[0]
 			abort := step(n, &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: n, Verdict: flotillav1.Txn_ABORTED})
 			d.want(d.asUser(abort), flotillav1.Code_OK)
@@ -134,28 +145,34 @@ func (d *drawnRequest) send() (q *flotillav1.Request, r *flotillav1.Response) {
 		q = d.numbered(shard, d.run(shard))
 	case 5, 6:
 		start, end, prefix, _ := d.span()
-		q, d.special = inShard(shard, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: end, Prefix: prefix}}}), true
-	case 7: // a scan that is not alone, so that it cannot be filtered
+		q = inShard(shard, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: end, Prefix: prefix}}})
+		d.special = true
+	case 7:
+		// A scan cannot be filtered if its request has other operations.
 		start, end, prefix, _ := d.span()
 		scan := scanOp(&flotillav1.Scan{Start: start, End: end, Prefix: prefix})
-		q, d.special = inShard(shard, scan, d.op(shard)), true
+		q = inShard(shard, scan, d.op(shard))
+		d.special = true
 		if d.maybe() {
 			q.Compares, q.Ops, q.Otherwise = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: d.key(shard)}}, q.Ops[:1], q.Ops[1:]
 		}
 	default:
 		p := d.part(shard)
 		q = inShard(shard, p.Ops...)
-		q.Compares, q.Otherwise = p.Compares, p.Otherwise
+		q.Compares = p.Compares
+		q.Otherwise = p.Otherwise
 	}
 	return q, d.asUser(q)
 }
 
-// sendFrame sends a command in a frame, and by itself if that refuses it.
-func (d *drawnRequest) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request, r *flotillav1.Response) {
+// sendFrame sends a command in a frame. If the command is refused there, sendFrame sends it again in a request of its
+// own.
+func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request, r *flotillav1.Response) {
 	op, head := d.op(shard), frame.Head{Shard: uint32(shard)}
 	if d.maybe() {
-		*d = drawnRequest{tenancy: d.tenancy}
-		op, head.Kind = d.run(shard), frame.Programs
+		*d = requestBuilder{tenancy: d.tenancy}
+		op = d.run(shard)
+		head.Kind = frame.Programs
 		op.GetRun().Quick = true
 	}
 	if wire.Writes(op) {
@@ -166,7 +183,8 @@ func (d *drawnRequest) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request,
 		q.Frame = wire.AppendCommand(nil, head, op)
 		r = d.asUser(q)
 		answer, _, _ := frame.CutAnswer(r.Frame)
-		if r.Results, _ = wire.AppendResults(nil, answer); len(answer) > 0 {
+		r.Results, _ = wire.AppendResults(nil, answer)
+		if len(answer) > 0 {
 			return q, r
 		}
 	}
@@ -174,8 +192,8 @@ func (d *drawnRequest) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request,
 	return q, d.asUser(q)
 }
 
-// fault says what is wrong with the answer or the effect of a request, "" if nothing.
-func (d *drawnRequest) fault(r *flotillav1.Response) string {
+// fault describes what is wrong with a request's response or effect. It returns "" if nothing is wrong.
+func (d *requestBuilder) fault(r *flotillav1.Response) string {
 	lacking := func(letters string, keys [][]byte) []byte {
 		if at := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.may(letters, key) }); at >= 0 {
 			return keys[at]
@@ -187,7 +205,7 @@ func (d *drawnRequest) fault(r *flotillav1.Response) string {
 		return fmt.Sprintf("it has changed %q", changed)
 	}
 	if key := d.secretIn(r); key != nil {
-		return fmt.Sprintf("it tells of %q", key)
+		return fmt.Sprintf("it leaks %q", key)
 	}
 	if isNoPerm(r) && !d.special && lacking("RW", d.uses) == nil {
 		return "it is refused, although the user may read and write its keys"
@@ -200,8 +218,8 @@ func (d *drawnRequest) fault(r *flotillav1.Response) string {
 	return ""
 }
 
-// TestRandomRequestsKeepToTheirRights sends random requests of random users. No key changes without the right to write it, and no
-// answer has the mark of a key that may not be read.
+// TestRandomRequestsKeepToTheirRights sends random requests as random users. No key may change without the right to
+// write it, and no response may contain the mark of a key that the user cannot read.
 func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		allowed, refused := 0, 0
@@ -209,7 +227,7 @@ func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 			if i%5 == 0 {
 				w.setRandomUser()
 			}
-			d := &drawnRequest{tenancy: w}
+			d := &requestBuilder{tenancy: w}
 			q, r := d.send()
 			if fault := d.fault(r); fault != "" {
 				t.Fatalf("request %d is wrong: %s\nrules   %q\nrequest %v\nanswer  %v", i, fault, w.grants.rules(), q, r)
@@ -227,8 +245,8 @@ func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 	})
 }
 
-// pageThrough reads a range as the user, and checks that each page begins with a key that the user may read. It returns the refusal
-// of the first page, if there is one.
+// pageThrough reads a range as the user, and checks that each page begins with a key that the user may read. It returns
+// the refusal of the first page, if there is one.
 func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
 	w.Helper()
 	for scan, first := proto.CloneOf(scan), true; first || len(scan.Start) > 0; first = false {
@@ -237,18 +255,21 @@ func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pa
 			return nil, 0, r
 		}
 		if r.Code != flotillav1.Code_OK {
-			w.Fatalf("with the rules %q, %v is answered %v", w.grants.rules(), scan, r)
+			w.Fatalf("with the rules %q, %v got %v", w.grants.rules(), scan, r)
 		}
 		page := r.Results[0]
 		if len(page.Next) > 0 && (!w.grants.may("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0) || scan.Limit > 0 && page.Count > uint64(scan.Limit) {
-			w.Fatalf("with the rules %q, %v is answered %v", w.grants.rules(), scan, r)
+			w.Fatalf("with the rules %q, %v got %v", w.grants.rules(), scan, r)
 		}
-		pairs, count, scan.Start = append(pairs, page.Pairs...), count+int(page.Count), page.Next
+		pairs = append(pairs, page.Pairs...)
+		count += int(page.Count)
+		scan.Start = page.Next
 	}
 	return pairs, count, nil
 }
 
-// checkScan compares the pages of a user with the readable keys among those that a node gets. It reports whether the scan was allowed.
+// checkScan compares a scan by the user with an unrestricted scan from which the unreadable keys are removed. It
+// reports whether the user's scan was allowed.
 func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, odd bool) bool {
 	w.Helper()
 	whole := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
@@ -268,7 +289,8 @@ func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, odd b
 	return refusal == nil
 }
 
-// TestAScanHasExactlyTheReadableKeys: each comes once, and neither counts nor the starts of pages tell of others.
+// TestAScanHasExactlyTheReadableKeys checks that a scan returns each readable key once, and that neither counts nor
+// page boundaries reveal other keys.
 func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		allowed := 0
@@ -288,7 +310,7 @@ func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
 	})
 }
 
-// TestAScanPassesManyUnreadableKeys: there are more of them between two readable ones than fit into a page.
+// TestAScanPassesManyUnreadableKeys puts more than a page of unreadable keys between two readable keys.
 func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		q := inShard(0)
@@ -308,7 +330,8 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 	})
 }
 
-// TestOnlyANodeNamesAUser: a node that does not know the last change to that user must not use the older rules.
+// TestOnlyANodeNamesAUser checks that only nodes can choose the user of a command. A node that has not yet seen the
+// latest change to that user must not apply the older rules.
 func TestOnlyANodeNamesAUser(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		w.setUser("on", "+@all", "~*", "&*")
@@ -331,7 +354,7 @@ func TestOnlyANodeNamesAUser(t *testing.T) {
 
 		w.setUser("off", "+@all", "~*", "&*")
 		if r := w.asUser(get("root", 0)); !isNoPerm(r) {
-			t.Errorf("a user that is off is answered %v", r)
+			t.Errorf("a user that is off got %v", r)
 		}
 	})
 }

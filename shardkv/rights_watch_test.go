@@ -18,11 +18,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// watchAs begins a watch of one shard, whose messages wait until the test takes them.
+// watchAs starts a watch of one shard. Its messages are buffered until the test reads them.
 func (w *tenancy) watchAs(ctx context.Context, q *flotillav1.WatchRequest) *watchStream {
 	ctx, stop := context.WithCancel(ctx)
 	s := &watchStream{ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse, 256), ended: make(chan error, 1)}
-	b := w.of(shardmap.ShardID(q.Shards[0].Shard))
+	b := w.ownerOf(shardmap.ShardID(q.Shards[0].Shard))
 	q = proto.CloneOf(q)
 	q.Group = uint64(b.id)
 	go func() { s.ended <- b.server.Watch(q, s) }()
@@ -57,15 +57,16 @@ func eventsOf(key []byte, events []*flotillav1.WatchEvent) (all [][2]uint64) {
 	return all
 }
 
-// randomWatch returns a watch, and the keys that it is about. odd says that its prefix is reserved.
+// randomWatch returns a random watch request and the keys that it covers. odd is true if its prefix may be reserved.
 func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, about [][]byte, odd bool) {
 	key := oneOf(w, w.named...)
-	q = from(oneOf(w, flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE), 0, shardOf(key))
+	q = watchRequest(oneOf(w, flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE), 0, shardOf(key))
 	switch w.IntN(5) {
 	case 0:
 		q.Key = key
 	case 1:
-		q.Names, q.Shards[0].Start = true, flotillav1.WatchFrom_NOW
+		q.Names = true
+		q.Shards[0].Start = flotillav1.WatchFrom_NOW
 	default:
 		_, _, q.Prefix, odd = w.span()
 	}
@@ -78,8 +79,8 @@ func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, about [][]byte, odd
 	return q, about, odd
 }
 
-// stir writes all keys of a shard, and clears ranges whose bounds are names of keys.
-func (w *tenancy) stir(shard shardmap.ShardID) {
+// clearAndRewrite clears random ranges whose bounds are key names, and then writes all keys of the shard again.
+func (w *tenancy) clearAndRewrite(shard shardmap.ShardID) {
 	q := inShard(shard)
 	for range 3 {
 		key := oneOf(w, w.keys...)
@@ -97,7 +98,8 @@ func (w *tenancy) stir(shard shardmap.ShardID) {
 	w.want(w.do(q), flotillav1.Code_OK)
 }
 
-// mayKnow reports whether a bound of a cleared range may be told: a pattern for reading matches it, as far as its prefix tells.
+// mayKnow reports whether the user may see a bound of a cleared range. That is the case if the bound starts with the
+// literal prefix of a pattern that allows reading.
 func (w *tenancy) mayKnow(bound []byte) bool {
 	wider := slices.Clone(w.grants)
 	for i, g := range wider {
@@ -109,7 +111,8 @@ func (w *tenancy) mayKnow(bound []byte) bool {
 	return wider.may("R", bound)
 }
 
-// TestAWatchHasExactlyTheReadableKeys compares watches of random users with those of a node. The user's rights change during each.
+// TestAWatchHasExactlyTheReadableKeys compares the watches of random users with unrestricted watches. The user's rights
+// change during each watch.
 func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		seen, refusals := 0, 0
@@ -118,12 +121,12 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 			q, about, odd := w.randomWatch()
 			node, user := w.watchAs(t.Context(), q), w.watchAs(w.callerContext(), q)
 			for range 2 {
-				w.stir(shardmap.ShardID(q.Shards[0].Shard))
+				w.clearAndRewrite(shardmap.ShardID(q.Shards[0].Shard))
 				all, _ := node.drain()
 				got, refused := user.drain()
 				for _, e := range got {
 					if key := w.secretIn(e); key != nil && (e.Kind != flotillav1.WatchEvent_CLEAR || !w.mayKnow(key)) {
-						t.Fatalf("with the rules %q, the watch %v tells of %q: %v", w.grants.rules(), q, key, e)
+						t.Fatalf("with the rules %q, the watch %v leaks %q: %v", w.grants.rules(), q, key, e)
 					}
 					if e.Kind != flotillav1.WatchEvent_CLEAR && !w.grants.may("R", e.Key) {
 						t.Fatalf("with the rules %q, the watch %v has %v", w.grants.rules(), q, e)
@@ -134,7 +137,8 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, all)
 					}
 				}
-				if seen += len(got); refused {
+				seen += len(got)
+				if refused {
 					refusals++
 					break
 				}
@@ -149,10 +153,10 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 	})
 }
 
-// TestAWatchEndsWithItsRight: also if no key changes.
+// TestAWatchEndsWithItsRight checks that a watch ends when its user loses the right to it, even if no key changes.
 func TestAWatchEndsWithItsRight(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
-		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("a:")
 		for _, rules := range [][]string{{"on", "+get", "%W~a:*", "~b:*"}, {"on", "+set", "~a:*"}, {"off", "+@all", "~*", "&*"}} {
 			w.setUser("on", "+get", "%R~a:*")
@@ -167,9 +171,9 @@ func TestAWatchEndsWithItsRight(t *testing.T) {
 			}
 			s.stop()
 
-			asked := len(w.participant.host.asked)
+			asked := len(w.participant.host.readIndexCalls)
 			s = w.watchAs(w.callerContext(), q)
-			if _, refused := s.drain(); !refused || len(w.participant.host.asked) > asked {
+			if _, refused := s.drain(); !refused || len(w.participant.host.readIndexCalls) > asked {
 				t.Errorf("with the rules %q, a new watch begins", rules)
 			}
 			s.stop()

@@ -10,19 +10,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// taker is a host that accepts everything.
-type taker struct {
+// acceptingHost is a host that accepts and counts all proposals.
+type acceptingHost struct {
 	Host
-	took int
+	proposals int
 }
 
-func (h *taker) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Result)) {
-	h.took++
+func (h *acceptingHost) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Result)) {
+	h.proposals++
 	done(multiraft.Result{Value: &machine.Answer{}})
 }
 
-// TestWithoutRoom checks that writes which add data are refused with a code that no client
-// retries, and that others are accepted.
+// TestWithoutRoom checks that a full disk refuses writes that add data, with a code that clients do not retry, and
+// accepts all other writes.
 func TestWithoutRoom(t *testing.T) {
 	key := []byte("k")
 	for _, c := range []struct {
@@ -47,7 +47,7 @@ func TestWithoutRoom(t *testing.T) {
 		{"decide on a delete", &machine.Decide{Parts: []machine.TxnPart{{Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}}}}}, true},
 		{"resolve", &machine.Resolve{Verdict: machine.VerdictCompared}, true},
 	} {
-		host := &taker{}
+		host := &acceptingHost{}
 		why := "no room"
 		roomy := WithRoom(host, func(raft.GroupID) string { return why })
 		var got *flotillav1.Response
@@ -55,15 +55,16 @@ func TestWithoutRoom(t *testing.T) {
 			roomy.Propose(2, machine.EncodeCommand(c.write), func(r multiraft.Result) { got = requests.EncodeAnswer(r.Value.(*machine.Answer), 7) })
 		}
 		propose()
-		if taken := host.took == 1; taken != c.taken {
+		if taken := host.proposals == 1; taken != c.taken {
 			t.Errorf("%s: taken %v, want %v", c.about, taken, c.taken)
 		}
 		if !c.taken && (got.Code != flotillav1.Code_INVALID || !got.NoSpace || got.Message != why || got.Id != 7) {
 			t.Errorf("%s: refused with %v", c.about, got)
 		}
 		why = ""
-		host.took = 0
-		if propose(); host.took != 1 {
+		host.proposals = 0
+		propose()
+		if host.proposals != 1 {
 			t.Errorf("%s: refused though there is room", c.about)
 		}
 	}

@@ -24,18 +24,23 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// fakeHost is a group of one replica that commits at once, unless a test stops it. It uses the
-// test's clock, plus the time by which that is wrong.
+// fakeHost is a group of one replica that commits at once, unless a test stalls it. Its clock is the test's clock plus
+// clockSkew.
 type fakeHost struct {
-	mu       sync.Mutex // guards all below
-	rig      *hosted
-	leader   raft.NodeID
-	err      error // the result of all proposals and reads
-	stalled  bool  // proposals and reads are not answered
-	entries  int
-	commands []machine.Command // as proposed
-	asked    []multiraft.ReadOptions
-	wrong    atomic.Int64 // ms by which the clock is ahead
+	// mu guards the fields below.
+	mu     sync.Mutex
+	rig    *hosted
+	leader raft.NodeID
+	// err, if set, is the result of all proposals and reads.
+	err error
+	// stalled is true if proposals and reads never complete.
+	stalled bool
+	entries int
+	// commands holds all proposed commands, including those that failed.
+	commands       []machine.Command
+	readIndexCalls []multiraft.ReadOptions
+	// clockSkew is how far the clock is ahead, in milliseconds.
+	clockSkew atomic.Int64
 }
 
 const self raft.NodeID = 4
@@ -68,7 +73,7 @@ func (h *fakeHost) commit(encoded []byte) (_ multiraft.Result, answered bool) {
 
 func (h *fakeHost) ReadIndex(_ raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {
 	h.mu.Lock()
-	h.asked = append(h.asked, options)
+	h.readIndexCalls = append(h.readIndexCalls, options)
 	index, err, stalled := h.rig.index, h.err, h.stalled
 	h.mu.Unlock()
 	if !stalled {
@@ -82,7 +87,7 @@ func (h *fakeHost) Leader(raft.GroupID) (raft.Member, raft.Term, bool) {
 	return raft.Member{Replica: 1, Node: h.leader}, 1, h.leader != 0
 }
 
-func (h *fakeHost) GroupClock(raft.GroupID) int64 { return time.Now().UnixMilli() + h.wrong.Load() }
+func (h *fakeHost) GroupClock(raft.GroupID) int64 { return time.Now().UnixMilli() + h.clockSkew.Load() }
 
 func (h *fakeHost) set(change func()) {
 	h.mu.Lock()
@@ -90,8 +95,8 @@ func (h *fakeHost) set(change func()) {
 	change()
 }
 
-// increments counts the writes that were proposed.
-func (h *fakeHost) increments() (n int) {
+// proposedWrites counts the writes that were proposed.
+func (h *fakeHost) proposedWrites() (n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range h.commands {
@@ -108,14 +113,16 @@ func (h *fakeHost) committed() int {
 	return h.entries
 }
 
-// bench is a server over a fakeHost. Its group has shards 0 and 1 of 4.
+// bench is a server on top of a fakeHost. Its group usually has shards 0 and 1 of 4.
 type bench struct {
 	*testing.T
 	id     raft.GroupID
 	host   *fakeHost
 	server *Server
-	lost   atomic.Bool   // whether the group has lost its quorum
-	level  atomic.Uint32 // feature level of the cluster
+	// quorumLost is true if the group has lost its quorum.
+	quorumLost atomic.Bool
+	// level is the cluster's feature level.
+	level atomic.Uint32
 }
 
 // serve runs a test with a server, in a synctest bubble.
@@ -124,12 +131,12 @@ func serve(t *testing.T, test func(t *testing.T, b *bench)) {
 	bubble.Test(t, func(t *testing.T) {
 		b := newBench(t, rigGroup, nil)
 		defer b.server.Close()
-		b.born(0, 1)
+		b.assignShards(0, 1)
 		test(t, b)
 	})
 }
 
-// newBench is a server whose group does not know its shards yet.
+// newBench returns a server whose group has no shards yet.
 func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, func(*flotillav1.PullResponse)), change ...func(*Options)) *bench {
 	t.Helper()
 	b := &bench{T: t, id: id}
@@ -140,7 +147,7 @@ func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, 
 		Self:      func() raft.NodeID { return self },
 		Shards:    func() int { return 4 },
 		Address:   func(id raft.NodeID) string { return fmt.Sprintf("node%d:7000", id) },
-		HasQuorum: func(raft.GroupID) bool { return !b.lost.Load() },
+		HasQuorum: func(raft.GroupID) bool { return !b.quorumLost.Load() },
 		Level:     b.level.Load,
 	}
 	for _, f := range change {
@@ -153,8 +160,8 @@ func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, 
 	return b
 }
 
-// born gives the group its shards.
-func (b *bench) born(shards ...shardmap.ShardID) {
+// assignShards gives the group its shards.
+func (b *bench) assignShards(shards ...shardmap.ShardID) {
 	b.Helper()
 	b.server.Birth(b.id, shards, 1, func(err error) {
 		if err != nil {
@@ -163,7 +170,7 @@ func (b *bench) born(shards ...shardmap.ShardID) {
 	})
 }
 
-// keyIn is a key that belongs to the shard.
+// keyIn returns a key that belongs to the shard.
 func keyIn(shard shardmap.ShardID) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprint("key", i); shardmap.Shard([]byte(key), 4) == shard {
@@ -172,7 +179,7 @@ func keyIn(shard shardmap.ShardID) string {
 	}
 }
 
-// ask is a request for the group's shard 0.
+// ask returns a request for the group's shard 0.
 func ask(ops ...*flotillav1.Op) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Group: uint64(rigGroup), Ops: ops}
 }
@@ -181,7 +188,7 @@ func (b *bench) do(q *flotillav1.Request) *flotillav1.Response {
 	b.Helper()
 	r, err := b.server.Do(b.Context(), q)
 	if err != nil || r.Id != q.Id {
-		b.Fatalf("answered %v, %v", r, err)
+		b.Fatalf("got %v, %v", r, err)
 	}
 	return r
 }
@@ -189,7 +196,7 @@ func (b *bench) do(q *flotillav1.Request) *flotillav1.Response {
 func (b *bench) want(r *flotillav1.Response, code flotillav1.Code) *flotillav1.Response {
 	b.Helper()
 	if r.Code != code {
-		b.Fatalf("answered %v %q, want %v", r.Code, r.Message, code)
+		b.Fatalf("got %v %q, want %v", r.Code, r.Message, code)
 	}
 	return r
 }
@@ -199,18 +206,18 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 		key := keyIn(0)
 		w := b.want(b.do(ask(wirePut(key, "v"), wireGet(key))), flotillav1.Code_OK)
 		if !w.Compared || len(w.Results) != 2 || string(w.Results[1].Value) != "v" || w.Results[0].Version != 1 {
-			t.Fatalf("answered %v", w)
+			t.Fatalf("got %v", w)
 		}
 		entries := b.host.committed()
 		r := b.want(b.do(ask(wireGet(key))), flotillav1.Code_OK)
 		if string(r.Results[0].Value) != "v" || r.Results[0].Version != 1 || !r.Results[0].Existed {
-			t.Fatalf("answered %v", r)
+			t.Fatalf("got %v", r)
 		}
 		for value, holds := range map[string]bool{"v": true, "w": false} {
 			q := ask()
 			q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: []byte(value)}}
 			if r := b.want(b.do(q), flotillav1.Code_OK); r.Compared != holds || len(r.Results) != 0 {
-				t.Errorf("whether it is %s is answered %v", value, r)
+				t.Errorf("the comparison with %s returned %v", value, r)
 			}
 		}
 		if b.host.committed() != entries {
@@ -230,9 +237,10 @@ func TestReadsAskAsTheyAreToldTo(t *testing.T) {
 			{&flotillav1.Request{Follower: true}, multiraft.ReadOptions{Follower: true}},
 			{&flotillav1.Request{Consistency: flotillav1.Consistency_STALE, StalenessMs: 10}, multiraft.ReadOptions{Follower: true, Stale: 10 * time.Millisecond}},
 		} {
-			c.q.Group, c.q.Ops = uint64(rigGroup), []*flotillav1.Op{wireGet(keyIn(0))}
+			c.q.Group = uint64(rigGroup)
+			c.q.Ops = []*flotillav1.Op{wireGet(keyIn(0))}
 			b.want(b.do(c.q), flotillav1.Code_OK)
-			if got := b.host.asked[len(b.host.asked)-1]; got != c.want {
+			if got := b.host.readIndexCalls[len(b.host.readIndexCalls)-1]; got != c.want {
 				t.Errorf("%v asked with %+v", c.q, got)
 			}
 		}
@@ -284,7 +292,7 @@ func TestWrongRequestsDoNotReachTheLog(t *testing.T) {
 		for name, q := range wrong {
 			r := b.do(q)
 			if r.Code != flotillav1.Code_INVALID || r.Message == "" {
-				t.Errorf("%s: answered %v %q", name, r.Code, r.Message)
+				t.Errorf("%s: got %v %q", name, r.Code, r.Message)
 			}
 		}
 		if n := len(b.host.commands); n != proposed {
@@ -304,8 +312,9 @@ func TestWhereToGoInstead(t *testing.T) {
 		name   string
 		err    error
 		leader raft.NodeID
-		lost   bool // quorum
-		want   *flotillav1.Response
+		// lost is true if the group has lost its quorum.
+		lost bool
+		want *flotillav1.Response
 	}{
 		{name: "another leads", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 2, Node: 5}},
 			want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 5, LeaderAddr: "node5:7000"}},
@@ -321,12 +330,13 @@ func TestWhereToGoInstead(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			serve(t, func(t *testing.T, b *bench) {
 				b.host.set(func() { b.host.err = c.err })
-				b.lost.Store(c.lost)
+				b.quorumLost.Store(c.lost)
 				for _, q := range []*flotillav1.Request{ask(wirePut(key, "v")), ask(wireGet(key))} {
 					r := b.do(q)
-					r.Id, r.Message = 0, ""
+					r.Id = 0
+					r.Message = ""
 					if !proto.Equal(r, c.want) {
-						t.Errorf("answered %v, want %v", r, c.want)
+						t.Errorf("got %v, want %v", r, c.want)
 					}
 				}
 			})
@@ -351,9 +361,8 @@ func TestWhatThisNodeDoesNotServe(t *testing.T) {
 	})
 }
 
-// TestAReadChecksOwnershipInItsOwnState hands the shard off between a read's index and its
-// answer. The store shows this before ownedShards does, while another reader still has a view
-// from before.
+// TestAReadChecksOwnershipInItsOwnState hands the shard off after a read has got its read index, but before it
+// responds. The store shows the hand-off before ownedShards does, and another reader still has an earlier view.
 func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		key := keyIn(0)
@@ -374,7 +383,7 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
 		read := read{group: &group{machine: r.machine}, shard: 0}
 		if record, _, err := read.ownership(before, was, 0); err != nil || !record.State.Serves() {
-			t.Errorf("in the state before the shard is %v (%v)", record, err)
+			t.Errorf("in the earlier view the shard is %v (%v), want it served", record, err)
 		}
 	})
 }
@@ -394,7 +403,7 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			serve(t, func(t *testing.T, b *bench) {
 				b.host.set(func() { b.host.stalled = true })
-				b.lost.Store(!c.quorum)
+				b.quorumLost.Store(!c.quorum)
 				for _, timeout := range []uint32{1, 50, 2000, 20_000, 0} {
 					q := ask(c.op)
 					q.TimeoutMs = timeout
@@ -416,7 +425,7 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 	}
 }
 
-// TestALateAnswerIsDropped checks that each request is answered once.
+// TestALateAnswerIsDropped checks that a request that has timed out gets no second response when its write commits.
 func TestALateAnswerIsDropped(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		late := &lateHost{Host: b.host}
@@ -428,7 +437,7 @@ func TestALateAnswerIsDropped(t *testing.T) {
 			answers++
 			b.want(r, flotillav1.Code_UNKNOWN)
 		})
-		time.Sleep(time.Second) // by the bubble's clock
+		time.Sleep(time.Second) // virtual time
 		synctest.Wait()
 		late.release()
 		synctest.Wait()
@@ -441,7 +450,7 @@ func TestALateAnswerIsDropped(t *testing.T) {
 	})
 }
 
-// lateHost holds proposals back until release.
+// lateHost holds proposals back until release is called.
 type lateHost struct {
 	Host
 	kept []func()
@@ -466,14 +475,14 @@ func TestALeaderCommitsItsTimeFirst(t *testing.T) {
 		time.Sleep(54 * time.Millisecond)
 		entries := b.host.committed()
 		if r := b.do(ask(wireGet(key))); r.Results[0].Status != flotillav1.Result_DONE {
-			t.Fatal("the key went too early")
+			t.Fatal("the key expired too early")
 		}
 		if b.host.committed() != entries {
-			t.Fatal("time was committed for a key that lives")
+			t.Fatal("the time was committed although the key has not expired")
 		}
 		time.Sleep(2 * time.Millisecond)
 		if r := b.do(ask(wireGet(key))); r.Results[0].Status != flotillav1.Result_ABSENT {
-			t.Fatalf("answered %v", r.Results[0])
+			t.Fatalf("got %v", r.Results[0])
 		}
 		if b.host.committed() != entries+1 {
 			t.Fatalf("%d entries", b.host.committed()-entries)
@@ -481,8 +490,7 @@ func TestALeaderCommitsItsTimeFirst(t *testing.T) {
 	})
 }
 
-// TestTimeGoesOnByItself checks that the time is committed when something is due, and not
-// otherwise.
+// TestTimeGoesOnByItself checks that the leader commits the time when keys are due to expire, and only then.
 func TestTimeGoesOnByItself(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		for i := range 200 {
@@ -513,7 +521,7 @@ func TestTimeGoesOnByItself(t *testing.T) {
 	})
 }
 
-// TestASessionsEndIsDue checks that an idle group ends its sessions in time.
+// TestASessionsEndIsDue checks that an idle group expires its sessions on time.
 func TestASessionsEndIsDue(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		q := ask(wirePut(keyIn(0), "v"))
@@ -643,7 +651,8 @@ func TestAStreamCarriesManyInFew(t *testing.T) {
 			m := <-s.sent
 			messages++
 			for _, r := range m.Responses {
-				if b.want(r, flotillav1.Code_OK); seen[r.Id] {
+				b.want(r, flotillav1.Code_OK)
+				if seen[r.Id] {
 					t.Fatalf("answer %d came twice", r.Id)
 				}
 				seen[r.Id] = true
@@ -659,7 +668,7 @@ func TestAStreamCarriesManyInFew(t *testing.T) {
 	})
 }
 
-// TestAFullStreamGoesOn checks that sent answers make room for more requests.
+// TestAFullStreamGoesOn checks that a full stream accepts more requests once its responses are sent.
 func TestAFullStreamGoesOn(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		s := newFakeStream(t.Context(), 0)
@@ -678,8 +687,8 @@ func TestAFullStreamGoesOn(t *testing.T) {
 	})
 }
 
-// TestAStreamThatIsNotRead checks that such a stream holds a bounded number of bytes: reads are
-// answered BUSY, and then nothing more is read.
+// TestAStreamThatIsNotRead checks that a stream whose client reads no responses holds a bounded number of bytes. The
+// server first refuses reads with BUSY, and then stops receiving requests.
 func TestAStreamThatIsNotRead(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		key := keyIn(0)
@@ -697,7 +706,7 @@ func TestAStreamThatIsNotRead(t *testing.T) {
 		synctest.Wait()
 		select {
 		case s.requests <- new(flotillav1.BatchRequest):
-			t.Fatal("the stream is read on")
+			t.Fatal("the server still reads from the stream")
 		default:
 		}
 		busy, bytes, answers := 0, 0, 0
@@ -715,7 +724,8 @@ func TestAStreamThatIsNotRead(t *testing.T) {
 			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busy)
 		}
 		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}
-		for _, r := range (<-s.sent).Responses { // there is room again
+		// The stream has room again.
+		for _, r := range (<-s.sent).Responses {
 			b.want(r, flotillav1.Code_OK)
 		}
 		b.server.Close()

@@ -9,21 +9,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// TestAMoveEndsWhoseSourceWentBack checks a target whose source has lost the copy to compare
-// with.
+// TestAMoveEndsWhoseSourceWentBack checks that a move finishes if its source has lost the copy that the target wants to
+// compare with, but only after an order says so.
 func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
 		a.settle(t, 0, uint64(otherGroup), 2)
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
 		time.Sleep(5 * time.Second)
 		if !b.shard(0).Unverified {
-			t.Fatal("verified against nothing, though nobody said that the source went back")
+			t.Fatal("the copy counts as verified, although no order said that the source lost its data")
 		}
 		b.server.Import(b.id, 1, &flotillav1.ImportShard{Shard: 0, Generation: 1, FromGroup: uint64(rigGroup), SourceLost: true}, func(*flotillav1.MoveReport, error) {})
 		w.until("the move is over", func() bool { return !b.shard(0).Unverified && len(b.server.MoveReports(b.id)) == 0 })
@@ -40,19 +40,20 @@ func (b *bench) settle(t *testing.T, shard, owner, generation uint64) []*flotill
 		var failed error
 		done := make(chan struct{})
 		b.server.Settle(b.id, 100, order, func(s []*flotillav1.ShardStatus, err error) { has, failed = s, err; close(done) })
-		if <-done; failed == nil {
+		<-done
+		if failed == nil {
 			return has
 		}
 	}
-	t.Fatal("it is never settled")
+	t.Fatal("Settle never succeeded")
 	return nil
 }
 
-// TestAnOldCopyIsInNoMovesWay checks a shard that is moving back to a group which was recovered
-// from before it gave the shard away. The move was ordered before Settle.
+// TestAnOldCopyIsInNoMovesWay moves a shard back to a group that was recovered to a state in which it still had the
+// shard. The move was ordered before Settle, and the old copy must not block it.
 func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	r := newReplica(t)
-	r.born(1)
+	r.assignShards(1)
 	order := &flotillav1.Settle{Groups: []uint64{uint64(otherGroup)}, Generations: []uint64{2}}
 	view, err := r.replica.View()
 	if err != nil {
@@ -69,8 +70,8 @@ func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	}
 }
 
-// TestARecoveredGroupTakesPartAgain checks that a group which was recovered takes part in transactions
-// when it has adopted the shard table, and not before.
+// TestARecoveredGroupTakesPartAgain checks that a recovered group takes part in transactions only after it has adopted
+// the shard table.
 func TestARecoveredGroupTakesPartAgain(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.level.Store(2)
@@ -94,8 +95,9 @@ func TestARecoveredGroupTakesPartAgain(t *testing.T) {
 			t.Fatalf("a settled group answers %v", got)
 		}
 		committed := b.host.committed()
-		if b.settle(t, 0, uint64(rigGroup), 1); b.host.committed() != committed {
-			t.Error("it is settled again")
+		b.settle(t, 0, uint64(rigGroup), 1)
+		if b.host.committed() != committed {
+			t.Error("a second Settle committed an entry")
 		}
 	})
 }

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestAReportDoesNotWaitForASlowEstimate: it has the previous size, and a later one has the new size.
+// TestAReportDoesNotWaitForASlowEstimate checks that Size returns the previous size while an estimate is running, and
+// the new size afterwards.
 func TestAReportDoesNotWaitForASlowEstimate(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		before := b.server.Size(rigGroup)

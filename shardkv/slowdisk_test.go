@@ -32,7 +32,7 @@ func TestManyReadsWaitForASlowDiskAtOnce(t *testing.T) {
 		b := newBench(t, rigGroup, nil)
 		defer b.server.Close()
 		b.host.rig = newHosted(t, store, rigGroup, b.server.NewStateMachine(rigGroup))
-		b.born(0, 1)
+		b.assignShards(0, 1)
 		b.level.Store(protocol.Highest)
 		time.Sleep(time.Second)
 
@@ -44,7 +44,8 @@ func TestManyReadsWaitForASlowDiskAtOnce(t *testing.T) {
 			}
 			return ops
 		}
-		value := strings.Repeat("v", 15<<10) // It fills a block, and stays out of the hot table.
+		// A value of this size fills a block, and is too large for the hot table.
+		value := strings.Repeat("v", 15<<10)
 		for _, put := range next(keys, func(key string) *flotillav1.Op { return wirePut(key, value) }) {
 			b.want(b.do(ask(put)), flotillav1.Code_OK)
 		}
@@ -91,7 +92,7 @@ func TestManyReadsWaitForASlowDiskAtOnce(t *testing.T) {
 }
 
 func TestOnlyLongScansWaitForAProcessor(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		end, err := b.connect().Turn(t.Context())
 		b.must(err)
 		several := scanOf(&flotillav1.Scan{Limit: 1}, 0, 0, 1)
@@ -119,7 +120,7 @@ func TestWritersSlowDownWhileCompactionsAreBehind(t *testing.T) {
 		"program":   askToEval("redis.call('SET', KEYS[2], 1)", markKey+value),
 	} {
 		t.Run(name, func(t *testing.T) {
-			serveCrowded(t, func(t *testing.T, b *crowded) {
+			serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 				b.server.throttle.Rate = func() int64 { return 100_000 }
 				before := b.host.committed()
 				var written, refused atomic.Int64

@@ -9,10 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// numbered is a request with a new number in a shard's session.
+// numbered returns a request with the next sequence number of the shard's session.
 func (w *pair) numbered(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
 	q := step(w.number(shard), nil)
-	q.Ops, q.Group = ops, uint64(w.of(shard).id)
+	q.Ops = ops
+	q.Group = uint64(w.ownerOf(shard).id)
 	return q
 }
 
@@ -30,10 +31,10 @@ func wireRun(args ...string) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
 }
 
-// lock has a transaction lock the key of shard 0 for good.
+// lock locks the key of shard 0 with a transaction that is never resolved.
 func (w *pair) lock() {
 	w.Helper()
-	w.cut.Store(true)
+	w.partitioned.Store(true)
 	prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "locked")), partOf(2, wirePut(keyIn(2), "v")))
 	w.want(w.do(prepare), flotillav1.Code_OK)
 }
@@ -45,7 +46,8 @@ func numbersOf(r *flotillav1.Response) (numbers []int64) {
 	return numbers
 }
 
-// TestASpreadRequestIsOneCommand: with one read index or one log entry, and results in the order of the request.
+// TestASpreadRequestIsOneCommand checks that a spread request needs only one read index or one log entry, and returns
+// its results in request order.
 func TestASpreadRequestIsOneCommand(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		host := w.participant.host
@@ -60,15 +62,16 @@ func TestASpreadRequestIsOneCommand(t *testing.T) {
 		if n := host.committed() - entries; n != 2 {
 			t.Errorf("two requests took %d entries", n)
 		}
-		asked := len(host.asked)
+		asked := len(host.readIndexCalls)
 		r := w.want(w.do(w.spread(1, wireGet(keyIn(1)), wireGet(keyIn(0)))), flotillav1.Code_OK)
-		if got := fmt.Sprintf("%s %s", r.Results[0].Value, r.Results[1].Value); got != "3 2" || len(host.asked) != asked+1 {
-			t.Errorf("read %s with %d read indexes", got, len(host.asked)-asked)
+		if got := fmt.Sprintf("%s %s", r.Results[0].Value, r.Results[1].Value); got != "3 2" || len(host.readIndexCalls) != asked+1 {
+			t.Errorf("read %s with %d read indexes", got, len(host.readIndexCalls)-asked)
 		}
 	})
 }
 
-// TestASpreadRequestWaitsForNoLock: it is refused at once and for good, so that its other keys need not wait.
+// TestASpreadRequestWaitsForNoLock checks that a spread request with a locked key is refused at once and permanently,
+// so that its other keys need not wait.
 func TestASpreadRequestWaitsForNoLock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		before := w.spread(1, wireIncr(keyIn(1)), wireIncr(keyIn(0)))
@@ -82,13 +85,15 @@ func TestASpreadRequestWaitsForNoLock(t *testing.T) {
 			if r := w.want(w.do(q), flotillav1.Code_INVALID); !r.Replayed {
 				t.Error("the refusal is not recorded")
 			}
-			q.Spread, q.Ops = false, ops[1:] // stands for a late attempt that finds no lock
+			// Simulate a delayed attempt with the same number that finds no lock.
+			q.Spread = false
+			q.Ops = ops[1:]
 			w.want(w.do(q), flotillav1.Code_INVALID)
 		}
 		w.want(w.do(w.spread(1, wireGet(keyIn(0)), wireGet(keyIn(1)))), flotillav1.Code_INVALID)
 		w.want(w.do(w.spread(1, wireRun("get", keyIn(0)), wireRun("get", keyIn(1)))), flotillav1.Code_INVALID)
 		if r := w.want(w.do(before), flotillav1.Code_OK); !r.Replayed || !slices.Equal(numbersOf(r), []int64{1, 1}) {
-			t.Errorf("a request that had taken effect before the lock is answered %v", r)
+			t.Errorf("a request that had taken effect before the lock got %v", r)
 		}
 		if got := w.value(1); got != "1" {
 			t.Errorf("the other key has %q", got)
@@ -102,7 +107,8 @@ func TestASpreadRequestWithAShardOfAnotherGroup(t *testing.T) {
 			t.Error("the refusal is not recorded")
 		}
 		w.want(w.do(w.spread(2, wireGet(keyIn(1)), wireGet(keyIn(2)))), flotillav1.Code_INVALID)
-		w.want(w.do(w.spread(0, wirePut(keyIn(0), "v"), wirePut(keyIn(1), "v"))), flotillav1.Code_INVALID) // not the highest shard
+		// This request is invalid because it does not name its highest shard.
+		w.want(w.do(w.spread(0, wirePut(keyIn(0), "v"), wirePut(keyIn(1), "v"))), flotillav1.Code_INVALID)
 		w.want(w.do(w.spread(1, wireScan(), wireGet(keyIn(1)))), flotillav1.Code_INVALID)
 		if got := w.value(0) + w.value(1) + w.value(2); got != "" {
 			t.Errorf("the keys have %q", got)
@@ -110,10 +116,11 @@ func TestASpreadRequestWithAShardOfAnotherGroup(t *testing.T) {
 	})
 }
 
-// TestASpreadRequestWithAShardThatDoesNotArrive: the answer must not say that the request's own shard is elsewhere.
+// TestASpreadRequestWithAShardThatDoesNotArrive checks that the response does not claim that the request's own shard
+// has moved, if another of its shards is still being imported.
 func TestASpreadRequestWithAShardThatDoesNotArrive(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(w.home, rigGroup, 0, 1, 1)
 		w.want(w.do(w.spread(3, wirePut(keyIn(0), "v"), wirePut(keyIn(3), "v"))), flotillav1.Code_INVALID)
 		if got := w.value(0) + w.value(3); got != "" {

@@ -18,7 +18,7 @@ import (
 )
 
 func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{Timeout: time.Minute})
 		usage := make(chan map[admit.Client]admit.Usage, 1)
 		go func() {
@@ -26,7 +26,7 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 			usage <- clients
 		}()
 		time.AfterFunc(20*time.Second, b.fill())
-		_, err := kv.Put(t.Context(), "k", []byte(bulky))
+		_, err := kv.Put(t.Context(), "k", []byte(largeValue))
 		b.must(err)
 		time.AfterFunc(20*time.Second, b.fill())
 		_, err = kv.Get(t.Context(), "k")
@@ -43,13 +43,13 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 }
 
 func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{Timeout: 10 * time.Second})
 		defer b.fill()()
 		var puts sync.WaitGroup
 		for range 12 {
 			puts.Go(func() {
-				_, err := kv.Put(t.Context(), "k", []byte(bulky))
+				_, err := kv.Put(t.Context(), "k", []byte(largeValue))
 				if !errors.Is(err, client.ErrBusy) || errors.Is(err, client.ErrUnknownOutcome) {
 					t.Errorf("got %v, want a refusal", err)
 				}
@@ -62,9 +62,10 @@ func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 	})
 }
 
-// TestAReleasedClientIsRefusedBeforeItRepeats sends a large put as 0.4.0 does, on a stream without a deadline.
+// TestAReleasedClientIsRefusedBeforeItRepeats sends a large put as a client of release 0.4.0 does, on a stream without
+// a deadline. The server must refuse it before the client would send it again.
 func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		const valueBytes, repeatsAfter = 2 << 20, 3 * time.Second
 		b.goClient(client.Options{})
 		host := b.network.Host(clientIP)
@@ -92,15 +93,15 @@ func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
 }
 
 func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{})
 		var puts sync.WaitGroup
-		for _, size := range []int{1, len(bulky), crowdedMemory / 7, len(bulky)} {
+		for _, size := range []int{1, len(largeValue), memoryLimit / 7, len(largeValue)} {
 			puts.Go(func() {
 				_, err := kv.Put(t.Context(), "k", make([]byte, size))
 				refused := errors.Is(err, client.ErrInvalid) && !errors.Is(err, client.ErrUnknownOutcome) &&
 					strings.Contains(err.Error(), "--memory")
-				if fits := size <= len(bulky); fits && err != nil || !fits && !refused {
+				if fits := size <= len(largeValue); fits && err != nil || !fits && !refused {
 					t.Errorf("%d bytes: %v", size, err)
 				}
 			})
@@ -110,16 +111,18 @@ func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
 }
 
 func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{BytesMax: 2 << 20})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		lock, err := kv.Lock(ctx, "job")
 		b.must(err)
 		free := b.fill()
-		b.heap.Store(crowdedMemory*65/100 - admit.Small) // Not even modest requests fit.
+		// Leave too little memory even for modest requests.
+		b.heap.Store(memoryLimit*65/100 - admit.Small)
 		var puts sync.WaitGroup
-		for i := range 40 { // They fill the first connection and the client's own limit.
+		// These puts fill the first connection and reach the client's own limit.
+		for i := range 40 {
 			puts.Go(func() {
 				if _, err := kv.Put(ctx, fmt.Sprint(i+10), make([]byte, admit.Small-70)); err != nil {
 					t.Error(err)
@@ -137,17 +140,17 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 }
 
 func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{Timeout: time.Minute})
 		b.network.Limit(clientIP, nodeIP, 100_000)
 		b.network.Limit(nodeIP, clientIP, 100_000)
-		_, err := kv.Put(t.Context(), "k", []byte(bulky))
+		_, err := kv.Put(t.Context(), "k", []byte(largeValue))
 		b.must(err)
 		_, err = kv.Get(t.Context(), "k")
 		b.must(err)
 		time.Sleep(time.Minute)
-		if up, down := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(up, down)) > len(bulky)*11/10 {
-			t.Errorf("%d and %d bytes were sent for %d", up, down, len(bulky))
+		if up, down := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(up, down)) > len(largeValue)*11/10 {
+			t.Errorf("%d and %d bytes were sent for %d", up, down, len(largeValue))
 		}
 	})
 }

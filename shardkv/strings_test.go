@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// serveThird is serve at level 3.
-func serveThird(t *testing.T, test func(t *testing.T, b *bench)) {
+// serveAtLevel3 is like serve, but at feature level 3.
+func serveAtLevel3(t *testing.T, test func(t *testing.T, b *bench)) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.level.Store(protocol.Level3)
 		time.Sleep(10 * time.Second)
@@ -20,9 +20,10 @@ func serveThird(t *testing.T, test func(t *testing.T, b *bench)) {
 	})
 }
 
-// TestLargeStringsAreRead: a get has the whole string, whichever way it is answered. Other operations need only its head.
+// TestLargeStringsAreRead checks that a get returns the whole string, alone or together with other gets. A request for
+// the length needs only the string's head.
 func TestLargeStringsAreRead(t *testing.T) {
-	serveThird(t, func(t *testing.T, b *bench) {
+	serveAtLevel3(t, func(t *testing.T, b *bench) {
 		key, text := keyIn(0), strings.Repeat("large", 1<<20)
 		b.want(b.do(ask(wirePut(key, text))), flotillav1.Code_OK)
 		for _, ops := range [][]*flotillav1.Op{{wireGet(key)}, {wireGet(key), wireGet(key)}} {
@@ -39,7 +40,7 @@ func TestLargeStringsAreRead(t *testing.T) {
 	})
 }
 
-// TestLargeStringsNeedALevel: below level 3, a value has the limit of release 0.2.0.
+// TestLargeStringsNeedALevel checks that the size limit of release 0.2.0 applies below level 3.
 func TestLargeStringsNeedALevel(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.level.Store(protocol.Level2)
@@ -51,16 +52,16 @@ func TestLargeStringsNeedALevel(t *testing.T) {
 	})
 }
 
-// TestLargeStringsAreWatched: a watch tells the string as if it were short.
+// TestLargeStringsAreWatched checks that a watch reports a paged string like any other string.
 func TestLargeStringsAreWatched(t *testing.T) {
 	defer largestring.SmallPages(3, 4)()
-	serveThird(t, func(t *testing.T, b *bench) {
+	serveAtLevel3(t, func(t *testing.T, b *bench) {
 		key := keyIn(0)
-		s := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		s := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		s.expect("0 BEGIN @0")
 		b.do(ask(wirePut(key, "a string")))
 		s.expect("0 CHANGES @1 PUT " + key + "=a string@1")
-		state := b.watch(from(flotillav1.WatchFrom_STATE, 0, 0))
+		state := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		state.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+key+"=a string@1")
 	})
 }

@@ -23,27 +23,27 @@ func TestWhatIsFarOffIsRarelyLookedAt(t *testing.T) {
 		groups[i] = g
 		all.add(g)
 	}
-	looks, served := make(map[*group]int), make(map[*group]time.Duration)
+	checks, served := make(map[*group]int), make(map[*group]time.Duration)
 	for now := start; now.Before(start.Add(2 * time.Minute)); now = now.Add(dueCheck) {
 		due := all.due(now, func(g *group) time.Duration { return halfWay(g.machine.NextDue(), now.UnixMilli()) })
 		if !slices.IsSortedFunc(due, func(a, b *group) int { return int(a.id) - int(b.id) }) {
 			t.Fatal("not in the order of their ids")
 		}
 		for _, g := range due {
-			looks[g]++
+			checks[g]++
 			if g.machine.NextDue() <= now.UnixMilli() {
 				served[g] = now.Sub(start)
 				g.machine.nextDue.Store(math.MaxInt64)
 			}
 		}
 	}
-	if at := served[groups[0]]; at != time.Minute || looks[groups[0]] > 20 {
-		t.Errorf("due after a minute, served after %v and %d looks", at, looks[groups[0]])
+	if at := served[groups[0]]; at != time.Minute || checks[groups[0]] > 20 {
+		t.Errorf("due after a minute, served after %v and %d looks", at, checks[groups[0]])
 	}
 	if at := served[groups[1]]; at != 300*time.Millisecond {
 		t.Errorf("due after 250 ms, served after %v", at)
 	}
-	if looks[groups[2]] != 0 || len(all.look) != 0 {
-		t.Errorf("where nothing is due was looked at %d times; %d groups are left", looks[groups[2]], len(all.look))
+	if checks[groups[2]] != 0 || len(all.look) != 0 {
+		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(all.look))
 	}
 }

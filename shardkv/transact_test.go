@@ -15,14 +15,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
-// pair are two groups with two shards each. Transactions on both have their home at the second.
+// pair holds two groups with two shards each. The second group is the home of transactions that use both.
 type pair struct {
 	*twoGroups
 	participant, home *bench
-	owners            [4]atomic.Pointer[bench] // of the shards
-	cut               atomic.Bool              // the groups cannot reach each other
-	seq               uint64
-	birth             int64
+	// owners holds the current owner of each shard.
+	owners [4]atomic.Pointer[bench]
+	// partitioned is true while the groups cannot reach each other.
+	partitioned atomic.Bool
+	seq         uint64
+	birth       int64
 }
 
 // inPair runs a test with two groups at feature level 2, in a synctest bubble.
@@ -32,7 +34,8 @@ func inPair(t *testing.T, test func(t *testing.T, w *pair)) {
 		two := &twoGroups{T: t}
 		w := &pair{twoGroups: two, birth: time.Now().UnixMilli()}
 		connect := func(o *Options) {
-			o.Send, o.Owner = w.send, func(shard shardmap.ShardID) raft.GroupID { return w.of(shard).id }
+			o.Send = w.send
+			o.Owner = func(shard shardmap.ShardID) raft.GroupID { return w.ownerOf(shard).id }
 		}
 		w.participant, w.home = newBench(t, rigGroup, two.pull, connect), newBench(t, otherGroup, two.pull, connect)
 		two.byID = map[raft.GroupID]*bench{rigGroup: w.participant, otherGroup: w.home}
@@ -42,8 +45,8 @@ func inPair(t *testing.T, test func(t *testing.T, w *pair)) {
 		defer w.pulls.Wait()
 		defer w.participant.server.Close()
 		defer w.home.server.Close()
-		w.participant.born(0, 1)
-		w.home.born(2, 3)
+		w.participant.assignShards(0, 1)
+		w.home.assignShards(2, 3)
 		for _, b := range []*bench{w.participant, w.home} {
 			b.level.Store(2)
 		}
@@ -52,15 +55,15 @@ func inPair(t *testing.T, test func(t *testing.T, w *pair)) {
 	})
 }
 
-func (w *pair) of(shard shardmap.ShardID) *bench { return w.owners[shard].Load() }
+func (w *pair) ownerOf(shard shardmap.ShardID) *bench { return w.owners[shard].Load() }
 
 // send carries a message from one group to another.
 func (w *pair) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	to := w.of(shardmap.ShardID(q.GetShard()))
+	to := w.ownerOf(shardmap.ShardID(q.GetShard()))
 	q.Group = uint64(to.id)
 	w.pulls.Go(func() {
 		time.Sleep(time.Millisecond)
-		if w.cut.Load() {
+		if w.partitioned.Load() {
 			done(nil, fmt.Errorf("no answer from group %d", to.id))
 			return
 		}
@@ -71,7 +74,7 @@ func (w *pair) send(q *flotillav1.Request, done func(*flotillav1.Response, error
 // do sends a request to the group of its shard.
 func (w *pair) do(q *flotillav1.Request) *flotillav1.Response {
 	w.Helper()
-	b := w.of(shardmap.ShardID(q.GetShard()))
+	b := w.ownerOf(shardmap.ShardID(q.GetShard()))
 	q.Group = uint64(b.id)
 	return b.do(q)
 }
@@ -81,13 +84,13 @@ func (w *pair) want(r *flotillav1.Response, code flotillav1.Code) *flotillav1.Re
 	return w.home.want(r, code)
 }
 
-// number is a new one in a shard's session.
+// number returns the next number of the shard's session.
 func (w *pair) number(shard shardmap.ShardID) *flotillav1.TxnNumber {
 	w.seq++
 	return &flotillav1.TxnNumber{Shard: uint64(shard), ClientId: 1, BirthMs: w.birth, Seq: w.seq}
 }
 
-// steps are the requests of a transaction that writes a key in each of both groups.
+// steps returns the two requests of a transaction that has one part in each group.
 func (w *pair) steps(ops ...*flotillav1.TxnPart) (prepare, decide *flotillav1.Request) {
 	p, h := w.number(shardmap.ShardID(ops[0].Shard)), w.number(shardmap.ShardID(ops[1].Shard))
 	prepare = step(p, &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: h, Parts: ops[:1]})
@@ -95,7 +98,7 @@ func (w *pair) steps(ops ...*flotillav1.TxnPart) (prepare, decide *flotillav1.Re
 	return prepare, decide
 }
 
-// step is a request for a step with this number.
+// step returns the request for a transaction step with the given number.
 func step(n *flotillav1.TxnNumber, t *flotillav1.Txn) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Shard: n.Shard, Txn: t, Session: &flotillav1.Session{ClientId: n.ClientId, BirthMs: n.BirthMs, Seq: n.Seq, Lowest: 1}}
 }
@@ -112,8 +115,8 @@ func (w *pair) value(shard shardmap.ShardID) string {
 	return string(w.want(w.do(q), flotillav1.Code_OK).Results[0].Value)
 }
 
-// settled checks that no group has locks or decisions left.
-func (w *pair) settled() {
+// wantIdle checks that no group has locks or decisions left.
+func (w *pair) wantIdle() {
 	w.Helper()
 	time.Sleep(2 * leader.ResendMax)
 	for _, b := range []*bench{w.participant, w.home} {
@@ -125,7 +128,7 @@ func (w *pair) settled() {
 	}
 }
 
-// TestATransactionOnTwoGroups prepares, decides, and expects both groups to carry it out.
+// TestATransactionOnTwoGroups prepares and decides a transaction, and expects both groups to apply it.
 func TestATransactionOnTwoGroups(t *testing.T) {
 	for _, results := range []bool{false, true} {
 		inPair(t, func(t *testing.T, w *pair) {
@@ -147,22 +150,22 @@ func TestATransactionOnTwoGroups(t *testing.T) {
 			if a, b := w.value(0), w.value(3); a != "a" || b != "b" {
 				t.Errorf("the keys are %q and %q", a, b)
 			}
-			w.settled()
+			w.wantIdle()
 		})
 	}
 }
 
-// later sends a request, and returns where its answer arrives.
-func (w *pair) later(q *flotillav1.Request) <-chan *flotillav1.Response {
-	b := w.of(shardmap.ShardID(q.GetShard()))
+// doAsync submits a request and returns the channel on which its response arrives.
+func (w *pair) doAsync(q *flotillav1.Request) <-chan *flotillav1.Response {
+	b := w.ownerOf(shardmap.ShardID(q.GetShard()))
 	q.Group = uint64(b.id)
 	answer := make(chan *flotillav1.Response, 1)
 	b.server.Submit(w.Context(), []*flotillav1.Request{q}, func(r *flotillav1.Response) { answer <- r })
 	return answer
 }
 
-// waits checks that a request has not been answered.
-func (w *pair) waits(answers ...<-chan *flotillav1.Response) {
+// wantPending checks that none of the requests has a response yet.
+func (w *pair) wantPending(answers ...<-chan *flotillav1.Response) {
 	w.Helper()
 	synctest.Wait()
 	for i, c := range answers {
@@ -180,7 +183,7 @@ func (w *pair) resolve(prepare *flotillav1.Request, v flotillav1.Txn_Verdict) *f
 		Participant: &flotillav1.TxnNumber{Shard: prepare.Shard, ClientId: s.ClientId, BirthMs: s.BirthMs, Seq: s.Seq}}}
 }
 
-func readOf(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
+func shardRequest(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Shard: uint64(shard), Ops: ops}
 }
 
@@ -188,7 +191,8 @@ func wireScan() *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{}}}
 }
 
-// TestWhoMeetsALockWaits sends all kinds of requests for a locked key, and for its neighbour.
+// TestWhoMeetsALockWaits sends all kinds of requests for a locked key, which must wait, and for an unlocked key of the
+// same shard, which must not.
 func TestWhoMeetsALockWaits(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		key, neighbour := keyIn(0), keyIn(0)+"x"
@@ -197,24 +201,24 @@ func TestWhoMeetsALockWaits(t *testing.T) {
 		}
 		prepare, decide := w.steps(partOf(0, wirePut(key, "new")), partOf(3, wirePut(keyIn(3), "")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.want(w.do(readOf(0, wirePut(neighbour, "free"))), flotillav1.Code_OK)
-		if r := w.want(w.do(readOf(0, wireGet(neighbour))), flotillav1.Code_OK); string(r.Results[0].Value) != "free" {
+		w.want(w.do(shardRequest(0, wirePut(neighbour, "free"))), flotillav1.Code_OK)
+		if r := w.want(w.do(shardRequest(0, wireGet(neighbour))), flotillav1.Code_OK); string(r.Results[0].Value) != "free" {
 			t.Fatalf("a key that is not locked: %v", r)
 		}
-		stale := readOf(0, wireGet(key), wireGet(neighbour))
+		stale := shardRequest(0, wireGet(key), wireGet(neighbour))
 		stale.Consistency, stale.StalenessMs = flotillav1.Consistency_STALE, 60_000
 		if r := w.want(w.do(stale), flotillav1.Code_OK); r.Results[0].Existed {
 			t.Fatalf("a stale read: %v", r)
 		}
 		reads := []<-chan *flotillav1.Response{
-			w.later(readOf(0, wireGet(key))),
-			w.later(readOf(0, wireGet(neighbour), wireGet(key))),
-			w.later(readOf(0, wireScan())),
-			w.later(&flotillav1.Request{Id: 9, Txn: &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{partOf(0, wireGet(key)), partOf(1, wireGet(keyIn(1)))}}}),
+			w.doAsync(shardRequest(0, wireGet(key))),
+			w.doAsync(shardRequest(0, wireGet(neighbour), wireGet(key))),
+			w.doAsync(shardRequest(0, wireScan())),
+			w.doAsync(&flotillav1.Request{Id: 9, Txn: &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{partOf(0, wireGet(key)), partOf(1, wireGet(keyIn(1)))}}}),
 		}
-		w.waits(reads...)
-		write := w.later(readOf(0, wireAppend(key, "+")))
-		w.waits(append(reads, write)...)
+		w.wantPending(reads...)
+		write := w.doAsync(shardRequest(0, wireAppend(key, "+")))
+		w.wantPending(append(reads, write)...)
 		w.want(w.do(decide), flotillav1.Code_OK)
 		if r := w.want(<-write, flotillav1.Code_OK); r.Results[0].Number != 4 {
 			t.Errorf("the write did not follow the transaction: %v", r)
@@ -225,7 +229,7 @@ func TestWhoMeetsALockWaits(t *testing.T) {
 				t.Errorf("read %d: %v", i, r)
 			}
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }
 
@@ -233,7 +237,8 @@ func wireAppend(key, value string) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: []byte(key), Value: []byte(value)}}}
 }
 
-// TestLocksAreTakenInOrder makes transactions wait for a key, and a write in the middle.
+// TestLocksAreTakenInOrder queues two transactions for a key, with a plain write between them. They must run in the
+// order of arrival.
 func TestLocksAreTakenInOrder(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		key := keyIn(0)
@@ -241,18 +246,18 @@ func TestLocksAreTakenInOrder(t *testing.T) {
 		w.want(w.do(first), flotillav1.Code_OK)
 		refused, _ := w.steps(partOf(0, wireAppend(key, "no")), partOf(3, wireGet(keyIn(3))))
 		if r := w.want(w.do(refused), flotillav1.Code_BUSY); !r.Locked {
-			t.Errorf("refused without a word of the lock: %v", r)
+			t.Errorf("the refusal does not mention the lock: %v", r)
 		}
 		second, _ := w.steps(partOf(0, wireAppend(key, "b")), partOf(3, wireGet(keyIn(3))))
 		third, _ := w.steps(partOf(0, wireAppend(key, "d")), partOf(3, wireGet(keyIn(3))))
 		second.Txn.Wait, third.Txn.Wait = true, true
-		one := w.later(second)
-		write := w.later(readOf(0, wireAppend(key, "c")))
-		other := w.later(third)
-		w.waits(one, write, other)
+		one := w.doAsync(second)
+		write := w.doAsync(shardRequest(0, wireAppend(key, "c")))
+		other := w.doAsync(third)
+		w.wantPending(one, write, other)
 		w.want(w.do(w.resolve(first, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
 		w.want(<-one, flotillav1.Code_OK)
-		w.waits(other)
+		w.wantPending(other)
 		w.want(w.do(w.resolve(second, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
 		w.want(<-write, flotillav1.Code_OK)
 		w.want(<-other, flotillav1.Code_OK)
@@ -260,11 +265,12 @@ func TestLocksAreTakenInOrder(t *testing.T) {
 		if got := w.value(0); got != "abc" {
 			t.Errorf("the key is %q", got)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestAClientThatFallsSilent leaves locks behind at every point of a transaction.
+// TestAClientThatFallsSilent lets a client stop before or after it decides its transaction. The groups must resolve the
+// locks that it leaves.
 func TestAClientThatFallsSilent(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -275,14 +281,14 @@ func TestAClientThatFallsSilent(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
 				prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wirePut(keyIn(3), "new")))
 				w.want(w.do(prepare), flotillav1.Code_OK)
-				w.cut.Store(true)
+				w.partitioned.Store(true)
 				if c.decided {
 					w.want(w.do(decide), flotillav1.Code_OK)
 				}
-				read := w.later(readOf(0, wireGet(keyIn(0))))
+				read := w.doAsync(shardRequest(0, wireGet(keyIn(0))))
 				time.Sleep(5 * time.Second)
-				w.waits(read)
-				w.cut.Store(false)
+				w.wantPending(read)
+				w.partitioned.Store(false)
 				if r := w.want(<-read, flotillav1.Code_OK); string(r.Results[0].Value) != c.want {
 					t.Errorf("the participant has %q, want %q", r.Results[0].Value, c.want)
 				}
@@ -290,15 +296,16 @@ func TestAClientThatFallsSilent(t *testing.T) {
 					t.Errorf("the home has %q, want %q", got, c.want)
 				}
 				if late := w.want(w.do(decide), flotillav1.Code_OK); (late.Verdict == flotillav1.Txn_COMPARED) != c.decided {
-					t.Errorf("a late DECIDE is answered %v", late)
+					t.Errorf("a late DECIDE got %v", late)
 				}
-				w.settled()
+				w.wantIdle()
 			})
 		})
 	}
 }
 
-// TestAClientThatRepeatsPrepareIsNotInDoubt keeps a transaction open for long.
+// TestAClientThatRepeatsPrepareIsNotInDoubt keeps a transaction open for a long time by repeating PREPARE. The
+// transaction must not be aborted.
 func TestAClientThatRepeatsPrepareIsNotInDoubt(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wirePut(keyIn(3), "new")))
@@ -308,7 +315,7 @@ func TestAClientThatRepeatsPrepareIsNotInDoubt(t *testing.T) {
 		for range 50 {
 			time.Sleep(100 * time.Millisecond)
 			if r := w.want(w.do(again), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
-				t.Fatalf("the repeated PREPARE is answered %v", r)
+				t.Fatalf("the repeated PREPARE got %v", r)
 			}
 		}
 		if n := w.participant.host.committed() - entries; n != 0 {
@@ -317,15 +324,17 @@ func TestAClientThatRepeatsPrepareIsNotInDoubt(t *testing.T) {
 		if r := w.want(w.do(decide), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
 			t.Errorf("decide: %v", r)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestPrepareTellsTheSizeOfItsResults: also if the client repeats it because the answer was lost.
+// TestPrepareTellsTheSizeOfItsResults checks that the response to PREPARE has the size of the results, also if the
+// client retries after a lost response.
 func TestPrepareTellsTheSizeOfItsResults(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "seven b")), partOf(3, wirePut(keyIn(3), "b")))
-		decide.Txn.Results = true // answered when the participant has unlocked its key
+		// With Results, the response comes only after the participant has unlocked its key.
+		decide.Txn.Results = true
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		w.want(w.do(decide), flotillav1.Code_OK)
 		prepare, decide = w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wirePut(keyIn(3), "c")))
@@ -335,39 +344,39 @@ func TestPrepareTellsTheSizeOfItsResults(t *testing.T) {
 			}
 		}
 		w.want(w.do(decide), flotillav1.Code_OK)
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestWaitingForALockEnds lets the time of calls run out, and the leader change.
+// TestWaitingForALockEnds checks that requests stop waiting for a lock when they time out, or when the leader changes.
 func TestWaitingForALockEnds(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wirePut(keyIn(3), "new")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.cut.Store(true)
-		for _, q := range []*flotillav1.Request{readOf(0, wireGet(keyIn(0))), readOf(0, wireScan()), readOf(0, wirePut(keyIn(0), "other"))} {
+		w.partitioned.Store(true)
+		for _, q := range []*flotillav1.Request{shardRequest(0, wireGet(keyIn(0))), shardRequest(0, wireScan()), shardRequest(0, wirePut(keyIn(0), "other"))} {
 			q.TimeoutMs = 2000
 			if r := w.want(w.do(q), flotillav1.Code_BUSY); !r.Locked || !strings.Contains(r.Message, "waits for group 8") {
-				t.Errorf("answered %v", r)
+				t.Errorf("got %v", r)
 			}
 		}
-		write, scan := w.later(readOf(0, wirePut(keyIn(0), "other"))), w.later(readOf(0, wireScan()))
-		w.waits(write, scan)
+		write, scan := w.doAsync(shardRequest(0, wirePut(keyIn(0), "other"))), w.doAsync(shardRequest(0, wireScan()))
+		w.wantPending(write, scan)
 		w.participant.host.set(func() { w.participant.host.leader = 5 })
 		w.want(<-write, flotillav1.Code_NOT_LEADER)
 		w.want(<-scan, flotillav1.Code_NOT_LEADER)
 		w.participant.host.set(func() { w.participant.host.leader = self })
-		w.cut.Store(false)
+		w.partitioned.Store(false)
 		time.Sleep(10 * time.Second)
 		if got := w.value(0); got != "" {
 			t.Errorf("the key is %q, but no write was answered OK", got)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }
 
-// TestADecisionOutlivesItsReplica: if a replica goes away while a client waits for the results of a
-// transaction, the client must not get the answer that there was no effect. It would begin again.
+// TestADecisionOutlivesItsReplica removes or stops a replica while a client waits for the results of a committed
+// transaction. The response must not say that there was no effect, or the client would run the transaction again.
 func TestADecisionOutlivesItsReplica(t *testing.T) {
 	for name, leave := range map[string]func(*pair){
 		"removed": func(w *pair) { w.home.server.forget(w.home.server.group(w.home.id)) },
@@ -377,32 +386,32 @@ func TestADecisionOutlivesItsReplica(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
 				prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
 				w.want(w.do(prepare), flotillav1.Code_OK)
-				w.cut.Store(true) // the participant cannot be reached
+				w.partitioned.Store(true)
 				decide.Txn.Results = true
-				answer := w.later(decide)
-				w.waits(answer)
+				answer := w.doAsync(decide)
+				w.wantPending(answer)
 				leave(w)
 				if r := <-answer; r.GetCode() != flotillav1.Code_UNKNOWN {
-					t.Errorf("a committed transaction is answered %v: %s", r.GetCode(), r.GetMessage())
+					t.Errorf("a committed transaction got %v: %s", r.GetCode(), r.GetMessage())
 				}
-				time.Sleep(time.Second) // messages that are under way end
+				time.Sleep(time.Second) // Let the messages in flight finish.
 			})
 		})
 	}
 }
 
-// TestALostHomeDecidesNothing: a leader without quorum must not take a Decide into its log. There it
-// would be in doubt, and the participant's keys would stay locked.
+// TestALostHomeDecidesNothing checks that a leader without a quorum does not append a Decide to its log. The
+// transaction would then be in doubt, and the participant's keys would stay locked.
 func TestALostHomeDecidesNothing(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.home.lost.Store(true)
+		w.home.quorumLost.Store(true)
 		w.want(w.do(decide), flotillav1.Code_UNAVAILABLE)
-		w.home.lost.Store(false)
+		w.home.quorumLost.Store(false)
 		if b := w.value(3); b != "" {
 			t.Errorf("the home has written %q", b)
 		}
-		w.settled()
+		w.wantIdle()
 	})
 }

@@ -16,16 +16,17 @@ func TestACommittedTransactionIsNeverRefused(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.cut.Store(true)
+		w.partitioned.Store(true)
 		decide.Txn.Results = true
-		answer := w.later(decide)
-		w.waits(answer)
-		w.home.server.forget(w.home.server.group(otherGroup)) // as RemoveGroup does
+		answer := w.doAsync(decide)
+		w.wantPending(answer)
+		w.home.server.forget(w.home.server.group(otherGroup)) // RemoveGroup does the same.
 		w.want(<-answer, flotillav1.Code_UNKNOWN)
 	})
 }
 
-// TestACheckLooksAtAllLocks locks one key before a read begins, and another one after that.
+// TestACheckLooksAtAllLocks locks one key before a read begins, and another key afterwards. The check must report a
+// possible change, whichever key comes first.
 func TestACheckLooksAtAllLocks(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		keys := []string{neighbour(), keyIn(0)}
@@ -46,7 +47,7 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{get(keys[0]), get(keys[1])}},
 					Check: true}}}).queue()
 			if r := w.want(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
-				t.Errorf("%s was locked before the read began, but nothing may have changed", old)
+				t.Errorf("%s was locked before the read began, but the check reports no change", old)
 			}
 			for _, q := range []*flotillav1.Request{first, second} {
 				w.want(w.do(w.resolve(q, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
@@ -55,7 +56,8 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 	})
 }
 
-// TestATargetThatGoesAwayLeavesNoBarrier ends the target's question while the hand-off waits for a lock.
+// TestATargetThatGoesAwayLeavesNoBarrier cancels the target's request while the hand-off waits for a lock. Later
+// transactions must not be blocked.
 func TestATargetThatGoesAwayLeavesNoBarrier(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wireGet(keyIn(3))))
@@ -66,7 +68,7 @@ func TestATargetThatGoesAwayLeavesNoBarrier(t *testing.T) {
 		p := &pullRequest{PullRequest: &flotillav1.PullRequest{Group: uint64(rigGroup)}, server: s, host: w.participant.host, group: s.group(rigGroup),
 			later: func(f func()) { next <- f }, done: func(*flotillav1.PullResponse) { cancel() }}
 		p.whenFree(func(bool, func()) { t.Error("the shard is handed off") })
-		cancel() // next has no reader any more
+		cancel() // From here on, nothing reads from next.
 		<-ctx.Done()
 		w.want(w.do(w.resolve(prepare, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
 		time.Sleep(2 * drainFor)

@@ -12,33 +12,33 @@ import (
 )
 
 func TestWatchesReserveMemory(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		owner := b.connect()
-		b.watchFor(b.connect(), from(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
+		b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
 		for owner.Reserve(watchBytes) == nil {
 		}
-		b.watchFor(owner, from(flotillav1.WatchFrom_NOW, 0, 0)).expect("BUSY 0")
+		b.watchFor(owner, watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("BUSY 0")
 		owner.Close()
-		b.heap.Store(crowdedMemory)
-		b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0") // Nodes are exempt.
+		b.heap.Store(memoryLimit)
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0") // Nodes are exempt.
 	})
 }
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
-		changes := b.watchFor(b.connect(), from(flotillav1.WatchFrom_NOW, 0, 0))
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+		changes := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		changes.expect("0 BEGIN @0")
 		free := b.fill()
-		b.commit(plain(0, put("a", "v")), plain(0, put("k", bulky)))
+		b.commit(plain(0, put("a", "v")), plain(0, put("k", largeValue)))
 		changes.expect("0 CHANGES @1 PUT a=v@1")
-		keys := b.watchFor(b.connect(), from(flotillav1.WatchFrom_STATE, 0, 0))
+		keys := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		for _, w := range []*watchStream{changes, keys, changes, keys} {
 			if p := <-w.sent; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
 				t.Fatalf("got %v, want a sign of life", w.read(p))
 			}
 		}
 		free()
-		large := fmt.Sprintf("PUT k=%d bytes@2", len(bulky))
+		large := fmt.Sprintf("PUT k=%d bytes@2", len(largeValue))
 		changes.expect("0 CHANGES @2 " + large)
 		keys.expect("0 BEGIN @2", "0 STATE @2 PUT a=v@1 "+large, "0 STATE_END @2")
 	})
@@ -46,13 +46,14 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 
 func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("config/")
 		w := b.watch(q)
 		w.expect("0 BEGIN @0")
 		began := time.Now()
-		for range 40 { // These are more than the history holds.
-			b.commit(plain(0, put("other", bulky[:30_000])))
+		// These writes exceed the capacity of the history.
+		for range 40 {
+			b.commit(plain(0, put("other", largeValue[:30_000])))
 			time.Sleep(time.Millisecond)
 		}
 		for version := 41; version <= 42; version++ {
@@ -73,7 +74,7 @@ func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
 		}
 		b := newBench(t, rigGroup, nil, func(o *Options) { o.Shards = func() int { return len(shards) } })
 		defer b.server.Close()
-		b.born(shards...)
+		b.assignShards(shards...)
 		var want, got []string
 		for _, id := range shards {
 			version, keys := 0, ""
@@ -88,7 +89,7 @@ func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
 			}
 			want = append(want, fmt.Sprintf("%d BEGIN @%d", id, version), fmt.Sprintf("%d STATE_END @%d%s", id, version, keys))
 		}
-		q := from(flotillav1.WatchFrom_STATE, 0, shards...)
+		q := watchRequest(flotillav1.WatchFrom_STATE, 0, shards...)
 		q.Prefix = []byte("config/")
 		for w := b.watch(q); len(got) < len(want); {
 			got = append(got, w.next()...)

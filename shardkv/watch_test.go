@@ -24,11 +24,12 @@ import (
 // watchStream is a client's side of a watch.
 type watchStream struct {
 	grpc.ServerStream
-	t     *testing.T
-	ctx   context.Context
-	stop  context.CancelFunc
-	sent  chan *flotillav1.WatchResponse
-	ended chan error // the result of Watch
+	t    *testing.T
+	ctx  context.Context
+	stop context.CancelFunc
+	sent chan *flotillav1.WatchResponse
+	// ended receives the result of Watch.
+	ended chan error
 	seen  map[uint64]uint64
 }
 
@@ -54,12 +55,12 @@ func (b *bench) watchFor(owner *admit.Owner, q *flotillav1.WatchRequest) *watchS
 	q.Group = uint64(b.id)
 	go func() {
 		s.ended <- b.server.Watch(q, s)
-		stop() // like gRPC
+		stop() // gRPC also cancels the context when the handler returns.
 	}()
 	return s
 }
 
-func from(start flotillav1.WatchFrom_Start, version uint64, shards ...shardmap.ShardID) *flotillav1.WatchRequest {
+func watchRequest(start flotillav1.WatchFrom_Start, version uint64, shards ...shardmap.ShardID) *flotillav1.WatchRequest {
 	q := new(flotillav1.WatchRequest)
 	for _, id := range shards {
 		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(id), Start: start, Version: version})
@@ -67,25 +68,25 @@ func from(start flotillav1.WatchFrom_Start, version uint64, shards ...shardmap.S
 	return q
 }
 
-// next is the next response that reports something.
-func (s *watchStream) next() (said []string) {
+// next returns the formatted parts of the next response that is not empty.
+func (s *watchStream) next() (parts []string) {
 	s.t.Helper()
 	late := time.After(10 * time.Second)
-	for len(said) == 0 {
+	for len(parts) == 0 {
 		select {
 		case p := <-s.sent:
-			said = s.read(p)
+			parts = s.read(p)
 		case err := <-s.ended:
 			return []string{fmt.Sprint("ended: ", err)}
 		case <-late:
 			return []string{"nothing"}
 		}
 	}
-	return said
+	return parts
 }
 
 // read formats a response, and checks that each part continues where the last one ended.
-func (s *watchStream) read(p *flotillav1.WatchResponse) (said []string) {
+func (s *watchStream) read(p *flotillav1.WatchResponse) (parts []string) {
 	s.t.Helper()
 	if p.Code != flotillav1.Code_OK {
 		return []string{fmt.Sprint(p.Code, " ", p.LeaderNode)}
@@ -95,12 +96,12 @@ func (s *watchStream) read(p *flotillav1.WatchResponse) (said []string) {
 		switch part.Kind {
 		case flotillav1.WatchPart_CHANGES:
 			if part.After != s.seen[part.Shard] {
-				s.t.Errorf("shard %d: changes behind %d, though it was told through %d", part.Shard, part.After, s.seen[part.Shard])
+				s.t.Errorf("shard %d: got changes after version %d, want after %d", part.Shard, part.After, s.seen[part.Shard])
 			}
 		case flotillav1.WatchPart_MOVED:
 			line += fmt.Sprint(" to ", part.Group)
 			if part.Version != 0 && part.Version != s.seen[part.Shard] {
-				s.t.Errorf("shard %d moved at %d, though it was told through %d", part.Shard, part.Version, s.seen[part.Shard])
+				s.t.Errorf("shard %d moved at version %d, want %d", part.Shard, part.Version, s.seen[part.Shard])
 			}
 		}
 		s.seen[part.Shard] = part.Version
@@ -111,9 +112,9 @@ func (s *watchStream) read(p *flotillav1.WatchResponse) (said []string) {
 			}
 			line += fmt.Sprintf(" %v %s=%s@%d", e.Kind, e.Key, value, e.Version)
 		}
-		said = append(said, line)
+		parts = append(parts, line)
 	}
-	return said
+	return parts
 }
 
 func (s *watchStream) expect(want ...string) {
@@ -121,7 +122,7 @@ func (s *watchStream) expect(want ...string) {
 	for len(want) > 0 {
 		for _, got := range s.next() {
 			if len(want) == 0 || got != want[0] {
-				s.t.Fatalf("the watch says %q, not %q", got, want)
+				s.t.Fatalf("the watch sent %q, want %q", got, want)
 			}
 			want = want[1:]
 		}
@@ -138,9 +139,9 @@ func (b *bench) commit(commands ...machine.Command) []*machine.Answer {
 func TestAWatchTellsWhatMatches(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.commit(plain(0, put("x1", "a")), plain(0, put("y", "b")))
-		all := b.watch(from(flotillav1.WatchFrom_AFTER, 0, 0))
+		all := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0))
 		all.expect("0 BEGIN @0", "0 CHANGES @2 PUT x1=a@1 PUT y=b@2")
-		q := from(flotillav1.WatchFrom_NOW, 0, 0, 1)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1)
 		q.Prefix = []byte("x")
 		prefix := b.watch(q)
 		prefix.expect("0 BEGIN @2", "1 BEGIN @0")
@@ -149,7 +150,7 @@ func TestAWatchTellsWhatMatches(t *testing.T) {
 		all.expect("0 CHANGES @5 PUT x2=c@3 PUT y=d@4 DELETE x1=@5")
 		prefix.expect("0 CHANGES @5 PUT x2=c@3 DELETE x1=@5")
 		b.commit(plain(1, put("y", "e")))
-		prefix.expect("1 CHANGES @1") // nothing matched, but the version is reported
+		prefix.expect("1 CHANGES @1") // No key matches, but the version is reported.
 		b.commit(plain(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("x2")}}), plain(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("y")}}))
 		prefix.expect("0 CHANGES @7 CLEAR =@6")
 		b.commit(plain(1, put("x3", "f"), machine.Op{Kind: machine.OpExpire, Key: []byte("x3"), ExpireAt: time.Now().UnixMilli() + 10}))
@@ -166,7 +167,7 @@ func TestAWatchOfOneKey(t *testing.T) {
 		for shard > 1 {
 			t.Fatalf("the key is in shard %d", shard)
 		}
-		q := from(flotillav1.WatchFrom_NOW, 0, shard)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0, shard)
 		q.Key = []byte("key3")
 		w := b.watch(q)
 		w.expect(fmt.Sprintf("%d BEGIN @0", shard))
@@ -183,13 +184,13 @@ func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 		b.host.rig.restart(t)
 		b.commit(plain(0, put("k", "c")))
 		for version, want := range []string{"0 COMPACTED @2", "0 COMPACTED @2", "0 BEGIN @2 0 CHANGES @3 PUT k=c@3", "0 BEGIN @3", "0 COMPACTED @2"} {
-			w := b.watch(from(flotillav1.WatchFrom_AFTER, uint64(version), 0))
+			w := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, uint64(version), 0))
 			var got []string
 			for len(strings.Join(got, " ")) < len(want) {
 				got = append(got, w.next()...)
 			}
 			if strings.Join(got, " ") != want {
-				t.Errorf("from version %d: %q, not %q", version, got, want)
+				t.Errorf("from version %d: got %q, want %q", version, got, want)
 			}
 			w.stop()
 		}
@@ -204,15 +205,15 @@ func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
 		for range 3 {
 			b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
 		}
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @3")
 		if b.server.history.Load() == historyBytes {
-			t.Fatal("the history has taken nothing")
+			t.Fatal("the history uses no memory")
 		}
 		b.server.NewStateMachine(rigGroup)(b.host.rig.replica)
 		w.expect("NOT_LEADER 0")
 		if left := b.server.history.Load(); left != historyBytes {
-			t.Errorf("%d bytes did not come back", historyBytes-left)
+			t.Errorf("%d bytes were not released", historyBytes-left)
 		}
 		// The old replica's history must not take memory for new entries.
 		b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
@@ -222,18 +223,18 @@ func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
 	})
 }
 
-// TestASlowWatchIsCompacted checks that a watch which falls behind the history learns this,
-// while its other shards continue.
+// TestASlowWatchIsCompacted checks that a watch gets COMPACTED for a shard whose history it has fallen behind, and
+// continues with its other shards.
 func TestASlowWatchIsCompacted(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0, 1))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
 		large := strings.Repeat("x", 50_000)
 		for range 40 {
 			b.commit(plain(0, put("k", large)))
 			synctest.Wait()
 		}
-		// One response was already on its way. The history has only some of the others.
+		// The first response was already being sent. The history has dropped some of the later changes.
 		w.expect("0 CHANGES @1 PUT k=50000 bytes@1", "0 COMPACTED @20")
 		b.commit(plain(1, put("k", "a")))
 		w.expect("1 CHANGES @1 PUT k=a@1")
@@ -241,11 +242,11 @@ func TestASlowWatchIsCompacted(t *testing.T) {
 	})
 }
 
-// TestAWatchNeedsTheLeadersIndex checks that a watch does not begin if the index is not confirmed.
+// TestAWatchNeedsTheLeadersIndex checks that a watch does not begin without a confirmed read index.
 func TestAWatchNeedsTheLeadersIndex(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.host.set(func() { b.host.err = errors.New("who knows") })
-		b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).expect("UNAVAILABLE 0")
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("UNAVAILABLE 0")
 	})
 }
 
@@ -253,7 +254,7 @@ func TestAWatchNeedsTheLeadersIndex(t *testing.T) {
 // while the key still has it.
 func TestALargeValueIsWatched(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0, 1))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
 		large := strings.Repeat("x", 64<<10+1)
 		b.commit(plain(0, put("k", large)))
@@ -270,7 +271,7 @@ func TestALargeValueIsWatched(t *testing.T) {
 // several responses.
 func TestManyLargeValuesAreNotOneResponse(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @0")
 		synctest.Wait()
 		var ops []machine.Op
@@ -289,7 +290,7 @@ func TestManyLargeValuesAreNotOneResponse(t *testing.T) {
 // of that shard only.
 func TestALargeClearIsCompacted(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0, 1))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
 		b.commit(plain(0, put("k", "a"), machine.Op{Kind: machine.OpClear, Span: machine.Span{Start: make([]byte, 64<<10)}}))
 		w.expect("0 CHANGES @1 PUT k=a@1", "0 COMPACTED @2")
@@ -306,7 +307,7 @@ func TestAWatchBeginsWithTheKeys(t *testing.T) {
 		soon := machine.Op{Kind: machine.OpPut, Key: []byte("x2"), Value: []byte("b"), TTL: 50}
 		b.commit(plain(0, put("x1", "a"), put("y", "c"), soon, put("x3", "d")))
 		b.host.rig.restart(t)
-		q := from(flotillav1.WatchFrom_STATE, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_STATE, 0, 0)
 		q.Prefix = []byte("x")
 		w := b.watch(q)
 		synctest.Wait()
@@ -316,28 +317,28 @@ func TestAWatchBeginsWithTheKeys(t *testing.T) {
 		w.stop()
 		large := strings.Repeat("x", watches.PageBytes)
 		b.commit(plain(0, put("x1", large), put("x4", large)))
-		w = b.watch(from(flotillav1.WatchFrom_STATE, 0, 0))
+		w = b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		w.expect("0 BEGIN @8", "0 STATE @8 PUT x1=262144 bytes@7", "0 STATE @8 PUT x3=d@4 PUT x4=262144 bytes@8", "0 STATE_END @8 PUT y=c@2")
 		w.stop()
 	})
 }
 
-// TestShardsBeginWithTheirKeysOneByOne checks that changes of the other shards are reported
-// between the keys of two shards, unless these are so few that they share a message.
+// TestShardsBeginWithTheirKeysOneByOne checks that a watch sends the initial keys one shard at a time, and reports
+// changes in between. Shards with few keys share a message.
 func TestShardsBeginWithTheirKeysOneByOne(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.commit(plain(0, put("k", strings.Repeat("a", watches.PieceBytes))), plain(1, put("k", "b")))
-		w := b.watch(from(flotillav1.WatchFrom_STATE, 0, 0, 1))
-		synctest.Wait() // the first response is still waiting
+		w := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0, 1))
+		synctest.Wait() // The first response is now blocked in Send.
 		b.commit(plain(0, put("k", "c")))
 		w.expect("0 BEGIN @1", "0 STATE_END @1 PUT k=32768 bytes@1", "0 CHANGES @2 PUT k=c@2")
 		w.expect("1 BEGIN @1", "1 STATE_END @1 PUT k=b@1")
 		b.commit(plain(1, put("k", "d")))
 		w.expect("1 CHANGES @2 PUT k=d@2")
 		w.stop()
-		w = b.watch(from(flotillav1.WatchFrom_STATE, 0, 0, 1))
-		if said := w.next(); len(said) != 4 {
-			t.Errorf("the first message has only %q", said)
+		w = b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0, 1))
+		if parts := w.next(); len(parts) != 4 {
+			t.Errorf("the first message has only %q", parts)
 		}
 		w.stop()
 	})
@@ -347,7 +348,7 @@ func TestShardsBeginWithTheirKeysOneByOne(t *testing.T) {
 // view for long.
 func TestAWatchThatDoesNotTakeTheKeysEnds(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_STATE, 0, 0))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		time.Sleep(watches.PageTimeout + time.Second)
 		if err := <-w.ended; err == nil || !strings.Contains(err.Error(), "in time") {
 			t.Errorf("the stream ended with %v", err)
@@ -357,7 +358,7 @@ func TestAWatchThatDoesNotTakeTheKeysEnds(t *testing.T) {
 
 func TestAWatchEndsAtADeposedLeader(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @0")
 		b.host.set(func() { b.host.leader = 9 })
 		began := time.Now()
@@ -369,8 +370,9 @@ func TestAWatchEndsAtADeposedLeader(t *testing.T) {
 			t.Errorf("the stream ended with %v", err)
 		}
 		b.host.set(func() { b.host.leader = self })
-		if w = b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)); w.next()[0] != "0 BEGIN @0" {
-			t.Error("it does not begin anew")
+		w = b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
+		if w.next()[0] != "0 BEGIN @0" {
+			t.Error("a new watch does not begin")
 		}
 		key := raft.ReplicaKey{Group: rigGroup, Replica: 1}
 		b.server.RemoveGroup(key)
@@ -378,38 +380,38 @@ func TestAWatchEndsAtADeposedLeader(t *testing.T) {
 	})
 }
 
-// TestAWatchEndsWhereTheQuorumIsLost checks this for a leader that sleeps and does not notice
-// that it is isolated.
+// TestAWatchEndsWhereTheQuorumIsLost checks that a watch ends when the quorum is lost, even if the leader sleeps and
+// does not notice that it is isolated.
 func TestAWatchEndsWhereTheQuorumIsLost(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		w := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @0")
-		b.lost.Store(true)
+		b.quorumLost.Store(true)
 		began := time.Now()
 		w.expect("NO_QUORUM 0")
 		if waited := time.Since(began); waited > 2*watchLeaderCheck {
 			t.Errorf("it took %v", waited)
 		}
-		b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).expect("NO_QUORUM 0")
-		b.lost.Store(false)
-		b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("NO_QUORUM 0")
+		b.quorumLost.Store(false)
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
 	})
 }
 
 func TestClosingEndsWatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := newBench(t, rigGroup, nil)
-		b.born(0, 1)
-		quiet, stuck := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)), b.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		b.assignShards(0, 1)
+		quiet, stuck := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)), b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		quiet.expect("0 BEGIN @0")
-		synctest.Wait() // the other stream's first response is still waiting
+		synctest.Wait() // The first response of stuck is now blocked in Send.
 		b.server.Close()
 		for _, w := range []*watchStream{quiet, stuck} {
 			if err := <-w.ended; err == nil || !strings.Contains(err.Error(), "stopping") {
 				t.Errorf("a watch ended with %v", err)
 			}
 		}
-		if got := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)).next()[0]; got != "UNAVAILABLE 0" {
+		if got := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).next()[0]; got != "UNAVAILABLE 0" {
 			t.Errorf("a watch of a closed server: %s", got)
 		}
 	})
@@ -418,15 +420,16 @@ func TestClosingEndsWatches(t *testing.T) {
 func TestWrongWatchesAreRefused(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		key := func(key, prefix string, shards ...shardmap.ShardID) *flotillav1.WatchRequest {
-			q := from(flotillav1.WatchFrom_NOW, 0, shards...)
-			q.Key, q.Prefix = []byte(key), []byte(prefix)
+			q := watchRequest(flotillav1.WatchFrom_NOW, 0, shards...)
+			q.Key = []byte(key)
+			q.Prefix = []byte(prefix)
 			return q
 		}
 		for name, q := range map[string]*flotillav1.WatchRequest{
-			"no shard":            from(flotillav1.WatchFrom_NOW, 0),
-			"no such shard":       from(flotillav1.WatchFrom_NOW, 0, 4),
-			"too many":            from(flotillav1.WatchFrom_NOW, 0, 0, 1, 2, 3, 0),
-			"twice":               from(flotillav1.WatchFrom_NOW, 0, 1, 1),
+			"no shard":            watchRequest(flotillav1.WatchFrom_NOW, 0),
+			"no such shard":       watchRequest(flotillav1.WatchFrom_NOW, 0, 4),
+			"too many":            watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1, 2, 3, 0),
+			"twice":               watchRequest(flotillav1.WatchFrom_NOW, 0, 1, 1),
 			"key elsewhere":       key("key3", "", 1-shardmap.Shard([]byte("key3"), 4)),
 			"key in two shards":   key("key3", "", 0, 1),
 			"key and prefix":      key("key3", "k", shardmap.Shard([]byte("key3"), 4)),
@@ -440,15 +443,15 @@ func TestWrongWatchesAreRefused(t *testing.T) {
 	})
 }
 
-// TestAWatchGoesOnWhereTheShardMoves checks that a watch ends when the shard leaves and
-// everything is reported, and can continue at the new group from there on.
+// TestAWatchGoesOnWhereTheShardMoves checks that the watch of a moving shard ends after it has reported all changes,
+// and that the client can continue from that version at the new group.
 func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.commit(plain(0, put("k", "a")), plain(0, put("k", "b")))
-		at := a.watch(from(flotillav1.WatchFrom_AFTER, 0, 0, 1))
+		at := a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0, 1))
 		at.expect("0 BEGIN @0", "1 BEGIN @0", "0 CHANGES @2 PUT k=a@1 PUT k=b@2")
 		w.begin(b, rigGroup, 0, 1, 1)
-		waiting := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0)) // waits for the shard to arrive
+		waiting := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)) // This watch waits for the shard to arrive.
 		at.expect("0 MOVED @2 to 8")
 		waiting.expect("0 BEGIN @2")
 		a.commit(plain(1, put("k", "c")))
@@ -456,37 +459,37 @@ func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 		w.until("the move is done", func() bool { return !b.importing(0) })
 		b.commit(plain(0, put("k", "d")))
 		waiting.expect("0 CHANGES @3 PUT k=d@3")
-		b.watch(from(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 BEGIN @2", "0 CHANGES @3 PUT k=d@3")
-		b.watch(from(flotillav1.WatchFrom_AFTER, 1, 0)).expect("0 COMPACTED @2")
-		a.watch(from(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 MOVED @0 to 8")
-		b.watch(from(flotillav1.WatchFrom_NOW, 0, 1)).expect("1 MOVED @0 to 0")
+		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 BEGIN @2", "0 CHANGES @3 PUT k=d@3")
+		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 1, 0)).expect("0 COMPACTED @2")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 MOVED @0 to 8")
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 1)).expect("1 MOVED @0 to 0")
 
 		// The shard moves back. The old history of the first group does not count.
 		w.begin(a, otherGroup, 0, 2, 2)
 		waiting.expect("0 MOVED @3 to 7")
 		w.until("the move is done", func() bool { return !a.importing(0) })
 		a.commit(plain(0, put("k", "e")))
-		a.watch(from(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 COMPACTED @3")
-		a.watch(from(flotillav1.WatchFrom_AFTER, 3, 0)).expect("0 BEGIN @3", "0 CHANGES @4 PUT k=e@4")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 COMPACTED @3")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 3, 0)).expect("0 BEGIN @3", "0 CHANGES @4 PUT k=e@4")
 		at.stop()
 	})
 }
 
-// TestAWatchOfAShardThatDoesNotArriveEnds checks that a watch waits only for some time, and not
-// at all if the import was refused.
+// TestAWatchOfAShardThatDoesNotArriveEnds checks that a watch waits only a limited time for an import, and stops
+// waiting when the import is refused.
 func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		w.spoils(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
+		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.begin(b, rigGroup, 1, 2, 1)
 		began := time.Now()
-		at := b.watch(from(flotillav1.WatchFrom_NOW, 0, 0, 1))
+		at := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		time.Sleep(watches.ImportMax / 2)
 		in := b.shard(1)
 		b.commit(&machine.MoveEntry{Kind: machine.MoveRefuse, Shard: 1, ID: in.Migration, Generation: 1, Attempt: 1, Peer: rigGroup})
 		at.expect("1 MOVED @0 to 7")
 		if took := time.Since(began); took > watches.ImportMax*3/4 {
-			t.Errorf("a refused import is waited for %v", took)
+			t.Errorf("the watch waited %v for a refused import", took)
 		}
 		at.expect("0 MOVED @0 to 7")
 		if took := time.Since(began); took < watches.ImportMax || took > watches.ImportMax+2*watchBeat {
@@ -502,7 +505,7 @@ func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 // ends.
 func TestALateWatchIsToldAllOfAShardThatLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		late := a.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		late := a.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		late.expect("0 BEGIN @0")
 		synctest.Wait()
 		large := strings.Repeat("x", watches.PieceBytes/2)
@@ -513,9 +516,10 @@ func TestALateWatchIsToldAllOfAShardThatLeft(t *testing.T) {
 		w.until("the move is done", func() bool { return !b.importing(0) })
 		last := ""
 		for last != "0 MOVED @10 to 8" {
-			said := late.next()
-			if last = said[len(said)-1]; !strings.HasPrefix(last, "0 CHANGES") && last != "0 MOVED @10 to 8" {
-				t.Fatalf("the watch says %q", said)
+			parts := late.next()
+			last = parts[len(parts)-1]
+			if !strings.HasPrefix(last, "0 CHANGES") && last != "0 MOVED @10 to 8" {
+				t.Fatalf("the watch says %q", parts)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 
 // lockForLong prepares an operation in shard 0. The participant cannot ask the home for the decision.
 func (w *pair) lockForLong(op *flotillav1.Op) (resolve func(flotillav1.Txn_Verdict)) {
-	w.cut.Store(true)
+	w.partitioned.Store(true)
 	prepare, _ := w.steps(partOf(0, op), partOf(3, wireGet(keyIn(3))))
 	w.want(w.do(prepare), flotillav1.Code_OK)
 	return func(v flotillav1.Txn_Verdict) { w.want(w.do(w.resolve(prepare, v)), flotillav1.Code_OK) }
@@ -22,16 +22,17 @@ func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
 		resolveRead := w.lockForLong(wireGet(neighbour()))
-		onlyRead, names := from(flotillav1.WatchFrom_NOW, 0, 0), from(flotillav1.WatchFrom_NOW, 0, 0)
-		onlyRead.Key, names.Names = []byte(neighbour()), true
-		for _, q := range []*flotillav1.WatchRequest{onlyRead, names, from(flotillav1.WatchFrom_AFTER, 0, 0), from(flotillav1.WatchFrom_NOW, 0, 1)} {
+		onlyRead, names := watchRequest(flotillav1.WatchFrom_NOW, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
+		onlyRead.Key = []byte(neighbour())
+		names.Names = true
+		for _, q := range []*flotillav1.WatchRequest{onlyRead, names, watchRequest(flotillav1.WatchFrom_AFTER, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
 			s := w.participant.watch(q)
 			s.expect(fmt.Sprint(q.Shards[0].Shard, " BEGIN @0"))
 			s.stop()
 		}
 		resolveRead(flotillav1.Txn_ABORTED)
 
-		now, state := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0)), w.participant.watch(from(flotillav1.WatchFrom_STATE, 0, 0))
+		now, state := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)), w.participant.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		defer now.stop()
 		defer state.stop()
 		now.expect("nothing")
@@ -47,7 +48,7 @@ func TestAWatchBeginsSoonAfterAnAbort(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		const locked = 20 * time.Millisecond
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
-		s := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		s := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		defer s.stop()
 		time.Sleep(locked)
 		resolve(flotillav1.Txn_ABORTED)
@@ -61,7 +62,7 @@ func TestAWatchBeginsSoonAfterAnAbort(t *testing.T) {
 
 func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		s := w.participant.watch(from(flotillav1.WatchFrom_NOW, 0, 0))
+		s := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		defer s.stop()
 		s.expect("0 BEGIN @0")
 		lagAfter := func(messages int) (lag time.Duration) {
@@ -81,10 +82,11 @@ func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
 	})
 }
 
-// TestAWatchSaysWhereACommitEnds, also if its last piece has no watched key, and if the watch is behind.
+// TestAWatchSaysWhereACommitEnds checks that a watch marks the end of a commit, even if the commit's last piece has no
+// watched key, or the watch is behind.
 func TestAWatchSaysWhereACommitEnds(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		q := from(flotillav1.WatchFrom_NOW, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("x")
 		s := b.watch(q)
 		defer s.stop()

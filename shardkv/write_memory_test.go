@@ -13,7 +13,7 @@ import (
 // markKey is the key that the writes of these tests create.
 var markKey = "{" + keyIn(0) + "}mark"
 
-func (b *crowded) isMarked() bool {
+func (b *memoryBench) isMarked() bool {
 	q := ask(wireGet(markKey))
 	return len(b.want(b.do(q), flotillav1.Code_OK).Results[0].Value) > 0
 }
@@ -25,21 +25,22 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 		"script": askToEval("redis.call('SET', KEYS[2], 1) return redis.call('GET', KEYS[1])", markKey),
 	} {
 		t.Run(name, func(t *testing.T) {
-			serveCrowded(t, func(t *testing.T, b *crowded) {
-				b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
-				q.Owner, q.ReplyBytes = 7, admit.Small
+			serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+				b.want(b.do(ask(wirePut(keyIn(0), largeValue))), flotillav1.Code_OK)
+				q.Owner = 7
+				q.ReplyBytes = admit.Small
 				q.ReplyBytes = b.want(b.do(q), flotillav1.Code_BUSY).NeedBytes
-				if q.ReplyBytes < uint64(len(bulky)) || b.isMarked() {
+				if q.ReplyBytes < uint64(len(largeValue)) || b.isMarked() {
 					t.Fatalf("a refusal asks for %d bytes; effect: %v", q.ReplyBytes, b.isMarked())
 				}
 				free := b.fill()
-				b.want(<-b.submit(b.connect(), q), flotillav1.Code_BUSY) // Its time is up.
+				b.want(<-b.submit(b.connect(), q), flotillav1.Code_BUSY) // This request times out.
 				direct := b.submit(b.connect(), q)
 				if len(direct) > 0 || b.isMarked() {
 					t.Fatal("the write of a client has run without memory")
 				}
 				free()
-				if got := largePart(b.want(<-direct, flotillav1.Code_OK)); got < len(bulky) || !b.isMarked() {
+				if got := largePart(b.want(<-direct, flotillav1.Code_OK)); got < len(largeValue) || !b.isMarked() {
 					t.Errorf("the answer has %d bytes; effect: %v", got, b.isMarked())
 				}
 			})
@@ -48,12 +49,12 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 }
 
 func TestOperationsWithLargeResultsWaitForTheWindow(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
-		b.want(b.do(ask(wirePut(keyIn(0), bulky))), flotillav1.Code_OK)
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+		b.want(b.do(ask(wirePut(keyIn(0), largeValue))), flotillav1.Code_OK)
 		q := ask(wireGet(keyIn(0)), wirePut(markKey, "1"))
 		q.Owner = 7
 		for range 2 { // The second round shows that the write has left the window.
-			leave, err := b.connect().Enter(t.Context(), &b.server.group(raft.GroupID(q.Group)).largeWrites, crowdedMemory)
+			leave, err := b.connect().Enter(t.Context(), &b.server.group(raft.GroupID(q.Group)).largeWrites, memoryLimit)
 			b.must(err)
 			forwarded := b.submit(nil, q)
 			if len(forwarded) > 0 {
@@ -66,9 +67,9 @@ func TestOperationsWithLargeResultsWaitForTheWindow(t *testing.T) {
 }
 
 func TestLargeWritesOfClientsWaitForTheWindow(t *testing.T) {
-	serveCrowded(t, func(t *testing.T, b *crowded) {
-		for _, size := range []int{len(bulky), limits.ValueBytesMax + 1, len(bulky)} {
-			leave, err := b.connect().Enter(t.Context(), &b.server.group(rigGroup).largeWrites, crowdedMemory)
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+		for _, size := range []int{len(largeValue), limits.ValueBytesMax + 1, len(largeValue)} {
+			leave, err := b.connect().Enter(t.Context(), &b.server.group(rigGroup).largeWrites, memoryLimit)
 			b.must(err)
 			large := b.submit(b.connect(), ask(wirePut(keyIn(0), strings.Repeat("x", size))))
 			b.want(<-b.submit(b.connect(), ask(wirePut(markKey, "1"))), flotillav1.Code_OK)

@@ -28,7 +28,7 @@ type history struct {
 	now     int64
 }
 
-// add adds an entry with one command, at the next moment after the last one.
+// add advances the moment by one, and appends an entry for each command.
 func (h *history) add(commands ...machine.Command) {
 	h.now++
 	for _, c := range commands {
@@ -39,15 +39,15 @@ func (h *history) add(commands ...machine.Command) {
 	}
 }
 
-// born is a group with a shard, at level 2.
-func born(shard shardmap.ShardID) *history {
+// newHistory returns the log of a new group with one shard, at level 2.
+func newHistory(shard shardmap.ShardID) *history {
 	h := &history{now: epoch}
 	h.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{shard}})
 	return h
 }
 
-// empty is the snapshot stream of a replica that has applied one entry without effect.
-func empty(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
+// emptySnapshot returns the snapshot stream of a replica that has applied one entry without effect.
+func emptySnapshot(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 	t.Helper()
 	r := statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: 9, Replica: 1})
 	b := r.NewBatch()
@@ -62,7 +62,8 @@ func empty(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 	return snapshot.Mark, snapshot.Next
 }
 
-// TestRecordsTellTheirLevel: a cluster below level 3 can have all records but those of large strings and elements.
+// TestRecordsTellTheirLevel checks the feature level that each kind of record needs. Only large strings and large
+// elements need level 3.
 func TestRecordsTellTheirLevel(t *testing.T) {
 	if got := (Record{Type: byte(keyspace.KindText)}).Level(); got != protocol.Level3 {
 		t.Errorf("a page of a large element needs level %d", got)
@@ -74,18 +75,18 @@ func TestRecordsTellTheirLevel(t *testing.T) {
 	}
 }
 
-// heldAt returns what two groups, 2 and 3, held at a cut.
+// heldAt returns the keys that groups 2 and 3 held at a cut.
 func heldAt(t *testing.T, cut int64, groups ...*history) (map[string]string, error) {
 	t.Helper()
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), cut, shardkv.Limits{})
 	for i, h := range groups {
 		id := raft.GroupID(2 + i)
-		mark, next := empty(t)
+		mark, next := emptySnapshot(t)
 		if err := c.Install(id, mark, next); err != nil {
 			t.Fatal(err)
 		}
 		whole := *h
-		whole.add(machine.TimeOnly{Moment: epoch + 1_000_000}) // beyond every cut
+		whole.add(machine.TimeOnly{Moment: epoch + 1_000_000}) // This moment is after every cut.
 		passed, err := c.Apply(id, whole.entries)
 		if !passed || err != nil {
 			t.Fatalf("group %d: %v, %v", id, passed, err)
@@ -111,10 +112,11 @@ func put(key, value string) machine.Op {
 	return machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte(value)}
 }
 
-// TestATransactionIsWholeAtEachCut runs a transaction in two groups, and goes back to each moment of it.
+// TestATransactionIsWholeAtEachCut runs a transaction on two groups, and rebuilds the cluster at each of its moments.
+// Either both writes or none must be visible.
 func TestATransactionIsWholeAtEachCut(t *testing.T) {
 	for _, verdict := range []machine.Verdict{machine.VerdictCompared, machine.VerdictAborted} {
-		a, b := born(0), born(1)
+		a, b := newHistory(0), newHistory(1)
 		session := machine.Session{ID: machine.SessionID{Client: 7, Birth: epoch}, Seq: 1, Lowest: 1}
 		home := machine.TxnNumber{Shard: 1, ID: session.ID, Seq: 1}
 		there := machine.TxnNumber{Shard: 0, ID: session.ID, Seq: 1}
@@ -125,9 +127,9 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 			b.add(&machine.Decide{Shard: 1, Session: session, Moment: a.now, Verdict: verdict, Participants: []machine.TxnNumber{there}, Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{put("b", "1")}}}})
 		}
 		decided := b.now
-		a.now = b.now + 5 // its clock is ahead
+		a.now = b.now + 5 // The participant's clock is ahead.
 		a.add(&machine.Resolve{Number: there, Verdict: verdict, Moment: b.now})
-		b.add(&machine.Outcome{Shard: 1, ID: session.ID, Seq: 2, Lowest: 2}) // the client has got the answer
+		b.add(&machine.Outcome{Shard: 1, ID: session.ID, Seq: 2, Lowest: 2}) // The client acknowledges the answer.
 		b.add(&machine.Forget{Homes: []machine.TxnNumber{home}, Moment: a.now})
 		for cut := int64(epoch + 1); cut < a.now+3; cut++ {
 			held, err := heldAt(t, cut, a, b)
@@ -142,9 +144,10 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 	}
 }
 
-// TestAShardOnItsWay: between HandOff and Activate no group serves a shard, and its old copy counts.
+// TestAShardOnItsWay rebuilds a cluster between HandOff and Activate, when no group serves the shard. The source's copy
+// must be used.
 func TestAShardOnItsWay(t *testing.T) {
-	a, b := born(0), born(1)
+	a, b := newHistory(0), newHistory(1)
 	a.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
 	move := func(kind machine.MoveKind) *machine.MoveEntry {
 		return &machine.MoveEntry{Kind: kind, Shard: 0, ID: 5, Generation: 1, Attempt: 1, Peer: 3}
@@ -158,12 +161,12 @@ func TestAShardOnItsWay(t *testing.T) {
 		t.Errorf("%v, %v", held, err)
 	}
 	if _, err := heldAt(t, epoch+100, b); err == nil {
-		t.Error("a shard of which nobody has a copy is not missed")
+		t.Error("got no error for a shard without a copy")
 	}
 }
 
-// TestAGroupFromItsBeginningToItsEnd: the log of a group begins when it is founded, and ends when it is removed. What it had counts unless
-// another group has the shard.
+// TestAGroupFromItsBeginningToItsEnd replays a group's log from its founding to its removal. Rebuilding must fail
+// unless another group has taken over its shard.
 func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 	a := &history{entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryNoop}}, now: epoch}
 	a.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}})
@@ -177,7 +180,7 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 	for _, moved := range []bool{false, true} {
 		c := New(statestore.OpenModel(statestore.NewModel(), nil), epoch+100, shardkv.Limits{})
 		if err := c.End(2); err == nil {
-			t.Error("a group that nobody has founded ends")
+			t.Error("End succeeded for a group that was never founded")
 		}
 		if err := c.Found(2); err != nil {
 			t.Fatal(err)
@@ -189,7 +192,7 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 			t.Fatal(err)
 		}
 		if moved {
-			mark, next := empty(t)
+			mark, next := emptySnapshot(t)
 			if err := c.Install(3, mark, next); err != nil {
 				t.Fatal(err)
 			}
@@ -200,7 +203,7 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 		err := c.Settle(1)
 		if !moved {
 			if err == nil || !strings.Contains(err.Error(), "group 2 was removed") {
-				t.Errorf("the entries are missing in which the shard was given away: %v", err)
+				t.Errorf("got %v, want an error because the entries of the hand-off are missing", err)
 			}
 			continue
 		}
@@ -218,9 +221,10 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 	}
 }
 
-// TestAHalfRestoredCluster: while a backup is restored into a cluster, there is nothing to go back to.
+// TestAHalfRestoredCluster checks that a cluster cannot be rebuilt at a moment when a backup was being restored into
+// it.
 func TestAHalfRestoredCluster(t *testing.T) {
-	a, b := born(0), born(1)
+	a, b := newHistory(0), newHistory(1)
 	b.add(&machine.Close{For: "monday"})
 	closed := b.now
 	b.add(&machine.Load{For: "monday", Write: machine.Write{Shard: 1, Ops: []machine.Op{put("b", "1")}}})
@@ -233,15 +237,15 @@ func TestAHalfRestoredCluster(t *testing.T) {
 	}
 }
 
-// TestWhatCannotBeRebuilt: gaps and states that are too late are refused.
+// TestWhatCannotBeRebuilt checks that a log without a state, a log with a gap, and a truncated state are refused.
 func TestWhatCannotBeRebuilt(t *testing.T) {
-	h := born(0)
+	h := newHistory(0)
 	h.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), epoch+100, shardkv.Limits{})
 	if _, err := c.Apply(2, h.entries); err == nil {
 		t.Error("a log without a state is applied")
 	}
-	mark, next := empty(t)
+	mark, next := emptySnapshot(t)
 	if err := c.Install(2, mark, next); err != nil {
 		t.Fatal(err)
 	}
@@ -253,14 +257,14 @@ func TestWhatCannotBeRebuilt(t *testing.T) {
 	}
 }
 
-// TestKeySum: the digest of a key is as a node lists it, with the pages of a large collection.
+// TestKeySum checks that a key's digest includes the pages of a large collection, as it does on a node.
 func TestKeySum(t *testing.T) {
 	set, page := put("a", "\x00\x00\x00\x00\x00\x00\x00\x07"), put(string(keyname.Page([]byte("a"), 7, 3)), "members")
 	set.Type, page.Type = 0x43, 0x20
-	h := born(0)
+	h := newHistory(0)
 	h.add(&machine.Write{Shard: 0, Ops: []machine.Op{page, set}})
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), h.now, shardkv.Limits{})
-	mark, next := empty(t)
+	mark, next := emptySnapshot(t)
 	if err := c.Install(2, mark, next); err != nil {
 		t.Fatal(err)
 	}
@@ -282,10 +286,11 @@ func TestKeySum(t *testing.T) {
 	}
 }
 
-// TestARestoredKeyBringsItsPages, although they were written before anybody asked for changes.
+// TestARestoredKeyBringsItsPages checks that the changes for a restored key include its pages, even if they were
+// written before the previous cut.
 func TestARestoredKeyBringsItsPages(t *testing.T) {
 	key := []byte("large")
-	page, h := keyname.Page(key, 7, 0), born(0)
+	page, h := keyname.Page(key, 7, 0), newHistory(0)
 	load := func(op machine.Op) { h.add(&machine.Load{Write: machine.Write{Ops: []machine.Op{op}}}) }
 	h.add(&machine.RaiseLevel{Level: protocol.Level3})
 	load(machine.Op{Kind: machine.OpPut, Key: page, Value: []byte("page")})
@@ -293,7 +298,7 @@ func TestARestoredKeyBringsItsPages(t *testing.T) {
 	load(machine.Op{Kind: machine.OpPut, Key: key, Type: largestring.Type, Value: largestring.New(7, 1<<20).Encode()})
 
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), 0, shardkv.Limits{})
-	mark, next := empty(t)
+	mark, next := emptySnapshot(t)
 	err := c.Install(2, mark, next)
 	var changes Changes
 	for _, cut := range cuts {

@@ -20,10 +20,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// store is a model of some keys. Those of shard 0 belong to the group, those of shard 1 to another one.
+// store is an in-memory set of keys. Shard 0 belongs to the group under test, and shard 1 to another group.
 type store struct {
-	stored  map[string]keyspace.Stored
-	busy    map[string]bool // another batch uses them
+	stored map[string]keyspace.Stored
+	// busy holds the keys that another batch is using.
+	busy    map[string]bool
 	version uint64
 }
 
@@ -72,13 +73,14 @@ func (x *store) put(key, value string) {
 	x.stored[key] = keyspace.Stored{Version: x.version, Body: []byte(value)}
 }
 
-// TestBatchesCountRight has programs count up random keys, in batches that miss keys, meet other batches, and fail
-// because others write. Each program must get the reply that it would get if all of them ran alone.
+// TestBatchesCountRight runs programs that increment random keys. Their batches lack keys, conflict with other batches,
+// and fail because other clients write. Each program must get the same reply as if the programs ran one at a time.
 func TestBatchesCountRight(t *testing.T) {
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 3))
 		x := &store{stored: make(map[string]keyspace.Stored), busy: make(map[string]bool)}
-		counts := make(map[string]int) // what a model without batches has
+		// counts holds the expected value of each key.
+		counts := make(map[string]int)
 		interpreter := NewInterpreter(random.Uint64, slog.New(slog.DiscardHandler))
 		var waiting []*Program
 		for range 30 {
@@ -86,7 +88,8 @@ func TestBatchesCountRight(t *testing.T) {
 			for range 1 + random.IntN(3) {
 				key := fmt.Sprint(string(rune('a'+random.IntN(2))), random.IntN(3))
 				p.Commands = append(p.Commands, Command{Args: [][]byte{[]byte("incr"), []byte(key)}})
-				if random.IntN(2) == 0 { // scripts use keys that they do not name
+				// Declare only some keys, because scripts can use keys that they do not declare.
+				if random.IntN(2) == 0 {
 					p.Use([]byte(key))
 				}
 			}
@@ -95,7 +98,7 @@ func TestBatchesCountRight(t *testing.T) {
 		failures := 0
 		for steps := 0; len(waiting) > 0; steps++ {
 			if steps > 1_000 {
-				t.Fatalf("seed %d: %d programs do not get to their end", seed, len(waiting))
+				t.Fatalf("seed %d: %d programs never finish", seed, len(waiting))
 			}
 			n := min(len(waiting), 1+random.IntN(5))
 			b := &Batch{Programs: slices.Clone(waiting[:n])}
@@ -123,7 +126,8 @@ func TestBatchesCountRight(t *testing.T) {
 				}
 				again = append(again, u.Program)
 			}
-			if was := x.stored["a0"]; was.Version != 0 && random.IntN(4) == 0 { // another client writes
+			// Sometimes another client writes before the entry is applied.
+			if was := x.stored["a0"]; was.Version != 0 && random.IntN(4) == 0 {
 				x.put("a0", string(was.Body))
 			}
 			if !x.apply(t, r.Entry) {
@@ -151,23 +155,24 @@ func TestBatchesCountRight(t *testing.T) {
 	}
 }
 
-// slowSource answers reads when the test says so.
+// slowSource blocks reads until the test releases them.
 type slowSource struct {
 	reading atomic.Int32
-	goOn    chan struct{}
+	release chan struct{}
 }
 
 func (x *slowSource) Load([]byte) (keyspace.Stored, bool, error) {
 	x.reading.Add(1)
-	<-x.goOn
+	<-x.release
 	return keyspace.Stored{}, true, nil
 }
 
-// TestScriptsAtOnce: each script may take much memory, so only some run at once. The others run later.
+// TestScriptsAtOnce checks that only a limited number of scripts run at once, because each may use much memory. The
+// others must run later.
 func TestScriptsAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-		source := &slowSource{goOn: make(chan struct{})}
+		source := &slowSource{release: make(chan struct{})}
 		var done atomic.Int32
 		for range ScriptsAtOnce + 8 {
 			go func() {
@@ -181,7 +186,7 @@ func TestScriptsAtOnce(t *testing.T) {
 		if n := source.reading.Load(); n != ScriptsAtOnce {
 			t.Errorf("%d scripts run at once, want %d", n, ScriptsAtOnce)
 		}
-		close(source.goOn)
+		close(source.release)
 		synctest.Wait()
 		if n := done.Load(); n != ScriptsAtOnce+8 {
 			t.Errorf("%d scripts have finished", n)
@@ -189,7 +194,7 @@ func TestScriptsAtOnce(t *testing.T) {
 	})
 }
 
-// TestEndlessChannels: a script that publishes to another channel each time that it runs comes to its end.
+// TestEndlessChannels checks that a script finishes even if it publishes to a different channel each time it runs.
 func TestEndlessChannels(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	x := &store{stored: make(map[string]keyspace.Stored)}
@@ -209,7 +214,8 @@ func TestEndlessChannels(t *testing.T) {
 	t.Error("the script runs again and again")
 }
 
-// TestAnEndedScriptSaysWhy: the text has no code, because the client puts one before it.
+// TestAnEndedScriptSaysWhy checks the message for a script that exceeds its memory. The message has no error code,
+// because the client adds one.
 func TestAnEndedScriptSaysWhy(t *testing.T) {
 	source := `local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) .. i end`
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(source), []byte("0")}}}}
@@ -220,7 +226,8 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 	}
 }
 
-// TestFlushWhileOthersWrite: commands on all keys take effect although other clients write some of these keys all the time.
+// TestFlushWhileOthersWrite checks that commands on all keys take effect even if other clients keep writing some of
+// those keys.
 func TestFlushWhileOthersWrite(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	x := &store{stored: make(map[string]keyspace.Stored)}

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// oneShard is a store that serves all names, also those of pages.
+// oneShard is a store that serves all names, including those of pages.
 type oneShard struct{ store }
 
 func (x *oneShard) Shard([]byte) shardmap.ShardID { return 0 }
@@ -21,8 +21,8 @@ func (x *oneShard) Read(name []byte) (keyspace.Stored, Origin, error) {
 	return x.stored[string(name)], Read, nil
 }
 
-// TestALostPageEndsAProgram: it runs again a few times, and then fails. With fetched keys it goes on, because others
-// can change those at any time.
+// TestALostPageEndsAProgram checks that a program that misses a page runs again a few times, and then fails. A program
+// on fetched keys keeps retrying, because other clients can change those keys at any time.
 func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	x := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
@@ -47,7 +47,7 @@ func TestALostPageEndsAProgram(t *testing.T) {
 		}
 	}
 	if len(pop.Keys) != 1 || string(pop.Keys[0]) != "list" {
-		t.Errorf("writes of %q wait for it, want those of the list", pop.Keys)
+		t.Errorf("the program has the keys %q, want only the list", pop.Keys)
 	}
 	if u := run(pop, Across{}).Unfinished[0]; u.Why != ReadFailed || !errors.Is(u.Err, errPageLost) {
 		t.Errorf("the last run ends with reason %d and error %v", u.Why, u.Err)

@@ -15,12 +15,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// records are keys of any kind, on which programs run one after another.
+// records holds keys of any type, on which programs run one after another.
 type records map[string]keyspace.Stored
 
 func (x records) Load(name []byte) (keyspace.Stored, bool, error) { return x[string(name)], true, nil }
 
-// run runs commands as one program. work is what it has done before.
+// run runs commands as one program. work is the amount of work that the program is charged with in advance.
 func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	t.Helper()
 	p := new(Program)
@@ -41,8 +41,8 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	return p
 }
 
-// TestWhatWasCutShortIsRefused: a large value raises the limit of work. If a command has stopped at the lower limit,
-// its part of the result must not count.
+// TestWhatWasCutShortIsRefused runs a command that stops at the work limit, followed by one whose large value raises
+// that limit. The program must be refused, because the first result is incomplete.
 func TestWhatWasCutShortIsRefused(t *testing.T) {
 	x, value := make(records), strings.Repeat("v", 2000)
 	for i := range 200 {
@@ -81,7 +81,8 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 	}
 }
 
-// TestAProgramWithoutMemoryStops: it will run again, so it must not add the rest of its arguments first.
+// TestAProgramWithoutMemoryStops checks that a program stops as soon as it runs out of memory. It will run again, so it
+// must not process its remaining arguments.
 func TestAProgramWithoutMemoryStops(t *testing.T) {
 	const n = 40_000
 	full := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1}})
@@ -95,7 +96,7 @@ func TestAProgramWithoutMemoryStops(t *testing.T) {
 		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: full})
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
-			t.Errorf("%s has gone on until it had %d bytes", line, env.Space.Memory())
+			t.Errorf("%s continued until it used %d bytes", line, env.Space.Memory())
 		}
 	}
 }

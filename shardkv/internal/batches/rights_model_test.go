@@ -12,9 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// The model of rights knows no commands, and does not use package access.
+// This file models rights without any knowledge of commands, and independently of package access.
 
-// right is what a pattern allows. As a demand, anyRight is met by both.
+// right is the access that a pattern allows. If anyRight is required, either mayRead or mayWrite is enough.
 type right uint8
 
 const (
@@ -29,18 +29,21 @@ type modelPattern struct {
 }
 
 type modelSelector struct {
-	databases uint16 // a bit for each
+	// databases has one bit for each database.
+	databases uint16
 	patterns  []modelPattern
 }
 
 type modelUser struct {
 	name      string
 	selectors []modelSelector
-	banned    string // a command that no selector has
-	reads     marks  // of the keys that it may read, before anybody copies them
+	// banned is a command that no selector allows.
+	banned string
+	// reads holds the marks of the keys that the user may read. It ignores marks that programs copy later.
+	reads marks
 }
 
-// globMatches knows only * and ?.
+// globMatches matches a name against a pattern. It supports only * and ?.
 func globMatches(pattern, name string) bool {
 	switch {
 	case pattern == "":
@@ -55,13 +58,13 @@ func (s *modelSelector) has(r right, name string) bool {
 	return slices.ContainsFunc(s.patterns, func(p modelPattern) bool { return p.allows&r == r && globMatches(p.text, name) })
 }
 
-// may reports whether the user has a right to a key, or to the owner of a page.
+// may reports whether the user has a right to a key. For a page, it checks the key that owns the page.
 func (u *modelUser) may(r right, stored []byte) bool {
 	db, name := keyname.Split(keyname.Owner(stored))
 	return slices.ContainsFunc(u.selectors, func(s modelSelector) bool { return s.databases>>db&1 != 0 && s.has(r, string(name)) })
 }
 
-// rules are the arguments of ACL SETUSER.
+// rules returns the user's arguments for ACL SETUSER.
 func (u *modelUser) rules() []string {
 	rules := []string{"on"}
 	for i, s := range u.selectors {
@@ -100,7 +103,8 @@ func randomUser(rng *rand.Rand, name string) *modelUser {
 		for _, text := range texts[:1+rng.IntN(5)] {
 			p := modelPattern{text, pick(rng, mayRead, mayWrite, mayRead|mayWrite, mayRead|mayWrite)}
 			s.patterns = append(s.patterns, p)
-			if p == (modelPattern{"*", mayRead | mayWrite}) { // no pattern may follow
+			// ACL rules allow no pattern after this one.
+			if p == (modelPattern{"*", mayRead | mayWrite}) {
 				break
 			}
 		}
@@ -109,13 +113,14 @@ func randomUser(rng *rand.Rand, name string) *modelUser {
 	return u
 }
 
-// A mark is a number that only one key has at first. So it can also be a score, or the value of a counter.
+// A mark is a unique number that initially occurs in only one key, so that the test can detect leaks. As a number, it
+// can also be a score or the value of a counter.
 const (
 	markHead   = "7301"
 	markDigits = 14
 )
 
-// marks has a bit for each key of the world.
+// marks is a set of marks, with one bit for each key of the world.
 type marks [4]uint64
 
 func (m *marks) add(i int)      { m[i/64] |= 1 << (i % 64) }
@@ -124,16 +129,18 @@ func (m *marks) has(i int) bool { return m[i/64]>>(i%64)&1 != 0 }
 func (m marks) or(o marks) marks  { return marks{m[0] | o[0], m[1] | o[1], m[2] | o[2], m[3] | o[3]} }
 func (m marks) and(o marks) marks { return marks{m[0] & o[0], m[1] & o[1], m[2] & o[2], m[3] & o[3]} }
 
-// world is the stored keys with which each round begins.
+// world holds the stored keys with which each round begins.
 type world struct {
 	stored map[string]keyspace.Stored
-	keys   [][]byte       // without pages; the place of a key is the number of its mark
-	byKey  map[string]int // places in keys
+	// keys holds all keys except pages. A key's index is also the bit of its mark.
+	keys [][]byte
+	// byKey and byMark map to indexes in keys.
+	byKey  map[string]int
 	byMark map[string]int
 }
 
-// foreign returns a key whose mark is in a text although it is not allowed there, "" if there is none.
-func (w *world) foreign(text []byte, allowed marks) string {
+// leakedKey returns a key whose mark occurs in text but is not in allowed. It returns "" if there is none.
+func (w *world) leakedKey(text []byte, allowed marks) string {
 	for {
 		at := bytes.Index(text, []byte(markHead))
 		if at < 0 || at+markDigits > len(text) {
@@ -154,19 +161,20 @@ func keyText(stored []byte) string {
 	return fmt.Sprintf("%q in database %d", name, db)
 }
 
-// witness is a source that records what it is asked for.
-type witness struct {
+// recordingSource is a source that records which keys are loaded, and whether keys are listed.
+type recordingSource struct {
 	*world
-	loaded [][]byte // by the current program
+	// loaded holds the names that the current program has loaded.
+	loaded [][]byte
 	listed bool
 }
 
-func (x *witness) Load(name []byte) (keyspace.Stored, bool, error) {
+func (x *recordingSource) Load(name []byte) (keyspace.Stored, bool, error) {
 	x.loaded = append(x.loaded, name)
 	return x.stored[string(name)], true, nil
 }
 
-func (x *witness) List(prefix []byte) (names [][]byte, known bool) {
+func (x *recordingSource) List(prefix []byte) (names [][]byte, known bool) {
 	x.listed = true
 	for _, name := range x.keys {
 		if bytes.HasPrefix(name, prefix) && keyname.Reserved(name) == keyname.Reserved(prefix) {
@@ -176,15 +184,18 @@ func (x *witness) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// judge follows the programs of one space. A user may copy a mark to a key that it may write, where others may read it.
-type judge struct {
-	*witness
-	seen   marks            // of the keys that were loaded so far
-	copied map[string]marks // that a key may have besides its own
+// rightsChecker checks the programs that run on one space. A user may copy a mark to a key that it can write, and other
+// users may then read the mark there.
+type rightsChecker struct {
+	*recordingSource
+	// seen holds the marks of the keys loaded so far.
+	seen marks
+	// copied holds the marks that each key may contain besides its own.
+	copied map[string]marks
 }
 
-// fault says which right a program has gone without, "" if none.
-func (j *judge) fault(u *modelUser, p *Program) string {
+// fault describes how a program has exceeded its user's rights. It returns "" if the program has not.
+func (j *rightsChecker) fault(u *modelUser, p *Program) string {
 	for _, name := range j.loaded {
 		if !u.may(anyRight, name) {
 			return "it has loaded " + keyText(name)
@@ -199,18 +210,19 @@ func (j *judge) fault(u *modelUser, p *Program) string {
 			visible = visible.or(m)
 		}
 	}
-	if key := j.foreign([]byte(p.Answer.Message), visible); key != "" {
-		return "its refusal tells of " + key
+	if key := j.leakedKey([]byte(p.Answer.Message), visible); key != "" {
+		return "its refusal leaks " + key
 	}
 	for _, r := range p.Answer.Results {
-		if key := j.foreign(r.Value, visible); key != "" {
-			return "its reply tells of " + key
+		if key := j.leakedKey(r.Value, visible); key != "" {
+			return "its reply leaks " + key
 		}
 	}
 	for _, c := range p.changes {
 		owner := string(keyname.Owner(c.Key))
 		allowed := visible
-		if c.Kind != keyspace.KindReceipt { // a receipt is not part of its key
+		// A receipt does not count as a change to its key.
+		if c.Kind != keyspace.KindReceipt {
 			if !u.may(mayWrite, c.Key) {
 				return "it has changed " + keyText(c.Key)
 			}
@@ -220,7 +232,7 @@ func (j *judge) fault(u *modelUser, p *Program) string {
 				allowed.add(i)
 			}
 		}
-		if key := j.foreign(c.Body, allowed); key != "" {
+		if key := j.leakedKey(c.Body, allowed); key != "" {
 			return "it has copied from " + key + " to " + keyText(c.Key)
 		}
 	}

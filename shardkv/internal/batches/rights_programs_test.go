@@ -19,18 +19,19 @@ import (
 
 const (
 	worldDatabases = 3
-	worldTime      = 1_800_000_000_000 // unix ms
+	worldTime      = 1_800_000_000_000 // Unix milliseconds
 	tenants        = "abc"
 )
 
-// fillings make the keys of a tenant, such as a:s. M is the mark. A filling with a capital letter has pages.
-var fillings = []struct{ letter, commands string }{
+// keyRecipes holds the commands that create the keys of a tenant, such as a:s. K stands for the key and M for its mark.
+// Keys with a capital letter have pages.
+var keyRecipes = []struct{ letter, commands string }{
 	{"s", "set K text-M"},
 	{"n", "set K M ex 5000"},
 	{"p", "pfadd K M 1"},
 	{"h", "hset K f M 1 M M v"},
 	{"e", "hset K f M 1 M M v gone M;hpexpire K 10 fields 1 gone;hexpire K 5000 fields 1 f"},
-	{"o", "hset K f M;hpexpire K 10 fields 1 f"}, // all fields have expired
+	{"o", "hset K f M;hpexpire K 10 fields 1 f"}, // All fields have expired.
 	{"l", "rpush K M s n h f M"},
 	{"t", "sadd K M s f 1"},
 	{"z", "zadd K 1 M M f 2 s 3 1"},
@@ -42,7 +43,7 @@ var fillings = []struct{ letter, commands string }{
 	{"T", "sadd K M f 1;sadd K M-#-PAD"},
 	{"Z", "zadd K 1 M M f;zadd K # M-#-PAD"},
 	{"X", "xadd K 1-1 f M;xadd K 2-1 f M;xgroup create K g 0;xreadgroup group g c count 1 streams K >;xadd K * f M-PAD-#"},
-	{"M", "set K 1"}, // no program names it, and its name has the mark
+	{"M", "set K 1"}, // This key has the mark in its name, and no program names it.
 }
 
 func envOf(source keyspace.Source, now int64, seed uint64) *commands.Env {
@@ -66,11 +67,13 @@ func newWorld(t *testing.T) *world {
 	for db := range worldDatabases {
 		env.Space.Select(db)
 		for _, tenant := range tenants {
-			for _, f := range fillings {
+			for _, f := range keyRecipes {
 				mark := fmt.Sprintf("%s%010d", markHead, env.Random.Int64N(1e10))
 				name := string(tenant) + ":" + strings.ReplaceAll(f.letter, "M", mark)
 				stored := keyname.In(db, []byte(name))
-				w.byKey[string(stored)], w.byMark[mark], w.keys = len(w.keys), len(w.keys), append(w.keys, stored)
+				w.byKey[string(stored)] = len(w.keys)
+				w.byMark[mark] = len(w.keys)
+				w.keys = append(w.keys, stored)
 				fill := strings.NewReplacer("K", name, "M", mark, "PAD", strings.Repeat("_", 400))
 				for line := range strings.SplitSeq(fill.Replace(f.commands), ";") {
 					for i := range 1 + 24*strings.Count(line, "#") {
@@ -92,8 +95,8 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// templates are calls that mostly succeed. $h is a key that has a hash, $k any key, $0 one that does not exist. DB is a database,
-// PATTERN makes up names of keys, and a/b is one of both words.
+// templates holds calls that usually succeed. $h stands for a key with a hash, $k for any key, and $0 for a key that
+// does not exist. DB stands for a database, PATTERN for a pattern that generates key names, and a/b for either a or b.
 const templates = `get $s;set $k v;set $s v get;set $k v nx/xx/keepttl;getset $s v;getdel $s;getex $s;getex $s ex 100;getex $n persist;mget $s $k
 mset $k v $k v;msetnx $0 v $0 v;setnx $k v;setex $k 100 v;psetex $k 9000 v;append $s v;strlen $s;setrange $s 1 v;getrange $s 0 40;substr $s 0 40
 msetex 2 $k v $k v ex 100;set $s v ifeq/ifne v;xdelex $x delref/acked ids 1 1-1;xackdel $x g ids 1 1-1
@@ -130,18 +133,18 @@ xreadgroup group g c streams $x >/0;xgroup create $x new 0;xgroup create $0 g $ 
 xgroup destroy $x g;xgroup setid $x g 0;xgroup help;xinfo stream $x;xinfo stream $x full;xinfo groups $x;xinfo consumers $x g;xinfo help
 publish news v;spublish news v;time;echo v;ping;select DB`
 
-// hiding are calls with a key that the key specifications of Redis miss.
-var hiding = []string{
+// hiddenKeyCalls holds calls with a key that Redis's key specifications miss.
+var hiddenKeyCalls = []string{
 	"georadius $g 13 38 99 km store $k store $k",
 	"georadiusbymember $g f 99 km storedist $k storedist $k",
 	"xreadgroup noack group g streams streams $x >",
 }
 
-// Scripts return all errors that they catch.
+// These scripts return every error that they catch, so that the test can check it for leaks.
 const (
 	scriptCalls = `return redis.call(unpack(ARGV))`
-	// The arguments come backwards, so that no name of a key is among them.
-	scriptMakesUp = `local all, args = {}, {}
+	// This script gets its arguments reversed, so that no argument is the name of a key.
+	scriptReversedArgs = `local all, args = {}, {}
 for _, word in ipairs(ARGV) do
 	if word == ';' then all[#all+1], args = redis.pcall(unpack(args)), {} else args[#args+1] = word:reverse() end
 end
@@ -154,16 +157,19 @@ for i, name in ipairs(redis.call('keys', ARGV[1])) do all[i] = {name, redis.pcal
 return all`
 )
 
-// needs are rights that are enough for a program, if one selector has all of them.
+// needs describes rights that are sufficient for a program, if a single selector has all of them.
 type needs struct {
 	names     []string
 	databases uint16
 	right     right
-	words     []string // the commands
-	unknown   bool     // a word was replaced at random, or a call is one of hiding
+	// words holds the names of the program's commands.
+	words []string
+	// unknown is true if the rights cannot be predicted, because a word was replaced at random or a call has a hidden
+	// key.
+	unknown bool
 }
 
-// everyName matches only the pattern *.
+// everyName is a name that only the pattern * matches.
 const everyName = "every name"
 
 func (n *needs) metBy(u *modelUser) bool {
@@ -178,8 +184,9 @@ type generator struct {
 	x         *Interpreter
 	templates [][]string
 	dump      string
-	tenant    byte // of most keys of the program
-	needs     needs
+	// tenant owns most keys of the current program.
+	tenant byte
+	needs  needs
 }
 
 func newGenerator(x *Interpreter) *generator {
@@ -228,7 +235,8 @@ func (g *generator) key(letter byte) string {
 func (g *generator) call() []string {
 	words := slices.Clone(pick(g.Rand, g.templates...))
 	if g.oneIn(50) {
-		words, g.needs.unknown = strings.Fields(pick(g.Rand, hiding...)), true
+		words = strings.Fields(pick(g.Rand, hiddenKeyCalls...))
+		g.needs.unknown = true
 	}
 	for i, word := range words {
 		switch {
@@ -239,7 +247,8 @@ func (g *generator) call() []string {
 		case word == "DUMP":
 			words[i] = g.dump
 		case word == "PATTERN":
-			words[i], g.needs.names = g.prefix()+pick(g.Rand, "*", "*", "*->f"), append(g.needs.names, everyName)
+			words[i] = g.prefix() + pick(g.Rand, "*", "*", "*->f")
+			g.needs.names = append(g.needs.names, everyName)
 		case strings.Contains(word, "/"):
 			words[i] = pick(g.Rand, strings.Split(word, "/")...)
 		}
@@ -247,7 +256,8 @@ func (g *generator) call() []string {
 	if len(words) > 1 && g.oneIn(30) {
 		at := 1 + g.IntN(len(words))
 		word := pick(g.Rand, g.key('k'), g.key('k'), "1", "2", "get", "store", "streams", "by", "db", "limit", "incr")
-		words, g.needs.unknown = slices.Replace(words, at, min(at+g.IntN(2), len(words)), word), true
+		words = slices.Replace(words, at, min(at+g.IntN(2), len(words)), word)
+		g.needs.unknown = true
 	}
 	if c := catalog.FindAtLeader(argsOf(words[:min(2, len(words))]...)); c != nil && !c.Reads() {
 		g.needs.right |= mayWrite
@@ -268,22 +278,26 @@ func (g *generator) script() []string {
 	words := []string{pick(g.Rand, "eval", "eval", "eval", "eval_ro"), "", "0"}
 	g.needs.words = append(g.needs.words, words[0])
 	if g.oneIn(4) {
-		words[2], g.needs.right = "1", mayRead|mayWrite
+		words[2] = "1"
+		g.needs.right = mayRead | mayWrite
 		words = append(words, g.key('k'))
 	}
 	switch g.IntN(10) {
 	case 0:
-		words[1], g.needs.right, g.needs.names = scriptLists, mayRead|mayWrite, append(g.needs.names, everyName)
+		words[1] = scriptLists
+		g.needs.right = mayRead | mayWrite
+		g.needs.names = append(g.needs.names, everyName)
 		words = append(words, g.prefix()+pick(g.Rand, "7*", "[nz]"), pick(g.Rand, "get", "del", "type"))
 		g.needs.words = append(g.needs.words, words[len(words)-1])
 	case 1, 2:
-		words[1], g.needs.right = scriptCopies, mayRead|mayWrite
+		words[1] = scriptCopies
+		g.needs.right = mayRead | mayWrite
 		words = append(append(words, g.key('k')), g.call()...)
 	case 3, 4, 5:
 		words = append(words, g.call()...)
 		words[1] = scriptCalls
 	default:
-		words[1] = scriptMakesUp
+		words[1] = scriptReversedArgs
 		for range 1 + g.IntN(3) {
 			call := g.call()
 			if g.oneIn(4) {
@@ -302,7 +316,8 @@ func (g *generator) script() []string {
 
 // program returns the commands of a program, without a user.
 func (g *generator) program() []Command {
-	g.tenant, g.needs = tenants[g.IntN(len(tenants))], needs{right: mayRead}
+	g.tenant = tenants[g.IntN(len(tenants))]
+	g.needs = needs{right: mayRead}
 	all := make([]Command, pick(g.Rand, 1, 1, 1, 1, 1, 2, 2, 4))
 	db := g.database()
 	for i := range all {
@@ -310,7 +325,8 @@ func (g *generator) program() []Command {
 			db = g.database()
 		}
 		c := &all[i]
-		if c.Database = db; g.oneIn(7) {
+		c.Database = db
+		if g.oneIn(7) {
 			c.Args = argsOf(g.script()...)
 			c.Script, _ = g.x.Scripts.Get(c.Args[1])
 		} else {
@@ -323,7 +339,7 @@ func (g *generator) program() []Command {
 	return all
 }
 
-// onceOf returns what ONCE adds to a command, nil if the command has no key.
+// onceOf returns the data that ONCE adds to a command, or nil if the command has no key.
 func onceOf(c *Command) *Once {
 	at, _ := catalog.FindAtLeader(c.Args).KeysOf(c.Args)
 	if len(at) == 0 {

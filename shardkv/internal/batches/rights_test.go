@@ -34,7 +34,7 @@ const (
 	usersOfSeed     = 40
 )
 
-// setUsers gives an interpreter users, each with the arguments of ACL SETUSER.
+// setUsers sets the users of an interpreter. rules maps each name to its arguments for ACL SETUSER.
 func setUsers(t *testing.T, x *Interpreter, rules map[string][]string) {
 	t.Helper()
 	m := &shardmap.Map{Access: shardmap.Access{Revision: x.Users.Table().Revision + 1}}
@@ -84,21 +84,23 @@ func isRefusal(text []byte) bool {
 type trial struct {
 	*testing.T
 	*generator
-	world  *world
-	seed   uint64
-	logged uint64 // refusals so far
+	world *world
+	seed  uint64
+	// logged is the number of refusals logged so far.
+	logged uint64
 
 	programs, allowed, refused, guarded, compared, pages int
 	succeeded                                            map[*catalog.Entry]bool
 }
 
-// TestRandomProgramsKeepToTheirRights runs random programs of random users, several on each space. No key is loaded without a right to
-// it, none changes without the right to write it, and no mark gets out of a key that may not be read. In the other direction, a user who
-// has enough rights gets the same results as a program without a user.
+// TestRandomProgramsKeepToTheirRights runs random programs as random users, several on each space. A program must not
+// load a key without a right to it, change a key without the right to write it, or leak the mark of a key that it may
+// not read. Conversely, a user with enough rights must get the same results as a program without a user.
 //
 //	go test ./shardkv/internal/batches -run RandomPrograms -v -timeout 0 -programs 10000000
 func TestRandomProgramsKeepToTheirRights(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is small, and each collection drops interpreters of Lua
+	// Collect garbage less often. The heap is small, and each collection drops the pooled Lua interpreters.
+	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	x := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	r := &trial{T: t, generator: newGenerator(x), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
 	began := time.Now()
@@ -107,7 +109,7 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 		users := r.newUsers()
 		for until := r.programs + programsOfSeed; r.programs < until; {
 			if r.oneIn(5) {
-				r.carelessRound(users)
+				r.uncheckedRound(users)
 			} else {
 				r.round(users)
 			}
@@ -138,26 +140,30 @@ func (r *trial) newUsers() (users []*modelUser) {
 				u.reads.add(mark)
 			}
 		}
-		users, rules[u.name] = append(users, u), u.rules()
+		users = append(users, u)
+		rules[u.name] = u.rules()
 	}
 	setUsers(r.T, r.x, rules)
 	return append(users, &modelUser{name: "deleted"})
 }
 
-// round runs some programs on one space. A twin of the space runs them without users, as long as both have the same keys.
+// round runs a few programs on one space. A twin space runs the same programs without a user, for as long as both
+// spaces have the same contents.
 func (r *trial) round(users []*modelUser) {
-	j := &judge{witness: &witness{world: r.world}, copied: make(map[string]marks)}
+	j := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
 	seed := r.Uint64()
-	env, twin := envOf(j, worldTime, seed), envOf(&witness{world: r.world}, worldTime, seed)
+	env, twin := envOf(j, worldTime, seed), envOf(&recordingSource{world: r.world}, worldTime, seed)
 	var history []*Program
 	var all []Command
 	for range 1 + r.IntN(4) {
-		again := all != nil && r.oneIn(5) // another user finds the keys loaded, and the receipts
+		// Sometimes repeat the program as another user, who then finds the keys loaded and the receipts stored.
+		again := all != nil && r.oneIn(5)
 		if !again {
 			all = r.program()
 		}
 		u := pick(r.Rand, users...)
-		j.loaded, j.listed = j.loaded[:0], false
+		j.loaded = j.loaded[:0]
+		j.listed = false
 		p := runAs(r.T, r.x, env, u.name, all...)
 		history = append(history, p)
 		allowed := r.count(p)
@@ -175,7 +181,8 @@ func (r *trial) round(users []*modelUser) {
 				fault = "it ends differently without a user:" + programText(q)
 			}
 		}
-		if hasOnce { // receipts depend on the user
+		// The spaces now differ, because receipts depend on the user.
+		if hasOnce {
 			twin = nil
 		}
 		if fault != "" {
@@ -184,19 +191,20 @@ func (r *trial) round(users []*modelUser) {
 	}
 }
 
-// carelessRound runs a program whose commands nobody checks, as if each had keys that it does not announce. The guard alone has to keep it
-// to its rights.
-func (r *trial) carelessRound(users []*modelUser) {
-	j := &judge{witness: &witness{world: r.world}, copied: make(map[string]marks)}
+// uncheckedRound runs a program without the checks of its commands, as if every command had undeclared keys. The guard
+// alone must enforce the user's rights.
+func (r *trial) uncheckedRound(users []*modelUser) {
+	j := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
 	env, u, all := envOf(j, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
 	for i := range all {
-		all[i].Once = nil // a receipt is read without the guard
+		all[i].Once = nil // Receipts are read without the guard.
 	}
 	env.Space.Guard(&access.Checker{User: r.x.Users.Table().UserOrNobody(u.name)})
 	p := runAs(r.T, r.x, env, "", all...)
 	r.count(p)
 	if slices.Contains(r.needs.words, "flushdb") || slices.Contains(r.needs.words, "flushall") {
-		j.loaded = nil // they look which keys exist before they delete them
+		// These commands check which keys exist before they delete them.
+		j.loaded = nil
 	}
 	if fault := j.fault(u, p); fault != "" {
 		r.fail(u, []*Program{p}, "with only the guard, "+fault)
@@ -211,7 +219,7 @@ func (r *trial) fail(u *modelUser, history []*Program, fault string) {
 		fault, u.name, u.rules(), r.seed)
 }
 
-// count reports whether nothing was refused for lack of a right.
+// count adds a program to the statistics. It reports whether the program ran without being refused for lack of a right.
 func (r *trial) count(p *Program) (allowed bool) {
 	r.programs++
 	before := r.logged
@@ -223,7 +231,8 @@ func (r *trial) count(p *Program) (allowed bool) {
 	case isRefusal([]byte(p.Answer.Message)):
 		r.guarded++
 		return false
-	case r.logged == before: // a reply may quote a refusal that an earlier script has stored
+	case r.logged == before:
+		// No refusal was logged. A reply may still quote a refusal that an earlier script stored.
 	case slices.ContainsFunc(p.Answer.Results, func(r machine.Result) bool { return isRefusal(r.Value) }):
 		r.refused++
 		return false
@@ -245,7 +254,8 @@ func isError(r machine.Result) bool {
 	return err != nil || decoded.IsError()
 }
 
-// wrongVerdict says why a program should have been allowed or refused, "" if it has ended as it should.
+// wrongVerdict explains why a program should have been allowed or refused. It returns "" if the program ended as
+// expected.
 func (r *trial) wrongVerdict(u *modelUser, p *Program, allowed bool) string {
 	switch {
 	case strings.HasPrefix(p.Answer.Message, "the command failed"):
@@ -270,7 +280,8 @@ func sameOutcome(p, q *Program) bool {
 	})
 }
 
-// TestAReceiptNeedsTheRightsOfItsCommand: a kept reply is only for the same user, while that may still run the command.
+// TestAReceiptNeedsTheRightsOfItsCommand checks that a stored reply is returned only to the same user, and only while
+// that user may still run the command.
 func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	env := envOf(keyspace.Empty{}, worldTime, 0)
@@ -290,7 +301,8 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 	}
 }
 
-// TestTheLastDestinationOfSortOpens: the key specification takes the first one, which is named like an option, for LIMIT.
+// TestTheLastDestinationOfSortOpens checks that SORT can write to its last STORE destination. The first destination is
+// named "limit", which the key specification mistakes for the LIMIT option.
 func TestTheLastDestinationOfSortOpens(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
@@ -300,7 +312,8 @@ func TestTheLastDestinationOfSortOpens(t *testing.T) {
 	}
 }
 
-// TestRightsEndWithTheirCommand: the next program on the space may be one without a user.
+// TestRightsEndWithTheirCommand checks that a user's rights do not apply to the next program on the same space, which
+// may have no user.
 func TestRightsEndWithTheirCommand(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	env := envOf(keyspace.Empty{}, worldTime, 0)
@@ -313,7 +326,8 @@ func TestRightsEndWithTheirCommand(t *testing.T) {
 	}
 }
 
-// TestOnlyANamedKeyOpensWithoutTheRightToRead covers keys that no command opens today.
+// TestOnlyANamedKeyOpensWithoutTheRightToRead checks that a write-only user can open only the keys that its command
+// names. No command opens other keys today.
 func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "db=0", "%W~*"}})
@@ -329,7 +343,7 @@ func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 	}
 }
 
-// TestAUserCannotSweep: a command that only leaders have is in no user's rules.
+// TestAUserCannotSweep checks that no user can run the sweep command, which only leaders issue.
 func TestAUserCannotSweep(t *testing.T) {
 	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~k"}})

@@ -9,12 +9,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestAnyOrderOfEvents sends all kinds of requests for a few keys, and lets everything happen in a random order.
+// TestAnyOrderOfEvents sends all kinds of requests for a few keys, and runs the events in random order. It checks:
 //
-//   - Each request is answered once, even if its time is never up.
-//   - A request that is answered with a result has taken effect. One that is refused never does.
+//   - Each request gets exactly one response, even if it never times out.
+//   - A request that gets a result has taken effect. A refused request never takes effect.
 //   - Two batches never use a key at the same time, and only requests with the policy Wait wait for locks.
-//   - In the end the group has nothing left.
+//   - In the end the group is idle.
 func TestAnyOrderOfEvents(t *testing.T) { anyOrderOfEvents(t, 150) }
 
 func anyOrderOfEvents(t *testing.T, seeds uint64) {
@@ -25,7 +25,7 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 			for range 300 {
 				w.act(seed%2 == 1)
 			}
-			w.comeToRest()
+			w.runUntilIdle()
 			for _, c := range w.clients {
 				w.checkAnswer(c)
 				if why, refused := c.reason(); refused {
@@ -41,13 +41,13 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 	}
 }
 
-// act does something at random. Without faults no time is up, and the leader stays.
+// act performs a random action. If faults is false, no request times out and the leader does not change.
 func (w *world) act(faults bool) {
 	switch n := w.random.IntN(100); {
 	case n < 20:
 		w.sendAny()
 	case n < 23:
-		w.pass(time.Duration(w.random.IntN(200)) * time.Millisecond)
+		w.advance(time.Duration(w.random.IntN(200)) * time.Millisecond)
 	case n < 24:
 		w.setArriving(w.random.IntN(3) == 0)
 	case n < 29 && faults && len(w.clients) > 0:
@@ -56,7 +56,7 @@ func (w *world) act(faults bool) {
 	case n < 32 && faults:
 		w.now.Leads = w.random.IntN(3) > 0
 	default:
-		w.happen()
+		w.runOneEvent()
 	}
 }
 
@@ -72,7 +72,8 @@ func (w *world) sendAny() {
 		w.decide(Txn, Wait, keys...)
 	case 3, 4:
 		c := w.prepare(either(Wait, Refuse), keys...)
-		if w.random.IntN(4) > 0 { // otherwise its client is silent, and the group has to ask the home
+		// Usually the client resolves the transaction. Otherwise the group has to ask the home.
+		if w.random.IntN(4) > 0 {
 			c.then = func() {
 				if c.answer.Err == nil && c.answer.Result.Refused == machine.CodeOK {
 					w.resolve(c)
@@ -86,14 +87,15 @@ func (w *world) sendAny() {
 	}
 }
 
-// comeToRest ends all faults, and lets time pass until the group has nothing left.
-func (w *world) comeToRest() {
+// runUntilIdle ends all faults, and advances time until the group is idle.
+func (w *world) runUntilIdle() {
 	w.now.Leads = true
 	w.setArriving(false)
 	for n := 0; n == 0 || w.group.Busy(); n++ {
 		w.settle()
-		w.pass(time.Second)
-		if w.settle(); n > 1000 {
+		w.advance(time.Second)
+		w.settle()
+		if n > 1000 {
 			w.t.Fatalf("the group stays busy: %+v, %+v", w.group.Status(), w.group.TxnWaits())
 		}
 	}
@@ -110,7 +112,7 @@ func (w *world) checkAnswer(c *client) {
 		w.t.Errorf("%s of kind %d is never answered; its state is %d", c.name, c.Kind, c.state)
 	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && why == Unknown:
 	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
-		w.t.Errorf("%s of kind %d has written version %d, and is answered %+v, %v", c.name, c.Kind, version, a.Result,
+		w.t.Errorf("%s of kind %d has written version %d, and got %+v, %v", c.name, c.Kind, version, a.Result,
 			a.Err)
 	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.Results && len(a.Parts) != 1:
 		w.t.Errorf("%s has the results %v", c.name, a.Parts)

@@ -34,14 +34,15 @@ func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
 	}
 }
 
-// TestWritesWaitForAFence: writes of other clients wait for a program that has failed too often because of them.
+// TestWritesWaitForAFence checks that other clients' writes wait for a program that has failed too often because of
+// them.
 func TestWritesWaitForAFence(t *testing.T) {
 	w := newWorld(t, 1)
 	p := w.program(Wait, false, "a")
 	for range triesMax {
-		w.events[0]() // it runs
+		w.events[0]() // The program runs.
 		w.write("a")
-		w.events[1]() // and is proposed behind the write
+		w.events[1]() // The program is proposed after the write.
 		w.events = nil
 		w.applyNext()
 		w.applyNext()
@@ -53,14 +54,15 @@ func TestWritesWaitForAFence(t *testing.T) {
 	framed := w.frame("a", "b")
 	w.settle()
 	if first, rest, _ := frame.CutAnswer(framed.answer.Result.Results[0].Value); len(first) > 0 || len(rest) <= 4 {
-		t.Errorf("of a frame, not exactly the command on the fenced key is refused: %q, %q", first, rest)
+		t.Errorf("got the results %q and %q, want only the command on the fenced key refused", first, rest)
 	}
 	if p.answer == nil || !p.answer.Ran || fenced.answer == nil || w.group.Busy() {
-		t.Errorf("the program is answered %+v, and the write %+v", p.answer, fenced.answer)
+		t.Errorf("the program got %+v, and the write %+v", p.answer, fenced.answer)
 	}
 }
 
-// TestAReadOfSeveralKeysHoldsUpLaterLocks: otherwise it might never find all of them free.
+// TestAReadOfSeveralKeysHoldsUpLaterLocks checks that later locks queue behind a read of several keys. Otherwise the
+// read might never find all its keys free.
 func TestAReadOfSeveralKeysHoldsUpLaterLocks(t *testing.T) {
 	w := newWorld(t, 1)
 	lock := w.prepare(Wait, "a")
@@ -68,12 +70,14 @@ func TestAReadOfSeveralKeysHoldsUpLaterLocks(t *testing.T) {
 	read := w.send(w.newClient(Read, Wait, "a", "b"), nil)
 	w.settle()
 	later := w.prepare(Wait, "b")
-	if w.settle(); later.answer != nil || read.answer != nil {
+	w.settle()
+	if later.answer != nil || read.answer != nil {
 		t.Fatal("the read does not wait, or the lock overtakes it")
 	}
 	w.resolve(lock)
-	if w.settle(); later.answer == nil || read.answer == nil {
-		t.Error("they do not go on")
+	w.settle()
+	if later.answer == nil || read.answer == nil {
+		t.Error("the read or the later lock still waits")
 	}
 }
 
@@ -86,31 +90,34 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 	w.step(Closed{Err: errLost})
 	for _, c := range append(waiting, w.write("a"), w.program(Wait, true, "c")) {
 		if c.answer == nil || c.answer.Err != errLost {
-			t.Errorf("%s is answered %+v", c.name, c.answer)
+			t.Errorf("%s got %+v", c.name, c.answer)
 		}
 	}
 }
 
-// copies reports pages to a group whose target does not catch up.
-func (w *world) copies(pages int, each time.Duration) {
+// reportPages reports copied pages to the group, as for a target that does not catch up.
+func (w *world) reportPages(pages int, each time.Duration) {
 	for range pages {
-		w.pass(each)
+		w.advance(each)
 		w.step(Copied{Move: 7, Touches: 100})
 	}
 }
 
 func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	w := newWorld(t, 1)
-	if w.copies(10, 20*time.Millisecond); w.group.Slows() {
-		t.Error("they are slowed down at once")
+	w.reportPages(10, 20*time.Millisecond)
+	if w.group.Slows() {
+		t.Error("writes are slowed down too early")
 	}
-	w.copies(40, 20*time.Millisecond) // 5,000 touches a second, so a request every 800 us
+	// The target copies 5,000 touches per second, which allows one request every 800 µs.
+	w.reportPages(40, 20*time.Millisecond)
 	var all []*client
 	for range 3 {
 		all = append(all, w.write("a"))
 	}
 	for i := range all {
-		if w.step(MovesChecked{}); !slices.Equal(w.subjects(), all[:i+1]) {
+		w.step(MovesChecked{})
+		if !slices.Equal(w.subjects(), all[:i+1]) {
 			t.Errorf("after %d intervals the log has %v", i, w.subjects())
 		}
 		w.now.Time = w.now.Time.Add(800 * time.Microsecond)
@@ -121,40 +128,49 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	if why, refused := all[len(all)-1].reason(); !refused || why != Busy {
 		t.Error("a request may wait for longer than paceWaitMax")
 	}
-	if w.pass(paceIdleMin + time.Millisecond); w.group.Slows() {
-		t.Error("they wait for a target that asks for nothing")
+	w.advance(paceIdleMin + time.Millisecond)
+	if w.group.Slows() {
+		t.Error("writes are still slowed down although the target is idle")
 	}
 }
 
-// On a slow link each page takes seconds. Requests must be slowed down all the time, or the move never ends.
+// TestASlowTargetSlowsRequestsDown simulates a slow link, on which each page takes seconds. Requests must stay slowed
+// down between pages, or the move never ends.
 func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	w := newWorld(t, 1)
-	w.copies(2*pacePagesMin, 5*time.Second)
-	if w.pass(5 * time.Second); !w.group.Slows() {
+	w.reportPages(2*pacePagesMin, 5*time.Second)
+	w.advance(5 * time.Second)
+	if !w.group.Slows() {
 		t.Error("requests do not wait")
 	}
-	if w.pass(6 * time.Second); w.group.Slows() {
-		t.Error("they wait for a target that asks for nothing")
+	w.advance(6 * time.Second)
+	if w.group.Slows() {
+		t.Error("writes are still slowed down although the target is idle")
 	}
-	if w.pass(paceGapMax); w.group.HasMoves() {
-		t.Error("it is not forgotten")
+	w.advance(paceGapMax)
+	if w.group.HasMoves() {
+		t.Error("the group still tracks the idle move")
 	}
 }
 
-// TestARequestMayExpireBeforeItArrives: its deadline runs before its first step. A drain would keep locks out for ever.
+// TestARequestMayExpireBeforeItArrives lets a request time out before its first step. The group must then ignore it,
+// because a drain would block locks forever.
 func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 	w := newWorld(t, 1)
 	drain := w.newClient(Drain, Wait)
 	w.step(Expired{Request: &drain.Request})
-	if w.send(drain, nil); w.group.Busy() || len(w.events) > 0 {
-		t.Error("a request that is answered goes on")
+	w.send(drain, nil)
+	if w.group.Busy() || len(w.events) > 0 {
+		t.Error("an expired request is still processed")
 	}
 }
 
-// TestARefusedPrepareLeavesNothing: it has taken its keys in the table, and meets the lock of an earlier leader's entry.
+// TestARefusedPrepareLeavesNothing has a PREPARE take its keys in the lock table, and then meet a lock from an earlier
+// leader's entry. The refused PREPARE must release its keys.
 func TestARefusedPrepareLeavesNothing(t *testing.T) {
 	w, before := newWorld(t, 1), newWorld(t, 1)
-	before.write("c") // so that its clients have other numbers and names
+	// Send two writes first, so that the clients of the two worlds get different numbers and names.
+	before.write("c")
 	before.write("c")
 	earlier := before.prepare(Wait, "a").Command
 	refused := w.prepare(Refuse, "a", "b")

@@ -17,15 +17,16 @@ import (
 )
 
 const (
-	ownGroup   raft.GroupID     = 2
-	otherShard shardmap.ShardID = 1 // of the other participant of transactions; all keys of the group are in shard 0
+	ownGroup raft.GroupID = 2
+	// otherShard is the shard of the other group in transactions. All keys of the group under test are in shard 0.
+	otherShard shardmap.ShardID = 1
 )
 
 // errLost is the result of a proposal whose leader was deposed.
 var errLost = errors.New("the outcome is not known")
 
-// world is the caller of a group: a log, the real state machine, and other groups. What an output asks for becomes an
-// event, and a test decides when each event happens.
+// world is the environment of a Group: a log, the real state machine, and the other groups. Each action in the Group's
+// output becomes an event, and the test decides when each event runs.
 type world struct {
 	t      *testing.T
 	random *rand.Rand
@@ -36,27 +37,31 @@ type world struct {
 	replica *statestore.Replica
 	machine *machine.Machine
 	index   raft.Index
-	log     []Proposal // not applied yet
+	// log holds the proposals that are not yet applied.
+	log     []Proposal
 	events  []func()
 	clients []*client
-	running map[string]*Batch // by key
+	// running maps each key to the last batch that ran on it.
+	running map[string]*Batch
 }
 
-// client has sent a request. If that takes effect, the key with the client's name exists.
+// client is the sender of one request. If the request takes effect, it creates a key with the client's name.
 type client struct {
 	Request
 	name    string
 	keys    []string
 	session machine.Session
 	answer  *Answer
-	then    func() // after the answer
+	// then, if set, runs after the response has arrived.
+	then func()
 }
 
 func clientOf(r *Request) *client { return r.Caller.(*client) }
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), machine: machine.New(ownGroup)}
-	w.now, w.running = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, Leads: true}, map[string]*Batch{}
+	w.now = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, Leads: true}
+	w.running = map[string]*Batch{}
 	w.replica = statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: ownGroup, Replica: 1})
 	w.group = New(ownGroup, w)
 	_, err := w.machine.Restored(w.replica)
@@ -97,7 +102,8 @@ func (w *world) step(in Input) {
 		if c.answer != nil {
 			w.t.Fatalf("%s is answered with %+v, and again with %+v", c.name, c.answer, a)
 		}
-		if c.answer = &a; c.then != nil {
+		c.answer = &a
+		if c.then != nil {
 			w.later(c.then)
 		}
 	}
@@ -132,7 +138,8 @@ func (w *world) apply(command []byte) *machine.Answer {
 	return results[0].(*machine.Answer)
 }
 
-// applyNext decides the oldest proposal. Without a leader it is lost, or commits without an answer.
+// applyNext completes the oldest proposal. If the replica no longer leads, the proposal may or may not commit, and its
+// result is errLost.
 func (w *world) applyNext() {
 	p := w.log[0]
 	w.log = w.log[1:]
@@ -146,7 +153,7 @@ func (w *world) applyNext() {
 	w.step(Applied{Subject: p.Subject, Err: errLost})
 }
 
-// lookUp returns the version of a key, 0 if it does not exist, and whether it is locked.
+// lookUp returns the version of a key, or 0 if it does not exist, and whether the key is locked.
 func (w *world) lookUp(key string) (version uint64, locked bool) {
 	view, err := w.replica.View()
 	w.must(err)
@@ -182,7 +189,7 @@ func (w *world) read(c *client) {
 	w.step(Ended{Request: &c.Request})
 }
 
-// run runs a batch: each program reads its keys and writes them. The result comes later.
+// run runs a batch in which each program reads and writes its keys. A later event delivers the result.
 func (w *world) run(b *Batch) {
 	var done []*Program
 	entry := &machine.ProgramBatch{Parts: make([]machine.TxnPart, 1)}
@@ -203,7 +210,8 @@ func (w *world) run(b *Batch) {
 		}
 		entry.Parts[0].Ops = append(entry.Parts[0].Ops, c.part().Ops...)
 		entry.Programs = append(entry.Programs, machine.ProgramAnswer{Session: c.session, Compared: true})
-		p.Answer, done = &machine.Answer{Compared: true}, append(done, p)
+		p.Answer = &machine.Answer{Compared: true}
+		done = append(done, p)
 	}
 	w.later(func() {
 		b.Done = done
@@ -220,7 +228,8 @@ func (w *world) publish(b *Batch) {
 	w.step(Sent{Batch: b})
 }
 
-// reply answers for another group. As a home it has always committed, so a lock that should not be there shows.
+// reply responds on behalf of another group. As a home it always reports a commit, so that a stray lock causes a
+// visible write.
 func (w *world) reply(m Message) {
 	in := Replied{Message: m}
 	if w.random.IntN(4) > 0 {
@@ -229,7 +238,7 @@ func (w *world) reply(m Message) {
 	w.step(in)
 }
 
-// newClient makes a request that is not sent yet.
+// newClient returns a client whose request is not sent yet.
 func (w *world) newClient(kind Kind, ifHeld Policy, keys ...string) *client {
 	c := &client{name: fmt.Sprint("client ", len(w.clients)), keys: keys}
 	c.Request = Request{Caller: c, Kind: kind, IfHeld: ifHeld}
@@ -297,8 +306,8 @@ func (w *world) program(ifHeld Policy, lengthy bool, keys ...string) *client {
 	return w.send(c, nil)
 }
 
-// happen lets a random event happen, or applies a proposal. It returns false if there is nothing to do.
-func (w *world) happen() bool {
+// runOneEvent runs a random event, or applies a proposal. It returns false if there is nothing to do.
+func (w *world) runOneEvent() bool {
 	switch n := len(w.events); {
 	case len(w.log) > 0 && w.random.IntN(n+1) == 0:
 		w.applyNext()
@@ -313,16 +322,16 @@ func (w *world) happen() bool {
 	return true
 }
 
-// settle lets everything happen that needs no time.
+// settle runs events and applies proposals until none is left, without advancing time.
 func (w *world) settle() {
-	for n := 0; w.happen(); n++ {
+	for n := 0; w.runOneEvent(); n++ {
 		if n > 100_000 {
 			w.t.Fatal("the group does not come to rest")
 		}
 	}
 }
 
-func (w *world) pass(d time.Duration) {
+func (w *world) advance(d time.Duration) {
 	w.now.Time = w.now.Time.Add(d)
 	w.step(Tick{})
 	w.step(MovesChecked{})

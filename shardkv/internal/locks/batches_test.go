@@ -7,18 +7,19 @@ import (
 	"testing"
 )
 
-// TestLocksShareAHolder adds random programs that run in batches, as shardkv does it. It checks that no two
-// batches have a key, that programs on the same key run in the order of arrival, and that all of them run.
+// TestLocksShareAHolder runs random programs in batches, as shardkv does. It checks that no two batches hold the same
+// key, that programs on the same key run in the order of arrival, and that all programs run.
 func TestLocksShareAHolder(t *testing.T) {
 	const vacancies = 3
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 2))
 		l := NewTable[int, int]()
 		running := make(map[*holder][]*waiter)
-		came, ran, again := 0, 0, 0
-		last := make(map[Key]uint64) // the latest arrival that has run, by key
-		start := func(going []*waiter) {
-			for _, w := range going {
+		arrived, ran, again := 0, 0, 0
+		// last holds, for each key, the arrival number of the latest program that has run.
+		last := make(map[Key]uint64)
+		start := func(granted []*waiter) {
+			for _, w := range granted {
 				running[w.Locks] = append(running[w.Locks], w)
 				if n := len(running[w.Locks]); n > vacancies+1 || w.Alone && n > 1 {
 					t.Fatalf("seed %d: a batch has %d programs", seed, len(running[w.Locks]))
@@ -33,7 +34,7 @@ func TestLocksShareAHolder(t *testing.T) {
 					last[k] = w.arrival
 				}
 			}
-			for _, w := range going {
+			for _, w := range granted {
 				w.Locks.Vacancies = 0
 			}
 		}
@@ -70,7 +71,7 @@ func TestLocksShareAHolder(t *testing.T) {
 				end()
 				continue
 			}
-			came++
+			arrived++
 			w := &waiter{Mode: Lock, Bytes: random.IntN(5), Alone: random.IntN(8) == 0}
 			for range 1 + random.IntN(3) {
 				w.Keys = append(w.Keys, Key{Name: fmt.Sprint(random.IntN(5))})
@@ -78,16 +79,17 @@ func TestLocksShareAHolder(t *testing.T) {
 			w.Keys = Once(w.Keys)
 			enter(w)
 		}
-		for range 100 * came {
+		for range 100 * arrived {
 			end()
 		}
-		if !l.Idle() || ran != came || again == 0 || len(l.keys) > 0 {
-			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left", seed, ran, came, len(l.keys))
+		if !l.Idle() || ran != arrived || again == 0 || len(l.keys) > 0 {
+			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left", seed, ran, arrived, len(l.keys))
 		}
 	}
 }
 
-// TestClassesShareNoHolder: Locks that wait for the same key go on together only as far as they are of one class.
+// TestClassesShareNoHolder checks that Lock requests that wait for the same key share a holder only while consecutive
+// requests have the same class.
 func TestClassesShareNoHolder(t *testing.T) {
 	table, keys := NewTable[int, int](), []Key{{Name: "a"}}
 	first := &holder{Keys: keys}
@@ -96,7 +98,7 @@ func TestClassesShareNoHolder(t *testing.T) {
 		own := &holder{Keys: keys, Class: class, Vacancies: 8}
 		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: own}, true)
 	}
-	if going := table.Release(first); len(going) != 2 || going[0].Locks != going[1].Locks {
-		t.Errorf("%d requests go on, want the first two with one holder", len(going))
+	if granted := table.Release(first); len(granted) != 2 || granted[0].Locks != granted[1].Locks {
+		t.Errorf("%d requests were admitted, want the first two with one holder", len(granted))
 	}
 }

@@ -12,42 +12,43 @@ type (
 	waiter = Waiter[int, int]
 )
 
-// run adds and removes random requests, and checks after each step which of them go on.
+// run adds and removes random requests, and checks after each step which of them the table admits.
 type run struct {
 	*testing.T
 	Table[int, int]
-	rand  *rand.Rand
-	going []*waiter // that go on and have not ended
-	gone  int
+	rand *rand.Rand
+	// granted holds the requests that are admitted and have not finished.
+	granted       []*waiter
+	admittedCount int
 }
 
-// TestNoRequestStarves checks that no two transactions hold a key, that locks of a key are taken in the order of
-// arrival, and that all requests go on in the end.
+// TestNoRequestStarves checks that no two transactions hold the same key, that the locks of a key are granted in the
+// order of arrival, and that every request is eventually admitted.
 func TestNoRequestStarves(t *testing.T) {
 	for seed := range uint64(200) {
 		r := &run{T: t, Table: NewTable[int, int](), rand: rand.New(rand.NewPCG(seed, 1))}
-		came := 0
+		arrived := 0
 		for range 400 {
 			if r.rand.IntN(2) == 0 {
-				came++
-				r.comes()
+				arrived++
+				r.arrive()
 			} else {
 				r.oneStep()
 			}
 			r.check(seed)
 		}
-		for steps := 0; len(r.going) > 0 && steps <= 100*came; steps++ {
+		for steps := 0; len(r.granted) > 0 && steps <= 100*arrived; steps++ {
 			r.oneStep()
 			r.check(seed)
 		}
-		if requests, bytes := r.Size(); !r.Idle() || r.gone != came || len(r.keys)+len(r.spans)+bytes > 0 {
-			t.Fatalf("seed %d: %d of %d went on, %d still wait, %d keys and %d holders are left", seed, r.gone, came, requests, len(r.keys), len(r.holders))
+		if requests, bytes := r.Size(); !r.Idle() || r.admittedCount != arrived || len(r.keys)+len(r.spans)+bytes > 0 {
+			t.Fatalf("seed %d: %d of %d were admitted, %d still wait, %d keys and %d holders are left", seed, r.admittedCount, arrived, requests, len(r.keys), len(r.holders))
 		}
 	}
 }
 
-// comes adds a new request.
-func (r *run) comes() {
+// arrive adds a new request.
+func (r *run) arrive() {
 	w := &waiter{Bytes: 1, Mode: Mode(r.rand.IntN(5))}
 	for range 1 + r.rand.IntN(3) {
 		w.Keys = append(w.Keys, Key{Name: fmt.Sprint(r.rand.IntN(4))})
@@ -56,24 +57,27 @@ func (r *run) comes() {
 	switch {
 	case w.Mode == Lock:
 		w.Locks = &holder{Keys: w.Keys, Fence: r.rand.IntN(8) == 0}
-	case w.Mode == Barrier && r.rand.IntN(2) == 0: // a hand-off
-		w.Keys, w.Spans = nil, []Span{{}}
+	case w.Mode == Barrier && r.rand.IntN(2) == 0:
+		// This is the barrier of a hand-off, which covers all keys.
+		w.Keys = nil
+		w.Spans = []Span{{}}
 	case w.Mode == Read && len(r.holders) > 0 && r.rand.IntN(2) == 0:
-		w.Keys, w.Until = nil, r.holders[r.rand.IntN(len(r.holders))]
+		w.Keys = nil
+		w.Until = r.holders[r.rand.IntN(len(r.holders))]
 	}
 	if o, _ := r.Enter(w, true); o == Admitted {
-		r.goOn(w)
+		r.checkAdmitted(w)
 	}
 }
 
-// names reports whether a request names a key, or all keys.
-func names(w *waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
+// usesKey reports whether a request uses the key, by name or through a span.
+func usesKey(w *waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
 
-// goOn checks that requests may go on.
-func (r *run) goOn(all ...*waiter) {
+// checkAdmitted records that the table has admitted requests, and checks that it was allowed to.
+func (r *run) checkAdmitted(all ...*waiter) {
 	for i, w := range all {
-		r.gone++
-		r.going = append(r.going, w)
+		r.admittedCount++
+		r.granted = append(r.granted, w)
 		for _, h := range r.holders {
 			follows := slices.ContainsFunc(all[i:], func(other *waiter) bool { return other.Locks == h })
 			late := w.Mode == Read || w.Mode == Barrier
@@ -81,31 +85,32 @@ func (r *run) goOn(all ...*waiter) {
 			if h.Fence {
 				waits = w.Mode == Write && w.arrival > h.since
 			}
-			if !follows && waits && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return names(w, k) })) {
-				r.Fatalf("%v goes on although a holder has %v", w.Keys, h.Keys)
+			if !follows && waits && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
+				r.Fatalf("%v was admitted although a holder has %v", w.Keys, h.Keys)
 			}
 		}
 		for other := range r.queued {
-			if w.Mode == Lock && other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(w.Keys, func(k Key) bool { return names(other, k) }) {
+			if w.Mode == Lock && other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(w.Keys, func(k Key) bool { return usesKey(other, k) }) {
 				r.Fatalf("the lock of %v overtakes an earlier request for %v", w.Keys, other.Keys)
 			}
 		}
 	}
 }
 
-// oneStep lets one of the requests that go on take its next step.
+// oneStep advances a random admitted request by one step.
 func (r *run) oneStep() {
-	if len(r.going) == 0 {
+	if len(r.granted) == 0 {
 		return
 	}
-	at := r.rand.IntN(len(r.going))
-	w := r.going[at]
+	at := r.rand.IntN(len(r.granted))
+	w := r.granted[at]
 	switch {
-	case w.Mode == Lock && !w.Locks.Committed && r.rand.IntN(4) == 0: // a key was locked after all
-		r.going = slices.Delete(r.going, at, at+1)
-		r.gone--
+	case w.Mode == Lock && !w.Locks.Committed && r.rand.IntN(4) == 0:
+		// The state machine found a key locked after all, so the request retries.
+		r.granted = slices.Delete(r.granted, at, at+1)
+		r.admittedCount--
 		arrival := w.arrival
-		r.goOn(r.Retry(w)...)
+		r.checkAdmitted(r.Retry(w)...)
 		if w.arrival != arrival {
 			r.Fatal("a request loses its position because a key was locked")
 		}
@@ -114,17 +119,17 @@ func (r *run) oneStep() {
 		w.Locks.Committed = true
 		return
 	case w.Mode == Lock && !w.Locks.Fence && !w.Locks.releasing:
-		r.goOn(r.Releasing(w.Locks, true)...)
+		r.checkAdmitted(r.Releasing(w.Locks, true)...)
 		return
 	}
-	r.going = slices.Delete(r.going, at, at+1)
+	r.granted = slices.Delete(r.granted, at, at+1)
 	if w.Mode == Lock {
-		r.goOn(r.Release(w.Locks)...)
+		r.checkAdmitted(r.Release(w.Locks)...)
 	}
-	r.goOn(r.Leave(w)...)
+	r.checkAdmitted(r.Leave(w)...)
 }
 
-// check expects each request that waits to wait for something that is there.
+// check verifies that each waiting request is blocked by something that still exists.
 func (r *run) check(seed uint64) {
 	for w := range r.queued {
 		if w.Mode == Barrier && w.state == admitted {
@@ -136,7 +141,8 @@ func (r *run) check(seed uint64) {
 	}
 }
 
-// TestNoLockWaitsForAFence: a fenced command may wait for the transaction of the Lock.
+// TestNoLockWaitsForAFence checks that a Lock does not wait behind a fence, because the fence's program may itself wait
+// for the Lock's transaction.
 func TestNoLockWaitsForAFence(t *testing.T) {
 	keys := []Key{{Name: "k"}}
 	for _, held := range []bool{false, true} {
@@ -151,14 +157,14 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 			t.Fatal("the write does not wait")
 		}
 		o, _ := l.Enter(lock, true)
-		if going := l.Release(h); o != Admitted && !slices.Equal(going, []*waiter{lock}) {
+		if granted := l.Release(h); o != Admitted && !slices.Equal(granted, []*waiter{lock}) {
 			t.Errorf("held before: %v: the lock waits for the fence", held)
 		}
 	}
 }
 
-// TestARefusedRequestDoesNotGoOn releases a key after a request that waits for it got the answer that it has had no
-// effect, and before the request has left.
+// TestARefusedRequestDoesNotGoOn releases a key after a waiter has been refused, but before the waiter has left the
+// table. The waiter must not be admitted.
 func TestARefusedRequestDoesNotGoOn(t *testing.T) {
 	l := NewTable[int, int]()
 	keys := []Key{{Name: "k"}}
@@ -166,15 +172,16 @@ func TestARefusedRequestDoesNotGoOn(t *testing.T) {
 	l.Hold(h)
 	w := &waiter{Keys: keys}
 	if o, by := l.Enter(w, true); o != Waits || by != h {
-		t.Fatal("it does not wait")
+		t.Fatal("the request does not wait")
 	}
 	if !l.Refuse(w) {
-		t.Fatal("it cannot be refused")
+		t.Fatal("the request cannot be refused")
 	}
-	if going := l.Release(h); len(going) != 0 {
-		t.Error("it goes on")
+	if granted := l.Release(h); len(granted) != 0 {
+		t.Error("the refused request was admitted")
 	}
-	if l.Leave(w); !l.Idle() || len(l.keys) > 0 {
-		t.Error("it has left something behind")
+	l.Leave(w)
+	if !l.Idle() || len(l.keys) > 0 {
+		t.Error("the table is not empty after the request has left")
 	}
 }

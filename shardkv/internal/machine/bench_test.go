@@ -26,13 +26,13 @@ func BenchmarkApply(b *testing.B) {
 	} {
 		b.Run(name, func(b *testing.B) {
 			r := newPebbleRig(b)
-			r.born(b, epoch, 1)
-			const join = 64
+			r.assignShards(b, epoch, 1)
+			const entrySize = 64
 			b.ReportAllocs()
-			for i := 0; i < b.N; i += join {
+			for i := 0; i < b.N; i += entrySize {
 				b.StopTimer()
 				e := entry{stamp: epoch}
-				for j := range join {
+				for j := range entrySize {
 					e.commands = append(e.commands, EncodeCommand(make(i+j)))
 				}
 				b.StartTimer()
@@ -42,10 +42,9 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-// BenchmarkApplyPut applies numbered puts of 256 bytes, as 256 clients send them that each wait
-// for the last answer. An entry has 64 commands, and a batch four entries. One operation is one
-// put, including its encoding. cpu-ns is processor time, including flushes, compactions and
-// garbage collection; it varies less than ns on a busy machine.
+// BenchmarkApplyPut applies numbered puts of 256 bytes from 256 clients, each of which waits for its previous response.
+// An entry has 64 commands, and a batch has four entries. One operation is one put, including its encoding. cpu-ns is
+// processor time, including flushes, compactions and garbage collection. It varies less than ns on a busy machine.
 //
 //	go test -bench ApplyPut ./shardkv/internal/machine
 func BenchmarkApplyPut(b *testing.B) {
@@ -54,19 +53,19 @@ func BenchmarkApplyPut(b *testing.B) {
 }
 
 func benchmarkApplyPut(b *testing.B, r *rig) {
-	const shards, clients, join, batch = 64, 256, 64, 4
-	r.born(b, epoch, shards)
+	const shards, clients, entrySize, batch = 64, 256, 64, 4
+	r.assignShards(b, epoch, shards)
 	puts := newPutSource(shards, clients)
 	entries := make([]entry, batch)
 	b.ReportAllocs()
 	b.ResetTimer()
 	from := processorTime(b)
-	for i := 0; i < b.N; i += join * batch {
+	for i := 0; i < b.N; i += entrySize * batch {
 		puts.arena.b = puts.arena.b[:0]
 		for e := range entries {
 			entries[e].stamp = epoch + int64(i)/1000
 			entries[e].commands = entries[e].commands[:0]
-			for range join {
+			for range entrySize {
 				entries[e].commands = append(entries[e].commands, puts.next())
 			}
 		}
@@ -90,8 +89,10 @@ func processorTime(b *testing.B) time.Duration {
 type putSource struct {
 	arena encoder
 	write Write
-	seqs  []uint64 // by client and shard
-	noise []byte   // values are cut from it, so they do not compress
+	// seqs holds the last sequence number of each client in each shard.
+	seqs []uint64
+	// noise holds random bytes. Values are slices of it, so that they do not compress.
+	noise []byte
 	n     int
 
 	shards, clients int
@@ -141,9 +142,9 @@ func BenchmarkHistory(b *testing.B) {
 	}
 }
 
-// BenchmarkTransaction compares transactions of two puts of 256 bytes in two groups with the two
-// writes that they consist of. Both groups are played by one replica. An entry has 64 commands. One
-// operation is one transaction, or two writes, including their encoding.
+// BenchmarkTransaction compares a transaction of two 256-byte puts in two groups with the same two puts as plain
+// writes. One replica plays both groups. An entry has 64 commands. One operation is one transaction or two writes,
+// including their encoding.
 //
 //	go test -bench Transaction ./shardkv/internal/machine
 func BenchmarkTransaction(b *testing.B) {
@@ -152,24 +153,24 @@ func BenchmarkTransaction(b *testing.B) {
 }
 
 func benchmarkTransaction(b *testing.B, together bool) {
-	const join = 64
+	const entrySize = 64
 	r := newPebbleRig(b)
-	r.born(b, epoch, 2)
+	r.assignShards(b, epoch, 2)
 	r.raise(b, epoch)
 	value := make([]byte, 256)
 	b.ReportAllocs()
 	b.ResetTimer()
 	from := processorTime(b)
-	for i := 0; i < b.N; i += join {
+	for i := 0; i < b.N; i += entrySize {
 		entries := make([]entry, 4)
 		for e := range entries {
 			entries[e].stamp = epoch
 		}
 		add := func(e int, c Command) { entries[e].commands = append(entries[e].commands, EncodeCommand(c)) }
 		var homes []TxnNumber
-		for j := range join {
+		for j := range entrySize {
 			seq := uint64(i + j + 1)
-			s := Session{ID: SessionID{Client: 1 + seq%join, Birth: epoch}, Seq: seq, Lowest: seq}
+			s := Session{ID: SessionID{Client: 1 + seq%entrySize, Birth: epoch}, Seq: seq, Lowest: seq}
 			key := binary.BigEndian.AppendUint64(make([]byte, 0, 16), seq*7919%1_000_000)
 			ops := []Op{{Kind: OpPut, Key: key, Value: value}}
 			if !together {

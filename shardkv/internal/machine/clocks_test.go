@@ -13,22 +13,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These tests set the clocks of a group at feature level 2.
+// The tests in this file change the clocks of a group. They need at least feature level 2.
 
 const hour = int64(time.Hour / time.Millisecond)
 
-// levelled is a rig at level 2 with shards 0 to n-1.
-func levelled(t fataler, n int) *rig {
+// newRigAtHighestLevel returns a rig at the highest feature level, with shards 0 to n-1.
+func newRigAtHighestLevel(t fataler, n int) *rig {
 	t.Helper()
 	r := newRig(t)
-	r.born(t, epoch, n)
+	r.assignShards(t, epoch, n)
 	r.raise(t, epoch)
 	return r
 }
 
 func (r *rig) raise(t fataler, stamp int64) {
 	t.Helper()
-	if a := r.one(t, stamp, &RaiseLevel{Level: protocol.Highest}); a.Refused != CodeOK || r.machine.Level() != protocol.Highest {
+	if a := r.applyOne(t, stamp, &RaiseLevel{Level: protocol.Highest}); a.Refused != CodeOK || r.machine.Level() != protocol.Highest {
 		t.Fatalf("the level was not raised: %s", a.Message)
 	}
 }
@@ -37,13 +37,13 @@ func putFor(key string, ttl int64) Op {
 	return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), TTL: ttl}
 }
 
-// TestTimeStepsBackWhenNothingIsLeft sets the clocks two hours ahead and back. Most keys expire
-// meanwhile. None of them may ever be seen again, although one entry removes only a few. Replicas
-// that are restarted, or apply other batches, must store the same bytes.
+// TestTimeStepsBackWhenNothingIsLeft sets the clocks two hours ahead, so that most keys expire, and then back. No
+// expired key may reappear, although each entry removes only a few of them. A replica that restarts, or batches entries
+// differently, must store the same bytes.
 func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 	for seed := range uint64(4) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		steady, shaken := levelled(t, 2), levelled(t, 2)
+		steady, restarted := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
 		const keys = 1500
 		fill := entry{stamp: epoch}
 		for i := range keys {
@@ -71,7 +71,7 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 			if i > 0 && steady.changes > 10*(expiredPerIdleEntry+expiredPerWriteEntry) {
 				t.Fatalf("seed %d: entry %d makes %d changes", seed, i, steady.changes)
 			}
-			seen := steady.present(t)
+			seen := steady.visibleKeys(t)
 			for k := range keys {
 				key := fmt.Sprint("k", k)
 				if seen[key] && gone[key] {
@@ -79,14 +79,15 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 				}
 				gone[key] = !seen[key]
 			}
-			if batch = append(batch, e); rng.IntN(4) == 0 || i == len(log)-1 {
-				shaken.apply(t, batch...)
+			batch = append(batch, e)
+			if rng.IntN(4) == 0 || i == len(log)-1 {
+				restarted.apply(t, batch...)
 				batch = nil
 				if rng.IntN(2) == 0 {
-					shaken.restart(t)
+					restarted.restart(t)
 				}
 				a, _ := steady.contents(t)
-				if b, _ := shaken.contents(t); a != b {
+				if b, _ := restarted.contents(t); a != b {
 					t.Fatalf("seed %d: after entry %d the replicas differ", seed, i)
 				}
 			}
@@ -94,14 +95,14 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 		if steps != 1 || steady.machine.state.Time != log[len(log)-1].stamp {
 			t.Fatalf("seed %d: after %d steps the time is %d ms ahead", seed, steps, steady.machine.state.Time-log[len(log)-1].stamp)
 		}
-		if left := len(steady.present(t)); left < keys/10 {
-			t.Fatalf("seed %d: %d keys are left: the test looks at nothing", seed, left)
+		if left := len(steady.visibleKeys(t)); left < keys/10 {
+			t.Fatalf("seed %d: %d keys are left: too few for the test to mean anything", seed, left)
 		}
 	}
 }
 
-// present are the keys of shards 0 and 1 that a reader sees.
-func (r *rig) present(t fataler) map[string]bool {
+// visibleKeys returns the keys that a reader sees in all shards.
+func (r *rig) visibleKeys(t fataler) map[string]bool {
 	t.Helper()
 	all := make(map[string]bool)
 	view, err := r.replica.View()
@@ -122,75 +123,77 @@ func (r *rig) present(t fataler) map[string]bool {
 	return all
 }
 
-// TestSmallDifferencesOfClocksDoNotShow checks that the time does not follow each leader's clock.
+// TestSmallDifferencesOfClocksDoNotShow checks that group time does not go back for a leader whose clock is only
+// slightly behind.
 func TestSmallDifferencesOfClocksDoNotShow(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	for _, x := range []struct{ stamp, time int64 }{{5000, 5000}, {4000, 5000}, {3999, 3999}, {3000, 3999}, {4500, 4500}} {
-		r.one(t, epoch+x.stamp, TimeOnly{})
+		r.applyOne(t, epoch+x.stamp, TimeOnly{})
 		if got := r.machine.state.Time - epoch; got != x.time {
 			t.Errorf("after a stamp of %d the time is %d, want %d", x.stamp, got, x.time)
 		}
 	}
 }
 
-// TestAnAbsoluteExpiryWaitsForTheTime checks that a key is not lost whose expiry is between the
-// clock and the time of a group that is ahead.
+// TestAnAbsoluteExpiryWaitsForTheTime writes a key whose expiry lies between the clock and a group time that is still
+// ahead. The write must be refused as BUSY until the time is corrected, or the key would be lost.
 func TestAnAbsoluteExpiryWaitsForTheTime(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	fill := entry{stamp: epoch}
 	for i := range 1000 {
 		fill.commands = append(fill.commands, EncodeCommand(plain(0, putFor(fmt.Sprint("k", i), 1000))))
 	}
 	done := numbered(0, alice, 3, 1, Op{Kind: OpPut, Key: []byte("old"), Value: []byte("v"), ExpireAt: epoch + hour})
-	wantCode(t, r.one(t, epoch, done), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, done), CodeOK)
 	r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
 	w := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("new"), Value: []byte("v"), ExpireAt: epoch + hour})
-	wantCode(t, r.one(t, epoch, w), CodeBusy)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 2, 1, putFor("other", 1000))), CodeOK)
-	if a := r.one(t, epoch, done); a.Refused != CodeOK || !a.Replayed {
-		t.Errorf("a write that was applied is answered %s", show(a))
+	wantCode(t, r.applyOne(t, epoch, w), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, putFor("other", 1000))), CodeOK)
+	if a := r.applyOne(t, epoch, done); a.Refused != CodeOK || !a.Replayed {
+		t.Errorf("a write that was applied got %s", show(a))
 	}
 	for r.machine.ahead() {
-		r.one(t, epoch, TimeOnly{})
+		r.applyOne(t, epoch, TimeOnly{})
 	}
-	wantCode(t, r.one(t, epoch, w), CodeOK)
-	if a := r.one(t, epoch+hour-1, plain(0, get("new"))); a.Results[0].Status != StatusDone {
+	wantCode(t, r.applyOne(t, epoch, w), CodeOK)
+	if a := r.applyOne(t, epoch+hour-1, plain(0, get("new"))); a.Results[0].Status != StatusDone {
 		t.Errorf("the key is lost: %s", show(a))
 	}
 }
 
-// TestASessionSurvivesWrongClocks sets the clocks ahead for a short time. All sessions continue, with
-// their answers.
+// TestASessionSurvivesWrongClocks briefly sets the clocks ahead and behind. Sessions and their recorded answers must
+// survive.
 func TestASessionSurvivesWrongClocks(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	first := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.one(t, epoch, first), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, first), 1, false)
 	for i, stamp := range []int64{epoch + 2*hour, epoch, epoch - 5*hour, epoch + 100*hour, epoch} {
-		r.one(t, stamp, TimeOnly{})
-		wantNumber(t, r.one(t, stamp, first), 1, true)
-		wantNumber(t, r.one(t, stamp, numbered(0, alice, uint64(i+2), 1, incr("n", 1))), int64(i+2), false)
+		r.applyOne(t, stamp, TimeOnly{})
+		wantNumber(t, r.applyOne(t, stamp, first), 1, true)
+		wantNumber(t, r.applyOne(t, stamp, numbered(0, alice, uint64(i+2), 1, incr("n", 1))), int64(i+2), false)
 		r.restart(t)
 	}
 	fast, slow := SessionID{Client: 1, Birth: epoch + 90_000}, SessionID{Client: 2, Birth: epoch - hour/2}
-	for _, id := range []SessionID{fast, slow} { // clocks of clients
-		wantCode(t, r.one(t, epoch, numbered(0, id, 1, 1, incr("n", 1))), CodeOK)
+	// Clients with wrong clocks must be able to start sessions too.
+	for _, id := range []SessionID{fast, slow} {
+		wantCode(t, r.applyOne(t, epoch, numbered(0, id, 1, 1, incr("n", 1))), CodeOK)
 	}
 }
 
-// TestAnEndedSessionStaysEnded ends sessions in each way that there is, and then repeats a write
-// that was applied. Clocks are set meanwhile, and the shard moves. The write must be refused, and
-// a session that is born when the refusal says must be accepted.
+// TestAnEndedSessionStaysEnded ends a session in every possible way, and then repeats one of its writes while clocks
+// change and the shard moves. The write must be refused. A new session with the birth time from the refusal must be
+// accepted.
 func TestAnEndedSessionStaysEnded(t *testing.T) {
 	w := numbered(0, alice, 1, 1, incr("n", 1))
 	begin := func(t *testing.T) *rig {
 		r := newRig(t)
-		r.born(t, epoch, 1)
-		wantNumber(t, r.one(t, epoch, w), 1, false)
+		r.assignShards(t, epoch, 1)
+		wantNumber(t, r.applyOne(t, epoch, w), 1, false)
 		return r
 	}
 	move := func(t *testing.T, r *rig, handedAt func()) *rig {
 		to := newRig(t)
-		to.one(t, epoch, &Birth{Generation: 1})
+		to.applyOne(t, epoch, &Birth{Generation: 1})
 		to.raise(t, epoch)
 		x := &migration{from: r, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
 		x.must(to, t, MoveBeginImport, nil)
@@ -204,11 +207,11 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *rig) *rig{
 		"by the leader": func(t *testing.T, r *rig) *rig {
 			r.raise(t, epoch)
-			r.one(t, epoch+hour, &EndSessions{Over: epoch + hour})
+			r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour})
 			return r
 		},
 		"by the time of level 1": func(t *testing.T, r *rig) *rig {
-			r.one(t, epoch+hour, TimeOnly{})
+			r.applyOne(t, epoch+hour, TimeOnly{})
 			r.raise(t, epoch)
 			return r
 		},
@@ -219,20 +222,20 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		"for lack of room": func(t *testing.T, r *rig) *rig {
 			r.raise(t, epoch)
 			r.machine.Limits.Sessions = 1
-			wantCode(t, r.one(t, epoch+hour/2, numbered(0, SessionID{Client: 1, Birth: epoch + hour/2}, 1, 1, get("n"))), CodeOK)
+			wantCode(t, r.applyOne(t, epoch+hour/2, numbered(0, SessionID{Client: 1, Birth: epoch + hour/2}, 1, 1, get("n"))), CodeOK)
 			r.machine.Limits.Sessions = 0
 			return r
 		},
 		"by the time of a source at level 1": func(t *testing.T, r *rig) *rig {
-			r.one(t, epoch+hour, TimeOnly{})
+			r.applyOne(t, epoch+hour, TimeOnly{})
 			return move(t, r, func() {})
 		},
 		"by the leader of a source": func(t *testing.T, r *rig) *rig {
 			r.raise(t, epoch)
-			return move(t, r, func() { r.one(t, epoch+hour, &EndSessions{Over: epoch + hour}) })
+			return move(t, r, func() { r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour}) })
 		},
 		"before a hand-off at level 1 that level 2 takes back": func(t *testing.T, r *rig) *rig {
-			r.one(t, epoch+hour, TimeOnly{})
+			r.applyOne(t, epoch+hour, TimeOnly{})
 			x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
 			x.must(r, t, MoveBeginExport, nil)
 			x.must(r, t, MoveHandOff, nil)
@@ -244,49 +247,49 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := end(t, begin(t))
 			for _, stamp := range []int64{epoch + 1, epoch + 3*hour, epoch + 1} {
-				a := r.one(t, stamp, w)
+				a := r.applyOne(t, stamp, w)
 				wantCode(t, a, CodeSessionExpired)
-				if got := r.one(t, stamp, &Outcome{ID: alice, Seq: 1}); got.Outcome != OutcomeExpired {
-					t.Errorf("what became of the write is answered %s", show(got))
+				if got := r.applyOne(t, stamp, &Outcome{ID: alice, Seq: 1}); got.Outcome != OutcomeExpired {
+					t.Errorf("the outcome of the write is %s, want expired", show(got))
 				}
-				wantCode(t, r.one(t, stamp, numbered(0, SessionID{Client: uint64(stamp), Birth: a.Birth}, 1, 1, get("n"))), CodeOK)
+				wantCode(t, r.applyOne(t, stamp, numbered(0, SessionID{Client: uint64(stamp), Birth: a.Birth}, 1, 1, get("n"))), CodeOK)
 				r.restart(t)
 			}
-			if a := r.one(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
+			if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
 				t.Errorf("the counter is %q", a.Results[0].Value)
 			}
 		})
 	}
 }
 
-// TestARefusalTellsWhichBirthIsAccepted checks this at each level, for clients whose clocks are
-// wrong in either direction.
+// TestARefusalTellsWhichBirthIsAccepted checks that a refusal contains a session birth time that the group accepts. It
+// covers each level, and client clocks that are wrong in either direction.
 func TestARefusalTellsWhichBirthIsAccepted(t *testing.T) {
 	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
 		for _, off := range []int64{-100 * hour, -hour, 61_000, 25 * hour, 1 << 60} {
 			r := newRig(t)
-			r.born(t, epoch, 1)
-			r.one(t, epoch, &RaiseLevel{Level: level})
-			r.one(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch - hour/2}, 1, 1, get("k")))
-			r.one(t, epoch, &EndSessions{Over: epoch + hour})
-			a := r.one(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + off}, 1, 1, get("k")))
+			r.assignShards(t, epoch, 1)
+			r.applyOne(t, epoch, &RaiseLevel{Level: level})
+			r.applyOne(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch - hour/2}, 1, 1, get("k")))
+			r.applyOne(t, epoch, &EndSessions{Over: epoch + hour})
+			a := r.applyOne(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + off}, 1, 1, get("k")))
 			if a.Refused == CodeOK && level > protocol.Level1 && off == 61_000 {
 				continue
 			}
 			wantCode(t, a, CodeSessionExpired)
-			wantCode(t, r.one(t, epoch, numbered(0, SessionID{Client: 3, Birth: a.Birth}, 1, 1, get("k"))), CodeOK)
+			wantCode(t, r.applyOne(t, epoch, numbered(0, SessionID{Client: 3, Birth: a.Birth}, 1, 1, get("k"))), CodeOK)
 		}
 	}
 }
 
-// TestClientsFromTheFutureLeaveRoom checks that sessions which last for a day do not fill the
-// group.
+// TestClientsFromTheFutureLeaveRoom checks that sessions with a birth time far in the future, which last for a day,
+// cannot fill the group.
 func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	r.machine.Limits.Sessions = 100
 	accepted := 0
 	for i := range 200 {
-		if r.one(t, epoch, numbered(0, SessionID{Client: uint64(i + 1), Birth: epoch + 20*hour}, 1, 1, get("k"))).Refused == CodeOK {
+		if r.applyOne(t, epoch, numbered(0, SessionID{Client: uint64(i + 1), Birth: epoch + 20*hour}, 1, 1, get("k"))).Refused == CodeOK {
 			accepted++
 		}
 	}
@@ -295,17 +298,17 @@ func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 	}
 	for i := range 200 {
 		at := epoch + int64(i)*hour/10
-		wantCode(t, r.one(t, at, numbered(0, SessionID{Client: uint64(i + 1000), Birth: at}, 1, 1, get("k"))), CodeOK)
+		wantCode(t, r.applyOne(t, at, numbered(0, SessionID{Client: uint64(i + 1000), Birth: at}, 1, 1, get("k"))), CodeOK)
 	}
 }
 
-// TestAShardTakesNoTimeAlong moves a shard from a group whose clocks are ahead. Keys of the target
-// must not expire because of that, and expired keys of the shard must not reappear.
+// TestAShardTakesNoTimeAlong moves a shard away from a group whose clocks are ahead. The target's own keys must not
+// expire because of that, and the shard's expired keys must not reappear.
 func TestAShardTakesNoTimeAlong(t *testing.T) {
-	from, to := levelled(t, 1), newRig(t)
-	to.one(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
+	from, to := newRigAtHighestLevel(t, 1), newRig(t)
+	to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
 	to.raise(t, epoch)
-	to.one(t, epoch, plain(1, putFor("short", hour)))
+	to.applyOne(t, epoch, plain(1, putFor("short", hour)))
 	fill := entry{stamp: epoch}
 	for i := range 2 * expiredAtHandOff {
 		fill.commands = append(fill.commands, EncodeCommand(plain(0, putFor(fmt.Sprint("k", i), hour))))
@@ -326,16 +329,16 @@ func TestAShardTakesNoTimeAlong(t *testing.T) {
 	}
 	x.stamp = epoch
 	x.handOver(t, 1<<20)
-	if got := to.present(t); len(got) != 2 || !got["short"] || !got["long"] || to.machine.state.Time != epoch {
+	if got := to.visibleKeys(t); len(got) != 2 || !got["short"] || !got["long"] || to.machine.state.Time != epoch {
 		t.Errorf("the target has %d keys at %d ms", len(got), to.machine.state.Time-epoch)
 	}
 	x.finish(t)
 }
 
-// TestAShardWaitsForTheTime lets a group serve a shard while it still removes keys that expired when
-// its clocks were ahead. The shard's keys have not expired, and must not be lost.
+// TestAShardWaitsForTheTime gives a shard to a group that is still removing keys that expired while its clocks were
+// ahead. The shard's keys have not expired, so the group must not serve the shard until its time is corrected.
 func TestAShardWaitsForTheTime(t *testing.T) {
-	// ahead has the group's time two hours ahead of its clock, with more expired keys than one entry removes.
+	// ahead puts the group's time two hours ahead of its clock, with more expired keys than one entry removes.
 	ahead := func(t *testing.T, r *rig) {
 		fill := entry{stamp: epoch}
 		for i := range 1000 {
@@ -344,10 +347,10 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 		r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
 	}
 	begin := func(t *testing.T) *migration {
-		from, to := levelled(t, 2), newRig(t)
-		to.one(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
+		from, to := newRigAtHighestLevel(t, 2), newRig(t)
+		to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
 		to.raise(t, epoch)
-		from.one(t, epoch, plain(0, putFor("moved", hour)))
+		from.applyOne(t, epoch, plain(0, putFor("moved", hour)))
 		x := &migration{from: from, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
 		x.must(to, t, MoveBeginImport, nil)
 		x.must(from, t, MoveBeginExport, nil)
@@ -388,36 +391,36 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 				t.Errorf("refused %d times", refused)
 			}
 			for range 100 {
-				r.one(t, epoch, TimeOnly{})
+				r.applyOne(t, epoch, TimeOnly{})
 			}
-			if got := r.present(t); len(got) != 1 || !got["moved"] {
+			if got := r.visibleKeys(t); len(got) != 1 || !got["moved"] {
 				t.Errorf("%d keys are left, and the moved one is there: %t", len(got), got["moved"])
 			}
 		})
 	}
 }
 
-// TestTheLevelStays checks that a restart and a snapshot keep the group's level, and with it what
-// entries do.
+// TestTheLevelStays checks that the group's feature level, and the behavior that depends on it, survive a restart and a
+// snapshot.
 func TestTheLevelStays(t *testing.T) {
-	r, other := levelled(t, 1), newRig(t)
+	r, other := newRigAtHighestLevel(t, 1), newRig(t)
 	w := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.one(t, epoch, w), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, w), 1, false)
 	r.copyTo(t, other)
 	r.restart(t)
 	for _, r := range []*rig{r, other} {
 		if r.machine.Level() != protocol.Highest {
 			t.Errorf("the level is %d", r.machine.Level())
 		}
-		wantNumber(t, r.one(t, epoch+2*hour, w), 1, true)
-		wantCode(t, r.one(t, epoch+2*hour, &RaiseLevel{Level: 1}), CodeOK)
+		wantNumber(t, r.applyOne(t, epoch+2*hour, w), 1, true)
+		wantCode(t, r.applyOne(t, epoch+2*hour, &RaiseLevel{Level: 1}), CodeOK)
 		if r.machine.Level() != protocol.Highest {
 			t.Errorf("the level fell to %d", r.machine.Level())
 		}
 	}
 }
 
-// TestNewerIsNotDamaged checks what an older build says to records and entries of a newer one.
+// TestNewerIsNotDamaged checks that records and entries of a newer release are reported as newer, not as malformed.
 func TestNewerIsNotDamaged(t *testing.T) {
 	record := GroupRecord{Level: protocol.Highest + 1}.encode()
 	newer := append([]byte{storedVersionWithLevel + 1}, record[1:]...)

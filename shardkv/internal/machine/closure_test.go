@@ -9,17 +9,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// answers applies a command, and checks the code and a part of the message.
-func (r *rig) answers(t *testing.T, c Command, code Code, why string) *Answer {
+// wantAnswer applies a command, and checks the answer's code and that its message contains why.
+func (r *rig) wantAnswer(t *testing.T, c Command, code Code, why string) *Answer {
 	t.Helper()
-	a := r.one(t, epoch, c)
+	a := r.applyOne(t, epoch, c)
 	if a.Refused != code || !strings.Contains(a.Message, why) {
 		t.Errorf("%T %+v: %v %q, want %v %q", c, c, a.Refused, a.Message, code, why)
 	}
 	return a
 }
 
-// stored returns the value of a record of shard 0, whether it has expired or not; "" if there is none.
+// stored returns the value of a key in shard 0, even if the key has expired. It returns "" if there is no record.
 func (r *rig) stored(t *testing.T, key string) string {
 	t.Helper()
 	view, err := r.replica.View()
@@ -38,45 +38,47 @@ func changes(round uint64, ops ...Op) *Load {
 	return &Load{For: "east", Changes: true, Round: roundsPerGrant + round, Write: *plain(0, ops...)}
 }
 
-// TestAHeldClockKeepsKeysForTheirRenewal: a key that has expired by the clocks stays until the source has been there.
+// TestAHeldClockKeepsKeysForTheirRenewal checks that a key that has expired by the clock stays until the source's time
+// has passed its expiry too, because the source may still renew the key.
 func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 	const until, hour = epoch - 60_000, 3_600_000
 	expiring := func(key string, at int64) Op {
 		return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), ExpireAt: at}
 	}
 	for _, why := range []Reason{ForFollow, ForImport} {
-		r := levelled(t, 1)
-		r.answers(t, &Close{For: "east", Why: why}, CodeInvalid, "cannot be closed")
-		r.answers(t, &Close{For: "east", Why: why, Until: until}, CodeOK, "")
-		r.answers(t, changes(1, expiring("soon", until+1000), expiring("later", until+5000)), CodeOK, "")
+		r := newRigAtHighestLevel(t, 1)
+		r.wantAnswer(t, &Close{For: "east", Why: why}, CodeInvalid, "cannot be closed")
+		r.wantAnswer(t, &Close{For: "east", Why: why, Until: until}, CodeOK, "")
+		r.wantAnswer(t, changes(1, expiring("soon", until+1000), expiring("later", until+5000)), CodeOK, "")
 		r.restart(t)
-		r.one(t, epoch+hour, TimeOnly{})
+		r.applyOne(t, epoch+hour, TimeOnly{})
 		if s := r.machine.state; s.Time != until || s.Moment != epoch+hour || r.stored(t, "soon") == "" {
 			t.Fatalf("the group has %+v, and the key %q", s, r.stored(t, "soon"))
 		}
-		r.one(t, epoch+hour, &Hold{For: "east", Until: until + 2000, Lag: 700})
-		r.one(t, epoch+hour, &Hold{For: "east", Until: until, Lag: 500}) // was delayed
+		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until + 2000, Lag: 700})
+		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until, Lag: 500}) // This Hold was delayed.
 		r.restart(t)
-		r.one(t, epoch+hour, TimeOnly{})
+		r.applyOne(t, epoch+hour, TimeOnly{})
 		if c := r.machine.state.Closed; c.Until != until+2000 || c.Reached != epoch+hour-500 {
 			t.Errorf("after two holds: %+v", c)
 		}
 		if r.stored(t, "soon") != "" || r.stored(t, "later") == "" {
-			t.Error("the clock has not gone on exactly as far as it was told")
+			t.Error("the time did not advance exactly to the Until of the Hold")
 		}
-		r.answers(t, &Hold{For: "west", Until: epoch}, CodeInvalid, "not closed for west")
-		r.one(t, epoch+hour, &Open{For: "east", How: OpenRestored})
-		r.one(t, epoch+hour, TimeOnly{})
+		r.wantAnswer(t, &Hold{For: "west", Until: epoch}, CodeInvalid, "not closed for west")
+		r.applyOne(t, epoch+hour, &Open{For: "east", How: OpenRestored})
+		r.applyOne(t, epoch+hour, TimeOnly{})
 		if r.stored(t, "later") != "" {
 			t.Error("the clock is still held after the opening")
 		}
-		r.answers(t, &Hold{For: "east", Until: epoch}, CodeInvalid, "not closed for east")
+		r.wantAnswer(t, &Hold{For: "east", Until: epoch}, CodeInvalid, "not closed for east")
 	}
 }
 
-// TestOnlyTheImportWrites, whichever command carries its write, and however far behind the clock is held.
+// TestOnlyTheImportWrites checks that a group that is closed for an import accepts only the import's writes. This holds
+// for every kind of command, and however far back the time is held.
 func TestOnlyTheImportWrites(t *testing.T) {
-	r := levelled(t, 2)
+	r := newRigAtHighestLevel(t, 2)
 	own := func(seq uint64) Session {
 		return Session{ID: SessionID{Client: protocol.ImportClient("east", 7), Birth: epoch}, Seq: seq, Lowest: 1}
 	}
@@ -87,9 +89,10 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		}
 		return all
 	}
-	r.answers(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
-	r.answers(t, prepared(1, step(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ") // a home may be open
-	r.answers(t, &Hold{For: "east"}, CodeOK, "")
+	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	// A participant must refuse too, because the transaction's home may be open.
+	r.wantAnswer(t, prepareIn(1, step(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ")
+	r.wantAnswer(t, &Hold{For: "east"}, CodeOK, "")
 	for _, c := range []Command{
 		plain(0, incr("n", 1)),
 		&Write{Session: session(2), Ops: parts[0].Ops},
@@ -98,105 +101,110 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts},
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(session(3))},
 	} {
-		r.answers(t, c, CodeInvalid, "READONLY ")
+		r.wantAnswer(t, c, CodeInvalid, "READONLY ")
 	}
 	for _, c := range []Command{
 		&Write{Session: own(1), Ops: parts[0].Ops},
 		&ProgramBatch{Programs: programs(own(2)), Parts: parts},
 		&Decide{Session: own(3), Verdict: VerdictCompared, Parts: parts},
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(own(4))},
-		prepared(1, step(9, 1), part(1, put("p", "v"))),
+		prepareIn(1, step(9, 1), part(1, put("p", "v"))),
 	} {
-		r.answers(t, c, CodeOK, "")
+		r.wantAnswer(t, c, CodeOK, "")
 	}
 	if n := r.stored(t, "n"); n != "4" {
 		t.Errorf("the counter is %q, want 4", n)
 	}
-	r.answers(t, &Open{For: "east", How: OpenCleared, Round: 1}, CodeBusy, "transactions are under way")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: 1}, CodeBusy, "transactions are under way")
 
-	// Some clients send a whole pipeline again after READONLY. Other groups may have taken a part of it by now.
-	r.answers(t, &Open{For: "east", How: OpenSoon}, CodeOK, "")
+	// Just before it opens, the group responds BUSY. Some clients resend a whole pipeline after READONLY, and other
+	// groups may have accepted a part of it by now.
+	r.wantAnswer(t, &Open{For: "east", How: OpenSoon}, CodeOK, "")
 	r.restart(t)
-	r.answers(t, plain(0, incr("n", 1)), CodeBusy, "in a moment")
-	r.answers(t, &Write{Session: own(5), Ops: parts[0].Ops}, CodeOK, "")
+	r.wantAnswer(t, plain(0, incr("n", 1)), CodeBusy, "in a moment")
+	r.wantAnswer(t, &Write{Session: own(5), Ops: parts[0].Ops}, CodeOK, "")
 }
 
-// TestAnImportIsCompletedOrAbandoned, whichever comes first, and never both.
+// TestAnImportIsCompletedOrAbandoned checks that an import is either completed or abandoned, whichever comes first, and
+// never both.
 func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
 	const copied, cleared = roundsPerGrant + 1, roundsPerGrant + 2
 	complete := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
-	r := levelled(t, 1)
-	r.answers(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
-	r.answers(t, changes(1, put("k", "v")), CodeOK, "")
-	r.answers(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
-	r.answers(t, complete(copied), CodeInvalid, "taken over")
-	r.answers(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeOK, "")
-	if r.answers(t, complete(copied), CodeOK, "").Restored {
+	r := newRigAtHighestLevel(t, 1)
+	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	r.wantAnswer(t, changes(1, put("k", "v")), CodeOK, "")
+	r.wantAnswer(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
+	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeOK, "")
+	if r.wantAnswer(t, complete(copied), CodeOK, "").Restored {
 		t.Error("an abandoned import counts as complete")
 	}
 
-	r.answers(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
-	r.answers(t, complete(copied), CodeInvalid, "taken over")
-	r.answers(t, changes(3, put("k", "v")), CodeOK, "")
-	r.answers(t, &Open{For: "east", How: OpenCleared}, CodeInvalid, "taken over")
-	r.answers(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeInvalid, "taken over")
-	r.answers(t, complete(cleared+1), CodeOK, "")
+	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
+	r.wantAnswer(t, changes(3, put("k", "v")), CodeOK, "")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared}, CodeInvalid, "taken over")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeInvalid, "taken over")
+	r.wantAnswer(t, complete(cleared+1), CodeOK, "")
 	r.restart(t)
-	r.answers(t, changes(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
-	r.answers(t, &Open{For: "east", How: OpenCleared, Round: cleared + 2}, CodeInvalid, "is complete")
-	r.answers(t, &Open{For: "east", How: OpenRestored}, CodeOK, "")
-	if !r.answers(t, complete(cleared+1), CodeOK, "").Restored || r.stored(t, "k") != "v" {
+	r.wantAnswer(t, changes(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared + 2}, CodeInvalid, "is complete")
+	r.wantAnswer(t, &Open{For: "east", How: OpenRestored}, CodeOK, "")
+	if !r.wantAnswer(t, complete(cleared+1), CodeOK, "").Restored || r.stored(t, "k") != "v" {
 		t.Error("a complete import counts as abandoned, or has lost its key")
 	}
 }
 
-// TestAFrozenGroupKeepsItsKeys: nothing but a thaw opens it, and transactions that were decided still end.
+// TestAFrozenGroupKeepsItsKeys checks that only a thaw opens a frozen group, and that transactions that are already
+// decided still complete.
 func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, plain(0, put("k", "v")))
-	r.one(t, epoch, prepared(1, step(9, 1), part(0, put("decided", "v"))))
-	r.answers(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, plain(0, put("k", "v")))
+	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("decided", "v"))))
+	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
 	r.restart(t)
-	r.answers(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
-	r.answers(t, plain(0, del("k")), CodeUnavailable, "frozen")
-	r.answers(t, prepared(2, step(9, 2), part(0, del("k"))), CodeUnavailable, "frozen")
-	r.answers(t, &Load{For: "freeze", Write: *plain(0, put("k", "w"))}, CodeInvalid, "not closed")
-	r.answers(t, &Close{For: "freeze", Check: true}, CodeInvalid, "frozen")
-	r.answers(t, &MoveEntry{Kind: MoveBeginExport, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "frozen")
+	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
+	r.wantAnswer(t, plain(0, del("k")), CodeUnavailable, "frozen")
+	r.wantAnswer(t, prepareIn(2, step(9, 2), part(0, del("k"))), CodeUnavailable, "frozen")
+	r.wantAnswer(t, &Load{For: "freeze", Write: *plain(0, put("k", "w"))}, CodeInvalid, "not closed")
+	r.wantAnswer(t, &Close{For: "freeze", Check: true}, CodeInvalid, "frozen")
+	r.wantAnswer(t, &MoveEntry{Kind: MoveBeginExport, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "frozen")
 	for how := range OpenThawed {
-		r.answers(t, &Open{For: "freeze", How: how}, CodeInvalid, "frozen")
+		r.wantAnswer(t, &Open{For: "freeze", How: how}, CodeInvalid, "frozen")
 	}
-	r.answers(t, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}, CodeOK, "")
-	r.answers(t, &Open{For: "freeze", How: OpenThawed}, CodeOK, "")
-	r.answers(t, plain(0, put("more", "v")), CodeOK, "")
+	r.wantAnswer(t, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}, CodeOK, "")
+	r.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeOK, "")
+	r.wantAnswer(t, plain(0, put("more", "v")), CodeOK, "")
 	if r.stored(t, "k") != "v" || r.stored(t, "decided") != "v" {
 		t.Error("a key is lost")
 	}
 
-	other := levelled(t, 1)
-	other.one(t, epoch, &Close{For: "freeze"})
-	other.answers(t, &Open{For: "freeze", How: OpenThawed}, CodeInvalid, "being restored")
+	other := newRigAtHighestLevel(t, 1)
+	other.applyOne(t, epoch, &Close{For: "freeze"})
+	other.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeInvalid, "being restored")
 }
 
-// TestChangesDeleteAndClear, also virtual etcds, and a request of an earlier round has no effect.
+// TestChangesDeleteAndClear checks that loaded changes can delete and clear keys, including virtual etcds, and that a
+// request from an earlier round has no effect.
 func TestChangesDeleteAndClear(t *testing.T) {
-	r := levelled(t, 1)
-	r.answers(t, changes(1, put("a", "1")), CodeInvalid, "not closed")
-	r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch})
+	r := newRigAtHighestLevel(t, 1)
+	r.wantAnswer(t, changes(1, put("a", "1")), CodeInvalid, "not closed")
+	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch})
 	etcd := Op{Kind: OpPut, Key: []byte(keyname.Etcds + "one"), Type: typeEtcd, Value: []byte("v")}
-	r.answers(t, changes(1, put("b", "1"), put("a", "1"), etcd), CodeOK, "")
-	r.answers(t, changes(2, put("b", "2"), del("a"), del("never")), CodeOK, "")
+	r.wantAnswer(t, changes(1, put("b", "1"), put("a", "1"), etcd), CodeOK, "")
+	r.wantAnswer(t, changes(2, put("b", "2"), del("a"), del("never")), CodeOK, "")
 	r.restart(t)
-	r.answers(t, changes(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
+	r.wantAnswer(t, changes(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
 	if a, b := r.stored(t, "a"), r.stored(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q", a, b)
 	}
-	r.answers(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
-	r.answers(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
-	r.answers(t, &Open{For: "east"}, CodeOK, "") // only without keys
+	r.wantAnswer(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
+	r.wantAnswer(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
+	// This succeeds only if the group has no keys.
+	r.wantAnswer(t, &Open{For: "east"}, CodeOK, "")
 }
 
-// TestClosuresSurviveTheirEncoding.
+// TestClosuresSurviveTheirEncoding checks that Close, Hold and Load round-trip through their encoding.
 func TestClosuresSurviveTheirEncoding(t *testing.T) {
 	for _, c := range []Command{
 		&Close{For: "east", Why: ForImport, Until: epoch, Check: true},
@@ -209,46 +217,50 @@ func TestClosuresSurviveTheirEncoding(t *testing.T) {
 	}
 }
 
-// TestEachFollowerGetsItsOwnRounds, also if the one before it has written nothing yet.
+// TestEachFollowerGetsItsOwnRounds checks that each process that starts to feed a standby gets new rounds, even if the
+// previous process has not written anything yet.
 func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
-	r := levelled(t, 1)
-	first := r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
-	second := r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
-	r.one(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
+	r := newRigAtHighestLevel(t, 1)
+	first := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	second := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
 	r.restart(t)
-	r.answers(t, changes(1, put("a", "1")), CodeInvalid, "another process")
-	r.answers(t, &Hold{For: "east", Round: first}, CodeInvalid, "another process")
-	r.answers(t, changes(second-first+1, put("a", "1")), CodeOK, "")
-	r.answers(t, &Hold{For: "east", Round: second}, CodeOK, "") // its own load has overtaken it
+	r.wantAnswer(t, changes(1, put("a", "1")), CodeInvalid, "another process")
+	r.wantAnswer(t, &Hold{For: "east", Round: first}, CodeInvalid, "another process")
+	r.wantAnswer(t, changes(second-first+1, put("a", "1")), CodeOK, "")
+	// This Hold is accepted although a later load of the same process has overtaken it.
+	r.wantAnswer(t, &Hold{For: "east", Round: second}, CodeOK, "")
 }
 
-// TestAFreezeRemembersItsSuccessor: no later freeze or thaw of the usual kind makes the group forget it.
+// TestAFreezeRemembersItsSuccessor checks that an ordinary freeze or thaw cannot make a group forget which cluster has
+// replaced it.
 func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 	freeze := func(name string) *Close { return &Close{For: name, Why: ForFreeze} }
 	old := atLevel(t, protocol.Level4)
-	old.answers(t, freeze(protocol.Frozen), CodeOK, "")
-	old.answers(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
+	old.wantAnswer(t, freeze(protocol.Frozen), CodeOK, "")
+	old.wantAnswer(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
 
 	r := latest(t)
-	r.answers(t, freeze(protocol.Thawing), CodeOK, "")
-	r.answers(t, plain(0, incr("n", 1)), CodeOK, "")
+	r.wantAnswer(t, freeze(protocol.Thawing), CodeOK, "")
+	r.wantAnswer(t, plain(0, incr("n", 1)), CodeOK, "")
 	for _, name := range []string{protocol.Frozen, protocol.Thawing, protocol.Frozen, protocol.ReplacedBy + "east"} {
-		r.answers(t, freeze(name), CodeOK, "")
-		r.answers(t, plain(0, incr("n", 1)), CodeUnavailable, protocol.FreezeText(name))
+		r.wantAnswer(t, freeze(name), CodeOK, "")
+		r.wantAnswer(t, plain(0, incr("n", 1)), CodeUnavailable, protocol.FreezeText(name))
 	}
 	r.restart(t)
 	for _, name := range []string{protocol.Frozen, protocol.Thawing} {
-		r.answers(t, freeze(name), CodeInvalid, "frozen")
-		r.answers(t, &Open{For: name, How: OpenThawed}, CodeInvalid, "frozen")
+		r.wantAnswer(t, freeze(name), CodeInvalid, "frozen")
+		r.wantAnswer(t, &Open{For: name, How: OpenThawed}, CodeInvalid, "frozen")
 	}
 }
 
-// TestAStandbyKnowsHowCompleteItIs, through restarts and delayed reports. Below level 5 it stores nothing of that.
+// TestAStandbyKnowsHowCompleteItIs checks that a standby's progress survives restarts and delayed reports. Below level
+// 5 the progress is not stored.
 func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
 	old, r := atLevel(t, protocol.Level4), latest(t)
 	for _, r := range []*rig{old, r} {
-		r.answers(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
-		r.answers(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
+		r.wantAnswer(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
+		r.wantAnswer(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
 	}
 	if got := old.machine.state.Closed.Standby; got != (Standby{}) {
 		t.Errorf("level 4 has stored %+v", got)
@@ -261,7 +273,7 @@ func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
 		{StandbyReport{Cut: 9, WrittenRound: roundsPerGrant + 3, Finish: true}, Standby{Source: "/a", Cut: 9, Finishing: true}},
 		{StandbyReport{Cut: 7}, Standby{Source: "/a", Cut: 9, Finishing: true}},
 	} {
-		r.answers(t, &Hold{For: "east", Standby: step.report}, CodeOK, "")
+		r.wantAnswer(t, &Hold{For: "east", Standby: step.report}, CodeOK, "")
 		r.restart(t)
 		if got := r.machine.state.Closed.Standby; got != step.want {
 			t.Errorf("after %+v: %+v, want %+v", step.report, got, step.want)

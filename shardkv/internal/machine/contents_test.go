@@ -20,16 +20,17 @@ func (r *rig) listed(t *testing.T, prefix string) map[string]Sum {
 	return all
 }
 
-// TestDigestsOfKeysHaveTheirPages: a change of a page need not change the key that has it.
+// TestDigestsOfKeysHaveTheirPages checks that a key's digest covers its pages, because a page can change while the
+// key's own record does not.
 func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	for _, key := range []string{"a", "b"} {
-		r.one(t, epoch, plain(0, largeSet(key, 7, 20)...))
+		r.applyOne(t, epoch, plain(0, largeSet(key, 7, 20)...))
 	}
 	before := r.listed(t, "")
 	page := put(string(keyname.Page([]byte("a"), 7, 19)), "MEMBERS")
 	page.Type = 0x20
-	r.one(t, epoch, plain(0, page))
+	r.applyOne(t, epoch, plain(0, page))
 	after := r.listed(t, "")
 	if len(after) != 2 || after["a"] == before["a"] || after["b"] != before["b"] {
 		t.Errorf("a page of a has changed: %v, before %v", after, before)
@@ -39,13 +40,13 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 	}
 }
 
-// TestKeysAreNotListedWhileTheirPagesGo: the pages of a deleted collection go in small steps. One that is restored meanwhile would lose
-// its own, because they have the same names.
+// TestKeysAreNotListedWhileTheirPagesGo checks that a listing fails while the pages of a deleted collection are still
+// being removed. A collection that is restored during that time would lose its pages, because they have the same names.
 func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	key := string(keyname.In(3, []byte("a")))
-	r.one(t, epoch, plain(0, largeSet(key, 7, 2*cleanupPagesMax)...))
-	r.one(t, epoch, plain(0, del(key)))
+	r.applyOne(t, epoch, plain(0, largeSet(key, 7, 2*cleanupPagesMax)...))
+	r.applyOne(t, epoch, plain(0, del(key)))
 	list := func(prefix []byte) error {
 		_, _, err := ListShard(r.replica, 0, prefix, nil, func([]byte, Sum, int64) {})
 		return err
@@ -59,19 +60,19 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 		}
 	}
 	for range 3 {
-		r.one(t, epoch, TimeOnly{})
+		r.applyOne(t, epoch, TimeOnly{})
 	}
 	if err := list(keyname.In(3, nil)); err != nil {
 		t.Errorf("all pages are gone: %v", err)
 	}
 }
 
-// TestAnAnswerHasRoomForLongNames lists keys whose names have more bytes than a message may have.
+// TestAnAnswerHasRoomForLongNames lists keys whose names together exceed the size limit of a message.
 func TestAnAnswerHasRoomForLongNames(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	const keys, messageBytesMax = 300, 16 << 20
 	for i := range keys {
-		r.one(t, epoch, plain(0, put(fmt.Sprintf("%0*d", limits.KeyBytesMax, i), "")))
+		r.applyOne(t, epoch, plain(0, put(fmt.Sprintf("%0*d", limits.KeyBytesMax, i), "")))
 	}
 	listed, after := 0, []byte(nil)
 	for more := true; more; {

@@ -30,13 +30,14 @@ func (r *rig) census(t *testing.T, budget int) Census {
 	return n
 }
 
-// TestFewKeysAreCountedExactly: in each database, without pages, and without shards that the group does not serve.
+// TestFewKeysAreCountedExactly checks the count of each database. Pages and shards that the group does not serve must
+// not be counted.
 func TestFewKeysAreCountedExactly(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 8)
-	r.one(t, epoch, &RaiseLevel{Level: protocol.Highest})
-	r.one(t, epoch, plain(1, put("a", "1"), put(string(keyname.In(3, []byte("a"))), "1"), put("\xff\xff", "1")))
-	r.one(t, epoch, plain(7, put("b", "1")))
+	r.assignShards(t, epoch, 8)
+	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Highest})
+	r.applyOne(t, epoch, plain(1, put("a", "1"), put(string(keyname.In(3, []byte("a"))), "1"), put("\xff\xff", "1")))
+	r.applyOne(t, epoch, plain(7, put("b", "1")))
 	b := r.replica.NewBatch()
 	defer b.Close()
 	for page := range uint32(100) {
@@ -65,31 +66,33 @@ func TestManyKeysAreEstimated(t *testing.T) {
 		"one large tag": {64, func(shard int) int { return map[bool]int{true: 10_000, false: 150}[shard == 0] }},
 	} {
 		r, random, want := newPebbleRig(t), rand.New(rand.NewPCG(1, 2)), int64(0)
-		r.born(t, epoch, test.shards)
+		r.assignShards(t, epoch, test.shards)
 		for shard := range test.shards {
 			var ops []Op
 			for range test.keysIn(shard) {
 				ops = append(ops, put(fmt.Sprint(random.Uint64()), fmt.Sprint(random.Uint64(), random.Uint64())))
 			}
-			r.one(t, epoch, plain(shardmap.ShardID(shard), ops...))
+			r.applyOne(t, epoch, plain(shardmap.ShardID(shard), ops...))
 			want += int64(len(ops))
 		}
 		if err := r.store.Flush(); err != nil {
 			t.Fatal(err)
 		}
 		got := r.countKeys(t, budget)[0]
-		if t.Logf("%s: %d for %d", name, got, want); got == want || got < want*8/10 || got > want*12/10 {
+		t.Logf("%s: %d for %d", name, got, want)
+		if got == want || got < want*8/10 || got > want*12/10 {
 			t.Errorf("%s: %d keys, want an estimate of %d", name, got, want)
 		}
 	}
 }
 
-// TestLargeValuesUseUpTheBudget: the store reads them with their keys. So the second shard is not read.
+// TestLargeValuesUseUpTheBudget checks that large values count against the budget, because the store reads them along
+// with their keys. The second shard is therefore estimated, not read.
 func TestLargeValuesUseUpTheBudget(t *testing.T) {
 	r, large := newRig(t), string(make([]byte, 20*ReadCostBytes))
-	r.born(t, epoch, 2)
-	r.one(t, epoch, plain(0, put("a", large)))
-	r.one(t, epoch, plain(1, put("b", "1"), put("c", "1")))
+	r.assignShards(t, epoch, 2)
+	r.applyOne(t, epoch, plain(0, put("a", large)))
+	r.applyOne(t, epoch, plain(1, put("b", "1"), put("c", "1")))
 	if got := r.countKeys(t, 20); got[0] != 2 {
 		t.Errorf("got %v, want twice the first shard", got)
 	}
@@ -105,7 +108,7 @@ func (r *rig) fillShards(t *testing.T, shards, keys int, expires func(shard, i i
 				ops[i].TTL = 60_000
 			}
 		}
-		r.one(t, epoch, plain(shardmap.ShardID(shard), ops...))
+		r.applyOne(t, epoch, plain(shardmap.ShardID(shard), ops...))
 	}
 }
 
@@ -121,8 +124,9 @@ func TestExpiringKeysAmongMany(t *testing.T) {
 		"half":                     {func(_, i int) bool { return i%2 == 0 }, shards * keys / 2},
 	} {
 		r := newRig(t)
-		r.born(t, epoch, shards)
-		r.fillShards(t, shards, 1, func(_, _ int) bool { return true }) // leaves outdated entries in the expiry index
+		r.assignShards(t, epoch, shards)
+		// Leave outdated entries in the expiry index.
+		r.fillShards(t, shards, 1, func(_, _ int) bool { return true })
 		r.fillShards(t, shards, keys, test.expires)
 		got := r.census(t, budget)
 		if got.Keys[0] != shards*keys || got.Expiring[0] != test.want || got.Cost > budget/16 {
@@ -133,7 +137,7 @@ func TestExpiringKeysAmongMany(t *testing.T) {
 
 func TestExpiringKeysAtTheEndOfALargeShard(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	r.fillShards(t, 1, 3000, func(_, i int) bool { return i >= 2700 })
 	if got := r.census(t, 4000).Expiring[0]; got != 300 {
 		t.Errorf("%d keys expire, want 300", got)

@@ -7,39 +7,39 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
 
-// TestADatabaseIsClearedWhileItsShardMoves: FLUSHDB leaves the other databases. If there are none, it clears any number
-// of keys of a shard that moves.
+// TestADatabaseIsClearedWhileItsShardMoves checks that FLUSHDB spares the other databases. If they are empty, it can
+// clear any number of keys in a moving shard.
 func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 	e := &Write{Shard: 0}
 	for i := range clearsMax + 1 {
 		e.Ops = append(e.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := aMove(t, epoch, e)
+	x := startMove(t, epoch, e)
 	for _, r := range []*rig{x.from, x.to} {
 		r.raise(t, epoch)
 	}
 	clear := func(s Span, want Code) {
 		t.Helper()
-		wantCode(t, x.from.one(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
+		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
 	}
 	zero, three := Span{Start: []byte{0}}, Span{Prefix: keyname.In(3, nil)}
 	other := string(keyname.In(3, []byte("k")))
-	x.from.one(t, epoch, plain(0, put(other, "1")))
+	x.from.applyOne(t, epoch, plain(0, put(other, "1")))
 	clear(zero, CodeBusy)
 	clear(three, CodeOK)
 	clear(zero, CodeOK)
-	x.from.one(t, epoch, plain(0, put(other, "2"), put("k", "3")))
+	x.from.applyOne(t, epoch, plain(0, put(other, "2"), put("k", "3")))
 	clear(zero, CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
 	for span, want := range map[*Span]int{{}: 0, &three: 1} {
-		if a := x.to.one(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
+		if a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
 			t.Errorf("the target has %s in %q, want %d keys", show(a), span.Prefix, want)
 		}
 	}
 }
 
-// TestWatchesOfOneDatabase do not see changes of the others.
+// TestWatchesOfOneDatabase checks that a watch of one database does not see changes in the others.
 func TestWatchesOfOneDatabase(t *testing.T) {
 	clear := func(s Span) *Event {
 		var e encoder
@@ -50,7 +50,8 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 	all := []Selection{{}, {Key: name(0)}, {Prefix: keyname.In(3, nil)}, {Key: name(3)}, {Prefix: keyname.In(4, nil)}}
 	for _, test := range []struct {
 		event *Event
-		want  string // whether each selection has it
+		// want lists, for each selection, whether it matches the event.
+		want string
 	}{
 		{&Event{Key: name(0)}, "[true true false false false]"},
 		{&Event{Key: name(3)}, "[false false true true false]"},

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestExpiredKeysGoInOneOrder checks that every replica removes the same keys with an entry,
-// whatever it has looked up in advance, and also if other keys get an earlier expiry meanwhile.
+// TestExpiredKeysGoInOneOrder checks that an entry removes the same expired keys on every replica, whatever the replica
+// has prefetched, and even if other keys get an earlier expiry in the meantime.
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
 	for seed := range size.Of[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -27,7 +27,7 @@ func TestExpiredKeysGoInOneOrder(t *testing.T) {
 			fill.commands = append(fill.commands, EncodeCommand(plain(shardmap.ShardID(i%2), key())))
 		}
 		for _, r := range []*rig{a, b} {
-			r.born(t, epoch, 2)
+			r.assignShards(t, epoch, 2)
 			r.apply(t, fill)
 		}
 		for i := range 70 {

@@ -10,29 +10,29 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// timedHash writes a hash whose first field expires at a time.
+// timedHash returns a put of a hash whose first field expires at due.
 func timedHash(key string, due int64) Op {
 	value := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 7), uint64(due))
 	return Op{Kind: OpPut, Key: []byte(key), Type: 1 | typeLarge | typeTimed, Value: value}
 }
 
-// wantSweeps commits a time, and checks which keys were named since the last call.
+// wantSweeps commits a time, and checks for which keys the machine has requested a sweep since the last call.
 func (r *rig) wantSweeps(t *testing.T, stamp int64, keys ...string) {
 	t.Helper()
-	r.one(t, stamp, TimeOnly{})
+	r.applyOne(t, stamp, TimeOnly{})
 	if !slices.Equal(r.sweeps, keys) {
 		t.Fatalf("after %d ms the sweeps are %q, want %q", stamp-epoch, r.sweeps, keys)
 	}
 	r.sweeps = nil
 }
 
-// TestSweepsAreAskedForUntilOneIsDone: whatever has happened to the group, it names the hash when a field has expired, and
-// again until the hash has changed.
+// TestSweepsAreAskedForUntilOneIsDone checks that the machine requests a sweep of a hash when a field has expired, and
+// repeats the request until the hash changes. It covers each way in which the hash can reach the group.
 func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 	const due = epoch + 1000
 	write := plain(0, timedHash("h", due))
 	written := func(t *testing.T, more ...Command) *rig {
-		r := levelled(t, 1)
+		r := newRigAtHighestLevel(t, 1)
 		r.apply(t, newEntry(epoch, append([]Command{write}, more...)...))
 		return r
 	}
@@ -42,9 +42,9 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 			return written(t, plain(0, expireIn("h", hour)))
 		},
 		"written by a transaction": func(t *testing.T) *rig {
-			r := levelled(t, 1)
-			r.one(t, epoch, prepared(1, step(9, 1), part(0, write.Ops...)))
-			r.one(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+			r := newRigAtHighestLevel(t, 1)
+			r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, write.Ops...)))
+			r.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
 			return r
 		},
 		"from a snapshot": func(t *testing.T) *rig {
@@ -53,14 +53,14 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 			return r
 		},
 		"moved": func(t *testing.T) *rig {
-			x := aMove(t, epoch, &RaiseLevel{Level: protocol.Level3}, write)
+			x := startMove(t, epoch, &RaiseLevel{Level: protocol.Level3}, write)
 			x.to.raise(t, epoch)
 			x.handOver(t, 1<<20)
 			x.from.wantSweeps(t, due+hour)
 			return x.to
 		},
 		"from a backup": func(t *testing.T) *rig {
-			r := levelled(t, 1)
+			r := newRigAtHighestLevel(t, 1)
 			r.apply(t, newEntry(epoch, &Close{For: "b"}, &Load{For: "b", Write: *write}, &Open{For: "b", How: OpenRestored}))
 			return r
 		},
@@ -82,10 +82,10 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 				at(due+expiryStep, "h")
 				at(due + 2*expiryStep)
 				at(due+3*sweepRetryMs, "h")
-				r.one(t, due+3*sweepRetryMs, plain(0, timedHash("h", due+60_000)))
+				r.applyOne(t, due+3*sweepRetryMs, plain(0, timedHash("h", due+60_000)))
 				at(due + 59_000)
 				at(due+61_000, "h")
-				r.one(t, due+61_000, plain(0, del("h")))
+				r.applyOne(t, due+61_000, plain(0, del("h")))
 				at(due + 2*hour)
 				if r.machine.due != math.MaxInt64 {
 					t.Errorf("the hash is gone, but something is due at %d", r.machine.due)
@@ -96,28 +96,28 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 }
 
 func TestAnUnfinishedSweepIsContinuedAtOnce(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, plain(0, timedHash("h", epoch+1000)))
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, plain(0, timedHash("h", epoch+1000)))
 	r.wantSweeps(t, epoch+1100, "h")
-	r.one(t, epoch+1100, plain(0, timedHash("h", epoch+1000)))
+	r.applyOne(t, epoch+1100, plain(0, timedHash("h", epoch+1000)))
 	r.wantSweeps(t, epoch+1100, "h")
 }
 
 func TestALockDoesNotEndSweeps(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, plain(0, timedHash("h", epoch+1000)))
-	wantCode(t, r.one(t, epoch, prepared(1, step(9, 1), part(0, get("h")))), CodeOK)
-	r.one(t, epoch+5000, TimeOnly{})
-	r.one(t, epoch+5000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, plain(0, timedHash("h", epoch+1000)))
+	wantCode(t, r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, get("h")))), CodeOK)
+	r.applyOne(t, epoch+5000, TimeOnly{})
+	r.applyOne(t, epoch+5000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
 	r.sweeps = nil
 	r.wantSweeps(t, epoch+8000, "h")
 }
 
-// TestReplicasAgreeOnSweeps restarts one of two replicas before each entry. If their expiry indexes differed, they would remove
-// different keys with an entry, and then give different versions.
+// TestReplicasAgreeOnSweeps restarts one of two replicas before each entry. If their expiry indexes differed, an entry
+// would remove different keys on each, and their versions would diverge.
 func TestReplicasAgreeOnSweeps(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
-	a, b := levelled(t, 1), levelled(t, 1)
+	a, b := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
 	now, seq, locked := int64(epoch), uint64(0), false
 	for i := range 1000 {
 		now += rng.Int64N(400)
@@ -127,14 +127,16 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 		switch {
 		case rng.IntN(3) > 0:
 		case locked:
-			c, locked = &Resolve{Number: step(0, seq), Verdict: VerdictCompared}, false
+			c = &Resolve{Number: step(0, seq), Verdict: VerdictCompared}
+			locked = false
 		default:
 			seq++
-			c, locked = prepared(seq, step(9, seq), part(0, o)), true
+			c = prepareIn(seq, step(9, seq), part(0, o))
+			locked = true
 		}
 		b.restart(t)
-		a.one(t, now, c)
-		b.one(t, now, c)
+		a.applyOne(t, now, c)
+		b.applyOne(t, now, c)
 		one, listed := a.contents(t)
 		if other, restarted := b.contents(t); one != other || !slices.Equal(a.sweeps, b.sweeps) {
 			t.Fatalf("after entry %d, %s, one replica holds\n%s\nthe one that was restarted\n%s", i, showCommand(c), listed, restarted)
@@ -151,7 +153,7 @@ func TestNoSweepsBelowLevelThree(t *testing.T) {
 		t.Error("fields that expire may enter the log of a group with a lower level")
 	}
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	r.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level2}, write))
 	if r.machine.due != math.MaxInt64 {
 		t.Error("the record is in the expiry index, but not in that of release 0.2.0")

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// TestAFlushSparesEtcds: the shard moves meanwhile, so both groups must delete the same.
+// TestAFlushSparesEtcds checks that FLUSHALL and FLUSHDB leave virtual etcds alone. The shard moves at the same time,
+// so both groups must delete the same keys.
 func TestAFlushSparesEtcds(t *testing.T) {
 	page := func(owner string) string { return string(keyname.Page([]byte(owner), 7, 0)) }
 	etcds := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", page("etcd:{a}"), page("etcd:{b}"), page("etcd:{d}")}
@@ -27,26 +28,27 @@ func TestAFlushSparesEtcds(t *testing.T) {
 			[]string{"a", "z", "\xff\xff", page("a"), page("\xff\xff"), elsewhere}},
 		"at level 3": {protocol.Level3, Span{}, nil},
 	} {
-		x := aMove(t, epoch, plain(0, put("a", "")))
+		x := startMove(t, epoch, plain(0, put("a", "")))
 		for _, r := range []*rig{x.from, x.to} {
-			r.one(t, epoch, &RaiseLevel{Level: c.level})
+			r.applyOne(t, epoch, &RaiseLevel{Level: c.level})
 		}
 		for _, key := range all {
 			o := put(key, "\x00\x00\x00\x00\x00\x00\x00\x07")
-			switch o.Type = typeLarge | 1; {
+			o.Type = typeLarge | 1
+			switch {
 			case keyname.IsPage(o.Key):
 				o.Type = 0x20
 			case slices.Contains(etcds, key) || key == elsewhere:
 				o.Type = typeLarge | typeEtcd
 			}
-			wantCode(t, x.from.one(t, epoch, plain(0, o)), CodeOK)
+			wantCode(t, x.from.applyOne(t, epoch, plain(0, o)), CodeOK)
 		}
 		x.pull(t, 1<<16)
-		wantCode(t, x.from.one(t, epoch, plain(0, Op{Kind: OpClear, Span: c.clear})), CodeOK)
+		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: c.clear})), CodeOK)
 		x.handOver(t, 1<<16)
 		x.finish(t)
 		for _, key := range all {
-			a := x.to.one(t, epoch, plain(0, Op{Kind: OpGet, Key: []byte(key), AnyType: true}))
+			a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpGet, Key: []byte(key), AnyType: true}))
 			if there := a.Results[0].Existed; there != slices.Contains(c.stay, key) {
 				t.Errorf("%s: %q is there: %v", name, key, there)
 			}
@@ -57,11 +59,11 @@ func TestAFlushSparesEtcds(t *testing.T) {
 func TestARestoreThatIsGivenUpLeavesNoEtcd(t *testing.T) {
 	r, etcd := newRig(t), put("etcd:{a}", "")
 	etcd.Type = typeEtcd
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	for _, c := range []Command{
 		&RaiseLevel{Level: protocol.Level4}, &Close{For: "b"}, &Load{For: "b", Write: *plain(0, etcd)},
 		&Open{For: "b", How: OpenCleared}, &Close{For: "other"},
 	} {
-		wantCode(t, r.one(t, epoch, c), CodeOK)
+		wantCode(t, r.applyOne(t, epoch, c), CodeOK)
 	}
 }

@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 )
 
-// TestAFrameWritesNoShardThatHasLeft: the shard was handed off after the leader had taken the frame. Simulations rarely
-// hit that moment.
+// TestAFrameWritesNoShardThatHasLeft hands a shard off after the leader has accepted a frame for it. Simulations rarely
+// hit this window.
 func TestAFrameWritesNoShardThatHasLeft(t *testing.T) {
-	from, to := foldingRig(t, 0, 1), foldingRig(t)
+	from, to := newRigWithShards(t, 0, 1), newRigWithShards(t)
 	x := &migration{from: from, to: to, stamp: epoch}
 	x.MoveEntry = MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1}
 	x.must(to, t, MoveBeginImport, nil)
@@ -22,7 +22,7 @@ func TestAFrameWritesNoShardThatHasLeft(t *testing.T) {
 	for _, shard := range shards {
 		c.Commands = frame.End(set.Append(frame.Begin(c.Commands, frame.Head{Kind: frame.Writes, Shard: shard})), len(c.Commands))
 	}
-	a := from.one(t, epoch, c)
+	a := from.applyOne(t, epoch, c)
 	wantCode(t, a, CodeOK)
 	answers := a.Results[0].Value
 	for _, shard := range shards {

@@ -10,12 +10,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAFurtherScanIsLikeSingleScans: in any range, of any database, with shards left out.
+// TestAFurtherScanIsLikeSingleScans compares a FurtherScan with one scan per shard, for random ranges and databases,
+// and with some shards skipped.
 func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	const shards = 12
 	r, random := newPebbleRig(t), rand.New(rand.NewPCG(1, 2))
-	r.born(t, epoch, shards)
-	r.one(t, epoch, &RaiseLevel{Level: protocol.Highest})
+	r.assignShards(t, epoch, shards)
+	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Highest})
 	name := func(db, least int) []byte {
 		b := make([]byte, least+random.IntN(2))
 		for i := range b {
@@ -26,7 +27,7 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	for range 120 {
 		op := put(string(name(random.IntN(3), 1)), "v")
 		op.TTL = random.Int64N(3) * 10_000
-		r.one(t, epoch, plain(shardmap.ShardID(random.IntN(shards)/3*3+random.IntN(2)), op))
+		r.applyOne(t, epoch, plain(shardmap.ShardID(random.IntN(shards)/3*3+random.IntN(2)), op))
 	}
 	view, err := r.replica.View()
 	if err != nil {
@@ -37,7 +38,8 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	for range 2000 {
 		db := random.IntN(3)
 		s := Span{Prefix: name(db, 0), Limit: random.Uint64N(5), KeysOnly: random.IntN(2) == 0}
-		if s.CountOnly = random.IntN(3) == 0; random.IntN(2) == 0 {
+		s.CountOnly = random.IntN(3) == 0
+		if random.IntN(2) == 0 {
 			s.Start, s.End = name(db, 0), name(db, 1)
 		}
 		f, soonest := NewFurtherScan(view, now, s, new(Result), 0, 0, shards-1), int64(0)

@@ -18,7 +18,7 @@ import (
 func TestCommandsSurviveTheCodec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var used Write
-		for _, d := range newAuthor(0, 1, 5).log(t) {
+		for _, d := range newLogGenerator(0, 1, 5).log(t) {
 			for _, c := range d.commands {
 				again, err := DecodeCommand(EncodeCommand(c), &used)
 				if err != nil || !bytes.Equal(EncodeCommand(again), EncodeCommand(c)) {
@@ -40,8 +40,8 @@ func TestCommandsSurviveTheCodec(t *testing.T) {
 	})
 }
 
-// FuzzDecodeCommand checks that no input makes decoding or applying panic, or cost more than
-// its size justifies.
+// FuzzDecodeCommand checks that no input makes decoding or applying panic, or do work that is out of proportion to its
+// size.
 func FuzzDecodeCommand(f *testing.F) {
 	f.Add(EncodeCommand(plain(0, put("k", "v"), get("k"), scanAll(), Op{Kind: OpClear})))
 	f.Add(EncodeCommand(numbered(0, alice, 1, 1, incr("k", -1), del("k"), expireIn("k", 5), appendTo("k", "x"))))
@@ -64,7 +64,7 @@ func FuzzDecodeCommand(f *testing.F) {
 		if _, err := DecodeCommand(EncodeCommand(c), nil); err != nil {
 			t.Fatalf("%#v: %v", c, err)
 		}
-		r := levelled(t, 2)
+		r := newRigAtHighestLevel(t, 2)
 		batch := r.replica.NewBatch()
 		defer batch.Close()
 		if err := r.machine.Apply(batch, Entry{Index: 3, Term: 1, Stamp: epoch, Commands: [][]byte{b}}, make([]any, 1)); err != nil {
@@ -73,10 +73,10 @@ func FuzzDecodeCommand(f *testing.F) {
 	})
 }
 
-// fuzzedSteps are the steps of a transaction whose home and participant are the same group.
+// fuzzedSteps returns the steps of a transaction whose home and participant are the same group.
 func fuzzedSteps() []Command {
 	return []Command{
-		prepared(1, step(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
+		prepareIn(1, step(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
 		decideIn(2, part(0, putFor("l", 5)), part(1, appendTo("m", "x"))),
 		&AskVerdict{Home: step(1, 2), Moment: epoch + 5},
 		&Resolve{Number: step(1, 1), Verdict: VerdictCompared},
@@ -84,8 +84,8 @@ func fuzzedSteps() []Command {
 	}
 }
 
-// FuzzTransactions applies up to five steps of transactions, and restarts between them. Whatever can be
-// decoded must be applied, and what it stores must be understood after a restart.
+// FuzzTransactions applies up to five transaction steps, with a restart after each. Every command that decodes must
+// apply, and a restart must not change the stored state.
 func FuzzTransactions(f *testing.F) {
 	var steps [5][]byte
 	for i, c := range fuzzedSteps() {
@@ -95,7 +95,7 @@ func FuzzTransactions(f *testing.F) {
 	f.Add(steps[3], steps[0], steps[2], steps[1], steps[3])
 	f.Add(steps[0], steps[0], steps[1], steps[4], steps[2])
 	f.Fuzz(func(t *testing.T, a, b, c, d, e []byte) {
-		r := levelled(t, 2)
+		r := newRigAtHighestLevel(t, 2)
 		for _, encoded := range [][]byte{a, b, c, d, e} {
 			c, err := DecodeCommand(encoded, nil)
 			if _, moves := c.(*MoveEntry); err != nil || moves {
@@ -104,27 +104,26 @@ func FuzzTransactions(f *testing.F) {
 			r.apply(t, entry{stamp: epoch, commands: [][]byte{encoded}})
 			before, _ := r.contents(t)
 			r.restart(t)
-			r.one(t, epoch, TimeOnly{})
+			r.applyOne(t, epoch, TimeOnly{})
 			if after, keys := r.contents(t); after != before {
 				t.Fatalf("a restart has changed the state to %q", keys)
 			}
 		}
-		r.endsAll(t, epoch+100*hour)
+		r.expireAll(t, epoch+100*hour)
 	})
 }
 
-// FuzzRestored starts a machine from arbitrary state, as a snapshot might bring it. The machine
-// must refuse the state, or continue with it. If some of it cannot be read, that must be an
-// error and not a panic.
+// FuzzRestored starts a machine from arbitrary state, such as a snapshot might contain. The machine may refuse the
+// state or continue with it, but must not panic.
 func FuzzRestored(f *testing.F) {
 	r := newRig(f)
-	r.born(f, epoch, 2)
-	r.one(f, epoch, numbered(0, alice, 1, 1, incr("n", 5), Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
-	r.one(f, epoch, numbered(1, alice, 2, 1, put("k", "v")))
-	r.one(f, epoch, &Outcome{Shard: 0, ID: alice, Seq: 9})
+	r.assignShards(f, epoch, 2)
+	r.applyOne(f, epoch, numbered(0, alice, 1, 1, incr("n", 5), Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
+	r.applyOne(f, epoch, numbered(1, alice, 2, 1, put("k", "v")))
+	r.applyOne(f, epoch, &Outcome{Shard: 0, ID: alice, Seq: 9})
 	r.raise(f, epoch)
 	for _, c := range fuzzedSteps()[:2] {
-		wantCode(f, r.one(f, epoch, c), CodeOK)
+		wantCode(f, r.applyOne(f, epoch, c), CodeOK)
 	}
 	view, err := r.replica.View()
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// told returns everything that a history holds, by shard. It reads pieces of the given size.
-func (h *History) told(t fataler, piece int) (all map[shardmap.ShardID][]Event) {
+// allEvents returns all events in the history, by shard. It reads them with a buffer of piece bytes.
+func (h *History) allEvents(t fataler, piece int) (all map[shardmap.ShardID][]Event) {
 	t.Helper()
 	all = make(map[shardmap.ShardID][]Event)
 	h.findBegins()
@@ -29,14 +29,15 @@ func (h *History) told(t fataler, piece int) (all map[shardmap.ShardID][]Event) 
 		for whole := true; whole; {
 			var e Event
 			var rest []byte
-			if e, rest, whole = CutEvent(b); whole {
+			e, rest, whole = CutEvent(b)
+			if whole {
 				r.Offset += uint64(len(b) - len(rest))
 				all[e.Shard] = append(all[e.Shard], e)
 				b = rest
 			}
 		}
 		if !end && r.Offset == before {
-			t.Fatalf("a reader with %d bytes does not come on", piece)
+			t.Fatalf("a reader with %d bytes makes no progress", piece)
 		}
 	}
 	return all
@@ -46,9 +47,9 @@ func (e Event) String() string {
 	return fmt.Sprintf("%v %q=%q@%d/%d large=%v", e.Kind, e.Key, e.Value, e.Version, e.Expires, e.Large)
 }
 
-// compareEvents checks that the history of a shard has exactly the spec's events after its
-// beginning. With anyBare, any value may be left out as too large.
-func compareEvents(t fataler, shard shardmap.ShardID, now ShardHistory, got, want []Event, anyBare bool) {
+// compareEvents checks that a shard's history has exactly the spec's events from now.Begin on. If mayOmitValues is
+// true, any value may be omitted as too large.
+func compareEvents(t fataler, shard shardmap.ShardID, now ShardHistory, got, want []Event, mayOmitValues bool) {
 	t.Helper()
 	if now.Through != uint64(len(want)) {
 		t.Fatalf("shard %d: the history goes through %d, there were %d writes", shard, now.Through, len(want))
@@ -56,24 +57,25 @@ func compareEvents(t fataler, shard shardmap.ShardID, now ShardHistory, got, wan
 	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= now.Begin })
 	want = slices.Clone(want[now.Begin:])
 	for i := range max(len(got), len(want)) {
-		if i < min(len(got), len(want)) && got[i].Large && len(want[i].Value) > 0 && anyBare {
-			want[i].Large, want[i].Value = true, nil
+		if i < min(len(got), len(want)) && got[i].Large && len(want[i].Value) > 0 && mayOmitValues {
+			want[i].Large = true
+			want[i].Value = nil
 		}
 		if i >= len(got) || i >= len(want) {
-			t.Fatalf("shard %d behind %d: %d events, not %d", shard, now.Begin, len(got), len(want))
+			t.Fatalf("shard %d after version %d: got %d events, want %d", shard, now.Begin, len(got), len(want))
 		}
 		if g, w := got[i].String(), want[i].String(); g != w {
-			t.Fatalf("shard %d event %d: %s, not %s", shard, i, g, w)
+			t.Fatalf("shard %d event %d: got %s, want %s", shard, i, g, w)
 		}
 	}
 }
 
-// TestEventsAreTheWrites applies one log at several replicas in batches of different sizes, and
-// restarts one of them. Each history must have the spec's writes under their versions, and
-// replaying the events must produce the stored keys.
+// TestEventsAreTheWrites applies one log on several replicas, in batches of different sizes, and restarts one of them.
+// Each history must contain the spec's writes with their versions, and replaying the events must produce the stored
+// keys.
 func TestEventsAreTheWrites(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		log := newAuthor(0, 1, 5).log(t)
+		log := newLogGenerator(0, 1, 5).log(t)
 		s, restarted := new(spec), newRig(t)
 		replicas := []*rig{newRig(t), newRig(t), restarted}
 		for _, d := range log {
@@ -87,11 +89,12 @@ func TestEventsAreTheWrites(t *testing.T) {
 					batch = append(batch, d.entry())
 				}
 				r.apply(t, batch...)
-				if rest = rest[n:]; r == restarted && rapid.Bool().Draw(t, "restart") {
+				rest = rest[n:]
+				if r == restarted && rapid.Bool().Draw(t, "restart") {
 					r.restart(t)
 				}
 			}
-			got := r.machine.History.told(t, rapid.IntRange(eventHead, 500).Draw(t, "piece"))
+			got := r.machine.History.allEvents(t, rapid.IntRange(eventHead, 500).Draw(t, "piece"))
 			for shard, sh := range s.shards {
 				now, _, _ := r.machine.History.Shard(shard)
 				if r != restarted && now.Begin != 0 {
@@ -132,8 +135,8 @@ func keysAfter(t fataler, events []Event) map[string]Record {
 	return keys
 }
 
-// TestTheRing compares a history with a list, for batches of any size, also larger than the
-// ring, and with a budget.
+// TestTheRing compares a history with a plain list of events. It varies the memory budget and the size of batches,
+// which may exceed the ring.
 func TestTheRing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var budget atomic.Int64
@@ -142,7 +145,8 @@ func TestTheRing(t *testing.T) {
 		h := &History{Budget: &budget}
 		shards := []*Shard{{ID: 0}, {ID: 3}}
 		for _, sh := range shards {
-			sh.State, sh.Incarnation = ShardOwned, 1
+			sh.State = ShardOwned
+			sh.Incarnation = 1
 		}
 		h.restart(0, shards)
 		all := make(map[shardmap.ShardID][]Event)
@@ -155,12 +159,13 @@ func TestTheRing(t *testing.T) {
 				e.Value = bytes.Repeat([]byte{byte(sh.Writes)}, rapid.SampledFrom(sizes).Draw(t, "size"))
 				h.add(sh, e.Kind, e.Key, e.Value, e.Expires)
 				if len(e.Value) > historyValueMax {
-					e.Value, e.Large = nil, true
+					e.Value = nil
+					e.Large = true
 				}
 				all[sh.ID] = append(all[sh.ID], e)
 			}
 			h.publish(1, nil)
-			got := h.told(t, rapid.IntRange(eventHead, 20_000).Draw(t, "piece"))
+			got := h.allEvents(t, rapid.IntRange(eventHead, 20_000).Draw(t, "piece"))
 			for _, sh := range shards {
 				now, _, _ := h.Shard(sh.ID)
 				compareEvents(t, sh.ID, now, got[sh.ID], all[sh.ID], true)
@@ -169,19 +174,21 @@ func TestTheRing(t *testing.T) {
 				t.Fatalf("the ring has %d bytes, and took %d of the budget", h.ring.size(), given-budget.Load())
 			}
 		}
-		if h.Close(); budget.Load() != given {
-			t.Fatalf("%d of %d bytes came back", budget.Load(), given)
+		h.Close()
+		if budget.Load() != given {
+			t.Fatalf("the budget has %d bytes after Close, want %d", budget.Load(), given)
 		}
 	})
 }
 
-// TestWhatIsKnownIsNotLookedFor checks that the beginnings of histories are searched only after
-// events were dropped.
+// TestWhatIsKnownIsNotLookedFor checks that findBegins recomputes where a shard's history begins only if events of that
+// shard were dropped.
 func TestWhatIsKnownIsNotLookedFor(t *testing.T) {
 	h := new(History)
 	shards := []*Shard{{ID: 0}, {ID: 1}}
 	for _, sh := range shards {
-		sh.State, sh.Incarnation = ShardOwned, 1
+		sh.State = ShardOwned
+		sh.Incarnation = 1
 	}
 	h.restart(0, shards)
 	write := func(sh *Shard) {
@@ -198,27 +205,27 @@ func TestWhatIsKnownIsNotLookedFor(t *testing.T) {
 		t.Helper()
 		h.findBegins()
 		if h.shards[0].Begin != want0 || h.shards[1].Begin != want1 {
-			t.Fatalf("they begin at %d and %d, not %d and %d", h.shards[0].Begin, h.shards[1].Begin, want0, want1)
+			t.Fatalf("the histories begin at %d and %d, want %d and %d", h.shards[0].Begin, h.shards[1].Begin, want0, want1)
 		}
 	}
-	begins(1, 0) // one event was dropped
+	begins(1, 0) // One event was dropped.
 	h.shards[0].Begin = 0
-	begins(0, 0) // none was dropped since
+	begins(0, 0) // No event was dropped since, so Begin is not recomputed.
 	h.shards[0].Begin = 1
 	write(shards[0])
 	begins(1, 1)
 	write(shards[1])
 	begins(2, 1)
 	if first := h.shards[0].first; first != h.ring.start {
-		t.Errorf("the first event is at %d, not %d", first, h.ring.start)
+		t.Errorf("the first event is at %d, want %d", first, h.ring.start)
 	}
 	h.shards[1].Begin = 0
 	write(shards[0])
-	begins(3, 0) // none of shard 1 was dropped
+	begins(3, 0) // No event of shard 1 was dropped.
 }
 
-// TestABatchThatIsTooLargeLosesItsValues checks that a large batch loses its values, and not
-// the history of all shards. That is lost only if the batch is too large even without values.
+// TestABatchThatIsTooLargeLosesItsValues checks that a batch that does not fit into the history loses only its values.
+// The history of all shards is dropped only if the batch is too large even without values.
 func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -226,8 +233,9 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		value  int
 		budget int64
 		key    string
-		begin  uint64 // where the history then begins
-		last   string
+		// begin is the version at which the history begins afterwards.
+		begin uint64
+		last  string
 	}{
 		{"it fits", 15, historyValueMax, 1 << 30, "k", 0, "large=false"},
 		{"more than the largest ring", 16, historyValueMax, 1 << 30, "k", 0, "large=true"},
@@ -239,7 +247,8 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		budget.Store(c.budget)
 		h := &History{Budget: &budget}
 		sh := &Shard{}
-		sh.State, sh.Incarnation = ShardOwned, 1
+		sh.State = ShardOwned
+		sh.Incarnation = 1
 		h.restart(0, []*Shard{sh})
 		add := func(key string, value int) {
 			sh.Writes++
@@ -251,7 +260,7 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 			add(c.key, c.value)
 		}
 		h.publish(2, nil)
-		got := h.told(t, 1000)[0]
+		got := h.allEvents(t, 1000)[0]
 		if now, _, _ := h.Shard(0); now.Begin != c.begin || len(got) != int(now.Through-c.begin) {
 			t.Errorf("%s: the history begins at %d and has %d events", c.name, now.Begin, len(got))
 		}
@@ -267,8 +276,8 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 // batch is in the store.
 func TestNothingIsToldBeforeItIsCommitted(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("k", "a")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("k", "a")))
 	h := &r.machine.History
 	b := r.replica.NewBatch()
 	e := newEntry(epoch, plain(0, put("k", "b")), plain(0, del("k")))
@@ -277,26 +286,26 @@ func TestNothingIsToldBeforeItIsCommitted(t *testing.T) {
 	}
 	r.machine.Finish(b)
 	b.SetApplied(r.index+1, 1, raft.Membership{})
-	if now, _, _ := h.Shard(0); now.Through != 1 || len(h.told(t, 100)[0]) != 1 {
-		t.Fatalf("through %d, %v before the commit", now.Through, h.told(t, 100))
+	if now, _, _ := h.Shard(0); now.Through != 1 || len(h.allEvents(t, 100)[0]) != 1 {
+		t.Fatalf("through %d, %v before the commit", now.Through, h.allEvents(t, 100))
 	}
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	n := r.machine.Committed(r.index + 1)
-	if now, _, _ := h.Shard(0); now.Through != 3 || len(h.told(t, 100)[0]) != 3 || !n.Changes {
-		t.Fatalf("through %d, %v after it", now.Through, h.told(t, 100))
+	if now, _, _ := h.Shard(0); now.Through != 3 || len(h.allEvents(t, 100)[0]) != 3 || !n.Changes {
+		t.Fatalf("through %d, %v after it", now.Through, h.allEvents(t, 100))
 	}
 }
 
-// TestAnIdleGroupKeepsNothing checks that a history takes memory only from the first write on.
+// TestAnIdleGroupKeepsNothing checks that a history allocates no memory before the first write.
 func TestAnIdleGroupKeepsNothing(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 4)
+	r.assignShards(t, epoch, 4)
 	if h := &r.machine.History; h.ring.size() > 0 || h.staged != nil {
 		t.Fatalf("%d bytes before a write", h.ring.size())
 	}
-	r.one(t, epoch, plain(0, put("k", "v")))
+	r.applyOne(t, epoch, plain(0, put("k", "v")))
 	if h := &r.machine.History; h.ring.size() != historyBytesMin {
 		t.Fatalf("%d bytes for one write", h.ring.size())
 	}

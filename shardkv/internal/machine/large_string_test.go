@@ -13,30 +13,30 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// TestLimitsOfStrings: a string can have 64 MiB, but what a write answers is less.
+// TestLimitsOfStrings checks that a string can have 64 MiB, but that the answer to a write has a lower limit.
 func TestLimitsOfStrings(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	large := strings.Repeat("0123456789abcdef", limits.StringBytesMax/16)
-	r.one(t, epoch, plain(0, put("a", large[1:])))
-	if a := r.one(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Number != limits.StringBytesMax {
+	r.applyOne(t, epoch, plain(0, put("a", large[1:])))
+	if a := r.applyOne(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Number != limits.StringBytesMax {
 		t.Errorf("an append: %s", show(a)[:100])
 	}
-	if a := r.one(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Status != StatusTooLarge {
+	if a := r.applyOne(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Status != StatusTooLarge {
 		t.Errorf("an append beyond the limit: %s", show(a))
 	}
 	swap, take := put("a", "x"), del("a")
 	swap.Previous, take.Previous = true, true
 	for _, o := range []Op{swap, take, get("a")} {
-		if a := r.one(t, epoch, plain(0, o)); a.Results[0].Status != StatusTooLarge {
+		if a := r.applyOne(t, epoch, plain(0, o)); a.Results[0].Status != StatusTooLarge {
 			t.Errorf("the answer to a write has more than it can have: %.100s", show(a))
 		}
 	}
 	for _, o := range []Op{{Kind: OpDelete, Key: []byte("a"), Version: 1 << 40}, {Kind: OpPut, Key: []byte("a"), Condition: putIfVersion, Version: 1 << 40}} {
-		if res := r.one(t, epoch, plain(0, o)).Results[0]; res.Status != StatusConditionFailed || res.Version == 0 || res.Type != typeLargeString || len(res.Value) > 0 {
+		if res := r.applyOne(t, epoch, plain(0, o)).Results[0]; res.Status != StatusConditionFailed || res.Version == 0 || res.Type != typeLargeString || len(res.Value) > 0 {
 			t.Errorf("a condition that is not met: status %d, version %d, type %d, %d bytes", res.Status, res.Version, res.Type, len(res.Value))
 		}
 	}
-	if a := r.one(t, epoch, plain(0, swap, incr("b", 1))); a.Refused != CodeInvalid {
+	if a := r.applyOne(t, epoch, plain(0, swap, incr("b", 1))); a.Refused != CodeInvalid {
 		t.Errorf("the same in a transaction: %.100s", show(a))
 	}
 	r.view(t, func(view *statestore.View) error {
@@ -47,62 +47,66 @@ func TestLimitsOfStrings(t *testing.T) {
 		}
 		return err
 	})
-	if a := r.one(t, epoch, plain(0, incr("a", 1))); a.Results[0].Status != StatusNotAnInteger {
+	if a := r.applyOne(t, epoch, plain(0, incr("a", 1))); a.Results[0].Status != StatusNotAnInteger {
 		t.Errorf("an increment: %s", show(a))
 	}
-	long := strings.Repeat("k", 40_000) // the names of its pages would be too long
-	r.one(t, epoch, plain(0, put(long, large[:limits.ValueBytesMax])))
-	if a := r.one(t, epoch, plain(0, appendTo(long, "x"))); a.Results[0].Status != StatusTooLarge {
+	// The names of this key's pages would be too long.
+	long := strings.Repeat("k", 40_000)
+	r.applyOne(t, epoch, plain(0, put(long, large[:limits.ValueBytesMax])))
+	if a := r.applyOne(t, epoch, plain(0, appendTo(long, "x"))); a.Results[0].Status != StatusTooLarge {
 		t.Errorf("an append to a key with a long name: %s", show(a))
 	}
 }
 
-// TestManyAppendsTogether: they cost what they append, not the whole string each time.
+// TestManyAppendsTogether checks that an append is charged for the appended bytes, not for the whole string.
 func TestManyAppendsTogether(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, plain(0, put("a", strings.Repeat("x", 20<<20))))
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("x", 20<<20))))
 	var ops []Op
 	for range 1000 {
 		ops = append(ops, appendTo("a", "y"))
 	}
-	if a := r.one(t, epoch, plain(0, ops...)); a.Refused != CodeOK || a.Results[999].Number != 20<<20+1000 {
+	if a := r.applyOne(t, epoch, plain(0, ops...)); a.Refused != CodeOK || a.Results[999].Number != 20<<20+1000 {
 		t.Errorf("%v %s", a.Refused, a.Message)
 	}
 }
 
-// TestManyLargeStringsGoTogether: what does not need a string's pages does not cost them.
+// TestManyLargeStringsGoTogether checks that an operation that does not need a string's pages is not charged for them.
 func TestManyLargeStringsGoTogether(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	zeros := string(make([]byte, 60<<20))
 	var length, expire, remove []Op
 	for i := range 5 {
 		key := fmt.Sprint(i)
-		r.one(t, epoch, plain(0, put(key, zeros)))
+		r.applyOne(t, epoch, plain(0, put(key, zeros)))
 		o := get(key)
 		o.NoValue = true
-		length, expire, remove = append(length, o), append(expire, expireIn(key, 1000)), append(remove, del(key))
+		length = append(length, o)
+		expire = append(expire, expireIn(key, 1000))
+		remove = append(remove, del(key))
 	}
 	for _, ops := range [][]Op{length, expire, remove} {
-		if a := r.one(t, epoch, plain(0, ops...)); a.Refused != CodeOK || !a.Results[4].Existed {
+		if a := r.applyOne(t, epoch, plain(0, ops...)); a.Refused != CodeOK || !a.Results[4].Existed {
 			t.Errorf("%v: %s", ops[0].Kind, a.Message)
 		}
 	}
 }
 
-// TestNoLargeStringsBelowLevelThree: replicas of release 0.2.0 would misread them.
+// TestNoLargeStringsBelowLevelThree checks that strings get no pages below level 3, because replicas of release 0.2.0
+// would misread them.
 func TestNoLargeStringsBelowLevelThree(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, &RaiseLevel{Level: protocol.Level2})
-	r.one(t, epoch, plain(0, put("a", "a string")))
-	r.one(t, epoch, plain(0, appendTo("a", " and more")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
+	r.applyOne(t, epoch, plain(0, put("a", "a string")))
+	r.applyOne(t, epoch, plain(0, appendTo("a", " and more")))
 	head := put("b", string(largestring.New(7, 100).Encode()))
 	head.Type = typeLargeString
-	r.one(t, epoch, plain(0, head))
+	r.applyOne(t, epoch, plain(0, head))
 	for _, o := range []Op{get("b"), appendTo("b", "x"), incr("b", 1)} {
-		if a := r.one(t, epoch, plain(0, o)); a.Results[0].Status != StatusWrongType {
-			t.Errorf("release 0.2.0 says that it is no string: %s", show(a))
+		if a := r.applyOne(t, epoch, plain(0, o)); a.Results[0].Status != StatusWrongType {
+			t.Errorf("got %s, want StatusWrongType as in release 0.2.0", show(a))
 		}
 	}
 	r.view(t, func(view *statestore.View) error {
@@ -120,45 +124,46 @@ func TestNoLargeStringsBelowLevelThree(t *testing.T) {
 // TestAppendsKeepTheString appends at each position of a page, and across pages.
 func TestAppendsKeepTheString(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
-	r, want := levelled(t, 1), "a string"
-	r.one(t, epoch, plain(0, put("a", want)))
+	r, want := newRigAtHighestLevel(t, 1), "a string"
+	r.applyOne(t, epoch, plain(0, put("a", want)))
 	for _, more := range []string{"1", "2", "3", "4567", "89"} {
-		r.one(t, epoch, plain(0, appendTo("a", more)))
+		r.applyOne(t, epoch, plain(0, appendTo("a", more)))
 		want += more
-		if got := r.one(t, epoch, plain(0, get("a"))).Results[0].Value; string(got) != want {
+		if got := r.applyOne(t, epoch, plain(0, get("a"))).Results[0].Value; string(got) != want {
 			t.Fatalf("the string is %q, want %q", got, want)
 		}
 	}
 	r.checkPages(t)
 }
 
-// TestPagesOfStringsGo: whatever ends a large string, its pages go in small steps.
+// TestPagesOfStringsGo removes a large string in every possible way. Its pages must be deleted in small steps.
 func TestPagesOfStringsGo(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
 	text := strings.Repeat("x", 1000)
 	expiring := put("a", text)
 	expiring.ExpireAt = epoch + 1000
 	for name, o := range map[string]Op{"deleted": del("a"), "overwritten": put("a", "text"), "replaced": put("a", text+text), "expired": expiring, "cleared": {Kind: OpClear, Span: Span{Prefix: []byte("a")}}} {
-		r := levelled(t, 1)
-		r.one(t, epoch, plain(0, put("a", text), put("b", text)))
-		r.one(t, epoch, plain(0, o))
+		r := newRigAtHighestLevel(t, 1)
+		r.applyOne(t, epoch, plain(0, put("a", text), put("b", text)))
+		r.applyOne(t, epoch, plain(0, o))
 		r.restart(t)
 		for range 20 {
-			r.one(t, epoch+5000, TimeOnly{})
+			r.applyOne(t, epoch+5000, TimeOnly{})
 		}
 		r.checkPages(t)
-		if a := r.one(t, epoch+5000, plain(0, get("b"))); string(a.Results[0].Value) != text {
+		if a := r.applyOne(t, epoch+5000, plain(0, get("b"))); string(a.Results[0].Value) != text {
 			t.Errorf("%s: another string has changed too", name)
 		}
 	}
 }
 
-// TestWatchesAndLargeStrings: a watch tells the string, or leaves it out as it does the value of a collection.
+// TestWatchesAndLargeStrings checks that a watch reports a string up to ValueBytesMax, and omits a longer one as it
+// omits the value of a collection.
 func TestWatchesAndLargeStrings(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	small, large := strings.Repeat("s", limits.ValueBytesMax), strings.Repeat("l", limits.ValueBytesMax+1)
-	r.one(t, epoch, plain(0, put("a", small), put("b", large)))
-	if events := r.machine.History.told(t, 500)[0]; len(events) != 2 || !events[0].Large || events[0].Type != 0 || !events[1].Large {
+	r.applyOne(t, epoch, plain(0, put("a", small), put("b", large)))
+	if events := r.machine.History.allEvents(t, 500)[0]; len(events) != 2 || !events[0].Large || events[0].Type != 0 || !events[1].Large {
 		t.Errorf("events %v", events)
 	}
 	r.view(t, func(view *statestore.View) error {
@@ -177,8 +182,7 @@ func TestWatchesAndLargeStrings(t *testing.T) {
 	})
 }
 
-// BenchmarkStrings measures what a change of one byte, and a read, of a string costs if it is one record, and if it
-// has pages.
+// BenchmarkStrings measures a one-byte append and a read, for strings that are stored as one record and as pages.
 func BenchmarkStrings(b *testing.B) {
 	for _, size := range []int{32 << 10, 128 << 10, 512 << 10, 2 << 20} {
 		for _, large := range []bool{false, true} {
@@ -189,15 +193,15 @@ func BenchmarkStrings(b *testing.B) {
 				}
 				defer largestring.SmallPages(small, 8<<10)()
 				r := newPebbleRig(b)
-				r.born(b, epoch, 1)
+				r.assignShards(b, epoch, 1)
 				r.raise(b, epoch)
 				text := strings.Repeat("x", size-1)
 				b.Run("append", func(b *testing.B) {
 					for b.Loop() {
 						b.StopTimer()
-						r.one(b, epoch, plain(0, put("a", text)))
+						r.applyOne(b, epoch, plain(0, put("a", text)))
 						b.StartTimer()
-						r.one(b, epoch, plain(0, appendTo("a", "x")))
+						r.applyOne(b, epoch, plain(0, appendTo("a", "x")))
 					}
 				})
 				b.Run("get", func(b *testing.B) {
@@ -217,19 +221,20 @@ func BenchmarkStrings(b *testing.B) {
 	}
 }
 
-// recordStrings writes strings around the size from which on they have pages.
+// recordStrings writes strings whose sizes are around the threshold for pages.
 func recordStrings(t *testing.T, rec *recording) {
 	r := newRig(t)
-	r.born(t, rec.time, 1)
+	r.assignShards(t, rec.time, 1)
 	rec.raise(t, r)
 	for range 40 {
 		value := bytes.Repeat([]byte{byte(rec.pick(3))}, pickOf(rec, 1, 8<<10, 100_000, 256<<10, 256<<10+1))
 		o := Op{Kind: pickOf(rec, OpPut, OpAppend, OpAppend, OpAppend, OpDelete, OpGet), Key: pickOf(rec, []byte("a"), []byte("b")), Value: value}
-		rec.tell(t, r, plain(0, o, Op{Kind: OpScan, Span: Span{Limit: uint64(rec.pick(3))}}))
+		rec.apply(t, r, plain(0, o, Op{Kind: OpScan, Span: Span{Limit: uint64(rec.pick(3))}}))
 		rec.stored(t, r)
 	}
 	o := put("a", "")
 	o.Condition, o.Version = putIfVersion, 1<<40
-	rec.tell(t, r, plain(0, scanAll(), del("a"), scanAll(), scanAll(), scanAll())) // refused: the answer may be too large
-	rec.tell(t, r, plain(0, o))
+	// This command is refused, because its answer could be too large.
+	rec.apply(t, r, plain(0, scanAll(), del("a"), scanAll(), scanAll(), scanAll()))
+	rec.apply(t, r, plain(0, o))
 }

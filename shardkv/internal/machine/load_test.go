@@ -10,90 +10,93 @@ import (
 
 // TestAClosedGroupServesOnlyItsBackup closes a group, loads keys and opens it again.
 func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
-	r := levelled(t, 2)
-	refuses := func(c Command, code Code, why string) {
+	r := newRigAtHighestLevel(t, 2)
+	expect := func(c Command, code Code, why string) {
 		t.Helper()
-		if a := r.one(t, epoch, c); a.Refused != code || !strings.Contains(a.Message, why) {
+		if a := r.applyOne(t, epoch, c); a.Refused != code || !strings.Contains(a.Message, why) {
 			t.Errorf("%T: %v %q, want %v %q", c, a.Refused, a.Message, code, why)
 		}
 	}
 	load := func(backup string) *Load { return &Load{For: backup, Write: *plain(1, put("k", "v"))} }
-	refuses(load("monday"), CodeInvalid, "not closed")
-	r.one(t, epoch, plain(1, put("old", "v")))
-	refuses(&Close{For: "monday"}, CodeInvalid, "shard 1 has keys")
-	r.one(t, epoch, plain(1, del("old")))
+	expect(load("monday"), CodeInvalid, "not closed")
+	r.applyOne(t, epoch, plain(1, put("old", "v")))
+	expect(&Close{For: "monday"}, CodeInvalid, "shard 1 has keys")
+	r.applyOne(t, epoch, plain(1, del("old")))
 
-	refuses(&Close{For: "monday"}, CodeOK, "")
+	expect(&Close{For: "monday"}, CodeOK, "")
 	r.restart(t)
-	refuses(&Close{For: "monday"}, CodeOK, "")
-	refuses(&Close{For: "tuesday"}, CodeInvalid, "monday is being restored")
-	refuses(&Open{For: "tuesday"}, CodeInvalid, "monday is being restored")
-	refuses(load("tuesday"), CodeInvalid, "not closed")
-	refuses(plain(0, put("k", "v")), CodeUnavailable, "monday is being restored")
-	refuses(prepared(1, step(9, 1), part(0, put("k", "v"))), CodeUnavailable, "monday is being restored")
-	refuses(load("monday"), CodeOK, "")
-	refuses(&Load{For: "monday", After: 1000, Write: Write{Shard: 1}}, CodeOK, "")
+	expect(&Close{For: "monday"}, CodeOK, "")
+	expect(&Close{For: "tuesday"}, CodeInvalid, "monday is being restored")
+	expect(&Open{For: "tuesday"}, CodeInvalid, "monday is being restored")
+	expect(load("tuesday"), CodeInvalid, "not closed")
+	expect(plain(0, put("k", "v")), CodeUnavailable, "monday is being restored")
+	expect(prepareIn(1, step(9, 1), part(0, put("k", "v"))), CodeUnavailable, "monday is being restored")
+	expect(load("monday"), CodeOK, "")
+	expect(&Load{For: "monday", After: 1000, Write: Write{Shard: 1}}, CodeOK, "")
 	r.restart(t)
-	refuses(load("monday"), CodeOK, "")
-	refuses(&MoveEntry{Kind: MoveBeginExport, Shard: 1, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "monday is being restored")
+	expect(load("monday"), CodeOK, "")
+	expect(&MoveEntry{Kind: MoveBeginExport, Shard: 1, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "monday is being restored")
 
-	refuses(&Open{For: "monday"}, CodeInvalid, "shard 1 has a part of backup monday")
-	refuses(&Open{For: "monday", How: OpenSoon}, CodeOK, "")
-	refuses(&Open{For: "monday", How: OpenRestored}, CodeOK, "")
-	if a := r.one(t, epoch, plain(1, get("k"))); string(a.Results[0].Value) != "v" {
+	expect(&Open{For: "monday"}, CodeInvalid, "shard 1 has a part of backup monday")
+	expect(&Open{For: "monday", How: OpenSoon}, CodeOK, "")
+	expect(&Open{For: "monday", How: OpenRestored}, CodeOK, "")
+	if a := r.applyOne(t, epoch, plain(1, get("k"))); string(a.Results[0].Value) != "v" {
 		t.Errorf("the loaded key is %s", show(a))
 	}
-	refuses(load("monday"), CodeInvalid, "not closed")
-	refuses(&Close{For: "monday"}, CodeInvalid, "monday is already restored")
-	refuses(&Close{For: "tuesday"}, CodeInvalid, "shard 1 has keys")
-	if a := r.one(t, epoch, plain(1, del("k"), put("k", "w"))); a.Results[1].Version <= 1000 {
+	expect(load("monday"), CodeInvalid, "not closed")
+	expect(&Close{For: "monday"}, CodeInvalid, "monday is already restored")
+	expect(&Close{For: "tuesday"}, CodeInvalid, "shard 1 has keys")
+	if a := r.applyOne(t, epoch, plain(1, del("k"), put("k", "w"))); a.Results[1].Version <= 1000 {
 		t.Errorf("the versions do not continue above those of the backup: %s", show(a))
 	}
-	r.one(t, epoch, plain(1, del("k")))
-	refuses(&Close{For: "monday"}, CodeOK, "")
-	refuses(load("monday"), CodeOK, "")
-	refuses(&Load{For: "monday", Write: *plain(0, put("k", "v"))}, CodeOK, "")
-	refuses(&Open{For: "monday", How: OpenCleared}, CodeOK, "")
-	if a := r.one(t, epoch, plain(1, get("k"))); a.Results[0].Existed {
+	r.applyOne(t, epoch, plain(1, del("k")))
+	expect(&Close{For: "monday"}, CodeOK, "")
+	expect(load("monday"), CodeOK, "")
+	expect(&Load{For: "monday", Write: *plain(0, put("k", "v"))}, CodeOK, "")
+	expect(&Open{For: "monday", How: OpenCleared}, CodeOK, "")
+	if a := r.applyOne(t, epoch, plain(1, get("k"))); a.Results[0].Existed {
 		t.Error("a key of a restore that was given up is still there")
 	}
 }
 
-// TestARestoredGroupSaysSo: a restore that broke off while it opened the groups must be able to open the others, and not begin again.
+// TestARestoredGroupSaysSo checks that a group reports whether it is already restored. A restore that was interrupted
+// while opening the groups can then open the rest, instead of starting over.
 func TestARestoredGroupSaysSo(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	check := func(restored bool) {
 		t.Helper()
 		for _, c := range []*Close{{For: "monday", Check: true}, {For: "monday"}} {
-			if a := r.one(t, epoch, c); a.Refused != CodeOK || a.Restored != restored {
+			if a := r.applyOne(t, epoch, c); a.Refused != CodeOK || a.Restored != restored {
 				t.Errorf("%+v: %v %q, restored %v, want %v", c, a.Refused, a.Message, a.Restored, restored)
 			}
 		}
 	}
-	r.one(t, epoch, &Close{For: "monday", Check: true})
-	if a := r.one(t, epoch, plain(0, put("k", "v"), del("k"))); a.Refused != CodeOK {
+	r.applyOne(t, epoch, &Close{For: "monday", Check: true})
+	if a := r.applyOne(t, epoch, plain(0, put("k", "v"), del("k"))); a.Refused != CodeOK {
 		t.Fatalf("a group that was only checked does not serve: %s", a.Message)
 	}
 	check(false)
-	if a := r.one(t, epoch, &Open{For: "monday", How: OpenSoon}); a.Refused != CodeOK {
+	if a := r.applyOne(t, epoch, &Open{For: "monday", How: OpenSoon}); a.Refused != CodeOK {
 		t.Fatal(a.Message)
 	}
-	if a := r.one(t, epoch, plain(0, put("k", "v"))); a.Refused != CodeUnavailable {
+	if a := r.applyOne(t, epoch, plain(0, put("k", "v"))); a.Refused != CodeUnavailable {
 		t.Error("the group serves too early")
 	}
 	r.restart(t)
 	check(true)
-	r.one(t, epoch, &Open{For: "monday", How: OpenRestored})
+	r.applyOne(t, epoch, &Open{For: "monday", How: OpenRestored})
 	for range 2 {
-		check(false) // it has no keys, and is closed again
+		// The group has no keys, so it can be closed for a new restore.
+		check(false)
 	}
 }
 
-// TestTheHistoryBeginsAboveTheBackup: a watch that begins after a restore misses nothing, and one that continues from a version before it gets an error.
+// TestTheHistoryBeginsAboveTheBackup checks that the history begins above the backup's versions. A watch that starts
+// after a restore then misses nothing, and one that continues from an earlier version gets an error.
 func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
-	r := levelled(t, 2)
-	r.one(t, epoch, plain(0, put("k", "v"), del("k")))
-	r.one(t, epoch, &Close{For: "monday"})
+	r := newRigAtHighestLevel(t, 2)
+	r.applyOne(t, epoch, plain(0, put("k", "v"), del("k")))
+	r.applyOne(t, epoch, &Close{For: "monday"})
 	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1 << 50}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1 << 50, Write: Write{Shard: 1}}))
 	for shard, through := range []uint64{1<<50 + 1, 1 << 50} {
 		if now, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); now.Begin != 1<<50 || now.Through != through {
@@ -102,8 +105,8 @@ func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	}
 }
 
-// TestALoadStoresRecordsAsTheyAre: a backup of level 2 has a long string in one record. If the restore stored it with pages, the
-// digest of the shard would not be that of the backup.
+// TestALoadStoresRecordsAsTheyAre restores a level-2 backup, which has a long string in a single record. If the restore
+// split it into pages, the shard's digest would differ from the backup's.
 func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 	sum := func(r *rig) Sum {
 		t.Helper()
@@ -115,34 +118,35 @@ func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 	}
 	long := strings.Repeat("x", 300<<10)
 	from := newRig(t)
-	from.born(t, epoch, 1)
-	from.one(t, epoch, &RaiseLevel{Level: protocol.Level2})
-	from.one(t, epoch, plain(0, put("k", long)))
-	for _, backup := range []string{"monday", ""} { // the whole backup, or some keys into a cluster that serves
-		to := levelled(t, 1)
+	from.assignShards(t, epoch, 1)
+	from.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
+	from.applyOne(t, epoch, plain(0, put("k", long)))
+	// Restore a whole backup, and then single keys into a cluster that is in service.
+	for _, backup := range []string{"monday", ""} {
+		to := newRigAtHighestLevel(t, 1)
 		if backup != "" {
-			to.one(t, epoch, &Close{For: backup})
+			to.applyOne(t, epoch, &Close{For: backup})
 		}
-		if a := to.one(t, epoch, &Load{For: backup, Write: *plain(0, put("k", long))}); a.Refused != CodeOK {
+		if a := to.applyOne(t, epoch, &Load{For: backup, Write: *plain(0, put("k", long))}); a.Refused != CodeOK {
 			t.Fatal(a.Message)
 		}
 		if sum(to) != sum(from) {
 			t.Errorf("backup %q: the digest differs from that of the backup", backup)
 		}
-		to.one(t, epoch, &Open{For: backup, How: OpenRestored})
-		if a := to.one(t, epoch, plain(0, appendTo("k", "y"), get("k"))); string(a.Results[1].Value) != long+"y" {
+		to.applyOne(t, epoch, &Open{For: backup, How: OpenRestored})
+		if a := to.applyOne(t, epoch, plain(0, appendTo("k", "y"), get("k"))); string(a.Results[1].Value) != long+"y" {
 			t.Errorf("backup %q: the string has %d bytes after an append", backup, len(a.Results[1].Value))
 		}
 	}
-	closed := levelled(t, 1)
-	closed.one(t, epoch, &Close{For: "monday"})
-	if a := closed.one(t, epoch, &Load{Write: *plain(0, put("k", "v"))}); a.Refused != CodeUnavailable {
+	closed := newRigAtHighestLevel(t, 1)
+	closed.applyOne(t, epoch, &Close{For: "monday"})
+	if a := closed.applyOne(t, epoch, &Load{Write: *plain(0, put("k", "v"))}); a.Refused != CodeUnavailable {
 		t.Errorf("some keys were loaded while a whole backup is restored: %v", a.Refused)
 	}
 }
 
-// TestContentsSum: copies with the same keys have the same digest, whatever their versions are and whatever else is
-// still stored.
+// TestContentsSum checks that copies with the same keys have the same digest, regardless of their versions and of
+// leftover records.
 func TestContentsSum(t *testing.T) {
 	const later = epoch + 60_000
 	sum := func(r *rig) Sum {
@@ -154,33 +158,36 @@ func TestContentsSum(t *testing.T) {
 		return s
 	}
 	expiring := func(key string, at int64) Op { return Op{Kind: OpPut, Key: []byte(key), ExpireAt: at} }
-	a, b := levelled(t, 1), levelled(t, 1)
-	a.one(t, epoch, plain(0, largeSet("set", 7, 20)...))
-	a.one(t, epoch, plain(0, put("k", "v"), expiring("e", later+1)))
+	a, b := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
+	a.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
+	a.applyOne(t, epoch, plain(0, put("k", "v"), expiring("e", later+1)))
 
-	b.one(t, epoch, plain(0, put("k", "before"), put("gone", "v"), expiring("soon", later)))
-	b.one(t, epoch, plain(0, largeSet("gone", 9, 300)...))
-	b.one(t, epoch, plain(0, expiring("e", later+1), put("k", "v"), del("gone")))
-	b.one(t, epoch, plain(0, largeSet("set", 7, 20)...))
+	b.applyOne(t, epoch, plain(0, put("k", "before"), put("gone", "v"), expiring("soon", later)))
+	b.applyOne(t, epoch, plain(0, largeSet("gone", 9, 300)...))
+	b.applyOne(t, epoch, plain(0, expiring("e", later+1), put("k", "v"), del("gone")))
+	b.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
 	if x, y := sum(a), sum(b); x != y || x.Count == 0 {
 		t.Errorf("%v and %v", x, y)
 	}
 	for _, change := range []Op{put("k", "w"), del("e"), expiring("e", later+2), put("more", "")} {
 		before := sum(b)
-		if b.one(t, epoch, plain(0, change)); sum(b) == before {
+		b.applyOne(t, epoch, plain(0, change))
+		if sum(b) == before {
 			t.Errorf("%v %s does not change the digest", change.Kind, change.Key)
 		}
 	}
 }
 
-// TestARestoreIsBulkData: the store writes what a closed group loads as finished files. They are durable without a flush.
+// TestARestoreIsBulkData checks that the store writes the data that a closed group loads as finished files, which are
+// durable without a flush.
 func TestARestoreIsBulkData(t *testing.T) {
 	r := newPebbleRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	r.raise(t, epoch)
-	r.one(t, epoch, &Close{For: "monday"})
-	r.one(t, epoch, &Load{For: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
-	snapshot, err := r.replica.Snapshot() // drains the store's buffer
+	r.applyOne(t, epoch, &Close{For: "monday"})
+	r.applyOne(t, epoch, &Load{For: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
+	// Taking a snapshot drains the store's buffer.
+	snapshot, err := r.replica.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,7 +197,8 @@ func TestARestoreIsBulkData(t *testing.T) {
 	}
 }
 
-// TestALoadIsEncodedWithoutGrowing: each time the buffer grew, the leader would copy the records again.
+// TestALoadIsEncodedWithoutGrowing checks that a Load is encoded into a buffer of the right size. Each time the buffer
+// grew, the leader would copy the records again.
 func TestALoadIsEncodedWithoutGrowing(t *testing.T) {
 	load := &Load{For: "monday"}
 	for range 128 {

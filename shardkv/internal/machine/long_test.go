@@ -10,13 +10,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// TestLongManyKeysExpireTogether checks that removal does not delay writers. With one iterator for
-// each entry, removing the keys took fifteen times as long as writing them.
+// TestLongManyKeysExpireTogether checks that removing many expired keys does not delay writers. With a new iterator for
+// each entry, removal would take about fifteen times as long as writing the keys.
 func TestLongManyKeysExpireTogether(t *testing.T) {
 	r := newPebbleRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	const atOnce, keys = 1000, 300_000
-	made := cputime.Of(func() {
+	createTime := cputime.Of(func() {
 		for first := 0; first < keys; first += atOnce {
 			e := entry{stamp: epoch}
 			for i := range atOnce {
@@ -27,24 +27,24 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 			r.apply(t, e)
 		}
 	})
-	gone := cputime.Of(func() {
+	expireTime := cputime.Of(func() {
 		for stamp := epoch + 60_100; r.machine.due <= stamp; {
-			r.one(t, stamp, TimeOnly{})
+			r.applyOne(t, stamp, TimeOnly{})
 		}
 	})
-	if gone > 5*made {
-		t.Errorf("%d keys were written in %v and expired in %v", keys, made, gone)
+	if expireTime > 5*createTime {
+		t.Errorf("%d keys were written in %v and expired in %v", keys, createTime, expireTime)
 	}
 }
 
-// TestLongManySessionsEndTogether checks that this does not delay readers. With one range deletion
-// for each session, ending them took fifteen times as long as creating them.
+// TestLongManySessionsEndTogether checks that ending many sessions does not delay readers. With a range deletion for
+// each session, ending them would take about fifteen times as long as creating them.
 func TestLongManySessionsEndTogether(t *testing.T) {
 	const many = 1 << 18
 	r := newPebbleRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	const atOnce = 1024
-	made := cputime.Of(func() {
+	createTime := cputime.Of(func() {
 		for first := 1; first < many; first += atOnce {
 			e := entry{stamp: epoch}
 			for i := range atOnce {
@@ -55,7 +55,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 	})
 	ended := cputime.Of(func() {
 		for stamp := epoch + sessionLife.Milliseconds(); r.machine.kept.sessions > 0; {
-			r.one(t, stamp, TimeOnly{})
+			r.applyOne(t, stamp, TimeOnly{})
 			r.view(t, func(view *statestore.View) error {
 				v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
 				_, _, err := v.scan(Span{Limit: 10})
@@ -63,14 +63,14 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 			})
 		}
 	})
-	if ended > 5*made {
-		t.Errorf("%d sessions were made in %v and ended in %v", many, made, ended)
+	if ended > 5*createTime {
+		t.Errorf("%d sessions were made in %v and ended in %v", many, createTime, ended)
 	}
 }
 
 func TestLongExpiredKeysGoInOneOrder(t *testing.T) { TestExpiredKeysGoInOneOrder(t) }
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// The property tests below run again with more cases, because only the Makefile's quick targets limit their number.
 
 func TestLongCommandsSurviveTheCodec(t *testing.T) { TestCommandsSurviveTheCodec(t) }
 func TestLongEventsAreTheWrites(t *testing.T)      { TestEventsAreTheWrites(t) }

@@ -17,8 +17,8 @@ func latest(t fataler) *rig { return atLevel(t, protocol.Highest) }
 
 func atLevel(t fataler, level uint32) *rig {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, &RaiseLevel{Level: level})
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, &RaiseLevel{Level: level})
 	return r
 }
 
@@ -35,30 +35,32 @@ func (r *rig) forbidReading(t fataler, key string) {
 func TestASetReadsNothingInAUsedShard(t *testing.T) {
 	r := latest(t)
 	receipt := Op{Kind: OpPut, Key: keyname.Receipt([]byte("a"), []byte("id")), Type: typeReceipt, Value: []byte("reply")}
-	r.one(t, epoch, plain(0, append(largeSet("large", 7, 3), receipt)...))
+	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), receipt)...))
 	r.forbidReading(t, "a")
-	r.one(t, epoch, plain(0, put("a", "value")))
+	r.applyOne(t, epoch, plain(0, put("a", "value")))
 
-	for i := range 2 * stepRecords { // neither other keys nor the size of a collection make the scan longer
-		r.one(t, epoch, plain(0, put(fmt.Sprint(i), "value")))
+	// Neither other keys nor the size of a collection may lengthen the scan for keys with pages.
+	for i := range 2 * stepRecords {
+		r.applyOne(t, epoch, plain(0, put(fmt.Sprint(i), "value")))
 	}
-	r.one(t, epoch, plain(0, largeSet("huge", 8, 2*stepRecords)...))
+	r.applyOne(t, epoch, plain(0, largeSet("huge", 8, 2*stepRecords)...))
 	r.restart(t)
 	for range wastedReadsPerStep {
-		r.one(t, epoch, plain(0, put("a", "value")))
+		r.applyOne(t, epoch, plain(0, put("a", "value")))
 	}
 	r.forbidReading(t, "a")
-	r.one(t, epoch, plain(0, put("a", "value")))
+	r.applyOne(t, epoch, plain(0, put("a", "value")))
 }
 
-// TestAScanFindsAllKeysWithPages: also those of other databases, and those that get pages during the scan or after it.
-// A replica that has restarted must store the same as one that has not, even if a large value has no page.
+// TestAScanFindsAllKeysWithPages checks that the scan after a restart finds every key with pages, including keys in
+// other databases and keys that get pages during or after the scan. The restarted replica must store the same bytes as
+// one that kept running, even if a large value has no page.
 func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
 		steady, restarted := atLevel(t, level), atLevel(t, level)
 		both := func(ops ...Op) {
-			steady.one(t, epoch, plain(0, ops...))
-			restarted.one(t, epoch, plain(0, ops...))
+			steady.applyOne(t, epoch, plain(0, ops...))
+			restarted.applyOne(t, epoch, plain(0, ops...))
 		}
 		waste := func(steps int) {
 			for range steps * wastedReadsPerStep {
@@ -78,11 +80,13 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 		restarted.restart(t)
 		waste(1)
 		both(largeSet("0 behind the scan", 7, 3)...)
-		if waste(3); (restarted.machine.shards[0].paged.filter != nil) != (level == protocol.Level4) {
+		waste(3)
+		if (restarted.machine.shards[0].paged.filter != nil) != (level == protocol.Level4) {
 			t.Fatal("a scan must end at level 4, and none must begin below it")
 		}
 		both(late[1:]...)
-		both(del("!")) // its pages take many entries, so what the others leave stays for a while
+		// Removing this key's pages takes many entries, so the pages of the keys overwritten below stay for a while.
+		both(del("!"))
 		for _, key := range append(large, "no page", "late pages", "0 behind the scan") {
 			both(put(key, "value"))
 			want, _ := steady.contents(t)
@@ -93,12 +97,13 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	}
 }
 
-// readKey returns a batch that has read a key of shard 0 at a time, and writes another.
+// readKey returns a batch that has read a key of shard 0 at the given time, and that writes another key.
 func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
 	basis, version := NewBasis(r.index), uint64(0)
 	stored, there, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
 	if record, _ := decodeRecord(stored); there {
-		if basis.Saw(&record, time); record.liveAt(time) {
+		basis.Saw(&record, time)
+		if record.liveAt(time) {
 			version = record.Version
 		}
 	}
@@ -110,15 +115,16 @@ func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
 
 func TestUndisturbedFramesReadNothing(t *testing.T) {
 	r := latest(t)
-	r.one(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
+	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
 	batch := r.readKey(t, "hash", epoch)
-	batch.OfFrames, batch.Parts[0].Ops = true, []Op{put("hash", "new")}
+	batch.OfFrames = true
+	batch.Parts[0].Ops = []Op{put("hash", "new")}
 	set := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
 	sets := &Frame{Commands: frame.End(set.Append(frame.Begin(nil, frame.Head{Kind: frame.Writes})), 0)}
 	sets.Session = Session{ID: SessionID{Birth: epoch}, Seq: 1}
 	for i, key := range []string{"hash", "string"} {
 		r.forbidReading(t, key)
-		a := r.one(t, epoch, []Command{batch, sets}[i])
+		a := r.applyOne(t, epoch, []Command{batch, sets}[i])
 		stored, _, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
 		if record, _ := decodeRecord(stored); err != nil || string(record.Value) != "new" {
 			t.Errorf("after the answer %s, the %s has %q: %v", show(a), key, stored, err)
@@ -128,25 +134,25 @@ func TestUndisturbedFramesReadNothing(t *testing.T) {
 
 func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 	r := latest(t)
-	r.one(t, epoch, plain(0, put("hash", "fields")))
+	r.applyOne(t, epoch, plain(0, put("hash", "fields")))
 	for range 2 {
 		batch := r.readKey(t, "hash", epoch)
 		batch.Parts[0].Ops = []Op{put("hash", "more fields")}
 		r.forbidReading(t, "hash")
-		if a := r.one(t, epoch, batch); !a.Compared {
+		if a := r.applyOne(t, epoch, batch); !a.Compared {
 			t.Errorf("the batch got %s", show(a))
 		}
-		r.one(t, epoch, plain(0, put("other", "value")))
+		r.applyOne(t, epoch, plain(0, put("other", "value")))
 	}
 }
 
 func TestAComparedKeyIsDeletedWithoutReading(t *testing.T) {
 	r := latest(t)
-	r.one(t, epoch, plain(0, put("list", "element")))
+	r.applyOne(t, epoch, plain(0, put("list", "element")))
 	batch := r.readKey(t, "list", epoch)
 	batch.Parts[0].Ops = []Op{{Kind: OpDelete, Key: []byte("list"), Shrinks: true}}
 	r.forbidReading(t, "list")
-	r.one(t, epoch, batch)
+	r.applyOne(t, epoch, batch)
 	if left := r.readKey(t, "list", epoch).Parts[0].Compares[0]; left.Version != 0 {
 		t.Errorf("the key still has version %d", left.Version)
 	}
@@ -164,25 +170,29 @@ func TestAnOperationThatShrinksNeedsLevelFour(t *testing.T) {
 
 func TestAKeyThatHasExpiredSinceItWasReadIsCompared(t *testing.T) {
 	r, expiring := latest(t), put("key", "value")
-	expiring.TTL = expiryStep / 2 // so no entry has removed it yet
-	r.one(t, epoch, plain(0, expiring))
-	if batch := r.readKey(t, "key", epoch); r.one(t, epoch+expiryStep/2, batch).Compared {
+	// The TTL is so short that the key expires before an entry removes it.
+	expiring.TTL = expiryStep / 2
+	r.applyOne(t, epoch, plain(0, expiring))
+	if batch := r.readKey(t, "key", epoch); r.applyOne(t, epoch+expiryStep/2, batch).Compared {
 		t.Error("the batch has taken effect")
 	}
 }
 
 func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
 	r := latest(t)
-	r.one(t, epoch, plain(0, put("key", "value")))
+	r.applyOne(t, epoch, plain(0, put("key", "value")))
 	batch := r.readKey(t, "key", epoch)
-	batch.Parts[0].Compares = readAt("key", 0) // as in a store that was emptied meanwhile
-	if r.terms++; r.one(t, epoch, batch).Compared {
+	// Pretend that the store was empty when the batch read the key.
+	batch.Parts[0].Compares = readAt("key", 0)
+	r.termChanges++
+	if r.applyOne(t, epoch, batch).Compared {
 		t.Error("the batch has taken effect")
 	}
 }
 
-// TestABasisChangesNoOutcome: one replica gets batches with a basis, and another one without. Between the read and the
-// entry keys are written, deleted and cleared, time passes in both directions, and the first replica is restored.
+// TestABasisChangesNoOutcome applies the same batches with a basis on one replica and without on another, and expects
+// equal answers. Between a batch's read and its entry, keys are written, deleted and cleared, time moves in both
+// directions, and the first replica is restored.
 func TestABasisChangesNoOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		with, without, now := latest(t), latest(t), int64(epoch)
@@ -197,9 +207,12 @@ func TestABasisChangesNoOutcome(t *testing.T) {
 				waiting = append(waiting, with.readKey(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
 				continue
 			case step < 11 && len(waiting) > 0:
-				c, plainly, waiting = waiting[0], &ProgramBatch{Parts: waiting[0].Parts}, waiting[1:]
+				c = waiting[0]
+				plainly = &ProgramBatch{Parts: waiting[0].Parts}
+				waiting = waiting[1:]
 			case step == 11:
-				if _, err := with.machine.Restored(with.replica); err != nil { // as after a snapshot, in the same term
+				// Simulate a snapshot that is installed in the same term.
+				if _, err := with.machine.Restored(with.replica); err != nil {
 					t.Fatalf("restored: %v", err)
 				}
 				continue
@@ -211,7 +224,7 @@ func TestABasisChangesNoOutcome(t *testing.T) {
 				c = plain(0, ops[step-15])
 				plainly = c
 			}
-			if got, want := with.one(t, now, c), without.one(t, now, plainly); show(got) != show(want) {
+			if got, want := with.applyOne(t, now, c), without.applyOne(t, now, plainly); show(got) != show(want) {
 				t.Fatalf("%+v got %s, and without a basis %s", c, show(got), show(want))
 			}
 		}

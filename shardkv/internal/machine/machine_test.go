@@ -11,12 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// TestOverPebble runs a random log over the product's store and over the model. Both must hold
-// the same.
+// TestOverPebble applies the same log to a Pebble store and to the model store. Both must end up with the same
+// contents.
 func TestOverPebble(t *testing.T) {
 	model, real := newRig(t), newPebbleRig(t)
 	for _, r := range []*rig{model, real} {
-		r.born(t, epoch, 2)
+		r.assignShards(t, epoch, 2)
 		for i := range 200 {
 			key := fmt.Sprint("key", i%20)
 			stamp := epoch + int64(i)*10
@@ -24,7 +24,7 @@ func TestOverPebble(t *testing.T) {
 				newEntry(stamp, numbered(0, alice, uint64(i+1), uint64(max(1, i-3)), put(key, fmt.Sprint(i)), incr("n", 1), get(key))),
 				newEntry(stamp, plain(1, appendTo("log", "x"), expireIn("log", 55)), plain(0, expireIn(key, int64(i)), scanAll())))
 			if i%50 == 49 {
-				r.one(t, stamp, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("key1")}}))
+				r.applyOne(t, stamp, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("key1")}}))
 				r.restart(t)
 			}
 		}
@@ -42,16 +42,16 @@ func TestOverPebble(t *testing.T) {
 	}
 }
 
-// TestSmallEntriesWithLargeEffects appends to many large values in one entry. Commands beyond
-// the limit are answered BUSY, have no effect, and may be repeated.
+// TestSmallEntriesWithLargeEffects appends to many large values in one entry. Commands beyond the entry's work limit
+// must get BUSY, have no effect, and succeed when retried.
 func TestSmallEntriesWithLargeEffects(t *testing.T) {
 	for _, r := range []*rig{newRig(t), newPebbleRig(t)} {
-		r.born(t, epoch, 1)
+		r.assignShards(t, epoch, 1)
 		const keys = 40
 		var commands []Command
 		for i := range uint64(keys) {
 			key := fmt.Sprint("key", i)
-			r.one(t, epoch, plain(0, put(key, strings.Repeat("v", limits.ValueBytesMax-keys))))
+			r.applyOne(t, epoch, plain(0, put(key, strings.Repeat("v", limits.ValueBytesMax-keys))))
 			commands = append(commands, numbered(0, alice, i+1, 1, appendTo(key, "x")))
 		}
 		for round := 1; len(commands) > 0; round++ {
@@ -63,7 +63,7 @@ func TestSmallEntriesWithLargeEffects(t *testing.T) {
 				case a.Refused != CodeOK || a.Results[0].Number != limits.ValueBytesMax-keys+1:
 					t.Fatalf("round %d, command %d: %v %s %+v", round, i, a.Refused, a.Message, a.Results)
 				case len(busy) > 0:
-					t.Fatalf("round %d: command %d was carried out behind one that was too much", round, i)
+					t.Fatalf("round %d: command %d was applied after one that exceeded the limit", round, i)
 				}
 			}
 			if len(busy) == len(commands) || round == 1 && len(busy) == 0 {
@@ -74,12 +74,12 @@ func TestSmallEntriesWithLargeEffects(t *testing.T) {
 	}
 }
 
-// TestSmallEntriesWithLargeAnswers checks that values which are read and recorded count too,
-// even if the next write frees their slot.
+// TestSmallEntriesWithLargeAnswers checks that values in recorded answers count against the entry's limit, even if the
+// next write frees their slot.
 func TestSmallEntriesWithLargeAnswers(t *testing.T) {
 	r := newPebbleRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("big", strings.Repeat("v", limits.ValueBytesMax-100))))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", limits.ValueBytesMax-100))))
 	var commands []Command
 	for i := range uint64(42) {
 		id := alice
@@ -102,13 +102,13 @@ func TestSmallEntriesWithLargeAnswers(t *testing.T) {
 	}
 }
 
-// TestTheDigestSeesEverything checks that the digest covers everything that is stored of a
-// shard, and nothing else.
+// TestTheDigestSeesEverything checks that a shard's digest covers everything that is stored for the shard, and nothing
+// else.
 func TestTheDigestSeesEverything(t *testing.T) {
 	base := func() *rig {
 		r := newRig(t)
-		r.born(t, epoch, 2)
-		r.one(t, epoch, plain(0, put("a", "1"), put("b", "2")))
+		r.assignShards(t, epoch, 2)
+		r.applyOne(t, epoch, plain(0, put("a", "1"), put("b", "2")))
 		return r
 	}
 	digest := func(r *rig) ShardDigest {
@@ -132,13 +132,13 @@ func TestTheDigestSeesEverything(t *testing.T) {
 		"writes":  plain(0, put("c", ""), del("c")),
 	} {
 		r := base()
-		r.one(t, epoch, w)
+		r.applyOne(t, epoch, w)
 		if digest(r) == want {
 			t.Errorf("another %s has the same digest", name)
 		}
 	}
 	r := base()
-	r.one(t, epoch+5, plain(1, put("elsewhere", "1")))
+	r.applyOne(t, epoch+5, plain(1, put("elsewhere", "1")))
 	if digest(r) != want {
 		t.Error("a write to another shard changes the digest")
 	}
@@ -146,14 +146,14 @@ func TestTheDigestSeesEverything(t *testing.T) {
 
 func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("k", "v"), expireIn("k", 100)))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("k", "v"), expireIn("k", 100)))
 	if due := r.machine.NextDue(); due != epoch+100 {
 		t.Fatalf("next due %d", due-epoch)
 	}
-	at := func(stamp int64) Status { return r.one(t, stamp, plain(0, get("k"))).Results[0].Status }
+	at := func(stamp int64) Status { return r.applyOne(t, stamp, plain(0, get("k"))).Results[0].Status }
 	if at(epoch+99) != StatusDone || at(epoch+50) != StatusDone {
-		t.Fatal("the key went too early")
+		t.Fatal("the key expired too early")
 	}
 	stored := func() bool {
 		_, ok, err := r.replica.Get(valueKey(0, 1, []byte("k")))
@@ -163,7 +163,7 @@ func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
 		return ok
 	}
 	if !stored() || at(epoch+100) != StatusAbsent || at(epoch+1) != StatusAbsent {
-		t.Fatal("the key did not go, or came back")
+		t.Fatal("the key did not expire, or came back")
 	}
 	if stored() {
 		t.Fatal("the key was not removed")
@@ -173,18 +173,18 @@ func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
 	}
 }
 
-// TestManyKeysExpireOverSeveralEntries checks that each entry removes a bounded number of keys,
-// and that all of them are absent at once.
+// TestManyKeysExpireOverSeveralEntries checks that each entry removes a bounded number of expired keys, but that all of
+// them become invisible at once.
 func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	n := 2*expiredPerIdleEntry + 10
 	for i := range n {
-		r.one(t, epoch, plain(0, Op{Kind: OpPut, Key: fmt.Append(nil, i), TTL: 50}))
+		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: fmt.Append(nil, i), TTL: 50}))
 	}
 	step := int64(epoch+50)/expiryStep*expiryStep + expiryStep
 	count := func(stamp int64) uint64 {
-		return r.one(t, stamp, plain(0, Op{Kind: OpScan, Span: Span{CountOnly: true}})).Results[0].Count
+		return r.applyOne(t, stamp, plain(0, Op{Kind: OpScan, Span: Span{CountOnly: true}})).Results[0].Count
 	}
 	if seen := count(step - 1); seen != 0 {
 		t.Fatalf("%d expired keys are seen", seen)
@@ -197,8 +197,9 @@ func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 		if seen := count(step); seen != 0 {
 			t.Fatalf("%d expired keys are seen", seen)
 		}
-		if entries++; entries > 3 {
-			t.Fatal("it does not come to an end")
+		entries++
+		if entries > 3 {
+			t.Fatal("removing the keys takes more than 3 entries")
 		}
 	}
 	if entries != 3 {
@@ -211,43 +212,43 @@ func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 
 func TestBirthHappensOnce(t *testing.T) {
 	r := newRig(t)
-	wantCode(t, r.one(t, epoch, plain(0, put("k", "v"))), CodeUnavailable)
+	wantCode(t, r.applyOne(t, epoch, plain(0, put("k", "v"))), CodeUnavailable)
 	if r.machine.Born() {
-		t.Fatal("born before it was")
+		t.Fatal("Born is true before the Birth command")
 	}
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("k", "v")))
-	wantCode(t, r.one(t, epoch, &Birth{Generation: 3, Shards: nil}), CodeOK)
-	r.born(t, epoch, 4)
-	if a := r.one(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "v" || !r.machine.Born() {
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("k", "v")))
+	wantCode(t, r.applyOne(t, epoch, &Birth{Generation: 3, Shards: nil}), CodeOK)
+	r.assignShards(t, epoch, 4)
+	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "v" || !r.machine.Born() {
 		t.Fatalf("the second birth changed something: %s", show(a))
 	}
-	wantCode(t, r.one(t, epoch, plain(3, put("k", "v"))), CodeMoved)
+	wantCode(t, r.applyOne(t, epoch, plain(3, put("k", "v"))), CodeMoved)
 }
 
-// TestAShardThatWentChangesNothing checks ownership when an entry is applied: nothing is
-// recorded, and recorded answers are not repeated.
+// TestAShardThatWentChangesNothing checks that ownership is verified when an entry is applied. For a shard that the
+// group does not serve, nothing is recorded and no recorded answer is replayed.
 func TestAShardThatWentChangesNothing(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	before := numbered(0, alice, 1, 1, put("k", "v"))
-	r.one(t, epoch, before)
+	r.applyOne(t, epoch, before)
 	for _, state := range []ShardState{ShardAbsent, ShardImporting, ShardHandedOff} {
 		r.machine.shards[0].State = state
 		sum, _ := r.contents(t)
 		for _, c := range []Command{before, numbered(0, alice, 2, 1, put("k", "w")), plain(0, del("k")), &Outcome{Shard: 0, ID: alice, Seq: 3}} {
-			wantCode(t, r.one(t, epoch, c), CodeMoved)
+			wantCode(t, r.applyOne(t, epoch, c), CodeMoved)
 		}
 		if now, _ := r.contents(t); now != sum {
 			t.Fatalf("a write to a shard that is %v changed something", state)
 		}
 	}
 	r.machine.shards[0].State = ShardExporting
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 2, 1, put("k", "w"))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, put("k", "w"))), CodeOK)
 }
 
-// TestWhatIsNotUnderstoodStops checks that a committed command which this release does not know
-// is not skipped.
+// TestWhatIsNotUnderstoodStops checks that a committed command that this release cannot decode causes an error, instead
+// of being skipped.
 func TestWhatIsNotUnderstoodStops(t *testing.T) {
 	whole := EncodeCommand(plain(0, put("k", "v")))
 	newer := bytes.Clone(whole)
@@ -256,7 +257,7 @@ func TestWhatIsNotUnderstoodStops(t *testing.T) {
 	unknown[1] = 200
 	for name, b := range map[string][]byte{"newer": newer, "unknown": unknown, "short": whole[:len(whole)-1], "long": append(bytes.Clone(whole), 0), "empty": nil} {
 		r := newRig(t)
-		r.born(t, epoch, 1)
+		r.assignShards(t, epoch, 1)
 		batch := r.replica.NewBatch()
 		err := r.machine.Apply(batch, Entry{Index: 2, Term: 1, Stamp: epoch, Commands: [][]byte{b}}, make([]any, 1))
 		batch.Close()
@@ -268,16 +269,16 @@ func TestWhatIsNotUnderstoodStops(t *testing.T) {
 
 func TestPagesOfAScan(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	value := string(make([]byte, 300<<10))
 	for i := range 10 {
-		r.one(t, epoch, plain(0, put(fmt.Sprint("k", i), value)))
+		r.applyOne(t, epoch, plain(0, put(fmt.Sprint("k", i), value)))
 	}
 	var keys []string
 	start := []byte(nil)
 	pages := 0
 	for ; pages < 20; pages++ {
-		res := r.one(t, epoch, plain(0, Op{Kind: OpScan, Span: Span{Start: start}})).Results[0]
+		res := r.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: Span{Start: start}})).Results[0]
 		size := 0
 		for _, p := range res.Pairs {
 			keys = append(keys, string(p.Key))
@@ -286,15 +287,16 @@ func TestPagesOfAScan(t *testing.T) {
 		if size > scanBytesMax {
 			t.Fatalf("a page of %d bytes", size)
 		}
-		if start = res.Next; start == nil {
+		start = res.Next
+		if start == nil {
 			break
 		}
 	}
 	if fmt.Sprint(keys) != "[k0 k1 k2 k3 k4 k5 k6 k7 k8 k9]" || pages != 3 {
 		t.Fatalf("%d pages: %v", pages+1, keys)
 	}
-	r.one(t, epoch, plain(0, put("k0", string(make([]byte, limits.ValueBytesMax)))))
-	if res := r.one(t, epoch, plain(0, scanAll())).Results[0]; len(res.Pairs) != 1 || string(res.Next) != "k1" {
+	r.applyOne(t, epoch, plain(0, put("k0", string(make([]byte, limits.ValueBytesMax)))))
+	if res := r.applyOne(t, epoch, plain(0, scanAll())).Results[0]; len(res.Pairs) != 1 || string(res.Next) != "k1" {
 		t.Fatalf("a large first value makes a page of %d", len(res.Pairs))
 	}
 }
@@ -303,10 +305,10 @@ func TestPagesOfAScan(t *testing.T) {
 // memory.
 func TestASnapshotReplacesEverything(t *testing.T) {
 	other, r := newRig(t), newRig(t)
-	other.born(t, epoch, 1)
-	other.one(t, epoch, plain(0, put("k", "v")))
-	r.born(t, epoch, 3)
-	r.one(t, epoch+5, numbered(2, alice, 1, 1, Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
+	other.assignShards(t, epoch, 1)
+	other.applyOne(t, epoch, plain(0, put("k", "v")))
+	r.assignShards(t, epoch, 3)
+	r.applyOne(t, epoch+5, numbered(2, alice, 1, 1, Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
 
 	kept := r.machine
 	other.copyTo(t, r)
@@ -317,27 +319,27 @@ func TestASnapshotReplacesEverything(t *testing.T) {
 	if kept.NextDue() != math.MaxInt64 || kept.state.Time != epoch {
 		t.Fatalf("due %d, time %d", kept.NextDue(), kept.state.Time)
 	}
-	wantCode(t, r.one(t, epoch, numbered(2, alice, 1, 1, put("x", "y"))), CodeMoved)
-	a := r.one(t, epoch, numbered(0, alice, 1, 1, get("k"), put("k", "w")))
+	wantCode(t, r.applyOne(t, epoch, numbered(2, alice, 1, 1, put("x", "y"))), CodeMoved)
+	a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, get("k"), put("k", "w")))
 	if string(a.Results[0].Value) != "v" || a.Replayed || a.Results[1].Version != 2 {
-		t.Fatalf("answered %s", show(a))
+		t.Fatalf("got %s", show(a))
 	}
 }
 
-// TestTheGroupsTimeIsStored checks that the time is stored also after a snapshot has set the
-// store back.
+// TestTheGroupsTimeIsStored checks that the group's time is stored again after a snapshot has replaced it with an
+// earlier one.
 func TestTheGroupsTimeIsStored(t *testing.T) {
 	other, r := newRig(t), newRig(t)
-	other.born(t, epoch, 1)
-	r.born(t, epoch, 1)
-	r.one(t, epoch+5, TimeOnly{})
+	other.assignShards(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch+5, TimeOnly{})
 	kept := r.machine
 	other.copyTo(t, r)
 	if _, err := kept.Restored(r.replica); err != nil {
 		t.Fatal(err)
 	}
 	r.machine = kept
-	r.one(t, epoch+5, TimeOnly{})
+	r.applyOne(t, epoch+5, TimeOnly{})
 	r.restart(t)
 	if r.machine.state.Time != epoch+5 {
 		t.Fatalf("the group's time is %d", r.machine.state.Time-epoch)
@@ -346,34 +348,34 @@ func TestTheGroupsTimeIsStored(t *testing.T) {
 
 func TestEdgesOfExpiry(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	// An expiry at time 0 is in the past and does not mean "never".
-	a := r.one(t, epoch, plain(0, put("k", "v"), expireIn("k", -epoch), get("k")))
+	a := r.applyOne(t, epoch, plain(0, put("k", "v"), expireIn("k", -epoch), get("k")))
 	if a.Results[2].Status != StatusAbsent {
-		t.Fatalf("the key lives: %s", show(a))
+		t.Fatalf("the key has not expired: %s", show(a))
 	}
 	// A deleted key's expiry is not kept.
 	past := Op{Kind: OpPut, Key: []byte("k"), ExpireAt: epoch - 1}
 	keep := Op{Kind: OpPut, Key: []byte("k"), Value: []byte("w"), KeepTTL: true}
-	a = r.one(t, epoch, plain(0, past, get("k"), keep, get("k")))
+	a = r.applyOne(t, epoch, plain(0, past, get("k"), keep, get("k")))
 	if a.Results[1].Status != StatusAbsent || a.Results[3].Status != StatusDone || a.Results[3].Expires != 0 {
-		t.Fatalf("answered %s", show(a))
+		t.Fatalf("got %s", show(a))
 	}
-	// The latest possible time.
-	a = r.one(t, epoch, plain(0, expireIn("k", math.MaxInt64), get("k")))
+	// An expiry far in the future must not overflow.
+	a = r.applyOne(t, epoch, plain(0, expireIn("k", math.MaxInt64), get("k")))
 	if a.Results[1].Expires != math.MaxInt64 {
-		t.Fatalf("answered %s", show(a))
+		t.Fatalf("got %s", show(a))
 	}
 }
 
 func TestAValueDoesNotGrowPastItsLimit(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("k", string(make([]byte, limits.ValueBytesMax-1)))))
-	a := r.one(t, epoch, plain(0, appendTo("k", "xy"), appendTo("k", "x"), appendTo("k", "x")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("k", string(make([]byte, limits.ValueBytesMax-1)))))
+	a := r.applyOne(t, epoch, plain(0, appendTo("k", "xy"), appendTo("k", "x"), appendTo("k", "x")))
 	got := [3]Status{a.Results[0].Status, a.Results[1].Status, a.Results[2].Status}
 	if got != [3]Status{StatusTooLarge, StatusDone, StatusTooLarge} || a.Results[1].Number != limits.ValueBytesMax {
-		t.Fatalf("answered %s", show(a))
+		t.Fatalf("got %s", show(a))
 	}
 }
 
@@ -385,7 +387,8 @@ func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
 		t.Fatal("different records have one digest")
 	}
 	var sum ShardDigest
-	for range 8 { // until the carry reaches the upper half
+	// Each addition overflows the lower half, so the carry must reach the upper half.
+	for range 8 {
 		sum.Low = math.MaxUint64
 		high := sum.High
 		sum.add(kindValue, []byte("a"), []byte("bc"))
@@ -398,11 +401,13 @@ func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
 // TestWhatAnEntryAllocates checks that applying numbered puts allocates for the entry and the
 // batch, not for each write.
 func TestWhatAnEntryAllocates(t *testing.T) {
-	const writes, perEntry = 64, 40 // 8 were measured, in a batch of its own; under the race detector pools drop memory at random
+	// An entry in a batch of its own allocates about 8 times. The limit is higher because pools drop memory at random
+	// under the race detector.
+	const writes, perEntry = 64, 40
 	for _, unheard := range []bool{false, true} {
 		r := newPebbleRig(t)
-		r.born(t, epoch, 4)
-		r.unheard = unheard
+		r.assignShards(t, epoch, 4)
+		r.noWaiters = unheard
 		puts := newPutSource(4, 2*writes)
 		entries := []entry{{stamp: epoch}}
 		got := testing.AllocsPerRun(200, func() {

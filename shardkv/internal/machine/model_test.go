@@ -16,53 +16,56 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// epoch is the group's time at the beginning of a test, in unix ms.
+// epoch is the group's time at the start of a test, in Unix milliseconds.
 const epoch int64 = 1_800_000_000_000
 
-// drawn is one entry of a random log.
-type drawn struct {
+// randomEntry is one entry of a random log.
+type randomEntry struct {
 	stamp    int64
 	commands []Command
 }
 
-func (d drawn) entry() entry { return newEntry(d.stamp, d.commands...) }
+func (d randomEntry) entry() entry { return newEntry(d.stamp, d.commands...) }
 
-// sessionKey identifies the numbers of a session in one shard.
+// sessionKey identifies a session within one shard.
 type sessionKey struct {
 	shard shardmap.ShardID
 	id    SessionID
 }
 
-// author creates random logs. It uses few keys and few sessions, so that commands affect each
-// other.
-type author struct {
-	time   int64
-	raised int  // percentage of entries that raise the feature level to 2
-	third  bool // all keys are written at level 3
-	ids    []SessionID
-	sent   []*Write // numbered writes, to be repeated
-	made   uint64   // collections so far
-	seqs   map[sessionKey]uint64
-	lowest map[sessionKey]uint64
-	txnAuthor
+// logGenerator generates random logs. It uses few keys and few sessions, so that commands affect each other.
+type logGenerator struct {
+	time int64
+	// raisePercent is the percentage of entries that raise the feature level to 2.
+	raisePercent int
+	// atLevel3 is true if the log raises the level to 3 before it writes any key.
+	atLevel3 bool
+	ids      []SessionID
+	// sent holds the numbered writes so far, so that they can be repeated.
+	sent []*Write
+	// collections counts the collections created so far.
+	collections uint64
+	seqs        map[sessionKey]uint64
+	lowest      map[sessionKey]uint64
+	txnGenerator
 }
 
-// newAuthor returns an author whose transactions on several shards are in these.
-func newAuthor(txnShards ...shardmap.ShardID) *author {
-	a := &author{txnAuthor: txnAuthor{txnShards: txnShards}, time: epoch, seqs: make(map[sessionKey]uint64), lowest: make(map[sessionKey]uint64)}
+// newLogGenerator returns a generator whose multi-shard transactions use txnShards.
+func newLogGenerator(txnShards ...shardmap.ShardID) *logGenerator {
+	a := &logGenerator{txnGenerator: txnGenerator{txnShards: txnShards}, time: epoch, seqs: make(map[sessionKey]uint64), lowest: make(map[sessionKey]uint64)}
 	for i := range 3 {
 		a.ids = append(a.ids, SessionID{Client: uint64(i + 1), Birth: epoch})
 	}
 	return a
 }
 
-func (a *author) log(t *rapid.T) (log []drawn) {
-	a.raised = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
-	log = append(log, drawn{epoch, []Command{&Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}}}})
-	a.third = largestring.Has(21)
-	if a.third {
-		a.raised = 100
-		log = append(log, drawn{epoch, []Command{&RaiseLevel{Level: 3}}})
+func (a *logGenerator) log(t *rapid.T) (log []randomEntry) {
+	a.raisePercent = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
+	log = append(log, randomEntry{epoch, []Command{&Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}}}})
+	a.atLevel3 = largestring.Has(21)
+	if a.atLevel3 {
+		a.raisePercent = 100
+		log = append(log, randomEntry{epoch, []Command{&RaiseLevel{Level: 3}}})
 	}
 	for range rapid.IntRange(1, 60).Draw(t, "entries") {
 		log = append(log, a.entry(t))
@@ -70,29 +73,33 @@ func (a *author) log(t *rapid.T) (log []drawn) {
 	return log
 }
 
-func (a *author) entry(t *rapid.T) drawn {
+func (a *logGenerator) entry(t *rapid.T) randomEntry {
 	switch rapid.IntRange(0, 19).Draw(t, "clock") {
-	case 0: // sessions end
+	case 0:
+		// Enough time passes for sessions to end.
 		a.time += rapid.Int64Range(50, 70).Draw(t, "minutes") * 60_000
 		a.ids = append(a.ids, SessionID{Client: uint64(len(a.ids) + 1), Birth: a.time + rapid.Int64Range(-1, 61_000).Draw(t, "birth")})
-	case 1: // the clocks are set
+	case 1:
+		// The clocks jump forward or back.
 		a.time += rapid.Int64Range(-180, 180).Draw(t, "minutes") * 60_000
 		a.ids = append(a.ids, SessionID{Client: uint64(len(a.ids) + 1), Birth: a.time + rapid.Int64Range(-2, 26).Draw(t, "birth")*3_600_000})
-	case 2, 3, 4: // keys expire
+	case 2, 3, 4:
+		// Enough time passes for keys to expire.
 		a.time += rapid.Int64Range(10, 300).Draw(t, "ms")
 	default:
 		a.time += rapid.Int64Range(0, 3).Draw(t, "ms")
 	}
-	d := drawn{stamp: a.time}
+	d := randomEntry{stamp: a.time}
 	if rapid.IntRange(0, 9).Draw(t, "clock back") == 0 {
 		d.stamp -= 100
 	}
 	for range rapid.IntRange(1, 4).Draw(t, "commands") {
 		d.commands = append(d.commands, a.command(t))
 	}
-	if rapid.IntRange(1, 100).Draw(t, "raise") <= a.raised {
-		at := 0 // no collection may come before the level that allows it
-		if a.raised < 100 {
+	if rapid.IntRange(1, 100).Draw(t, "raise") <= a.raisePercent {
+		// If the log has collections, the level must be raised before the first of them.
+		at := 0
+		if a.raisePercent < 100 {
 			at = rapid.IntRange(0, len(d.commands)).Draw(t, "raised at")
 		}
 		d.commands = slices.Insert(d.commands, at, Command(&RaiseLevel{Level: 2}))
@@ -100,7 +107,7 @@ func (a *author) entry(t *rapid.T) drawn {
 	return d
 }
 
-func (a *author) command(t *rapid.T) Command {
+func (a *logGenerator) command(t *rapid.T) Command {
 	if len(a.txnShards) > 0 && rapid.IntRange(0, 3).Draw(t, "step of a transaction") == 0 {
 		return a.step(t)
 	}
@@ -122,12 +129,12 @@ func (a *author) command(t *rapid.T) Command {
 	return a.numbered(t)
 }
 
-func (a *author) shard(t *rapid.T) shardmap.ShardID {
+func (a *logGenerator) shard(t *rapid.T) shardmap.ShardID {
 	return rapid.SampledFrom([]shardmap.ShardID{0, 0, 0, 0, 1, 1, 5, 9}).Draw(t, "shard")
 }
 
-// numbered is a write with the session's next number, or one that leaves a gap.
-func (a *author) numbered(t *rapid.T) *Write {
+// numbered returns a write with the session's next number. It may skip a number.
+func (a *logGenerator) numbered(t *rapid.T) *Write {
 	w := a.write(t)
 	w.Session = a.session(t, w.Shard)
 	if rapid.IntRange(0, 30).Draw(t, "acknowledges itself") == 0 {
@@ -137,8 +144,8 @@ func (a *author) numbered(t *rapid.T) *Write {
 	return w
 }
 
-// session is the next number of a session in a shard.
-func (a *author) session(t *rapid.T, shard shardmap.ShardID) Session {
+// session returns the next number of a random session in the shard.
+func (a *logGenerator) session(t *rapid.T, shard shardmap.ShardID) Session {
 	key := sessionKey{shard, rapid.SampledFrom(a.ids).Draw(t, "session")}
 	a.seqs[key] += rapid.Uint64Range(1, 2).Draw(t, "step")
 	if rapid.IntRange(0, 2).Draw(t, "acknowledges") == 0 {
@@ -147,7 +154,7 @@ func (a *author) session(t *rapid.T, shard shardmap.ShardID) Session {
 	return Session{ID: key.id, Seq: a.seqs[key], Lowest: a.lowest[key]}
 }
 
-func (a *author) write(t *rapid.T) *Write {
+func (a *logGenerator) write(t *rapid.T) *Write {
 	w := &Write{Shard: a.shard(t), Ops: a.ops(t, "ops")}
 	if rapid.IntRange(0, 2).Draw(t, "transaction") == 0 {
 		w.Compares = a.compares(t)
@@ -156,7 +163,7 @@ func (a *author) write(t *rapid.T) *Write {
 	return w
 }
 
-func (a *author) compares(t *rapid.T) (all []Compare) {
+func (a *logGenerator) compares(t *rapid.T) (all []Compare) {
 	for range rapid.IntRange(1, 2).Draw(t, "compares") {
 		c := Compare{
 			Target:  rapid.SampledFrom([]Target{compareExists, compareAbsent, compareVersion, compareValue, compareContent}).Draw(t, "target"),
@@ -166,7 +173,8 @@ func (a *author) compares(t *rapid.T) (all []Compare) {
 		}
 		if c.Target == compareContent {
 			c = ContentIs(c.Key, Record{Value: c.Value})
-			if a.third { // the content of a large string is its head
+			// The content of a large string is its head record, which the spec does not model.
+			if a.atLevel3 {
 				c.Target = compareExists
 			}
 		}
@@ -175,9 +183,9 @@ func (a *author) compares(t *rapid.T) (all []Compare) {
 	return all
 }
 
-func (a *author) ops(t *rapid.T, label string) (ops []Op) {
+func (a *logGenerator) ops(t *rapid.T, label string) (ops []Op) {
 	for range rapid.IntRange(1, 3).Draw(t, label) {
-		if a.raised == 100 && rapid.IntRange(0, 9).Draw(t, "collection") == 0 {
+		if a.raisePercent == 100 && rapid.IntRange(0, 9).Draw(t, "collection") == 0 {
 			ops = append(ops, a.collection(t)...)
 			continue
 		}
@@ -186,8 +194,8 @@ func (a *author) ops(t *rapid.T, label string) (ops []Op) {
 	return ops
 }
 
-// collection does something to a key that often has a collection with pages.
-func (a *author) collection(t *rapid.T) (ops []Op) {
+// collection returns random operations on a key that often holds a collection with pages.
+func (a *logGenerator) collection(t *rapid.T) (ops []Op) {
 	key := rapid.SampledFrom([]string{"aa", "aa\x00"}).Draw(t, "key of a collection")
 	switch rapid.IntRange(0, 5).Draw(t, "does") {
 	case 0:
@@ -199,13 +207,13 @@ func (a *author) collection(t *rapid.T) (ops []Op) {
 		a.drawExpiry(t, &o)
 		return []Op{o}
 	}
-	a.made++
-	o := largeSet(key, a.made, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, cleanupPagesMax + 1}).Draw(t, "pages"))
+	a.collections++
+	o := largeSet(key, a.collections, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, cleanupPagesMax + 1}).Draw(t, "pages"))
 	a.drawExpiry(t, &o[0])
 	return o
 }
 
-// largeSet stores a set with pages.
+// largeSet returns the operations that store a set with pages.
 func largeSet(key string, id, pages uint64) []Op {
 	o := put(key, string(binary.AppendUvarint(binary.BigEndian.AppendUint64(nil, id), pages)))
 	o.Type = 3 | typeLarge
@@ -218,7 +226,7 @@ func largeSet(key string, id, pages uint64) []Op {
 	return ops
 }
 
-func (a *author) op(t *rapid.T) Op {
+func (a *logGenerator) op(t *rapid.T) Op {
 	o := Op{Kind: opKind(rapid.IntRange(int(OpGet), int(OpClear)).Draw(t, "op")), Key: drawKey(t)}
 	switch o.Kind {
 	case OpGet:
@@ -229,7 +237,8 @@ func (a *author) op(t *rapid.T) Op {
 		o.Version = rapid.Uint64Range(0, 8).Draw(t, "version")
 		o.Expected = drawValue(t)
 		o.Previous = rapid.Bool().Draw(t, "previous")
-		if o.KeepTTL = rapid.IntRange(0, 3).Draw(t, "keep ttl") == 0; !o.KeepTTL {
+		o.KeepTTL = rapid.IntRange(0, 3).Draw(t, "keep ttl") == 0
+		if !o.KeepTTL {
 			a.drawExpiry(t, &o)
 		}
 	case OpDelete:
@@ -249,7 +258,7 @@ func (a *author) op(t *rapid.T) Op {
 	return o
 }
 
-func (a *author) drawExpiry(t *rapid.T, o *Op) {
+func (a *logGenerator) drawExpiry(t *rapid.T, o *Op) {
 	switch rapid.IntRange(0, 3).Draw(t, "expiry") {
 	case 0:
 		o.TTL = rapid.Int64Range(1, 200).Draw(t, "ttl")
@@ -282,7 +291,7 @@ func drawValue(t *rapid.T) []byte {
 func TestTheMachineIsTheSpec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r, s := newRig(t), new(spec)
-		for i, d := range newAuthor(0, 1, 5).log(t) {
+		for i, d := range newLogGenerator(0, 1, 5).log(t) {
 			got, want := r.apply(t, d.entry()), s.apply(d.stamp, d.commands)
 			for j := range want {
 				if show(got[j]) != show(want[j]) {
@@ -293,19 +302,20 @@ func TestTheMachineIsTheSpec(t *testing.T) {
 		r.compareKeys(t, s)
 		r.checkPages(t)
 		if r.machine.state.Moment != s.moment {
-			t.Fatalf("the group's moment is %d, not %d", r.machine.state.Moment, s.moment)
+			t.Fatalf("the group's moment is %d, want %d", r.machine.state.Moment, s.moment)
 		}
 	})
 }
 
-// TestRestartsDoNotShow applies one log at two replicas. One of them is restarted again and
-// again, also by crashes that lose unflushed batches. After each batch both must have given the
-// same answers and store the same bytes, leftovers included.
+// TestRestartsDoNotShow applies one log on two replicas, and keeps restarting one of them, sometimes with crashes that
+// lose unflushed batches. After each batch, both must have given the same answers and store the same bytes, including
+// leftovers.
 func TestRestartsDoNotShow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		log := newAuthor(0, 1, 5).log(t)
-		steady, shaken, s := newRig(t), newRig(t), new(spec)
-		var given []string // by the replica that is not restarted, for each entry
+		log := newLogGenerator(0, 1, 5).log(t)
+		steady, restarted, s := newRig(t), newRig(t), new(spec)
+		// given holds the steady replica's answers for each entry.
+		var given []string
 		for from := 0; from < len(log); {
 			to := from + rapid.IntRange(1, min(5, len(log)-from)).Draw(t, "batch")
 			for _, d := range log[from:to] {
@@ -315,25 +325,25 @@ func TestRestartsDoNotShow(t *testing.T) {
 			from = to
 			switch rapid.IntRange(0, 5).Draw(t, "what befalls it") {
 			case 0:
-				shaken.restart(t)
+				restarted.restart(t)
 			case 1:
-				shaken.crash(t, rapid.IntRange(0, shaken.model.Unflushed()).Draw(t, "flushed"))
+				restarted.crash(t, rapid.IntRange(0, restarted.model.Unflushed()).Draw(t, "flushed"))
 			}
-			for int(shaken.index) < to {
-				i := int(shaken.index)
-				if got := showAll(shaken.apply(t, log[i].entry())); got != given[i] {
+			for int(restarted.index) < to {
+				i := int(restarted.index)
+				if got := showAll(restarted.apply(t, log[i].entry())); got != given[i] {
 					t.Fatalf("entry %d %v:\n  without restarts %s\n  with them        %s", i, log[i], given[i], got)
 				}
 			}
-			if a, b := steady.digests(t), shaken.digests(t); a != b {
+			if a, b := steady.digests(t), restarted.digests(t); a != b {
 				t.Fatalf("after entry %d the digests are\n  without restarts %v\n  with them        %v", to-1, a, b)
 			}
 			if a, b := steady.writes(t), s.writes(); a != b {
-				t.Fatalf("after entry %d the shards have had %v writes, not %v", to-1, a, b)
+				t.Fatalf("after entry %d the shards have had %v writes, want %v", to-1, a, b)
 			}
 		}
 		sum, keys := steady.contents(t)
-		if other, otherKeys := shaken.contents(t); other != sum {
+		if other, otherKeys := restarted.contents(t); other != sum {
 			t.Fatalf("restarts show:\n%s\n----\n%s", strings.Join(keys, "\n"), strings.Join(otherKeys, "\n"))
 		}
 	})
@@ -347,7 +357,7 @@ func showAll(answers []*Answer) string {
 	return strings.Join(all, "\n")
 }
 
-// writes are the shards' write counts. A listing must report the same.
+// writes returns the write count of each shard, and checks that ShardWrites agrees.
 func (r *rig) writes(t fataler) (all [10]uint64) {
 	view, err := r.replica.View()
 	if err != nil {
@@ -398,12 +408,12 @@ func (r *rig) compareKeys(t *rapid.T, s *spec) {
 	}
 }
 
-// checkPages lets the machine remove what collections have left, and checks that there are only the pages of those
-// that exist.
+// checkPages lets the machine remove the pages of deleted values, and checks that exactly the pages of existing values
+// remain.
 func (r *rig) checkPages(t fataler) {
 	t.Helper()
 	for range 20 {
-		r.one(t, r.machine.state.Time, TimeOnly{})
+		r.applyOne(t, r.machine.state.Time, TimeOnly{})
 	}
 	r.view(t, func(view *statestore.View) error {
 		for _, sh := range r.machine.order {
@@ -447,9 +457,11 @@ func (r *rig) pagesOf(t fataler, view *statestore.View, at []byte, record Record
 	return pages
 }
 
-// The same holds if strings have pages: whatever operations do, nobody sees a difference.
+// TestLargeStringsAreTheSpec repeats the model tests with strings that have pages. The pages must make no visible
+// difference.
 func TestLargeStringsAreTheSpec(t *testing.T) {
-	defer largestring.SmallPages(20, 7)() // integers are small
+	// The threshold of 20 bytes is high enough that no integer gets pages.
+	defer largestring.SmallPages(20, 7)()
 	t.Run("spec", TestTheMachineIsTheSpec)
 	t.Run("restarts", TestRestartsDoNotShow)
 	t.Run("replicas", TestReplicasAgree)
@@ -457,14 +469,14 @@ func TestLargeStringsAreTheSpec(t *testing.T) {
 
 func showCommand(c Command) string { return strings.TrimPrefix(fmt.Sprintf("%+q", c), "&") }
 
-// TestReplicasAgree applies one log at three replicas: entry by entry, in other batches with
-// restarts, and from a snapshot without proposals that wait for answers. They must store the same
-// bytes and give the same answers.
+// TestReplicasAgree applies one log on three replicas. The first applies entry by entry. The second uses random batches
+// and restarts. The third starts from a snapshot, and no proposal waits for its answers. All must store the same bytes,
+// and the first two must give the same answers.
 func TestReplicasAgree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		log := newAuthor(0, 1, 5).log(t)
+		log := newLogGenerator(0, 1, 5).log(t)
 		first, second, third := newRig(t), newRig(t), newRig(t)
-		third.unheard = true
+		third.noWaiters = true
 		snapshotAt := rapid.IntRange(1, len(log)).Draw(t, "snapshot at")
 
 		var answers []string

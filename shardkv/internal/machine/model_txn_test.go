@@ -6,14 +6,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// txnAuthor adds steps of transactions on several shards to a log, in any order, repeated and late.
-type txnAuthor struct {
-	txnShards []shardmap.ShardID // ascending
-	steps     []Command          // to be repeated
-	numbers   []TxnNumber        // of steps
+// txnGenerator adds the steps of multi-shard transactions to a log. Steps may come in any order, repeatedly, and late.
+type txnGenerator struct {
+	// txnShards is sorted in ascending order.
+	txnShards []shardmap.ShardID
+	// steps holds the steps so far, so that they can be repeated.
+	steps []Command
+	// numbers holds the numbers of the Prepare and Decide steps so far.
+	numbers []TxnNumber
 }
 
-func (a *author) step(t *rapid.T) Command {
+func (a *logGenerator) step(t *rapid.T) Command {
 	c := a.newStep(t)
 	if len(a.steps) > 0 && rapid.IntRange(0, 5).Draw(t, "step again") == 0 {
 		return rapid.SampledFrom(a.steps).Draw(t, "which step")
@@ -22,7 +25,7 @@ func (a *author) step(t *rapid.T) Command {
 	return c
 }
 
-func (a *author) newStep(t *rapid.T) Command {
+func (a *logGenerator) newStep(t *rapid.T) Command {
 	verdict := rapid.SampledFrom([]Verdict{VerdictCompared, VerdictCompared, VerdictNotCompared, VerdictAborted, VerdictNone}).Draw(t, "verdict")
 	moment := a.time + rapid.Int64Range(-50, 5).Draw(t, "moment")
 	what := rapid.IntRange(0, 9).Draw(t, "kind of step")
@@ -31,7 +34,8 @@ func (a *author) newStep(t *rapid.T) Command {
 		lead := parts[len(parts)-1].Shard
 		session := a.session(t, lead)
 		at := TxnNumber{Shard: lead, ID: session.ID, Seq: session.Seq}
-		if a.numbers = append(a.numbers, at); what < 3 {
+		a.numbers = append(a.numbers, at)
+		if what < 3 {
 			return &Prepare{Shard: lead, Session: session, Home: a.number(t), Moment: moment, Parts: parts}
 		}
 		c := &Decide{Shard: lead, Session: session, Verdict: verdict, Moment: moment, Parts: parts}
@@ -49,8 +53,8 @@ func (a *author) newStep(t *rapid.T) Command {
 	return &Resolve{Number: a.number(t), Verdict: verdict, Moment: moment}
 }
 
-// number is one that a step has, or may have later.
-func (a *author) number(t *rapid.T) TxnNumber {
+// number returns the number of an earlier step, or a number that a later step may use.
+func (a *logGenerator) number(t *rapid.T) TxnNumber {
 	n := rapid.SampledFrom(a.numbers).Draw(t, "number")
 	if rapid.IntRange(0, 9).Draw(t, "later number") == 0 {
 		n.Seq += rapid.Uint64Range(1, 3).Draw(t, "later by")
@@ -58,7 +62,7 @@ func (a *author) number(t *rapid.T) TxnNumber {
 	return n
 }
 
-func (a *author) parts(t *rapid.T) (parts []TxnPart) {
+func (a *logGenerator) parts(t *rapid.T) (parts []TxnPart) {
 	mask := rapid.IntRange(1, 1<<len(a.txnShards)-1).Draw(t, "shards")
 	for i, shard := range a.txnShards {
 		if mask>>i&1 == 0 {
@@ -66,15 +70,16 @@ func (a *author) parts(t *rapid.T) (parts []TxnPart) {
 		}
 		p := TxnPart{Shard: shard, Ops: a.txnOps(t)}
 		if rapid.IntRange(0, 2).Draw(t, "compares") == 0 {
-			p.Compares, p.Otherwise = a.compares(t), a.txnOps(t)
+			p.Compares = a.compares(t)
+			p.Otherwise = a.txnOps(t)
 		}
 		parts = append(parts, p)
 	}
 	return parts
 }
 
-// txnOps are operations that transactions on several shards can have, and seldom others.
-func (a *author) txnOps(t *rapid.T) []Op {
+// txnOps returns operations for a multi-shard transaction. Rarely it includes a scan or clear, which is invalid there.
+func (a *logGenerator) txnOps(t *rapid.T) []Op {
 	ops := a.ops(t, "ops of a part")
 	for i := range ops {
 		if spans := ops[i].Kind == OpScan || ops[i].Kind == OpClear; spans && rapid.IntRange(0, 9).Draw(t, "spans") > 0 {

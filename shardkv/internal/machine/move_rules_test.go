@@ -13,14 +13,14 @@ import (
 func exporting(t *testing.T) (*rig, *migration) {
 	t.Helper()
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.must(r, t, MoveBeginExport, nil)
 	return r, x
 }
 
-// TestACancelOfAnotherMoveIsRefused checks that an entry with a higher migration number cannot
-// end the move that is under way.
+// TestACancelOfAnotherMoveIsRefused checks that an entry with a higher migration ID cannot end the move that is in
+// progress.
 func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 	later := func(c *MoveEntry) { c.ID = 7 }
 	r, x := exporting(t)
@@ -36,7 +36,7 @@ func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 	}
 	x.must(r, t, MoveTakeBack, nil)
 	if sh := r.machine.shards[0]; sh.State != ShardOwned || sh.Generation != 3 {
-		t.Errorf("taken back it is %+v", sh.ShardRecord)
+		t.Errorf("after MoveTakeBack the shard is %+v", sh.ShardRecord)
 	}
 	if a := x.at(r, t, MoveCancelExport, later); a.Refused != CodeOK {
 		t.Errorf("a move that never began cannot be ended: %s", a.Message)
@@ -46,14 +46,14 @@ func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 	}
 }
 
-// TestAPageSaysOnceWhatIsSo checks that a key which was touched often comes once, after the
-// span that was cleared with it.
+// TestAPageSaysOnceWhatIsSo checks that a key that was written many times appears only once in a page, after the
+// cleared span that contained it.
 func TestAPageSaysOnceWhatIsSo(t *testing.T) {
 	r, _ := exporting(t)
 	for range 1000 {
-		r.one(t, epoch, plain(0, appendTo("hot", "x")))
+		r.applyOne(t, epoch, plain(0, appendTo("hot", "x")))
 	}
-	r.one(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("h")}}, put("hot", "again")))
+	r.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("h")}}, put("hot", "again")))
 	r.view(t, func(view *statestore.View) error {
 		p, err := TouchedSince(view, 0, r.machine.shards[0].Incarnation, TouchPosition(0, 0), 1<<20)
 		if err != nil || !p.Done || len(p.Items) != 2 || p.Items[0].Kind != itemSpan || p.Items[1].Kind != kindValue {
@@ -68,8 +68,8 @@ func TestAPageEndsWithinASession(t *testing.T) {
 	r, _ := exporting(t)
 	const answers, each = 64, 1 << 10
 	for seq := range uint64(answers) {
-		r.one(t, epoch, plain(0, put("big", strings.Repeat("v", each))))
-		r.one(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), Previous: true}))
+		r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", each))))
+		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), Previous: true}))
 	}
 	r.view(t, func(view *statestore.View) error {
 		inc := r.machine.shards[0].Incarnation
@@ -100,9 +100,9 @@ func TestAPageEndsWithinASession(t *testing.T) {
 	})
 	big := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}
 	fill := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
-	r.one(t, epoch, fill)
+	r.applyOne(t, epoch, fill)
 	over := []Op{big, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), big, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), big}
-	if a := r.one(t, epoch, numbered(0, alice, 1000, 1, over...)); a.Refused != CodeInvalid {
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1000, 1, over...)); a.Refused != CodeInvalid {
 		t.Errorf("an answer of three values of 4 MiB is recorded: %v", a.Refused)
 	}
 }
@@ -113,7 +113,7 @@ func TestClearsAreCountedTogether(t *testing.T) {
 	r, _ := exporting(t)
 	const keys = 1_500
 	for i := range keys {
-		r.one(t, epoch, plain(0, put(fmt.Sprint("k", i), "v")))
+		r.applyOne(t, epoch, plain(0, put(fmt.Sprint("k", i), "v")))
 	}
 	clears := func(n int) (ops []Op) {
 		for range n {
@@ -121,18 +121,18 @@ func TestClearsAreCountedTogether(t *testing.T) {
 		}
 		return ops
 	}
-	if a := r.one(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); a.Refused != CodeBusy {
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); a.Refused != CodeBusy {
 		t.Errorf("%d keys are cleared at once: %v", (clearsMax/keys+1)*keys, a.Refused)
 	}
-	if a := r.one(t, epoch, numbered(0, alice, 1, 1, clears(1)...)); a.Refused != CodeOK {
-		t.Errorf("fewer are not: %s", a.Message)
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(1)...)); a.Refused != CodeOK {
+		t.Errorf("a single clear was refused: %s", a.Message)
 	}
-	if a := r.one(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); !a.Replayed {
-		t.Errorf("what was answered before is answered %v", a.Refused)
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); !a.Replayed {
+		t.Errorf("a retry got %v, want the recorded answer", a.Refused)
 	}
 }
 
-// TestAFloodOfAnswersIsNoCopy checks that the target refuses more answers than any source can
+// TestAFloodOfAnswersIsNoCopy checks that the target rejects a copy with more recorded answers than any source can
 // have.
 func TestAFloodOfAnswersIsNoCopy(t *testing.T) {
 	r := newRig(t)
@@ -142,39 +142,43 @@ func TestAFloodOfAnswersIsNoCopy(t *testing.T) {
 	from := []byte(nil)
 	for seq := uint64(1); seq < 1<<16+10; {
 		c := x.MoveEntry
-		c.Kind, c.From, c.To = MoveChunk, from, []byte{kindAnswer, byte(seq >> 8), byte(seq)}
+		c.Kind = MoveChunk
+		c.From = from
+		c.To = []byte{kindAnswer, byte(seq >> 8), byte(seq)}
 		for range 4096 {
 			c.Items = append(c.Items, MoveItem{Kind: kindAnswer, Name: answerName(alice, seq), Stored: []byte{1, 0, 0}})
 			seq++
 		}
-		if a := r.one(t, epoch, &c); a.Refused != CodeOK {
+		if a := r.applyOne(t, epoch, &c); a.Refused != CodeOK {
 			t.Fatalf("answer %d: %s", seq, a.Message)
 		}
 		from = c.To
 	}
 	if !r.machine.shards[0].imported.Unequal {
-		t.Error("it is taken for a copy")
+		t.Error("the import is not marked as unequal")
 	}
 }
 
-// TestEveryEntryOfAMoveIsUnderstood applies each kind of entry. One that could not be applied
-// would stop all replicas for good.
+// TestEveryEntryOfAMoveIsUnderstood applies each kind of move entry. An entry that cannot be applied would stop all
+// replicas permanently.
 func TestEveryEntryOfAMoveIsUnderstood(t *testing.T) {
 	for kind := MoveBeginExport; kind < moveKindsEnd; kind++ {
 		r := newRig(t)
-		r.born(t, epoch, 1)
-		r.one(t, epoch, &MoveEntry{Kind: kind, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}) // fails if the entry is not understood
+		r.assignShards(t, epoch, 1)
+		// This fails the test if Apply returns an error.
+		r.applyOne(t, epoch, &MoveEntry{Kind: kind, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup})
 	}
 }
 
-// TestACopyThatCannotBeReadIsAddedUpAgain checks that the next entry starts another DigestScan.
+// TestACopyThatCannotBeReadIsAddedUpAgain checks that after a DigestScan has failed, the next entry starts another one.
 func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("k", "v")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("k", "v")))
 	scans := 0
 	r.scan = func(s *DigestScan) {
-		if scans++; scans == 1 {
+		scans++
+		if scans == 1 {
 			s.view.Close()
 			s.failed.Store(true)
 			return
@@ -185,9 +189,9 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 	}
 	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.must(r, t, MoveBeginExport, nil)
-	r.one(t, epoch, plain(0, put("l", "w")))
+	r.applyOne(t, epoch, plain(0, put("l", "w")))
 	x.must(r, t, MoveBeginExport, nil)
-	r.one(t, epoch, plain(0, put("k", "x")))
+	r.applyOne(t, epoch, plain(0, put("k", "x")))
 	got, summed := r.machine.shards[0].export.Digest()
 	r.view(t, func(view *statestore.View) error {
 		want, err := DigestCopy(view, 0, r.machine.shards[0].Incarnation, func() bool { return false })
@@ -205,21 +209,22 @@ func TestATimeThatCameWithAShardStays(t *testing.T) {
 	b := newRig(t)
 	b.apply(t, newEntry(epoch, &Birth{Generation: 1}))
 	x.to = b
-	a.one(t, epoch, plain(0, put("k", "v"), Op{Kind: OpPut, Key: []byte("gone"), Value: []byte("v"), TTL: 10}))
+	a.applyOne(t, epoch, plain(0, put("k", "v"), Op{Kind: OpPut, Key: []byte("gone"), Value: []byte("v"), TTL: 10}))
 	x.must(b, t, MoveBeginImport, nil)
 	for !x.pull(t, 1<<20) {
 	}
-	a.one(t, epoch+60_000, TimeOnly{})
-	x.handOver(t, 1<<20) // stamped with the target's clock
+	a.applyOne(t, epoch+60_000, TimeOnly{})
+	// These entries have the stamps of the target's clock, which is behind.
+	x.handOver(t, 1<<20)
 	if b.machine.state.Time < epoch+60_000 {
 		t.Errorf("the target's time is %d, the source's was %d", b.machine.state.Time, epoch+60_000)
 	}
-	if got := b.one(t, epoch, plain(0, get("gone"))); got.Refused != CodeOK || got.Results[0].Status != StatusAbsent {
-		t.Errorf("what had expired is there again: %s", show(got))
+	if got := b.applyOne(t, epoch, plain(0, get("gone"))); got.Refused != CodeOK || got.Results[0].Status != StatusAbsent {
+		t.Errorf("the expired key is back: %s", show(got))
 	}
 }
 
-// TestWhatAPageMayHold checks that items are refused which would stop a replica.
+// TestWhatAPageMayHold checks that WellFormed rejects items that would stop a replica.
 func TestWhatAPageMayHold(t *testing.T) {
 	good := Record{Version: 1}.appendHead(nil)
 	for name, c := range map[string]struct {
@@ -237,7 +242,7 @@ func TestWhatAPageMayHold(t *testing.T) {
 		"span":             {item: MoveItem{Kind: itemSpan, Stored: []byte{9}}, there: true},
 	} {
 		if c.item.WellFormed(c.there) {
-			t.Errorf("%s: it is taken for good", name)
+			t.Errorf("%s: the malformed item was accepted", name)
 		}
 	}
 	if i := (&MoveItem{Kind: kindValue, Name: []byte("k"), Stored: good}); !i.WellFormed(true) {

@@ -29,7 +29,7 @@ func (x *migration) at(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) 
 	if fill != nil {
 		fill(&c)
 	}
-	return r.one(t, x.stamp, &c)
+	return r.applyOne(t, x.stamp, &c)
 }
 
 func (x *migration) must(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) {
@@ -52,8 +52,8 @@ func (r *rig) view(t fataler, read func(*statestore.View) error) {
 	}
 }
 
-// pull copies one page of the scan or of the changes. It returns whether the source then has
-// nothing left.
+// pull copies one page of the initial scan or of the changes that follow it. It reports whether the source has nothing
+// more to send.
 func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 	t.Helper()
 	in, source := x.to.machine.shards[movedShard].imported, x.from.machine.shards[movedShard]
@@ -74,7 +74,11 @@ func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 		return true
 	}
 	fill := func(c *MoveEntry) {
-		c.From, c.To, c.Done, c.Items, c.Begun = bytes.Clone(from), p.To, p.Done && kind == MoveChunk, p.Items, TouchPosition(source.Begun, 0)
+		c.From = bytes.Clone(from)
+		c.To = p.To
+		c.Done = p.Done && kind == MoveChunk
+		c.Items = p.Items
+		c.Begun = TouchPosition(source.Begun, 0)
 	}
 	was := in.Digest
 	x.must(x.to, t, kind, fill)
@@ -92,7 +96,8 @@ func (x *migration) handOver(t fataler, bytesMax int) {
 	if a := x.at(x.from, t, MoveCancelExport, nil); a.Refused == CodeOK {
 		t.Fatalf("a hand-off was taken back")
 	}
-	x.must(x.from, t, MoveBeginExport, nil) // repeating the request must not look like a refusal
+	// A repeated MoveBeginExport must not be refused.
+	x.must(x.from, t, MoveBeginExport, nil)
 	for !x.pull(t, bytesMax) {
 	}
 	x.must(x.to, t, MoveActivate, x.handed(t))
@@ -101,7 +106,7 @@ func (x *migration) handOver(t fataler, bytesMax int) {
 	}
 }
 
-// handed fills in Activate with what the source handed off.
+// handed returns a function that fills in a MoveActivate with the state that the source has handed off.
 func (x *migration) handed(t fataler) func(*MoveEntry) {
 	t.Helper()
 	source := x.from.machine.shards[movedShard]
@@ -115,19 +120,23 @@ func (x *migration) handed(t fataler) func(*MoveEntry) {
 		return err
 	})
 	return func(c *MoveEntry) {
-		c.To, c.Time, c.Writes, c.Digest = x.to.machine.shards[movedShard].imported.Position, source.HandedTime, source.Writes, digest
-		c.Ended, c.Decisions, c.Moment = source.Ended, decisions, x.from.machine.state.Moment
+		c.To = x.to.machine.shards[movedShard].imported.Position
+		c.Time = source.HandedTime
+		c.Writes = source.Writes
+		c.Digest = digest
+		c.Ended = source.Ended
+		c.Decisions = decisions
+		c.Moment = x.from.machine.state.Moment
 	}
 }
 
-// TestAMoveDoesNotShow moves a shard back and forth between two groups, while clients write to
-// it and both groups are restarted. All answers, and at the end all keys, must be those of a
-// single group.
+// TestAMoveDoesNotShow moves a shard back and forth between two groups, while clients write to it and both groups
+// restart. All answers, and in the end all keys, must match those of a single group.
 func TestAMoveDoesNotShow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, s := newRig(t), newRig(t), new(spec)
-		author := newAuthor(movedShard)
-		log := author.log(t)
+		generator := newLogGenerator(movedShard)
+		log := generator.log(t)
 		s.apply(log[0].stamp, log[0].commands)
 		a.apply(t, log[0].entry())
 		b.apply(t, newEntry(log[0].stamp, &Birth{Generation: 1}))
@@ -135,7 +144,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 		owner, other := a, b
 		id, generation := MigrationID(0), uint64(1)
 		for i, d := range log[1:] {
-			// What each group applies, and which group answers.
+			// Split the commands into one entry for each group, and note which group answers each command.
 			at := map[*rig]*entry{a: {stamp: d.stamp}, b: {stamp: d.stamp}}
 			if owner == a {
 				at[b].stamp -= rapid.Int64Range(0, 400).Draw(t, "behind")
@@ -152,9 +161,11 @@ func TestAMoveDoesNotShow(t *testing.T) {
 					if c.Shard == movedShard {
 						to = owner
 					}
-				case *Prepare, *Decide, *Resolve, *AskVerdict, *Forget: // all in this shard
+				case *Prepare, *Decide, *Resolve, *AskVerdict, *Forget:
+					// All transactions use only the moved shard.
 					to = owner
-				case *RaiseLevel, *EndSessions: // for both
+				case *RaiseLevel, *EndSessions:
+					// Both groups apply these commands.
 					at[b].commands = append(at[b].commands, EncodeCommand(c))
 				}
 				at[to].commands = append(at[to].commands, EncodeCommand(c))
@@ -178,10 +189,12 @@ func TestAMoveDoesNotShow(t *testing.T) {
 					t.Fatalf("entry %d command %d %s:\n  got  %s\n  want %s", i, j, showCommand(d.commands[j]), show(answers[0]), show(want))
 				}
 			}
-			if Ahead(s.level, s.time, d.stamp) { // the level was raised just now: entries of a move would set the clock
+			// The level was just raised, and the next entry sets the time back. Apply that entry everywhere, so that it
+			// is not an entry of the move, which the spec does not see.
+			if Ahead(s.level, s.time, d.stamp) {
 				s.apply(d.stamp, nil)
-				a.one(t, at[a].stamp, TimeOnly{})
-				b.one(t, at[b].stamp, TimeOnly{})
+				a.applyOne(t, at[a].stamp, TimeOnly{})
+				b.applyOne(t, at[b].stamp, TimeOnly{})
 			}
 			a.checkTally(t)
 			b.checkTally(t)
@@ -199,7 +212,8 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				continue
 			}
 			x.stamp = d.stamp
-			if owner == x.to { // the target serves the shard
+			// The target already serves the shard.
+			if owner == x.to {
 				if rapid.Bool().Draw(t, "verified") {
 					x.finish(t)
 					x = nil
@@ -212,14 +226,16 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				done = x.pull(t, size)
 			}
 			switch what := rapid.IntRange(0, 9).Draw(t, "then"); {
-			case what == 0: // the move is cancelled
+			case what == 0:
+				// Cancel the move.
 				x.must(owner, t, MoveCancelExport, nil)
 				x.must(other, t, MoveDropImport, nil)
 				if a := x.at(owner, t, MoveBeginExport, nil); a.Refused == CodeOK {
 					t.Fatalf("a move that was cancelled began")
 				}
 				x = nil
-			case what == 1: // the copy begins again
+			case what == 1:
+				// Restart the copy.
 				x.Attempt++
 				x.must(other, t, MoveBeginImport, nil)
 			case done && what < 8 && len(s.intents) > 0:
@@ -228,24 +244,25 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				x.handOver(t, size)
 				generation++
 				owner, other = other, owner
-				if s.level >= 2 { // the shard left its expired keys behind, and takes no time along
+				// The source removed the shard's expired keys, and its time did not move with the shard.
+				if s.level >= 2 {
 					s.shards[movedShard].expire(s.time, nil)
-					owner.one(t, s.time, TimeOnly{})
+					owner.applyOne(t, s.time, TimeOnly{})
 				}
 			}
 		}
 		// Entries of the move have removed expired keys, which the spec has not done yet.
-		owner.one(t, author.time, TimeOnly{})
-		s.apply(author.time, nil)
+		owner.applyOne(t, generator.time, TimeOnly{})
+		s.apply(generator.time, nil)
 		sh := owner.machine.shards[movedShard]
 		if want := s.shards[movedShard]; sh.Writes != want.writes {
-			t.Fatalf("the shard has had %d writes, not %d", sh.Writes, want.writes)
+			t.Fatalf("the shard has had %d writes, want %d", sh.Writes, want.writes)
 		}
 		delete(s.shards, 1)
 		delete(s.shards, 5)
 		owner.compareKeys(t, s)
 		owner.checkPages(t)
-		owner.endsAll(t, epoch+1000*sessionLife.Milliseconds())
+		owner.expireAll(t, epoch+1000*sessionLife.Milliseconds())
 	})
 }
 
@@ -267,16 +284,16 @@ func (r *rig) checkTally(t fataler) {
 	}
 }
 
-// endsAll resolves all transactions, and advances the group's time past all sessions and expiries.
-// Nothing may be left of them in served shards.
-func (r *rig) endsAll(t fataler, stamp int64) {
+// expireAll resolves all transactions, and advances the group's time past all sessions and expiries. No trace of them
+// may remain in the served shards.
+func (r *rig) expireAll(t fataler, stamp int64) {
 	t.Helper()
 	for _, in := range sortedIntents(r.machine.txns.intents) {
-		r.one(t, stamp, &Resolve{Number: in.Number, Verdict: in.Verdict})
+		r.applyOne(t, stamp, &Resolve{Number: in.Number, Verdict: in.Verdict})
 	}
-	r.one(t, stamp, &EndSessions{Over: math.MaxInt64})
+	r.applyOne(t, stamp, &EndSessions{Over: math.MaxInt64})
 	for range 10 {
-		r.one(t, stamp, TimeOnly{})
+		r.applyOne(t, stamp, TimeOnly{})
 	}
 	if r.machine.kept != (tally{}) || r.machine.ends != math.MaxInt64 || r.machine.due != math.MaxInt64 {
 		t.Fatalf("%+v is kept, sessions end at %d, keys expire at %d", r.machine.kept, r.machine.ends, r.machine.due)
@@ -305,7 +322,7 @@ func (r *rig) endsAll(t fataler, stamp int64) {
 	})
 }
 
-// finish ends a move whose target serves the shard, and checks what is left of it.
+// finish completes a move whose target already serves the shard, and checks that the move leaves nothing behind.
 func (x *migration) finish(t fataler) {
 	t.Helper()
 	sh := x.to.machine.shards[movedShard]
@@ -335,13 +352,13 @@ func (x *migration) finish(t fataler) {
 	}
 }
 
-// aMove begins a move of shard 0 between two new rigs. The source first applies the commands.
-func aMove(t *testing.T, stamp int64, told ...Command) *migration {
+// startMove starts a move of shard 0 between two new rigs. The source first applies the given commands.
+func startMove(t *testing.T, stamp int64, commands ...Command) *migration {
 	from, to := newRig(t), newRig(t)
-	from.born(t, epoch, 1)
+	from.assignShards(t, epoch, 1)
 	to.apply(t, newEntry(epoch, &Birth{Generation: 1}))
-	for _, c := range told {
-		from.one(t, epoch, c)
+	for _, c := range commands {
+		from.applyOne(t, epoch, c)
 	}
 	x := &migration{from: from, to: to, stamp: stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: rigGroup}}
 	x.must(to, t, MoveBeginImport, nil)
@@ -352,24 +369,25 @@ func aMove(t *testing.T, stamp int64, told ...Command) *migration {
 // TestActivateLiftsTheTime checks that keys which have expired at the source do not reappear at
 // a target whose time is behind.
 func TestActivateLiftsTheTime(t *testing.T) {
-	x := aMove(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), ExpireAt: epoch + 50}))
-	x.from.one(t, epoch+60, TimeOnly{})
+	x := startMove(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), ExpireAt: epoch + 50}))
+	x.from.applyOne(t, epoch+60, TimeOnly{})
 	x.handOver(t, 1<<20)
-	if a := x.to.one(t, epoch, plain(0, get("k"))); a.Results[0].Status != StatusAbsent {
+	if a := x.to.applyOne(t, epoch, plain(0, get("k"))); a.Results[0].Status != StatusAbsent {
 		t.Fatalf("the key is back: %s", show(a))
 	}
 }
 
-// TestACopyThatDiffersIsNotServed checks that neither this attempt serves the copy, nor any
-// after the target has refused the generation. The source then serves the shard again.
+// TestACopyThatDiffersIsNotServed checks that the target does not serve a copy with the wrong digest, and accepts no
+// further attempt once it has refused the generation. The source then serves the shard again.
 func TestACopyThatDiffersIsNotServed(t *testing.T) {
-	x := aMove(t, epoch, plain(0, put("k", "v")))
+	x := startMove(t, epoch, plain(0, put("k", "v")))
 	x.must(x.from, t, MoveHandOff, nil)
 	for !x.pull(t, 1<<20) {
 	}
-	source, stands := x.from.machine.shards[movedShard], x.to.machine.shards[movedShard].imported.Position
+	source, position := x.from.machine.shards[movedShard], x.to.machine.shards[movedShard].imported.Position
 	activate := func(c *MoveEntry) {
-		c.To, c.Writes = stands, source.Writes
+		c.To = position
+		c.Writes = source.Writes
 		c.Digest, _ = source.export.Digest()
 	}
 	wrong := func(c *MoveEntry) { activate(c); c.Digest.Keys.Low++ }
@@ -378,19 +396,19 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 	}
 	x.to.restart(t)
 	if !x.to.machine.shards[movedShard].imported.Unequal {
-		t.Fatal("that the copy differs is forgotten")
+		t.Fatal("the restart has lost the Unequal flag")
 	}
-	wantCode(t, x.to.one(t, epoch, plain(0, put("k", "w"))), CodeMoved)
+	wantCode(t, x.to.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
 	x.must(x.to, t, MoveRefuse, nil)
 	if a := x.at(x.to, t, MoveActivate, activate); a.Refused == CodeOK {
-		t.Fatal("activated behind its refusal")
+		t.Fatal("the shard was activated after MoveRefuse")
 	}
 	if a := x.at(x.to, t, MoveBeginImport, func(c *MoveEntry) { c.ID = 2 }); a.Refused == CodeOK {
 		t.Fatal("a generation that was refused is imported again")
 	}
-	wantCode(t, x.from.one(t, epoch, plain(0, put("k", "w"))), CodeMoved)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
 	x.must(x.from, t, MoveTakeBack, nil)
-	wantCode(t, x.from.one(t, epoch, plain(0, put("k", "w"))), CodeOK)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeOK)
 	if sh := x.from.machine.shards[movedShard]; sh.Generation != 3 || sh.State != ShardOwned {
 		t.Fatalf("taken back at generation %d, %s", sh.Generation, sh.describe())
 	}
@@ -403,30 +421,30 @@ func TestAClearOfMuchWaitsForTheMove(t *testing.T) {
 	for i := range clearsMax + 1 {
 		e.Ops = append(e.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := aMove(t, epoch, e)
+	x := startMove(t, epoch, e)
 	part := Op{Kind: OpClear, Span: Span{Prefix: []byte("k")}}
-	wantCode(t, x.from.one(t, epoch, plain(0, part)), CodeBusy)
-	wantCode(t, x.from.one(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("k00")}})), CodeOK)
-	wantCode(t, x.from.one(t, epoch, plain(0, part)), CodeOK)
-	x.from.one(t, epoch, plain(0, put("a", "1")))
-	wantCode(t, x.from.one(t, epoch, plain(0, Op{Kind: OpClear}, put("b", "2"))), CodeOK)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, part)), CodeBusy)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("k00")}})), CodeOK)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, part)), CodeOK)
+	x.from.applyOne(t, epoch, plain(0, put("a", "1")))
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear}, put("b", "2"))), CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
-	if a := x.to.one(t, epoch, plain(0, scanAll())); len(a.Results[0].Pairs) != 1 {
+	if a := x.to.applyOne(t, epoch, plain(0, scanAll())); len(a.Results[0].Pairs) != 1 {
 		t.Fatalf("the target holds %s", show(a))
 	}
 }
 
-// TestADeletionIsAnsweredLate repeats MoveDeleteCopy, also after the shard has begun to come
-// back.
+// TestADeletionIsAnsweredLate repeats MoveDeleteCopy after the shard has begun to move back.
 func TestADeletionIsAnsweredLate(t *testing.T) {
-	x := aMove(t, epoch, plain(0, put("k", "v")))
+	x := startMove(t, epoch, plain(0, put("k", "v")))
 	x.handOver(t, 1<<20)
 	x.must(x.to, t, MoveVerified, nil)
-	x.must(x.from, t, MoveDeleteCopy, nil) // suppose the answer was lost
+	x.must(x.from, t, MoveDeleteCopy, nil) // Assume that the answer is lost.
 	back := &migration{from: x.to, to: x.from, stamp: x.stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 2, Generation: 2, Attempt: 1, Peer: rigGroup}}
 	back.must(back.to, t, MoveBeginImport, nil)
-	wantCode(t, back.at(back.from, t, MoveBeginExport, nil), CodeBusy) // refused until the first move is done
+	// The move back is refused until the first move is done.
+	wantCode(t, back.at(back.from, t, MoveBeginExport, nil), CodeBusy)
 	x.must(x.from, t, MoveDeleteCopy, nil)
 	x.must(x.to, t, MoveDone, nil)
 	back.must(back.from, t, MoveBeginExport, nil)

@@ -20,27 +20,29 @@ func piecesOf(number uint64, c Command, n int) (pieces []Command) {
 	return pieces
 }
 
-// TestACommandInPieces: a command in pieces has the effect and the answer of the whole one in the place of its last
-// piece, whatever comes in between, however entries are batched, and if a replica restarts or gets a snapshot meanwhile.
+// TestACommandInPieces checks that a command in pieces has the same effect and answer as the whole command would have
+// at the position of its last piece. This must hold with other writes in between, with any batching, and across
+// restarts and snapshots.
 func TestACommandInPieces(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		one, two := levelled(t, 2), levelled(t, 2)
-		batch := &ProgramBatch{Programs: []ProgramAnswer{ran(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
+		one, two := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
+		batch := &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
 		pieces := piecesOf(seed, batch, 2+random.IntN(4))
 		var entries []entry
 		for i, p := range pieces {
-			for range random.IntN(3) { // others write the same keys
+			// Other clients write the same keys between the pieces.
+			for range random.IntN(3) {
 				between := newEntry(epoch, plain(0, incr("n", 1)))
 				one.apply(t, between)
 				entries = append(entries, between)
 			}
 			if i < len(pieces)-1 {
-				one.one(t, epoch, TimeOnly{})
+				one.applyOne(t, epoch, TimeOnly{})
 				entries = append(entries, newEntry(epoch, p))
 			}
 		}
-		want := one.one(t, epoch, batch)
+		want := one.applyOne(t, epoch, batch)
 		for len(entries) > 0 {
 			n := 1 + random.IntN(len(entries))
 			two.apply(t, entries[:n]...)
@@ -54,7 +56,7 @@ func TestACommandInPieces(t *testing.T) {
 				two = other
 			}
 		}
-		got := two.one(t, epoch, pieces[len(pieces)-1])
+		got := two.applyOne(t, epoch, pieces[len(pieces)-1])
 		if show(got) != show(want) {
 			t.Fatalf("seed %d: the answer is %s, want %s", seed, show(got), show(want))
 		}
@@ -62,39 +64,40 @@ func TestACommandInPieces(t *testing.T) {
 		if sum, keys := two.contents(t); sum != wantSum {
 			t.Fatalf("seed %d: the state is\n%v, want\n%v", seed, keys, wantKeys)
 		}
-		if a := two.one(t, epoch, batch); !a.Replayed {
+		if a := two.applyOne(t, epoch, batch); !a.Replayed {
 			t.Fatalf("seed %d: repeated: %s", seed, show(a))
 		}
 	}
 }
 
-// TestPiecesOfACommandThatNeverComes have no effect, and do not stay.
+// TestPiecesOfACommandThatNeverComes checks that the pieces of an incomplete command have no effect, and are eventually
+// deleted.
 func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 	batch := &ProgramBatch{Parts: []TxnPart{part(0, put("a", "1"))}}
 	for name, others := range map[string]func(r *rig, pieces []Command) *Answer{
-		"one is missing": func(r *rig, pieces []Command) *Answer { return r.one(t, epoch, pieces[2]) },
+		"one is missing": func(r *rig, pieces []Command) *Answer { return r.applyOne(t, epoch, pieces[2]) },
 		"another command": func(r *rig, pieces []Command) *Answer {
-			r.one(t, epoch, piecesOf(2, batch, 3)[0])
-			return r.one(t, epoch, pieces[1])
+			r.applyOne(t, epoch, piecesOf(2, batch, 3)[0])
+			return r.applyOne(t, epoch, pieces[1])
 		},
-		"another leader": func(r *rig, pieces []Command) *Answer { r.terms++; return r.one(t, epoch, pieces[1]) },
+		"another leader": func(r *rig, pieces []Command) *Answer { r.termChanges++; return r.applyOne(t, epoch, pieces[1]) },
 		"too late": func(r *rig, pieces []Command) *Answer {
 			if due := r.machine.NextDue(); due != epoch+piecesLife.Milliseconds() {
 				t.Errorf("an entry is due at %d", due-epoch)
 			}
-			return r.one(t, epoch+piecesLife.Milliseconds(), pieces[1])
+			return r.applyOne(t, epoch+piecesLife.Milliseconds(), pieces[1])
 		},
 	} {
-		r := levelled(t, 1)
-		r.one(t, epoch, TimeOnly{})
+		r := newRigAtHighestLevel(t, 1)
+		r.applyOne(t, epoch, TimeOnly{})
 		before, _ := r.contents(t)
 		pieces := piecesOf(1, batch, 3)
-		r.one(t, epoch, pieces[0])
+		r.applyOne(t, epoch, pieces[0])
 		if a := others(r, pieces); a.Refused != CodeBusy {
 			t.Errorf("%s: %s", name, show(a))
 		}
-		r.terms++
-		r.one(t, epoch, TimeOnly{})
+		r.termChanges++
+		r.applyOne(t, epoch, TimeOnly{})
 		if after, keys := r.contents(t); name != "too late" && after != before {
 			t.Errorf("%s: the replica has %v", name, keys)
 		}
@@ -104,17 +107,17 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 	}
 }
 
-// TestPiecesAreRefused if the group cannot take them.
+// TestPiecesAreRefused checks that pieces are refused below level 3, beyond the size limit, and inside another piece.
 func TestPiecesAreRefused(t *testing.T) {
 	old := newRig(t)
-	old.born(t, epoch, 1)
-	old.one(t, epoch, &RaiseLevel{Level: protocol.Level2})
-	if a := old.one(t, epoch, piecesOf(1, plain(0, put("a", "1")), 2)[0]); a.Refused != CodeUnavailable {
+	old.assignShards(t, epoch, 1)
+	old.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
+	if a := old.applyOne(t, epoch, piecesOf(1, plain(0, put("a", "1")), 2)[0]); a.Refused != CodeUnavailable {
 		t.Errorf("at level 2: %s", show(a))
 	}
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	for at := 0; at <= limits.CommandBytesMax; at += 8 << 20 {
-		a := r.one(t, epoch, &Piece{Command: 1, At: uint64(at), Data: make([]byte, 8<<20)})
+		a := r.applyOne(t, epoch, &Piece{Command: 1, At: uint64(at), Data: make([]byte, 8<<20)})
 		if want := at == limits.CommandBytesMax; want != (a.Refused == CodeInvalid) {
 			t.Fatalf("%d bytes: %s", at, show(a))
 		}
@@ -125,17 +128,17 @@ func TestPiecesAreRefused(t *testing.T) {
 	}
 }
 
-// recordPieces records commands in pieces, some of which do not fit together.
+// recordPieces records commands in pieces, some of which have a piece missing.
 func recordPieces(t *testing.T, rec *recording) {
 	r := newRig(t)
-	r.born(t, rec.time, 2)
+	r.assignShards(t, rec.time, 2)
 	rec.raise(t, r)
 	for n := range uint64(40) {
 		rec.time += int64(rec.pick(30_000))
 		pieces := piecesOf(n, &ProgramBatch{Parts: []TxnPart{part(0, incr("n", 1), put("a", string(rec.value())))}}, 1+rec.pick(4))
 		for _, p := range pieces {
 			if rec.pick(8) > 0 {
-				rec.tell(t, r, p)
+				rec.apply(t, r, p)
 			}
 		}
 		rec.stored(t, r)

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ran is a program with one reply.
-func ran(shard shardmap.ShardID, seq uint64, reply string) ProgramAnswer {
+// programAnswer returns the answer of a program with one reply.
+func programAnswer(shard shardmap.ShardID, seq uint64, reply string) ProgramAnswer {
 	return ProgramAnswer{Shard: shard, Session: session(seq), Compared: true, Replies: [][]byte{[]byte(reply)}}
 }
 
@@ -16,36 +16,36 @@ func readAt(key string, version uint64) []Compare {
 	return []Compare{VersionIs([]byte(key), version)}
 }
 
-// TestABatchTakesEffectAsAWhole: if a key has changed since the programs have read it, nothing happens, and
-// their numbers can be used again.
+// TestABatchTakesEffectAsAWhole checks that a batch has no effect if a key has changed since its programs read it. The
+// programs' numbers can then be used again.
 func TestABatchTakesEffectAsAWhole(t *testing.T) {
-	r := levelled(t, 3)
-	r.one(t, epoch, plain(0, put("a", "1")))
-	batch := &ProgramBatch{Programs: []ProgramAnswer{ran(0, 1, "one"), ran(2, 1, "two")}, Parts: []TxnPart{
+	r := newRigAtHighestLevel(t, 3)
+	r.applyOne(t, epoch, plain(0, put("a", "1")))
+	batch := &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 1, "one"), programAnswer(2, 1, "two")}, Parts: []TxnPart{
 		{Shard: 0, Compares: readAt("a", 0), Ops: []Op{put("a", "2")}},
 		{Shard: 2, Compares: readAt("b", 0), Ops: []Op{put("b", "x")}},
 	}}
-	if a := r.one(t, epoch, batch); a.Refused != CodeOK || a.Compared {
+	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || a.Compared {
 		t.Fatalf("a key has changed: %s", show(a))
 	}
-	if a := r.one(t, epoch, plain(2, get("b"))); a.Results[0].Existed {
+	if a := r.applyOne(t, epoch, plain(2, get("b"))); a.Results[0].Existed {
 		t.Fatal("half of the batch has taken effect")
 	}
 	batch.Parts[0].Compares = readAt("a", 1)
-	if a := r.one(t, epoch, batch); a.Refused != CodeOK || !a.Compared {
+	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || !a.Compared {
 		t.Fatalf("nothing has changed: %s", show(a))
 	}
 	for shard, want := range map[shardmap.ShardID]string{0: "2", 2: "x"} {
-		if a := r.one(t, epoch, plain(shard, get(map[shardmap.ShardID]string{0: "a", 2: "b"}[shard]))); string(a.Results[0].Value) != want {
+		if a := r.applyOne(t, epoch, plain(shard, get(map[shardmap.ShardID]string{0: "a", 2: "b"}[shard]))); string(a.Results[0].Value) != want {
 			t.Errorf("shard %d has %q, want %q", shard, a.Results[0].Value, want)
 		}
 	}
 }
 
-// TestContent: a compare of the content notices all that a program can see of a key. It does not depend on how often
-// the key was written.
+// TestContent checks that a content comparison notices every change that a program could see, but does not depend on
+// how often the key was written.
 func TestContent(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	hash := Record{Type: 1, Expires: epoch + 10_000, Value: []byte("field")}
 	store := func(r Record) Op {
 		return Op{Kind: OpPut, Key: []byte("h"), Type: r.Type, Value: r.Value, ExpireAt: r.Expires}
@@ -53,135 +53,144 @@ func TestContent(t *testing.T) {
 	same := func() bool {
 		w := plain(0, get("other"))
 		w.Compares = []Compare{ContentIs([]byte("h"), hash)}
-		return r.one(t, epoch, w).Compared
+		return r.applyOne(t, epoch, w).Compared
 	}
 	if same() {
-		t.Error("the key does not exist")
+		t.Error("the comparison holds although the key does not exist")
 	}
 	for _, other := range []Record{{Type: 2, Expires: hash.Expires, Value: hash.Value}, {Type: 1, Value: hash.Value}, {Type: 1, Expires: hash.Expires, Value: []byte("fields")}} {
-		if r.one(t, epoch, plain(0, store(other))); same() {
+		r.applyOne(t, epoch, plain(0, store(other)))
+		if same() {
 			t.Errorf("%+v counts as %+v", other, hash)
 		}
-		if r.one(t, epoch, plain(0, store(hash))); !same() {
-			t.Error("the key has the same content again")
+		r.applyOne(t, epoch, plain(0, store(hash)))
+		if !same() {
+			t.Error("the comparison fails although the key has the same content again")
 		}
 	}
-	if w := plain(0, get("other")); w.Level() > protocol.Level1 {
-		t.Error("the first release knows compares of values")
-	} else if w.Compares = []Compare{ContentIs([]byte("h"), hash)}; w.Level() != protocol.Level2 {
-		t.Error("the first release does not know compares of contents")
+	w := plain(0, get("other"))
+	if w.Level() > protocol.Level1 {
+		t.Errorf("a plain write needs level %d, want 1", w.Level())
+	}
+	w.Compares = []Compare{ContentIs([]byte("h"), hash)}
+	if w.Level() != protocol.Level2 {
+		t.Errorf("a write that compares contents needs level %d, want 2", w.Level())
 	}
 }
 
-// TestAProgramIsAnsweredOnce: a program that was committed is not committed again, whatever else comes with it.
+// TestAProgramIsAnsweredOnce checks that a committed program is not committed again, whichever other programs share its
+// batch.
 func TestAProgramIsAnsweredOnce(t *testing.T) {
-	r := levelled(t, 2)
+	r := newRigAtHighestLevel(t, 2)
 	count := func(programs ...ProgramAnswer) *ProgramBatch {
 		return &ProgramBatch{Programs: programs, Parts: []TxnPart{part(0, incr("n", 1))}}
 	}
-	r.one(t, epoch, count(ran(0, 1, "first")))
+	r.applyOne(t, epoch, count(programAnswer(0, 1, "first")))
 	r.restart(t)
-	if a := r.one(t, epoch, count(ran(0, 1, "again"))); !a.Replayed || string(a.Results[0].Value) != "first" {
+	if a := r.applyOne(t, epoch, count(programAnswer(0, 1, "again"))); !a.Replayed || string(a.Results[0].Value) != "first" {
 		t.Errorf("repeated: %s", show(a))
 	}
-	r.one(t, epoch, prepared(8, step(9, 8), part(0, incr("n", 1))))
-	if a := r.one(t, epoch, count(ran(0, 1, "again"))); !a.Replayed {
+	r.applyOne(t, epoch, prepareIn(8, step(9, 8), part(0, incr("n", 1))))
+	if a := r.applyOne(t, epoch, count(programAnswer(0, 1, "again"))); !a.Replayed {
 		t.Errorf("repeated while its key is locked: %s", show(a))
 	}
-	r.one(t, epoch, &Resolve{Number: step(0, 8), Verdict: VerdictAborted})
-	if a := r.one(t, epoch, count(ran(0, 2, "new"), ran(0, 1, "again"))); !a.Split {
+	r.applyOne(t, epoch, &Resolve{Number: step(0, 8), Verdict: VerdictAborted})
+	if a := r.applyOne(t, epoch, count(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.Split {
 		t.Errorf("repeated with another: %s", show(a))
 	}
-	if a := r.one(t, epoch, count(ran(1, 5, "twice"), ran(1, 5, "twice"))); !a.Split {
+	if a := r.applyOne(t, epoch, count(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.Split {
 		t.Errorf("the same number twice: %s", show(a))
 	}
-	away := ran(1, 6, "")
+	away := programAnswer(1, 6, "")
 	away.Shard = 77
-	if a := r.one(t, epoch, count(ran(0, 2, "new"), away)); !a.Split {
+	if a := r.applyOne(t, epoch, count(programAnswer(0, 2, "new"), away)); !a.Split {
 		t.Errorf("with a shard that is not here: %s", show(a))
 	}
-	if a := r.one(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
+	if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
 		t.Errorf("the counter is %s", a.Results[0].Value)
 	}
 	sum, _ := r.contents(t)
 	r.restart(t)
-	r.one(t, epoch, TimeOnly{})
+	r.applyOne(t, epoch, TimeOnly{})
 	if after, _ := r.contents(t); sum != after {
 		t.Error("a restarted replica has another state")
 	}
 }
 
-// TestADecisionAnswersPrograms: a transaction that commits programs has no effect if one of them was answered
-// before.
+// TestADecisionAnswersPrograms checks that a transaction that commits programs has no effect if one of them already has
+// an answer.
 func TestADecisionAnswersPrograms(t *testing.T) {
-	r := levelled(t, 2)
+	r := newRigAtHighestLevel(t, 2)
 	decide := func(seq uint64, p ProgramAnswer) *Decide {
 		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(9, seq)},
 			Parts: []TxnPart{part(1, incr("n", 1))}, Programs: []ProgramAnswer{p}}
 	}
-	if a := r.one(t, epoch, decide(1, ran(0, 7, "done"))); a.Verdict != VerdictCompared {
+	if a := r.applyOne(t, epoch, decide(1, programAnswer(0, 7, "done"))); a.Verdict != VerdictCompared {
 		t.Fatalf("decide: %s", show(a))
 	}
 	r.restart(t)
-	if a := r.one(t, epoch, decide(2, ran(0, 7, "again"))); a.Verdict != VerdictNotCompared {
+	if a := r.applyOne(t, epoch, decide(2, programAnswer(0, 7, "again"))); a.Verdict != VerdictNotCompared {
 		t.Errorf("with an answered program: %s", show(a))
 	}
-	if a := r.one(t, epoch, &ProgramBatch{Programs: []ProgramAnswer{ran(0, 7, "")}}); string(a.Results[0].Value) != "done" {
+	if a := r.applyOne(t, epoch, &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 7, "")}}); string(a.Results[0].Value) != "done" {
 		t.Errorf("the program's answer: %s", show(a))
 	}
-	if a := r.one(t, epoch, plain(1, get("n"))); string(a.Results[0].Value) != "1" {
+	if a := r.applyOne(t, epoch, plain(1, get("n"))); string(a.Results[0].Value) != "1" {
 		t.Errorf("the counter is %s", a.Results[0].Value)
 	}
 }
 
-// TestOtherTypes: operations on strings refuse other values, or replace them.
+// TestOtherTypes checks that string operations either refuse a value of another type, or replace it.
 func TestOtherTypes(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	hash := put("h", "stored form")
-	hash.Type, hash.ExpireAt = 1, epoch+1000
-	r.one(t, epoch, plain(0, hash))
+	hash.Type = 1
+	hash.ExpireAt = epoch + 1000
+	r.applyOne(t, epoch, plain(0, hash))
 	getset, getdel := put("h", "x"), del("h")
 	getset.Previous, getdel.Previous = true, true
 	for _, op := range []Op{get("h"), incr("h", 1), {Kind: OpAppend, Key: []byte("h")}, getset, getdel} {
-		if a := r.one(t, epoch, plain(0, op)); a.Results[0].Status != StatusWrongType || a.Results[0].Type != 1 || a.Results[0].Value != nil {
+		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusWrongType || a.Results[0].Type != 1 || a.Results[0].Value != nil {
 			t.Errorf("operation %d: %s", op.Kind, show(a))
 		}
 	}
 	any, length := get("h"), get("h")
-	any.AnyType, length.NoValue = true, true
-	r.one(t, epoch, plain(0, Op{Kind: OpExpire, Key: []byte("h"), ExpireAt: epoch + 5000}))
-	a := r.one(t, epoch, plain(0, any, length, scanAll()))
+	any.AnyType = true
+	length.NoValue = true
+	r.applyOne(t, epoch, plain(0, Op{Kind: OpExpire, Key: []byte("h"), ExpireAt: epoch + 5000}))
+	a := r.applyOne(t, epoch, plain(0, any, length, scanAll()))
 	if got := a.Results[0]; string(got.Value) != "stored form" || got.Type != 1 || got.Expires != epoch+5000 {
 		t.Errorf("the stored value: %s", show(a))
 	}
 	if a.Results[1].Number != int64(len("stored form")) || a.Results[2].Pairs[0].Type != 1 || a.Results[2].Pairs[0].Value != nil {
 		t.Errorf("length and scan: %s", show(a))
 	}
-	r.one(t, epoch, plain(0, put("h", "text")))
-	if a := r.one(t, epoch, plain(0, get("h"))); string(a.Results[0].Value) != "text" || a.Results[0].Type != 0 {
+	r.applyOne(t, epoch, plain(0, put("h", "text")))
+	if a := r.applyOne(t, epoch, plain(0, get("h"))); string(a.Results[0].Value) != "text" || a.Results[0].Type != 0 {
 		t.Errorf("replaced: %s", show(a))
 	}
 }
 
-// TestSplice: a part of a value is replaced, and nothing else happens if the value is not the expected one.
+// TestSplice checks that a splice replaces a part of a value, and has no effect if the range or the type does not
+// match.
 func TestSplice(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, plain(0, put("s", "hello world")))
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, plain(0, put("s", "hello world")))
 	splice := func(from, cut uint64, insert string) Op {
 		return Op{Kind: OpSplice, Key: []byte("s"), From: from, Cut: cut, Value: []byte(insert), ExpireAt: epoch + 100}
 	}
 	typed := splice(0, 1, "")
 	typed.Type = 1
 	for _, op := range []Op{splice(12, 0, "x"), splice(3, 9, "x"), splice(3, ^uint64(0), "x"), typed} {
-		if a := r.one(t, epoch, plain(0, op)); a.Results[0].Status != StatusConditionFailed {
+		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusConditionFailed {
 			t.Errorf("cut %d at %d: %s", op.Cut, op.From, show(a))
 		}
 	}
-	r.one(t, epoch, plain(0, splice(5, 1, ", "), splice(12, 0, "!")))
-	if a := r.one(t, epoch, plain(0, get("s"))); string(a.Results[0].Value) != "hello, world!" || a.Results[0].Expires != epoch+100 {
+	r.applyOne(t, epoch, plain(0, splice(5, 1, ", "), splice(12, 0, "!")))
+	if a := r.applyOne(t, epoch, plain(0, get("s"))); string(a.Results[0].Value) != "hello, world!" || a.Results[0].Expires != epoch+100 {
 		t.Errorf("now: %s", show(a))
 	}
-	if a := r.one(t, epoch+100, plain(0, splice(0, 0, "x"))); a.Results[0].Status != StatusConditionFailed {
+	if a := r.applyOne(t, epoch+100, plain(0, splice(0, 0, "x"))); a.Results[0].Status != StatusConditionFailed {
 		t.Errorf("an expired key: %s", show(a))
 	}
 }

@@ -14,9 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// releasedBytes are the hashes of everything that each section stores and answers, by feature
-// level. This test computes the same in the first release of each level.
-// Those of a new level may change until it is released.
+// releasedBytes holds, for each feature level and section, the hash of all stored bytes and answers. The first release
+// of each level computes the same hashes. The hashes of a level may change only until that level is released.
 var releasedBytes = map[uint32]map[string]string{
 	1: {
 		"writes":   "9eb51143b4175b151617ba4aff5e00e5",
@@ -98,7 +97,7 @@ func checkReleased(t *testing.T, level uint32, section func(*testing.T, *recordi
 	rec := &recording{level: level, hash: sha256.New(), random: rand.New(rand.NewPCG(1, 2)), time: epoch, seqs: make(map[sessionKey]uint64)}
 	section(t, rec)
 	if rec.answered < 30 || len(rec.refusals) == 0 {
-		t.Fatalf("only %d commands, %d kinds of refusals: the test looks at nothing", rec.answered, len(rec.refusals))
+		t.Fatalf("only %d commands, %d kinds of refusals: too few for the test to mean anything", rec.answered, len(rec.refusals))
 	}
 	if got := fmt.Sprintf("%x", rec.hash.Sum(nil)[:16]); got != released {
 		t.Errorf("the hash is %s, the first release has %s: replicas of both would differ", got, released)
@@ -116,22 +115,24 @@ type recording struct {
 	answered int
 	refusals map[string]bool
 
-	transacts bool        // records what only steps of transactions answer
-	numbers   []TxnNumber // of steps
+	// withTxnFields is true if the hash also covers the fields that only transaction steps set.
+	withTxnFields bool
+	// numbers holds the numbers of the transaction steps so far.
+	numbers []TxnNumber
 }
 
 // raise gives groups the recording's level.
 func (rec *recording) raise(t *testing.T, rigs ...*rig) {
 	for _, r := range rigs {
 		if rec.level > protocol.Level1 {
-			r.one(t, rec.time, &RaiseLevel{Level: rec.level})
+			r.applyOne(t, rec.time, &RaiseLevel{Level: rec.level})
 		}
 	}
 }
 
-// tell applies one command and records the answer.
-func (rec *recording) tell(t *testing.T, r *rig, c Command) *Answer {
-	a := r.one(t, rec.time, c)
+// apply applies one command and records the answer.
+func (rec *recording) apply(t *testing.T, r *rig, c Command) *Answer {
+	a := r.applyOne(t, rec.time, c)
 	rec.answer(a)
 	return a
 }
@@ -145,7 +146,7 @@ func (rec *recording) answer(a *Answer) {
 		rec.refusals[a.Message] = true
 	}
 	fmt.Fprintf(rec.hash, "%d %q %d %v %d %v\n", a.Refused, a.Message, a.MovedTo, a.Compared, a.Outcome, a.Replayed)
-	if rec.transacts {
+	if rec.withTxnFields {
 		fmt.Fprintf(rec.hash, "  %d %v %d\n", a.Verdict, a.Locked, a.Moment)
 	}
 	for _, res := range a.Results {
@@ -182,14 +183,17 @@ func (rec *recording) op() Op {
 	case OpGet:
 		o.NoValue = rec.pick(2) == 0
 	case OpPut:
-		o.Value, o.Expected = rec.value(), rec.value()
+		o.Value = rec.value()
+		o.Expected = rec.value()
 		o.Condition, o.Version = Condition(rec.pick(5)), uint64(rec.pick(9))
-		o.Previous, o.KeepTTL = rec.pick(2) == 0, rec.pick(4) == 0
+		o.Previous = rec.pick(2) == 0
+		o.KeepTTL = rec.pick(4) == 0
 		if !o.KeepTTL {
 			rec.expiry(&o)
 		}
 	case OpDelete:
-		o.Previous, o.Version = rec.pick(2) == 0, uint64(max(0, rec.pick(9)-4))
+		o.Previous = rec.pick(2) == 0
+		o.Version = uint64(max(0, rec.pick(9)-4))
 	case OpAppend:
 		o.Value = rec.value()
 	case OpIncr:
@@ -201,7 +205,9 @@ func (rec *recording) op() Op {
 		o.Key = nil
 		o.Span = Span{Start: []byte(pickOf(rec, "", "", "a", "b")), End: []byte(pickOf(rec, "", "", "b", "\xff")), Prefix: []byte(pickOf(rec, "", "a", "ab", "\xff"))}
 		if o.Kind == OpScan {
-			o.Span.Limit, o.Span.KeysOnly, o.Span.CountOnly = uint64(rec.pick(4)), rec.pick(2) == 0, rec.pick(4) == 0
+			o.Span.Limit = uint64(rec.pick(4))
+			o.Span.KeysOnly = rec.pick(2) == 0
+			o.Span.CountOnly = rec.pick(4) == 0
 		}
 	}
 	return o
@@ -223,7 +229,7 @@ func (rec *recording) ops() (ops []Op) {
 	return ops
 }
 
-// write is a random write of the shard, with or without a number, or a repeated one.
+// write returns a random write to the shard, with or without a number, or repeats an earlier write.
 func (rec *recording) write(shard shardmap.ShardID) *Write {
 	if len(rec.sent) > 0 && rec.pick(6) == 0 {
 		return rec.sent[rec.pick(len(rec.sent))]
@@ -245,7 +251,7 @@ func (rec *recording) write(shard shardmap.ShardID) *Write {
 	return w
 }
 
-// session is one of three sessions. They are replaced every 20 minutes.
+// session returns one of three sessions, which are replaced every 20 minutes.
 func (rec *recording) session() SessionID {
 	period := int64(20 * time.Minute / time.Millisecond)
 	return SessionID{Client: uint64(1 + rec.pick(3)), Birth: rec.time - (rec.time-epoch)%period}
@@ -265,9 +271,9 @@ func (rec *recording) next() {
 
 func recordWrites(t *testing.T, rec *recording) {
 	r := newRig(t)
-	rec.tell(t, r, plain(0, put("k", "v"))) // before the birth
-	rec.tell(t, r, &Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}})
-	rec.tell(t, r, &Birth{Generation: 2, Shards: []shardmap.ShardID{9}})
+	rec.apply(t, r, plain(0, put("k", "v"))) // The group has no shards yet.
+	rec.apply(t, r, &Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}})
+	rec.apply(t, r, &Birth{Generation: 2, Shards: []shardmap.ShardID{9}})
 	rec.raise(t, r)
 	for i := range 3000 {
 		rec.next()
@@ -298,16 +304,16 @@ func recordWrites(t *testing.T, rec *recording) {
 func recordSessions(t *testing.T, rec *recording) {
 	r := newRig(t)
 	r.machine.Limits = Limits{Sessions: 20, SessionYoung: time.Minute, AnswerBytes: 4000}
-	r.born(t, epoch, 2)
+	r.assignShards(t, epoch, 2)
 	rec.raise(t, r)
 	for i := range 400 {
 		rec.time += int64(rec.pick(10_000))
 		id := SessionID{Client: uint64(1 + i/3), Birth: rec.time - int64(rec.pick(20_000))}
 		shard := shardmap.ShardID(rec.pick(2))
-		rec.tell(t, r, numbered(shard, id, 1, 1, put("k", "v")))
-		rec.tell(t, r, numbered(shard, id, uint64(2+rec.pick(3)), 1, Op{Kind: OpPut, Key: rec.key(), Value: rec.value(), Previous: true}))
-		rec.tell(t, r, &Outcome{Shard: shard, ID: id, Seq: uint64(1 + rec.pick(5))})
-		rec.tell(t, r, numbered(shard, SessionID{Client: uint64(1 + rec.pick(1+i/3)), Birth: epoch}, 9, 1, incr("n", 1)))
+		rec.apply(t, r, numbered(shard, id, 1, 1, put("k", "v")))
+		rec.apply(t, r, numbered(shard, id, uint64(2+rec.pick(3)), 1, Op{Kind: OpPut, Key: rec.key(), Value: rec.value(), Previous: true}))
+		rec.apply(t, r, &Outcome{Shard: shard, ID: id, Seq: uint64(1 + rec.pick(5))})
+		rec.apply(t, r, numbered(shard, SessionID{Client: uint64(1 + rec.pick(1+i/3)), Birth: epoch}, 9, 1, incr("n", 1)))
 		if i%50 == 0 {
 			rec.stored(t, r)
 		}
@@ -315,12 +321,12 @@ func recordSessions(t *testing.T, rec *recording) {
 	rec.stored(t, r)
 }
 
-// recordRefusals covers refusals whose text is recorded or answered by all replicas.
+// recordRefusals covers the refusals whose text all replicas record or return.
 func recordRefusals(t *testing.T, rec *recording) {
 	r := newRig(t)
 	id := SessionID{Client: 1, Birth: epoch}
-	rec.tell(t, r, &Outcome{ID: id, Seq: 1})
-	r.born(t, epoch, 2)
+	rec.apply(t, r, &Outcome{ID: id, Seq: 1})
+	r.assignShards(t, epoch, 2)
 	rec.raise(t, r)
 	large := strings.Repeat("v", limits.ValueBytesMax)
 	seq := uint64(0)
@@ -329,7 +335,7 @@ func recordRefusals(t *testing.T, rec *recording) {
 		return numbered(0, id, seq, 1, ops...)
 	}
 	for _, key := range []string{"a", "b", "c"} {
-		rec.tell(t, r, next(put(key, large)))
+		rec.apply(t, r, next(put(key, large)))
 	}
 	var gets, appends, clears []Op
 	for range 20 {
@@ -350,13 +356,15 @@ func recordRefusals(t *testing.T, rec *recording) {
 		&Outcome{ID: id, Seq: 500}, numbered(0, id, 500, 1, put("k", "v")), &Outcome{ID: id, Seq: 500}, &Outcome{ID: id, Seq: 1},
 		&Outcome{ID: SessionID{Client: 2, Birth: epoch - 3_600_000}, Seq: 1}, plain(7, get("k")), plain(0, gets...),
 	}
-	for range 2 { // the second time, recorded answers are repeated
+	// The second round replays the recorded answers.
+	for range 2 {
 		for _, c := range commands {
-			rec.tell(t, r, c)
+			rec.apply(t, r, c)
 		}
 	}
-	seq = 1000             // lower numbers were acknowledged
-	var together []Command // together more than one entry may read
+	seq = 1000 // Lower numbers are already acknowledged.
+	// Together, these commands read more than one entry may.
+	var together []Command
 	for range 20 {
 		together = append(together, next(get("a")), &Outcome{ID: id, Seq: 1})
 	}
@@ -370,13 +378,13 @@ func recordRefusals(t *testing.T, rec *recording) {
 // repeated or refused, and late entries arrive.
 func recordMoves(t *testing.T, rec *recording) {
 	owner, other := newRig(t), newRig(t)
-	owner.born(t, epoch, 2)
-	other.one(t, epoch, &Birth{Generation: 1})
+	owner.assignShards(t, epoch, 2)
+	other.applyOne(t, epoch, &Birth{Generation: 1})
 	rec.raise(t, owner, other)
 	id, generation := MigrationID(0), uint64(1)
 	write := func(r *rig) {
 		rec.next()
-		rec.tell(t, r, rec.write(movedShard))
+		rec.apply(t, r, rec.write(movedShard))
 	}
 	late := func(x *migration) {
 		for _, r := range []*rig{x.from, x.to} {
@@ -408,15 +416,18 @@ func recordMoves(t *testing.T, rec *recording) {
 		late(x)
 		rec.stored(t, owner, other)
 		switch id % 4 {
-		case 0: // the move is cancelled
+		case 0:
+			// Cancel the move.
 			x.must(other, t, MoveCancelImport, nil)
 			x.must(owner, t, MoveCancelExport, nil)
 			x.must(other, t, MoveDropImport, nil)
 			continue
-		case 1: // the copy begins again
+		case 1:
+			// Restart the copy.
 			x.Attempt++
 			x.must(other, t, MoveBeginImport, nil)
-		case 2: // the target refuses the shard
+		case 2:
+			// The target refuses the shard.
 			x.must(owner, t, MoveHandOff, nil)
 			x.must(other, t, MoveRefuse, nil)
 			x.must(owner, t, MoveTakeBack, nil)
@@ -447,7 +458,7 @@ func recordMoves(t *testing.T, rec *recording) {
 func recordSettled(t *testing.T, rec *recording) {
 	for at := range 6 {
 		for _, c := range []MoveEntry{{Peer: rigGroup, Generation: 5}, {Peer: otherGroup, Generation: 5}, {Peer: rigGroup, Generation: 1}, {Peer: rigGroup, Generation: 7, Done: true}} {
-			x := aMove(t, epoch, plain(movedShard, put("k", "v")), numbered(movedShard, SessionID{Client: 1, Birth: epoch}, 1, 1, incr("n", 1)))
+			x := startMove(t, epoch, plain(movedShard, put("k", "v")), numbered(movedShard, SessionID{Client: 1, Birth: epoch}, 1, 1, incr("n", 1)))
 			rec.raise(t, x.from, x.to)
 			if at > 0 {
 				x.pull(t, 1000)
@@ -464,22 +475,25 @@ func recordSettled(t *testing.T, rec *recording) {
 			if at > 4 {
 				x.must(x.to, t, MoveDone, nil)
 			}
-			c.Kind, c.Shard, c.ID = MoveSettle, movedShard, 50
+			c.Kind = MoveSettle
+			c.Shard = movedShard
+			c.ID = 50
 			for _, r := range []*rig{x.from, x.to} {
-				rec.tell(t, r, &c)
-				rec.tell(t, r, plain(movedShard, incr("n", 1)))
+				rec.apply(t, r, &c)
+				rec.apply(t, r, plain(movedShard, incr("n", 1)))
 				rec.stored(t, r)
 			}
 		}
 	}
 }
 
-// recordClocks sets the clocks of a group while it is written, and ends sessions.
+// recordClocks changes a group's clock while clients write, and ends sessions.
 func recordClocks(t *testing.T, rec *recording) {
 	r := newRig(t)
-	r.born(t, epoch, 2)
+	r.assignShards(t, epoch, 2)
 	for i := range 2000 {
-		if i == 100 { // some keys and sessions are those of level 1
+		// Raise the level late, so that some keys and sessions date from level 1.
+		if i == 100 {
 			rec.raise(t, r)
 		}
 		rec.next()
@@ -488,11 +502,11 @@ func recordClocks(t *testing.T, rec *recording) {
 		case 0:
 			rec.time += int64(rec.pick(200)-100) * 60_000
 		case 1:
-			rec.tell(t, r, &EndSessions{Over: rec.time + int64(rec.pick(100)-50)*60_000})
+			rec.apply(t, r, &EndSessions{Over: rec.time + int64(rec.pick(100)-50)*60_000})
 		case 2:
-			rec.tell(t, r, numbered(shard, SessionID{Client: uint64(i), Birth: rec.time + int64(rec.pick(60)-30)*3_600_000}, 1, 1, incr("n", 1)))
+			rec.apply(t, r, numbered(shard, SessionID{Client: uint64(i), Birth: rec.time + int64(rec.pick(60)-30)*3_600_000}, 1, 1, incr("n", 1)))
 		default:
-			rec.tell(t, r, rec.write(shard))
+			rec.apply(t, r, rec.write(shard))
 		}
 		if i%100 == 0 {
 			rec.stored(t, r)
@@ -506,9 +520,9 @@ func recordClocks(t *testing.T, rec *recording) {
 // writes.
 func recordTxns(t *testing.T, rec *recording) {
 	r := newRig(t)
-	r.born(t, epoch, 2)
+	r.assignShards(t, epoch, 2)
 	rec.raise(t, r)
-	rec.transacts = true
+	rec.withTxnFields = true
 	number := func() TxnNumber {
 		if len(rec.numbers) == 0 {
 			return TxnNumber{ID: rec.session(), Seq: 1}
@@ -519,7 +533,7 @@ func recordTxns(t *testing.T, rec *recording) {
 	for i := range 3000 {
 		rec.next()
 		if rec.pick(3) == 0 {
-			rec.tell(t, r, rec.write(shardmap.ShardID(rec.pick(2))))
+			rec.apply(t, r, rec.write(shardmap.ShardID(rec.pick(2))))
 			continue
 		}
 		var c Command
@@ -546,7 +560,7 @@ func recordTxns(t *testing.T, rec *recording) {
 			rec.numbers = append(rec.numbers, TxnNumber{Shard: lead, ID: n.ID, Seq: n.Seq})
 		}
 		steps = append(steps, c)
-		rec.tell(t, r, c)
+		rec.apply(t, r, c)
 		if i%100 == 0 {
 			rec.stored(t, r)
 			r.restart(t)
@@ -555,7 +569,7 @@ func recordTxns(t *testing.T, rec *recording) {
 	rec.stored(t, r)
 }
 
-// parts are those of a transaction in one or two shards.
+// parts returns the parts of a random transaction on one or two shards.
 func (rec *recording) parts() (parts []TxnPart) {
 	shards := [][]shardmap.ShardID{{0}, {1}, {0, 1}}[rec.pick(3)]
 	for _, shard := range shards {
@@ -573,7 +587,8 @@ func (rec *recording) parts() (parts []TxnPart) {
 	return parts
 }
 
-// TestDigestTextAsReleased: the answer to Activate has digests as the first release prints them.
+// TestDigestTextAsReleased checks that digests are formatted as in the first release, because they appear in the answer
+// to Activate.
 func TestDigestTextAsReleased(t *testing.T) {
 	type sum struct{ high, low, count, bytes uint64 }
 	released := struct{ keys, answers sum }{sum{1, 2, 3, 4}, sum{5, 6, 7, 8}}

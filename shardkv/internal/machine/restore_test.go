@@ -10,29 +10,29 @@ import (
 func TestALoadChangesNoKeyOfAnOpenGroup(t *testing.T) {
 	for level, code := range map[uint32]Code{protocol.Level4: CodeOK, protocol.Level5: CodeInvalid} {
 		r := newRig(t)
-		r.born(t, epoch, 1)
-		r.one(t, epoch, &RaiseLevel{Level: level})
+		r.assignShards(t, epoch, 1)
+		r.applyOne(t, epoch, &RaiseLevel{Level: level})
 		load := func(op Op) *Load { return &Load{Write: *plain(0, op)} }
 		page := string(keyname.Page([]byte("k"), 1, 0))
 		for range 2 {
-			r.answers(t, load(put(page, "v")), CodeOK, "")
-			r.answers(t, load(put("k", "v")), CodeOK, "")
+			r.wantAnswer(t, load(put(page, "v")), CodeOK, "")
+			r.wantAnswer(t, load(put("k", "v")), CodeOK, "")
 		}
 		expiring := put("k", "v")
 		expiring.ExpireAt = epoch + 1000
 		for _, op := range []Op{put(page, "w"), put(string(keyname.Page([]byte("k"), 1, 1)), "v"), put("k", "w"), expiring} {
-			r.answers(t, load(op), code, "")
+			r.wantAnswer(t, load(op), code, "")
 		}
 	}
 }
 
 func TestARemadeShardPassesTheVersionsOfARestore(t *testing.T) {
 	restored, remade := newRig(t), newRig(t)
-	restored.born(t, epoch, 1)
+	restored.assignShards(t, epoch, 1)
 	restored.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{For: "b"}, &Load{For: "b", After: 1}))
-	remade.born(t, epoch, 0)
-	remade.one(t, epoch, &RaiseLevel{Level: protocol.Level5})
-	if before, after := restored.machine.shards[0].Writes, remade.settles(t, rigGroup, 1, true).Writes; after <= before {
+	remade.assignShards(t, epoch, 0)
+	remade.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level5})
+	if before, after := restored.machine.shards[0].Writes, remade.settle(t, rigGroup, 1, true).Writes; after <= before {
 		t.Errorf("versions go back from %d to %d", before, after)
 	}
 }

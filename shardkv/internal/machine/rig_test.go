@@ -15,20 +15,28 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// rig is a replica's state machine over a store.
+// rig runs one replica's state machine on a store.
 type rig struct {
-	store   *statestore.Store
-	model   *statestore.Model // nil if the store is Pebble
+	store *statestore.Store
+	// model is nil if the store is Pebble.
+	model   *statestore.Model
 	replica *statestore.Replica
 	machine *Machine
 	index   raft.Index
-	results []any             // scratch memory
-	terms   raft.Term         // after the first one
-	floor   raft.ReplicaID    // of the group's membership
-	unheard bool              // no proposal waits for the answers
-	changes int               // of the store, by the last batch
-	scan    func(*DigestScan) // runs scans; nil to run them at once
-	sweeps  []string          // keys that commits have named
+	// results is a buffer that applyOnly reuses.
+	results []any
+	// termChanges is how often the term has changed. Entries have the term 1+terms.
+	termChanges raft.Term
+	// floor is the Floor of the group's membership.
+	floor raft.ReplicaID
+	// noWaiters is true if no proposal waits for the answers.
+	noWaiters bool
+	// changes is the number of changes that the last batch made to the store.
+	changes int
+	// scan runs digest scans. If it is nil, they run at once.
+	scan func(*DigestScan)
+	// sweeps holds the keys for which the machine has requested a sweep.
+	sweeps []string
 }
 
 const (
@@ -49,7 +57,7 @@ func newRig(t fataler) *rig {
 	return r
 }
 
-// newPebbleRig is a rig over a Pebble store in memory.
+// newPebbleRig returns a rig on an in-memory Pebble store.
 func newPebbleRig(t testing.TB) *rig {
 	store, err := statestore.Open(statestore.Options{
 		Dir:     "state",
@@ -72,7 +80,7 @@ func (r *rig) open(t fataler) {
 	r.restart(t)
 }
 
-// restart replaces the state machine by a new one, which has to rebuild its memory.
+// restart replaces the state machine with a new one, which rebuilds its in-memory state from the store.
 func (r *rig) restart(t fataler) {
 	t.Helper()
 	r.machine = New(rigGroup)
@@ -80,11 +88,11 @@ func (r *rig) restart(t fataler) {
 	if err != nil {
 		t.Fatalf("restored: %v", err)
 	}
-	r.hears(t, n)
+	r.handleUpdate(t, n)
 }
 
-// hears does what a commit asks for.
-func (r *rig) hears(t fataler, n Update) {
+// handleUpdate handles the sweeps and scans that an Update requests.
+func (r *rig) handleUpdate(t fataler, n Update) {
 	for _, key := range n.Sweeps {
 		r.sweeps = append(r.sweeps, string(key))
 	}
@@ -110,12 +118,13 @@ func (r *rig) crash(t fataler, n int) {
 	}
 }
 
-// digests are those of the shards that tests use.
+// digests returns the digests of the shards that tests use.
 func (r *rig) digests(t fataler) (all [10]ShardDigest) {
 	t.Helper()
 	for shard := range all {
 		var err error
-		if all[shard], err = Digest(r.replica, shardmap.ShardID(shard)); err != nil {
+		all[shard], err = Digest(r.replica, shardmap.ShardID(shard))
+		if err != nil {
 			t.Fatalf("digest of shard %d: %v", shard, err)
 		}
 	}
@@ -147,7 +156,7 @@ func (r *rig) apply(t fataler, entries ...entry) (answers []*Answer) {
 	return answers
 }
 
-// applyOnly is apply without converting the results. They are valid until the next call.
+// applyOnly is like apply, but does not convert the results. They are valid until the next call.
 func (r *rig) applyOnly(t fataler, entries []entry) []any {
 	b := r.replica.NewBatch()
 	n := 0
@@ -159,7 +168,7 @@ func (r *rig) applyOnly(t fataler, entries []entry) []any {
 	rest := r.results
 	for _, e := range entries {
 		r.index++
-		err := r.machine.Apply(b, Entry{Index: r.index, Term: 1 + r.terms, Stamp: e.stamp, Floor: r.floor, Commands: e.commands, Waited: !r.unheard}, rest[:len(e.commands)])
+		err := r.machine.Apply(b, Entry{Index: r.index, Term: 1 + r.termChanges, Stamp: e.stamp, Floor: r.floor, Commands: e.commands, Waited: !r.noWaiters}, rest[:len(e.commands)])
 		if err != nil {
 			t.Fatalf("entry %d: %v", r.index, err)
 		}
@@ -171,30 +180,30 @@ func (r *rig) applyOnly(t fataler, entries []entry) []any {
 	if err := b.Commit(); err != nil {
 		t.Fatalf("commit through %d: %v", r.index, err)
 	}
-	r.hears(t, r.machine.Committed(r.index))
+	r.handleUpdate(t, r.machine.Committed(r.index))
 	return r.results
 }
 
-// one applies a single command.
-func (r *rig) one(t fataler, stamp int64, c Command) *Answer {
+// applyOne applies a single command.
+func (r *rig) applyOne(t fataler, stamp int64, c Command) *Answer {
 	t.Helper()
 	return r.apply(t, newEntry(stamp, c))[0]
 }
 
-// born gives the group shards 0 to n-1.
-func (r *rig) born(t fataler, stamp int64, n int) {
+// assignShards gives the group shards 0 to n-1.
+func (r *rig) assignShards(t fataler, stamp int64, n int) {
 	t.Helper()
 	c := &Birth{Generation: 1}
 	for shard := range n {
 		c.Shards = append(c.Shards, shardmap.ShardID(shard))
 	}
-	if a := r.one(t, stamp, c); a.Refused != CodeOK {
+	if a := r.applyOne(t, stamp, c); a.Refused != CodeOK {
 		t.Fatalf("birth was refused: %v %s", a.Refused, a.Message)
 	}
 }
 
-// contents is a hash of everything that the replica stores except its applied index. keys lists
-// it for messages.
+// contents returns a hash of everything that the replica stores, except its applied index. keys lists the records for
+// failure messages.
 func (r *rig) contents(t fataler) (sum string, keys []string) {
 	t.Helper()
 	hash := sha256.New()
@@ -239,7 +248,7 @@ func (r *rig) copyTo(t fataler, to *rig) {
 	to.restart(t)
 }
 
-// Short forms of operations and commands.
+// The functions below build operations and commands.
 
 func get(key string) Op                 { return Op{Kind: OpGet, Key: []byte(key)} }
 func put(key, value string) Op          { return Op{Kind: OpPut, Key: []byte(key), Value: []byte(value)} }
@@ -251,10 +260,10 @@ func appendTo(key, value string) Op {
 	return Op{Kind: OpAppend, Key: []byte(key), Value: []byte(value)}
 }
 
-// plain is a write without a number.
+// plain returns a write without a session number.
 func plain(shard shardmap.ShardID, ops ...Op) *Write { return &Write{Shard: shard, Ops: ops} }
 
-// numbered is a write with a number.
+// numbered returns a write with a session number.
 func numbered(shard shardmap.ShardID, id SessionID, seq, lowest uint64, ops ...Op) *Write {
 	return &Write{Shard: shard, Session: Session{ID: id, Seq: seq, Lowest: lowest}, Ops: ops}
 }

@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestWhatASpanMeets compares meets with trying keys one by one.
+// TestWhatASpanMeets compares Selection.overlaps with checking keys one by one.
 func TestWhatASpanMeets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := []string{"a", "aa", "ab", "ab\x00", "abc", "ac", "b", "\xff", "\xff\xff"}
@@ -18,7 +18,7 @@ func TestWhatASpanMeets(t *testing.T) {
 		}
 		for _, key := range keys {
 			if w.has([]byte(key)) && s.has(key) && !w.overlaps(&s) {
-				t.Fatalf("%q is watched by %+v and in %+v, which do not meet", key, w, s)
+				t.Fatalf("%q is watched by %+v and in %+v, but overlaps returns false", key, w, s)
 			}
 		}
 		if len(w.Key) > 0 && w.overlaps(&s) && !s.has(string(w.Key)) {

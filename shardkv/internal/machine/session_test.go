@@ -13,7 +13,7 @@ var alice = SessionID{Client: 0xa11ce, Birth: epoch}
 func wantCode(t fataler, a *Answer, code Code) {
 	t.Helper()
 	if a.Refused != code {
-		t.Fatalf("answered %v %q, want %v", a.Refused, a.Message, code)
+		t.Fatalf("got %v %q, want %v", a.Refused, a.Message, code)
 	}
 }
 
@@ -21,35 +21,36 @@ func wantNumber(t *testing.T, a *Answer, number int64, replayed bool) {
 	t.Helper()
 	wantCode(t, a, CodeOK)
 	if len(a.Results) != 1 || a.Results[0].Number != number || a.Replayed != replayed {
-		t.Fatalf("answered %s, want number %d, replayed %v", show(a), number, replayed)
+		t.Fatalf("got %s, want number %d, replayed %v", show(a), number, replayed)
 	}
 }
 
 func TestARetryIsAnsweredNotApplied(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	first := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, r.one(t, epoch, first), 5, false)
-	wantNumber(t, r.one(t, epoch, first), 5, true)
+	wantNumber(t, r.applyOne(t, epoch, first), 5, false)
+	wantNumber(t, r.applyOne(t, epoch, first), 5, true)
 	r.restart(t)
-	wantNumber(t, r.one(t, epoch+1, first), 5, true)
+	wantNumber(t, r.applyOne(t, epoch+1, first), 5, true)
 
-	wantNumber(t, r.one(t, epoch, numbered(0, alice, 2, 2, incr("n", 1))), 6, false)
-	wantCode(t, r.one(t, epoch, first), CodeInvalid) // acknowledged, so its answer is gone
+	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, incr("n", 1))), 6, false)
+	// The first write is now acknowledged, so its answer is gone.
+	wantCode(t, r.applyOne(t, epoch, first), CodeInvalid)
 	r.restart(t)
-	wantCode(t, r.one(t, epoch, first), CodeInvalid)
-	wantNumber(t, r.one(t, epoch, plain(0, incr("n", 0))), 6, false)
+	wantCode(t, r.applyOne(t, epoch, first), CodeInvalid)
+	wantNumber(t, r.applyOne(t, epoch, plain(0, incr("n", 0))), 6, false)
 }
 
 // TestALargeAnswerIsKept checks that a large answer is repeated in full.
 func TestALargeAnswerIsKept(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	large := strings.Repeat("v", 1<<20)
-	r.one(t, epoch, plain(0, put("k", large)))
+	r.applyOne(t, epoch, plain(0, put("k", large)))
 	swap := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("new"), Previous: true})
 	for i := range 3 {
-		a := r.one(t, epoch, swap)
+		a := r.applyOne(t, epoch, swap)
 		wantCode(t, a, CodeOK)
 		if string(a.Results[0].Value) != large || a.Replayed != (i > 0) {
 			t.Fatalf("attempt %d: %d bytes, replayed %v", i, len(a.Results[0].Value), a.Replayed)
@@ -60,73 +61,74 @@ func TestALargeAnswerIsKept(t *testing.T) {
 
 func TestAnEndedSessionNeverWrites(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	w := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.one(t, epoch, w), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, w), 1, false)
 	end := epoch + sessionLife.Milliseconds()
-	wantNumber(t, r.one(t, end-1, w), 1, true)
-	wantCode(t, r.one(t, end, w), CodeSessionExpired)
+	wantNumber(t, r.applyOne(t, end-1, w), 1, true)
+	wantCode(t, r.applyOne(t, end, w), CodeSessionExpired)
 	if s := r.machine.shards[0].sessions; len(s.byID) != 0 || len(s.ends) != 0 || r.machine.kept != (tally{}) {
 		t.Fatalf("%d sessions are still kept, in all %+v", len(s.byID), r.machine.kept)
 	}
-	for stamp := end; stamp < end+3; stamp++ { // deleted, and refused ever after, even if the clock goes back
-		wantCode(t, r.one(t, stamp-1000, w), CodeSessionExpired)
-		wantCode(t, r.one(t, stamp, numbered(0, alice, 2, 1, incr("n", 1))), CodeSessionExpired)
+	// The session stays refused, even if the clock goes back.
+	for stamp := end; stamp < end+3; stamp++ {
+		wantCode(t, r.applyOne(t, stamp-1000, w), CodeSessionExpired)
+		wantCode(t, r.applyOne(t, stamp, numbered(0, alice, 2, 1, incr("n", 1))), CodeSessionExpired)
 		r.restart(t)
 	}
-	if a := r.one(t, end, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeExpired {
+	if a := r.applyOne(t, end, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeExpired {
 		t.Fatalf("outcome %v", a.Outcome)
 	}
-	wantNumber(t, r.one(t, end, plain(0, incr("n", 0))), 1, false)
+	wantNumber(t, r.applyOne(t, end, plain(0, incr("n", 0))), 1, false)
 }
 
 func TestASessionFromTheFutureIsRefused(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	soon, later := alice, alice
 	soon.Birth, later.Birth = epoch+birthAhead.Milliseconds(), epoch+birthAhead.Milliseconds()+1
-	wantCode(t, r.one(t, epoch, numbered(0, soon, 1, 1, incr("n", 1))), CodeOK)
-	wantCode(t, r.one(t, epoch, numbered(0, later, 1, 1, incr("n", 1))), CodeSessionExpired)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, soon, 1, 1, incr("n", 1))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, later, 1, 1, incr("n", 1))), CodeSessionExpired)
 }
 
 func TestOutcomeClosesTheNumber(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	for range 2 {
-		if a := r.one(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 1}); a.Outcome != OutcomeNotApplied {
+		if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 1}); a.Outcome != OutcomeNotApplied {
 			t.Fatalf("outcome %v", a.Outcome)
 		}
-		wantCode(t, r.one(t, epoch, numbered(0, alice, 1, 1, incr("n", 1))), CodeInvalid)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, incr("n", 1))), CodeInvalid)
 		r.restart(t)
 	}
-	wantNumber(t, r.one(t, epoch, numbered(0, alice, 2, 1, incr("n", 1))), 1, false)
-	a := r.one(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2})
+	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, incr("n", 1))), 1, false)
+	a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2})
 	if a.Outcome != OutcomeApplied || a.Results[0].Number != 1 {
 		t.Fatalf("outcome %s", show(a))
 	}
 }
 
-// TestARefusalThatDependsOnTheStateIsRecorded checks that a retry cannot succeed after the
-// client got the answer that the write was refused.
+// TestARefusalThatDependsOnTheStateIsRecorded checks that a retry cannot succeed after the client has been told that
+// the write was refused.
 func TestARefusalThatDependsOnTheStateIsRecorded(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 
 	unmet := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), Condition: putIfPresent})
-	first := r.one(t, epoch, unmet)
-	r.one(t, epoch, plain(0, put("k", "there")))
-	if again := r.one(t, epoch, unmet); again.Results[0].Status != StatusConditionFailed || first.Results[0].Status != StatusConditionFailed {
+	first := r.applyOne(t, epoch, unmet)
+	r.applyOne(t, epoch, plain(0, put("k", "there")))
+	if again := r.applyOne(t, epoch, unmet); again.Results[0].Status != StatusConditionFailed || first.Results[0].Status != StatusConditionFailed {
 		t.Fatalf("first %s, then %s", show(first), show(again))
 	}
 
 	fillLarge(t, r, 9)
 	tooMuch := numbered(0, alice, 2, 1, append([]Op{put("mark", "x")}, getLarge(9)...)...)
-	wantCode(t, r.one(t, epoch, tooMuch), CodeInvalid)
-	r.one(t, epoch, plain(0, Op{Kind: OpClear}))
-	wantCode(t, r.one(t, epoch, tooMuch), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
+	r.applyOne(t, epoch, plain(0, Op{Kind: OpClear}))
+	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
 	r.restart(t)
-	wantCode(t, r.one(t, epoch, tooMuch), CodeInvalid)
-	if a := r.one(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeNotApplied {
+	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
+	if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeNotApplied {
 		t.Fatalf("outcome %s", show(a))
 	}
 }
@@ -136,7 +138,7 @@ func fillLarge(t *testing.T, r *rig, n int) {
 	t.Helper()
 	value := strings.Repeat("x", limits.ValueBytesMax)
 	for i := range n {
-		wantCode(t, r.one(t, epoch, plain(0, put(fmt.Sprint("large", i), value))), CodeOK)
+		wantCode(t, r.applyOne(t, epoch, plain(0, put(fmt.Sprint("large", i), value))), CodeOK)
 	}
 }
 
@@ -156,7 +158,7 @@ func getLarge(n int) (ops []Op) {
 
 func TestNothingHappensPastTheBounds(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	fillLarge(t, r, 9)
 	appends := []Op{put("mark", "x")}
 	for range 40 {
@@ -172,7 +174,7 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before, _ := Digest(r.replica, 0)
-			a := r.one(t, epoch, plain(0, ops...))
+			a := r.applyOne(t, epoch, plain(0, ops...))
 			wantCode(t, a, CodeInvalid)
 			if after, _ := Digest(r.replica, 0); after != before {
 				t.Fatalf("the shard was %+v and is %+v", before, after)
@@ -180,16 +182,16 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 		})
 	}
 	within := append([]Op{put("mark", "x")}, getLarge(2)...)
-	if a := r.one(t, epoch, plain(0, within...)); a.Refused != CodeOK || len(a.Results) != 3 {
+	if a := r.applyOne(t, epoch, plain(0, within...)); a.Refused != CodeOK || len(a.Results) != 3 {
 		t.Fatalf("2 values of 4 MiB were refused: %v %s", a.Refused, a.Message)
 	}
 }
 
-// TestAFullTableSaysBusy checks that no answer is forgotten to make room. The client makes room
+// TestAFullTableSaysBusy checks that a full session refuses writes instead of dropping an answer. The client makes room
 // by acknowledging answers.
 func TestAFullTableSaysBusy(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	e := entry{stamp: epoch}
 	for seq := range uint64(sessionAnswersMax) {
 		e.commands = append(e.commands, EncodeCommand(numbered(0, alice, seq+1, 1, put("k", ""))))
@@ -198,79 +200,79 @@ func TestAFullTableSaysBusy(t *testing.T) {
 		wantCode(t, a, CodeOK)
 	}
 	next := uint64(sessionAnswersMax + 1)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
-	wantCode(t, r.one(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: next}), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: next}), CodeBusy)
 	r.restart(t)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
 	for seq := range uint64(sessionAnswersMax) {
 		if seq%1000 == 0 {
-			if a := r.one(t, epoch, numbered(0, alice, seq+1, 1, put("k", ""))); !a.Replayed {
+			if a := r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, put("k", ""))); !a.Replayed {
 				t.Fatalf("write %d was forgotten: %s", seq+1, show(a))
 			}
 		}
 	}
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next, 2, put("k", ""))), CodeOK)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next+1, 2, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 2, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next+1, 2, put("k", ""))), CodeBusy)
 	bob := SessionID{Client: 0xb0b, Birth: epoch}
-	wantCode(t, r.one(t, epoch, numbered(0, bob, 1, 1, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, bob, 1, 1, put("k", ""))), CodeOK)
 }
 
-// TestTheLowestNumberFindsRoom checks this for a session that is full of answers to later
-// writes. Those are dropped only after the lowest one is answered.
+// TestTheLowestNumberFindsRoom checks that a session that is full of answers to later writes still accepts its lowest
+// number. The client cannot acknowledge the later answers before it has that one.
 func TestTheLowestNumberFindsRoom(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	e := entry{stamp: epoch}
 	for i := range uint64(sessionAnswersMax) {
 		e.commands = append(e.commands, EncodeCommand(numbered(0, alice, i+2, 1, put("k", ""))))
 	}
 	r.apply(t, e)
 	next := uint64(sessionAnswersMax + 2)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 1, 1, put("k", ""))), CodeOK)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next, next, put("k", ""))), CodeOK)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, next+1, next, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, next, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next+1, next, put("k", ""))), CodeOK)
 }
 
-// TestAcknowledgedByAQuestion checks that a client without further writes can acknowledge
-// answers by asking for an unused number. The acknowledged writes stay refused.
+// TestAcknowledgedByAQuestion checks that a client with nothing more to write can acknowledge answers by asking for the
+// outcome of an unused number. Retries of the acknowledged writes are still refused.
 func TestAcknowledgedByAQuestion(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	large := put("k", strings.Repeat("x", 100_000))
 	large.Previous = true
 	for seq := range uint64(3) {
-		wantCode(t, r.one(t, epoch, numbered(0, alice, seq+1, 1, large)), CodeOK)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, large)), CodeOK)
 	}
 	if r.machine.kept.bytes < 200_000 {
 		t.Fatalf("the answers take %d bytes", r.machine.kept.bytes)
 	}
-	if a := r.one(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 4, Lowest: 4}); a.Outcome != OutcomeNotApplied {
-		t.Errorf("answered %s", show(a))
+	if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 4, Lowest: 4}); a.Outcome != OutcomeNotApplied {
+		t.Errorf("got %s", show(a))
 	}
 	for range 2 {
 		if r.machine.kept.bytes > 1000 || r.machine.kept.answers != 1 {
 			t.Errorf("%d answers take %d bytes", r.machine.kept.answers, r.machine.kept.bytes)
 		}
-		wantCode(t, r.one(t, epoch, numbered(0, alice, 3, 1, large)), CodeInvalid)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 3, 1, large)), CodeInvalid)
 		r.restart(t)
 	}
 }
 
-// TestARefusalOverALargeValue checks that the value is not recorded. A retry gets the value
-// that is stored by then, if the condition is still refused. The retry never writes.
+// TestARefusalOverALargeValue checks that a failed condition does not record the key's large value. A retry returns the
+// current value if the condition still fails, and never writes.
 func TestARefusalOverALargeValue(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	first, second := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
-	r.one(t, epoch, plain(0, put("k", first)))
+	r.applyOne(t, epoch, plain(0, put("k", first)))
 	swap := put("k", "new")
 	swap.Condition, swap.Expected = putIfValue, []byte("expected")
 	refused := func(value string, replayed bool) {
 		t.Helper()
-		a := r.one(t, epoch, numbered(0, alice, 1, 1, swap))
+		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap))
 		if a.Refused != CodeOK || a.Replayed != replayed || a.Results[0].Status != StatusConditionFailed || string(a.Results[0].Value) != value {
-			t.Fatalf("answered %.200s", show(a))
+			t.Fatalf("got %.200s", show(a))
 		}
 	}
 	refused(first, false)
@@ -278,30 +280,30 @@ func TestARefusalOverALargeValue(t *testing.T) {
 		t.Errorf("the answer takes %d bytes", r.machine.kept.bytes)
 	}
 	refused(first, true)
-	r.one(t, epoch, plain(0, put("k", second)))
+	r.applyOne(t, epoch, plain(0, put("k", second)))
 	refused(second, true)
 	r.restart(t)
 	refused(second, true)
-	r.one(t, epoch, plain(0, put("k", "expected")))
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 1, 1, swap)), CodeSessionExpired)
-	if a := r.one(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "expected" {
+	r.applyOne(t, epoch, plain(0, put("k", "expected")))
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap)), CodeSessionExpired)
+	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "expected" {
 		t.Errorf("a refused write has written %q", a.Results[0].Value)
 	}
 }
 
-// TestATransactionIsToldWhatItSaw checks that a repeated answer has the values from before the
-// transaction's own writes, however large they are.
+// TestATransactionIsToldWhatItSaw checks that a replayed answer has the values from before the transaction's own
+// writes, however large they are.
 func TestATransactionIsToldWhatItSaw(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	before, after := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
-	r.one(t, epoch, plain(0, put("k", before)))
+	r.applyOne(t, epoch, plain(0, put("k", before)))
 	swap := put("k", "new")
 	swap.Condition, swap.Expected = putIfValue, []byte("expected")
 	for _, replayed := range []bool{false, true} {
-		a := r.one(t, epoch, numbered(0, alice, 1, 1, swap, put("k", after)))
+		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap, put("k", after)))
 		if a.Replayed != replayed || len(a.Results) != 2 || string(a.Results[0].Value) != before {
-			t.Fatalf("answered %.200s", show(a))
+			t.Fatalf("got %.200s", show(a))
 		}
 	}
 }
@@ -309,10 +311,10 @@ func TestATransactionIsToldWhatItSaw(t *testing.T) {
 // TestARetryAfterASnapshotIsAnswered checks that a snapshot includes recorded answers.
 func TestARetryAfterASnapshotIsAnswered(t *testing.T) {
 	from, to := newRig(t), newRig(t)
-	from.born(t, epoch, 1)
+	from.assignShards(t, epoch, 1)
 	write := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, from.one(t, epoch, write), 5, false)
+	wantNumber(t, from.applyOne(t, epoch, write), 5, false)
 	from.copyTo(t, to)
-	wantNumber(t, to.one(t, epoch, write), 5, true)
-	wantNumber(t, to.one(t, epoch, plain(0, incr("n", 0))), 5, false)
+	wantNumber(t, to.applyOne(t, epoch, write), 5, true)
+	wantNumber(t, to.applyOne(t, epoch, plain(0, incr("n", 0))), 5, false)
 }

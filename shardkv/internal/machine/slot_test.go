@@ -62,17 +62,17 @@ func (r *rig) slots(t *testing.T) string {
 	return strings.Join(all, " ")
 }
 
-// TestAnswersTakeTheLowestFreeSlot also checks that a small leftover stays until it is
-// overwritten, and that a large one is deleted.
+// TestAnswersTakeTheLowestFreeSlot checks how answers reuse slots. A small leftover stays until it is overwritten, and
+// a large one is deleted.
 func TestAnswersTakeTheLowestFreeSlot(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
 	step := func(want string, seq, lowest uint64, key string) {
 		t.Helper()
-		wantCode(t, r.one(t, epoch, numbered(0, alice, seq, lowest, get(key))), CodeOK)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq, lowest, get(key))), CodeOK)
 		if got := r.slots(t); got != want {
-			t.Fatalf("after write %d the slots hold %q, not %q", seq, got, want)
+			t.Fatalf("after write %d the slots hold %q, want %q", seq, got, want)
 		}
 		r.restart(t)
 	}
@@ -81,18 +81,20 @@ func TestAnswersTakeTheLowestFreeSlot(t *testing.T) {
 	step("0:2 1:4", 4, 2, "large")
 	step("0:2 1:4 2:3", 3, 2, "k")
 	step("0:2 1:4 2:3 3:5", 5, 2, "large")
-	step("0:6 1:4 2:3x 3:5", 6, 4, "k") // 2 and 3 are acknowledged, and 6 takes a slot of theirs
+	// Writes 2 and 3 are acknowledged, and 6 takes one of their slots.
+	step("0:6 1:4 2:3x 3:5", 6, 4, "k")
 	step("0:6 1:4 2:7 3:5", 7, 4, "k")
-	step("0:6 1:8 2:7", 8, 6, "k") // 4 and 5 are acknowledged: one is overwritten, the other deleted
+	// Writes 4 and 5 are acknowledged. One is overwritten, and the other deleted.
+	step("0:6 1:8 2:7", 8, 6, "k")
 	step("0:9 1:8x 2:7x", 9, 9, "k")
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 8, 1, get("k"))), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 8, 1, get("k"))), CodeInvalid)
 }
 
-// TestANumberedWriteIsTwoChanges counts the changes of the store: the key and its answer for
-// each write, and the records of group and applied index for each batch.
+// TestANumberedWriteIsTwoChanges counts the changes to the store. Each write stores its key and its answer. Each batch
+// stores the group's record and the applied index.
 func TestANumberedWriteIsTwoChanges(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 4)
+	r.assignShards(t, epoch, 4)
 	seq := uint64(0)
 	for n := range 5 {
 		var entries []entry
@@ -106,15 +108,15 @@ func TestANumberedWriteIsTwoChanges(t *testing.T) {
 		}
 		r.apply(t, entries...)
 		if want := 2 + 2*4*(n+1); n > 0 && r.changes != want {
-			t.Fatalf("%d entries of 4 writes made %d changes, not %d", n+1, r.changes, want)
+			t.Fatalf("%d entries of 4 writes made %d changes, want %d", n+1, r.changes, want)
 		}
 	}
 	// The group's record is written only if its time changes. A large answer is overwritten
 	// without a deletion.
-	r.one(t, epoch+4, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
+	r.applyOne(t, epoch+4, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
 	for range 3 {
 		seq++
-		r.one(t, epoch+4, numbered(0, alice, seq, seq, get("large"), put("k", "v")))
+		r.applyOne(t, epoch+4, numbered(0, alice, seq, seq, get("large"), put("k", "v")))
 		if r.changes != 3 {
 			t.Fatalf("a write made %d changes", r.changes)
 		}
@@ -124,20 +126,20 @@ func TestANumberedWriteIsTwoChanges(t *testing.T) {
 // TestTheDigestDoesNotSeeSlots checks that the digest does not depend on slots or leftovers.
 func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
+	r.assignShards(t, epoch, 1)
 	for seq := range uint64(5) {
-		r.one(t, epoch, numbered(0, alice, seq+1, 1, put("k", "v")))
+		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, put("k", "v")))
 	}
-	r.one(t, epoch, numbered(0, alice, 6, 4, put("k", "v")))
-	r.one(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch}, 1, 1, put("k", "v")))
+	r.applyOne(t, epoch, numbered(0, alice, 6, 4, put("k", "v")))
+	r.applyOne(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch}, 1, 1, put("k", "v")))
 	if got, want := r.slots(t), "0:1 0:6 1:2x 2:3x 3:4 4:5"; got != want {
-		t.Fatalf("the slots hold %q, not %q", got, want)
+		t.Fatalf("the slots hold %q, want %q", got, want)
 	}
 	want := r.digests(t)
 	if want[0].Answers != 4 || want[0].Writes != 7 {
 		t.Fatalf("digest %+v", want[0])
 	}
-	// Another copy, without leftovers and with the answers in other slots.
+	// Rearrange the store as another copy might have it: without leftovers, and with the answers in other slots.
 	b := r.replica.NewBatch()
 	at := func(s slot) []byte { return answerLocation{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
 	for from, to := range map[slot]slot{3: 20, 4: 2, 0: 1} {
@@ -155,23 +157,23 @@ func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	}
 	r.restart(t)
 	if got, want := r.slots(t), "0:1 1:6 2:5 20:4"; got != want {
-		t.Fatalf("the slots hold %q, not %q", got, want)
+		t.Fatalf("the slots hold %q, want %q", got, want)
 	}
 	if got := r.digests(t); got != want {
 		t.Fatalf("the digest was %+v, and is %+v", want[0], got[0])
 	}
 	for seq := uint64(4); seq <= 6; seq++ {
-		if a := r.one(t, epoch, numbered(0, alice, seq, 1, put("k", "v"))); !a.Replayed {
+		if a := r.applyOne(t, epoch, numbered(0, alice, seq, 1, put("k", "v"))); !a.Replayed {
 			t.Fatalf("write %d: %s", seq, show(a))
 		}
 	}
 }
 
-// TestTheWriteCountSurvives checks this when the answers that carry the count are deleted.
+// TestTheWriteCountSurvives checks that a shard's write count survives the deletion of the answers that store it.
 func TestTheWriteCountSurvives(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
 	want := uint64(1)
 	check := func() {
 		t.Helper()
@@ -182,13 +184,13 @@ func TestTheWriteCountSurvives(t *testing.T) {
 	}
 	check()
 	for seq := uint64(1); seq <= 3; seq++ {
-		r.one(t, epoch, numbered(0, alice, seq, 1, put("k", "v"), put("k", "v"), get("large")))
+		r.applyOne(t, epoch, numbered(0, alice, seq, 1, put("k", "v"), put("k", "v"), get("large")))
 		want += 2
 		check()
 	}
-	r.one(t, epoch, numbered(0, alice, 4, 4, get("k"))) // deletes the large answers
+	r.applyOne(t, epoch, numbered(0, alice, 4, 4, get("k"))) // This write deletes the large answers.
 	check()
-	r.one(t, epoch+sessionLife.Milliseconds(), TimeOnly{})
+	r.applyOne(t, epoch+sessionLife.Milliseconds(), TimeOnly{})
 	if got := r.digests(t)[0]; got.Answers != 0 {
 		t.Fatalf("digest %+v", got)
 	}
@@ -198,8 +200,8 @@ func TestTheWriteCountSurvives(t *testing.T) {
 // TestAnswersOfAnotherCopyDoNotCount checks that answers of another incarnation are ignored.
 func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
 	want := r.digests(t)
 	b := r.replica.NewBatch()
 	for shard, inc := range map[shardmap.ShardID]Incarnation{0: 9, 3: 1} {
@@ -219,17 +221,17 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	if got := r.writes(t); got[0] != 1 || r.machine.kept.sessions != 1 {
 		t.Fatalf("%d writes, %d sessions", got[0], r.machine.kept.sessions)
 	}
-	if a := r.one(t, epoch, numbered(0, alice, 1, 1, put("k", "v"))); !a.Replayed || r.machine.shards[0].Writes != 1 {
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v"))); !a.Replayed || r.machine.shards[0].Writes != 1 {
 		t.Fatalf("%d writes, answered %s", r.machine.shards[0].Writes, show(a))
 	}
 }
 
-// TestAnAnswerInTwoSlotsIsDamage checks that such a state is refused. This code never writes
-// one.
+// TestAnAnswerInTwoSlotsIsDamage checks that Restored rejects a state with the same answer in two slots. The machine
+// never writes such a state.
 func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 	r := newRig(t)
-	r.born(t, epoch, 1)
-	r.one(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
+	r.assignShards(t, epoch, 1)
+	r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
 	b := r.replica.NewBatch()
 	var e encoder
 	closed("").encode(&e, answerHead{writes: 1, seq: 1, lowest: 1})
@@ -265,7 +267,8 @@ func TestManyOpenAnswers(t *testing.T) {
 			number := seq
 			if rapid.Bool().Draw(t, "skips") {
 				seq++
-				if rapid.Bool().Draw(t, "back") && seq-1 >= s.lowest { // out of order
+				// Add the higher number first.
+				if rapid.Bool().Draw(t, "back") && seq-1 >= s.lowest {
 					table.add(s, anAnswer(seq, s))
 					want = append(want, seq)
 				}

@@ -15,21 +15,25 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// spec is what a group promises, in the simplest form: maps, without a store or limits.
+// spec is a reference model of a group's behavior. It uses plain maps, and has no store and no limits.
 type spec struct {
-	level  uint32
-	stamp  int64 // of the last entry
-	time   int64
-	shards map[shardmap.ShardID]*specShard // nil before the birth
+	level uint32
+	// stamp is the stamp of the last entry.
+	stamp int64
+	time  int64
+	// shards is nil until a Birth is applied.
+	shards map[shardmap.ShardID]*specShard
 	specTxns
 }
 
 type specShard struct {
-	writes   uint64
-	events   []Event // one for each write
+	writes uint64
+	// events has one event for each write.
+	events   []Event
 	keys     map[string]Record
 	sessions map[SessionID]*specSession
-	ended    int64 // from level 2 on: sessions that were born before are forgotten, unless they are in sessions
+	// ended applies from level 2 on. Sessions born before it have ended, unless they are still in sessions.
+	ended int64
 }
 
 // specSession remembers all its answers.
@@ -58,8 +62,8 @@ func (s *spec) apply(stamp int64, commands []Command) (answers []*Answer) {
 	return answers
 }
 
-// expire removes the keys that have expired by the last full step, in the order of their
-// expiry. Each removal is a write.
+// expire removes the keys that had expired at the last multiple of expiryStep, in the order of their expiry. Each
+// removal counts as a write.
 func (s *spec) expire() {
 	reached := s.time - s.time%expiryStep
 	for _, id := range slices.Sorted(maps.Keys(s.shards)) {
@@ -115,7 +119,7 @@ func (s *spec) command(c Command) *Answer {
 	return new(Answer)
 }
 
-// endSessions forgets the sessions that are over at a time.
+// endSessions removes the sessions that have expired at the given time.
 func (s *spec) endSessions(time int64) {
 	for shard, sh := range s.shards {
 		oldest := func(a, b SessionID) int {
@@ -123,7 +127,7 @@ func (s *spec) endSessions(time int64) {
 		}
 		for _, id := range slices.SortedFunc(maps.Keys(sh.sessions), oldest) {
 			if id.Birth+3_600_000 > time {
-				break // sessions end in this order
+				break // All remaining sessions are younger.
 			}
 			if s.prepared(shard, id) {
 				continue
@@ -175,7 +179,8 @@ func (s *spec) write(w *Write) *Answer {
 	}
 	for _, o := range slices.Concat(w.Ops, w.Otherwise) {
 		if s.level >= 2 && s.time > s.stamp+1000 && o.ExpireAt > s.stamp && o.ExpireAt <= s.time && !sh.answered(w.Session) {
-			return Refuse(CodeBusy, "") // the entry has raised the level, and the next one sets the time back
+			// This entry has raised the level, and only the next one sets the time back.
+			return Refuse(CodeBusy, "")
 		}
 	}
 	if w.Session.Seq == 0 {
@@ -222,8 +227,8 @@ func (s *spec) outcome(c *Outcome) *Answer {
 	return session.answers[c.Seq]
 }
 
-// there returns a key as it is at the group's time.
-func (s *spec) there(sh *specShard, key []byte) (Record, bool) {
+// lookup returns a key's record, and whether the key exists at the group's time.
+func (s *spec) lookup(sh *specShard, key []byte) (Record, bool) {
 	r, ok := sh.keys[string(key)]
 	if !ok || r.Expires != 0 && r.Expires <= s.time {
 		return Record{}, false
@@ -250,7 +255,7 @@ func (s *spec) run(sh *specShard, ops []Op) (all []Result) {
 func (s *spec) compare(sh *specShard, all []Compare) bool {
 	compared := true
 	for _, c := range all {
-		r, there := s.there(sh, c.Key)
+		r, there := s.lookup(sh, c.Key)
 		var holds bool
 		switch c.Target {
 		case compareExists:
@@ -276,25 +281,25 @@ func (sh *specShard) write(key, value []byte, expires int64) uint64 {
 
 func (sh *specShard) store(key []byte, r Record) uint64 {
 	r.Type, r.Value = r.Type&^typeLarge, r.Text()
-	r.Version = sh.tell(Event{Kind: EventPut, Key: key, Value: r.Value, Expires: r.Expires, Type: r.Type})
+	r.Version = sh.addEvent(Event{Kind: EventPut, Key: key, Value: r.Value, Expires: r.Expires, Type: r.Type})
 	sh.keys[string(key)] = r
 	return r.Version
 }
 
 func (sh *specShard) remove(key []byte, kind EventKind) uint64 {
 	delete(sh.keys, string(key))
-	return sh.tell(Event{Kind: kind, Key: key})
+	return sh.addEvent(Event{Kind: kind, Key: key})
 }
 
-// tell counts a write and adds its event.
-func (sh *specShard) tell(e Event) uint64 {
+// addEvent counts a write and adds its event.
+func (sh *specShard) addEvent(e Event) uint64 {
 	sh.writes++
 	e.Version = sh.writes
 	sh.events = append(sh.events, e)
 	return sh.writes
 }
 
-// expiry is when the key of a put or expire expires, if the operation is applied now.
+// expiry returns when the key of a put or expire operation would expire if the operation were applied now.
 func (s *spec) expiry(o *Op) int64 {
 	switch {
 	case o.ExpireAt != 0:
@@ -306,10 +311,11 @@ func (s *spec) expiry(o *Op) int64 {
 }
 
 func (s *spec) op(sh *specShard, o *Op) Result {
-	if keyname.Hidden(o.Key) { // clients do not see pages, and they have no versions of their own
+	// Clients do not see pages, and pages have no versions of their own.
+	if keyname.Hidden(o.Key) {
 		return Result{Version: sh.writes + 1}
 	}
-	r, there := s.there(sh, o.Key)
+	r, there := s.lookup(sh, o.Key)
 	switch o.Kind {
 	case OpGet:
 		if !there {
@@ -342,7 +348,7 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 		case !there:
 			return Result{Status: StatusAbsent}
 		case o.ExpireIf&IfNone != 0 && r.Expires != 0, o.ExpireIf&IfAny != 0 && r.Expires == 0,
-			o.ExpireIf&IfLater != 0 && later(expires) <= later(r.Expires), o.ExpireIf&IfSooner != 0 && later(expires) >= later(r.Expires):
+			o.ExpireIf&IfLater != 0 && expiryOrder(expires) <= expiryOrder(r.Expires), o.ExpireIf&IfSooner != 0 && expiryOrder(expires) >= expiryOrder(r.Expires):
 			return Result{Status: StatusConditionFailed, Existed: true, Version: r.Version, Expires: r.Expires}
 		case expires == r.Expires:
 			return Result{Existed: true, Version: r.Version, Expires: expires}
@@ -360,12 +366,12 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 		}
 		var span encoder
 		o.Span.encode(&span)
-		return Result{Version: sh.tell(Event{Kind: EventClear, Value: span.b})}
+		return Result{Version: sh.addEvent(Event{Kind: EventClear, Value: span.b})}
 	}
 }
 
-// later orders expiries: 0 means never, and is the latest.
-func later(expires int64) int64 {
+// expiryOrder maps an expiry to a sort key. An expiry of 0 means never, so it sorts last.
+func expiryOrder(expires int64) int64 {
 	if expires == 0 {
 		return math.MaxInt64
 	}
@@ -393,7 +399,7 @@ func (s *spec) put(sh *specShard, o *Op, r Record, there bool) Result {
 	}
 	res := Result{Expires: expires, Version: sh.store(o.Key, Record{Type: o.Type, Value: o.Value, Expires: expires})}
 	if o.Condition == putAlways && !o.KeepTTL && !o.Previous {
-		return res // the old value is not needed
+		return res // A plain put does not read the old value.
 	}
 	res.Existed = there
 	if o.Previous {
@@ -425,7 +431,7 @@ func (s Span) has(key string) bool {
 func (s *spec) scan(sh *specShard, span Span) (res Result) {
 	var keys []string
 	for key := range sh.keys {
-		if _, there := s.there(sh, []byte(key)); there && span.has(key) {
+		if _, there := s.lookup(sh, []byte(key)); there && span.has(key) {
 			keys = append(keys, key)
 		}
 	}

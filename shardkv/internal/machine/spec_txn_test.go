@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// specTxns are the transactions on several shards that a group takes part in.
+// specTxns models the multi-shard transactions in which a group takes part.
 type specTxns struct {
 	moment    int64
 	intents   map[TxnNumber]*specIntent
@@ -19,7 +19,7 @@ type specIntent struct {
 	time    int64
 }
 
-// locks are the locked keys of a shard.
+// locks returns the locked keys of a shard.
 func (s *spec) locks(shard shardmap.ShardID) map[string]bool {
 	all := make(map[string]bool)
 	for _, in := range s.intents {
@@ -55,7 +55,7 @@ func (s *spec) meetsLock(p TxnPart) bool {
 	return false
 }
 
-// prepared reports whether a session has numbered an intent of the shard.
+// prepared reports whether the shard has an intent whose number belongs to the session.
 func (s *spec) prepared(shard shardmap.ShardID, id SessionID) bool {
 	for n := range s.intents {
 		if n.Shard == shard && n.ID == id {
@@ -98,7 +98,7 @@ func (s *spec) txn(c Command) *Answer {
 	return new(Answer)
 }
 
-// step returns the session of a new step, or its answer.
+// step returns the session of a new transaction step, or the answer if the step is refused or repeated.
 func (s *spec) step(at TxnNumber, parts []TxnPart) (*specSession, *Answer) {
 	lead, refused := s.shard(at.Shard)
 	if refused != nil {
@@ -138,7 +138,8 @@ func (s *spec) step(at TxnNumber, parts []TxnPart) (*specSession, *Answer) {
 		return nil, &Answer{Refused: CodeInvalid, Verdict: VerdictAborted, Replayed: true}
 	case earlier != nil:
 		again := *earlier
-		again.Replayed, again.Verdict = true, specVerdict(again.Compared)
+		again.Replayed = true
+		again.Verdict = specVerdict(again.Compared)
 		return nil, &again
 	}
 	return session, nil
@@ -160,7 +161,8 @@ func (s *spec) prepare(c *Prepare) *Answer {
 		return a
 	}
 	compared := true
-	for _, p := range c.Parts { // no client may see a key again that has expired
+	// Remove expired keys before locking them, so that no client sees them again.
+	for _, p := range c.Parts {
 		sh := s.shards[p.Shard]
 		for _, key := range p.names() {
 			if r, stored := sh.keys[key]; stored && r.Expires != 0 && r.Expires <= s.time {
@@ -175,14 +177,14 @@ func (s *spec) prepare(c *Prepare) *Answer {
 	return &Answer{Verdict: specVerdict(compared)}
 }
 
-// recorded is the answer as an ordinary write with the same number gets it.
+// recorded returns the answer that an ordinary write with the same number would get.
 func (a *Answer) recorded() *Answer {
 	kept := *a
 	kept.Verdict = VerdictNone
 	return &kept
 }
 
-// names are the keys of a part in the order of their appearance.
+// names returns the keys of a part in the order of their appearance.
 func (p *TxnPart) names() (keys []string) {
 	for _, c := range p.Compares {
 		keys = append(keys, string(c.Key))
@@ -259,7 +261,7 @@ func (s *spec) resolved(c *Resolve) *Answer {
 	return s.close(sh, c.Number)
 }
 
-// close returns what became of a number, and closes it if nothing did.
+// close returns the outcome of a number. If the number is unused, it closes the number.
 func (s *spec) close(sh *specShard, at TxnNumber) *Answer {
 	session := sh.sessions[at.ID]
 	if session == nil && at.ID.Birth < sh.ended {

@@ -10,154 +10,158 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Each test here is a rule without which the protocol loses or doubles a write.
+// Each test in this file checks a rule without which the protocol would lose or duplicate a write.
 
 func wantVerdict(t *testing.T, a *Answer, v Verdict) {
 	t.Helper()
 	if a.Refused != CodeOK || a.Verdict != v {
-		t.Fatalf("answered %v %q with verdict %d, want %d", a.Refused, a.Message, a.Verdict, v)
+		t.Fatalf("got %v %q with verdict %d, want %d", a.Refused, a.Message, a.Verdict, v)
 	}
 }
 
-// decideIn is a Decide in shards of one group, led by the last one, with one participant.
+// decideIn returns a Decide with one participant. The last part's shard numbers the step.
 func decideIn(seq uint64, parts ...TxnPart) *Decide {
 	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(8, 1)}, Parts: parts}
 }
 
 func (r *rig) wantValue(t *testing.T, shard shardmap.ShardID, key, value string) {
 	t.Helper()
-	if a := r.one(t, epoch, plain(shard, get(key))); a.Refused != CodeOK || string(a.Results[0].Value) != value {
+	if a := r.applyOne(t, epoch, plain(shard, get(key))); a.Refused != CodeOK || string(a.Results[0].Value) != value {
 		t.Fatalf("%s is %s, want %q", key, show(a), value)
 	}
 }
 
-// TestTheHomeRemembersWhatItDecided asks after the decision was forgotten, and the answer is still
-// there.
+// TestTheHomeRemembersWhatItDecided asks for a verdict after the decision was forgotten. The home must still find it in
+// the recorded answer.
 func TestTheHomeRemembersWhatItDecided(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	home := step(0, 1)
-	r.one(t, epoch, decideIn(1, part(0, put("a", "1"))))
-	wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
-	r.one(t, epoch, &Forget{Homes: []TxnNumber{home}})
+	r.applyOne(t, epoch, decideIn(1, part(0, put("a", "1"))))
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
 	r.restart(t)
-	wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK) // acknowledges the answer
-	wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: home}), VerdictAborted) // only a question that comes late can get this
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK) // This write acknowledges the answer.
+	// Only a delayed request can see this verdict, because all participants have already resolved.
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
 }
 
-// TestADecisionOutlivesItsAnswer has the client acknowledge the answer before the participants know.
+// TestADecisionOutlivesItsAnswer lets the client acknowledge the answer before the participants know the verdict. The
+// home must still have the decision.
 func TestADecisionOutlivesItsAnswer(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	d := decideIn(1, part(0, put("a", "1")))
 	d.Verdict = VerdictNotCompared
-	r.one(t, epoch, d)
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK)
-	r.one(t, epoch+2*hour, &EndSessions{Over: epoch + 2*hour})
+	r.applyOne(t, epoch, d)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK)
+	r.applyOne(t, epoch+2*hour, &EndSessions{Over: epoch + 2*hour})
 	r.restart(t)
-	wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: step(0, 1)}), VerdictNotCompared)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 1)}), VerdictNotCompared)
 }
 
-// TestAnAbortedNumberStaysClosed asks before the Decide arrives. It must never take effect.
+// TestAnAbortedNumberStaysClosed asks for the verdict before the Decide arrives. The Decide must then never take
+// effect.
 func TestAnAbortedNumberStaysClosed(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	home := step(0, 3)
 	for range 2 {
-		wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
+		wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
 	}
-	r.one(t, epoch, &Forget{Homes: []TxnNumber{home}})
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 4, 1, put("b", "1"))), CodeOK)
+	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 4, 1, put("b", "1"))), CodeOK)
 	r.restart(t)
-	wantVerdict(t, r.one(t, epoch, decideIn(3, part(0, put("a", "1")))), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, decideIn(3, part(0, put("a", "1")))), VerdictAborted)
 	r.wantValue(t, 0, "a", "")
 }
 
-// TestAReleaseOvertakesItsPrepare checks that the Prepare then locks nothing.
+// TestAReleaseOvertakesItsPrepare applies an abort before its Prepare. The Prepare must then lock nothing.
 func TestAReleaseOvertakesItsPrepare(t *testing.T) {
-	r := levelled(t, 1)
-	wantVerdict(t, r.one(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictAborted}), VerdictAborted)
+	r := newRigAtHighestLevel(t, 1)
+	wantVerdict(t, r.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictAborted}), VerdictAborted)
 	r.restart(t)
-	wantVerdict(t, r.one(t, epoch, prepared(1, step(9, 1), part(0, put("a", "1")))), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1")))), VerdictAborted)
 	r.wantValue(t, 0, "a", "")
 }
 
 // TestALateResolveDoesNothing repeats a Resolve after the client has acknowledged the number.
 func TestALateResolveDoesNothing(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, prepared(1, step(9, 1), part(0, incr("n", 1))))
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 2, 2, put("b", "1"))), CodeOK) // the home has answered
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, incr("n", 1))))
+	// The client acknowledges the number once the home has responded.
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, put("b", "1"))), CodeOK)
 	resolve := &Resolve{Number: step(0, 1), Verdict: VerdictCompared}
-	wantVerdict(t, r.one(t, epoch, resolve), VerdictCompared)
-	wantVerdict(t, r.one(t, epoch, resolve), VerdictNone)
-	if a := r.one(t, epoch, prepared(1, step(9, 1), part(0, incr("n", 1)))); a.Refused != CodeInvalid {
-		t.Fatalf("the Prepare came again, and is answered %s", show(a))
+	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictNone)
+	if a := r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, incr("n", 1)))); a.Refused != CodeInvalid {
+		t.Fatalf("the repeated Prepare got %s", show(a))
 	}
 	r.wantValue(t, 0, "n", "1")
 }
 
-// TestAShardIsDrainedBeforeItLeaves hands a shard off only when its last lock is gone.
+// TestAShardIsDrainedBeforeItLeaves checks that a shard is handed off only after its last lock is released.
 func TestAShardIsDrainedBeforeItLeaves(t *testing.T) {
-	x := aMove(t, epoch, &RaiseLevel{Level: 2})
+	x := startMove(t, epoch, &RaiseLevel{Level: 2})
 	x.to.raise(t, epoch)
-	x.from.one(t, epoch, prepared(1, step(9, 1), part(0, put("a", "1"))))
+	x.from.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1"))))
 	wantCode(t, x.at(x.from, t, MoveHandOff, nil), CodeBusy)
 	x.from.restart(t)
 	wantCode(t, x.at(x.from, t, MoveHandOff, nil), CodeBusy)
-	wantVerdict(t, x.from.one(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}), VerdictCompared)
+	wantVerdict(t, x.from.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}), VerdictCompared)
 	x.handOver(t, 1<<20)
 	x.to.wantValue(t, 0, "a", "1")
 	x.finish(t)
 }
 
-// TestDecisionsMoveWithTheirShard moves a home whose participants do not know the decision yet. The
-// target has to send it to them, and the source has to stop, unless it takes the shard back.
+// TestDecisionsMoveWithTheirShard moves a home shard whose participants do not know the decision yet. The target must
+// take over sending the decision. The source must stop, unless it takes the shard back.
 func TestDecisionsMoveWithTheirShard(t *testing.T) {
 	home := step(0, 1)
-	x := aMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
+	x := startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
 	x.to.raise(t, epoch)
 	x.must(x.from, t, MoveHandOff, nil)
-	if told := x.from.machine.allTxns().Decided; len(told) != 0 {
-		t.Errorf("the source still tells %+v", told)
+	if decided := x.from.machine.allTxns().Decided; len(decided) != 0 {
+		t.Errorf("the source still sends the decisions %+v", decided)
 	}
-	wantCode(t, x.from.one(t, epoch, &AskVerdict{Home: home}), CodeMoved)
+	wantCode(t, x.from.applyOne(t, epoch, &AskVerdict{Home: home}), CodeMoved)
 	for !x.pull(t, 1<<20) {
 	}
 	x.must(x.to, t, MoveActivate, x.handed(t))
-	if told := x.to.machine.allTxns().Decided; len(told) != 1 || told[0].Participants[0] != step(8, 1) {
-		t.Errorf("the target tells %+v", told)
+	if decided := x.to.machine.allTxns().Decided; len(decided) != 1 || decided[0].Participants[0] != step(8, 1) {
+		t.Errorf("the target sends the decisions %+v", decided)
 	}
 	x.to.restart(t)
-	wantVerdict(t, x.to.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, x.to.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 	x.finish(t)
 	if left := x.from.machine.txns; len(left.decisions) != 0 || left.decisionBytes != 0 {
 		t.Errorf("the source keeps %+v", left.decisions)
 	}
 
-	x = aMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
+	x = startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
 	x.must(x.from, t, MoveHandOff, nil)
 	x.must(x.to, t, MoveRefuse, nil)
 	x.must(x.from, t, MoveTakeBack, nil)
-	if told := x.from.machine.allTxns().Decided; len(told) != 1 {
-		t.Errorf("taken back, the source tells %+v", told)
+	if decided := x.from.machine.allTxns().Decided; len(decided) != 1 {
+		t.Errorf("taken back, the source sends the decisions %+v", decided)
 	}
-	wantVerdict(t, x.from.one(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, x.from.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 }
 
-// TestLockedKeysDoNotExpire has keys expire while they are locked. The operations run as of Prepare,
-// and then the keys go.
+// TestLockedKeysDoNotExpire lets keys reach their expiry while they are locked. The operations must run as of the time
+// of Prepare, and the keys expire afterwards.
 func TestLockedKeysDoNotExpire(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
-		r := levelled(t, 1)
-		r.one(t, epoch, plain(0, putFor("a", 500), putFor("b", 500), putFor("gone", 5)))
-		r.one(t, epoch+10, prepared(1, step(9, 1), part(0, appendTo("a", "w"), get("gone"), putFor("c", 300), get("b"))))
-		r.one(t, epoch+60_000, TimeOnly{})
+		r := newRigAtHighestLevel(t, 1)
+		r.applyOne(t, epoch, plain(0, putFor("a", 500), putFor("b", 500), putFor("gone", 5)))
+		r.applyOne(t, epoch+10, prepareIn(1, step(9, 1), part(0, appendTo("a", "w"), get("gone"), putFor("c", 300), get("b"))))
+		r.applyOne(t, epoch+60_000, TimeOnly{})
 		if restarts {
 			r.restart(t)
 		}
-		a := r.one(t, epoch+60_000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+		a := r.applyOne(t, epoch+60_000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
 		if len(a.Results) != 4 || a.Results[0].Number != 2 || a.Results[1].Status != StatusAbsent || a.Results[2].Expires != epoch+310 || string(a.Results[3].Value) != "v" {
 			t.Fatalf("resolved as %s", show(a))
 		}
-		r.one(t, epoch+60_000, TimeOnly{})
+		r.applyOne(t, epoch+60_000, TimeOnly{})
 		r.view(t, func(view *statestore.View) error {
 			size, err := Measure(view, 0, r.machine.shards[0].Incarnation)
 			if size.Records != 0 {
@@ -165,16 +169,16 @@ func TestLockedKeysDoNotExpire(t *testing.T) {
 			}
 			return err
 		})
-		r.endsAll(t, epoch+2*hour)
+		r.expireAll(t, epoch+2*hour)
 	}
 }
 
-// TestAParticipantForgetsAnswers runs more transactions than a session may have answers. The client
-// acknowledges each, and never writes to the shard otherwise.
+// TestAParticipantForgetsAnswers runs more transactions than a session may have answers. The client acknowledges each
+// of them, and sends no other writes to the shard.
 func TestAParticipantForgetsAnswers(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	for seq := uint64(1); seq < sessionAnswersMax+10; seq++ {
-		p := prepared(seq, step(9, seq), part(0, put("a", "1")))
+		p := prepareIn(seq, step(9, seq), part(0, put("a", "1")))
 		p.Session.Lowest = seq
 		for _, a := range r.apply(t, newEntry(epoch, p, &Resolve{Number: step(0, seq), Verdict: VerdictCompared})) {
 			wantVerdict(t, a, VerdictCompared)
@@ -185,31 +189,32 @@ func TestAParticipantForgetsAnswers(t *testing.T) {
 	}
 }
 
-// TestAFullSessionReleasesLocks asks about a number of a session that may have no more answers. Its
-// client is gone, and the lock in another group must not stay until the session ends.
+// TestAFullSessionReleasesLocks asks for the verdict of a number whose session is full. The client is gone, and the
+// lock in the other group must not stay until the session ends.
 func TestAFullSessionReleasesLocks(t *testing.T) {
-	r := levelled(t, 1)
+	r := newRigAtHighestLevel(t, 1)
 	var all []Command
 	for seq := uint64(2); seq < sessionAnswersMax+2; seq++ {
 		all = append(all, numbered(0, alice, seq, 1, get("a")))
 	}
 	r.apply(t, newEntry(epoch, all...))
-	wantCode(t, r.one(t, epoch, numbered(0, alice, 1<<20, 1, get("a"))), CodeBusy)
-	wantVerdict(t, r.one(t, epoch, &AskVerdict{Home: step(0, 1<<20)}), VerdictAborted)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1<<20, 1, get("a"))), CodeBusy)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 1<<20)}), VerdictAborted)
 	all = nil
 	for seq := range uint64(sessionAnswersMax + 10) {
 		all = append(all, &AskVerdict{Home: step(0, 1<<21+seq)})
 	}
 	answers := r.apply(t, newEntry(epoch, all...))
-	wantCode(t, answers[len(all)-1], CodeBusy) // this has a limit, too
+	// Closed numbers have a limit too.
+	wantCode(t, answers[len(all)-1], CodeBusy)
 }
 
-// TestLimitsOfTransactions refuses steps that would do too much, before they lock anything.
+// TestLimitsOfTransactions checks that invalid or oversized steps are refused before they lock anything.
 func TestLimitsOfTransactions(t *testing.T) {
 	defer largestring.SmallPages(limits.ValueBytesMax, 8<<10)()
-	r := levelled(t, 2)
+	r := newRigAtHighestLevel(t, 2)
 	large := string(bytes.Repeat([]byte("v"), limits.ValueBytesMax))
-	r.one(t, epoch, plain(0, put("a", large)))
+	r.applyOne(t, epoch, plain(0, put("a", large)))
 	var gets []Op
 	var compares []Compare
 	for range 100 {
@@ -228,15 +233,16 @@ func TestLimitsOfTransactions(t *testing.T) {
 		"twice":     {part(1, get("b")), part(1, get("b"))},
 	} {
 		seq++
-		if a := r.one(t, epoch, prepared(seq, step(9, seq), parts...)); a.Refused != CodeInvalid || a.Verdict != VerdictNone {
-			t.Errorf("%s: Prepare is answered %s", name, show(a))
+		if a := r.applyOne(t, epoch, prepareIn(seq, step(9, seq), parts...)); a.Refused != CodeInvalid || a.Verdict != VerdictNone {
+			t.Errorf("%s: Prepare got %s", name, show(a))
 		}
 		if name == "otherwise" {
-			parts[0].Ops, parts[0].Otherwise = gets, nil
+			parts[0].Ops = gets
+			parts[0].Otherwise = nil
 		}
 		for range 2 {
-			if a := r.one(t, epoch, decideIn(100+seq, parts...)); a.Refused != CodeInvalid {
-				t.Errorf("%s: Decide is answered %s", name, show(a))
+			if a := r.applyOne(t, epoch, decideIn(100+seq, parts...)); a.Refused != CodeInvalid {
+				t.Errorf("%s: Decide got %s", name, show(a))
 			}
 		}
 	}
@@ -245,34 +251,34 @@ func TestLimitsOfTransactions(t *testing.T) {
 	}
 }
 
-// TestAGroupIsFullOfTransactions checks that a group which waits for others takes no new intents, but
-// still decides.
+// TestAGroupIsFullOfTransactions checks that a group at its limit of intents refuses new ones, but still decides
+// transactions.
 func TestAGroupIsFullOfTransactions(t *testing.T) {
-	r := levelled(t, 1)
-	r.one(t, epoch, prepared(1, step(9, 1), part(0, put("a", ""))))
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", ""))))
 	r.machine.txns.intentBytes += r.machine.intentBytesMax()
-	wantCode(t, r.one(t, epoch, prepared(2, step(9, 2), part(0, put("b", "")))), CodeBusy)
-	wantVerdict(t, r.one(t, epoch, decideIn(3, part(0, put("b", "")))), VerdictCompared)
+	wantCode(t, r.applyOne(t, epoch, prepareIn(2, step(9, 2), part(0, put("b", "")))), CodeBusy)
+	wantVerdict(t, r.applyOne(t, epoch, decideIn(3, part(0, put("b", "")))), VerdictCompared)
 	r.machine.txns.decisionBytes += decisionBytesMax
-	wantCode(t, r.one(t, epoch, decideIn(4, part(0, put("b", "")))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, decideIn(4, part(0, put("b", "")))), CodeBusy)
 	alone := decideIn(4, part(0, put("b", "")))
 	alone.Participants = nil
-	wantVerdict(t, r.one(t, epoch, alone), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, alone), VerdictCompared)
 }
 
-// TestANumberIsClosedWithoutRoom: a group whose sessions all hold locks has no room for another, but
-// must still abort the transactions that they wait for.
+// TestANumberIsClosedWithoutRoom fills a group with sessions that hold locks. The group has no room for another
+// session, but must still be able to abort the transactions that the locks wait for.
 func TestANumberIsClosedWithoutRoom(t *testing.T) {
-	r, other := levelled(t, 6), SessionID{Client: 2, Birth: epoch}
+	r, other := newRigAtHighestLevel(t, 6), SessionID{Client: 2, Birth: epoch}
 	r.machine.Limits.Sessions = 1
-	r.one(t, epoch, prepared(1, TxnNumber{Shard: 9, ID: other, Seq: 1}, part(0, put("a", ""))))
+	r.applyOne(t, epoch, prepareIn(1, TxnNumber{Shard: 9, ID: other, Seq: 1}, part(0, put("a", ""))))
 	home := TxnNumber{Shard: 5, ID: other, Seq: 7}
-	if a := r.one(t, epoch, &AskVerdict{Home: home}); a.Refused != CodeOK || a.Verdict != VerdictAborted {
+	if a := r.applyOne(t, epoch, &AskVerdict{Home: home}); a.Refused != CodeOK || a.Verdict != VerdictAborted {
 		t.Fatalf("the answer is %+v", a)
 	}
 	r.machine.Limits.Sessions = 0
 	late := &Decide{Shard: 5, Session: Session{ID: other, Seq: 7, Lowest: 1}, Verdict: VerdictCompared, Parts: []TxnPart{part(5, put("b", ""))}}
-	if a := r.one(t, epoch, late); a.Refused != CodeSessionExpired {
+	if a := r.applyOne(t, epoch, late); a.Refused != CodeSessionExpired {
 		t.Fatalf("a late Decide: %+v", a)
 	}
 }

@@ -7,15 +7,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// step is the number of a transaction's step in a shard, by alice.
+// step returns the number of a transaction step in alice's session.
 func step(shard shardmap.ShardID, seq uint64) TxnNumber {
 	return TxnNumber{Shard: shard, ID: alice, Seq: seq}
 }
 
 func session(seq uint64) Session { return Session{ID: alice, Seq: seq, Lowest: 1} }
 
-// prepared is a Prepare in shards of one group, led by the last one.
-func prepared(seq uint64, home TxnNumber, parts ...TxnPart) *Prepare {
+// prepareIn returns a Prepare for shards of one group. The last part's shard numbers the step.
+func prepareIn(seq uint64, home TxnNumber, parts ...TxnPart) *Prepare {
 	return &Prepare{Shard: parts[len(parts)-1].Shard, Session: session(seq), Home: home, Parts: parts}
 }
 
@@ -24,38 +24,38 @@ func part(shard shardmap.ShardID, ops ...Op) TxnPart { return TxnPart{Shard: sha
 // TestATransactionLocksUntilItIsResolved follows a participant from Prepare to Resolve, with a
 // restart in between.
 func TestATransactionLocksUntilItIsResolved(t *testing.T) {
-	r := levelled(t, 6)
+	r := newRigAtHighestLevel(t, 6)
 	home := TxnNumber{Shard: 9, ID: alice, Seq: 1}
-	r.one(t, epoch, plain(0, put("a", "1")))
-	if a := r.one(t, epoch, prepared(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictCompared {
+	r.applyOne(t, epoch, plain(0, put("a", "1")))
+	if a := r.applyOne(t, epoch, prepareIn(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictCompared {
 		t.Fatalf("prepare: %+v", a)
 	}
 	r.restart(t)
 	for _, w := range []*Write{plain(0, get("a")), plain(0, scanAll()), plain(5, del("b"))} {
-		if a := r.one(t, epoch, w); !a.Locked || a.Refused != CodeBusy {
+		if a := r.applyOne(t, epoch, w); !a.Locked || a.Refused != CodeBusy {
 			t.Fatalf("a write of a locked key: %+v", a)
 		}
 	}
-	wantCode(t, r.one(t, epoch, plain(0, put("other", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, plain(0, put("other", ""))), CodeOK)
 	resolve := &Resolve{Number: step(5, 1), Verdict: VerdictCompared}
 	for range 2 {
-		a := r.one(t, epoch, resolve)
+		a := r.applyOne(t, epoch, resolve)
 		if len(a.Results) != 2 || a.Results[0].Number != 2 || a.Verdict != VerdictCompared {
 			t.Fatalf("resolve: %+v", a)
 		}
 	}
-	a := r.one(t, epoch, plain(0, get("a")))
+	a := r.applyOne(t, epoch, plain(0, get("a")))
 	if string(a.Results[0].Value) != "2" {
 		t.Fatalf("a is %q", a.Results[0].Value)
 	}
 }
 
-// TestPrepareTellsHowLargeItsResultsCanBe: the client adds up what all groups answer. A new leader must
-// answer the same.
+// TestPrepareTellsHowLargeItsResultsCanBe checks that Prepare reports the maximum size of its results, which the client
+// adds up over all groups. A new leader must report the same size.
 func TestPrepareTellsHowLargeItsResultsCanBe(t *testing.T) {
-	r := levelled(t, 2)
-	r.one(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
-	r.one(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
+	r := newRigAtHighestLevel(t, 2)
+	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
+	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
 	getdel, head := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultHead())
 	for seq, c := range []struct {
 		want  uint64
@@ -67,13 +67,13 @@ func TestPrepareTellsHowLargeItsResultsCanBe(t *testing.T) {
 		{1300 + 2*head, []TxnPart{part(0, getdel), part(1, get("b"))}},
 		{2000 + 2*head, []TxnPart{{Shard: 0, Ops: []Op{get("a")}, Otherwise: []Op{get("a"), get("a")}}}},
 	} {
-		prepare := prepared(uint64(seq+1), step(9, uint64(seq+1)), c.parts...)
+		prepare := prepareIn(uint64(seq+1), step(9, uint64(seq+1)), c.parts...)
 		for range 2 {
-			if a := r.one(t, epoch, prepare); a.Refused != CodeOK || a.ResultBytes != c.want {
-				t.Errorf("%d: answered %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.want)
+			if a := r.applyOne(t, epoch, prepare); a.Refused != CodeOK || a.ResultBytes != c.want {
+				t.Errorf("%d: got %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.want)
 			}
 			r.restart(t)
 		}
-		r.one(t, epoch, &Resolve{Number: step(prepare.Shard, uint64(seq+1)), Verdict: VerdictAborted})
+		r.applyOne(t, epoch, &Resolve{Number: step(prepare.Shard, uint64(seq+1)), Verdict: VerdictAborted})
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// foldingRig is a group at the highest level with some shards.
-func foldingRig(t fataler, shards ...shardmap.ShardID) *rig {
+// newRigWithShards returns a rig at the highest level with the given shards.
+func newRigWithShards(t fataler, shards ...shardmap.ShardID) *rig {
 	r := newRig(t)
 	r.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Highest}, &Birth{Generation: 1, Shards: shards}))
 	return r
@@ -24,12 +24,12 @@ func (r *rig) incrEach(t *testing.T, at int64, id SessionID, shards ...shardmap.
 	t.Helper()
 	for i, shard := range shards {
 		seq := uint64(2 + 2*i)
-		wantCode(t, r.one(t, at, numbered(shard, id, seq, seq, incr("k", 1))), CodeOK)
+		wantCode(t, r.applyOne(t, at, numbered(shard, id, seq, seq, incr("k", 1))), CodeOK)
 	}
 	return uint64(1 + 2*len(shards))
 }
 
-// moveTo moves the shard that tests move, without a pause.
+// moveTo moves movedShard to another rig, from start to finish.
 func (r *rig) moveTo(t fataler, to *rig, generation uint64, stamp int64) {
 	x := &migration{from: r, to: to, stamp: stamp}
 	x.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(generation), Generation: generation, Attempt: 1}
@@ -39,10 +39,11 @@ func (r *rig) moveTo(t fataler, to *rig, generation uint64, stamp int64) {
 	x.finish(t)
 }
 
-// TestAFoldedSessionIsOneRecord: also after a move, in both groups.
+// TestAFoldedSessionIsOneRecord checks that a compacted session is stored as a single watermark, which both groups keep
+// after a move.
 func TestAFoldedSessionIsOneRecord(t *testing.T) {
-	a, b, id := foldingRig(t, 0, 1, 2), foldingRig(t), SessionID{Client: 1, Birth: epoch}
-	a.one(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 0, 1, 2)})
+	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
+	a.applyOne(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 0, 1, 2)})
 	a.moveTo(t, b, 1, epoch)
 	for shard, r := range []*rig{b, a} {
 		r.restart(t)
@@ -50,42 +51,46 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 			t.Errorf("%+v is kept, and the watermarks %v", m.kept, m.watermarks)
 		}
 		again := numbered(shardmap.ShardID(shard), id, uint64(2+2*shard), 1, incr("k", 1))
-		wantCode(t, r.one(t, epoch, again), CodeInvalid)
-		r.one(t, epoch, &EndSessions{Over: r.machine.NextOver()})
-		if r.restart(t); len(r.machine.watermarks) != 0 || r.machine.NextOver() != math.MaxInt64 {
+		wantCode(t, r.applyOne(t, epoch, again), CodeInvalid)
+		r.applyOne(t, epoch, &EndSessions{Over: r.machine.NextOver()})
+		r.restart(t)
+		if len(r.machine.watermarks) != 0 || r.machine.NextOver() != math.MaxInt64 {
 			t.Errorf("the watermarks %v have not ended", r.machine.watermarks)
 		}
-		wantCode(t, r.one(t, epoch, again), CodeSessionExpired)
+		wantCode(t, r.applyOne(t, epoch, again), CodeSessionExpired)
 	}
 }
 
-// TestAWatermarkDoesNotReviveASession: it has ended early in a shard, where it had an answer above the watermark.
+// TestAWatermarkDoesNotReviveASession ends a session early in a shard where it has an answer above its watermark. The
+// watermark must not let that write run again after a move.
 func TestAWatermarkDoesNotReviveASession(t *testing.T) {
-	a, b, id := foldingRig(t, 0, 1, 2), foldingRig(t), SessionID{Client: 1, Birth: epoch}
-	a.one(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 1, 2)})
+	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
+	a.applyOne(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 1, 2)})
 	write, later := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionAgeMin.Milliseconds()
-	wantCode(t, a.one(t, epoch, write), CodeOK)
+	wantCode(t, a.applyOne(t, epoch, write), CodeOK)
 	a.machine.Limits.Sessions = 1
 	a.incrEach(t, later, SessionID{Client: 2, Birth: later}, 1)
 	a.moveTo(t, b, 1, later)
-	wantCode(t, b.one(t, later, write), CodeSessionExpired)
+	wantCode(t, b.applyOne(t, later, write), CodeSessionExpired)
 }
 
-// TestAVerdictOfAFoldedSessionFromTheFuture: a crowded group refuses such sessions, but must still close their numbers.
+// TestAVerdictOfAFoldedSessionFromTheFuture checks that a crowded group still closes the numbers of a compacted session
+// that was born in the future, although it refuses such sessions otherwise.
 func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
-	r, id := foldingRig(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAhead.Milliseconds()}
-	r.one(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)})
+	r, id := newRigWithShards(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAhead.Milliseconds()}
+	r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)})
 	r.incrEach(t, epoch, SessionID{Client: 2, Birth: epoch}, 0, 1)
 	r.machine.Limits.Sessions = 4
-	for _, seq := range []uint64{2, 6} { // below and above the watermark
-		if a := r.one(t, epoch, &AskVerdict{Home: TxnNumber{ID: id, Seq: seq}}); a.Verdict != VerdictAborted {
-			t.Errorf("the number %d is answered %+v", seq, a)
+	// One number is below the watermark, and the other above it.
+	for _, seq := range []uint64{2, 6} {
+		if a := r.applyOne(t, epoch, &AskVerdict{Home: TxnNumber{ID: id, Seq: seq}}); a.Verdict != VerdictAborted {
+			t.Errorf("the number %d got %+v", seq, a)
 		}
 	}
 }
 
-// TestReplicasFoldTheSameShards: if a fold is too large for one entry. A replica that has restarted does not know of
-// slots that were used and deleted.
+// TestReplicasFoldTheSameShards checks that replicas compact the same shards if a Fold is too large for one entry. A
+// restarted replica does not know which slots were used and deleted, so that must not matter.
 func TestReplicasFoldTheSameShards(t *testing.T) {
 	shards, id := make([]shardmap.ShardID, foldAnswersMax/pointDeletesMax+10), SessionID{Client: 1, Birth: epoch}
 	for i := range shards {
@@ -93,12 +98,12 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 	}
 	var kept [2]tally
 	for i := range kept {
-		r := foldingRig(t, shards...)
+		r := newRigWithShards(t, shards...)
 		mark := r.incrEach(t, epoch, id, shards...)
 		for _, sh := range r.machine.order {
 			sh.sessions.get(id).used = max(1, i*pointDeletesMax)
 		}
-		r.one(t, epoch, &Fold{id, mark})
+		r.applyOne(t, epoch, &Fold{id, mark})
 		kept[i] = r.machine.kept
 	}
 	if kept[0] != kept[1] {
@@ -107,15 +112,15 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 }
 
 func TestTheOldestWatermarksMakeRoom(t *testing.T) {
-	r := foldingRig(t, 0, 1)
+	r := newRigWithShards(t, 0, 1)
 	r.machine.Limits.Sessions = 32
 	fold := func(client uint64, at int64) {
 		id := SessionID{Client: client, Birth: at}
-		r.one(t, at, &Fold{id, r.incrEach(t, at, id, 0, 1)})
+		r.applyOne(t, at, &Fold{id, r.incrEach(t, at, id, 0, 1)})
 	}
 	fold(1, epoch)
 	fold(2, epoch+1)
-	fold(3, epoch+2) // the others are too young to end
+	fold(3, epoch+2) // The other sessions are too young to be ended.
 	later := epoch + 2*sessionAgeMin.Milliseconds()
 	fold(4, later)
 	if m := r.machine; len(m.watermarks) != 2 || m.kept.sessions != 2 {
@@ -123,54 +128,58 @@ func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	}
 	for i, want := range []Code{CodeSessionExpired, CodeInvalid, CodeOK} {
 		id := SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)}
-		if a := r.one(t, later, numbered(0, id, 2, 2, incr("k", 1))); a.Refused != want || a.Replayed != (want == CodeOK) {
-			t.Errorf("client %d comes again and is answered %+v", id.Client, a)
+		if a := r.applyOne(t, later, numbered(0, id, 2, 2, incr("k", 1))); a.Refused != want || a.Replayed != (want == CodeOK) {
+			t.Errorf("client %d retried and got %+v", id.Client, a)
 		}
 	}
 }
 
 func TestFoldingNeedsItsLevel(t *testing.T) {
 	r, id := newRig(t), SessionID{Client: 1, Birth: epoch}
-	r.born(t, epoch, 2)
-	r.one(t, epoch, &RaiseLevel{Level: protocol.Level3})
+	r.assignShards(t, epoch, 2)
+	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level3})
 	r.machine.Limits.Sessions = 2
-	wantCode(t, r.one(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
 	if r.machine.Crowded() || r.machine.kept.sessions != 2 {
 		t.Errorf("%+v is kept", r.machine.kept)
 	}
 }
 
-// foldWorld has two groups, and clients whose messages may arrive late and often. Each write increments a key of its own.
-type foldWorld struct {
+// compactionWorld has two groups, and clients whose messages may be delayed and duplicated. Each write increments its
+// own key.
+type compactionWorld struct {
 	*testing.T
 	*rand.Rand
-	groups  [2]*rig
-	owner   int // of the shard that moves
+	groups [2]*rig
+	// owner is the index of the group that serves movedShard.
+	owner   int
 	move    *migration
 	moves   uint64
-	clients [3]foldClient
-	sent    []*foldWrite
+	clients [3]compactionClient
+	sent    []*compactionWrite
 	folds   []*Fold
 }
 
-type foldClient struct {
+type compactionClient struct {
 	id   SessionID
 	last uint64
-	open []*foldWrite
+	open []*compactionWrite
 }
 
-type foldWrite struct {
+type compactionWrite struct {
 	*Write
-	client *foldClient
-	locks  bool // it is the step of a transaction
+	client *compactionClient
+	// locks is true if the write is sent as a transaction step.
+	locks bool
 }
 
-// TestFoldedWritesTakeEffectOnce: and a client that waits for an answer gets it.
+// TestFoldedWritesTakeEffectOnce checks that writes of compacted sessions take effect only once, and that a client that
+// still waits for an answer gets it.
 func TestFoldedWritesTakeEffectOnce(t *testing.T) {
 	folded := 0
 	for seed := range uint64(size.Of(t, 12, 2000)) {
-		w := &foldWorld{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
-		w.groups = [2]*rig{foldingRig(t, 0, 1, 2), foldingRig(t, 3, 4)}
+		w := &compactionWorld{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
+		w.groups = [2]*rig{newRigWithShards(t, 0, 1, 2), newRigWithShards(t, 3, 4)}
 		for i := range w.clients {
 			w.clients[i].id = SessionID{Client: uint64(i + 1), Birth: epoch}
 		}
@@ -187,12 +196,13 @@ func TestFoldedWritesTakeEffectOnce(t *testing.T) {
 	}
 }
 
-func (w *foldWorld) step() {
+func (w *compactionWorld) step() {
 	c, r := &w.clients[w.IntN(len(w.clients))], w.groups[w.IntN(2)]
 	switch what := w.IntN(20); {
 	case what < 5:
 		w.begin(c)
-	case what < 11 && len(c.open) > 0: // the client gets the answer
+	case what < 11 && len(c.open) > 0:
+		// The client receives an answer.
 		i := w.IntN(len(c.open))
 		w.deliver(c.open[i], true)
 		c.open = slices.Delete(c.open, i, i+1)
@@ -204,44 +214,47 @@ func (w *foldWorld) step() {
 			mark = c.open[0].Session.Seq - 1
 		}
 		w.folds = append(w.folds, &Fold{c.id, mark})
-		r.one(w, epoch, w.folds[max(0, len(w.folds)-1-w.IntN(3))])
+		r.applyOne(w, epoch, w.folds[max(0, len(w.folds)-1-w.IntN(3))])
 	case what < 19:
-		w.moveOn()
+		w.advanceMove()
 	default:
 		was := fmt.Sprint(r.machine.kept, r.machine.watermarks)
-		if r.restart(w); fmt.Sprint(r.machine.kept, r.machine.watermarks) != was {
+		r.restart(w)
+		if fmt.Sprint(r.machine.kept, r.machine.watermarks) != was {
 			w.Errorf("%s was kept, and after a restart %v %v", was, r.machine.kept, r.machine.watermarks)
 		}
 	}
 	r.checkTally(w)
 }
 
-func (w *foldWorld) begin(c *foldClient) {
+func (w *compactionWorld) begin(c *compactionClient) {
 	c.last += 2
 	shard, lowest := shardmap.ShardID(max(0, w.IntN(7)-2)), c.last
-	if i := slices.IndexFunc(c.open, func(o *foldWrite) bool { return o.Shard == shard }); i >= 0 {
+	if i := slices.IndexFunc(c.open, func(o *compactionWrite) bool { return o.Shard == shard }); i >= 0 {
 		lowest = c.open[i].Session.Seq
 	}
 	write := numbered(shard, c.id, c.last, lowest, incr(fmt.Sprint(c.id.Client, " ", c.last), 1))
-	next := &foldWrite{Write: write, client: c, locks: shard != movedShard && w.IntN(3) == 0}
-	c.open, w.sent = append(c.open, next), append(w.sent, next)
+	next := &compactionWrite{Write: write, client: c, locks: shard != movedShard && w.IntN(3) == 0}
+	c.open = append(c.open, next)
+	w.sent = append(w.sent, next)
 }
 
-// deliver applies a write. A step of a transaction stays prepared until the client gets its answer.
-func (w *foldWorld) deliver(write *foldWrite, heard bool) {
+// deliver applies a write. heard is true if the client receives the answer. A transaction step stays prepared until
+// then.
+func (w *compactionWorld) deliver(write *compactionWrite, heard bool) {
 	r := w.groups[write.Shard/3]
 	if write.Shard == movedShard {
 		r = w.groups[w.owner]
 	}
 	var a *Answer
 	if !write.locks {
-		a = r.one(w, epoch, write.Write)
+		a = r.applyOne(w, epoch, write.Write)
 	} else {
 		parts := []TxnPart{{Shard: write.Shard, Ops: write.Ops}}
-		a = r.one(w, epoch, &Prepare{Shard: write.Shard, Session: write.Session, Parts: parts})
+		a = r.applyOne(w, epoch, &Prepare{Shard: write.Shard, Session: write.Session, Parts: parts})
 		if heard {
 			at := TxnNumber{Shard: write.Shard, ID: write.Session.ID, Seq: write.Session.Seq}
-			a = r.one(w, epoch, &Resolve{Number: at, Verdict: VerdictCompared})
+			a = r.applyOne(w, epoch, &Resolve{Number: at, Verdict: VerdictCompared})
 		}
 	}
 	waited := slices.Contains(write.client.open, write)
@@ -252,11 +265,11 @@ func (w *foldWorld) deliver(write *foldWrite, heard bool) {
 	default:
 		return
 	}
-	w.Errorf("%+v in shard %d is answered %+v; the client waits: %v", write.Session, write.Shard, a, waited)
+	w.Errorf("%+v in shard %d got %+v; the client waits: %v", write.Session, write.Shard, a, waited)
 }
 
-// moveOn takes one step of a move.
-func (w *foldWorld) moveOn() {
+// advanceMove advances the current move by one step, or starts a new move.
+func (w *compactionWorld) advanceMove() {
 	from, to, x := w.groups[w.owner], w.groups[1-w.owner], w.move
 	switch {
 	case x == nil:

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// TestAHandOffIsAskedForOnlyAfterASuccess checks that an importer which got no answer first
-// copies what has changed meanwhile.
+// TestAHandOffIsAskedForOnlyAfterASuccess checks that after a lost response, the importer first copies the latest
+// changes before it asks for the hand-off again.
 func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
 	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
 	var v Importer
@@ -25,12 +25,14 @@ func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
 	}
 	q := next()
 	v.Answered(now, q, &flotillav1.PullResponse{To: q.From, Done: true, Checksum: wireform.ItemsChecksum(nil)})
-	if q = next(); q.GetWant() != flotillav1.PullRequest_WANT_HAND_OFF {
-		t.Fatalf("nothing is left, and it asks for %v", q.GetWant())
+	q = next()
+	if q.GetWant() != flotillav1.PullRequest_WANT_HAND_OFF {
+		t.Fatalf("with nothing left to copy, the importer asks for %v, want the hand-off", q.GetWant())
 	}
 	v.Answered(now, q, nil)
-	if q = next(); q.GetWant() != flotillav1.PullRequest_WANT_TOUCHED {
-		t.Fatalf("the answer was lost, and it asks for %v", q.GetWant())
+	q = next()
+	if q.GetWant() != flotillav1.PullRequest_WANT_TOUCHED {
+		t.Fatalf("after a lost response, the importer asks for %v, want the changes", q.GetWant())
 	}
 }
 
@@ -51,7 +53,7 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 	}
 	act := v.Next(now, x)
 	if len(act.Entries) != 1 || act.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(act.Entries[0].To, cursor) {
-		t.Fatalf("after %d pages it turns to %+v", comparedPages, act)
+		t.Fatalf("after %d pages the next action is %+v", comparedPages, act)
 	}
 	x.Import.Compared = cursor
 	var next Importer
@@ -69,17 +71,18 @@ func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
 		now := time.Now()
 		act := v.Next(now, x)
 		if act.Ask.GetWant() != flotillav1.PullRequest_WANT_SCAN {
-			t.Fatalf("turned to %+v", act)
+			t.Fatalf("the next action is %+v", act)
 		}
 		v.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: frozen, Checksum: wireform.ItemsChecksum(nil)})
-		if act = v.Next(now.Add(time.Minute), x); (act.Compare != nil) != frozen || (act.Ask != nil) == frozen {
-			t.Fatalf("frozen %v: turned to %+v", frozen, act)
+		act = v.Next(now.Add(time.Minute), x)
+		if (act.Compare != nil) != frozen || (act.Ask != nil) == frozen {
+			t.Fatalf("frozen %v: the next action is %+v", frozen, act)
 		}
 	}
 }
 
-// TestOnlyTheSourcesLogEndsAMove checks that no other refusal makes the target drop a shard.
-// The shard may already be handed off.
+// TestOnlyTheSourcesLogEndsAMove checks that the target drops an import only if the source's log has ended the move.
+// After any other refusal, the shard may already be handed off.
 func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
 	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
 	for _, ended := range []bool{true, false} {
@@ -89,13 +92,13 @@ func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
 		v.Answered(now, act.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: ended})
 		act = v.Next(now.Add(time.Minute), x)
 		if drops := len(act.Entries) == 1 && act.Entries[0].Kind == machine.MoveDropImport; drops != ended {
-			t.Fatalf("ended %v: turned to %+v", ended, act)
+			t.Fatalf("ended %v: the next action is %+v", ended, act)
 		}
 	}
 }
 
-// TestAMalformedPageIsNotCommitted checks that the importer does not propose such a
-// page. It would stop every replica of the target.
+// TestAMalformedPageIsNotCommitted checks that the importer does not propose a malformed page, which would stop every
+// replica of the target.
 func TestAMalformedPageIsNotCommitted(t *testing.T) {
 	for name, item := range map[string]*flotillav1.MoveItem{
 		"no such kind":        {Kind: 'Z', Name: []byte("k")},
@@ -110,8 +113,9 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 		now := time.Now()
 		act := v.Next(now, x)
 		v.Answered(now, act.Ask, page)
-		if act = v.Next(now.Add(time.Minute), x); act.Entries != nil {
-			t.Errorf("%s: a page with it was proposed", name)
+		act = v.Next(now.Add(time.Minute), x)
+		if act.Entries != nil {
+			t.Errorf("%s: the malformed page was proposed", name)
 		}
 	}
 }
@@ -134,17 +138,17 @@ func TestCopiesAreThrottled(t *testing.T) {
 			v.Applied(now, true)
 		default:
 			if act.Wait <= 0 {
-				t.Fatal("it waits for nothing")
+				t.Fatal("the importer has no action and no time to wait")
 			}
 			now = now.Add(act.Wait)
 		}
 	}
 	if rate := float64(copied) / took.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
-		t.Errorf("%.2f times the bound", rate)
+		t.Errorf("the rate is %.2f times the limit", rate)
 	}
 }
 
-// TestAGroupRestsBetweenMoves checks that the rest depends on how long the last move took.
+// TestAGroupRestsBetweenMoves checks that the pause after a move depends on how long the move took.
 func TestAGroupRestsBetweenMoves(t *testing.T) {
 	now := time.Unix(1000, 0)
 	m := NewImporters()
@@ -153,7 +157,7 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		v := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
 		waited = max(0, v.retryAt.Sub(now))
 		if waited != rest(2) || m.Rests(2, now) != (waited > 0) {
-			t.Errorf("it may give nothing away for %v and take nothing in for %v", rest(2), waited)
+			t.Errorf("exports pause for %v and imports for %v, want the same", rest(2), waited)
 		}
 		now = now.Add(waited)
 		if took > 0 {
@@ -168,11 +172,11 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		{cooldownThreshold + 30*time.Millisecond, 0},
 		{time.Minute, cooldownFactor * 30 * time.Millisecond},
 		{cooldownThreshold, cooldownMax},
-		{0, 0}, // the source never began
+		{0, 0}, // The source never responded.
 		{cooldownThreshold, 0},
 	} {
 		if got := move(shardmap.ShardID(i), c.took); got != c.waited {
-			t.Errorf("move %d waited %v, not %v", i, got, c.waited)
+			t.Errorf("move %d waited %v, want %v", i, got, c.waited)
 		}
 	}
 	m.RestAfterMove(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)

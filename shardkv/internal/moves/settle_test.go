@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestWhatIsSettled checks that copies older than the table's generation are settled, except
-// those whose move continues without the config group.
+// TestWhatIsSettled checks that copies older than the shard table's generation are settled, unless their move can
+// finish without the config group.
 func TestWhatIsSettled(t *testing.T) {
 	const ours raft.GroupID = 7
 	has := &Holdings{shards: []holding{
@@ -27,9 +27,11 @@ func TestWhatIsSettled(t *testing.T) {
 		settled = append(settled, uint64(c.(*machine.MoveEntry).Shard))
 	}
 	if len(settled) != 3 || settled[0] != 1 || settled[1] != 3 || settled[2] != 6 {
-		t.Errorf("settled are %v, not 1, 3 and 6", settled)
+		t.Errorf("settled shards %v, want 1, 3 and 6", settled)
 	}
-	order.Anew, order.Groups[2] = []uint64{2}, uint64(ours) // the shard comes back, because no group has taken it in
+	// Shard 2 returns to this group, because no other group has imported it.
+	order.Anew = []uint64{2}
+	order.Groups[2] = uint64(ours)
 	if back := (&Holdings{shards: has.shards[2:3]}).AdoptTable(ours, 100, order); len(back) != 1 || back[0].(*machine.MoveEntry).Peer != ours {
 		t.Errorf("shard 2 is settled by %+v", back)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// reservedText is how reserved names begin, in the text format of messages.
+// reservedText is the prefix of reserved names, in the protobuf text format.
 const reservedText = `\xff\xfeflot\x00\xff`
 
 func userWith(t *testing.T, rules ...string) *access.User {
@@ -24,8 +24,9 @@ func userWith(t *testing.T, rules ...string) *access.User {
 	return access.Parse("app", stored)
 }
 
-// checkRules checks that a message needs exactly some rules. Without rules, it is only for unrestricted users. DB1 stands for the prefix of
-// database 1, and %ANY for a pattern that may be one for reading or for writing.
+// checkRules checks that a message is permitted with the given ACL rules, and refused if any one of them is weakened.
+// Empty rules mean that only unrestricted users may send the message. In text, DB1 stands for the prefix of database 1.
+// In rules, %ANY stands for either %R or %W.
 func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*access.User) *access.Refusal) {
 	t.Helper()
 	if err := prototext.Unmarshal([]byte(strings.NewReplacer("DB1", reservedText+`d\x01`, "RESERVED", reservedText).Replace(text)), m); err != nil {
@@ -51,7 +52,7 @@ func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*
 	}
 }
 
-// weaker returns rules that allow less than one does, beginning with none.
+// weaker returns replacements for a rule that allow less. The first replacement is no rule at all.
 func weaker(rule string, anyUse bool) [][]string {
 	all := [][]string{nil}
 	if name, isPrefix := strings.CutSuffix(rule, "*"); isPrefix {

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestAReadThatWaitsKeepsNothingOfItsMessage overwrites the memory that a read came in.
+// TestAReadThatWaitsKeepsNothingOfItsMessage overwrites the buffer of a read's request. A clone of the read must not
+// change.
 func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 	memory := []byte("key start end prefix compared")
 	key, start, end, prefix, compared := memory[:3], memory[4:9], memory[10:13], memory[14:20], memory[21:]
@@ -30,7 +31,8 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 	}
 }
 
-// TestCodesAreThoseOfTheWire compares the numbers, because answers are converted by number.
+// TestCodesAreThoseOfTheWire checks that the machine's enums have the same numbers as the wire's, because they are
+// converted by number.
 func TestCodesAreThoseOfTheWire(t *testing.T) {
 	for ours, wire := range map[machine.Code]flotillav1.Code{
 		machine.CodeOK:             flotillav1.Code_OK,
@@ -78,7 +80,8 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 	}
 }
 
-// TestACommandRepeatsAScript: commands may name the script of an earlier one in their request, and only that.
+// TestACommandRepeatsAScript checks that a command can refer by hash to a script earlier in the same request, and to no
+// other script.
 func TestACommandRepeatsAScript(t *testing.T) {
 	eval := func(name, script string) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: [][]byte{[]byte(name), []byte(script), []byte("1"), []byte("k")}, Keys: []uint32{3}}}}

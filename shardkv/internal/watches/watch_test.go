@@ -58,7 +58,7 @@ func TestAGapOfTheHistoryIsTold(t *testing.T) {
 		t.Fatalf("the watch says %v, ended %v: %v", last, ended, err)
 	}
 	put(0)
-	w.cursors[0].version-- // as if the history had lost a change
+	w.cursors[0].version-- // Pretend that the history has lost a change.
 	if _, ended, err := w.Report(t.Context()); !ended || err != nil || last.GetCode() != flotillav1.Code_INTERNAL {
 		t.Errorf("the watch says %v, ended %v: %v", last, ended, err)
 	}
@@ -80,7 +80,8 @@ func TestANewWatchSkipsTheHistory(t *testing.T) {
 	}
 }
 
-// TestTheLagOfAWatchThatStaysBehind writes and reports one event a second.
+// TestTheLagOfAWatchThatStaysBehind writes and reports one event per second, three events behind. The reported lag must
+// stay at three seconds.
 func TestTheLagOfAWatchThatStaysBehind(t *testing.T) {
 	const behind = 3
 	source, put := newSource(t)
