@@ -7,9 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// BenchmarkReplicate measures what a committed entry costs the core of a leader
-// with two followers, at one entry per turn. Its disk is a hostileDisk, which
-// costs next to nothing.
+// BenchmarkReplicate measures what a committed entry costs the core of a leader with two followers, at one entry per
+// turn. It uses a hostileDisk, whose cost is negligible.
 func BenchmarkReplicate(b *testing.B) {
 	disk := &hostileDisk{}
 	r, err := raft.New(raft.Config{

@@ -10,11 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// dice draws numbers from a fuzzer's bytes: mostly small ones, sometimes the
-// extremes.
-type dice struct{ rest []byte }
+// fuzzSource draws numbers from a fuzzer's bytes. Most are small, and some are extreme.
+type fuzzSource struct{ rest []byte }
 
-func (d *dice) byte() byte {
+func (d *fuzzSource) byte() byte {
 	if len(d.rest) == 0 {
 		return 0
 	}
@@ -23,7 +22,7 @@ func (d *dice) byte() byte {
 	return b
 }
 
-func (d *dice) number() uint64 {
+func (d *fuzzSource) number() uint64 {
 	switch b := d.byte(); {
 	case b < 240:
 		return uint64(b % 12)
@@ -38,9 +37,9 @@ func (d *dice) number() uint64 {
 	}
 }
 
-func (d *dice) flag() bool { return d.byte()%2 == 1 }
+func (d *fuzzSource) flag() bool { return d.byte()%2 == 1 }
 
-func (d *dice) entries(first raft.Index) []raft.Entry {
+func (d *fuzzSource) entries(first raft.Index) []raft.Entry {
 	var list []raft.Entry
 	for i := raft.Index(0); i < raft.Index(d.byte()%4); i++ {
 		e := raft.Entry{Index: first + i, Term: raft.Term(d.number()), Kind: raft.EntryKind(d.byte() % 4), Data: []byte{d.byte()}}
@@ -56,7 +55,7 @@ func (d *dice) entries(first raft.Index) []raft.Entry {
 	return list
 }
 
-func (d *dice) membership() raft.Membership {
+func (d *fuzzSource) membership() raft.Membership {
 	m := raft.Membership{Epoch: d.number()}
 	for _, list := range []*[]raft.Member{&m.Voters, &m.Outgoing, &m.Learners} {
 		for range d.byte() % 4 {
@@ -66,7 +65,7 @@ func (d *dice) membership() raft.Membership {
 	return m
 }
 
-func (d *dice) body() raft.Body {
+func (d *fuzzSource) body() raft.Body {
 	switch d.byte() % 9 {
 	case 0:
 		return &raft.RequestVote{PreVote: d.flag(), Transfer: d.flag(), LastLogIndex: raft.Index(d.number()), LastLogTerm: raft.Term(d.number())}
@@ -88,10 +87,10 @@ func (d *dice) body() raft.Body {
 	return &raft.ReadIndexReply{ID: d.number(), Index: raft.Index(d.number())}
 }
 
-// hostile steps arbitrary messages into one replica, mixed with ticks, proposals
-// and reads. No message may make the core panic or damage its state.
-func hostile(t *testing.T, data []byte) {
-	d := &dice{rest: data}
+// stepHostileMessages steps arbitrary messages into one replica, mixed with ticks, proposals and reads. No message may
+// make the core panic or corrupt its state.
+func stepHostileMessages(t *testing.T, data []byte) {
+	d := &fuzzSource{rest: data}
 	disk := &hostileDisk{}
 	r, err := raft.New(raft.Config{
 		Group: rafttest.Group, Replica: 1, Log: disk, Suspect: d.byte()%8 == 0,
@@ -115,7 +114,7 @@ func hostile(t *testing.T, data []byte) {
 		default:
 			m := raft.Message{Group: rafttest.Group, From: raft.ReplicaID(d.number()), To: 1, Term: raft.Term(d.number()), Body: d.body()}
 			if s, ok := m.Body.(*raft.InstallSnapshot); ok && !r.WantsSnapshot(m.From, m.Term, s.Snapshot.Index) {
-				continue // a driver would not install it
+				continue // A driver would not install this snapshot.
 			}
 			_ = r.Step(m)
 		}
@@ -131,7 +130,7 @@ func hostile(t *testing.T, data []byte) {
 				r.Applied(rd.Committed[k-1].Index)
 			}
 			if n > 100 {
-				t.Fatal("Ready has no end")
+				t.Fatal("HasReady never becomes false")
 			}
 		}
 		if err := r.CheckInvariants(); err != nil {
@@ -140,7 +139,7 @@ func hostile(t *testing.T, data []byte) {
 	}
 }
 
-// hostileDisk keeps everything, and returns it from the moment it was written.
+// hostileDisk is an in-memory log. Entries are readable as soon as they are written.
 type hostileDisk struct {
 	base     raft.Index
 	baseTerm raft.Term
@@ -153,7 +152,9 @@ func (h *hostileDisk) take(w raft.Write) {
 		return
 	}
 	if w.Reset != nil {
-		h.base, h.baseTerm, h.entries = w.Reset.Index, w.Reset.Term, nil
+		h.base = w.Reset.Index
+		h.baseTerm = w.Reset.Term
+		h.entries = nil
 	}
 	h.last = raft.WriteAck{Seq: w.Seq}
 	if n := len(w.Entries); n > 0 {
@@ -192,7 +193,7 @@ func FuzzStep(f *testing.F) {
 	for range 20 {
 		f.Add(noise(rng, 400))
 	}
-	f.Fuzz(hostile)
+	f.Fuzz(stepHostileMessages)
 }
 
 func noise(rng *rand.Rand, n int) []byte {
@@ -207,7 +208,7 @@ func noise(rng *rand.Rand, n int) []byte {
 func TestHostileMessages(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 3000 {
-		hostile(t, noise(rng, 600))
+		stepHostileMessages(t, noise(rng, 600))
 	}
 }
 
@@ -217,7 +218,7 @@ type wire struct {
 	messages []raft.Message
 }
 
-// maxOnTheWire limits the messages on the wire; beyond it the oldest is lost.
+// maxOnTheWire limits the messages on the wire. Beyond it, the oldest message is dropped.
 const maxOnTheWire = 64
 
 func (w *wire) put(ms ...raft.Message) {
@@ -226,7 +227,7 @@ func (w *wire) put(ms ...raft.Message) {
 }
 
 // pick returns one message, and usually removes it from the wire.
-func (w *wire) pick(d *dice) (raft.Message, bool) {
+func (w *wire) pick(d *fuzzSource) (raft.Message, bool) {
 	if len(w.messages) == 0 {
 		return raft.Message{}, false
 	}
@@ -240,7 +241,7 @@ func (w *wire) pick(d *dice) (raft.Message, bool) {
 
 // tamper changes one field of a message. It copies the body first, because the
 // sender shares it.
-func (d *dice) tamper(m *raft.Message) {
+func (d *fuzzSource) tamper(m *raft.Message) {
 	switch d.byte() % 8 {
 	case 0:
 		m.Term = raft.Term(d.number())
@@ -251,19 +252,21 @@ func (d *dice) tamper(m *raft.Message) {
 	case 3:
 		m.Body = d.body()
 	default:
-		d.bendBody(m)
+		d.tamperBody(m)
 	}
 }
 
-func (d *dice) bendBody(m *raft.Message) {
+func (d *fuzzSource) tamperBody(m *raft.Message) {
 	switch b := m.Body.(type) {
 	case *raft.RequestVote:
 		changed := *b
-		changed.LastLogIndex, changed.Transfer = raft.Index(d.number()), d.flag()
+		changed.LastLogIndex = raft.Index(d.number())
+		changed.Transfer = d.flag()
 		m.Body = &changed
 	case *raft.RequestVoteReply:
 		changed := *b
-		changed.Granted, changed.PreVote = d.flag(), d.flag()
+		changed.Granted = d.flag()
+		changed.PreVote = d.flag()
 		m.Body = &changed
 	case *raft.AppendEntries:
 		changed := *b
@@ -275,13 +278,18 @@ func (d *dice) bendBody(m *raft.Message) {
 		case 2:
 			changed.Entries = d.entries(b.PrevLogIndex + 1)
 		case 3:
-			changed.ReadRound, changed.Sleep = d.number(), d.flag()
+			changed.ReadRound = d.number()
+			changed.Sleep = d.flag()
 		}
 		m.Body = &changed
 	case *raft.AppendEntriesReply:
 		changed := *b
-		changed.Success, changed.MatchIndex, changed.Suspect = d.flag(), raft.Index(d.number()), d.flag()
-		changed.ConflictIndex, changed.ConflictTerm, changed.ReadRound = raft.Index(d.number()), raft.Term(d.number()), d.number()
+		changed.Success = d.flag()
+		changed.MatchIndex = raft.Index(d.number())
+		changed.Suspect = d.flag()
+		changed.ConflictIndex = raft.Index(d.number())
+		changed.ConflictTerm = raft.Term(d.number())
+		changed.ReadRound = d.number()
 		m.Body = &changed
 	case *raft.ReadIndexReply:
 		changed := *b
@@ -290,11 +298,10 @@ func (d *dice) bendBody(m *raft.Message) {
 	}
 }
 
-// tamperedGroup runs three correct cores, each with its own disk, over a wire on
-// which the fuzzer changes messages. They cannot be expected to agree, but no
-// core may panic, and the state of each must stay valid.
+// tamperedGroup runs three correct cores, each with its own disk, while the fuzzer changes their messages. The cores
+// need not agree, but none may panic, and the state of each must stay valid.
 func tamperedGroup(t *testing.T, data []byte) {
-	d := &dice{rest: data}
+	d := &fuzzSource{rest: data}
 	var w wire
 	const size = 3
 	var cores [size]*raft.Raft
@@ -336,7 +343,7 @@ func tamperedGroup(t *testing.T, data []byte) {
 			r.Sleep(func(raft.NodeID) bool { return d.flag() })
 		case 9:
 			m := raft.Message{Group: rafttest.Group, From: raft.ReplicaID(d.number()), To: raft.ReplicaID(i + 1), Term: raft.Term(d.number()), Body: d.body()}
-			hear(r, m)
+			stepUnlessUnwanted(r, m)
 		default:
 			m, ok := w.pick(d)
 			if !ok {
@@ -349,7 +356,7 @@ func tamperedGroup(t *testing.T, data []byte) {
 				i = int(m.To) - 1
 				r = cores[i]
 			}
-			hear(r, m)
+			stepUnlessUnwanted(r, m)
 		}
 		w.put(drain(t, d, r, &disks[i])...)
 		if err := r.CheckInvariants(); err != nil {
@@ -358,21 +365,20 @@ func tamperedGroup(t *testing.T, data []byte) {
 	}
 }
 
-// hear steps a message, unless it is a snapshot that a driver would not install.
-func hear(r *raft.Raft, m raft.Message) {
+// stepUnlessUnwanted steps a message, unless it is a snapshot that a driver would not install.
+func stepUnlessUnwanted(r *raft.Raft, m raft.Message) {
 	if s, ok := m.Body.(*raft.InstallSnapshot); ok && !r.WantsSnapshot(m.From, m.Term, s.Snapshot.Index) {
 		return
 	}
 	_ = r.Step(m)
 }
 
-// drain does the work of a core's Readys, with a disk that may be late, and
-// returns the messages.
-func drain(t *testing.T, d *dice, r *raft.Raft, disk *hostileDisk) (said []raft.Message) {
+// drain handles a core's Readys and returns their messages. The disk may acknowledge writes late.
+func drain(t *testing.T, d *fuzzSource, r *raft.Raft, disk *hostileDisk) (sent []raft.Message) {
 	t.Helper()
 	for n := 0; r.HasReady(); n++ {
 		rd := r.Ready()
-		said = append(said, rd.Messages...)
+		sent = append(sent, rd.Messages...)
 		disk.take(rd.Write)
 		if rd.Write.Seq != 0 && (d.flag() || n > 5) {
 			r.Persisted(disk.ack())
@@ -381,10 +387,10 @@ func drain(t *testing.T, d *dice, r *raft.Raft, disk *hostileDisk) (said []raft.
 			r.Applied(rd.Committed[k-1].Index)
 		}
 		if n > 100 {
-			t.Fatal("Ready has no end")
+			t.Fatal("HasReady never becomes false")
 		}
 	}
-	return said
+	return sent
 }
 
 // FuzzTamperedGroup lets cores talk to each other while messages are changed on
@@ -405,8 +411,8 @@ func TestTamperedGroup(t *testing.T) {
 	}
 }
 
-// FuzzMembership decodes the data of membership entries. What decodes must encode
-// to the same bytes.
+// FuzzMembership decodes arbitrary data as a membership entry. A decoded membership must survive another round of
+// encoding and decoding.
 func FuzzMembership(f *testing.F) {
 	for _, m := range []raft.Membership{
 		{},

@@ -10,20 +10,23 @@ import (
 
 const electionTicks = 6
 
-// group is a few replicas whose messages, disks and applies a test moves by hand.
-// The paper's properties are checked after every step.
+// group is a set of replicas whose messages, disk writes and applies the test drives step by step. The Raft paper's
+// safety properties are checked after every step.
 type group struct {
-	t        *testing.T
-	checker  *rafttest.Checker
-	options  raft.Options
-	replicas []*rafttest.Replica // replica i at i-1
+	t       *testing.T
+	checker *rafttest.Checker
+	options raft.Options
+	// replicas holds replica i at index i-1.
+	replicas []*rafttest.Replica
 	cut      map[[2]raft.ReplicaID]bool
 	random   func(int) int
-	lost     []raft.Message // messages between isolated replicas
-	log      func(string)   // if set, gets a line for each event
+	// lost holds the messages that could not be delivered.
+	lost []raft.Message
+	// log, if set, receives a line for each event.
+	log func(string)
 }
 
-// members returns replicas 1..n, each on the node with the same number.
+// members returns the given replicas, each on the node with the same number.
 func members(ids ...raft.ReplicaID) []raft.Member {
 	var list []raft.Member
 	for _, id := range ids {
@@ -32,9 +35,9 @@ func members(ids ...raft.ReplicaID) []raft.Member {
 	return list
 }
 
-// idle returns a group of n voters that have not done anything yet. Their
+// newIdleGroup returns a group of n voters that have not done anything yet. Their
 // election timeouts are exactly electionTicks.
-func idle(t *testing.T, n int) *group {
+func newIdleGroup(t *testing.T, n int) *group {
 	t.Helper()
 	g := &group{
 		t: t, checker: rafttest.NewChecker(), cut: map[[2]raft.ReplicaID]bool{},
@@ -51,11 +54,11 @@ func idle(t *testing.T, n int) *group {
 	return g
 }
 
-// led returns a group in which replica 1 leads term 1 and all have applied its
+// newLedGroup returns a group in which replica 1 leads term 1 and all have applied its
 // no-op.
-func led(t *testing.T, n int) *group {
+func newLedGroup(t *testing.T, n int) *group {
 	t.Helper()
-	g := idle(t, n)
+	g := newIdleGroup(t, n)
 	g.elect(1)
 	return g
 }
@@ -115,13 +118,13 @@ func (g *group) round() (moved bool) {
 		}
 		if n := r.Unsynced(); n > 0 {
 			g.must(r.Persist(n))
-			g.note("  %d syncs %d", r.Member.Replica, n)
+			g.logf("  %d syncs %d", r.Member.Replica, n)
 			moved = true
 		}
 		if n := r.Unapplied(); n > 0 {
 			es, err := r.Apply(n)
 			g.must(err)
-			g.note("  %d applies [%s]", r.Member.Replica, rafttest.DescribeEntries(es))
+			g.logf("  %d applies [%s]", r.Member.Replica, rafttest.DescribeEntries(es))
 			moved = true
 		}
 		out = append(out, r.Outbox...)
@@ -140,23 +143,23 @@ func (g *group) deliver(m raft.Message) {
 	g.t.Helper()
 	if g.cut[[2]raft.ReplicaID{m.From, m.To}] || int(m.To) > len(g.replicas) || !g.r(m.To).Up() {
 		g.lost = append(g.lost, m)
-		g.note("  lost %s", rafttest.Describe(&m))
+		g.logf("  lost %s", rafttest.Describe(&m))
 		return
 	}
-	g.note("  %s", rafttest.Describe(&m))
+	g.logf("  %s", rafttest.Describe(&m))
 	if err := g.core(m.To).Step(m); err != nil {
-		g.note("    refused: %v", err)
+		g.logf("    refused: %v", err)
 	}
 	g.must(g.r(m.To).Turn())
 }
 
-func (g *group) note(format string, args ...any) {
+func (g *group) logf(format string, args ...any) {
 	if g.log != nil {
 		g.log(fmt.Sprintf(format, args...))
 	}
 }
 
-// isolate cuts a replica off from all others. join undoes it.
+// isolate cuts a replica off from all others, until heal is called.
 func (g *group) isolate(id raft.ReplicaID) {
 	for _, r := range g.replicas {
 		o := r.Member.Replica
@@ -164,7 +167,7 @@ func (g *group) isolate(id raft.ReplicaID) {
 	}
 }
 
-func (g *group) join() { g.cut = map[[2]raft.ReplicaID]bool{} }
+func (g *group) heal() { g.cut = map[[2]raft.ReplicaID]bool{} }
 
 // crash stops a replica, which loses what it has not synced.
 func (g *group) crash(id raft.ReplicaID) { g.r(id).Crash(0) }
@@ -178,8 +181,7 @@ func (g *group) tick(id raft.ReplicaID, n int) {
 	}
 }
 
-// elect makes a replica the leader. The others have not heard a leader for an
-// election timeout.
+// elect makes a replica the leader. The others act as if they had not heard from a leader for an election timeout.
 func (g *group) elect(id raft.ReplicaID) {
 	g.t.Helper()
 	for _, r := range g.replicas {
@@ -217,8 +219,7 @@ func take[B raft.Body](g *group, id raft.ReplicaID) []raft.Message {
 	return taken
 }
 
-// step steps a message at replica 'to' and returns its replies after its disk has
-// caught up.
+// step delivers a message to a replica, syncs the replica's disk, and returns its replies.
 func (g *group) step(from, to raft.ReplicaID, term raft.Term, body raft.Body) []raft.Message {
 	g.t.Helper()
 	r := g.r(to)
@@ -233,7 +234,7 @@ func (g *group) step(from, to raft.ReplicaID, term raft.Term, body raft.Body) []
 	return out
 }
 
-// reply returns the body of the only message, as step returned it.
+// reply returns the body of the only message in out. It fails the test if there is not exactly one.
 func reply[B raft.Body](g *group, out []raft.Message) B {
 	g.t.Helper()
 	var none B
@@ -257,17 +258,16 @@ func entries(first raft.Index, terms ...raft.Term) []raft.Entry {
 	return list
 }
 
-// withLog returns a group of n in which replica id has a log with the given terms
-// and is in the last of them.
+// withLog returns a group of n replicas in which replica id has a log with the given terms. That replica's current term
+// is the last of them.
 func withLog(t *testing.T, n int, id raft.ReplicaID, terms ...raft.Term) *group {
 	t.Helper()
-	g := idle(t, n)
+	g := newIdleGroup(t, n)
 	g.fill(id, terms...)
 	return g
 }
 
-// fill gives a replica a log, through messages of a leader that is never heard of
-// again.
+// fill gives a replica a log, by sending it messages from a leader that then disappears.
 func (g *group) fill(id raft.ReplicaID, terms ...raft.Term) {
 	g.t.Helper()
 	if len(terms) == 0 {

@@ -6,15 +6,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// leased returns a group with lease reads, whose leader holds a lease.
-func leased(t *testing.T) *group {
+// newLeasedGroup returns a group with lease reads, whose leader holds a lease.
+func newLeasedGroup(t *testing.T) *group {
 	t.Helper()
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	g.options.LeaseReads = true
 	for id := raft.ReplicaID(1); id <= 3; id++ {
 		g.crash(id)
 		g.start(id)
-		g.tick(id, electionTicks) // a replica grants no vote for this long after its start
+		// After a start, a replica grants no vote for one election timeout.
+		g.tick(id, electionTicks)
 	}
 	for _, r := range g.replicas {
 		r.Outbox = nil
@@ -29,10 +30,10 @@ func leased(t *testing.T) *group {
 	return g
 }
 
-// A lease ends before the followers' promises do, and counts from when the
-// heartbeat was sent, not from when it was answered.
+// A lease must end before the followers may vote again. It counts from when the heartbeat was sent, not from when the
+// reply arrived.
 func TestLeaseEnds(t *testing.T) {
-	g := leased(t)
+	g := newLeasedGroup(t)
 	g.isolate(1)
 	for n := 1; ; n++ {
 		g.tick(1, 1)
@@ -44,10 +45,11 @@ func TestLeaseEnds(t *testing.T) {
 		}
 	}
 
-	g = leased(t)
+	g = newLeasedGroup(t)
 	g.tick(1, 1)
 	beats := take[*raft.AppendEntries](g, 1)
-	for range 3 { // silence; then a late answer to the first heartbeat
+	// Let three ticks pass without replies, and then deliver the first heartbeat late.
+	for range 3 {
 		g.tick(1, 1)
 		g.r(1).Outbox = nil
 	}
@@ -59,10 +61,10 @@ func TestLeaseEnds(t *testing.T) {
 	}
 }
 
-// A replica that has heard the leader grants no vote while its promise lasts,
-// even if it thinks that the leader is gone. The same holds after a start.
+// A replica that has heard from the leader promises to grant no vote for an election timeout. It keeps that promise
+// even if it thinks that the leader is gone, and across a restart.
 func TestPromiseOutlivesSuspicionAndRestart(t *testing.T) {
-	g := leased(t)
+	g := newLeasedGroup(t)
 	ask := func() bool {
 		return reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})).Granted
 	}
@@ -88,7 +90,7 @@ func TestPromiseOutlivesSuspicionAndRestart(t *testing.T) {
 // A transfer ends the lease for the rest of the term, because the TimeoutNow may
 // arrive long after the transfer was given up.
 func TestTransferDropsLease(t *testing.T) {
-	g := leased(t)
+	g := newLeasedGroup(t)
 	g.must(g.core(1).TransferLeadership(2))
 	g.turn()
 	take[*raft.TimeoutNow](g, 1)
@@ -107,7 +109,7 @@ func TestTransferDropsLease(t *testing.T) {
 // A sleeping leader has no lease, and neither has one that just woke up: there
 // were no ticks, but time has passed.
 func TestSleepDropsLease(t *testing.T) {
-	g := leased(t)
+	g := newLeasedGroup(t)
 	g.sleep(1)
 	if _, ok := g.core(1).LeaseRead(); ok {
 		t.Error("a sleeping leader has a lease")

@@ -11,10 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// restartWith restarts all replicas with other options.
-func restartWith(t *testing.T, n int, o raft.Options) *group {
+// newLedGroupWith returns a group of n replicas with the given options, in which replica 1 leads.
+func newLedGroupWith(t *testing.T, n int, o raft.Options) *group {
 	t.Helper()
-	g := idle(t, n)
+	g := newIdleGroup(t, n)
 	o.HeartbeatTicks, o.ElectionTicks = 1, electionTicks
 	g.options = o
 	for id := raft.ReplicaID(1); int(id) <= n; id++ {
@@ -28,11 +28,11 @@ func restartWith(t *testing.T, n int, o raft.Options) *group {
 // A candidate's own vote counts only once it is durable, even if an earlier write
 // becomes durable first.
 func TestOwnVoteNeedsItsOwnWrite(t *testing.T) {
-	g := idle(t, 1)
+	g := newIdleGroup(t, 1)
 	g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: 3, Body: &raft.RequestVoteReply{}}))
-	g.turn() // a write with term 3
+	g.turn() // This turn writes term 3.
 	g.core(1).Campaign()
-	g.turn() // a write with term 4 and the vote
+	g.turn() // This turn writes term 4 and the vote.
 	g.must(g.r(1).Persist(1))
 	if role := g.core(1).Role(); role != raft.Candidate {
 		t.Fatalf("candidate is %v before its vote is durable", role)
@@ -54,7 +54,7 @@ func TestJointElectionNeedsBothMajorities(t *testing.T) {
 		{[]raft.ReplicaID{2, 3}, false},
 		{[]raft.ReplicaID{2, 4}, true},
 	} {
-		g := idle(t, 3)
+		g := newIdleGroup(t, 3)
 		e := raft.Entry{Index: 1, Term: 1, Kind: raft.EntryMembership, Data: joint.Encode()}
 		g.step(2, 1, 1, &raft.AppendEntries{Entries: []raft.Entry{e}})
 		g.core(1).LeaderLost()
@@ -76,7 +76,7 @@ func TestJointElectionNeedsBothMajorities(t *testing.T) {
 // earlier one is. If it ended too early, the new majority could decide alone
 // while the old one still considers itself the group.
 func TestJointPhaseEndsWhenItIsCommitted(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	before, _, err := g.core(1).Propose([]byte("before"))
 	g.must(err)
 	g.turn()
@@ -105,11 +105,10 @@ func TestJointPhaseEndsWhenItIsCommitted(t *testing.T) {
 	}
 }
 
-// Thesis 4.2.2: a server that is not in its own latest configuration campaigns
-// nevertheless until that configuration is committed, because it may be the only
-// one that can win.
+// Thesis 4.2.2: a server that is not in its own latest configuration still campaigns until that configuration is
+// committed, because it may be the only one that can win.
 func TestRemovedInPendingMembershipCampaigns(t *testing.T) {
-	g := idle(t, 2)
+	g := newIdleGroup(t, 2)
 	joint := raft.Membership{Epoch: 2, Voters: members(2), Outgoing: members(1, 2)}
 	final := raft.Membership{Epoch: 3, Voters: members(2)}
 	es := []raft.Entry{
@@ -129,7 +128,7 @@ func TestRemovedInPendingMembershipCampaigns(t *testing.T) {
 
 // A replica that starts empty grants no vote until it knows the members.
 func TestEmptyReplicaDoesNotVote(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	g.add(members(4)[0], raft.Membership{})
 	if b := reply[*raft.RequestVoteReply](g, g.step(2, 4, 1, &raft.RequestVote{LastLogIndex: 9, LastLogTerm: 1})); b.Granted {
 		t.Error("a replica without a membership grants a vote")
@@ -141,7 +140,7 @@ func TestEmptyReplicaDoesNotVote(t *testing.T) {
 }
 
 func TestNewVoterHasCaughtUp(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); !errors.Is(err, raft.ErrNotCaughtUp) {
 		t.Errorf("new voter that was not a learner: %v", err)
 	}
@@ -153,7 +152,7 @@ func TestNewVoterHasCaughtUp(t *testing.T) {
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); !errors.Is(err, raft.ErrNotCaughtUp) {
 		t.Errorf("new voter whose log is empty: %v", err)
 	}
-	g.join()
+	g.heal()
 	g.tick(1, 1)
 	g.settle()
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); err != nil {
@@ -163,7 +162,7 @@ func TestNewVoterHasCaughtUp(t *testing.T) {
 
 // Learners receive the log but never count for commitment.
 func TestLearnersDoNotCount(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	for _, m := range members(4, 5) {
 		g.add(m, raft.Membership{})
 	}
@@ -179,7 +178,7 @@ func TestLearnersDoNotCount(t *testing.T) {
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed, but only one of three voters has it", i)
 	}
-	g.join()
+	g.heal()
 	g.tick(1, 1)
 	g.settle()
 	if c := g.core(1).CommitIndex(); c < i {
@@ -188,7 +187,7 @@ func TestLearnersDoNotCount(t *testing.T) {
 }
 
 func TestImpossibleMemberships(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	moved := []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 9}, {Replica: 3, Node: 3}}
 	for name, lists := range map[string][2][]raft.Member{
 		"no voters": {nil, nil},
@@ -207,12 +206,11 @@ func TestImpossibleMemberships(t *testing.T) {
 	}
 }
 
-// A reply to a read from before a restart is not taken for the reply to a new
-// read.
+// A reply to a read from before a restart must not be mistaken for the reply to a new read.
 func TestReadAnswerOfAnEarlierLife(t *testing.T) {
-	g := led(t, 3)
-	life := 0
-	g.random = func(n int) int { life++; return life % n }
+	g := newLedGroup(t, 3)
+	restarts := 0
+	g.random = func(n int) int { restarts++; return restarts % n }
 	g.crash(2)
 	g.start(2)
 	g.tick(1, 1)
@@ -226,7 +224,7 @@ func TestReadAnswerOfAnEarlierLife(t *testing.T) {
 	g.settle()
 	g.must(g.core(2).ReadIndex(1))
 	g.turn()
-	take[*raft.ReadIndexRequest](g, 2) // lost
+	take[*raft.ReadIndexRequest](g, 2) // Drop the new request.
 	g.deliver(asked[0])
 	g.settle()
 	if rs := g.r(2).Reads; len(rs) != 0 {
@@ -236,13 +234,13 @@ func TestReadAnswerOfAnEarlierLife(t *testing.T) {
 
 // TimeoutNow is sent only when the target has the whole log.
 func TestTransferWaitsForTheLog(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
-	g.join()
+	g.heal()
 	g.must(g.core(1).TransferLeadership(3))
 	g.turn()
-	if told := take[*raft.TimeoutNow](g, 1); len(told) != 0 {
+	if sent := take[*raft.TimeoutNow](g, 1); len(sent) != 0 {
 		t.Error("TimeoutNow was sent to a lagging target")
 	}
 	g.tick(1, 1)
@@ -255,7 +253,7 @@ func TestTransferWaitsForTheLog(t *testing.T) {
 // SnapshotDone is enough for the leader to continue after the snapshot, even if
 // the follower's own reply is lost.
 func TestSnapshotDoneGoesOn(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.crash(3)
 	for range 5 {
 		g.propose(1, "x")
@@ -280,20 +278,21 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 	}
 }
 
-// When a write becomes durable, that says nothing about entries that have
-// replaced its entries since. Here the write has entries 1 to 3 of term 1, and a
-// newer leader has replaced them.
+// When a write becomes durable, entries that have since replaced its entries are not durable yet. Here the write has
+// entries 1 to 3 of term 1, and a newer leader has replaced entries 2 and 3.
 func TestAReplacedWriteVouchesForNothing(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	say := func(from raft.ReplicaID, term raft.Term, b raft.Body) {
 		t.Helper()
 		g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: from, To: 1, Term: term, Body: b}))
 		g.must(g.r(1).Turn())
 	}
 	say(2, 1, &raft.AppendEntries{Entries: entries(1, 1, 1, 1)})
-	say(3, 2, &raft.AppendEntries{}) // a write of its own for term 2
+	// This message causes a separate write for term 2.
+	say(3, 2, &raft.AppendEntries{})
 	say(3, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 2, 2, 2)})
-	g.must(g.r(1).Persist(2)) // the entries of term 1, and term 2; not its entries
+	// Persist the entries of term 1 and the new term, but not the entries of term 2.
+	g.must(g.r(1).Persist(2))
 	take[*raft.AppendEntriesReply](g, 1)
 	say(3, 2, &raft.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2})
 	out := take[*raft.AppendEntriesReply](g, 1)
@@ -310,7 +309,7 @@ func TestAReplacedWriteVouchesForNothing(t *testing.T) {
 // Entries are applied only when they are committed and also durable at this
 // replica, so that the log never ends before the state machine's position.
 func TestAppliesOnlyWhatIsDurableHere(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	g.must(g.core(1).Step(message(1, &raft.AppendEntries{Entries: entries(1, 1, 1), LeaderCommit: 2})))
 	g.turn()
 	if c, n := g.core(1).CommitIndex(), g.r(1).Unapplied(); c != 2 || n != 0 {
@@ -323,7 +322,7 @@ func TestAppliesOnlyWhatIsDurableHere(t *testing.T) {
 }
 
 func TestUncommittedLimit(t *testing.T) {
-	g := restartWith(t, 3, raft.Options{MaxUncommittedBytes: 1000})
+	g := newLedGroupWith(t, 3, raft.Options{MaxUncommittedBytes: 1000})
 	g.isolate(1)
 	n := 0
 	for ; n < 100; n++ {
@@ -334,7 +333,7 @@ func TestUncommittedLimit(t *testing.T) {
 	if n < 5 || n > 10 {
 		t.Errorf("%d proposals of 100 bytes are taken with a limit of 1000", n)
 	}
-	g.join()
+	g.heal()
 	for range 3 {
 		g.tick(1, 1)
 		g.settle()
@@ -348,11 +347,10 @@ func TestUncommittedLimit(t *testing.T) {
 	}
 }
 
-// The entries that are handed out and not yet applied are limited. Applied makes
-// room for more.
+// The size of the entries that were handed out but not yet applied is limited. Calling Applied makes room for more.
 func TestUnappliedLimit(t *testing.T) {
 	for _, batch := range []int{100, 10_000} {
-		g := restartWith(t, 1, raft.Options{MaxApplyBytes: batch, MaxUnappliedBytes: 300})
+		g := newLedGroupWith(t, 1, raft.Options{MaxApplyBytes: batch, MaxUnappliedBytes: 300})
 		for range 20 {
 			_, _, err := g.core(1).Propose(make([]byte, 68))
 			g.must(err)
@@ -370,7 +368,7 @@ func TestUnappliedLimit(t *testing.T) {
 }
 
 func TestReadLimit(t *testing.T) {
-	g := restartWith(t, 3, raft.Options{MaxPendingReads: 2})
+	g := newLedGroupWith(t, 3, raft.Options{MaxPendingReads: 2})
 	for _, id := range []raft.ReplicaID{1, 2} {
 		g.must(g.core(id).ReadIndex(1))
 		g.must(g.core(id).ReadIndex(2))
@@ -447,7 +445,7 @@ func TestMembershipCodec(t *testing.T) {
 // counts at once. Otherwise nobody would complete the round, and all reads would
 // wait.
 func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
-	g := led(t, 2)
+	g := newLedGroup(t, 2)
 	g.add(members(3)[0], raft.Membership{})
 	_, _, err := g.core(1).ProposeMembership(members(1, 2), members(3))
 	g.must(err)
@@ -456,14 +454,15 @@ func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
 	_, _, err = g.core(1).ProposeMembership(members(1, 3), nil)
 	g.must(err)
 	g.settle()
-	late := g.lost // 2 has the joint membership but its reply comes later
+	// Replica 2 has the joint membership, but its reply is delayed.
+	late := g.lost
 	g.cut[[2]raft.ReplicaID{1, 2}] = true
 	g.must(g.core(1).ReadIndex(7))
 	g.settle()
 	if rs := g.r(1).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered without the outgoing majority", rs)
 	}
-	g.join()
+	g.heal()
 	for _, m := range late {
 		g.deliver(m)
 	}

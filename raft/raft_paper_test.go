@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// Each test quotes the sentence of the paper, or of the thesis, that it verifies.
+// Each test quotes the sentence of the Raft paper, or of Ongaro's thesis, that it verifies. The numbers are sections.
 
 // 5.1: "If one server's current term is smaller than the other's, then it
 // updates its current term to the larger value. If a candidate or leader
@@ -24,8 +24,8 @@ func TestLaterTermMakesFollower(t *testing.T) {
 	} {
 		for _, role := range []raft.Role{raft.Follower, raft.PreCandidate, raft.Candidate, raft.Leader} {
 			t.Run(name+"/"+role.String(), func(t *testing.T) {
-				g := idle(t, 3)
-				bring(g, role)
+				g := newIdleGroup(t, 3)
+				moveToRole(g, role)
 				g.step(2, 1, 9, body)
 				if s := g.core(1).Status(); s.Term != 9 || s.Role != raft.Follower {
 					t.Errorf("replica is %v in term %d, want follower in term 9", s.Role, s.Term)
@@ -38,8 +38,8 @@ func TestLaterTermMakesFollower(t *testing.T) {
 	}
 }
 
-// bring brings replica 1 of a new group into a role.
-func bring(g *group, role raft.Role) {
+// moveToRole moves replica 1 of a new group into the given role.
+func moveToRole(g *group, role raft.Role) {
 	g.t.Helper()
 	switch role {
 	case raft.PreCandidate:
@@ -77,7 +77,7 @@ func TestRejectStaleTerm(t *testing.T) {
 
 // 5.2: "When servers start up, they begin as followers."
 func TestStartAsFollower(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.crash(1)
 	g.start(1)
 	if role := g.core(1).Role(); role != raft.Follower {
@@ -88,7 +88,7 @@ func TestStartAsFollower(t *testing.T) {
 // 5.2: "Leaders send periodic heartbeats (AppendEntries RPCs that carry no log
 // entries) to all followers in order to maintain their authority."
 func TestLeaderHeartbeats(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	for range 3 {
 		g.tick(1, 1)
 		beats := take[*raft.AppendEntries](g, 1)
@@ -103,11 +103,11 @@ func TestLeaderHeartbeats(t *testing.T) {
 	}
 }
 
-// 5.2: "If a follower receives no communication over a period of time called
-// the election timeout, then it assumes there is no viable leader and begins
-// an election." With pre-vote (thesis 9.6) it asks first, and its term stays.
+// 5.2: "If a follower receives no communication over a period of time called the election timeout, then it assumes
+// there is no viable leader and begins an election." With pre-vote (thesis 9.6), it first asks for pre-votes and keeps
+// its term.
 func TestTimeoutBeginsElection(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	g.tick(1, electionTicks-1)
 	if n := len(g.r(1).Outbox); n != 0 {
 		t.Fatalf("%d messages before the election timeout, want none", n)
@@ -123,7 +123,7 @@ func TestTimeoutBeginsElection(t *testing.T) {
 // state. It then votes for itself and issues RequestVote RPCs in parallel to
 // each of the other servers in the cluster."
 func TestCandidateAsksAll(t *testing.T) {
-	g := idle(t, 5)
+	g := newIdleGroup(t, 5)
 	g.core(1).Campaign()
 	g.turn()
 	for id := raft.ReplicaID(2); id <= 3; id++ {
@@ -136,16 +136,16 @@ func TestCandidateAsksAll(t *testing.T) {
 	take[*raft.RequestVote](g, 1)
 	g.must(g.r(1).Persist(g.r(1).Unsynced()))
 	if asked := take[*raft.RequestVote](g, 1); len(asked) != 4 {
-		t.Errorf("it asks %d replicas for votes, want all others", len(asked))
+		t.Errorf("the candidate asks %d replicas for votes, want all others", len(asked))
 	}
 }
 
 // Figure 2: persistent state is "updated on stable storage before responding to
 // RPCs". No vote is requested or granted before term and vote are on disk.
 func TestVoteIsDurableFirst(t *testing.T) {
-	g := idle(t, 3)
-	bring(g, raft.Candidate) // persisted by step
-	g = idle(t, 3)
+	g := newIdleGroup(t, 3)
+	moveToRole(g, raft.Candidate)
+	g = newIdleGroup(t, 3)
 	g.core(1).Campaign()
 	g.turn()
 	take[*raft.RequestVote](g, 1)
@@ -172,7 +172,7 @@ func TestMajorityWins(t *testing.T) {
 		n, granted int
 		leads      bool
 	}{{1, 0, true}, {2, 0, false}, {2, 1, true}, {3, 0, false}, {3, 1, true}, {4, 1, false}, {4, 2, true}, {5, 1, false}, {5, 2, true}} {
-		g := idle(t, c.n)
+		g := newIdleGroup(t, c.n)
 		g.core(1).Campaign()
 		g.turn()
 		for id := raft.ReplicaID(2); int(id) <= c.n; id++ {
@@ -181,7 +181,7 @@ func TestMajorityWins(t *testing.T) {
 		g.must(g.r(1).Persist(g.r(1).Unsynced()))
 		for id := raft.ReplicaID(2); int(id) < 2+c.granted; id++ {
 			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true})
-			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true}) // repeated: counts once
+			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true}) // A repeated vote counts only once.
 		}
 		if got := g.core(1).Role() == raft.Leader; got != c.leads {
 			t.Errorf("%d of %d other votes: leader is %v", c.granted, c.n-1, got)
@@ -189,10 +189,10 @@ func TestMajorityWins(t *testing.T) {
 	}
 }
 
-// 5.2: "Each server will vote for at most one candidate in a given term, on a
-// first-come-first-served basis", restarts included.
+// 5.2: "Each server will vote for at most one candidate in a given term, on a first-come-first-served basis". This also
+// holds across restarts.
 func TestOneVoteATerm(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	vote := func(from raft.ReplicaID) bool {
 		return reply[*raft.RequestVoteReply](g, g.step(from, 1, 5, &raft.RequestVote{LastLogIndex: 1, LastLogTerm: 1})).Granted
 	}
@@ -215,8 +215,8 @@ func TestOneVoteATerm(t *testing.T) {
 // current term, then the candidate rejects the RPC and continues in candidate
 // state."
 func TestCandidateMeetsLeader(t *testing.T) {
-	g := idle(t, 3)
-	bring(g, raft.Candidate)
+	g := newIdleGroup(t, 3)
+	moveToRole(g, raft.Candidate)
 	g.step(2, 1, 1, &raft.AppendEntries{})
 	if s := g.core(1).Status(); s.Role != raft.Follower || s.Leader != 2 {
 		t.Errorf("after AppendEntries of its own term: %v with leader %d", s.Role, s.Leader)
@@ -235,7 +235,7 @@ func TestCandidateMeetsLeader(t *testing.T) {
 func TestTimeoutsAreRandom(t *testing.T) {
 	seen := map[int]bool{}
 	for k := range electionTicks {
-		g := idle(t, 3)
+		g := newIdleGroup(t, 3)
 		g.random = func(n int) int { return k % n }
 		g.crash(1)
 		g.start(1)
@@ -257,7 +257,7 @@ func TestTimeoutsAreRandom(t *testing.T) {
 // AppendEntries RPCs in parallel to each of the other servers". It does not wait
 // for its own disk.
 func TestLeaderReplicatesInParallel(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	i, _, err := g.core(1).Propose([]byte("b"))
 	g.must(err)
@@ -273,11 +273,10 @@ func TestLeaderReplicatesInParallel(t *testing.T) {
 	}
 }
 
-// 5.3: "A log entry is committed once the leader that created the entry has
-// replicated it on a majority of the servers." Its own copy counts when it is
-// durable.
+// 5.3: "A log entry is committed once the leader that created the entry has replicated it on a majority of the
+// servers." The leader's own copy counts only when it is durable.
 func TestCommitByMajority(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	i, _, err := g.core(1).Propose([]byte("a"))
 	g.must(err)
 	g.turn()
@@ -285,7 +284,7 @@ func TestCommitByMajority(t *testing.T) {
 	if c := g.core(1).CommitIndex(); c != i-1 {
 		t.Errorf("commitIndex is %d with one durable copy", c)
 	}
-	// Replica 2 has it on disk too, in truth.
+	// Let replica 2 really store the entry, as its reply above claimed.
 	for _, m := range take[*raft.AppendEntries](g, 1) {
 		g.deliver(m)
 	}
@@ -336,7 +335,7 @@ func TestConsistencyCheck(t *testing.T) {
 	}
 }
 
-// 5.3, figure 7: the leader brings any follower's log to its own.
+// 5.3, figure 7: the leader makes any follower's log match its own.
 func TestLeaderRepairsFollowers(t *testing.T) {
 	leader := []raft.Term{1, 1, 1, 4, 4, 5, 5, 6, 6, 6}
 	for name, follower := range map[string][]raft.Term{
@@ -348,15 +347,15 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 		"f": {1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The third replica is empty; with it and without the follower
-			// the leader is elected, in a term above all.
-			g := idle(t, 3)
+			// Elect replica 1 in a term above all others, with the vote of the empty replica 3, while replica 2 is
+			// isolated.
+			g := newIdleGroup(t, 3)
 			g.fill(2, follower...)
 			g.fill(1, leader...)
 			g.step(3, 1, 8, &raft.AppendEntriesReply{})
 			g.isolate(2)
 			g.elect(1)
-			g.join()
+			g.heal()
 			for range 3 {
 				g.tick(1, 1)
 				g.settle()
@@ -372,7 +371,7 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 // End of 5.3: "one AppendEntries RPC will be required for each term with
 // conflicting entries, rather than one RPC per entry".
 func TestBackUpByTerms(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	long := []raft.Term{1}
 	for range 200 {
 		long = append(long, 2)
@@ -381,7 +380,7 @@ func TestBackUpByTerms(t *testing.T) {
 	g.fill(1, 1, 3, 3)
 	g.isolate(2)
 	g.elect(1)
-	g.join()
+	g.heal()
 	g.tick(1, 1)
 	refusals := 0
 	for g.core(2).CommitIndex() < g.core(1).CommitIndex() && refusals < 100 {
@@ -399,9 +398,8 @@ func TestBackUpByTerms(t *testing.T) {
 	}
 }
 
-// 5.3: "If an existing entry conflicts with a new one (same index but
-// different terms), delete the existing entry and all that follow it"; and
-// only then: a late or repeated message removes nothing.
+// 5.3: "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry and
+// all that follow it". Without a conflict, a late or repeated message must remove nothing.
 func TestTruncateOnlyOnConflict(t *testing.T) {
 	g := withLog(t, 3, 1, 1, 1, 1)
 	g.step(2, 1, 1, &raft.AppendEntries{Entries: entries(1, 1)})
@@ -414,8 +412,8 @@ func TestTruncateOnlyOnConflict(t *testing.T) {
 	}
 }
 
-// Figure 2: "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit,
-// index of last new entry)": never beyond the entries that the message covers.
+// Figure 2: "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)". A follower
+// never commits beyond the entries that the message covers.
 func TestCommitOnlyWhatTheMessageVouchesFor(t *testing.T) {
 	g := withLog(t, 3, 1, 1, 1, 1)
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, LeaderCommit: 3})
@@ -467,7 +465,7 @@ func TestOldTermsAreNotCounted(t *testing.T) {
 	for g.core(1).Role() != raft.Leader {
 		g.round()
 	}
-	// Its no-op at 3 is on no other disk; 2, of term 2, is on a majority's.
+	// The leader's no-op at index 3 is on no other disk. Entry 2, from term 2, is on a majority of disks.
 	g.step(2, 1, 3, &raft.AppendEntriesReply{Success: true, MatchIndex: 2})
 	if c := g.core(1).CommitIndex(); c != 0 {
 		t.Fatalf("commitIndex is %d after counting replicas of an old term's entry", c)
@@ -483,7 +481,7 @@ func TestOldTermsAreNotCounted(t *testing.T) {
 // 5.5: "If a follower or candidate crashes, then future RPCs sent to it will
 // fail. Raft handles these failures by retrying indefinitely."
 func TestCrashedFollowerCatchesUp(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.crash(3)
 	for range 20 {
 		g.propose(1, "x")
@@ -500,7 +498,7 @@ func TestCrashedFollowerCatchesUp(t *testing.T) {
 // majorities from both the old and new configurations."
 func TestJointNeedsBothMajorities(t *testing.T) {
 	for _, away := range [][]raft.ReplicaID{{4, 5}, {2, 3}} {
-		g := led(t, 3)
+		g := newLedGroup(t, 3)
 		for id := raft.ReplicaID(4); id <= 6; id++ {
 			g.add(members(id)[0], raft.Membership{})
 		}
@@ -516,7 +514,7 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 		if c := g.core(1).CommitIndex(); c >= i {
 			t.Fatalf("%d is committed without %v", i, away)
 		}
-		g.join()
+		g.heal()
 		g.tick(1, 1)
 		g.settle()
 		if m := g.core(4).Membership(); m.Joint() || len(m.Voters) != 3 || m.Voters[0].Replica != 4 {
@@ -525,10 +523,9 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 	}
 }
 
-// 6: "Once a given server adds the new configuration entry to its log, it uses
-// that configuration for all future decisions (a server always uses the latest
-// configuration in its log, regardless of whether the entry is committed)";
-// and falls back when it is truncated.
+// 6: "Once a given server adds the new configuration entry to its log, it uses that configuration for all future
+// decisions (a server always uses the latest configuration in its log, regardless of whether the entry is committed)".
+// If the entry is truncated, the server returns to the previous configuration.
 func TestMembershipFollowsTheLog(t *testing.T) {
 	g := withLog(t, 3, 1, 1)
 	next := raft.Membership{Epoch: 2, Voters: members(1, 2, 3), Learners: members(4)}
@@ -548,10 +545,10 @@ func TestMembershipFollowsTheLog(t *testing.T) {
 	}
 }
 
-// 6: "the leader steps down (returns to follower state) once it has committed
-// the log entry for the new configuration"; here it also names a successor.
+// 6: "the leader steps down (returns to follower state) once it has committed the log entry for the new configuration".
+// This implementation also names a successor.
 func TestRemovedLeaderStepsDown(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	_, _, err := g.core(1).ProposeMembership(members(2, 3), nil)
 	g.must(err)
 	g.settle()
@@ -566,10 +563,10 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	}
 }
 
-// Thesis 4.1 (and the bug of 2015): no membership change before the leader has
-// committed an entry of its own term, nor while another is pending.
+// Thesis 4.1 and the bug found in 2015: a leader starts no membership change before it has committed an entry of its
+// own term, or while another change is pending.
 func TestOneMembershipChangeAtATime(t *testing.T) {
-	g := idle(t, 3)
+	g := newIdleGroup(t, 3)
 	g.core(1).Campaign()
 	for g.core(1).Role() != raft.Leader {
 		g.round()
@@ -586,10 +583,9 @@ func TestOneMembershipChangeAtATime(t *testing.T) {
 	}
 }
 
-// Thesis 4.1 and the bug found in 2015: of four servers, two leaders each start a
-// membership change in their own term. The first change is only in its leader's
-// log. If the second leader did not have to commit an entry of its own term
-// first, both changes could be committed, by majorities without a common member.
+// Thesis 4.1 and the bug found in 2015: in a group of four, two leaders each start a membership change in their own
+// term. The first change reaches only its leader's log. If the second leader did not have to commit an entry of its own
+// term first, disjoint majorities could commit both changes.
 func TestTwoLeadersChangeTheMembership(t *testing.T) {
 	for name, change := range map[string]struct{ first, second []raft.Member }{
 		"add and remove": {members(1, 2, 3, 4, 5), members(2, 3, 4)},
@@ -597,7 +593,7 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 		"two removes":    {members(1, 2, 3), members(2, 3, 4)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := led(t, 4)
+			g := newLedGroup(t, 4)
 			for id := raft.ReplicaID(5); id <= 6; id++ {
 				g.add(members(id)[0], raft.Membership{})
 			}
@@ -625,9 +621,9 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 				t.Fatal(err)
 			}
 			g.settle()
-			// The first leader is back, and its change is in its log.
-			g.join()
-			g.tick(1, 3*electionTicks) // it steps down without a quorum
+			// The first leader returns, with its change still in its log.
+			g.heal()
+			g.tick(1, 3*electionTicks) // It steps down because it has no quorum.
 			g.core(1).Campaign()
 			g.settle()
 			g.tick(2, 1)
@@ -649,7 +645,7 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 // election timeout of hearing from a current leader, it does not update its
 // term or grant its vote."
 func TestLiveLeaderShieldsFromCandidates(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	for _, pre := range []bool{true, false} {
 		out := g.step(3, 2, 7, &raft.RequestVote{PreVote: pre, LastLogIndex: 99, LastLogTerm: 6})
 		if b := reply[*raft.RequestVoteReply](g, out); b.Granted || g.core(2).Term() != 1 {
@@ -660,7 +656,7 @@ func TestLiveLeaderShieldsFromCandidates(t *testing.T) {
 	if b := reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); b.Granted {
 		t.Error("a vote was granted within the minimum election timeout")
 	}
-	g = led(t, 3)
+	g = newLedGroup(t, 3)
 	g.core(2).LeaderLost()
 	if b := reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); !b.Granted {
 		t.Error("no vote was granted although the leader is known to be dead")
@@ -670,11 +666,11 @@ func TestLiveLeaderShieldsFromCandidates(t *testing.T) {
 // Thesis 9.6: a replica that returns from a partition does not disturb the
 // leader.
 func TestPreVoteKeepsTheTerm(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.tick(3, 20*electionTicks)
 	g.r(3).Outbox = nil
-	g.join()
+	g.heal()
 	g.tick(3, 2*electionTicks)
 	g.settle()
 	g.tick(1, 1)
@@ -687,7 +683,7 @@ func TestPreVoteKeepsTheTerm(t *testing.T) {
 // Thesis 6.2: "a leader in Raft steps down if an election timeout elapses
 // without a successful round of heartbeats to a majority of its cluster".
 func TestCheckQuorum(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(1)
 	for range 2 * electionTicks {
 		g.tick(1, 1)
@@ -698,20 +694,19 @@ func TestCheckQuorum(t *testing.T) {
 	}
 }
 
-// 7, figure 13: a snapshot replaces the log, unless the log holds its last
-// entry: then "log entries covered by the snapshot are deleted but entries
-// following the snapshot are still valid and must be retained".
+// 7, figure 13: a snapshot replaces the log, unless the log contains the snapshot's last entry. In that case, "log
+// entries covered by the snapshot are deleted but entries following the snapshot are still valid and must be retained".
 func TestSnapshotAndLog(t *testing.T) {
 	mark := raft.SnapshotMark{Index: 2, Term: 1, Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)}}
 	for _, c := range []struct {
 		log  []raft.Term
 		last raft.Index
 	}{{nil, 2}, {[]raft.Term{1}, 2}, {[]raft.Term{1, 1, 1}, 3}} {
-		g := idle(t, 3)
+		g := newIdleGroup(t, 3)
 		g.fill(2, 1, 1, 1)
 		g.core(2).LeaderLost()
 		g.isolate(1)
-		g.elect(2) // commits the entries, with replica 3
+		g.elect(2) // Replicas 2 and 3 commit the entries.
 		g.fill(1, c.log...)
 		image := &rafttest.Machine{Membership: mark.Membership}
 		image.Replay(entries(1, 1, 1))
@@ -727,9 +722,9 @@ func TestSnapshotAndLog(t *testing.T) {
 	}
 }
 
-// 7: a follower that lags behind the leader's log gets a snapshot.
+// 7: a follower that needs entries that the leader has compacted gets a snapshot.
 func TestLaggardGetsSnapshot(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.crash(3)
 	for range 9 {
 		g.propose(1, "x")
@@ -752,11 +747,10 @@ func TestLaggardGetsSnapshot(t *testing.T) {
 	}
 }
 
-// 8: "a leader must have the latest information on which entries are
-// committed [...] Raft handles this by having each leader commit a blank no-op
-// entry into the log at the start of its term"; a read waits for that.
+// 8: "a leader must have the latest information on which entries are committed [...] Raft handles this by having each
+// leader commit a blank no-op entry into the log at the start of its term". Reads wait for that entry.
 func TestReadWaitsForOwnTerm(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	g.isolate(1)
 	g.core(2).LeaderLost()
@@ -779,12 +773,11 @@ func TestReadWaitsForOwnTerm(t *testing.T) {
 	}
 }
 
-// 8: "a leader must check whether it has been deposed before processing a
-// read-only request [...] by having the leader exchange heartbeat messages with
-// a majority of the cluster before responding": messages from before the
-// request prove nothing. All that wait share one round.
+// 8: "a leader must check whether it has been deposed before processing a read-only request [...] by having the leader
+// exchange heartbeat messages with a majority of the cluster before responding". Heartbeats sent before the request
+// prove nothing. All waiting reads share one round.
 func TestReadNeedsARoundOfItsOwn(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.tick(1, 1)
 	old := take[*raft.AppendEntries](g, 1)
 	for id := uint64(1); id <= 50; id++ {
@@ -809,9 +802,9 @@ func TestReadNeedsARoundOfItsOwn(t *testing.T) {
 	}
 }
 
-// 8: a deposed leader answers no read.
+// 8: a deposed leader serves no read.
 func TestDeposedLeaderRefusesReads(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(1)
 	g.elect(2)
 	g.propose(2, "new")
@@ -820,7 +813,7 @@ func TestDeposedLeaderRefusesReads(t *testing.T) {
 	if rs := g.r(1).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered by an isolated leader", rs)
 	}
-	g.join()
+	g.heal()
 	g.tick(2, 1)
 	g.settle()
 	if rs := g.r(1).Reads; len(rs) != 1 || rs[0].OK {
@@ -830,7 +823,7 @@ func TestDeposedLeaderRefusesReads(t *testing.T) {
 
 // Thesis 6.4: a follower's read goes through the leader.
 func TestFollowerRead(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	i := g.propose(1, "a")
 	g.must(g.core(2).ReadIndex(77))
 	g.settle()
@@ -839,11 +832,11 @@ func TestFollowerRead(t *testing.T) {
 	}
 }
 
-// A follower's request confirms the leadership as its reply to a heartbeat would.
-// That is enough only if the follower and the leader are a quorum.
+// A follower's read request confirms the leader, just as a heartbeat reply would. That is enough only if the follower
+// and the leader form a quorum.
 func TestAFollowersReadCountsAsItsConfirmation(t *testing.T) {
 	for voters, answers := range map[int]int{3: 1, 4: 0, 5: 0} {
-		g := led(t, voters)
+		g := newLedGroup(t, voters)
 		i := g.propose(1, "a")
 		g.r(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
 		replies := take[*raft.ReadIndexReply](g, 1)
@@ -853,9 +846,9 @@ func TestAFollowersReadCountsAsItsConfirmation(t *testing.T) {
 	}
 }
 
-// 8: that holds only after the leader has committed an entry of its own term.
+// 8: a follower's read also waits until the leader has committed an entry of its own term.
 func TestAFollowersReadWaitsForOwnTerm(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(1)
 	g.core(2).LeaderLost()
 	g.core(3).LeaderLost()
@@ -869,11 +862,10 @@ func TestAFollowersReadWaitsForOwnTerm(t *testing.T) {
 	}
 }
 
-// Thesis 3.10: the leader brings the target's log to its own, sends TimeoutNow,
-// and meanwhile takes no proposals; if the target does not take over within an
-// election timeout, it goes on.
+// Thesis 3.10: the leader brings the target's log up to date and sends TimeoutNow, and accepts no proposals in the
+// meantime. If the target does not take over within an election timeout, the leader resumes.
 func TestTransfer(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
 	g.must(g.core(1).TransferLeadership(3))
@@ -887,7 +879,7 @@ func TestTransfer(t *testing.T) {
 	if _, _, err := g.core(1).Propose(nil); err != nil {
 		t.Errorf("proposal after the transfer was given up: %v", err)
 	}
-	g.join()
+	g.heal()
 	g.tick(1, 1)
 	g.settle()
 	g.must(g.core(1).TransferLeadership(3))
@@ -897,13 +889,12 @@ func TestTransfer(t *testing.T) {
 	}
 }
 
-// TestALateVoteCounts: a late vote counts as long as the candidate is in that
-// term and the term has no leader, even if the candidate already asks for
-// pre-votes for the next one. A term has only one leader.
+// TestALateVoteCounts checks that a late vote counts while the candidate is still in that term, even if it already asks
+// for pre-votes for the next one. The vote must not count if the term has already had a leader.
 func TestALateVoteCounts(t *testing.T) {
 	late := func(term raft.Term) (*group, raft.Status) {
-		g := idle(t, 3)
-		bring(g, raft.Candidate)
+		g := newIdleGroup(t, 3)
+		moveToRole(g, raft.Candidate)
 		for g.core(1).Status().Role == raft.Candidate {
 			g.core(1).Tick()
 			g.turn()
@@ -918,7 +909,8 @@ func TestALateVoteCounts(t *testing.T) {
 	if s.Role != raft.Leader || s.Term != 1 {
 		t.Fatalf("after a late vote: %v in term %d", s.Role, s.Term)
 	}
-	for g.core(1).Status().Role == raft.Leader { // nobody answers
+	// Without replies, the leader eventually steps down.
+	for g.core(1).Status().Role == raft.Leader {
 		g.core(1).Tick()
 		g.turn()
 	}
@@ -928,9 +920,9 @@ func TestALateVoteCounts(t *testing.T) {
 	if s := g.core(1).Status(); s.Role == raft.Leader {
 		t.Fatalf("replica became leader of term %d a second time", s.Term)
 	}
-	g = idle(t, 3)
-	bring(g, raft.Candidate)
-	g.step(2, 1, 1, &raft.AppendEntries{}) // the term has a leader
+	g = newIdleGroup(t, 3)
+	moveToRole(g, raft.Candidate)
+	g.step(2, 1, 1, &raft.AppendEntries{}) // Replica 2 leads term 1.
 	for g.core(1).Status().Role != raft.PreCandidate {
 		g.core(1).Tick()
 		g.turn()

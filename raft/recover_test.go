@@ -7,12 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestRecover: the last replica of three continues alone with everything that it
-// has, ignores the other two, and gets new members.
+// TestRecover checks that the last of three replicas continues alone with its whole log, ignores the other two, and
+// accepts new members.
 func TestRecover(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
-	g.cut[[2]raft.ReplicaID{3, 1}] = true // 3 does not learn that the next proposal is committed
+	// Drop all replies to the leader, so that the next entry is replicated but not committed.
+	g.cut[[2]raft.ReplicaID{3, 1}] = true
 	g.cut[[2]raft.ReplicaID{2, 1}] = true
 	last := g.propose(1, "b")
 	if c := g.core(3).Status().Commit; c >= last {
@@ -32,7 +33,7 @@ func TestRecover(t *testing.T) {
 	if m := g.core(3).Membership(); m.Epoch != 1<<20 || len(m.Voters) != 1 || m.Voters[0].Replica != 3 || m.Joint() {
 		t.Fatalf("the members are %+v", m)
 	}
-	g.must(g.core(3).Recover(1<<20, 4)) // repeated with the same arguments
+	g.must(g.core(3).Recover(1<<20, 4)) // Repeating the call is harmless.
 	g.propose(3, "c")
 
 	term := s.Term
@@ -64,10 +65,9 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestRecoverEndsAfterARestart: a recovery continues after a restart from what it
-// has written.
+// TestRecoverEndsAfterARestart checks that a recovery continues from its persisted state after a restart.
 func TestRecoverEndsAfterARestart(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	last := g.propose(1, "a")
 	g.crash(1)
 	g.crash(2)
@@ -89,7 +89,7 @@ func TestRecoverEndsAfterARestart(t *testing.T) {
 
 // TestRecoverRefuses checks which arguments Recover refuses.
 func TestRecoverRefuses(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.add(members(4)[0], raft.Membership{})
 	for _, x := range []struct {
 		name  string
@@ -110,11 +110,10 @@ func TestRecoverRefuses(t *testing.T) {
 	}
 }
 
-// TestTheSurvivorIsTakenOut: the survivor of a recovery can be removed from the
-// group later. The newer members listen to it until then, and one of them takes
-// over its leadership.
+// TestTheSurvivorIsTakenOut checks that the survivor of a recovery can later be removed from the group. The new members
+// accept its messages until then, and one of them takes over as leader.
 func TestTheSurvivorIsTakenOut(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	g.crash(1)
 	g.crash(2)
@@ -140,10 +139,10 @@ func TestTheSurvivorIsTakenOut(t *testing.T) {
 	}
 }
 
-// TestRecoverOfACutLog: Recover works although the log was cut, and also
-// continues after a restart, when the store still reports the log as cut.
+// TestRecoverOfACutLog checks that Recover works on a log that has lost its end. It must also work after a restart,
+// when the store still reports the replica as suspect.
 func TestRecoverOfACutLog(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	g.crash(1)
 	g.crash(2)

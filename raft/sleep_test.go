@@ -24,7 +24,7 @@ func (g *group) sleep(leader raft.ReplicaID) {
 }
 
 func TestAsleepNeitherTicksNorSends(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	g.sleep(1)
 	for _, r := range g.replicas {
@@ -48,7 +48,7 @@ func TestWaking(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := led(t, 3)
+			g := newLedGroup(t, 3)
 			g.sleep(1)
 			wake(g)
 			g.settle()
@@ -64,7 +64,7 @@ func TestWaking(t *testing.T) {
 // If a member that cannot reach the leader wakes a follower, the follower wakes
 // the leader and does not campaign against it.
 func TestAFollowerThatWakesWakesItsLeader(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.sleep(1)
 	g.must(g.core(2).Step(raft.Message{Group: rafttest.Group, From: 3, To: 2, Term: 2, Body: &raft.RequestVote{PreVote: true}}))
 	for range 3 * electionTicks {
@@ -82,7 +82,7 @@ func TestAFollowerThatWakesWakesItsLeader(t *testing.T) {
 
 // When the leader's node dies, the followers wake up and soon elect a new leader.
 func TestSleeperElectsAfterLeaderLost(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.sleep(1)
 	g.crash(1)
 	g.core(2).LeaderLost()
@@ -96,10 +96,10 @@ func TestSleeperElectsAfterLeaderLost(t *testing.T) {
 	}
 }
 
-// A follower that lacks an entry or the latest commitIndex does not fall asleep.
-// The leader waits for it as long as its node is alive.
+// A follower that lacks an entry or the latest commitIndex does not fall asleep. The leader stays awake for such a
+// follower as long as the follower's node is alive.
 func TestNoSleepWithLaggard(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
 	if g.core(1).CanSleep(everyNode) || g.core(1).Sleep(everyNode) {
@@ -108,7 +108,7 @@ func TestNoSleepWithLaggard(t *testing.T) {
 	if !g.core(1).CanSleep(func(n raft.NodeID) bool { return n != 3 }) {
 		t.Fatal("the leader does not sleep although all live members have everything")
 	}
-	g.join()
+	g.heal()
 	// Sleep arrives at a follower that has the whole log but not the latest
 	// commitIndex.
 	i, _, err := g.core(1).Propose([]byte("b"))

@@ -12,7 +12,7 @@ import (
 // its disk.
 func cutGroup(t *testing.T) *group {
 	t.Helper()
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
 	g.crash(2)
@@ -28,7 +28,7 @@ func cutGroup(t *testing.T) *group {
 func TestSuspectDoesNotVote(t *testing.T) {
 	g := cutGroup(t)
 	g.crash(1)
-	g.join()
+	g.heal()
 	for range 5 * electionTicks {
 		g.tick(2, 1)
 		g.tick(3, 1)
@@ -56,7 +56,8 @@ func TestSuspectDoesNotCount(t *testing.T) {
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed by counting a suspect replica", c)
 	}
-	g.propose(1, "c") // its own durable write makes the leader count again
+	// The leader's own durable write makes it recompute the commit index.
+	g.propose(1, "c")
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed by counting a suspect replica later", c)
 	}
@@ -72,23 +73,23 @@ func TestSuspectDoesNotCount(t *testing.T) {
 	}
 }
 
-// A follower's read counts as its confirmation, but not if the follower is suspect.
-// Then the read waits for a round that another replica answers.
+// A follower's read request confirms the leader, unless the follower is suspect. Then the read waits until another
+// replica has confirmed a round.
 func TestSuspectDoesNotConfirmItsRead(t *testing.T) {
 	g := cutGroup(t)
 	g.tick(1, 1)
-	g.settle() // the leader learns that replica 2 is suspect
+	g.settle() // The leader learns that replica 2 is suspect.
 	g.r(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
 	if replies := take[*raft.ReadIndexReply](g, 1); len(replies) > 0 {
 		t.Errorf("the leader and a suspect replica alone confirmed %+v", replies[0].Body)
 	}
 }
 
-// A suspect replica is trusted again when a leader, whose leadership others have
-// confirmed since, has brought it up to date durably.
+// A suspect replica is trusted again once it has durably caught up with a leader that other replicas have confirmed in
+// the meantime.
 func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 	g := cutGroup(t)
-	g.join()
+	g.heal()
 	for n := 0; g.core(2).Suspect(); n++ {
 		if n > 20 {
 			t.Fatal("the replica is still suspect after its log was repaired")
@@ -99,7 +100,7 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 			g.deliver(m)
 		}
 		g.r(1).Outbox = nil
-		// Everything proceeds except the suspect's disk.
+		// Everything makes progress except the suspect replica's disk.
 		if last := g.r(2).Disk.LastIndex(); !g.core(2).Suspect() && last < 2 {
 			t.Fatalf("trusted although its log on disk ends at %d", last)
 		}
@@ -120,11 +121,10 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 	g.elect(2)
 }
 
-// A suspect replica gets the leader's last index, committed or not. It may have
-// acknowledged all of these entries before its log was cut, and such an
-// acknowledgement may arrive late.
+// The leader tells a suspect replica its last index, even if that is not committed. The replica may have acknowledged
+// all of these entries before it lost them, and such an acknowledgement may still arrive.
 func TestSuspectIsToldTheLastIndex(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	last, _, err := g.core(1).Propose([]byte("uncommitted"))
 	g.must(err)
 	g.turn()
@@ -139,14 +139,13 @@ func TestSuspectIsToldTheLastIndex(t *testing.T) {
 	}
 }
 
-// TestSuspectThatIsCutAgain: a suspect replica may lose acknowledged entries a
-// second time before the leader learns that its log was repaired. The leader
-// believes the refusal and sends the log from the start.
+// TestSuspectThatIsCutAgain lets a suspect replica lose acknowledged entries a second time, before the leader learns
+// that its log was repaired. The leader must accept the replica's rejection and send the log from the start.
 func TestSuspectThatIsCutAgain(t *testing.T) {
 	g := cutGroup(t)
 	i := g.propose(1, "b")
 	g.tick(1, 1)
-	g.settle() // it acknowledges the entry while suspect
+	g.settle() // Replica 2 acknowledges the entry while it is suspect.
 	g.crash(2)
 	g.r(2).Disk.Cut(20)
 	g.r(2).Suspect = true
@@ -160,25 +159,24 @@ func TestSuspectThatIsCutAgain(t *testing.T) {
 	}
 }
 
-// A replica that did not notice at its start that its log was cut notices it when
-// it hears its leader, and refuses with ErrLogCut. A replica that starts as
-// suspect is not refused again.
+// A replica may not notice at startup that its log has lost entries. It finds out when the leader reports what it had
+// acknowledged, and Step returns ErrLogCut. A replica that is already suspect gets no such error.
 func TestALogThatIsCutUnnoticed(t *testing.T) {
-	g := led(t, 3)
+	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
 	last := g.core(2).Status().Last
-	told := func(acknowledged raft.Index) error {
+	heartbeat := func(acknowledged raft.Index) error {
 		return g.core(2).Step(raft.Message{Group: g.core(2).Status().Group, From: 1, To: 2, Term: g.core(1).Term(), Body: &raft.AppendEntries{Acknowledged: acknowledged}})
 	}
-	if err := told(last); err != nil {
+	if err := heartbeat(last); err != nil {
 		t.Errorf("with a complete log: %v", err)
 	}
-	if err := told(last + 1); !errors.Is(err, raft.ErrLogCut) {
+	if err := heartbeat(last + 1); !errors.Is(err, raft.ErrLogCut) {
 		t.Errorf("with a missing entry: %v", err)
 	}
 	g = cutGroup(t)
-	if err := told(last); err != nil {
+	if err := heartbeat(last); err != nil {
 		t.Errorf("with a suspect replica: %v", err)
 	}
 }

@@ -48,7 +48,7 @@ func (p *transcript) run(t *testing.T, d *datadriven.TestData) string {
 	if d.Cmd == "new" {
 		var n int
 		d.ScanArgs(t, "n", &n)
-		p.g = idle(t, n)
+		p.g = newIdleGroup(t, n)
 	}
 	p.g.t = t
 	p.g.log = func(line string) { fmt.Fprintln(&out, line) }
@@ -60,7 +60,8 @@ func (p *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		for _, m := range r.Snapshots {
 			fmt.Fprintf(&out, "  %d wants a snapshot for %d\n", r.Member.Replica, m.Replica)
 		}
-		r.Reads, r.Snapshots = nil, nil
+		r.Reads = nil
+		r.Snapshots = nil
 	}
 	if out.Len() == 0 {
 		return "ok\n"
@@ -85,23 +86,23 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	case "propose":
 		var data string
 		d.ScanArgs(t, "data", &data)
-		p.say(g.core(id).Propose([]byte(data)))
+		p.logProposal(g.core(id).Propose([]byte(data)))
 	case "members":
-		p.say(g.core(id).ProposeMembership(p.list(t, d, "voters"), p.list(t, d, "learners")))
+		p.logProposal(g.core(id).ProposeMembership(p.list(t, d, "voters"), p.list(t, d, "learners")))
 	case "transfer":
 		if err := g.core(id).TransferLeadership(raft.ReplicaID(p.number(d, "to", 0))); err != nil {
-			g.note("  %v", err)
+			g.logf("  %v", err)
 		}
 	case "read":
 		if err := g.core(id).ReadIndex(uint64(n)); err != nil {
-			g.note("  %v", err)
+			g.logf("  %v", err)
 		}
 	case "settle":
 		g.settle()
 	case "isolate":
 		g.isolate(id)
 	case "join":
-		g.join()
+		g.heal()
 	case "crash":
 		g.r(id).Crash(p.number(d, "keep", 0))
 	case "cut":
@@ -121,9 +122,9 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	case "status":
 		for _, r := range g.replicas {
 			if r.Up() {
-				g.note("  %s", rafttest.DescribeStatus(r.Core.Status()))
+				g.logf("  %s", rafttest.DescribeStatus(r.Core.Status()))
 			} else {
-				g.note("  %d down", r.Member.Replica)
+				g.logf("  %d down", r.Member.Replica)
 			}
 		}
 	default:
@@ -131,23 +132,23 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	}
 }
 
-func (p *transcript) say(i raft.Index, term raft.Term, err error) {
+func (p *transcript) logProposal(i raft.Index, term raft.Term, err error) {
 	if err != nil {
-		p.g.note("  %v", err)
+		p.g.logf("  %v", err)
 		return
 	}
-	p.g.note("  %d/%d", i, term)
+	p.g.logf("  %d/%d", i, term)
 }
 
 func (p *transcript) snapshot(from, to raft.ReplicaID) {
 	image, m := p.g.r(from).Stream(to)
-	p.g.note("  %s", rafttest.Describe(&m))
+	p.g.logf("  %s", rafttest.Describe(&m))
 	p.g.must(p.g.r(to).Install(m, image, false))
 	p.g.core(from).SnapshotDone(to, image.Applied, true)
 }
 
-// number returns an argument, or its default.
-func (p *transcript) number(d *datadriven.TestData, key string, without int) int {
+// number returns the value of an integer argument, or fallback if the argument is missing.
+func (p *transcript) number(d *datadriven.TestData, key string, fallback int) int {
 	for _, a := range d.CmdArgs {
 		if a.Key == key {
 			var v int
@@ -155,7 +156,7 @@ func (p *transcript) number(d *datadriven.TestData, key string, without int) int
 			return v
 		}
 	}
-	return without
+	return fallback
 }
 
 func (p *transcript) list(t *testing.T, d *datadriven.TestData, key string) []raft.Member {

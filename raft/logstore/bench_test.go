@@ -26,7 +26,9 @@ func BenchmarkAppend(b *testing.B) {
 		b.Run(fmt.Sprintf("groups=%d", groups), func(b *testing.B) {
 			var counter syncCounter
 			o := testOptions(b, vfs.Default)
-			o.Dir, o.SegmentBytes, o.Metrics = b.TempDir()+"/log", 64<<20, &counter
+			o.Dir = b.TempDir() + "/log"
+			o.SegmentBytes = 64 << 20
+			o.Metrics = &counter
 			s := openTest(b, o)
 			defer closeTest(b, s)
 			for g := range groups {

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Many files become free at once, more than are kept for reuse. A later Open must
-// not take leftovers for the log.
+// TestManyFilesBecomeFreeAtOnce frees more files at once than the store keeps for reuse. A later Open must not mistake
+// the leftover files for part of the log.
 func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 	for seed := range uint64(2) {
 		random := rand.New(rand.NewPCG(seed, 1))
@@ -34,7 +34,7 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 			for _, id := range ids {
 				want[id] = extent{s.Reader(id).FirstIndex(), s.Reader(id).LastIndex()}
 			}
-			clone := power(fs)
+			clone := afterPowerCut(fs)
 			if random.IntN(2) == 0 {
 				closeTest(t, s)
 			} else {
@@ -53,8 +53,8 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 	}
 }
 
-// A frame may be far larger than a segment, which then grows. Such a file is
-// deleted when it is free.
+// A frame may be far larger than a segment, whose file then grows. Such a file must be deleted, not reused, when it
+// becomes free.
 func TestFilesThatGrewAreNotKept(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := smallSegments(t, fs)

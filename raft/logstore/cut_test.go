@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// power simulates a power failure: only synced data is left.
-func power(fs *vfs.MemFS) *vfs.MemFS {
+// afterPowerCut returns a copy of the disk as it would be after a power failure, with only the synced data.
+func afterPowerCut(fs *vfs.MemFS) *vfs.MemFS {
 	return fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 }
 
@@ -55,14 +55,14 @@ func newestWAL(t *testing.T, fs vfs.FS) string {
 	return files.active().name
 }
 
-// usedStore returns the disk, after a power failure, of a store with two replicas
-// that have 20 entries and terms each. The evidence file is up to date only if
-// evidence is set.
+// usedStore returns a store's disk after a power failure. The store has two replicas, each with 20 entries in 20 terms.
+// The evidence file is up to date only if evidence is true.
 func usedStore(t *testing.T, evidence bool) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewCrashableMem()
 	o := testOptions(t, fs)
-	if o.EvidenceEvery = time.Hour; evidence {
+	o.EvidenceEvery = time.Hour
+	if evidence {
 		o.EvidenceEvery = time.Millisecond
 	}
 	s := openTest(t, o)
@@ -88,13 +88,12 @@ func usedStore(t *testing.T, evidence bool) *vfs.MemFS {
 			return err == nil && e == latest
 		})
 	}
-	clone := power(fs)
+	clone := afterPowerCut(fs)
 	closeTest(t, s)
 	return clone
 }
 
-// cutTail overwrites the last quarter of the records, like a disk that never
-// wrote them.
+// cutTail removes the last quarter of the records, as if the disk had never written them.
 func cutTail(text []byte) []byte {
 	end := len(text)
 	for end > 0 && text[end-1] == 0 {
@@ -125,7 +124,8 @@ func TestUncutLogIsNotSuspect(t *testing.T) {
 
 func TestCutLogIsNoticed(t *testing.T) {
 	for name, c := range map[string]struct {
-		evidence bool // the evidence file is up to date; otherwise the votes file must reveal the cut
+		// evidence is true if the evidence file is up to date. Otherwise the votes file must reveal the loss.
+		evidence bool
 		damage   func([]byte) []byte
 	}{
 		"truncated, evidence": {true, cutTail},
@@ -187,7 +187,7 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 	id := key(2, 3)
 	createTest(t, s, id)
 	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 5, 1)})
-	old := power(fs)
+	old := afterPowerCut(fs)
 	appendTest(t, s, id, raft.Write{Entries: entriesOf(6, 9, 1)})
 	if err := s.Remove(id); err != nil {
 		t.Fatal(err)
@@ -204,11 +204,11 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 	s = openTest(t, o)
 	defer closeTest(t, s)
 	if !s.Cut() {
-		t.Error("an old copy passes for the log")
+		t.Error("an old copy of the log was not noticed")
 	}
 	records := s.Replicas()
 	if len(records) != 2 || records[0].ID != key(2, 4) || records[1].ID != key(5, 1) || !records[0].Suspect || !records[1].Suspect {
-		t.Errorf("replicas are %+v: those created since, suspect, and not the removed one", records)
+		t.Errorf("replicas are %+v, want the two new ones as suspect, without the removed one", records)
 	}
 	if err := s.Create(key(5, 1), raft.Membership{}); err != nil {
 		t.Error(err)
@@ -240,7 +240,7 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			fs := usedStore(t, true)
 			edit(t, fs, "log/votes", damage)
-			whole := power(fs)
+			whole := afterPowerCut(fs)
 			edit(t, fs, newestWAL(t, fs), cutTail)
 			o := testOptions(t, fs)
 			s := openTest(t, o)
@@ -248,10 +248,9 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 				t.Error("not cut")
 			}
 			checkLost(t, s)
-			// The loss is permanent: it is still known after a restart, without
-			// the record in the votes file, and after a second cut that removes
-			// the record in the log.
-			forgetful := power(fs)
+			// The loss must be permanent. It survives a restart without its record in the votes file, and a second
+			// truncation that removes its record from the log.
+			forgetful := afterPowerCut(fs)
 			closeTest(t, s)
 			edit(t, fs, "log/votes", func([]byte) []byte { return nil })
 			s = openTest(t, o)
@@ -274,14 +273,14 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 			}
 			closeTest(t, s)
 			if votes, damage, err := readVotes(whole, "log/votes"); err != nil || damage != nil || len(votes.replicas) != 2 || votes.lost {
-				t.Errorf("written anew: %+v, %v, %v", votes, damage, err)
+				t.Errorf("the rewritten votes file is %+v, %v, %v", votes, damage, err)
 			}
 		})
 	}
 }
 
-// checkLost: the node has its identity and lists its replicas, but none of them
-// can run, and none can be created.
+// checkLost checks that the node still has its identity and lists its replicas, but can neither load nor create a
+// replica.
 func checkLost(t *testing.T, s *Store) {
 	t.Helper()
 	if identity, known := s.Identity(); !s.Lost() || !known || identity.Node != 7 {
@@ -361,7 +360,7 @@ func TestVotesFileIsWrittenAnewWhenItHasGrown(t *testing.T) {
 			t.Fatalf("the votes file has %d bytes", s.votes.size)
 		}
 	}
-	state, damage, err := readVotes(power(fs), "log/votes")
+	state, damage, err := readVotes(afterPowerCut(fs), "log/votes")
 	if err != nil || damage != nil || state.number < number || len(state.replicas) != 1 {
 		t.Fatalf("votes: %+v, %v, %v", state, damage, err)
 	}
@@ -383,12 +382,13 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 	done := make(chan error, 1)
 	s.Append([]Write{{ID: id, Write: raft.Write{HardState: &raft.HardState{Term: 5}, Entries: entriesOf(1, 5, 1)}}}, func(err error) { done <- err })
 	wait.For(t, "a sync has begun", func() bool { return g.syncs.Load() > 0 })
-	select { // several times the interval at which the evidence file is written
+	// Wait for several of the intervals at which the evidence file is written.
+	select {
 	case err := <-done:
-		t.Fatalf("answered before the sync: %v", err)
+		t.Fatalf("Append completed before the sync: %v", err)
 	case <-time.After(20 * time.Millisecond):
 	}
-	crashed := power(mem)
+	crashed := afterPowerCut(mem)
 	close(g.open)
 	if err := <-done; err != nil {
 		t.Fatal(err)
@@ -400,6 +400,6 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 		t.Error("a side file knew of a batch that was not durable")
 	}
 	if state, err := s.Load(id); err != nil || state.Last != 0 || state.HardState.Term != 0 {
-		t.Errorf("state is %+v, %v: the test tests nothing", state, err)
+		t.Errorf("state is %+v, %v: the test's setup has no effect", state, err)
 	}
 }

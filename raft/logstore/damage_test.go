@@ -18,7 +18,7 @@ func (r *scrubRig) suspects() []filecheck.File {
 	return slices.DeleteFunc(r.list(), func(f filecheck.File) bool { return !f.Suspect })
 }
 
-// withApplied returns options for a store whose groups 2 and 3 have applied these entries.
+// withApplied returns options for a store whose groups 2 and 3 have applied their logs up to the given positions.
 func withApplied(t *testing.T, fs vfs.FS, two, three Applied) Options {
 	o := smallSegments(t, fs)
 	o.Applied = func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error) {
@@ -63,7 +63,7 @@ func TestAMoveOfADamagedEntryAsksForACheck(t *testing.T) {
 
 func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, before *scrubRig) {
-		r := &scrubRig{t: t, fs: power(before.fs), applied: 17}
+		r := &scrubRig{t: t, fs: afterPowerCut(before.fs), applied: 17}
 		o := smallSegments(t, r.fs)
 		o.OnDamage = func() {}
 		o.OnFatal = func(error) {}
@@ -74,7 +74,7 @@ func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 		if r.Close() == nil {
 			t.Error("the store has not stopped")
 		}
-		s := openTest(t, withApplied(t, power(r.fs), Applied{Index: 17}, Applied{Index: 30}))
+		s := openTest(t, withApplied(t, afterPowerCut(r.fs), Applied{Index: 17}, Applied{Index: 30}))
 		defer closeTest(t, s)
 		if state, err := s.Load(key(2, 1)); err != nil || !state.Suspect || state.Last != 17 {
 			t.Errorf("after a restart: %+v, %v", state, err)
@@ -82,13 +82,14 @@ func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 	})
 }
 
-// The rescue has moved the oldest entries behind the damage, so the cut loses them too.
+// TestOpenAfterAnUnfinishedRescue opens a log whose repair did not finish. The repair has moved the oldest entries to a
+// position after the damage, so truncating at the damage loses them too.
 func TestOpenAfterAnUnfinishedRescue(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(18)
 		r.expect(r.list(), false)
 		fill(t, r.Store, key(3, 1), 40)
-		fs := power(r.fs)
+		fs := afterPowerCut(r.fs)
 		for range 2 {
 			s := openTest(t, withApplied(t, fs, Applied{}, Applied{}))
 			if state, err := s.Load(key(2, 1)); err != nil || !state.Suspect || state.First != 1 {
@@ -111,7 +112,7 @@ func TestOpenSkipsDamageThatWasApplied(t *testing.T) {
 		withScrubRig(t, 1, func(t *testing.T, before *scrubRig) {
 			files := before.list()
 			for _, f := range files[3 : len(files)-1] {
-				r := &scrubRig{t: t, fs: power(before.fs)}
+				r := &scrubRig{t: t, fs: afterPowerCut(before.fs)}
 				damage(r, f)
 				r.Store = openTest(t, withApplied(t, r.fs, Applied{Index: 30}, Applied{Index: 30}))
 				if last := r.Reader(key(2, 1)).LastIndex(); r.Mended() == "" || last != 30 {
@@ -128,7 +129,7 @@ func TestOpenSkipsDamageThatWasApplied(t *testing.T) {
 func TestOpenSkipsABadSector(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		bad := r.list()[4].Path
-		fs := errorfs.Wrap(power(r.fs), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		fs := errorfs.Wrap(afterPowerCut(r.fs), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpFileReadAt && op.Path == bad && op.Offset > 0 {
 				return syscall.EIO
 			}
@@ -150,7 +151,7 @@ func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 				missing = run.last
 			}
 		}
-		failing := smallSegments(t, power(r.fs))
+		failing := smallSegments(t, afterPowerCut(r.fs))
 		failing.Applied = func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error) { return nil, context.Canceled }
 		if _, err := Open(failing); !errors.Is(err, context.Canceled) {
 			t.Fatalf("without the state: %v", err)
@@ -158,7 +159,7 @@ func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 		for applied, first := range map[Applied]raft.Index{
 			{missing - 1, 1}: 1, {missing, 0}: 1, {missing, 1}: missing + 1, {missing + 1, 0}: missing + 2,
 		} {
-			s := openTest(t, withApplied(t, power(r.fs), applied, Applied{Index: 30}))
+			s := openTest(t, withApplied(t, afterPowerCut(r.fs), applied, Applied{Index: 30}))
 			if state, err := s.Load(key(2, 1)); err != nil || state.First != first || state.Suspect != (first == 1) {
 				t.Errorf("applied %+v, missing through %d: %+v, %v", applied, missing, state, err)
 			}
@@ -177,7 +178,7 @@ func TestTermsSurviveMovesAndTruncations(t *testing.T) {
 		appendTest(t, r.Store, id, raft.Write{Entries: []raft.Entry{{Index: 3, Term: 2}, {Index: 4, Term: 4}, {Index: 5, Term: 4}}})
 		r.flip(files[len(files)-1].Path, 10)
 		r.expect(r.list(), true)
-		reopened := openTest(t, smallSegments(t, power(r.fs)))
+		reopened := openTest(t, smallSegments(t, afterPowerCut(r.fs)))
 		defer closeTest(t, reopened)
 		for _, s := range []*Store{r.Store, reopened} {
 			for i, want := range []raft.Term{0, 1, 2, 2, 4, 4} {

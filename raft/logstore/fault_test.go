@@ -48,9 +48,10 @@ func (d *brokenDisk) MaybeError(op errorfs.Op) error {
 
 // fatalCounter counts the calls of OnFatal.
 type fatalCounter struct {
-	mu     sync.Mutex
-	errs   []error
-	called chan struct{} // closed by the first call
+	mu   sync.Mutex
+	errs []error
+	// called is closed by the first call.
+	called chan struct{}
 }
 
 func newFatalCounter() *fatalCounter { return &fatalCounter{called: make(chan struct{})} }
@@ -58,7 +59,8 @@ func newFatalCounter() *fatalCounter { return &fatalCounter{called: make(chan st
 func (f *fatalCounter) onFatal(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.errs = append(f.errs, err); len(f.errs) == 1 {
+	f.errs = append(f.errs, err)
+	if len(f.errs) == 1 {
 		close(f.called)
 	}
 }
@@ -69,17 +71,18 @@ func (f *fatalCounter) count() int {
 	return len(f.errs)
 }
 
-// faultRun appends to a store on a disk that fails at the n-th operation. The
-// store must call OnFatal once and acknowledge nothing after that, and after a
-// power failure everything acknowledged must be there. faultRun returns whether
-// the disk failed at all.
+// faultRun appends to a store on a disk that fails at the n-th operation. The store must call OnFatal once, and
+// acknowledge nothing afterwards. All acknowledged writes must survive a power failure. faultRun reports whether the
+// disk failed at all.
 func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	t.Helper()
 	const last = 120
 	mem := vfs.NewCrashableMem()
 	fatal := newFatalCounter()
 	o := testOptions(t, errorfs.Wrap(mem, disk))
-	o.OnFatal, o.SegmentBytes, o.EvidenceEvery = fatal.onFatal, 256<<10, time.Millisecond
+	o.OnFatal = fatal.onFatal
+	o.SegmentBytes = 256 << 10
+	o.EvidenceEvery = time.Millisecond
 	s := openTest(t, o)
 	id := key(2, 1)
 	if err := s.SetIdentity(Identity{Node: 1}); err != nil {
@@ -116,7 +119,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 		select {
 		case <-fatal.called:
 		case <-time.After(testDeadline):
-			t.Fatalf("at %d: appends failed and the node was not told", n)
+			t.Fatalf("at %d: appends failed but OnFatal was not called", n)
 		}
 		if err := s.Close(); err == nil {
 			t.Errorf("at %d: a failed store closes without an error", n)
@@ -124,7 +127,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	}
 	clone := mem.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 	if !failed {
-		failed = s.Close() != nil // Close may hit the failure
+		failed = s.Close() != nil // The failure may happen during Close.
 	}
 	disk.armed.Store(false)
 	o = testOptions(t, clone)
@@ -138,7 +141,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 		t.Fatalf("at %d: after a power cut the log ends at %d in term %d (cut %v); entry %d and term %d were acknowledged", n, state.Last, state.HardState.Term, s.Cut(), acked, term)
 	}
 	if fatal.count() > 1 {
-		t.Fatalf("at %d: the node was told %d times", n, fatal.count())
+		t.Fatalf("at %d: OnFatal was called %d times", n, fatal.count())
 	}
 	return failed
 }
@@ -162,7 +165,7 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 				}
 			}
 			if failures == 0 {
-				t.Error("the disk never failed: the test tests nothing")
+				t.Error("the disk never failed, so the test proves nothing")
 			}
 		})
 	}
@@ -208,8 +211,7 @@ func TestWhatIsQueuedDuringASyncSharesTheNext(t *testing.T) {
 	}
 	close(g.open)
 	wg.Wait()
-	// The blocked sync, the one after it, one for all other writes, and one to
-	// spare.
+	// Allow the blocked sync, the one after it, one for all remaining writes, and one spare.
 	if syncs := g.syncs.Load(); syncs > 4 {
 		t.Errorf("%d appends took %d syncs", n, syncs)
 	}

@@ -16,9 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAFullDiskIsWaitedFor fills the disk at the n-th operation that needs space
-// and frees space later. Writes in between are acknowledged then, and are still
-// there after a restart.
+// TestAFullDiskIsWaitedFor fills the disk at the n-th operation that needs space, and frees space later. Writes must
+// wait until then, succeed, and survive a restart.
 func TestAFullDiskIsWaitedFor(t *testing.T) {
 	met := 0
 	for n := int64(1); n <= 120; n += 7 {
@@ -37,7 +36,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 					}
 					return nil
 				}))
-				space := disk.NewSpace(fs, "log", quiet())
+				space := disk.NewSpace(fs, "log", discardLogger())
 				o := testOptions(t, space.FS(fs))
 				o.SegmentBytes = 128 << 10
 				s := openTest(t, o)
@@ -70,11 +69,11 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 		})
 	}
 	if met < 10 {
-		t.Errorf("the disk was full in %d runs: the test tests little", met)
+		t.Errorf("the disk was full in only %d runs, want at least 10", met)
 	}
 }
 
-// TestSpareRoom: free files are deleted when the disk is nearly full.
+// TestSpareRoom checks that the store deletes its free files when the disk is nearly full.
 func TestSpareRoom(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
@@ -96,14 +95,16 @@ func TestSpareRoom(t *testing.T) {
 		}
 		return len(names)
 	}
-	if err := s.SpareRoom(false); err != nil { // a turn after the compaction
+	// This call returns after the writer has handled the compaction.
+	if err := s.SpareRoom(false); err != nil {
 		t.Fatal(err)
 	}
 	if n := files(); n < 8 {
-		t.Fatalf("%d files are kept: the test tests nothing", n)
+		t.Fatalf("only %d files are kept, want at least 8", n)
 	}
 	if err := s.SpareRoom(true); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, "files are removed", func() bool { return files() <= 1+freeMaxFull+1 }) // the active one, a free one, and one being made
+	// The active file, one free file, and the file being preallocated may remain.
+	wait.For(t, "files are removed", func() bool { return files() <= 1+freeMaxFull+1 })
 }

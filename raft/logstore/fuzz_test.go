@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// fuzzDir creates a log directory from the fuzzer's bytes, with valid checksums
-// everywhere: one segment with the frames in log, and side files from votes and
-// evidence. Each piece starts with its length in two bytes.
+// fuzzDir creates a log directory from the fuzzer's bytes, with valid checksums everywhere. log supplies the frames of
+// one segment, and votes and evidenceText supply the side files. Each frame or record in the input starts with a
+// two-byte length.
 func fuzzDir(t testing.TB, log, votes, evidenceText []byte) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewMem()
@@ -112,8 +112,8 @@ func framesOf() (log, votes []byte) {
 func FuzzOpen(f *testing.F) {
 	log, votes := framesOf()
 	f.Add(log, votes, []byte{4, 2})
-	f.Add(log, votes, []byte{200, 2})    // cut
-	f.Add(log, []byte{}, []byte{4, 200}) // the votes file is cut
+	f.Add(log, votes, []byte{200, 2})    // The log has lost its end.
+	f.Add(log, []byte{}, []byte{4, 200}) // The votes file has lost its end.
 	f.Add(log[:len(log)/2], votes, []byte{})
 	f.Add([]byte{}, votes, []byte{4, 2})
 	f.Fuzz(func(t *testing.T, log, votes, evidence []byte) {
@@ -129,27 +129,26 @@ func FuzzOpen(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			// It accepts further writes.
+			// The replica must accept further writes.
 			err = appendWait(s, Write{ID: record.ID, Write: raft.Write{Entries: entriesOf(state.Last+1, state.Last+2, 1<<40)}})
 			if err != nil && !errors.As(err, new(*WriteError)) {
 				t.Fatalf("%v takes no entry: %v", record.ID, err)
 			}
 		}
-		before := all(t, s)
+		before := describeAll(t, s)
 		closeTest(t, s)
 		s, err = Open(o)
 		if err != nil {
-			t.Fatalf("what was open does not open again: %v", err)
+			t.Fatalf("the store does not open a second time: %v", err)
 		}
-		if after := all(t, s); s.Cut() || !reflect.DeepEqual(before, after) {
-			t.Errorf("cut %v, and what was\n%+v\nis\n%+v", s.Cut(), before, after)
+		if after := describeAll(t, s); s.Cut() || !reflect.DeepEqual(before, after) {
+			t.Errorf("cut %v, replicas before reopening:\n%+v\nafter:\n%+v", s.Cut(), before, after)
 		}
 		closeTest(t, s)
 	})
 }
 
-// readAll reads a log like its replica does. It returns an error if that is
-// impossible.
+// readAll reads a log as its replica would. It ignores read errors, but fails the test if it gets the wrong entry.
 func readAll(t *testing.T, s *Store, id raft.ReplicaKey) {
 	t.Helper()
 	dropTails(s)
@@ -169,15 +168,15 @@ func readAll(t *testing.T, s *Store, id raft.ReplicaKey) {
 	_, _ = r.Term(last)
 }
 
-// all describes every replica in the store.
-func all(t *testing.T, s *Store) map[raft.ReplicaKey]string {
+// describeAll describes every replica in the store.
+func describeAll(t *testing.T, s *Store) map[raft.ReplicaKey]string {
 	t.Helper()
-	said := make(map[raft.ReplicaKey]string)
+	descriptions := make(map[raft.ReplicaKey]string)
 	for _, record := range s.Replicas() {
 		state, err := s.Load(record.ID)
-		said[record.ID] = describe(record, state, err)
+		descriptions[record.ID] = describe(record, state, err)
 	}
-	return said
+	return descriptions
 }
 
 func describe(record Record, state State, err error) string {

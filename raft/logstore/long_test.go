@@ -6,6 +6,6 @@ import "testing"
 
 func TestLongFailedSyncsKillsAndPowerCuts(t *testing.T) { TestFailedSyncsKillsAndPowerCuts(t) }
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// The property test runs again with more cases, because only the Makefile's quick targets limit their number.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }

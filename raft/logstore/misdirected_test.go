@@ -22,11 +22,10 @@ func frameStarts(text []byte) (frames []int) {
 	return append(frames, at)
 }
 
-// A disk may write a block to the wrong place, or confirm a write and keep the
-// old content. Such a block is valid by itself. It is noticed because a frame's
-// checksum includes its number and the file's nonce, and because the side files
-// record how long the log was. Everything before that place is kept, but does not
-// count until a leader has confirmed it.
+// A disk may write a block to the wrong location, or acknowledge a write and keep the old content. Such a block looks
+// valid by itself. The store notices it because a frame's checksum covers its number and the file's nonce, and because
+// the side files record the log's length. The entries before the damage are kept, but do not count until a leader has
+// confirmed them.
 func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -81,9 +80,8 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 	}
 }
 
-// When a record is read again, another intact record in its place is not
-// accepted: neither one of another group nor one of the same group with other
-// entries, which would leave a gap in what is sent to a follower.
+// A read must reject an intact record that is in the location of another one. The record may belong to another group,
+// or hold other entries of the same group, which would leave a gap in what a follower receives.
 func TestAMisplacedRecordStopsTheStore(t *testing.T) {
 	id := key(2, 1)
 	for name, misplaced := range map[string]struct {
@@ -118,7 +116,7 @@ func TestAMisplacedRecordStopsTheStore(t *testing.T) {
 			select {
 			case <-fatal.called:
 			case <-time.After(testDeadline):
-				t.Error("the node was not told")
+				t.Error("OnFatal was not called")
 			}
 			if err := s.Close(); err == nil {
 				t.Error("a store with damage closes without an error")

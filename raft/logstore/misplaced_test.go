@@ -15,8 +15,8 @@ import (
 // blockBytes is the unit in which a disk writes, loses or misplaces data.
 const blockBytes = 512
 
-// block overwrites a block of a file.
-func block(t *testing.T, fs vfs.FS, name string, at int, content []byte) {
+// overwriteBlock overwrites a block of a file.
+func overwriteBlock(t *testing.T, fs vfs.FS, name string, at int, content []byte) {
 	edit(t, fs, name, func(text []byte) []byte {
 		copy(text[at*blockBytes:], content)
 		return text
@@ -37,9 +37,8 @@ func blockOf(t *testing.T, fs vfs.FS, name string, at int) (content []byte) {
 	return content
 }
 
-// TestMisplacedAndLostBlocks: a block that the disk wrote to the wrong place, or
-// confirmed and did not write, is noticed. The log is then read as it was
-// written, or the replicas are suspect, or the store reports damage.
+// TestMisplacedAndLostBlocks simulates blocks that the disk wrote to the wrong location, or acknowledged but never
+// wrote. Afterwards the log must be intact, or the replicas suspect, or the store must report damage.
 func TestMisplacedAndLostBlocks(t *testing.T) {
 	const entries = 60
 	fs := vfs.NewCrashableMem()
@@ -50,7 +49,7 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 	id := key(2, 1)
 	createTest(t, s, id)
 	fill(t, s, id, entries/2)
-	before := power(fs)
+	before := afterPowerCut(fs)
 	fill(t, s, id, entries/2)
 	appendTest(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
 	var names []string
@@ -65,23 +64,23 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 		name, at := names[rng.IntN(len(names))], rng.IntN(blocks)
 		content, what := blockOf(t, before, name, at), "lost"
 		if seed%2 == 0 {
-			content, what = blockOf(t, fs, names[rng.IntN(len(names))], rng.IntN(blocks)), "misplaced"
+			content = blockOf(t, fs, names[rng.IntN(len(names))], rng.IntN(blocks))
+			what = "misplaced"
 		}
 		if content == nil {
-			content = make([]byte, blockBytes) // the file did not exist then
+			content = make([]byte, blockBytes) // The file did not exist yet.
 		}
-		clone := power(fs)
-		block(t, clone, name, at, content)
+		clone := afterPowerCut(fs)
+		overwriteBlock(t, clone, name, at, content)
 		noticed[what+" "+readAgain(t, clone, id, entries)]++
 	}
-	t.Logf("what came of it: %v", noticed)
+	t.Logf("outcomes: %v", noticed)
 	if noticed["misplaced suspect"] < 20 || noticed["lost suspect"] < 5 {
-		t.Errorf("what came of it: %v: the test tests little", noticed)
+		t.Errorf("too few runs ended with a suspect replica: %v", noticed)
 	}
 }
 
-// readAgain opens a store on a disk that may be damaged, and returns whether the
-// damage was noticed.
+// readAgain opens and reads a store on a disk that may be damaged. It returns how the damage was noticed, or "nothing".
 func readAgain(t *testing.T, fs vfs.FS, id raft.ReplicaKey, entries raft.Index) string {
 	t.Helper()
 	o := smallSegments(t, fs)

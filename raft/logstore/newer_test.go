@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestRecordsOfANewerVersionAreNoDamage: an unknown kind of record in an intact
-// frame was written by a newer version.
+// TestRecordsOfANewerVersionAreNoDamage checks that an unknown record in an intact frame is reported as coming from a
+// newer version, not as damage.
 func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
 	replica := encodeReplica(Record{First: raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}})
 	replica[0] = 2 * suspectFlag
@@ -46,8 +46,7 @@ func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
 	}
 }
 
-// TestVotesOfANewerVersionAreKept: the votes file is not replaced by one without
-// the records that this version does not know.
+// TestVotesOfANewerVersionAreKept checks that Open leaves a votes file with unknown records unchanged.
 func TestVotesOfANewerVersionAreKept(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	s := openTest(t, o)

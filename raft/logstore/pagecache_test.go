@@ -13,11 +13,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAFailedSyncAndARestart: after a failed sync, the page cache has an entry that the disk does not
-// have. The next process must write it again before it acknowledges what follows.
+// TestAFailedSyncAndARestart checks a restart after a failed sync, when the page cache has an entry that the disk
+// lacks. The next process must write that entry again before it acknowledges later ones.
 func TestAFailedSyncAndARestart(t *testing.T) {
 	for seed := range uint64(10) {
-		m := newMachine(t, seed)
+		m := newCrashRig(t, seed)
 		m.open()
 		m.appendSome(10)
 		active := m.s.files.active().name
@@ -35,13 +35,13 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 	}
 }
 
-// TestFailedSyncsKillsAndPowerCuts tries them in any order, also while the store is opened. Whatever a
-// store has acknowledged, or has shown to its replicas after a start, must be there from then on.
+// TestFailedSyncsKillsAndPowerCuts injects these faults in random order, also during Open. Whatever a store has
+// acknowledged, or has shown to its replicas after a start, must never be lost.
 func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
 	seeds := size.Of[uint64](t, 10, 60)
 	starts := 0
 	for seed := range seeds {
-		m := newMachine(t, seed)
+		m := newCrashRig(t, seed)
 		m.open()
 		for range 30 {
 			if m.rng.IntN(4) == 0 {
@@ -68,34 +68,42 @@ func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
 	}
 }
 
-// machine runs one store after the other on a disk that fails, and knows what they must have.
-type machine struct {
+// crashRig runs one store after another on a failing disk, and tracks what they must contain.
+type crashRig struct {
 	t    *testing.T
 	seed uint64
 	rng  *rand.Rand
 	fs   *disktest.FS
-	s    *Store // nil if the store has failed
-	id   raft.ReplicaKey
-	last raft.Index // the replica relies on the entries through it
-	term raft.Term  // and on this term and vote
-	born bool       // and on its own existence
-	log  []string   // what has happened
+	// s is nil while no store is open.
+	s  *Store
+	id raft.ReplicaKey
+	// last is the last index that the replica relies on.
+	last raft.Index
+	// term is the term that the replica relies on, together with its vote.
+	term raft.Term
+	// created is true once the replica has been created.
+	created bool
+	// log describes the events so far, for failure messages.
+	log []string
 }
 
-func newMachine(t *testing.T, seed uint64) *machine {
-	return &machine{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), fs: disktest.New(seed), id: key(2, 1)}
+func newCrashRig(t *testing.T, seed uint64) *crashRig {
+	return &crashRig{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), fs: disktest.New(seed), id: key(2, 1)}
 }
 
-func (m *machine) note(what string, about ...any) { m.log = append(m.log, fmt.Sprintf(what, about...)) }
+func (m *crashRig) note(what string, about ...any) {
+	m.log = append(m.log, fmt.Sprintf(what, about...))
+}
 
-func (m *machine) fatalf(what string, about ...any) {
+func (m *crashRig) fatalf(what string, about ...any) {
 	m.t.Helper()
 	m.t.Fatalf("seed %d: %s\n%s", m.seed, fmt.Sprintf(what, about...), strings.Join(m.log, "\n"))
 }
 
-func (m *machine) options() Options {
+func (m *crashRig) options() Options {
 	o := testOptions(m.t, m.fs)
-	o.SegmentBytes, o.EvidenceEvery = 16<<10, time.Hour
+	o.SegmentBytes = 16 << 10
+	o.EvidenceEvery = time.Hour
 	if m.seed%2 == 0 {
 		o.EvidenceEvery = time.Millisecond
 	}
@@ -103,14 +111,14 @@ func (m *machine) options() Options {
 	return o
 }
 
-// data is the content of an entry. It depends on the term, so that an old entry does not pass for the one
-// that has replaced it.
-func data(i raft.Index, term raft.Term) []byte {
+// entryData returns the content of an entry. It depends on the term, so that an old entry cannot be mistaken for its
+// replacement.
+func entryData(i raft.Index, term raft.Term) []byte {
 	return bytes.Repeat(fmt.Appendf(nil, "%d of term %d. ", i, term), 1+int(i*37%100))
 }
 
 // failSomeSync lets one of the next syncs fail.
-func (m *machine) failSomeSync() {
+func (m *crashRig) failSomeSync() {
 	kind, left := []string{".log", "", "votes", "segments"}[m.rng.IntN(4)], m.rng.IntN(5)
 	m.note("sync %d of a file %q will fail", left+1, kind)
 	m.fs.FailSync(func(name string) bool {
@@ -121,8 +129,8 @@ func (m *machine) failSomeSync() {
 	})
 }
 
-// open opens the store, after as many failures as it takes, and checks what it has.
-func (m *machine) open() {
+// open opens the store, retrying after injected failures, and checks its contents.
+func (m *crashRig) open() {
 	m.t.Helper()
 	for try := 0; ; try++ {
 		s, err := Open(m.options())
@@ -140,9 +148,9 @@ func (m *machine) open() {
 			m.powerCut(m.rng.IntN(101))
 		}
 	}
-	if !m.born {
-		m.born = m.s.SetIdentity(Identity{Node: 1}) == nil && m.s.Create(m.id, membership(1)) == nil
-		if !m.born {
+	if !m.created {
+		m.created = m.s.SetIdentity(Identity{Node: 1}) == nil && m.s.Create(m.id, membership(1)) == nil
+		if !m.created {
 			m.end()
 			m.kill(0)
 			m.open()
@@ -167,16 +175,16 @@ func (m *machine) open() {
 		m.fatalf("read: %v", err)
 	}
 	for _, e := range entries {
-		if !bytes.Equal(e.Data, data(e.Index, e.Term)) {
+		if !bytes.Equal(e.Data, entryData(e.Index, e.Term)) {
 			m.fatalf("entry %d of term %d is %.40q", e.Index, e.Term, e.Data)
 		}
 	}
 }
 
 // appendSome appends entries until a sync fails.
-func (m *machine) appendSome(many int) {
-	for range many {
-		w := raft.Write{Entries: []raft.Entry{{Index: m.last + 1, Term: m.term, Data: data(m.last+1, m.term)}}}
+func (m *crashRig) appendSome(count int) {
+	for range count {
+		w := raft.Write{Entries: []raft.Entry{{Index: m.last + 1, Term: m.term, Data: entryData(m.last+1, m.term)}}}
 		if m.rng.IntN(10) == 0 {
 			w.HardState = &raft.HardState{Term: m.term + 1, Vote: 1}
 		}
@@ -184,7 +192,8 @@ func (m *machine) appendSome(many int) {
 			m.note("append %d: %v", m.last+1, err)
 			return
 		}
-		if m.last++; w.HardState != nil {
+		m.last++
+		if w.HardState != nil {
 			m.term++
 		}
 		if m.last%50 == 0 {
@@ -194,15 +203,15 @@ func (m *machine) appendSome(many int) {
 	m.note("appended through %d", m.last)
 }
 
-// kill ends the process. The next one finds the same page cache, but for some pages.
-func (m *machine) kill(evicted int) {
+// kill simulates the end of the process. The page cache survives, except for evicted percent of its clean pages.
+func (m *crashRig) kill(evicted int) {
 	m.note("kill, %d %% of the clean pages are dropped", evicted)
 	next := m.fs.AfterKill(evicted)
 	m.end()
 	m.fs = next
 }
 
-func (m *machine) powerCut(written int) {
+func (m *crashRig) powerCut(written int) {
 	m.note("power cut, %d %% of what was dirty is on the disk", written)
 	next := m.fs.AfterPowerCut(written)
 	m.end()
@@ -210,14 +219,14 @@ func (m *machine) powerCut(written int) {
 }
 
 // close stops the process in the normal way.
-func (m *machine) close() {
+func (m *crashRig) close() {
 	m.note("stop: %v", m.s.Close())
 	m.s = nil
 	m.kill(100)
 }
 
 // end closes a store whose process is gone.
-func (m *machine) end() {
+func (m *crashRig) end() {
 	if m.s != nil {
 		_ = m.s.Close()
 	}

@@ -16,7 +16,7 @@ import (
 
 const secondFile, slowStep = "000002.log", time.Second
 
-// slowFile returns a disk that delays and counts the steps in which secondFile is filled.
+// slowFile returns a disk that delays and counts the writes that fill secondFile.
 func slowFile(steps *atomic.Int32) vfs.FS {
 	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, secondFile) {
@@ -39,7 +39,8 @@ func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 			appendTest(t, s, id, raft.Write{Entries: []raft.Entry{{Index: 1, Term: 1, Data: make([]byte, logged)}}})
 			time.Sleep((all + 1) * slowStep)
 			closing := time.Now()
-			if closeTest(t, s); steps.Load() != want || time.Since(closing) > 0 {
+			closeTest(t, s)
+			if steps.Load() != want || time.Since(closing) > 0 {
 				t.Errorf("after %d bytes: %d steps, want %d; closing takes %v", logged, steps.Load(), want, time.Since(closing))
 			}
 		})

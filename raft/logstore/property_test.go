@@ -56,7 +56,7 @@ var (
 
 func (p *pair) options() Options {
 	return Options{
-		Dir: "log", FS: p.fs, Logger: quiet(), SegmentBytes: 4 << 10, TailBytes: 2 << 10,
+		Dir: "log", FS: p.fs, Logger: discardLogger(), SegmentBytes: 4 << 10, TailBytes: 2 << 10,
 		OnFatal: func(err error) { panic(err) },
 	}
 }
@@ -71,7 +71,7 @@ func (p *pair) open() {
 	}
 }
 
-// both applies an operation to both and compares the errors.
+// both applies an operation to the store and to the model, and compares the errors.
 func both(p *pair, do func(store) error) {
 	p.t.Helper()
 	real, model := do(p.real), do(p.ms)
@@ -123,8 +123,7 @@ func (p *pair) remove(*rapid.T) {
 	both(p, func(s store) error { return s.Remove(id) })
 }
 
-// write returns a write that usually fits: it appends, or overwrites some of the
-// log's end.
+// write returns a random write that is usually valid: it appends to the log, or overwrites its end.
 func (p *pair) write(id raft.ReplicaKey) raft.Write {
 	var w raft.Write
 	state, _ := p.ms.Load(id)
@@ -148,7 +147,8 @@ func (p *pair) write(id raft.ReplicaKey) raft.Write {
 	for i := range rapid.IntRange(0, 60).Draw(p.t, "entries") {
 		e := raft.Entry{Index: at + raft.Index(i), Term: p.term, Kind: raft.EntryCommand, Data: []byte(fmt.Sprint("data ", p.term, i))}
 		if rapid.IntRange(0, 9).Draw(p.t, "membership") == 0 {
-			e.Kind, e.Data = raft.EntryMembership, encoded(uint64(e.Index))
+			e.Kind = raft.EntryMembership
+			e.Data = encoded(uint64(e.Index))
 		}
 		w.Entries = append(w.Entries, e)
 	}
@@ -227,7 +227,7 @@ func (p *pair) crash(*rapid.T) {
 	}
 }
 
-// compare checks that both have the same content.
+// compare checks that the store and the model have the same content.
 func (p *pair) compare(*rapid.T) {
 	real, model := p.real.Replicas(), p.ms.Replicas()
 	if fmt.Sprint(real) != fmt.Sprint(model) {

@@ -21,7 +21,7 @@ type scrubRig struct {
 	*Store
 	t  *testing.T
 	fs *vfs.MemFS
-	// applied is how far the state machines are.
+	// applied is the applied index of all state machines.
 	applied raft.Index
 	// alarms counts the calls of OnDamage.
 	alarms atomic.Int64
@@ -76,7 +76,8 @@ func (r *scrubRig) list() []filecheck.File {
 	return files
 }
 
-// expect checks files. repaired has an element for each problem.
+// expect checks the files for damage. repaired has one element for each expected problem, which says whether the check
+// repairs it.
 func (r *scrubRig) expect(files []filecheck.File, repaired ...bool) {
 	r.t.Helper()
 	var problems []filecheck.Finding
@@ -95,7 +96,7 @@ func (r *scrubRig) expect(files []filecheck.File, repaired ...bool) {
 // survivesPowerCut checks that the next Open has the same logs.
 func (r *scrubRig) survivesPowerCut() {
 	r.t.Helper()
-	s := openTest(r.t, smallSegments(r.t, power(r.fs)))
+	s := openTest(r.t, smallSegments(r.t, afterPowerCut(r.fs)))
 	defer closeTest(r.t, s)
 	for _, id := range []raft.ReplicaKey{key(2, 1), key(3, 1)} {
 		got, err := s.Load(id)
@@ -137,7 +138,8 @@ func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
 			r.wantFirst(1, 1)
 			fill(t, r.Store, key(3, 1), 200)
 			compactWait(t, r.Store, key(3, 1), 225)
-			fill(t, r.Store, key(3, 1), 20) // The mover must not stop the store.
+			// Moving old entries must not stop the store.
+			fill(t, r.Store, key(3, 1), 20)
 			r.applied = through
 			r.expect(r.list(), true)
 			r.wantFirst(through+1, 226)
@@ -213,7 +215,7 @@ func TestDamageInAFreeSegmentDoesNotCutTheLog(t *testing.T) {
 			files := r.list()
 			r.survivesPowerCut()
 			r.expect(files, true)
-			if _, err := power(r.fs).Stat(name); err == nil {
+			if _, err := afterPowerCut(r.fs).Stat(name); err == nil {
 				t.Error("the damaged file is still there")
 			}
 		})

@@ -19,7 +19,9 @@ import (
 // smallSegments returns options for a log that often starts a new file.
 func smallSegments(t testing.TB, fs vfs.FS) Options {
 	o := testOptions(t, fs)
-	o.SegmentBytes, o.TailBytes, o.EvidenceEvery = 16<<10, 1, time.Millisecond
+	o.SegmentBytes = 16 << 10
+	o.TailBytes = 1
+	o.EvidenceEvery = time.Millisecond
 	return o
 }
 
@@ -74,16 +76,17 @@ func TestFilesAreUsedAgain(t *testing.T) {
 	s := openTest(t, o)
 	id := key(2, 1)
 	createTest(t, s, id)
-	for range 30 { // far more than all files together can hold
+	// Write far more than all files together can hold.
+	for range 30 {
 		fill(t, s, id, 100)
 		compactWait(t, s, id, s.Reader(id).LastIndex()-10)
 	}
-	fill(t, s, id, 1) // a sync, after which files may be freed
+	fill(t, s, id, 1) // Files are freed only after a sync.
 	if n := len(files(t, fs)); n > freeMax+8 {
 		t.Errorf("%d files for a log of 10 entries: %v", n, files(t, fs))
 	}
 	wantFilled(t, s, id)
-	clone := power(fs)
+	clone := afterPowerCut(fs)
 	closeTest(t, s)
 	s = openTest(t, smallSegments(t, clone))
 	defer closeTest(t, s)
@@ -123,7 +126,7 @@ func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 		}
 	}
 	check(s)
-	clone := power(fs)
+	clone := afterPowerCut(fs)
 	// Moved entries can be truncated and compacted like others.
 	appendTest(t, s, quiet, raft.Write{Entries: entriesOf(first+5, first+6, 2)})
 	compactWait(t, s, quiet, first+2)
@@ -155,7 +158,7 @@ func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 	appendTest(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
 	used := len(s.files.used)
 	if used < 4 {
-		t.Fatalf("%d files: the test tests nothing", used)
+		t.Fatalf("the log has only %d files, want at least 4", used)
 	}
 	name := s.files.used[used-2].name
 	closeTest(t, s)
@@ -163,13 +166,13 @@ func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 	s = openTest(t, smallSegments(t, fs))
 	state, err := s.Load(id)
 	if err != nil || !s.Cut() || !state.Suspect || state.Last >= 60 || state.Last < 10 {
-		t.Errorf("cut %v, %+v, %v: whole up to the damage, and suspect", s.Cut(), state, err)
+		t.Errorf("cut %v, %+v, %v; want a suspect replica with the log up to the damage", s.Cut(), state, err)
 	}
 	if state.HardState != (raft.HardState{Term: 9, Vote: 1}) {
 		t.Errorf("term and vote are %+v: the second copy was not used", state.HardState)
 	}
 	wantFilled(t, s, id)
-	// The log continues there, and the frames after the damage never come back.
+	// The log continues from the damage, and the frames after it never come back.
 	last := state.Last
 	fill(t, s, id, 5)
 	closeTest(t, s)
@@ -221,15 +224,14 @@ func TestDamagedEntryStopsTheStore(t *testing.T) {
 	select {
 	case <-fatal.called:
 	case <-time.After(testDeadline):
-		t.Error("the node was not told")
+		t.Error("OnFatal was not called")
 	}
 	if err := s.Close(); err == nil {
 		t.Error("a store with damage closes without an error")
 	}
 }
 
-// Frames from an earlier use of a file must never be taken for the log, even if
-// their number fits.
+// Frames from an earlier use of a file must never be read as part of the log, even if their numbers match.
 func TestOldFramesOfAFileDoNotCount(t *testing.T) {
 	var f frame
 	f.reset()
@@ -268,7 +270,7 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// A node that is killed during its first start, or its tenth, can start again.
+// A node that is killed at any write during Open must be able to start again.
 func TestACrashDuringOpenDoesNotMatter(t *testing.T) {
 	for n := int64(1); ; n++ {
 		mem := vfs.NewCrashableMem()
@@ -278,7 +280,7 @@ func TestACrashDuringOpenDoesNotMatter(t *testing.T) {
 		o := testOptions(t, errorfs.Wrap(mem, first))
 		o.OnFatal = func(error) {}
 		s, err := Open(o)
-		crashed := power(mem)
+		crashed := afterPowerCut(mem)
 		again := openTest(t, testOptions(t, crashed))
 		if again.Cut() {
 			t.Fatalf("at %d: a crash during Open (%v) is taken for a cut log", n, err)
@@ -287,7 +289,7 @@ func TestACrashDuringOpenDoesNotMatter(t *testing.T) {
 		if err == nil {
 			_ = s.Close()
 			if n < 10 {
-				t.Fatalf("Open takes %d writes: the test tests nothing", n)
+				t.Fatalf("Open needs only %d writes, want at least 10", n)
 			}
 			return
 		}

@@ -20,13 +20,13 @@ import (
 
 const testDeadline = wait.Deadline
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // testOptions returns options for a small store on fs. The test fails if the disk
 // does.
 func testOptions(t testing.TB, fs vfs.FS) Options {
 	return Options{
-		Dir: "log", FS: fs, Logger: quiet(), SegmentBytes: 1 << 20,
+		Dir: "log", FS: fs, Logger: discardLogger(), SegmentBytes: 1 << 20,
 		OnFatal: func(err error) { t.Errorf("the store stopped: %v", err) },
 	}
 }
@@ -79,7 +79,7 @@ func appendWait(s *Store, writes ...Write) error {
 	}
 }
 
-// membership returns a membership with one voter, whose node is the epoch.
+// membership returns a membership with one voter, whose node ID equals the epoch.
 func membership(epoch uint64) raft.Membership {
 	return raft.Membership{Epoch: epoch, Voters: []raft.Member{{Replica: 1, Node: raft.NodeID(epoch)}}}
 }
@@ -184,7 +184,8 @@ func TestOverwritingTruncates(t *testing.T) {
 	defer closeTest(t, s)
 	id := key(2, 1)
 	createTest(t, s, id)
-	for _, long := range []raft.Index{20, 500} { // point deletes, a range
+	// Truncate a short log and a long one.
+	for _, long := range []raft.Index{20, 500} {
 		appendTest(t, s, id, raft.Write{Reset: &raft.SnapshotMark{}})
 		m := raft.Entry{Index: 12, Term: 1, Kind: raft.EntryMembership, Data: encoded(9)}
 		appendTest(t, s, id, raft.Write{Entries: append(append(entriesOf(1, 11, 1), m), entriesOf(13, long, 1)...)})
@@ -385,7 +386,7 @@ func TestReplicaIDIsNeverReused(t *testing.T) {
 	o := testOptions(t, fs)
 	s := openTest(t, o)
 	createTest(t, s, key(2, 5))
-	createTest(t, s, key(2, 5)) // exists already
+	createTest(t, s, key(2, 5)) // Creating an existing replica succeeds.
 	refused := func(id raft.ReplicaKey) {
 		t.Helper()
 		if err := s.Create(id, raft.Membership{}); !errors.Is(err, ErrOldReplica) {
@@ -393,7 +394,7 @@ func TestReplicaIDIsNeverReused(t *testing.T) {
 		}
 	}
 	refused(key(2, 4))
-	createTest(t, s, key(3, 4)) // another group
+	createTest(t, s, key(3, 4)) // Other groups are not affected.
 	if err := s.Remove(key(2, 5)); err != nil {
 		t.Fatal(err)
 	}

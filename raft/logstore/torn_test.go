@@ -13,18 +13,20 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// tornImage is the disk after a power failure during a sync. Each block written
-// since the last sync is there with some probability.
+// tornImage is the disk after a power failure during a sync. Each block written since the last sync survives with some
+// probability.
 type tornImage struct {
 	fs      *vfs.MemFS
 	percent int
-	acked   raft.Index // acknowledged by then
+	// acked is the last index that was acknowledged before the failure.
+	acked raft.Index
 }
 
-// powerCuts takes images right before syncs.
+// powerCuts takes images of the disk just before syncs.
 type powerCuts struct {
-	mem    *vfs.MemFS
-	rng    *rand.Rand // the log's writer and the evidence writer sync at the same time
+	mem *vfs.MemFS
+	// rng is guarded by busy, because the log's writer and the evidence writer sync concurrently.
+	rng    *rand.Rand
 	busy   chan struct{}
 	acked  atomic.Uint64
 	images []tornImage
@@ -32,8 +34,8 @@ type powerCuts struct {
 
 func (c *powerCuts) String() string { return "power cuts" }
 
-// tornImagesMost limits the memory that the test uses.
-const tornImagesMost = 99
+// tornImagesMax limits the memory that the test uses.
+const tornImagesMax = 99
 
 // MaybeError implements errorfs.Injector.
 func (c *powerCuts) MaybeError(op errorfs.Op) error {
@@ -42,7 +44,7 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 	}
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
-	if len(c.images) < tornImagesMost && c.rng.IntN(3) == 0 {
+	if len(c.images) < tornImagesMax && c.rng.IntN(3) == 0 {
 		percent := 1 + len(c.images)
 		acked := raft.Index(c.acked.Load())
 		fs := c.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: c.rng})
@@ -51,15 +53,15 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 	return nil
 }
 
-// TestAnyPartOfWhatWasNotSynced: a power failure during a sync leaves any subset
-// of the unsynced blocks. Everything acknowledged must be there. Other writes
-// must be there completely and in order or not at all, and the log must not look
-// cut.
+// TestAnyPartOfWhatWasNotSynced simulates power failures during a sync, which leave any subset of the unsynced blocks.
+// All acknowledged writes must survive. Other writes must survive completely and in order, or not at all. The store
+// must not conclude that the log has lost entries.
 func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 	mem := vfs.NewCrashableMem()
 	cuts := &powerCuts{mem: mem, rng: rand.New(rand.NewPCG(1, 2)), busy: make(chan struct{}, 1)}
 	o := testOptions(t, errorfs.Wrap(mem, cuts))
-	o.SegmentBytes, o.EvidenceEvery = 128<<10, time.Millisecond
+	o.SegmentBytes = 128 << 10
+	o.EvidenceEvery = time.Millisecond
 	s := openTest(t, o)
 	id := key(2, 1)
 	createTest(t, s, id)
@@ -89,7 +91,7 @@ func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 		whole += checkTorn(t, image, id, data)
 	}
 	if whole == 0 {
-		t.Error("no write that was not acknowledged was there: nothing was tried")
+		t.Error("no unacknowledged write survived, so the test proves nothing")
 	}
 }
 
@@ -104,7 +106,7 @@ func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft
 		t.Fatalf("%d %% of the blocks, %d acknowledged: %v", image.percent, image.acked, err)
 	}
 	if state.Suspect || s.Cut() {
-		t.Fatalf("%d %% of the blocks, %d acknowledged: the log passes for cut", image.percent, image.acked)
+		t.Fatalf("%d %% of the blocks, %d acknowledged: the log is reported as cut", image.percent, image.acked)
 	}
 	if state.Last < image.acked {
 		t.Fatalf("%d %% of the blocks: the log ends at %d, %d was acknowledged", image.percent, state.Last, image.acked)

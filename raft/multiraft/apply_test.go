@@ -6,14 +6,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// What waited to be applied when a snapshot replaced the state is applied only
-// if the snapshot does not hold it; its last entry in particular is not applied
-// again, and the one behind it is.
+// When a snapshot replaces the state, the queue must drop the entries that the snapshot covers, including its last one,
+// and keep the entries after it.
 func TestAJumpDropsWhatTheSnapshotHolds(t *testing.T) {
 	var q applyQueue
 	q.init(1)
-	if q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}}); !q.start() {
-		t.Fatal("nobody has to apply what was pushed")
+	q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}})
+	if !q.start() {
+		t.Fatal("start returned false after a push")
 	}
 	q.pause()
 	q.jump(3)
@@ -21,12 +21,12 @@ func TestAJumpDropsWhatTheSnapshotHolds(t *testing.T) {
 		t.Errorf("applied through %d", i)
 	}
 	if left := q.nextBatch(1 << 20); left != nil {
-		t.Errorf("begins %+v while it is paused", left)
+		t.Errorf("a paused queue returned %+v", left)
 	}
 	if !q.resume() {
-		t.Fatal("nobody has to apply the rest")
+		t.Fatal("resume returned false although an entry is left")
 	}
 	if left := q.nextBatch(1 << 20); len(left) != 1 || left[0].Index != 4 {
-		t.Errorf("behind a snapshot at 3 are applied: %+v", left)
+		t.Errorf("after a snapshot at 3 the queue returned %+v, want entry 4", left)
 	}
 }

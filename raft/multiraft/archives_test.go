@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAnArchiveFindsTheLogAgain: all replicas keep the log for an archive that was killed, until it has waited for too long, or their disks
-// are nearly full.
+// TestAnArchiveFindsTheLogAgain checks that all replicas keep the log for an archive that was killed, until a timeout
+// passes or their disks are nearly full.
 func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 	const group, patience = 2, 10 * time.Minute
 	for _, test := range []struct {
@@ -47,7 +47,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			for i := range 20 {
 				w.mustPropose(group, fmt.Sprint("more", i))
 			}
-			w.idle(2 * time.Minute) // flushes, and cuts the log
+			w.idle(2 * time.Minute) // The nodes flush and compact their logs.
 			test.then(w)
 			for id, n := range w.nodes {
 				entries, _, err := n.host.Applied(group, stored, 0, 1<<20)
@@ -59,7 +59,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 	}
 }
 
-// TestWhatArchivesNeed: several archives may have stored different parts of a log.
+// TestWhatArchivesNeed checks which part of a log is kept if several archives have stored different parts of it.
 func TestWhatArchivesNeed(t *testing.T) {
 	now := time.Now()
 	after := func(index raft.Index) map[raft.GroupID]raft.Index { return map[raft.GroupID]raft.Index{2: index} }

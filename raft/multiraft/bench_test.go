@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// sink is the cheapest state machine there is.
+// sink is a minimal state machine that only stores each command.
 type sink struct{}
 
 func (sink) Apply(b *statestore.Batch, e Applied, results []any) error {
@@ -35,9 +35,9 @@ func (sink) Finish(*statestore.Batch)           {}
 func (sink) Restored(*statestore.Replica) error { return nil }
 func (sink) Committed(raft.Index)               {}
 
-// BenchmarkPropose: three hosts in one process on the real disk, commands of 256
-// or 16 bytes, many in flight, proposed at the leaders. GOMAXPROCS counts:
-// blocking syncs hold Ps (-cpu 8 on a machine of two cores).
+// BenchmarkPropose proposes commands of 256 or 16 bytes at the leaders, with many in flight. It runs three hosts in one
+// process, on the real disk. GOMAXPROCS matters, because a blocking sync holds a P. Use -cpu 8 on a machine with two
+// cores.
 func BenchmarkPropose(b *testing.B) {
 	for _, c := range []struct{ groups, inFlight, size int }{
 		{1, 1, 256}, {1, 64, 256}, {1, 1024, 256}, {48, 64, 256}, {48, 256, 256}, {48, 1024, 256}, {256, 1024, 256}, {48, 10_000, 16},
@@ -51,7 +51,7 @@ func BenchmarkPropose(b *testing.B) {
 	}
 }
 
-// BenchmarkReadIndex: likewise, linearizable reads.
+// BenchmarkReadIndex is like BenchmarkPropose, but for linearizable reads.
 func BenchmarkReadIndex(b *testing.B) {
 	for _, groups := range []int{1, 48} {
 		b.Run(fmt.Sprintf("groups=%d/inflight=1024", groups), func(b *testing.B) {
@@ -62,7 +62,7 @@ func BenchmarkReadIndex(b *testing.B) {
 	}
 }
 
-// benchGroups calls do for one group after the other, at the leader's host.
+// benchGroups calls do for the groups in rotation, each time on the leader's host.
 func benchGroups(b *testing.B, groups, inFlight int, do func(*Host, raft.GroupID, func(error))) {
 	c := newClusterOn(b, 3, nil, func(int) (vfs.FS, string) { return vfs.Default, b.TempDir() })
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
@@ -103,8 +103,8 @@ func benchGroups(b *testing.B, groups, inFlight int, do func(*Host, raft.GroupID
 	}
 }
 
-// BenchmarkBareWrite is what no replicated write over gRPC can do without, one
-// after the other: two round trips on loopback and one sync of the disk.
+// BenchmarkBareWrite measures the lower bound for a replicated write over gRPC: two round trips on loopback and one
+// disk sync, in sequence.
 func BenchmarkBareWrite(b *testing.B) {
 	server := grpc.NewServer()
 	healthv1.RegisterHealthServer(server, health.NewServer())
@@ -139,8 +139,8 @@ func BenchmarkBareWrite(b *testing.B) {
 	}
 }
 
-// BenchmarkBareStream is what no snapshot can do without: a file is read, sent
-// in one gRPC stream on loopback, written and synced. An operation is 512 KiB.
+// BenchmarkBareStream measures the lower bound for sending a snapshot. It reads a file, sends it in one gRPC stream on
+// loopback, and writes and syncs it. One operation is 512 KiB.
 func BenchmarkBareStream(b *testing.B) {
 	const chunk = 512 << 10
 	dir := b.TempDir()
@@ -200,7 +200,7 @@ func BenchmarkBareStream(b *testing.B) {
 	}
 }
 
-// serveBare serves on loopback and connects to it.
+// serveBare starts the server on loopback, and returns a connection to it.
 func serveBare(b *testing.B, server *grpc.Server) *grpc.ClientConn {
 	b.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

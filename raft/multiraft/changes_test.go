@@ -9,18 +9,19 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// mirror knows what a host leads from Changes alone.
+// mirror tracks the groups that a host leads, using only Changes.
 type mirror struct {
 	led     map[raft.GroupID]GroupStatus
 	running int
-	told    int // groups in all answers
+	// reported counts the groups in all results of Changes.
+	reported int
 }
 
 func (m *mirror) take(t *testing.T, h *Host) {
 	t.Helper()
 	c, ok := h.Changes(m.led == nil)
 	if !ok {
-		t.Fatal("there are no changes, although somebody has asked lately")
+		t.Fatal("Changes failed, although it was called recently")
 	}
 	if m.led == nil {
 		m.led = make(map[raft.GroupID]GroupStatus)
@@ -31,7 +32,8 @@ func (m *mirror) take(t *testing.T, h *Host) {
 	for _, g := range c.Others {
 		delete(m.led, g)
 	}
-	m.running, m.told = c.Running, m.told+len(c.Led)+len(c.Others)
+	m.running = c.Running
+	m.reported += len(c.Led) + len(c.Others)
 }
 
 // compare fails unless the mirror has what Statuses returns.
@@ -46,7 +48,7 @@ func (m *mirror) compare(t *testing.T, h *Host, when string) {
 	}
 	for g, s := range led {
 		mine := m.led[g]
-		mine.Applied = s.Applied // the appliers do not note it
+		mine.Applied = s.Applied // Changes does not track the applied index.
 		if !reflect.DeepEqual(mine, s) {
 			t.Fatalf("%s: group %d is\n%+v, and by the changes\n%+v", when, g, s, mine)
 		}
@@ -64,7 +66,7 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	}
 	mirrors := map[raft.NodeID]*mirror{1: {}, 2: {}, 3: {}}
 	if _, ok := w.nodes[1].host.Changes(false); ok {
-		t.Error("the first call got changes, but from nothing")
+		t.Error("the first call returned incremental changes")
 	}
 	follow := func(when string, d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); {
@@ -79,12 +81,12 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	}
 	follow("after the start", 5*time.Second)
 	for _, m := range mirrors {
-		m.told = 0
+		m.reported = 0
 	}
 	follow("asleep", time.Second)
 	for id, m := range mirrors {
-		if m.told > 0 {
-			t.Errorf("node %d told of %d groups while all slept", id, m.told)
+		if m.reported > 0 {
+			t.Errorf("node %d reported %d groups while all slept", id, m.reported)
 		}
 	}
 	w.mustPropose(5, "a")
@@ -104,7 +106,7 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	follow("without a replica", time.Second)
 }
 
-// Replicas that end must not stay in memory because Changes was called once.
+// Removed replicas must not stay in memory just because Changes was called once.
 func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 	w := newWorld(t, 1, nil)
 	w.group(2, 1, 1)
@@ -114,7 +116,8 @@ func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 		t.Fatal("the first call got nothing")
 	}
 	w.run(2 * trackingTimeout)
-	for _, g := range []raft.GroupID{2, 3} { // one for each worker
+	// Each worker has one of these groups.
+	for _, g := range []raft.GroupID{2, 3} {
 		if err := h.Remove(raft.ReplicaKey{Group: g, Replica: 1}); err != nil {
 			t.Fatal(err)
 		}

@@ -2,7 +2,7 @@ package multiraft
 
 import "testing"
 
-// TestFollowed: a replica that is copied knows whether the copy has its last entries.
+// TestFollowed checks that Followed is true only while a recent caller of Applied still lacks the last entries.
 func TestFollowed(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -10,23 +10,23 @@ func TestFollowed(t *testing.T) {
 	w.mustPropose(2, "b")
 	host := w.nodes[w.leader(2)].host
 	if host.Followed(2) || host.Followed(3) {
-		t.Error("nobody has asked yet")
+		t.Error("Followed is true before any call of Applied")
 	}
 	entries, applied, err := host.Applied(2, 0, 0, 1)
 	if err != nil || len(entries) != 1 {
 		t.Fatal(entries, applied, err)
 	}
 	if !host.Followed(2) {
-		t.Error("the copy lacks the last entries")
+		t.Error("Followed is false although the copy lacks the last entries")
 	}
 	if _, _, err := host.Applied(2, applied, 0, 1); err != nil || host.Followed(2) {
-		t.Errorf("the copy has everything (%v)", err)
+		t.Errorf("Followed is true although the copy has everything (%v)", err)
 	}
 	if _, _, err := host.Applied(2, 1, 0, 1); err != nil || !host.Followed(2) {
-		t.Errorf("another copy lacks the last entries (%v)", err)
+		t.Errorf("Followed is false although another copy lacks the last entries (%v)", err)
 	}
 	w.run(FollowedFor)
 	if host.Followed(2) {
-		t.Error("whoever copied it has not asked for long")
+		t.Error("Followed is still true long after the last call of Applied")
 	}
 }

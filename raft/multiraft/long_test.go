@@ -15,12 +15,11 @@ import (
 func TestLongSeeds(t *testing.T)                          { TestSeeds(t) }
 func TestLongStaleReadsStayWithinTheirBound(t *testing.T) { TestStaleReadsStayWithinTheirBound(t) }
 
-// A group that sends as much as it is let shares connections, workers and disks
-// with one that sends little: that waits for a part of what the other has under
-// way, and not for all that it has to say, which has no end here.
+// TestLongAFatGroupHoldsNobodyUp runs a group that writes without pause beside a group that writes little. They share
+// connections, workers and disks. The small writes may wait for some of the data in flight, but must not starve.
 func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
 	const fat, thin = 2, 5
-	const size, underWay, much = 100_000, 100, 10_000_000
+	const size, inFlightMax, enoughBytes = 100_000, 100, 10_000_000
 	c := newCluster(t, 3, nil)
 	c.group(fat, 1, 2, 3)
 	c.group(thin, 1, 2, 3)
@@ -30,13 +29,14 @@ func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	command := make([]byte, size)
-	room := make(chan struct{}, underWay)
+	room := make(chan struct{}, inFlightMax)
 	var written atomic.Int64
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		for ctx.Err() == nil {
 			leader := c.leading(fat)
-			if leader == nil { // a busy machine may cost it its office
+			// On a busy machine the group may lose its leader.
+			if leader == nil {
 				time.Sleep(time.Millisecond)
 				continue
 			}
@@ -51,10 +51,11 @@ func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
 			})
 		}
 	})
-	wait.For(c.t, "much is under way", func() bool { return written.Load() > much })
+	wait.For(c.t, "much is under way", func() bool { return written.Load() > enoughBytes })
 	began, before := time.Now(), written.Load()
 	var longest time.Duration
-	for small := 0; small < 20 || written.Load()-before < much; small++ { // neither starves the other
+	// The loop ends only if both groups make progress.
+	for small := 0; small < 20 || written.Load()-before < enoughBytes; small++ {
 		at := time.Now()
 		c.mustPropose(thin, "y")
 		longest = max(longest, time.Since(at))
@@ -65,7 +66,7 @@ func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
 	t.Logf("beside %.1f MB/s the small ones took up to %v", rate/1e6, longest)
 }
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// The property tests below run again with more cases, because only the Makefile's quick targets limit their number.
 
 func TestLongCommandsComeBackAsTheyWent(t *testing.T) { TestCommandsComeBackAsTheyWent(t) }
 func TestLongNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {

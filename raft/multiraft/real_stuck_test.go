@@ -13,13 +13,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestAStuckWorkerOverTheRealTransport: the node of a worker that stands still looks dead
-// to the others until it goes on, can still be asked, and says where it hangs.
+// TestAStuckWorkerOverTheRealTransport blocks a worker. Its node must look dead to the others until the worker
+// continues. The node must still respond to local calls, and log where the worker is stuck.
 func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		var log syncedBuffer
 		c := newCluster(t, 3, func(o *Options) {
-			o.Workers, o.Timing.StuckAfter = 2, 2*time.Second
+			o.Workers = 2
+			o.Timing.StuckAfter = 2 * time.Second
 			if o.Self == 1 {
 				o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			}
@@ -29,19 +30,19 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		wait.For(c.t, "node 1 leads", func() bool {
 			leader := c.leading(3)
 			if leader != nil && leader != c.node(1) {
-				_ = leader.host.Transfer(3, 1) // another one was quicker
+				_ = leader.host.Transfer(3, 1) // Another node won the election.
 			}
 			return leader == c.node(1)
 		})
 		wait.For(c.t, "its group sleeps", func() bool { return c.node(1).host.Stats().Awake == 0 })
 		release := make(chan struct{})
-		goOn := sync.OnceFunc(func() { close(release) })
-		t.Cleanup(goOn)
+		resume := sync.OnceFunc(func() { close(release) })
+		t.Cleanup(resume)
 		c.node(1).host.workerOf(3).inbox.call(func() { <-release })
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		if from, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(from) > 200*time.Millisecond {
-			t.Errorf("to hand over took %v: %v", time.Since(from), err)
+			t.Errorf("Drain took %v: %v", time.Since(from), err)
 		}
 		wait.For(c.t, "another node leads", func() bool {
 			m, _, ok := c.node(2).host.Leader(3)
@@ -59,10 +60,10 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		wait.For(c.t, "the log says where it hangs", func() bool {
 			return strings.Contains(log.String(), "TestAStuckWorkerOverTheRealTransport") && strings.Contains(log.String(), `what="worker 1`)
 		})
-		goOn()
+		resume()
 		wait.For(c.t, "the node is alive again", func() bool { return c.node(2).tr.Alive(1) && c.node(1).tr.Alive(2) })
 		c.mustPropose(3, "b")
-		c.same(3, 2)
+		c.waitForAgreement(3, 2)
 	})
 }
 

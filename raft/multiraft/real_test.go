@@ -24,13 +24,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// cluster is a few hosts in this process over the real stores and the real
-// transport.
+// cluster runs a few hosts in this process, with the real stores and the real transport.
 type cluster struct {
-	t     testing.TB
-	id    string // its own: a stopped node's port may go to another test, whose nodes must refuse ours
-	tune  func(*Options)
-	nodes []*clusterNode // node i+1
+	t testing.TB
+	// id is unique to this cluster. Another test may reuse a stopped node's port, and its nodes must then refuse ours.
+	id   string
+	tune func(*Options)
+	// nodes holds node i at index i-1.
+	nodes []*clusterNode
 }
 
 type clusterNode struct {
@@ -46,12 +47,14 @@ type clusterNode struct {
 	server *grpc.Server
 	host   *Host
 
-	mu      sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu      sync.Mutex
 	machine map[raft.GroupID]*lockedTally
-	before  func() // given to the machines
+	// before is passed to each new state machine as its tally.before.
+	before func()
 }
 
-// lockedTally can be looked at while it is applied to.
+// lockedTally is a tally that the test can read while entries are applied.
 type lockedTally struct {
 	mu sync.Mutex
 	tally
@@ -78,7 +81,7 @@ func (m *lockedTally) Restored(r *statestore.Replica) error {
 	return m.tally.Restored(r)
 }
 
-func (m *lockedTally) look() (count, hash uint64) {
+func (m *lockedTally) read() (count, hash uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.count, m.hash
@@ -88,7 +91,7 @@ func newCluster(t testing.TB, n int, tune func(*Options)) *cluster {
 	return newClusterOn(t, n, tune, func(int) (vfs.FS, string) { return vfs.NewMem(), "" })
 }
 
-// newClusterOn puts each node's stores where disk says.
+// newClusterOn returns a cluster whose stores are in the file system and directory that disk returns for each node.
 func newClusterOn(t testing.TB, n int, tune func(*Options), disk func(i int) (vfs.FS, string)) *cluster {
 	c := &cluster{t: t, id: rand.Text(), tune: tune}
 	for i := range n {
@@ -120,7 +123,7 @@ func (c *cluster) must(err error) {
 	}
 }
 
-// start brings a node up, at a new port, with the replicas it has recorded.
+// start starts a node on a new port, with its recorded replicas.
 func (c *cluster) start(id int) {
 	c.t.Helper()
 	n := c.node(id)
@@ -133,7 +136,8 @@ func (c *cluster) start(id int) {
 	n.log, err = logstore.Open(logstore.Options{Dir: n.fs.PathJoin(n.dir, "log"), FS: n.fs, OnFatal: fatal, Logger: logger})
 	c.must(err)
 	n.states, err = statestore.Open(statestore.Options{Dir: n.fs.PathJoin(n.dir, "state"), FS: n.fs, OnFatal: fatal, Logger: logger, OnFlushed: func() {
-		if host := host.Load(); host != nil { // n.host is of the test's goroutine
+		// Only the test's goroutine may use n.host.
+		if host := host.Load(); host != nil {
 			host.Flushed()
 		}
 	}})
@@ -169,7 +173,7 @@ func (c *cluster) start(id int) {
 	}
 }
 
-// preferredOf spreads the leaders of groups.
+// preferredOf returns a group's preferred leader, so that leaders are spread over the nodes.
 func preferredOf(m raft.Membership, g raft.GroupID) raft.NodeID {
 	if len(m.Voters) == 0 {
 		return 0
@@ -203,7 +207,7 @@ func (c *cluster) group(g raft.GroupID, nodes ...int) {
 	}
 }
 
-// stop ends a node without handing anything over.
+// stop stops a node without transferring its leaderships.
 func (c *cluster) stop(id int) {
 	n := c.node(id)
 	if n.host == nil {
@@ -218,7 +222,7 @@ func (c *cluster) stop(id int) {
 	}
 }
 
-// leader waits until a live node says of itself that it leads.
+// leader waits until a running node considers itself the group's leader, and returns that node.
 func (c *cluster) leader(g raft.GroupID) *clusterNode {
 	c.t.Helper()
 	var leader *clusterNode
@@ -229,7 +233,7 @@ func (c *cluster) leader(g raft.GroupID) *clusterNode {
 	return leader
 }
 
-// leading is the live node that says of itself that it leads, or nil.
+// leading returns the running node that considers itself the group's leader, or nil.
 func (c *cluster) leading(g raft.GroupID) *clusterNode {
 	for _, n := range c.nodes {
 		if n.host != nil {
@@ -257,8 +261,8 @@ func (c *cluster) mustPropose(g raft.GroupID, command string) Result {
 	return res
 }
 
-// mustRead waits until n has applied all that is committed. A replica refuses while it knows no
-// leader: it may be the last to hear of the first one, or the preferred node may be taking over.
+// mustRead waits until n has applied all committed entries. It retries while the replica knows no leader, which happens
+// just after the first election, or while the preferred node takes over.
 func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
 	c.t.Helper()
 	wait.For(c.t, fmt.Sprintf("node %d reads", n.id), func() bool {
@@ -273,7 +277,7 @@ func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
 	})
 }
 
-func (c *cluster) same(g raft.GroupID, count uint64) {
+func (c *cluster) waitForAgreement(g raft.GroupID, count uint64) {
 	c.t.Helper()
 	wait.For(c.t, fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
 		var hashes []uint64
@@ -284,7 +288,7 @@ func (c *cluster) same(g raft.GroupID, count uint64) {
 			if n.host == nil || m == nil {
 				continue
 			}
-			got, hash := m.look()
+			got, hash := m.read()
 			if got != count {
 				return false
 			}
@@ -323,11 +327,11 @@ func TestOverTheRealStoresAndTransport(t *testing.T) {
 		}
 		c.start(leader)
 		c.mustPropose(3, "y")
-		c.same(2, 21)
+		c.waitForAgreement(2, 21)
 	})
 }
 
-// A follower that is away until the log is cut comes back by snapshot.
+// A follower that is down until the log is compacted catches up with a snapshot.
 func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(o *Options) {
@@ -338,8 +342,8 @@ func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 		c.mustPropose(2, "first")
 		away := int(c.leader(2).id)%3 + 1
 		c.stop(away)
-		// More than a leader sends ahead: what the transport still has queued for
-		// the node when it is back does not bring it up.
+		// Write more than a leader sends ahead. Otherwise the messages still queued in the transport could catch the
+		// node up when it returns.
 		for range 100 {
 			c.mustPropose(2, "z")
 		}
@@ -349,7 +353,7 @@ func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 			return err == nil && state.First > 100
 		})
 		c.start(away)
-		c.same(2, 101)
+		c.waitForAgreement(2, 101)
 		wait.For(c.t, "it came by snapshot", func() bool { return c.node(away).host.Stats().SnapshotsInstalled > 0 })
 	})
 }
@@ -379,8 +383,8 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 	})
 }
 
-// stallable makes the machines of groups to come ready to stand still: those
-// of the node that stall is called with, until the gate opens.
+// stallable prepares the state machines of groups that start later, so that the test can block them. After stall is
+// called with a node, that node's state machines block until gate is closed.
 func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 	var stalled atomic.Pointer[clusterNode]
 	for _, n := range c.nodes {
@@ -393,8 +397,8 @@ func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 	return stalled.Store
 }
 
-// A state machine that does not come forward at the leader: heartbeats go on,
-// what is taken in is bounded and the rest refused at once.
+// If the leader's state machine is stuck, heartbeats continue. The leader accepts a bounded number of proposals, and
+// refuses the rest at once.
 func TestAStalledApplyAtTheLeader(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(o *Options) { o.Limits.GroupBytes = 200_000 })
@@ -433,7 +437,7 @@ func TestAStalledApplyAtTheLeader(t *testing.T) {
 		}
 		open()
 		wait.For(c.t, "all are answered", func() bool { return answered.Load()+busy.Load() == 1000 })
-		c.same(2, uint64(answered.Load()))
+		c.waitForAgreement(2, uint64(answered.Load()))
 	})
 }
 
@@ -465,12 +469,11 @@ func TestAStalledApplyAtAFollower(t *testing.T) {
 			t.Errorf("%d bytes are held for an apply that stands still", held)
 		}
 		open()
-		c.same(2, 100)
+		c.waitForAgreement(2, 100)
 	})
 }
 
-// Many groups start, elect and sleep: none of that costs a goroutine a group,
-// and asleep they cost no turns.
+// Starting, electing and sleeping must not need a goroutine per group, and sleeping groups must cause no turns.
 func TestManyGroupsStartElectAndSleep(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		groups := raft.GroupID(200)
@@ -496,7 +499,8 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 		}
 		wait.For(c.t, "all have a leader", ready)
 		wait.For(c.t, "all sleep", asleep)
-		if n := runtime.NumGoroutine(); n > before+100 { // of 600 replicas
+		// There are 600 replicas.
+		if n := runtime.NumGoroutine(); n > before+100 {
 			t.Errorf("%d goroutines before %d groups, %d after", before, groups, n)
 		}
 		turns := c.node(1).host.stats.turns.Load()

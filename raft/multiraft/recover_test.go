@@ -8,14 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAGroupIsRecoveredFromOneReplica: it goes on with what that one has, gets
-// new ones, also after a restart, and hears nothing of the lost ones that come
-// back after all.
+// TestAGroupIsRecoveredFromOneReplica checks that a group continues with the data of its only surviving replica, also
+// after a restart. It must accept new members, and ignore lost replicas that come back.
 func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w := newWorld(t, 4, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
-	w.same(2, 1)
+	w.waitForAgreement(2, 1)
 	w.crash(1)
 	w.crash(2)
 	w.run(5 * time.Second)
@@ -34,7 +33,8 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 		t.Fatal("a minority has a leader")
 	}
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
-	for range 2 { // the same order again
+	// Repeating the call is harmless.
+	for range 2 {
 		if err := w.nodes[3].host.Recover(key, 1000, 10); err != nil {
 			t.Fatal(err)
 		}
@@ -44,12 +44,13 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w.up(3)
 	propose("c")
 
-	w.up(1) // both are a majority of what they know
+	// Replicas 1 and 2 are a majority of the old membership.
+	w.up(1)
 	w.up(2)
 	w.run(10 * time.Second)
 	s, _ := w.nodes[3].host.Status(2)
 	if s.Role != raft.Leader || s.Membership.Epoch != 1000 || len(s.Membership.Voters) != 1 {
-		t.Fatalf("the lost ones were heard: %+v", s)
+		t.Fatalf("the lost replicas have affected the survivor: %+v", s)
 	}
 	w.crash(1)
 	w.crash(2)
@@ -58,7 +59,8 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 14})
 	done := false
 	w.nodes[3].host.ChangeMembership(2, 1000, []raft.Member{{Replica: 3, Node: 3}}, []raft.Member{newcomer}, func(err error) {
-		if done = true; err != nil {
+		done = true
+		if err != nil {
 			t.Error(err)
 		}
 	})
@@ -70,8 +72,8 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	})
 }
 
-// TestASnapshotOfTheLostIsNotTaken: it waited for the survivor to be heard of
-// again, and comes in a later term.
+// TestASnapshotOfTheLostIsNotTaken checks that the survivor of a recovery refuses a snapshot from the lost replicas.
+// The snapshot is sent when the partition heals, and has a later term.
 func TestASnapshotOfTheLostIsNotTaken(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1, 1, 2, 3)
@@ -81,7 +83,8 @@ func TestASnapshotOfTheLostIsNotTaken(t *testing.T) {
 		w.mustPropose(2, fmt.Sprintf("k%d=%d", i, i))
 	}
 	w.run(3 * time.Second)
-	for range 6 { // the leadership goes to and fro
+	// Transfer the leadership back and forth, to raise the term.
+	for range 6 {
 		if err := w.nodes[w.leader(2)].host.Transfer(2, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -102,6 +105,6 @@ func TestASnapshotOfTheLostIsNotTaken(t *testing.T) {
 	w.run(5 * time.Second)
 	s, _ := w.nodes[3].host.Status(2)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n > 0 || s.Membership.Epoch != 1000 || s.Role != raft.Leader {
-		t.Fatalf("%d snapshots came; it is %+v", n, s)
+		t.Fatalf("%d snapshots were installed, and the status is %+v", n, s)
 	}
 }

@@ -10,12 +10,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func use(group raft.GroupID, first, last, durable, needed, pinned raft.Index, bytes int64) logUse {
+func newLogUse(group raft.GroupID, first, last, durable, needed, pinned raft.Index, bytes int64) logUse {
 	return logUse{key: raft.ReplicaKey{Group: group, Replica: 1}, first: first, last: last, durable: durable, needed: needed, pinned: pinned, bytes: bytes}
 }
 
 func TestWhatTheLogKeeps(t *testing.T) {
-	const none = 101 // last+1: no member needs anything
+	// This is last+1, so nothing has to be kept.
+	const none = 101
 	tests := []struct {
 		name   string
 		uses   []logUse
@@ -23,15 +24,15 @@ func TestWhatTheLogKeeps(t *testing.T) {
 		want   map[raft.GroupID]raft.Index
 		over   bool
 	}{
-		{"everything that is flushed goes", []logUse{use(2, 1, 100, 60, none, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 60}, false},
-		{"nothing that is not flushed goes, even over budget", []logUse{use(2, 1, 100, 0, none, none, 1000)}, 10, nil, true},
-		{"a lagging member keeps it", []logUse{use(2, 1, 100, 60, 31, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 30}, false},
+		{"everything that is flushed goes", []logUse{newLogUse(2, 1, 100, 60, none, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 60}, false},
+		{"nothing that is not flushed goes, even over budget", []logUse{newLogUse(2, 1, 100, 0, none, none, 1000)}, 10, nil, true},
+		{"a lagging member keeps it", []logUse{newLogUse(2, 1, 100, 60, 31, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 30}, false},
 		{"past the budget the group with the most is cut first",
-			[]logUse{use(2, 1, 100, 90, 11, none, 1000), use(3, 1, 100, 90, 11, none, 2000)}, 1500,
+			[]logUse{newLogUse(2, 1, 100, 90, 11, none, 1000), newLogUse(3, 1, 100, 90, 11, none, 2000)}, 1500,
 			map[raft.GroupID]raft.Index{2: 10, 3: 90}, false},
-		{"a snapshot under way is never cut under", []logUse{use(2, 1, 100, 90, 11, 51, 1000)}, 1, map[raft.GroupID]raft.Index{2: 50}, true},
-		{"what is cut already is not cut again", []logUse{use(2, 61, 100, 60, none, none, 400)}, 1000, nil, false},
-		{"an empty log", []logUse{use(2, 101, 100, 100, none, none, 10)}, 1000, nil, false},
+		{"a snapshot under way is never cut under", []logUse{newLogUse(2, 1, 100, 90, 11, 51, 1000)}, 1, map[raft.GroupID]raft.Index{2: 50}, true},
+		{"what is cut already is not cut again", []logUse{newLogUse(2, 61, 100, 60, none, none, 400)}, 1000, nil, false},
+		{"an empty log", []logUse{newLogUse(2, 101, 100, 100, none, none, 10)}, 1000, nil, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -52,14 +53,15 @@ func TestWhatTheLogKeeps(t *testing.T) {
 	}
 }
 
-// TestTheLogThatArchivesNeed: it has a limit of its own, and takes nothing from members.
+// TestTheLogThatArchivesNeed checks that the log kept for archives has its own limit, and does not use up the budget
+// for members.
 func TestTheLogThatArchivesNeed(t *testing.T) {
 	archived := func(u logUse, from raft.Index) logUse {
 		u.archive = from
 		return u
 	}
-	small, large := archived(use(2, 1, 100, 90, 101, 101, 1000), 41), archived(use(3, 1, 100, 90, 101, 101, 3000), 41)
-	lagging := archived(use(2, 1, 100, 90, 31, 101, 1000), 41)
+	small, large := archived(newLogUse(2, 1, 100, 90, 101, 101, 1000), 41), archived(newLogUse(3, 1, 100, 90, 101, 101, 3000), 41)
+	lagging := archived(newLogUse(2, 1, 100, 90, 31, 101, 1000), 41)
 	tests := []struct {
 		name             string
 		uses             []logUse
@@ -93,7 +95,7 @@ func TestNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 		for i := range n {
 			first := raft.Index(rapid.IntRange(1, 50).Draw(t, "first"))
 			last := first - 1 + raft.Index(rapid.IntRange(0, 100).Draw(t, "entries"))
-			uses = append(uses, use(raft.GroupID(i+2), first, last,
+			uses = append(uses, newLogUse(raft.GroupID(i+2), first, last,
 				raft.Index(rapid.IntRange(0, int(last)).Draw(t, "durable")),
 				raft.Index(rapid.IntRange(1, int(last)+1).Draw(t, "needed")),
 				raft.Index(rapid.IntRange(1, int(last)+1).Draw(t, "pinned")),

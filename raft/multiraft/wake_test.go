@@ -19,17 +19,20 @@ func TestLittleWakesNobody(t *testing.T) {
 	}
 }
 
-// TestNoCoreWaitsForEver: however entries are handed out together and applied in
-// parts, a core that waits for room is told when it has some.
+// TestNoCoreWaitsForEver checks that a core that waits for room is woken when there is some, however entries are
+// batched and applied.
 func TestNoCoreWaitsForEver(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const limit = 1000
 		var (
-			u       workerWake
-			handed  []int // sizes of what was handed out together and is not freed
-			applied int   // bytes of those that the applier is through with
-			known   int   // of them, those that the core has heard of
-			queue   []int
+			u workerWake
+			// handed holds the sizes of the batches that the core has handed out and not yet freed.
+			handed []int
+			// applied is how many bytes of those batches are applied.
+			applied int
+			// known is how many of the applied bytes the core knows about.
+			known int
+			queue []int
 		)
 		sum := func(list []int) (n int) {
 			for _, x := range list {
@@ -37,16 +40,19 @@ func TestNoCoreWaitsForEver(t *testing.T) {
 			}
 			return n
 		}
-		turn := func() { // the core frees whole batches, and hands out while there is room
+		// In a turn, the core frees whole batches, and hands out new ones while there is room.
+		turn := func() {
 			for known = applied; len(handed) > 0 && known >= handed[0]; handed = handed[1:] {
-				known, applied = known-handed[0], applied-handed[0]
+				known -= handed[0]
+				applied -= handed[0]
 			}
 			for n := rapid.IntRange(1, 6).Draw(t, "batches"); n > 0 && sum(handed) < limit; n-- {
 				size := rapid.IntRange(1, 1500).Draw(t, "size")
 				handed = append(handed, size)
 				for left := size; left > 0; {
 					part := rapid.IntRange(1, left).Draw(t, "part")
-					queue, left = append(queue, part), left-part
+					queue = append(queue, part)
+					left -= part
 				}
 			}
 		}
@@ -54,13 +60,14 @@ func TestNoCoreWaitsForEver(t *testing.T) {
 		for range 100 {
 			if len(queue) == 0 {
 				if sum(handed) >= limit {
-					t.Fatalf("all is applied, and the core waits for room: %d bytes in its books, heard of %d", sum(handed), known)
+					t.Fatalf("everything is applied, but the core waits for room: it counts %d bytes, and knows that %d are applied", sum(handed), known)
 				}
-				turn() // something else wakes it
+				turn() // Something else wakes the core.
 				continue
 			}
 			part := queue[0]
-			queue, applied = queue[1:], applied+part
+			queue = queue[1:]
+			applied += part
 			if u.applied(part, limit, len(queue) == 0) {
 				turn()
 			}

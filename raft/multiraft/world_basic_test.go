@@ -42,7 +42,7 @@ func TestAGroupElectsProposesAndReads(t *testing.T) {
 	if res := w.propose(1, 9, "x"); !errors.Is(res.Err, ErrNoGroup) {
 		t.Fatalf("unknown group: %v", res.Err)
 	}
-	w.same(2, 10)
+	w.waitForAgreement(2, 10)
 }
 
 func TestProposalsOfATurnShareAnEntryAndKeepTheirOrder(t *testing.T) {
@@ -76,18 +76,18 @@ func TestADeadLeaderIsReplacedAndComesBack(t *testing.T) {
 	w.crash(1)
 	from := w.now
 	if leader := w.leader(2); leader == 1 {
-		t.Fatal("the dead lead")
+		t.Fatal("the dead node is still the leader")
 	}
 	took := w.now.Sub(from)
 	if took > 150*time.Millisecond {
-		t.Errorf("a known death took %v to a new leader", took)
+		t.Errorf("the election took %v, although the leader was known to be dead", took)
 	}
 	if res := w.mustPropose(2, "b"); res.Value != uint64(2) {
 		t.Fatalf("%+v", res)
 	}
 	w.up(1)
 	w.mustPropose(2, "c")
-	w.same(2, 3)
+	w.waitForAgreement(2, 3)
 }
 
 func TestAllCrashAtOnce(t *testing.T) {
@@ -105,12 +105,11 @@ func TestAllCrashAtOnce(t *testing.T) {
 	if res := w.mustPropose(2, "after"); res.Value != uint64(21) {
 		t.Fatalf("after the restart the next command is number %v", res.Value)
 	}
-	w.same(2, 21)
+	w.waitForAgreement(2, 21)
 }
 
-// What was flushed before a crash is not applied again from the log, and what
-// was not is: no entry twice, none left out, whichever commit to the state store
-// was the last to become durable.
+// After a crash, exactly the entries that were not flushed are applied again from the log. No entry may be applied
+// twice or skipped, whichever commit of the state store was the last durable one.
 func TestARestartAppliesEachEntryOnce(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -119,7 +118,7 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 		for i := range commands {
 			w.mustPropose(2, fmt.Sprintf("#%d.%d", round, i))
 		}
-		w.same(2, uint64((round+1)*commands))
+		w.waitForAgreement(2, uint64((round+1)*commands))
 		for _, id := range w.order {
 			w.nodes[id].states.FlushSome(round)
 			w.crash(id)
@@ -129,7 +128,7 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 		}
 	}
 	w.mustPropose(2, "after")
-	w.same(2, rounds*commands+1)
+	w.waitForAgreement(2, rounds*commands+1)
 	for _, id := range w.order {
 		for round := range rounds {
 			for i := range commands {
@@ -143,8 +142,8 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 	}
 }
 
-// A proposal whose leader is cut off: its fate is decided by what is
-// committed at its index, or stays unknown.
+// If a leader is cut off with a pending proposal, the entry that is later committed at that index decides the outcome.
+// If the leader never learns of one, the outcome stays unknown.
 func TestReplacedIsNoEffectAndUndecidedIsUnknown(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -155,7 +154,7 @@ func TestReplacedIsNoEffectAndUndecidedIsUnknown(t *testing.T) {
 	w.isolate(1)
 	w.run(100 * time.Millisecond)
 	if lost != nil {
-		t.Fatalf("answered while nothing is decided: %+v", lost)
+		t.Fatalf("the proposal completed before its outcome was known: %+v", lost)
 	}
 	w.until("another leads", func() bool { return w.leader(2) != 1 })
 	w.mustPropose(2, "b")
@@ -165,7 +164,7 @@ func TestReplacedIsNoEffectAndUndecidedIsUnknown(t *testing.T) {
 		t.Fatalf("replaced: %+v", lost)
 	}
 	w.mustPropose(2, "c")
-	w.same(2, 3)
+	w.waitForAgreement(2, 3)
 
 	leader := w.leader(2)
 	var open *Result
@@ -190,9 +189,9 @@ func TestAFollowerCatchesUpFromTheLog(t *testing.T) {
 	for _, id := range []raft.NodeID{1, 2} {
 		w.nodes[id].states.Flush()
 	}
-	w.run(3 * time.Second) // the trimmer looks
+	w.run(3 * time.Second) // Let the trimmer run.
 	w.up(3)
-	w.same(2, 51)
+	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
 		t.Errorf("%d snapshots although the log was kept", n)
 	}
@@ -221,18 +220,18 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 			for i := range 50 {
 				w.mustPropose(2, fmt.Sprintf("k%d=%d", i, i))
 			}
-			look := func() {
+			flushAndTrim := func() {
 				for _, id := range w.order {
 					if n := w.nodes[id]; n.host != nil {
 						n.states.Flush()
 					}
 				}
-				w.run(3 * time.Second) // the trimmer looks
+				w.run(3 * time.Second) // Let the trimmer run.
 			}
-			look()
+			flushAndTrim()
 			change(w)
 			w.mustPropose(2, "by another leader")
-			look()
+			flushAndTrim()
 			w.up(5)
 			w.until("it has caught up", func() bool {
 				s, _ := w.nodes[5].host.Status(2)
@@ -249,7 +248,7 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 			}
 			w.until("the logs are cut", func() bool {
 				w.mustPropose(2, "more")
-				look()
+				flushAndTrim()
 				for id := raft.NodeID(1); id <= 5; id++ {
 					if w.nodes[id].store.Reader(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(id)}).FirstIndex() < 50 {
 						return false
@@ -269,24 +268,25 @@ func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	for i := range 50 {
 		w.mustPropose(2, fmt.Sprintf("k%d=%d", i, i))
 	}
-	w.run(3 * time.Second) // over its budget the trimmer flushes, then cuts
+	// The log is over its budget, so the trimmer flushes and then compacts it.
+	w.run(3 * time.Second)
 	if n := w.nodes[1].host.Stats().LogCuts; n == 0 {
 		t.Fatal("nothing was cut")
 	}
 	w.up(3)
-	w.same(2, 51)
+	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
 		t.Errorf("%d snapshots installed", n)
 	}
 	for i := range 20 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
-	w.same(2, 71)
-	// What was installed is durable, and the log goes on behind it.
+	w.waitForAgreement(2, 71)
+	// The installed snapshot is durable, and the log continues after it.
 	w.crash(3)
 	w.up(3)
 	w.mustPropose(2, "last")
-	w.same(2, 72)
+	w.waitForAgreement(2, 72)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
 		t.Errorf("%d snapshots after the restart", n)
 	}
@@ -314,9 +314,9 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	w.until("all sleep", asleep)
 	w.run(10 * time.Second)
 	if !asleep() {
-		t.Error("somebody woke without a reason")
+		t.Error("a group woke without a reason")
 	}
-	if len(w.wires) != 0 {
+	if len(w.inFlight) != 0 {
 		t.Error("messages although all sleep")
 	}
 	if res := w.mustPropose(5, "work"); res.Value != uint64(1) {
@@ -326,7 +326,7 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	w.crash(2)
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		if leader := w.leader(g); leader == 2 {
-			t.Errorf("group %d is led by the dead", g)
+			t.Errorf("group %d is led by the dead node", g)
 		}
 	}
 	w.until("all sleep though one is dead", func() bool {
@@ -334,10 +334,10 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	})
 	w.up(2)
 	w.until("all sleep with it back", asleep)
-	w.same(5, 1)
+	w.waitForAgreement(5, 1)
 }
 
-// A node that comes back while a leader is falling asleep finds it awake.
+// If a node comes back while the leader is falling asleep, the leader must wake up and catch it up.
 func TestANodeIsBackWhileItsLeaderFallsAsleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.isolate(3)
@@ -350,7 +350,7 @@ func TestANodeIsBackWhileItsLeaderFallsAsleep(t *testing.T) {
 	}
 	w.mustPropose(2, "x")
 	w.until("the leader is falling asleep", func() bool {
-		return slices.ContainsFunc(w.wires, func(p parcel) bool {
+		return slices.ContainsFunc(w.inFlight, func(p packet) bool {
 			return slices.ContainsFunc(p.ms, func(m raft.Message) bool {
 				a, ok := m.Body.(*raft.AppendEntries)
 				return ok && a.Sleep
@@ -374,8 +374,8 @@ func TestLowerMedian(t *testing.T) {
 	}
 }
 
-// One clock far ahead, or far behind, moves no stamp; and when the median
-// itself goes back, a leader's stamps do not.
+// A single clock that is far ahead or behind does not affect the stamps. If most clocks go back, the stamps follow
+// them.
 func TestStampsFollowTheLowerMedian(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -397,8 +397,8 @@ func TestStampsFollowTheLowerMedian(t *testing.T) {
 	}
 }
 
-// A leader that hears too few of the clocks, as one that was just cut off or
-// started does, stamps nothing until it hears them.
+// A leader that knows too few clocks, for example just after a start or a partition, proposes nothing until it knows
+// enough of them.
 func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -407,7 +407,7 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	w.isolate(leader.id)
 	leader.skew = time.Hour
 	if got := leader.host.GroupClock(2); got != 0 {
-		t.Errorf("by its clock alone the leader takes the time for %d", got)
+		t.Errorf("with only its own clock, the leader's GroupClock is %d, want 0", got)
 	}
 	var result *Result
 	leader.host.Propose(2, []byte("y"), func(r Result) { result = &r })
@@ -422,15 +422,15 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	}
 }
 
-// TestWhatADeadLeaderSentSendsNobodyToSleep: a late message of a dead leader must not put
-// followers to sleep, because nothing would wake them.
+// TestWhatADeadLeaderSentSendsNobodyToSleep checks that a late message from a dead leader does not put followers to
+// sleep, because nothing would wake them.
 func TestWhatADeadLeaderSentSendsNobodyToSleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "x")
-	var late []parcel
+	var late []packet
 	w.until("the leader is falling asleep", func() bool {
-		late = slices.DeleteFunc(slices.Clone(w.wires), func(p parcel) bool {
+		late = slices.DeleteFunc(slices.Clone(w.inFlight), func(p packet) bool {
 			return p.from != 1 || !slices.ContainsFunc(p.ms, func(m raft.Message) bool {
 				a, ok := m.Body.(*raft.AppendEntries)
 				return ok && a.Sleep

@@ -42,13 +42,13 @@ func replicaOn(id raft.NodeID) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(id)}
 }
 
-// stateOf can also read damaged keys.
+// stateOf returns a node's state of group 2, in a form that can also read damaged keys.
 func (w *world) stateOf(id raft.NodeID) *statestore.Replica {
 	return w.nodes[id].states.Inspect().Replica(replicaOn(id))
 }
 
-// falsify changes a key of one replica behind its back. A nil value deletes it.
-func (w *world) falsify(id raft.NodeID, key string, value []byte) {
+// corrupt changes a key directly in one replica's store, bypassing the log. A nil value deletes the key.
+func (w *world) corrupt(id raft.NodeID, key string, value []byte) {
 	w.t.Helper()
 	index, term, membership, err := w.stateOf(id).Applied()
 	b := w.stateOf(id).NewBatch()
@@ -75,7 +75,8 @@ func (w *world) wantValues(key string, want ...string) {
 	}
 }
 
-// wantFindings compares group 2 up to the first step in which a replica is not Equal, and checks the last step.
+// wantFindings compares the replicas of group 2 until a step finds one that is not Equal, or all keys are compared. It
+// checks the findings of the last step.
 func (w *world) wantFindings(want ...Finding) (c Comparison) {
 	w.t.Helper()
 	for {
@@ -97,7 +98,7 @@ func (w *world) wantFindings(want ...Finding) (c Comparison) {
 	}
 }
 
-// writeAllTheTime changes a key between k5 and k6 in each millisecond, until stop is called.
+// writeAllTheTime writes a key between k5 and k6 every millisecond, until stop is called.
 func (w *world) writeAllTheTime() (stop func()) {
 	stopped := false
 	w.tasks.start(func() {
@@ -112,7 +113,8 @@ func (w *world) writeAllTheTime() (stop func()) {
 
 func TestHealthyReplicasAreEqualUnderLoad(t *testing.T) {
 	w := newComparedWorld(t)
-	w.nodes[3].slow = 20 * time.Millisecond // It applies other batches than the leader.
+	// Make node 3 apply different batches than the leader.
+	w.nodes[3].syncTime = 20 * time.Millisecond
 	stop := w.writeAllTheTime()
 	w.wantFindings(Equal, Equal, Equal)
 	stop()
@@ -136,7 +138,7 @@ func TestADifferentReplicaIsRepaired(t *testing.T) {
 	} {
 		for _, id := range []raft.NodeID{1, 3} {
 			w := newComparedWorld(t)
-			w.falsify(id, string(d.Key), d.Got)
+			w.corrupt(id, string(d.Key), d.Got)
 			want := []Finding{Equal, Equal, Equal}
 			want[id-1] = Different
 			if got := w.wantFindings(want...).Replicas[id-1].Differences; !reflect.DeepEqual(got, []Difference{d}) {
@@ -156,7 +158,7 @@ func TestADifferentReplicaIsRepaired(t *testing.T) {
 
 func TestADifferentReplicaStaysHaltedAfterARestart(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(3, "k4", []byte("w"))
+	w.corrupt(3, "k4", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.crash(3)
 	w.up(3)
@@ -171,7 +173,7 @@ func TestWithoutAMajorityNothingIsRepaired(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(3)
 	w.wantFindings(Equal, Equal, NotChecked)
-	w.falsify(1, "k0", []byte("w"))
+	w.corrupt(1, "k0", []byte("w"))
 	w.wantFindings(Disputed, Disputed, NotChecked)
 	w.run(10 * time.Second)
 	w.wantValues("k0", "w", "v", "v")
@@ -207,8 +209,8 @@ func TestLearnersDoNotOutvoteVoters(t *testing.T) {
 
 func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k9", []byte("w"))
-	w.falsify(3, "k0", []byte("w"))
+	w.corrupt(1, "k9", []byte("w"))
+	w.corrupt(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.idle(time.Minute)
 	w.wantValues("k9", "w", "v", "v")
@@ -220,7 +222,7 @@ func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 func TestALateVerdictIsIgnored(t *testing.T) {
 	w := newComparedWorld(t)
 	index, _ := w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
-	w.falsify(3, "k0", []byte("w"))
+	w.corrupt(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.untilWhole()
 	old := transport.Checkpoint{Replica: replicaOn(3), Index: index}

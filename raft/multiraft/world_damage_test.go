@@ -14,7 +14,7 @@ import (
 // newDamageWorld returns three nodes with a sleeping group 2, which node 1 leads.
 func newDamageWorld(t *testing.T, tune func(*Options)) *world {
 	w := newWorld(t, 3, tune)
-	w.halts = true
+	w.haltOnDamage = true
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "#a")
 	w.idle(15 * time.Second)
@@ -52,12 +52,13 @@ func TestAnIdleGroupRepairsDamage(t *testing.T) {
 		w.damage("#a", nodes...)
 		w.untilWhole()
 		w.mustPropose(2, "#a")
-		w.same(2, 2)
+		w.waitForAgreement(2, 2)
 		w.until("the group sleeps again", func() bool { return w.statusOf(1).Asleep })
 	}
 }
 
-// A snapshot takes time, and is useless if the follower has passed it by then.
+// A damaged follower pauses applying after a snapshot offer. A snapshot takes time, and is useless if the follower has
+// passed its index by then.
 func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	w := newDamageWorld(t, withoutSnapshots)
 	w.damage("#a", 3)
@@ -70,7 +71,7 @@ func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	if s := w.statusOf(3); s.Applied >= index || s.Commit != index {
 		t.Errorf("want entry %d committed but not applied: %+v", index, s)
 	}
-	w.same(2, 2)
+	w.waitForAgreement(2, 2)
 }
 
 func TestARepairThatDoesNotFitRests(t *testing.T) {
@@ -138,7 +139,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.untilWhole()
-	w.same(2, 4)
+	w.waitForAgreement(2, 4)
 }
 
 func TestAHaltedReplicaWithTheLongestLogHandsOver(t *testing.T) {
@@ -151,7 +152,7 @@ func TestAHaltedReplicaWithTheLongestLogHandsOver(t *testing.T) {
 	w.tune = nil
 	w.up(2)
 	w.until("3 is repaired", func() bool { return w.statusOf(3).Damage == raft.Whole })
-	w.same(2, 2)
+	w.waitForAgreement(2, 2)
 }
 
 func TestWithoutAWholeReplicaNothingIsReplaced(t *testing.T) {
@@ -160,7 +161,7 @@ func TestWithoutAWholeReplicaNothingIsReplaced(t *testing.T) {
 	w.damage("#b", 2, 3)
 	w.run(10 * time.Second)
 	w.mustPropose(2, "c")
-	w.same(2, 2)
+	w.waitForAgreement(2, 2)
 	w.mustPropose(2, "#a")
 	w.mustPropose(2, "d")
 	w.run(10 * time.Second)

@@ -34,7 +34,7 @@ func TestAMemberIsReplaced(t *testing.T) {
 	if err := change(1, voters, []raft.Member{newcomer}); err != nil {
 		t.Fatal(err)
 	}
-	w.same(2, 1)
+	w.waitForAgreement(2, 1)
 	w.until("the learner has caught up", func() bool {
 		err := change(2, []raft.Member{voters[0], voters[1], newcomer}, nil)
 		if err != nil && !errors.Is(err, raft.ErrNotCaughtUp) {
@@ -59,10 +59,10 @@ func TestAMemberIsReplaced(t *testing.T) {
 		t.Errorf("the removed replica left state at %d", applied)
 	}
 	w.mustPropose(2, "b")
-	w.same(2, 2)
-	w.crash(1) // 2 and 14 are a majority
+	w.waitForAgreement(2, 2)
+	w.crash(1) // Replicas 2 and 14 are still a majority.
 	w.mustPropose(2, "c")
-	w.same(2, 3)
+	w.waitForAgreement(2, 3)
 }
 
 func TestLeadershipIsHandedOver(t *testing.T) {
@@ -72,8 +72,8 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 	if err := w.nodes[2].host.Transfer(2, 3); !errors.Is(err, ErrNotLeader) {
 		t.Fatalf("transfer at a follower: %v", err)
 	}
-	// A proposal after the transfer waits until the new leader is known. Then it is
-	// refused with the leader's name, or committed, but never lost.
+	// A proposal during the transfer waits until the new leader is known. It is then committed, or refused with the new
+	// leader's name, but never lost.
 	if err := w.nodes[1].host.Transfer(2, 3); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 	w.until("another leads", func() bool { return w.leader(2) != 3 })
 }
 
-// An operator or the controller may name a node that only they reach.
+// An operator or the controller may ask for a transfer to a node that they can reach, but the leader cannot.
 func TestNothingIsHandedToWhoIsOutOfReach(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -104,7 +104,7 @@ func TestNothingIsHandedToWhoIsOutOfReach(t *testing.T) {
 	w.mustPropose(2, "goes on")
 }
 
-// A node that stops hands nothing to one that does too: it would come back.
+// A stopping node must not transfer its leadership to another stopping node, which would only transfer it back.
 func TestNothingIsHandedToWhoLeaves(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -113,15 +113,15 @@ func TestNothingIsHandedToWhoLeaves(t *testing.T) {
 	if err := w.nodes[1].host.Transfer(2, 0); err != nil {
 		t.Fatal(err)
 	}
-	w.until("who stays leads", func() bool { return w.leader(2) == 3 })
+	w.until("the remaining node leads", func() bool { return w.leader(2) == 3 })
 	w.nodes[3].leaving = true
 	if err := w.nodes[3].host.Transfer(2, 0); !errors.Is(err, ErrNoTarget) {
-		t.Errorf("all leave, and the transfer says: %v", err)
+		t.Errorf("while all nodes are leaving, Transfer returned %v, want ErrNoTarget", err)
 	}
 }
 
-// While the disk stands still the leader goes on leading, takes in no more
-// than its limits, and says so at once; afterwards all is answered.
+// While the disks are stalled, the leader keeps leading, accepts proposals up to its limits, and refuses the rest at
+// once. Afterwards all accepted proposals succeed.
 func TestADiskThatStandsStill(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) {
 		o.Limits.GroupBytes = 100_000
@@ -152,7 +152,8 @@ func TestADiskThatStandsStill(t *testing.T) {
 		admitted++
 		w.step()
 	}
-	if admitted -= busy; admitted > 100 {
+	admitted -= busy
+	if admitted > 100 {
 		t.Errorf("%d commands of 1000 bytes were admitted into 100,000", admitted)
 	}
 	w.run(4 * time.Second)
@@ -182,16 +183,16 @@ func TestACutLogMakesSuspect(t *testing.T) {
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
-	w.same(2, 10)
+	w.waitForAgreement(2, 10)
 	n := w.nodes[3]
 	n.log.CrashCut(raft.ReplicaKey{Group: 2, Replica: 3}, 4)
 	n.states.Crash()
 	n.host.Close()
 	n.host = nil
-	w.crash(2) // so that 3's vote would be needed
+	w.crash(2) // Now a majority would need replica 3.
 	w.up(3)
 	if s, _ := n.host.Status(2); !s.Suspect {
-		t.Fatal("a cut log and no suspicion")
+		t.Fatal("the replica is not suspect although its log was cut")
 	}
 	from := w.now
 	w.run(5 * time.Second)
@@ -202,18 +203,18 @@ func TestACutLogMakesSuspect(t *testing.T) {
 	w.until("3 is trusted again", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
 	w.until("durably", func() bool { return !n.store.Replicas()[0].Suspect })
 	w.mustPropose(2, "after")
-	w.same(2, 11)
+	w.waitForAgreement(2, 11)
 }
 
-// A log may have lost its end so soon after the sync that its own evidence does
-// not know of it. That the state is ahead of it tells all the same.
+// A log may lose its end so soon after a sync that the evidence file does not show it. A state that is ahead of the log
+// still reveals the loss.
 func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
-	w.same(2, 10)
+	w.waitForAgreement(2, 10)
 	n := w.nodes[3]
 	id := raft.ReplicaKey{Group: 2, Replica: 3}
 	n.states.Flush()
@@ -223,17 +224,18 @@ func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := store.ClearSuspect(id); err != nil { // the log itself noticed nothing
+	// Pretend that the log store noticed nothing.
+	if err := store.ClearSuspect(id); err != nil {
 		t.Fatal(err)
 	}
 	store.Close()
 	w.up(3)
 	if s, _ := n.host.Status(2); !s.Suspect {
-		t.Error("a state ahead of its log, and no suspicion")
+		t.Error("the replica is not suspect although its state is ahead of its log")
 	}
 	w.until("it is trusted again", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
 	w.mustPropose(2, "after")
-	w.same(2, 11)
+	w.waitForAgreement(2, 11)
 }
 
 // A replica whose votes are lost does not start again and does not vote. The others
@@ -244,7 +246,7 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
-	w.same(2, 10)
+	w.waitForAgreement(2, 10)
 	n := w.nodes[3]
 	n.log.CrashLost()
 	n.states.Crash()
@@ -252,10 +254,10 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	n.host = nil
 	w.up(3)
 	if _, running := n.host.Status(2); running {
-		t.Fatal("it runs")
+		t.Fatal("the replica runs although its votes are lost")
 	}
 	if err := n.host.Start(ReplicaSpec{Group: 2, Replica: 3}); !errors.Is(err, logstore.ErrVotesLost) {
-		t.Fatalf("it was started: %v", err)
+		t.Fatalf("Start returned %v, want ErrVotesLost", err)
 	}
 	w.mustPropose(2, "two of three")
 	w.crash(2)
@@ -269,12 +271,12 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	w.mustPropose(2, "two again")
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
 	if err := n.host.Remove(key); err != nil || len(n.host.Recorded()) != 0 {
-		t.Errorf("once it is replaced it can be removed: %v, left %+v", err, n.host.Recorded())
+		t.Errorf("removing the lost replica returned %v and left %+v", err, n.host.Recorded())
 	}
 }
 
-// The state of a snapshot is in place and the log's new beginning is not yet
-// durable: a crash there must not be taken for a cut log, nor lose anything.
+// A node crashes after it has installed a snapshot, but before the log's new start is durable. The replica must lose
+// nothing, and must not become suspect.
 func TestACrashBetweenInstallAndReset(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1, 1, 2, 3)
@@ -297,11 +299,11 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 		t.Fatalf("after the crash: %+v", s)
 	}
 	w.mustPropose(2, "last")
-	w.same(2, 32)
+	w.waitForAgreement(2, 32)
 }
 
-// The log begins behind a snapshot only when the state is in place, durably: a
-// crash in between would find neither the state nor the entries that lead to it.
+// The log is reset only after the snapshot's state is durable. Otherwise a crash in between would leave neither the
+// state nor the entries that lead to it.
 func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1, 1, 2, 3)
@@ -315,19 +317,20 @@ func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 	n := w.nodes[3]
 	log := n.store.Reader(raft.ReplicaKey{Group: 2, Replica: 3})
 	var first, lost raft.Index
-	n.tally[2].built = func() {
-		first, lost = log.FirstIndex(), raft.Index(n.states.Unflushed())
+	n.tally[2].onRestored = func() {
+		first = log.FirstIndex()
+		lost = raft.Index(n.states.Unflushed())
 	}
 	w.until("the snapshot is in place", func() bool { return n.host.Stats().SnapshotsInstalled == 1 })
 	if first != 1 || lost != 0 {
 		t.Errorf("when the state was in place the log began at %d, and a crash would have lost %d commits", first, lost)
 	}
 	w.until("the log follows", func() bool { return log.FirstIndex() > 30 })
-	w.same(2, 31)
+	w.waitForAgreement(2, 31)
 }
 
-// While a snapshot is being put in place, the core takes no step whatever
-// comes: what it said of its state would not be so.
+// The core must take no step while a snapshot is being installed, because whatever it reported about its state would be
+// wrong.
 func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1, 1, 2, 3)
@@ -340,7 +343,7 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 	w.up(3)
 	n := w.nodes[3]
 	built := false
-	n.tally[2].built = func() {
+	n.tally[2].onRestored = func() {
 		built = true
 		r, _ := n.host.find(2)
 		before := r.core.Status()
@@ -355,7 +358,7 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 	if !built {
 		t.Error("not rebuilt")
 	}
-	w.same(2, 31)
+	w.waitForAgreement(2, 31)
 }
 
 func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
@@ -364,7 +367,9 @@ func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
 	n := w.nodes[1]
 	w.until("it leads", func() bool { _, _, ok := n.host.Leader(2); return ok })
 	var got []error
-	n.host.opts.Limits.ApplyBatchBytes, n.host.opts.Limits.EntryBytes = 1, 1 // one entry, one batch each
+	// Put each command into its own entry and batch.
+	n.host.opts.Limits.ApplyBatchBytes = 1
+	n.host.opts.Limits.EntryBytes = 1
 	for _, c := range []string{"poison", "behind"} {
 		n.host.Propose(2, []byte(c), func(r Result) { got = append(got, r.Err) })
 	}
@@ -414,13 +419,12 @@ func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	h := w.nodes[leader].host
 	var index raft.Index
 	h.ReadIndex(2, ReadOptions{Lease: true}, func(i raft.Index, err error) { index = i })
-	sent := len(w.wires)
+	sent := len(w.inFlight)
 	h.RunOnce()
-	if index == 0 || len(w.wires) > sent {
+	if index == 0 || len(w.inFlight) > sent {
 		t.Fatalf("a lease read took messages, or was not answered at once: index %d", index)
 	}
-	// Cut off and stood still for longer than a lease: the ticks that are due
-	// come before the read.
+	// Isolate the leader, and pause it for longer than a lease. It must process the overdue ticks before the read.
 	w.isolate(leader)
 	w.now = w.now.Add(2 * time.Second)
 	answered := false
@@ -431,8 +435,8 @@ func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	}
 }
 
-// A read that the lease covered had to wait for apply, and apply took longer
-// than the lease: by then another node may lead.
+// A lease read waits for an apply that takes longer than the lease. The read must check the lease again, because
+// another node may lead by then.
 func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
@@ -446,30 +450,31 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 	waiting, atStall, stalled := 0, 0, false
 	n.tally[2].before = func() {
 		n.tally[2].before = nil
-		atStall, stalled = waiting, true
+		atStall = waiting
+		stalled = true
 		w.isolate(leader)
 		w.now = w.now.Add(2 * time.Second)
 	}
 	n.host.Propose(2, []byte("b"), func(Result) {})
-	for !stalled { // one of these comes with the news that b is committed, and before b is applied
+	// One of these reads arrives after b is committed, but before it is applied.
+	for !stalled {
 		waiting++
 		n.host.ReadIndex(2, ReadOptions{Lease: true}, func(_ raft.Index, err error) {
 			waiting--
 			if err == nil && stalled {
-				t.Error("answered by a lease that had run out while it waited")
+				t.Error("a read was served by a lease that expired while the read waited")
 			}
 		})
 		w.step()
 	}
 	if atStall == 0 {
-		t.Fatal("no read had to wait: the test tests nothing")
+		t.Fatal("no read had to wait, so the test proves nothing")
 	}
 	w.run(6 * time.Second)
 }
 
-// TestSeeds lets crashes, cuts and leadership changes happen at random and
-// checks what was promised of each proposal: acknowledged is applied once,
-// refused never, unknown at most once; and all replicas agree.
+// TestSeeds injects random crashes, partitions and leadership transfers. An acknowledged proposal must be applied once,
+// a refused one never, and one with an unknown outcome at most once. All replicas must agree.
 func TestSeeds(t *testing.T) {
 	seeds := size.Of(t, 5, 40)
 	done, ran := 0, 0
@@ -485,7 +490,7 @@ func TestSeeds(t *testing.T) {
 		})
 	}
 	if done < 50*ran {
-		t.Errorf("only %d proposals succeeded in %d seeds: the world is too hard to tell anything", done, ran)
+		t.Errorf("only %d proposals succeeded in %d seeds, too few to prove anything", done, ran)
 	}
 }
 
@@ -500,7 +505,9 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 		o.Limits.LogKeepBytes = keep
 		o.Timing.ProposalTimeout = 3 * time.Second
 		o.Timing.FlushAfter = time.Second
-		o.Limits.ApplyBatchBytes, o.Limits.EffectBytes = 200, int(seed%5)*20 // now and then several batches for that
+		// With these limits, applying sometimes takes several batches.
+		o.Limits.ApplyBatchBytes = 200
+		o.Limits.EffectBytes = int(seed%5) * 20
 	})
 	w.rand = rand.New(rand.NewPCG(seed, 7))
 	for g := raft.GroupID(2); g < 5; g++ {
@@ -567,7 +574,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 		w.heal(isolated)
 	}
 	for g := raft.GroupID(2); g < 5; g++ {
-		w.same(g, w.mustPropose(g, "end").Value.(uint64))
+		w.waitForAgreement(g, w.mustPropose(g, "end").Value.(uint64))
 	}
 	w.run(4 * time.Second)
 	for command, o := range outcomes {
@@ -594,9 +601,8 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 	return acknowledged
 }
 
-// TestASlowDiskGivesWay: a leader whose disk is slow hands over to one whose
-// is not, and does not get the leadership back at once. Where all disks are
-// slow it stays.
+// TestASlowDiskGivesWay checks that a leader with a slow disk transfers its leadership to a node with a fast one, and
+// does not get it back at once. If all disks are slow, the leader stays.
 func TestASlowDiskGivesWay(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -615,26 +621,27 @@ func TestASlowDiskGivesWay(t *testing.T) {
 			w.run(10 * time.Millisecond)
 		}
 	}
-	w.nodes[1].slow = 500 * time.Millisecond
+	w.nodes[1].syncTime = 500 * time.Millisecond
 	load(3 * time.Second)
 	leader := w.leader(2)
 	if leader == 1 || !w.nodes[1].host.SlowDisk() {
 		t.Fatalf("node %d leads, slow %t", leader, w.nodes[1].host.SlowDisk())
 	}
-	w.crash(leader) // then the slow node is the last choice
+	// Even in an election, the slow node must be the last choice.
+	w.crash(leader)
 	load(3 * time.Second)
 	if next := w.leader(2); next == 1 {
 		t.Errorf("node %d leads", next)
 	}
 	w.up(leader)
-	w.nodes[1].slow = 0
+	w.nodes[1].syncTime = 0
 	load(40 * time.Second)
 	if w.nodes[1].host.SlowDisk() {
-		t.Error("the disk is still held for slow")
+		t.Error("the disk still counts as slow")
 	}
 
 	for _, id := range w.order {
-		w.nodes[id].slow = 400 * time.Millisecond
+		w.nodes[id].syncTime = 400 * time.Millisecond
 	}
 	leader = w.leader(2)
 	load(30 * time.Second)
@@ -643,9 +650,8 @@ func TestASlowDiskGivesWay(t *testing.T) {
 	}
 }
 
-// A follower that was isolated for ten election timeouts, and has campaigned without
-// success, changes neither leaders nor terms when it comes back, in busy and in
-// sleeping groups.
+// A follower is isolated for ten election timeouts, and campaigns without success. Its return must change neither the
+// leader nor the term, in a busy group or in a sleeping one.
 func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for g := raft.GroupID(2); g < 4; g++ {
@@ -667,14 +673,15 @@ func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	run(3 * time.Second)
 	before := w.nodes[1].host.Statuses()
 	w.isolate(3)
-	run(10 * 2 * w.nodes[3].host.opts.Timing.Election) // the longest that is drawn
+	// The longest random timeout is twice Timing.Election.
+	run(10 * 2 * w.nodes[3].host.opts.Timing.Election)
 	if s, _ := w.nodes[3].host.Status(busy); s.Role == raft.Follower {
-		t.Fatalf("alone for so long it has not campaigned: the test tests nothing")
+		t.Fatalf("the isolated follower has not campaigned, so the test proves nothing")
 	}
 	w.heal(3)
 	run(3 * time.Second)
-	w.same(quiet, 1)
-	w.same(busy, writes)
+	w.waitForAgreement(quiet, 1)
+	w.waitForAgreement(busy, writes)
 	for i, after := range w.nodes[1].host.Statuses() {
 		if after.Role != raft.Leader || after.Term != before[i].Term {
 			t.Errorf("group %d: it was the leader of term %d and is %v of term %d", after.Key.Group, before[i].Term, after.Role, after.Term)
@@ -682,7 +689,7 @@ func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	}
 	for i, s := range w.nodes[3].host.Statuses() {
 		if s.Leader.Node != 1 || s.Term != before[i].Term {
-			t.Errorf("group %d: who came back follows node %d in term %d", s.Key.Group, s.Leader.Node, s.Term)
+			t.Errorf("group %d: the returned replica follows node %d in term %d", s.Key.Group, s.Leader.Node, s.Term)
 		}
 	}
 }

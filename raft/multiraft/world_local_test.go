@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAPromptReadDoesNotWaitForAReplicaThatIsBehind.
+// TestAPromptReadDoesNotWaitForAReplicaThatIsBehind checks that a lagging replica refuses a Prompt read, while an
+// ordinary follower read waits.
 func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -25,7 +26,7 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
 	if _, err := w.read(follower, 2, prompt); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("behind: %v", err)
+		t.Errorf("a lagging replica returned %v, want ErrNotLeader", err)
 	}
 	waits := false
 	w.nodes[follower].host.ReadIndex(2, ReadOptions{Follower: true}, func(raft.Index, error) { waits = true })
@@ -39,8 +40,8 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	w.until("the other read is answered", func() bool { return waits })
 }
 
-// TestReadsOfAFollowerShareAQuestion: those that come while one is under way wait for its
-// answer, and share the next. If it is lost they do not wait for long.
+// TestReadsOfAFollowerShareAQuestion checks that reads that arrive while a read index request is in flight share the
+// next request. If a request is lost, they wait only briefly.
 func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -63,11 +64,11 @@ func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 	}
 	w.until("all are answered", func() bool { return answered == 10 })
 	if asked := r.indexRequests.nextID - before; asked != 2 {
-		t.Errorf("ten reads took %d questions", asked)
+		t.Errorf("ten reads needed %d requests, want 2", asked)
 	}
 	w.step()
 	ask()
-	w.wires = nil // the question is lost
+	w.inFlight = nil // Drop the request.
 	ask()
 	at := w.now
 	w.until("the read behind a lost question is answered", func() bool { return answered > 10 })

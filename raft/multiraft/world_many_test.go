@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// manyGroups, all with one worker, are more than it lets campaign at once.
+// manyGroups is more groups than one worker lets campaign at once.
 const manyGroups = 80
 
-// Groups that have lost their majority campaign for as long as that lasts.
-// However many there are, another group elects a leader.
+// Groups that have lost their majority keep campaigning. However many of them there are, other groups must still be
+// able to elect a leader.
 func TestGroupsWithoutAMajorityKeepNoOtherFromElecting(t *testing.T) {
 	w := newWorld(t, 5, nil)
 	w.group(2, 2, 1, 2, 3)
@@ -30,8 +30,8 @@ func TestGroupsWithoutAMajorityKeepNoOtherFromElecting(t *testing.T) {
 	w.mustPropose(2, "after")
 }
 
-// Groups whose other replicas have not been started cannot elect though the nodes
-// live: those may wait for a map that only another group's leader gives.
+// Groups whose other replicas have not started cannot elect a leader, although the nodes are alive. They must not block
+// other groups, because those replicas may be waiting for a shard map from another group's leader.
 func TestGroupsThatAreAloneKeepNoOtherFromElecting(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for i := range raft.GroupID(manyGroups) {
@@ -45,8 +45,8 @@ func TestGroupsThatAreAloneKeepNoOtherFromElecting(t *testing.T) {
 	w.mustPropose(2, "it has a leader")
 }
 
-// The last node that was there has the longest logs: when another returns, it
-// alone can lead, and all its groups campaign already.
+// The last remaining node has the longest logs, so only it can lead when another node returns. By then all its groups
+// are already campaigning, and all must still win.
 func TestManyGroupsThatWereAloneElect(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for i := range raft.GroupID(manyGroups) {
@@ -65,7 +65,7 @@ func TestManyGroupsThatWereAloneElect(t *testing.T) {
 	}
 }
 
-// replace puts a new replica on a free node in the place of one on another.
+// replace replaces the member old with a new replica next, on a node that has none.
 func (w *world) replace(g raft.GroupID, old, next raft.Member) {
 	w.t.Helper()
 	w.startOn(next.Node, ReplicaSpec{Group: g, Replica: next.Replica})
@@ -95,19 +95,19 @@ func (w *world) replace(g raft.GroupID, old, next raft.Member) {
 	delete(w.nodes[old.Node].tally, g)
 }
 
-// A replica that was away while members changed does not know its new leader,
-// and answers it all the same, however many members it has seen come and go.
+// A replica that was away during membership changes does not know its new leader. It must still reply to that leader,
+// however many members it has seen before.
 func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 	w := newWorld(t, 5, nil)
 	w.group(2, 1, 1, 2, 3)
 	third := raft.Member{Replica: 3, Node: 3}
 	for id := raft.ReplicaID(4); id < 40; id++ {
-		next := raft.Member{Replica: id, Node: 7 - third.Node} // 4 and 3 in turn
+		next := raft.Member{Replica: id, Node: 7 - third.Node} // Alternate between nodes 4 and 3.
 		w.replace(2, third, next)
 		third = next
 	}
 	w.mustPropose(2, "all know")
-	w.same(2, 1)
+	w.waitForAgreement(2, 1)
 	w.isolate(1)
 	w.run(3 * time.Second)
 	newcomer := raft.Member{Replica: 40, Node: 5}
@@ -132,8 +132,8 @@ func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 	t.Errorf("two of three live, and no proposal is taken: %v", err)
 }
 
-// A node that comes back to thousands of groups needs a snapshot of each. The
-// worker looks at each of its logs while they wait, once a second.
+// A node that returns to thousands of groups needs a snapshot of each. While the snapshots wait, the worker checks
+// every log once a second, so that check must be cheap.
 func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	const groups = 10_000
 	s := &snapshotSender{h: &Host{}, marks: map[raft.ReplicaKey]sendMarks{}, closed: true}
@@ -148,8 +148,9 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 			}
 		}
 	})
-	if took > 300*time.Millisecond { // it takes one
-		t.Errorf("to look at %d logs took %v", groups, took)
+	// It normally takes about 1 ms.
+	if took > 300*time.Millisecond {
+		t.Errorf("checking %d logs took %v", groups, took)
 	}
 }
 
@@ -157,16 +158,18 @@ type deadNodes struct{ Transport }
 
 func (deadNodes) Alive(raft.NodeID) bool { return false }
 
-// Likewise when the logs of thousands of groups are cut while a node is away.
+// Queuing snapshots for a dead node must be cheap too, because the logs of thousands of groups may be compacted while
+// the node is away.
 func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
-	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("something began") }}
+	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("a snapshot for a dead node was started") }}
 	took := cputime.Of(func() {
 		s := newSnapshotSender(&Host{opts: opts})
 		for i := range 10_000 {
 			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false)
 		}
 	})
-	if took > 300*time.Millisecond { // it takes three
-		t.Errorf("to note 10,000 snapshots took %v", took)
+	// It normally takes about 3 ms.
+	if took > 300*time.Millisecond {
+		t.Errorf("queuing 10,000 snapshots took %v", took)
 	}
 }

@@ -24,7 +24,7 @@ func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
 	w := newComparedWorld(t)
 	stop := w.writeAllTheTime()
 	w.run(100 * time.Millisecond)
-	// Node 3 needs pieces of both other nodes, and of keys that change meanwhile.
+	// Node 3 needs ranges from both other nodes, including keys that are being written.
 	w.damageRange(1, "k2", "k4")
 	w.damageRange(2, "k7", "k9")
 	w.damageRange(3, "k1", "k9")
@@ -78,7 +78,7 @@ func TestNothingIsLostWhileAReplicaIsDown(t *testing.T) {
 
 func TestAPatchDoesNotSpreadAWrongRecord(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k2", []byte("w"))
+	w.corrupt(1, "k2", []byte("w"))
 	w.damage("k2", 3)
 	w.idle(time.Minute)
 	w.wantValues("k2", "w", "v", "v")
@@ -95,7 +95,7 @@ func TestAHaltedReplicaIsRepairedAfterTheOthers(t *testing.T) {
 	w.mustPropose(2, "#a")
 	w.until("node 3 halts", func() bool { return w.statusOf(3).Damage == raft.Halted })
 	w.untilWhole()
-	w.same(2, 12)
+	w.waitForAgreement(2, 12)
 	w.wantValues("#a", "xx", "xx", "xx")
 }
 
@@ -118,12 +118,13 @@ func TestALostRecordDoesNotKeepReplicasHalted(t *testing.T) {
 	w.haltAtOneEntry()
 }
 
-// haltAtOneEntry proposes an entry that meets other damage on each replica, and waits until all have applied it.
+// haltAtOneEntry proposes an entry that reads a different damaged key on each replica, and waits until all have applied
+// it.
 func (w *world) haltAtOneEntry() {
 	keys := []string{"#a", "#b", "#c"}
 	w.mustPropose(2, "#b")
 	w.mustPropose(2, "#c")
-	w.same(2, 13)
+	w.waitForAgreement(2, 13)
 	// The followers get different numbers of earlier entries in the batch that fails.
 	for _, id := range []raft.NodeID{2, 3} {
 		r, _ := w.nodes[id].host.find(2)
@@ -142,7 +143,7 @@ func (w *world) haltAtOneEntry() {
 		}
 	}
 	w.run(time.Second)
-	w.same(2, 18)
+	w.waitForAgreement(2, 18)
 	for _, key := range append(keys, "#d") {
 		w.wantValues(key, "xx", "xx", "xx")
 	}
@@ -169,7 +170,7 @@ func TestACrashAtAnyTimeOfAPatch(t *testing.T) {
 func TestAPartlyDamagedReplicaContradictsAPatch(t *testing.T) {
 	for _, wrong := range []string{"k2", "k7"} {
 		w := newComparedWorld(t)
-		w.falsify(1, wrong, []byte("w"))
+		w.corrupt(1, wrong, []byte("w"))
 		w.nodes[2].states.Damage(replicaOn(2), []byte("k4"), []byte("k5"))
 		w.damageRange(3, "k1", "k9")
 		w.run(5 * time.Second)
@@ -244,7 +245,7 @@ func TestRecordsBesideLostOnesArePatched(t *testing.T) {
 func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	w := newComparedWorld(t)
 	w.mustPropose(2, "#b")
-	w.same(2, 12)
+	w.waitForAgreement(2, 12)
 	for i, key := range []string{"k1", "#a", "#b"} {
 		id := w.order[i]
 		w.nodes[id].states.Damage(replicaOn(id), []byte(key), []byte(key+"\x00"))

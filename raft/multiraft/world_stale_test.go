@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// cutBetween cuts all links between two sets of nodes, or mends them.
+// cutBetween cuts all links between two sets of nodes, or restores them if cut is false.
 func (w *world) cutBetween(a, b []raft.NodeID, cut bool) {
 	for _, x := range a {
 		for _, y := range b {
@@ -32,7 +32,7 @@ func (w *world) cutBetween(a, b []raft.NodeID, cut bool) {
 	}
 }
 
-// staleRead asks and does not wait.
+// staleRead starts a stale read and returns without waiting for it.
 func (w *world) staleRead(id raft.NodeID, g raft.GroupID, bound time.Duration) (answered *bool, err *error) {
 	answered, err = new(bool), new(error)
 	w.nodes[id].host.ReadIndex(g, ReadOptions{Follower: true, Stale: bound}, func(_ raft.Index, e error) { *answered, *err = true, e })
@@ -72,25 +72,26 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 		}
 	}
 	w.step()
-	if !asleep() || len(w.wires) > 0 {
+	if !asleep() || len(w.inFlight) > 0 {
 		t.Error("reads within the bound woke the group")
 	}
 	w.run(10 * time.Second)
 	if answered, _ := w.staleRead(3, 2, 10*time.Second); *answered {
-		t.Error("answered at once when the last answer was older than the bound")
+		t.Error("a read was served at once although the last read index was older than the bound")
 	}
 	w.until("it is answered", func() bool { a, _ := w.staleRead(3, 2, time.Second); return *a })
 }
 
-// Either clock may not have moved: the monotonic one while the machine slept,
-// the wall clock when it was set back.
+// Either clock can understate the age. The monotonic clock stops while the machine is suspended, and the wall clock can
+// be set back.
 func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 	r := &replica{}
 	r.apply.init(7)
 	at := time.Now()
 	for _, test := range []struct {
-		passed  time.Duration
-		setWall time.Duration // beside what has passed
+		passed time.Duration
+		// setWall is how far the wall clock has jumped, in addition to passed.
+		setWall time.Duration
 		want    bool
 	}{
 		{time.Second, 0, true},
@@ -105,8 +106,8 @@ func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 	}
 }
 
-// A leader and its follower fall asleep, and are cut off from a majority that
-// elects another and goes on: neither hears of it.
+// A leader and one follower fall asleep, and are cut off from the majority, which elects a new leader and continues.
+// Neither notices, but the follower must not serve a read that is staler than its bound.
 func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 	w := newWorld(t, 5, nil)
 	w.group(2, 1, 1, 2, 3, 4, 5)
@@ -137,10 +138,8 @@ func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 	}
 }
 
-// TestStaleReadsStayWithinTheirBound lets nodes crash and be cut off in any
-// combination, messages take their time, and groups fall asleep in between. A
-// stale read must have applied all that was acknowledged before it was asked
-// less its bound.
+// TestStaleReadsStayWithinTheirBound combines random crashes, partitions, message delays and sleeping groups. A stale
+// read must see every write that was acknowledged at least its bound before the read began.
 func TestStaleReadsStayWithinTheirBound(t *testing.T) {
 	seeds := size.Of(t, 8, 60)
 	var sum staleTally
@@ -149,7 +148,7 @@ func TestStaleReadsStayWithinTheirBound(t *testing.T) {
 	}
 	t.Logf("%+v", sum)
 	if sum.atOnce < 100*seeds || sum.asked < 50*seeds || sum.behind < seeds {
-		t.Errorf("%+v in %d seeds: the world is too hard, or too easy, to tell anything", sum, seeds)
+		t.Errorf("%+v in %d seeds: too few reads of one kind to prove anything", sum, seeds)
 	}
 }
 
@@ -164,8 +163,9 @@ func (a *staleTally) add(b staleTally) {
 
 type staleWorld struct {
 	*world
-	rng   *rand.Rand
-	acked []ackedWrite // in the order of time
+	rng *rand.Rand
+	// acked holds the acknowledged writes, oldest first.
+	acked []ackedWrite
 	sum   staleTally
 }
 
@@ -174,7 +174,7 @@ type ackedWrite struct {
 	index raft.Index
 }
 
-// known is the highest index that was acknowledged by then.
+// known returns the highest index that was acknowledged by the given time.
 func (s *staleWorld) known(by time.Time) (highest raft.Index) {
 	for _, a := range s.acked {
 		if !a.at.After(by) {
@@ -187,9 +187,10 @@ func (s *staleWorld) known(by time.Time) (highest raft.Index) {
 func runStaleSeed(t *testing.T, seed uint64) staleTally {
 	s := &staleWorld{world: newWorld(t, 5, nil), rng: rand.New(rand.NewPCG(seed, 123))}
 	s.world.rand = rand.New(rand.NewPCG(seed, 8))
-	s.slow = time.Duration(1+s.rng.IntN(300)) * time.Millisecond
+	s.delayMax = time.Duration(1+s.rng.IntN(300)) * time.Millisecond
 	s.group(2, 1, 1, 2, 3, 4, 5)
-	var away []raft.NodeID // cut off from the others
+	// away holds the nodes that are cut off from the others.
+	var away []raft.NodeID
 	down := raft.NodeID(0)
 	busy := true
 	for range 8000 {
@@ -228,7 +229,7 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 
 func (s *staleWorld) anyNode() raft.NodeID { return s.order[s.rng.IntN(len(s.order))] }
 
-// some are one or two nodes.
+// some returns one or two random nodes.
 func (s *staleWorld) some() []raft.NodeID {
 	i := s.rng.IntN(len(s.order) - 1)
 	return s.order[i : i+1+s.rng.IntN(2)]
@@ -270,7 +271,7 @@ func (s *staleWorld) stale() {
 		}
 		applied := s.applied(id, 2)
 		if need := s.known(asked.Add(-bound)); applied < need {
-			s.t.Errorf("node %d, bound %v: answered %v after the question at %d, before %v of it %d was acknowledged", id, bound, s.now.Sub(asked), applied, bound, need)
+			s.t.Errorf("node %d, bound %v: the read took %v and saw index %d, but %v before it began, index %d was acknowledged", id, bound, s.now.Sub(asked), applied, bound, need)
 		}
 		if returned {
 			s.sum.asked++

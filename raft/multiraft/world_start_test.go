@@ -37,7 +37,7 @@ func TestOneAppliedRecordIsEnough(t *testing.T) {
 				w.up(3)
 			}
 			w.untilWhole()
-			w.same(2, 12)
+			w.waitForAgreement(2, 12)
 			w.wantValues("#a", "xx", "xx", "xx")
 		}
 	}
@@ -51,7 +51,8 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.idle(20 * time.Second)
-	w.propose(3, 2, "b") // The next sync makes the cut of the log durable.
+	// This write's sync makes the log compaction durable.
+	w.propose(3, 2, "b")
 	w.crashWithoutRecord(3)
 	for _, id := range w.order {
 		w.up(id)
@@ -65,7 +66,8 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 	}
 }
 
-// Earlier releases keep no membership when they cut a log.
+// Earlier releases store no membership when they compact a log. A replica that also loses its applied record then knows
+// no members, and must not vote.
 func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 	w := newDamageWorld(t, func(o *Options) {
 		o.Limits.FollowerKeepBytes = 1
@@ -89,7 +91,7 @@ func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 	w.crash(1)
 	w.mustPropose(2, "c")
 	w.up(1)
-	w.same(2, 3)
+	w.waitForAgreement(2, 3)
 }
 
 func TestLeftoverStateWithoutItsAppliedRecordIsDeleted(t *testing.T) {

@@ -9,56 +9,57 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// suspectAfter is when the nodes of a world take a silent one for dead.
+// suspectAfter is how long a node must be silent before the others consider it dead.
 const suspectAfter = 500 * time.Millisecond
 
-// hearSilence tells the others, and the node, what they learn when the node stops
-// sending pings, or does so again.
-func (w *world) hearSilence(id raft.NodeID) {
+// detectSilence simulates the failure detector. It tells a node and its peers when the node has stopped sending pings,
+// and when it resumes.
+func (w *world) detectSilence(id raft.NodeID) {
 	n := w.nodes[id]
 	stuck := n.host.Stuck() != ""
 	switch {
-	case !stuck && n.takenDead:
-		n.takenDead, n.silentSince = false, time.Time{}
+	case !stuck && n.consideredDead:
+		n.consideredDead = false
+		n.silentSince = time.Time{}
 		for _, other := range w.order {
 			if other != id && w.linked(id, other) {
-				w.meet(id, other)
+				w.connect(id, other)
 			}
 		}
 	case !stuck:
 		n.silentSince = time.Time{}
 	case n.silentSince.IsZero():
 		n.silentSince = w.now
-	case !n.takenDead && w.now.Sub(n.silentSince) >= suspectAfter:
+	case !n.consideredDead && w.now.Sub(n.silentSince) >= suspectAfter:
 		for _, other := range w.order {
 			if other != id && w.linked(id, other) {
 				w.nodes[other].host.PeerDown(id)
 				n.host.PeerDown(other)
 			}
 		}
-		n.takenDead = true
+		n.consideredDead = true
 	}
 }
 
-// standStill keeps the worker of a group from taking another turn.
-func (n *worldNode) standStill(g raft.GroupID) (goOn func()) {
+// stallWorker blocks a group's worker until the returned function is called.
+func (n *worldNode) stallWorker(g raft.GroupID) (resume func()) {
 	w := n.host.workerOf(g)
 	w.activity.busy()
 	w.activity.replica.Store(w.groups[g])
-	n.still = w
+	n.stalledWorker = w
 	return func() {
-		n.still = nil
+		n.stalledWorker = nil
 		w.activity.idle()
 	}
 }
 
-// runOnce is a turn of the host, but for a worker that stands still.
+// runOnce runs one turn of the host, skipping a stalled worker.
 func (n *worldNode) runOnce() bool {
 	h := n.host
-	if n.still == nil {
+	if n.stalledWorker == nil {
 		return h.RunOnce()
 	}
-	others := slices.DeleteFunc(slices.Clone(h.workers), func(w *worker) bool { return w == n.still })
+	others := slices.DeleteFunc(slices.Clone(h.workers), func(w *worker) bool { return w == n.stalledWorker })
 	for _, w := range others {
 		w.turn()
 	}
@@ -69,12 +70,11 @@ func (n *worldNode) runOnce() bool {
 	return slices.ContainsFunc(others, func(w *worker) bool { return w.inbox.pending() || len(w.touched) > 0 })
 }
 
-// TestAStuckWorkerLosesItsGroups: the followers of a group that sleeps hear nothing of
-// its leader anyhow. Only the silence of the leader's node tells them that its worker
-// stands still.
+// TestAStuckWorkerLosesItsGroups checks that other nodes take over the sleeping groups of a stuck worker. Followers
+// expect no messages from a sleeping leader, so only the silence of the leader's node reveals the problem.
 func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	const groups = 4 // two for each worker
+	const groups = 4 // Each worker gets two groups.
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		w.group(g, 1, 1, 2, 3)
 		w.mustPropose(g, "a")
@@ -92,7 +92,7 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 		return true
 	}
 
-	goOn := w.nodes[1].standStill(2)
+	resume := w.nodes[1].stallWorker(2)
 	w.run(4 * time.Second)
 	if what := w.nodes[1].host.Stuck(); what != "" {
 		t.Fatalf("%s is stuck after four seconds", what)
@@ -105,8 +105,8 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	if what := w.nodes[1].host.Stuck(); what != "worker 0 (group 2)" {
 		t.Errorf("stuck is %q", what)
 	}
-	if said := strings.Count(strings.Join(w.trace, "\n"), "a part of this node is stuck"); said != 1 {
-		t.Errorf("it was logged %d times", said)
+	if logged := strings.Count(strings.Join(w.trace, "\n"), "a part of this node is stuck"); logged != 1 {
+		t.Errorf("the stall was logged %d times, want once", logged)
 	}
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		var res *Result
@@ -118,15 +118,15 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 		}
 	}
 
-	goOn()
+	resume()
 	w.until("the node is back", func() bool { return w.nodes[1].host.Stuck() == "" && w.linked(1, 2) })
 	for g := raft.GroupID(2); g < 2+groups; g++ {
-		w.same(g, 2)
+		w.waitForAgreement(g, 2)
 	}
 }
 
-// TestSlowDisksAreNotDeaths: a second for each sync is slow, and no standstill. Where the
-// disks of all nodes pause for long at once, the nodes fall silent a few times at most.
+// TestSlowDisksAreNotDeaths checks that a sync of one second does not count as a stall. If the disks of all nodes pause
+// for a long time together, each node goes silent only once.
 func TestSlowDisksAreNotDeaths(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -143,28 +143,28 @@ func TestSlowDisksAreNotDeaths(t *testing.T) {
 		return silences
 	}
 	for _, id := range w.order {
-		w.nodes[id].slow = time.Second
+		w.nodes[id].syncTime = time.Second
 	}
 	if n := load(30 * time.Second); n != 0 {
 		t.Errorf("a node was silent %d times for syncs of a second", n)
 	}
 	for _, id := range w.order {
-		w.nodes[id].slow = time.Minute
+		w.nodes[id].syncTime = time.Minute
 		w.nodes[id].host.NoRoom(true)
 	}
 	if n := load(50 * time.Second); n != 0 {
 		t.Errorf("a node was silent %d times while its log waited for room", n)
 	}
 	for _, id := range w.order {
-		w.nodes[id].slow = 20 * time.Second
+		w.nodes[id].syncTime = 20 * time.Second
 		w.nodes[id].host.NoRoom(false)
-		w.nodes[id].host.SpareRoom(true) // little room is no reason to stand still
+		w.nodes[id].host.SpareRoom(true) // Unlike a full disk, a nearly full one does not excuse a stall.
 	}
 	if n := load(5 * time.Minute); n != 1 {
 		t.Errorf("a node was silent %d times in 15 pauses of 20 s, want once", n)
 	}
 	for _, id := range w.order {
-		w.nodes[id].slow = 0
+		w.nodes[id].syncTime = 0
 	}
 	w.mustPropose(2, "b")
 }

@@ -12,7 +12,7 @@ import (
 // tasks runs the blocking functions of a world's hosts as coroutines.
 type tasks struct {
 	paused []func() (struct{}, bool)
-	// yield pauses the task that runs. It is nil between tasks.
+	// yield pauses the running task. It is nil between tasks.
 	yield func(struct{}) bool
 }
 
@@ -35,7 +35,7 @@ func (ts *tasks) resumeAll() {
 	}
 }
 
-// sleep lets time pass, for a task or for the test itself.
+// sleep advances the world's time by d. Both tasks and the test itself may call it.
 func (w *world) sleep(ctx context.Context, d time.Duration) error {
 	yield := w.tasks.yield
 	for end := w.now.Add(d); w.now.Before(end) && ctx.Err() == nil; {

@@ -20,15 +20,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// tally is a state machine that counts and hashes the commands it has applied;
-// the result of a command is its number. A command "k=v" also sets key k.
+// tally is a state machine that counts and hashes the commands that it applies. A command's result is its position in
+// that count. A command "k=v" also sets a key.
 type tally struct {
-	state  *statestore.Replica
-	count  uint64
-	hash   uint64
-	last   int64  // stamp of the last command
-	before func() // called before an entry is applied, if set
-	built  func() // called when the state was restored, if set
+	state *statestore.Replica
+	count uint64
+	hash  uint64
+	// last is the stamp of the last command.
+	last int64
+	// before, if set, is called before each entry is applied.
+	before func()
+	// onRestored, if set, is called after the state was restored.
+	onRestored func()
 }
 
 func (m *tally) Apply(b *statestore.Batch, e Applied, results []any) error {
@@ -48,7 +51,8 @@ func (m *tally) Apply(b *statestore.Batch, e Applied, results []any) error {
 		if k, v, ok := bytes.Cut(c, []byte("=")); ok {
 			b.Set(append([]byte("k"), k...), v)
 		}
-		if len(c) > 0 && c[0] == '#' { // counts how often it is applied
+		// A command that starts with # records how often it was applied.
+		if len(c) > 0 && c[0] == '#' {
 			v, _, err := b.Get(c)
 			if err != nil {
 				return err
@@ -60,42 +64,47 @@ func (m *tally) Apply(b *statestore.Batch, e Applied, results []any) error {
 	return nil
 }
 
-// Finish keeps the tally: it is there after a restart only if this is called.
+// Finish stores the count and the hash, so they survive a restart only if the host calls it.
 func (m *tally) Finish(b *statestore.Batch) {
 	v := binary.BigEndian.AppendUint64(nil, m.count)
 	b.Set([]byte("tally"), binary.BigEndian.AppendUint64(v, m.hash))
 }
 
 func (m *tally) Restored(r *statestore.Replica) error {
-	m.state, m.count, m.hash = r, 0, 0
+	m.state = r
+	m.count = 0
+	m.hash = 0
 	v, ok, err := r.Get([]byte("tally"))
 	if ok {
 		m.count, m.hash = binary.BigEndian.Uint64(v), binary.BigEndian.Uint64(v[8:])
 	}
-	if m.built != nil {
-		m.built()
+	if m.onRestored != nil {
+		m.onRestored()
 	}
 	return err
 }
 
 func (m *tally) Committed(raft.Index) {}
 
-// world is a few hosts without goroutines over model stores, with a network
-// and a clock of their own: everything that happens follows from the seed.
+// world runs a few hosts on model stores, with a simulated network and clock. It starts no goroutines, so the seed
+// determines everything that happens.
 type world struct {
-	t     *testing.T
-	now   time.Time
-	rand  *rand.Rand
-	nodes map[raft.NodeID]*worldNode
-	order []raft.NodeID
-	wires []parcel
-	cut   map[[2]raft.NodeID]bool
-	tune  func(*Options)
-	slow  time.Duration // how long a parcel travels at most
-	trace []string
-	line  *narrowLine // if a link is narrow
+	t        *testing.T
+	now      time.Time
+	rand     *rand.Rand
+	nodes    map[raft.NodeID]*worldNode
+	order    []raft.NodeID
+	inFlight []packet
+	cut      map[[2]raft.NodeID]bool
+	tune     func(*Options)
+	// delayMax is the maximum delay of a message.
+	delayMax time.Duration
+	trace    []string
+	// link, if set, limits the bandwidth to one node.
+	link  *slowLink
 	tasks tasks
-	halts bool // see ReplicaSpec.HaltOnDamage
+	// haltOnDamage is the value of ReplicaSpec.HaltOnDamage for new replicas.
+	haltOnDamage bool
 }
 
 type worldNode struct {
@@ -104,34 +113,44 @@ type worldNode struct {
 	log    *logstore.Model
 	states *statestore.Model
 	store  *logstore.ModelStore
-	host   *Host // nil: down
-	boot   uint64
+	// host is nil while the node is down.
+	host *Host
+	boot uint64
 
-	leaving bool // it has said so
+	// leaving is true if the node has announced that it is stopping.
+	leaving bool
 
-	silentSince time.Time // by what its host says; zero: it is not
-	still       *worker   // takes no turn; nil: all do
-	takenDead   bool      // by the others, and they by it: no pings come any more
+	// silentSince is when the host reported that it is stuck. It is zero otherwise.
+	silentSince time.Time
+	// stalledWorker, if set, is a worker that takes no turns.
+	stalledWorker *worker
+	// consideredDead is true while the node and its peers consider each other dead, because its pings have stopped.
+	consideredDead bool
 
-	noSync bool          // the disk stands still
-	slow   time.Duration // a sync takes so long
-	synced time.Time     // when the last one was made
-	skew   time.Duration // how far its clock is ahead, on every wall
-	tally  map[raft.GroupID]*tally
-	gone   []raft.ReplicaKey
+	// noSync is true while the disk completes no syncs.
+	noSync bool
+	// syncTime is how long a sync takes.
+	syncTime time.Duration
+	// synced is the time of the last sync.
+	synced time.Time
+	// skew is how far the node's wall clock is ahead.
+	skew  time.Duration
+	tally map[raft.GroupID]*tally
+	gone  []raft.ReplicaKey
 }
 
-type parcel struct {
+type packet struct {
 	at       time.Time
 	from, to raft.NodeID
-	boot     uint64 // of the receiver; a parcel does not outlive it
-	ms       []raft.Message
+	// boot is the receiver's boot number. The messages are dropped if the receiver has restarted.
+	boot uint64
+	ms   []raft.Message
 }
 
 func newWorld(t *testing.T, n int, tune func(*Options)) *world {
 	w := &world{
 		t: t, now: time.UnixMilli(1_700_000_000_000), rand: rand.New(rand.NewPCG(1, 2)),
-		nodes: map[raft.NodeID]*worldNode{}, cut: map[[2]raft.NodeID]bool{}, tune: tune, slow: 2 * time.Millisecond,
+		nodes: map[raft.NodeID]*worldNode{}, cut: map[[2]raft.NodeID]bool{}, tune: tune, delayMax: 2 * time.Millisecond,
 	}
 	for i := range n {
 		id := raft.NodeID(i + 1)
@@ -144,7 +163,7 @@ func newWorld(t *testing.T, n int, tune func(*Options)) *world {
 	return w
 }
 
-// up starts a node, with the replicas that it has recorded.
+// up starts a node with its recorded replicas.
 func (w *world) up(id raft.NodeID) {
 	w.t.Helper()
 	n := w.nodes[id]
@@ -152,7 +171,9 @@ func (w *world) up(id raft.NodeID) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	n.store, n.boot, n.tally = store, n.boot+1, map[raft.GroupID]*tally{}
+	n.store = store
+	n.boot++
+	n.tally = map[raft.GroupID]*tally{}
 	opts := Options{
 		Self: id, Log: store, Transport: n, Manual: true, Workers: 2,
 		States: statestore.OpenModel(n.states, func() {
@@ -184,13 +205,13 @@ func (w *world) up(id raft.NodeID) {
 	}
 	for _, other := range w.order {
 		if other != id && w.linked(id, other) {
-			w.meet(id, other)
+			w.connect(id, other)
 		}
 	}
 }
 
-// meet tells two nodes that they hear each other.
-func (w *world) meet(a, b raft.NodeID) {
+// connect tells two nodes that they can reach each other.
+func (w *world) connect(a, b raft.NodeID) {
 	for _, p := range [][2]raft.NodeID{{a, b}, {b, a}} {
 		n := w.nodes[p[0]]
 		n.host.PeerUp(p[1], w.nodes[p[1]].boot)
@@ -200,7 +221,7 @@ func (w *world) meet(a, b raft.NodeID) {
 func (w *world) startOn(id raft.NodeID, spec ReplicaSpec) {
 	w.t.Helper()
 	n := w.nodes[id]
-	spec.HaltOnDamage = w.halts
+	spec.HaltOnDamage = w.haltOnDamage
 	spec.NewStateMachine = func(*statestore.Replica) StateMachine {
 		m := &tally{}
 		n.tally[spec.Group] = m
@@ -223,7 +244,7 @@ func (w *world) group(g raft.GroupID, preferred raft.NodeID, nodes ...raft.NodeI
 	}
 }
 
-// crash ends a node as a power cut does: what is not durable is lost.
+// crash stops a node as a power failure would. Data that is not durable is lost.
 func (w *world) crash(id raft.NodeID) {
 	n := w.nodes[id]
 	n.log.Crash()
@@ -237,13 +258,13 @@ func (w *world) crash(id raft.NodeID) {
 	}
 }
 
-// linked says whether two nodes hear each other.
+// linked reports whether two nodes can reach each other.
 func (w *world) linked(a, b raft.NodeID) bool {
 	return w.nodes[a].host != nil && w.nodes[b].host != nil && !w.cut[[2]raft.NodeID{a, b}] && !w.cut[[2]raft.NodeID{b, a}] &&
-		!w.nodes[a].takenDead && !w.nodes[b].takenDead
+		!w.nodes[a].consideredDead && !w.nodes[b].consideredDead
 }
 
-// isolate cuts a node off in both directions; the liveness of the pairs tells.
+// isolate cuts a node off in both directions, and tells both sides.
 func (w *world) isolate(id raft.NodeID) {
 	for _, other := range w.order {
 		if other != id {
@@ -258,26 +279,26 @@ func (w *world) heal(id raft.NodeID) {
 	for _, other := range w.order {
 		if other != id {
 			delete(w.cut, [2]raft.NodeID{id, other})
-			w.meet(id, other)
+			w.connect(id, other)
 		}
 	}
 }
 
-// step lets everything happen that happens in a millisecond.
+// step advances the world by one millisecond.
 func (w *world) step() {
 	w.now = w.now.Add(time.Millisecond)
-	due := w.wires
-	w.wires = nil
+	due := w.inFlight
+	w.inFlight = nil
 	for _, p := range due {
 		n := w.nodes[p.to]
 		switch {
 		case p.at.After(w.now):
-			w.wires = append(w.wires, p)
+			w.inFlight = append(w.inFlight, p)
 		case w.linked(p.from, p.to) && n.boot == p.boot:
 			n.host.HandleMessages(p.from, p.ms)
 		}
 	}
-	w.line.run()
+	w.link.run()
 	w.tasks.resumeAll()
 	for _, id := range w.order {
 		n := w.nodes[id]
@@ -289,8 +310,8 @@ func (w *world) step() {
 				break
 			}
 		}
-		w.hearSilence(id)
-		if !n.noSync && w.now.Sub(n.synced) >= n.slow {
+		w.detectSilence(id)
+		if !n.noSync && w.now.Sub(n.synced) >= n.syncTime {
 			n.log.SyncAll()
 			n.synced = w.now
 		}
@@ -306,7 +327,7 @@ func (w *world) run(d time.Duration) {
 	}
 }
 
-// idle is like run, but takes only one step in 10 ms. It is for long waits in which little happens.
+// idle is like run, but takes only one step per 10 ms. Use it for long waits in which little happens.
 func (w *world) idle(d time.Duration) {
 	for end := w.now.Add(d); w.now.Before(end); {
 		w.now = w.now.Add(9 * time.Millisecond)
@@ -341,8 +362,7 @@ func (w *world) dump() {
 	}
 }
 
-// leader runs until exactly one live node leads the group and a majority
-// knows, and returns it.
+// leader runs until a running node leads the group and at least two nodes agree on that. It returns the leader.
 func (w *world) leader(g raft.GroupID) raft.NodeID {
 	w.t.Helper()
 	var leader raft.NodeID
@@ -365,7 +385,7 @@ func (w *world) leader(g raft.GroupID) raft.NodeID {
 	return leader
 }
 
-// propose proposes at a node and runs until the answer is there.
+// propose proposes a command at a node, and runs until the result arrives.
 func (w *world) propose(id raft.NodeID, g raft.GroupID, command string) Result {
 	w.t.Helper()
 	var got *Result
@@ -374,7 +394,7 @@ func (w *world) propose(id raft.NodeID, g raft.GroupID, command string) Result {
 	return *got
 }
 
-// mustPropose proposes at whoever leads until it succeeds.
+// mustPropose proposes a command at the current leader, and retries until it succeeds.
 func (w *world) mustPropose(g raft.GroupID, command string) Result {
 	w.t.Helper()
 	for range 20 {
@@ -396,9 +416,9 @@ func (w *world) read(id raft.NodeID, g raft.GroupID, opt ReadOptions) (index raf
 	return index, err
 }
 
-// same runs until all replicas of the group on live nodes have applied the
-// same, and at least count commands.
-func (w *world) same(g raft.GroupID, count uint64) {
+// waitForAgreement runs until the group's replicas on all running nodes have applied the same commands, and at least
+// count of them.
+func (w *world) waitForAgreement(g raft.GroupID, count uint64) {
 	w.t.Helper()
 	w.until(fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
 		var first *tally
@@ -422,16 +442,16 @@ func (w *world) same(g raft.GroupID, count uint64) {
 	})
 }
 
-// The transport of a node.
+// The methods below implement Transport for a node.
 
 func (n *worldNode) Send(to raft.NodeID, ms []raft.Message) {
 	if n.w.linked(n.id, to) {
-		if n.w.line != nil && to == n.w.line.to {
-			n.w.line.send(n.id, ms)
+		if n.w.link != nil && to == n.w.link.to {
+			n.w.link.send(n.id, ms)
 			return
 		}
-		delay := time.Duration(n.w.rand.Int64N(int64(n.w.slow)))
-		n.w.wires = append(n.w.wires, parcel{n.w.now.Add(delay), n.id, to, n.w.nodes[to].boot, append([]raft.Message(nil), ms...)})
+		delay := time.Duration(n.w.rand.Int64N(int64(n.w.delayMax)))
+		n.w.inFlight = append(n.w.inFlight, packet{n.w.now.Add(delay), n.id, to, n.w.nodes[to].boot, append([]raft.Message(nil), ms...)})
 	}
 }
 
@@ -441,7 +461,7 @@ func (n *worldNode) SendSnapshot(ctx context.Context, to raft.NodeID, h transpor
 	}
 	err := n.w.nodes[to].host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
 		chunk, err := next()
-		n.w.line.carry(to, chunk)
+		n.w.link.carry(to, chunk)
 		if !n.w.linked(n.id, to) {
 			return nil, io.ErrUnexpectedEOF
 		}

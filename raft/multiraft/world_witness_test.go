@@ -11,7 +11,7 @@ import (
 
 func keepNoLog(o *Options) { o.Limits.LogKeepBytes = 1 }
 
-// leaveBehind stops a node, and cuts the log that it would need. The world must have been made with keepNoLog.
+// leaveBehind stops a node, and compacts the log entries that it would need. The world must use keepNoLog.
 func (w *world) leaveBehind(id raft.NodeID) {
 	w.crash(id)
 	for range 50 {
@@ -23,7 +23,7 @@ func (w *world) leaveBehind(id raft.NodeID) {
 func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
-	w.falsify(1, "k9", []byte("w"))
+	w.corrupt(1, "k9", []byte("w"))
 	w.up(3)
 	w.run(5 * time.Second)
 	w.wantValues("k9", "w", "v", "v")
@@ -49,7 +49,7 @@ func TestASnapshotWithoutAWitnessIsNotDelayed(t *testing.T) {
 
 func TestDamageAtAWitnessDoesNotEndTheComparison(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k9", []byte("w"))
+	w.corrupt(1, "k9", []byte("w"))
 	w.nodes[2].states.Damage(replicaOn(2), []byte("k1"), []byte("k2"))
 	w.nodes[3].states.Damage(replicaOn(3), []byte("#a"), []byte("#b"))
 	w.mustPropose(2, "#a")
@@ -64,7 +64,8 @@ func TestALearnerIsQueuedWhileItsLeaderCompares(t *testing.T) {
 	leader := w.nodes[1].host
 	w.until("the comparison has begun", func() bool { return len(leader.views.kept) > 0 })
 	r, _ := leader.find(2)
-	r.voters.Store(&[]raft.NodeID{1, 2}) // Only learners are listed.
+	// Make replica 3 look like a learner, because Snapshots lists only learners.
+	r.voters.Store(&[]raft.NodeID{1, 2})
 	if got, want := leader.Snapshots(), []SnapshotProgress{{For: replicaOn(3), Queued: true}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -84,7 +85,7 @@ func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newComparedWorld(t)
-			w.falsify(1, "k9", []byte("w"))
+			w.corrupt(1, "k9", []byte("w"))
 			w.crash(2)
 			harm(w)
 			w.idle(witnessTimeout / 2)
@@ -103,10 +104,11 @@ func TestASnapshotWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w.wantValues("#a", "xx", "x", "xx")
 }
 
-// The receiver can tell that k25 does not exist, although the key is in its unreadable range.
+// The receiver of a copy can tell that k25 does not exist, although the key is in its unreadable range. It must dispute
+// the copy.
 func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k25", []byte("w"))
+	w.corrupt(1, "k25", []byte("w"))
 	w.crash(2)
 	w.damageRange(3, "k2", "k3")
 	w.idle(3 * witnessTimeout)
@@ -116,7 +118,7 @@ func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
 	}
 }
 
-// trust compares the keys from k9 on, and lets a node win a dispute.
+// trust compares the keys from k9 on, and resolves any dispute in favor of the given node.
 func (w *world) trust(id raft.NodeID) []Verdict {
 	w.t.Helper()
 	c, err := w.nodes[w.leader(2)].host.CompareTrusting(w.t.Context(), 2, statestore.KeyRange{Lo: []byte("k9")}, id)
@@ -130,7 +132,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 	for trusted, want := range map[raft.NodeID]string{1: "w", 2: "v"} {
 		for _, halts := range []bool{false, true} {
 			w := newComparedWorld(t, keepNoLog)
-			w.falsify(1, "k9", []byte("w"))
+			w.corrupt(1, "k9", []byte("w"))
 			if halts {
 				w.haltOn(3)
 			} else {
@@ -151,7 +153,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 
 func TestTrustDoesNotBeatAMajority(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k9", []byte("w"))
+	w.corrupt(1, "k9", []byte("w"))
 	if v := w.trust(1); v[0].Finding != Different || v[1].Finding != Equal {
 		t.Errorf("got %+v", v)
 	}
@@ -160,7 +162,7 @@ func TestTrustDoesNotBeatAMajority(t *testing.T) {
 func TestADamagedReplicaWinsNoDispute(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(3)
-	w.falsify(1, "k9", []byte("w"))
+	w.corrupt(1, "k9", []byte("w"))
 	w.damage("k1", 2)
 	if v := w.trust(2); v[0].Finding != Disputed {
 		t.Errorf("got %+v", v)
@@ -183,9 +185,10 @@ func (w *comparedWorld) copyWithoutAWitness(snapshot bool) {
 func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
 		w := newComparedWorld(t)
-		w.falsify(1, "k9", []byte("w"))
+		w.corrupt(1, "k9", []byte("w"))
 		w.copyWithoutAWitness(snapshot)
-		if _, err := w.nodes[w.leader(2)].host.Compare(t.Context(), 2, []byte("l")); err != nil { // This leaves a gap.
+		// This comparison starts after k9, so it must not confirm the copy.
+		if _, err := w.nodes[w.leader(2)].host.Compare(t.Context(), 2, []byte("l")); err != nil {
 			t.Fatal(err)
 		}
 		w.wantFindings(Disputed, Disputed, Disputed)
@@ -203,7 +206,7 @@ func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
 		w := newComparedWorld(t)
 		w.copyWithoutAWitness(snapshot)
 		w.wantFindings(Equal, Equal, Equal)
-		w.falsify(2, "k9", []byte("w"))
+		w.corrupt(2, "k9", []byte("w"))
 		w.wantFindings(Equal, Different, Equal)
 	}
 }
@@ -232,12 +235,12 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 		3: func(w *world) { w.damage("k9", 3) },
 	} {
 		w := newWorld(t, 4, withPeers)
-		w.halts = true
+		w.haltOnDamage = true
 		w.group(2, 1, 1, 2, 3)
 		w.mustPropose(2, "#a")
 		w.mustPropose(2, "9=v")
 		w.idle(15 * time.Second)
-		w.falsify(1, "k9", []byte("w"))
+		w.corrupt(1, "k9", []byte("w"))
 		w.nodes[1].host.opts.Log.Compact(replicaOn(1), 1) // A new replica needs a snapshot.
 		w.crash(2)
 		harm(w)
@@ -249,10 +252,11 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 	}
 }
 
-// Node 2 can tell that k25 does not exist, although the key is in its unreadable range.
+// Node 2 can tell that k25 does not exist, although the key is in its unreadable range. Node 3's unconfirmed copy must
+// not outvote it.
 func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
 	w := newComparedWorld(t)
-	w.falsify(1, "k25", []byte("w"))
+	w.corrupt(1, "k25", []byte("w"))
 	w.copyWithoutAWitness(true)
 	w.damageRange(2, "k2", "k3")
 	w.idle(2 * witnessTimeout)

@@ -34,7 +34,7 @@ func TestFollowerFailure(t *testing.T) {
 		c.agree(2)
 
 		c.unlink(followers[1])
-		c.neverCommits(c.must(leader))
+		c.neverCommits(c.mustStart(leader))
 	})
 }
 
@@ -48,7 +48,7 @@ func TestLeaderFailure(t *testing.T) {
 		c.agree(2)
 
 		second := c.leader()
-		index, term := c.must(second)
+		index, term := c.mustStart(second)
 		c.unlink(second)
 		c.neverCommits(index, term)
 	})
@@ -89,36 +89,35 @@ func TestNoAgreementWithoutAMajority(t *testing.T) {
 		leader := c.leader()
 		away := c.others(leader)[:3]
 		c.unlink(away...)
-		index, term := c.must(leader)
+		index, term := c.mustStart(leader)
 		if index != 2 {
 			c.fatal("the second command is at index %d", index)
 		}
 		c.neverCommits(index, term)
 
 		c.link(away...)
-		next, _ := c.must(c.leader())
+		next, _ := c.mustStart(c.leader())
 		if next != 2 && next != 3 {
-			c.fatal("a command after the return is at index %d, behind 1 or 2", next)
+			c.fatal("the first command after the return is at index %d, want 2 or 3", next)
 		}
 		c.agree(5)
 	})
 }
 
-// Concurrent Starts get different indexes without gaps, and all commands are
-// committed.
+// Concurrent calls of Start get distinct indexes without gaps, and all commands are committed.
 func TestConcurrentStarts(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
 		c.retry(5, func() bool {
 			leader := c.leader()
-			before, term := c.must(leader)
+			before, term := c.mustStart(leader)
 			indexes, commands, steady := c.startTogether(leader, term, size.Of(c.t, 20, 200))
 			if !steady {
-				return false // the leader has changed: try again
+				return false // The leader has changed, so try again.
 			}
 			sorted := slices.Sorted(slices.Values(indexes))
 			for i, index := range sorted {
 				if index != before+1+i {
-					c.fatal("concurrent commands behind %d got indexes %v", before, sorted)
+					c.fatal("concurrent commands after %d got indexes %v", before, sorted)
 				}
 			}
 			for i := range indexes {
@@ -134,7 +133,7 @@ func TestConcurrentStarts(t *testing.T) {
 // startTogether starts n commands at a peer concurrently. It returns false if the
 // peer was not the leader of the term throughout.
 func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands [][]byte, steady bool) {
-	var mu sync.Mutex // guards indexes, commands, steady
+	var mu sync.Mutex // mu guards indexes, commands and steady.
 	var running sync.WaitGroup
 	steady = true
 	for i := range n {
@@ -151,27 +150,26 @@ func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands []
 	return indexes, commands, steady
 }
 
-// retry repeats a scenario that needs a stable leader until it had one.
-func (c *cluster) retry(times int, story func() bool) {
+// retry repeats a scenario that needs a stable leader, until one attempt succeeds.
+func (c *cluster) retry(times int, attempt func() bool) {
 	c.t.Helper()
 	for range times {
-		if story() {
+		if attempt() {
 			return
 		}
-		c.ok()
+		c.stopIfFailed()
 	}
 	c.fatal("no leadership lasted through any of %d attempts", times)
 }
 
-// A leader that was disconnected and kept taking commands adopts the new leader's
-// log.
+// A leader that was disconnected and kept accepting commands adopts the new leader's log.
 func TestRejoinOfAPartitionedLeader(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
 		c.agree(3)
 		first := c.leader()
 		c.unlink(first)
 		for range 3 {
-			c.must(first) // will not be committed
+			c.mustStart(first) // This command is never committed.
 		}
 		c.agree(2)
 
@@ -192,14 +190,13 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 		many := size.Of(c.t, 20, 50)
 		c.agree(5)
 
-		// A leader with a single follower: many commands that will not be
-		// committed.
+		// A leader with only one follower accepts many commands that are never committed.
 		first := c.leader()
 		rest := c.others(first)
 		mate, others := rest[0], rest[1:]
 		c.unlink(others...)
 		for range many {
-			c.must(first)
+			c.mustStart(first)
 		}
 		time.Sleep(electionTimeout / 2)
 		c.unlink(first, mate)
@@ -210,7 +207,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 			c.agree(3)
 		}
 
-		// One of them is disconnected, and many more commands are not committed.
+		// One of those three is disconnected, so the next commands are not committed either.
 		second := c.leader()
 		away := others[0]
 		if away == second {
@@ -218,11 +215,11 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 		}
 		c.unlink(away)
 		for range many {
-			c.must(second)
+			c.mustStart(second)
 		}
 		time.Sleep(electionTimeout / 2)
 
-		// The first two return, with the one that was disconnected.
+		// The first two peers return, together with the one that was just disconnected.
 		c.unlink(c.alive()...)
 		c.link(first, mate, away)
 		calls, _ := c.net.sent(-1)
@@ -245,7 +242,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 // All commands are committed on a network that loses and delays messages.
 func TestUnreliableAgreement(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(weather{lossy: true})
+		c.net.set(netFaults{lossy: true})
 		var running sync.WaitGroup
 		for round := range size.Of(c.t, 10, 50) {
 			for j := range 4 {
@@ -255,17 +252,16 @@ func TestUnreliableAgreement(t *testing.T) {
 			c.agree(1)
 		}
 		running.Wait()
-		c.net.set(weather{})
+		c.net.set(netFaults{})
 		c.agree(5)
 		c.caughtUp()
 	})
 }
 
-// All network faults at once, with crashing leaders: each command is committed in
-// time.
+// Each command must be committed in time, with all network faults at once and with crashing leaders.
 func TestAgreementInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(storm)
+		c.net.set(allFaults)
 		for round := range size.Of(c.t, 5, 25) {
 			c.agree(3)
 			if round%3 == 0 {

@@ -9,17 +9,22 @@ import (
 	"testing"
 )
 
-// checker compares everything from every applyCh with one copy of the log. The
-// first peer to apply a command decides what it must be.
+// checker compares the messages from every applyCh with one reference log. The first peer to apply an index defines its
+// command.
 type checker struct {
 	t      *testing.T
 	replay string
 
-	mu      sync.Mutex // guards all below
-	log     []string   // command i is at i-1
-	hashes  []uint64   // of the log through command i, at i-1
-	terms   []int      // of command i, at i-1
-	applied []int      // the last command that each peer has applied since its last start
+	// mu guards the fields below.
+	mu sync.Mutex
+	// log holds command i at index i-1.
+	log []string
+	// hashes holds the hash of commands 1 to i at index i-1.
+	hashes []uint64
+	// terms holds the term of command i at index i-1.
+	terms []int
+	// applied holds the last command that each peer has applied since its last start.
+	applied []int
 	leaders map[int]int
 	events  []string
 	failed  bool
@@ -67,36 +72,36 @@ func (k *checker) hasFailed() bool {
 	return k.failed
 }
 
-// born records a start of a peer.
-func (k *checker) born(peer int) {
+// started records a start of a peer.
+func (k *checker) started(peer int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.applied[peer] = 0
 	k.noteLocked("%d starts", peer)
 }
 
-// took checks a message and reports whether it was a command.
-func (k *checker) took(peer int, m *ApplyMsg) bool {
+// checkMessage checks a message from a peer's applyCh, and reports whether it is a command.
+func (k *checker) checkMessage(peer int, m *ApplyMsg) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
 	case m.CommandValid == m.SnapshotValid:
 		k.failLocked("peer %d: a message that is not either a command or a snapshot: %+v", peer, *m)
 	case m.SnapshotValid:
-		k.tookSnapshot(peer, m)
+		k.checkSnapshot(peer, m)
 	default:
-		k.tookCommand(peer, m)
+		k.checkCommand(peer, m)
 	}
 	return m.CommandValid
 }
 
-func (k *checker) tookCommand(peer int, m *ApplyMsg) {
+func (k *checker) checkCommand(peer int, m *ApplyMsg) {
 	if m.CommandIndex != k.applied[peer]+1 {
-		k.failLocked("peer %d: command %d comes behind %d", peer, m.CommandIndex, k.applied[peer])
+		k.failLocked("peer %d: command %d comes after %d", peer, m.CommandIndex, k.applied[peer])
 		return
 	}
 	command := string(m.Command)
-	k.tookTerm(peer, m)
+	k.checkTerm(peer, m)
 	switch n := m.CommandIndex; {
 	case n <= len(k.log):
 		if k.log[n-1] != command {
@@ -110,9 +115,9 @@ func (k *checker) tookCommand(peer int, m *ApplyMsg) {
 	k.applied[peer] = m.CommandIndex
 }
 
-// tookTerm checks a command's term: it must be the same at all peers, and not
+// checkTerm checks a command's term: it must be the same at all peers, and not
 // lower than that of the command before it.
-func (k *checker) tookTerm(peer int, m *ApplyMsg) {
+func (k *checker) checkTerm(peer int, m *ApplyMsg) {
 	n, before := m.CommandIndex, 1
 	if n > 1 {
 		before = k.terms[n-2]
@@ -125,7 +130,7 @@ func (k *checker) tookTerm(peer int, m *ApplyMsg) {
 	}
 }
 
-func (k *checker) tookSnapshot(peer int, m *ApplyMsg) {
+func (k *checker) checkSnapshot(peer int, m *ApplyMsg) {
 	index, hash, ok := readState(m.Snapshot)
 	switch {
 	case !ok || index != m.SnapshotIndex || index > len(k.hashes) || hash != k.hashes[index-1]:
@@ -133,7 +138,7 @@ func (k *checker) tookSnapshot(peer int, m *ApplyMsg) {
 	case m.SnapshotTerm <= 0:
 		k.failLocked("peer %d: a snapshot at %d of term %d", peer, m.SnapshotIndex, m.SnapshotTerm)
 	case index <= k.applied[peer]:
-		k.failLocked("peer %d: a snapshot at %d comes behind command %d", peer, index, k.applied[peer])
+		k.failLocked("peer %d: a snapshot at %d comes after command %d", peer, index, k.applied[peer])
 	default:
 		k.noteLocked("%d takes the snapshot at %d, behind %d", peer, index, k.applied[peer])
 		k.applied[peer] = index
@@ -174,7 +179,7 @@ func (k *checker) length() int {
 	return len(k.log)
 }
 
-// state returns the state after command n. It stands for all commands through n.
+// state returns a snapshot of the state after command n. It is a hash of commands 1 to n.
 func (k *checker) state(n int) []byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()

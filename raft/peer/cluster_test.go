@@ -35,8 +35,7 @@ var (
 	seedFlag = flag.Uint64("seed", 0, "seed of the scenarios' network; 0 draws one")
 )
 
-// Time limits for a group. They are generous: taking half as long already breaks
-// the promise in doc.go.
+// These time limits are generous. A group that needs half as long already breaks the promise in doc.go.
 const (
 	electionLimit  = 5 * time.Second
 	agreementLimit = 10 * time.Second
@@ -53,26 +52,30 @@ type cluster struct {
 	check      *checker
 	peers      []*Raft
 	persisters []*disk
-	ended      []chan struct{} // closed when the reader of a peer's applyCh has ended
-	stops      []chan struct{} // closed to end that reader
-	linked     []bool
-	snapshots  int // the state machine takes a snapshot after this many commands; 0 means never
-	serial     int // makes commands unique
+	// ended holds a channel for each peer, which is closed when the reader of its applyCh has returned.
+	ended []chan struct{}
+	// stops holds a channel for each peer, which is closed to stop that reader.
+	stops  []chan struct{}
+	linked []bool
+	// snapshots is the number of commands between two snapshots. 0 means no snapshots.
+	snapshots int
+	// serial makes commands unique.
+	serial int
 }
 
 // scenario runs a test with n peers. It uses virtual time, in which waiting costs
 // nothing, or real time with -realtime.
-func scenario(t *testing.T, n int, story func(c *cluster)) { scenarioWith(t, n, 0, story) }
+func scenario(t *testing.T, n int, script func(c *cluster)) { scenarioWith(t, n, 0, script) }
 
-// scenarioWith is scenario with a state machine that takes a snapshot after every
-// so many commands.
-func scenarioWith(t *testing.T, n, snapshots int, story func(c *cluster)) {
+// scenarioWith is like scenario, but the state machine takes a snapshot each time it has applied the given number of
+// commands.
+func scenarioWith(t *testing.T, n, snapshots int, script func(c *cluster)) {
 	t.Helper()
 	t.Parallel()
 	run := func(t *testing.T) {
 		c := newCluster(t, n, snapshots)
 		defer c.close()
-		story(c)
+		script(c)
 	}
 	if *realTime {
 		run(t)
@@ -116,13 +119,15 @@ func (c *cluster) close() {
 
 // start restarts peer i from what it has saved.
 func (c *cluster) start(i int) {
-	c.check.born(i)
+	c.check.started(i)
 	c.persisters[i] = c.persisters[i].copy()
 	applyCh := make(chan ApplyMsg)
 	rf := Make(c.net.ends(i), i, c.persisters[i], applyCh)
-	c.peers[i], c.ended[i], c.stops[i] = rf, make(chan struct{}), make(chan struct{})
+	c.peers[i] = rf
+	c.ended[i] = make(chan struct{})
+	c.stops[i] = make(chan struct{})
 	go c.read(i, rf, applyCh, c.persisters[i], c.stops[i], c.ended[i])
-	c.net.place(i, rf)
+	c.net.setPeer(i, rf)
 }
 
 // crash stops peer i. Its saved state remains.
@@ -131,7 +136,7 @@ func (c *cluster) crash(i int) {
 	if rf == nil {
 		return
 	}
-	c.net.place(i, nil)
+	c.net.setPeer(i, nil)
 	c.peers[i] = nil
 	rf.Kill()
 	c.persisters[i].close(func() { c.check.fail("peer %d saves after Kill has returned", i) })
@@ -140,8 +145,7 @@ func (c *cluster) crash(i int) {
 	c.check.note("%d has crashed", i)
 }
 
-// read is peer i's state machine. It takes snapshots while the peer wants to
-// write more to applyCh.
+// read is peer i's state machine. It calls Snapshot while the peer may be blocked on applyCh, which must not deadlock.
 func (c *cluster) read(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, ended chan struct{}) {
 	defer close(ended)
 	saved := p.ReadSnapshot()
@@ -155,22 +159,23 @@ func (c *cluster) read(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, en
 		if first && len(saved) > 0 && !m.SnapshotValid {
 			c.check.fail("peer %d starts with command %d instead of its snapshot", i, m.CommandIndex)
 		}
-		command := c.check.took(i, &m)
-		clear(m.Command) // allowed, because the receiver owns it
+		command := c.check.checkMessage(i, &m)
+		// The receiver owns these slices, so it may overwrite them.
+		clear(m.Command)
 		clear(m.Snapshot)
 		if !command || c.snapshots == 0 || m.CommandIndex%c.snapshots != 0 || c.check.hasFailed() {
 			continue
 		}
 		before := p.RaftStateSize()
 		rf.Snapshot(m.CommandIndex, c.check.state(m.CommandIndex))
-		if after := p.ReadSnapshot(); !isOf(after, m.CommandIndex) && !p.closed() {
+		if after := p.ReadSnapshot(); !coversCommand(after, m.CommandIndex) && !p.closed() {
 			c.check.fail("peer %d: Snapshot(%d) returned before it was saved (%d bytes of state before, %d after)", i, m.CommandIndex, before, p.RaftStateSize())
 		}
 	}
 }
 
-// isOf reports whether a snapshot was taken after command n or later.
-func isOf(snapshot []byte, n int) bool {
+// coversCommand reports whether a snapshot was taken after command n or later.
+func coversCommand(snapshot []byte, n int) bool {
 	index, _, ok := readState(snapshot)
 	return ok && index >= n
 }
@@ -245,8 +250,8 @@ func (rf *Raft) callsOut() (out []int) {
 	return out
 }
 
-// ok ends the scenario if a checker has found a violation.
-func (c *cluster) ok() {
+// stopIfFailed ends the scenario if a checker has found a violation.
+func (c *cluster) stopIfFailed() {
 	c.t.Helper()
 	if c.check.hasFailed() {
 		c.t.FailNow()
@@ -301,8 +306,8 @@ func (c *cluster) command() []byte {
 	return fmt.Appendf(nil, "command %d", c.serial)
 }
 
-// agree commits a new command at that many peers, with retries at whichever peer
-// leads, and returns its index.
+// agree waits until the given number of peers have applied a new command, and returns its index. It retries at the
+// current leader.
 func (c *cluster) agree(peers int) int {
 	c.t.Helper()
 	return c.agreeOn(c.command(), peers)
@@ -318,19 +323,19 @@ func (c *cluster) agreeOn(command []byte, peers int) int {
 		if c.until(min(2*time.Second, time.Until(deadline)), func() bool { return c.isCommitted(index, command, peers) }) {
 			return index
 		}
-		c.ok()
+		c.stopIfFailed()
 	}
 	c.fatal("no agreement of %d peers on %.20q within %v", peers, command, agreementLimit)
 	return 0
 }
 
-// startAnywhere starts a command at a peer that believes to be the leader, or
-// returns -1.
+// startAnywhere starts a command at a peer that considers itself the leader. It returns the index, or -1 if there is no
+// such peer.
 func (c *cluster) startAnywhere(command []byte) int {
 	for _, i := range c.alive() {
 		ours := bytes.Clone(command)
 		index, term, leads := c.peers[i].Start(ours)
-		clear(ours) // allowed, because the peer has copied it
+		clear(ours) // The peer must have copied the command.
 		if leads {
 			c.check.leads(i, term)
 			return index
@@ -339,12 +344,12 @@ func (c *cluster) startAnywhere(command []byte) int {
 	return -1
 }
 
-// must starts a command at one peer, which must be the leader.
-func (c *cluster) must(peer int) (index, term int) {
+// mustStart starts a command at one peer, which must be the leader.
+func (c *cluster) mustStart(peer int) (index, term int) {
 	c.t.Helper()
 	index, term, leads := c.peers[peer].Start(c.command())
 	if !leads {
-		c.fatal("peer %d refuses to be the leader", peer)
+		c.fatal("peer %d is not the leader", peer)
 	}
 	return index, term
 }
@@ -361,15 +366,15 @@ func (c *cluster) caughtUp() {
 		n, _ := c.check.committed(c.check.length())
 		return n >= len(c.alive())
 	}) {
-		c.fatal("those alive have not caught up within %v", agreementLimit)
+		c.fatal("the connected peers have not caught up within %v", agreementLimit)
 	}
 }
 
 // others returns all peers but one, in random order.
-func (c *cluster) others(than int) []int {
+func (c *cluster) others(except int) []int {
 	var list []int
 	for i := range c.peers {
-		if i != than {
+		if i != except {
 			list = append(list, i)
 		}
 	}
@@ -391,7 +396,8 @@ func (c *cluster) stateMax() int {
 
 // disk is a persister. Once closed, it ignores Save.
 type disk struct {
-	mu       sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu       sync.Mutex
 	state    []byte
 	snapshot []byte
 	saves    int

@@ -68,7 +68,7 @@ func TestCalls(t *testing.T) {
 		const many = 10
 		last := 0
 		for range many {
-			last, _ = c.must(leader)
+			last, _ = c.mustStart(leader)
 		}
 		if !c.until(agreementLimit, func() bool { n, _ := c.check.committed(last); return n == 3 }) {
 			c.fatal("command %d is not committed", last)
@@ -79,13 +79,13 @@ func TestCalls(t *testing.T) {
 		}
 
 		time.Sleep(time.Second)
-		c.idle(leader, 1, 3)
+		c.checkIdleCalls(leader, 1, 3)
 	})
 }
 
-// idle checks that a peer gets at most ten calls per second from each other peer.
+// checkIdleCalls checks that a peer gets at most ten calls per second from each other peer.
 // The leader is not checked.
-func (c *cluster) idle(leader, senders, seconds int) {
+func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 	c.t.Helper()
 	for range seconds {
 		before := make([]int, len(c.peers))
@@ -106,11 +106,11 @@ func (c *cluster) idle(leader, senders, seconds int) {
 // campaigns fail.
 func TestIdleCallsWithoutAQuorum(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
-		c.net.set(weather{hanging: true})
+		c.net.set(netFaults{hanging: true})
 		leader := c.leader()
 		c.unlink(c.others(leader)...)
 		time.Sleep(3 * electionTimeout)
-		c.idle(-1, 2, 10)
+		c.checkIdleCalls(-1, 2, 10)
 	})
 }
 
@@ -118,7 +118,7 @@ func TestIdleCallsWithoutAQuorum(t *testing.T) {
 // reachable again, it catches up at once.
 func TestHangingCallsHoldNothingUp(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
-		c.net.set(weather{hanging: true})
+		c.net.set(netFaults{hanging: true})
 		c.agree(3)
 		away := c.others(c.leader())[0]
 		c.unlink(away)

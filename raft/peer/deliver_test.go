@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// TestWireForm: messages survive encoding with gob, and stay small. This includes
-// a refusal, whose fields are all zero.
+// TestWireForm checks that messages survive encoding with gob, and stay small. This includes a refusal, whose fields
+// are all zero.
 func TestWireForm(t *testing.T) {
 	args := DeliverArgs{From: 0, To: 2, Requests: []Request{
 		{Term: 1, RequestVote: &RequestVote{PreVote: true, LastLogIndex: 3, LastLogTerm: 1}},
@@ -39,10 +39,10 @@ func TestWireForm(t *testing.T) {
 	}
 }
 
-// dice draws from a fuzzer's bytes: mostly small numbers, sometimes the extremes.
-type dice struct{ rest []byte }
+// fuzzSource draws numbers from a fuzzer's bytes. Most are small, and some are extreme.
+type fuzzSource struct{ rest []byte }
 
-func (d *dice) byte() byte {
+func (d *fuzzSource) byte() byte {
 	if len(d.rest) == 0 {
 		return 0
 	}
@@ -51,7 +51,7 @@ func (d *dice) byte() byte {
 	return b
 }
 
-func (d *dice) number() uint64 {
+func (d *fuzzSource) number() uint64 {
 	switch b := d.byte(); {
 	case b < 240:
 		return uint64(b % 10)
@@ -66,9 +66,9 @@ func (d *dice) number() uint64 {
 	}
 }
 
-func (d *dice) flag() bool { return d.byte()%2 == 1 }
+func (d *fuzzSource) flag() bool { return d.byte()%2 == 1 }
 
-func (d *dice) request() Request {
+func (d *fuzzSource) request() Request {
 	r := Request{Term: d.number()}
 	kinds := d.byte()
 	if kinds%4 == 0 || kinds > 240 {
@@ -86,7 +86,7 @@ func (d *dice) request() Request {
 	return r
 }
 
-func (d *dice) answer() Answer {
+func (d *fuzzSource) answer() Answer {
 	a := Answer{Term: d.number()}
 	if d.flag() {
 		a.RequestVote = &RequestVoteReply{PreVote: d.flag(), Granted: d.flag()}
@@ -97,11 +97,10 @@ func (d *dice) answer() Answer {
 	return a
 }
 
-// hostile delivers arbitrary requests to a peer of three, mixed with ticks,
-// commands, snapshots and restarts. The peer must not panic, and the state of its
-// core must stay valid.
-func hostile(t *testing.T, data []byte) {
-	d := &dice{rest: data}
+// deliverHostileRequests delivers arbitrary requests to one of three peers, mixed with ticks, commands, snapshots and
+// restarts. The peer must not panic, and the state of its core must stay valid.
+func deliverHostileRequests(t *testing.T, data []byte) {
+	d := &fuzzSource{rest: data}
 	rp, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, nil, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +120,7 @@ func hostile(t *testing.T, data []byte) {
 			state := rp.encode()
 			again, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
 			if err != nil {
-				t.Fatalf("does not open what it has saved: %v", err)
+				t.Fatalf("the peer cannot open its saved state: %v", err)
 			}
 			rp = again
 		case 4, 5:
@@ -155,7 +154,7 @@ func FuzzDeliver(f *testing.F) {
 	for range 20 {
 		f.Add(noise(rng, 500))
 	}
-	f.Fuzz(hostile)
+	f.Fuzz(deliverHostileRequests)
 }
 
 func noise(rng *rand.Rand, n int) []byte {
@@ -171,19 +170,19 @@ func TestHostileDeliveries(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range size.Of(t, 300, 1000) {
-		hostile(t, noise(rng, 800))
+		deliverHostileRequests(t, noise(rng, 800))
 	}
 }
 
-// TestStrangeCalls: Deliver drops calls that are for another peer or from no
-// peer, and changes nothing.
+// TestStrangeCalls checks that Deliver ignores calls that are malformed, addressed to another peer, or from an unknown
+// peer.
 func TestStrangeCalls(t *testing.T) {
 	vote := []Request{{Term: 7, RequestVote: &RequestVote{}}}
 	both := []Request{{Term: 7, RequestVote: &RequestVote{}, AppendEntries: &AppendEntries{}}}
 	three := []Request{{Term: 7, RequestVote: &RequestVote{}, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 3, LastIncludedTerm: 2, CommandIndex: 1}}}
 	bubble.Test(t, func(t *testing.T) {
 		p := &disk{}
-		rf := Make([]ClientEnd{silence{}, silence{}, silence{}}, 1, p, make(chan ApplyMsg, 100))
+		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, p, make(chan ApplyMsg, 100))
 		defer rf.Kill()
 		for _, args := range []*DeliverArgs{
 			nil,
@@ -209,8 +208,8 @@ func TestStrangeCalls(t *testing.T) {
 	})
 }
 
-// TestImpossibleSnapshots: a peer refuses a snapshot that contradicts its log or
-// what it has applied. With the right numbers it accepts it.
+// TestImpossibleSnapshots checks that a peer refuses a snapshot that contradicts its log or its applied commands, and
+// accepts a consistent one.
 func TestImpossibleSnapshots(t *testing.T) {
 	for _, c := range []struct {
 		name                   string
@@ -234,8 +233,7 @@ func TestImpossibleSnapshots(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// A no-op and two commands, which are committed; then a no-op and a
-			// command.
+			// The log has a no-op and two commands that are committed, followed by a no-op and a command that are not.
 			rp.deliver(&DeliverArgs{From: 0, To: 1, Requests: []Request{{Term: 2, AppendEntries: &AppendEntries{LeaderCommit: 3, Entries: []Entry{
 				{Term: 1, Noop: true}, {Term: 1, Command: []byte("a")}, {Term: 1, Command: []byte("b")}, {Term: 1, Noop: true}, {Term: 1, Command: []byte("c")},
 			}}}}})

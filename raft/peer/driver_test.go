@@ -17,10 +17,13 @@ import (
 // gate is a persister whose Save blocks while the gate is shut.
 type gate struct {
 	disk
-	inside atomic.Int32 // blocked saves
+	// inside counts the calls of Save that are blocked.
+	inside atomic.Int32
 
-	mu   sync.Mutex    // guards open
-	open chan struct{} // closed while the gate is open; nil also means open
+	// mu guards open.
+	mu sync.Mutex
+	// open is nil while the gate is open. Otherwise Save waits until it is closed.
+	open chan struct{}
 }
 
 func (g *gate) Save(state, snapshot []byte) {
@@ -51,17 +54,16 @@ func (g *gate) release() {
 	}
 }
 
-// silence is a ClientEnd whose calls all fail.
-type silence struct{}
+// failingEnd is a ClientEnd whose calls all fail.
+type failingEnd struct{}
 
-func (silence) Call(string, any, any) bool { return false }
+func (failingEnd) Call(string, any, any) bool { return false }
 
-// A vote is answered only after it has been saved. In the meantime the peer still
-// answers its own side, and other calls wait for their turn.
+// A peer replies to a vote request only after it has saved the vote. In the meantime, GetState must not block.
 func TestAnswersWaitForTheDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		g := &gate{}
-		rf := Make([]ClientEnd{silence{}, silence{}, silence{}}, 1, g, make(chan ApplyMsg, 100))
+		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, g, make(chan ApplyMsg, 100))
 		defer rf.Kill()
 		g.shut()
 		defer g.release()
@@ -96,7 +98,7 @@ func TestStartDoesNotWaitForTheDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		g := &gate{}
 		applyCh := make(chan ApplyMsg, 1000)
-		rf := Make([]ClientEnd{silence{}}, 0, g, applyCh)
+		rf := Make([]ClientEnd{failingEnd{}}, 0, g, applyCh)
 		defer rf.Kill()
 		time.Sleep(2 * electionTimeout)
 
@@ -117,17 +119,16 @@ func TestStartDoesNotWaitForTheDisk(t *testing.T) {
 	})
 }
 
-// forgetful is a persister that stores nothing.
-type forgetful struct{ disk }
+// discardPersister is a persister that stores nothing.
+type discardPersister struct{ disk }
 
-func (*forgetful) Save(_, _ []byte) {}
+func (*discardPersister) Save(_, _ []byte) {}
 
-// The commands in progress are limited. Applying them makes room, so that more
-// than the limit passes in total.
+// The number of commands in progress is limited. Applying them makes room for more.
 func TestRoomIsMade(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		applyCh := make(chan ApplyMsg)
-		rf := Make([]ClientEnd{silence{}}, 0, &forgetful{}, applyCh)
+		rf := Make([]ClientEnd{failingEnd{}}, 0, &discardPersister{}, applyCh)
 		defer rf.Kill()
 		time.Sleep(2 * electionTimeout)
 		started, applied := 0, 0
@@ -138,7 +139,8 @@ func TestRoomIsMade(t *testing.T) {
 				if !leads {
 					break
 				}
-				if started++; index != started {
+				started++
+				if index != started {
 					t.Fatalf("command %d is at index %d", started, index)
 				}
 			}
@@ -147,25 +149,26 @@ func TestRoomIsMade(t *testing.T) {
 			}
 			select {
 			case m := <-applyCh:
-				if applied++; m.CommandIndex != applied {
-					t.Fatalf("command %d comes behind %d", m.CommandIndex, applied-1)
+				applied++
+				if m.CommandIndex != applied {
+					t.Fatalf("command %d comes after %d", m.CommandIndex, applied-1)
 				}
 			case <-time.After(time.Second):
-				t.Fatalf("%d commands are started, %d applied, and nothing goes on", started, applied)
+				t.Fatalf("%d commands are started, %d applied, and there is no progress", started, applied)
 			}
 			synctest.Wait()
 		}
 	})
 }
 
-// busy is a persister that keeps the peer busy: each Save starts the next
+// busyPersister is a persister that keeps the peer busy: each Save starts the next
 // command.
-type busy struct {
+type busyPersister struct {
 	disk
 	rf atomic.Pointer[Raft]
 }
 
-func (b *busy) Save(state, snapshot []byte) {
+func (b *busyPersister) Save(state, snapshot []byte) {
 	b.disk.Save(state, snapshot)
 	if rf := b.rf.Load(); rf != nil {
 		rf.Start([]byte("more"))
@@ -175,9 +178,9 @@ func (b *busy) Save(state, snapshot []byte) {
 // A peer that is never idle still gets its ticks. Heartbeats, elections and
 // check-quorum depend on them.
 func TestTicksGoOnUnderLoad(t *testing.T) {
-	b := &busy{}
+	b := &busyPersister{}
 	applyCh := make(chan ApplyMsg)
-	rf := Make([]ClientEnd{silence{}}, 0, b, applyCh)
+	rf := Make([]ClientEnd{failingEnd{}}, 0, b, applyCh)
 	defer rf.Kill()
 	b.rf.Store(rf)
 	for n := 1; ; n++ {
@@ -197,11 +200,11 @@ func TestTicksGoOnUnderLoad(t *testing.T) {
 	}
 }
 
-// nosy is a ClientEnd that calls methods of the peer that uses it. If the peer
+// reentrantEnd is a ClientEnd that calls methods of the peer that uses it. If the peer
 // held a lock during Call, this would deadlock.
-type nosy struct{ rf atomic.Pointer[Raft] }
+type reentrantEnd struct{ rf atomic.Pointer[Raft] }
 
-func (n *nosy) Call(string, any, any) bool {
+func (n *reentrantEnd) Call(string, any, any) bool {
 	if rf := n.rf.Load(); rf != nil {
 		rf.GetState()
 		rf.Start([]byte("from within a call"))
@@ -213,7 +216,7 @@ func (n *nosy) Call(string, any, any) bool {
 
 func TestNoLockIsHeldInCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		end := &nosy{}
+		end := &reentrantEnd{}
 		rf := Make([]ClientEnd{nil, end, end}, 0, &disk{}, make(chan ApplyMsg))
 		end.rf.Store(rf)
 		time.Sleep(time.Minute)
@@ -224,13 +227,13 @@ func TestNoLockIsHeldInCalls(t *testing.T) {
 	})
 }
 
-// never is a ClientEnd whose calls return only when it is closed.
-type never struct {
+// hangingEnd is a ClientEnd whose calls return only when it is closed.
+type hangingEnd struct {
 	out    atomic.Int32
 	closed chan struct{}
 }
 
-func (n *never) Call(string, any, any) bool {
+func (n *hangingEnd) Call(string, any, any) bool {
 	n.out.Add(1)
 	<-n.closed
 	return false
@@ -240,7 +243,7 @@ func (n *never) Call(string, any, any) bool {
 // them.
 func TestCallsThatNeverReturnAreBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		end := &never{closed: make(chan struct{})}
+		end := &hangingEnd{closed: make(chan struct{})}
 		rf := Make([]ClientEnd{nil, end, end}, 0, &disk{}, make(chan ApplyMsg))
 		time.Sleep(5 * time.Minute)
 		if n := end.out.Load(); n != 2*callsMax {
@@ -251,10 +254,10 @@ func TestCallsThatNeverReturnAreBounded(t *testing.T) {
 	})
 }
 
-// Kill leaves no goroutine behind, at any moment.
+// Kill leaves no goroutine behind, whenever it is called.
 func TestKillStopsEverything(t *testing.T) {
 	for round := range 50 {
-		rf := Make([]ClientEnd{silence{}, silence{}, silence{}}, 1, &disk{}, make(chan ApplyMsg))
+		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, &disk{}, make(chan ApplyMsg))
 		time.Sleep(time.Duration(round) * 100 * time.Microsecond)
 		rf.Kill()
 		rf.Kill()
@@ -269,9 +272,8 @@ func TestKillStopsEverything(t *testing.T) {
 	})
 }
 
-// The requests that wait for a peer are limited, and the newest are kept. A
-// heartbeat replaces the heartbeat before it, and a snapshot replaces any other
-// snapshot.
+// The queue of requests for a peer is bounded, and keeps the newest. A heartbeat replaces the previous heartbeat, and a
+// snapshot replaces any other snapshot.
 func TestLaneQueue(t *testing.T) {
 	var queue []Request
 	for n := range 3 * laneMax {
@@ -287,6 +289,6 @@ func TestLaneQueue(t *testing.T) {
 		queue = enqueue(queue, Request{Term: 1, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: uint64(n)}})
 	}
 	if len(queue) != 3 || queue[2].AppendEntries.LeaderCommit != 9 || queue[1].InstallSnapshot.LastIncludedIndex != 9 {
-		t.Errorf("waiting are %+v", queue)
+		t.Errorf("the queue is %+v", queue)
 	}
 }

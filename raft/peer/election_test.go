@@ -16,12 +16,12 @@ func TestInitialElection(t *testing.T) {
 		if term < 1 {
 			c.fatal("peer %d leads term %d", leader, term)
 		}
-		// Without a failure nothing changes.
+		// Without a failure, the leader and the term must not change.
 		if c.until(3*electionTimeout, func() bool {
 			now, leads := c.peers[leader].GetState()
 			return now != term || !leads
 		}) {
-			c.fatal("leader %d of term %d did not last in peace", leader, term)
+			c.fatal("leader %d of term %d was replaced without a failure", leader, term)
 		}
 		for i := range c.peers {
 			if now, _ := c.peers[i].GetState(); now != term {
@@ -37,7 +37,7 @@ func TestReElection(t *testing.T) {
 		c.unlink(first)
 		second := c.leader()
 
-		// The return of the old leader does not disturb anybody.
+		// The old leader's return must not disturb the new leader.
 		c.link(first)
 		if c.leader() != second {
 			c.fatal("the return of peer %d took the leadership from %d", first, second)
@@ -64,7 +64,7 @@ func TestManyElections(t *testing.T) {
 			c.leader()
 			c.link(away...)
 			c.leader()
-			c.ok()
+			c.stopIfFailed()
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestManyElections(t *testing.T) {
 // Leaders are disconnected again and again, on the worst network.
 func TestElectionsInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(storm)
+		c.net.set(allFaults)
 		for range size.Of(c.t, 4, 15) {
 			leader := c.leader()
 			c.unlink(leader)
@@ -125,7 +125,7 @@ func TestTermOfACommand(t *testing.T) {
 				t.Errorf("life %d: command %d of term %d, want 1 of %d", life, m.CommandIndex, m.CommandTerm, started)
 			}
 			if term, _ := rf.GetState(); life == 1 && term <= started {
-				t.Errorf("life %d is in term %d, want one after %d: it shows nothing", life, term, started)
+				t.Errorf("life %d is in term %d, want a term after %d", life, term, started)
 			}
 			rf.Kill()
 			close(applyCh)
@@ -155,7 +155,7 @@ func TestKill(t *testing.T) {
 	})
 }
 
-// A peer whose applyCh nobody reads still answers, and can be killed.
+// A peer whose applyCh is never read still accepts commands, and can be killed.
 func TestNobodyReads(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		applyCh := make(chan ApplyMsg)

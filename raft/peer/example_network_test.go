@@ -10,7 +10,7 @@ import (
 // network connects three peers in one process. Calls to a peer that has not
 // started yet fail.
 type network struct {
-	mu    sync.Mutex // guards peers
+	mu    sync.Mutex // mu guards peers.
 	peers [3]*peer.Raft
 }
 
@@ -28,13 +28,13 @@ func (n *network) start(command string) bool {
 	})
 }
 
-// way is a peer's connection to another peer.
-type way struct {
+// connection is a peer's connection to another peer.
+type connection struct {
 	net *network
 	to  int
 }
 
-func (w way) Call(_ string, args, reply any) bool {
+func (w connection) Call(_ string, args, reply any) bool {
 	w.net.mu.Lock()
 	rf := w.net.peers[w.to]
 	w.net.mu.Unlock()
@@ -45,10 +45,10 @@ func (w way) Call(_ string, args, reply any) bool {
 	return true
 }
 
-// forgetful is a persister for a process that never restarts.
-type forgetful struct{}
+// discardPersister is a persister for a process that never restarts.
+type discardPersister struct{}
 
-func (forgetful) Save(_, _ []byte)      {}
-func (forgetful) ReadRaftState() []byte { return nil }
-func (forgetful) ReadSnapshot() []byte  { return nil }
-func (forgetful) RaftStateSize() int    { return 0 }
+func (discardPersister) Save(_, _ []byte)      {}
+func (discardPersister) ReadRaftState() []byte { return nil }
+func (discardPersister) ReadSnapshot() []byte  { return nil }
+func (discardPersister) RaftStateSize() int    { return 0 }

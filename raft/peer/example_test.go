@@ -12,10 +12,10 @@ import (
 func Example() {
 	var net network
 	var logs [3]chan peer.ApplyMsg
-	ends := []peer.ClientEnd{way{&net, 0}, way{&net, 1}, way{&net, 2}}
+	ends := []peer.ClientEnd{connection{&net, 0}, connection{&net, 1}, connection{&net, 2}}
 	for me := range logs {
 		logs[me] = make(chan peer.ApplyMsg)
-		rf := peer.Make(ends, me, forgetful{}, logs[me])
+		rf := peer.Make(ends, me, discardPersister{}, logs[me])
 		defer rf.Kill()
 		net.join(me, rf)
 	}

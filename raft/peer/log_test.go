@@ -24,13 +24,14 @@ func TestLogAgreesWithAList(t *testing.T) {
 	})
 }
 
-// logAndList is a log and the plain list. Entries that a reset skipped are only
-// counted.
+// logAndList holds a memoryLog and a plain list of all entries as its model.
 type logAndList struct {
-	t        *rapid.T
-	log      memoryLog
-	list     []raft.Entry // from the first index on
-	commands []int        // commands through list[i]
+	t   *rapid.T
+	log memoryLog
+	// list holds all entries, starting at index 1.
+	list []raft.Entry
+	// commands holds the number of commands up to and including each entry of list.
+	commands []int
 	term     raft.Term
 }
 
@@ -51,7 +52,7 @@ func (w *logAndList) put(e raft.Entry) {
 	w.list, w.commands = append(w.list, e), append(w.commands, n)
 }
 
-// append writes a few entries from an index on and replaces what was there.
+// append writes a few entries starting at from, and replaces any that were there.
 func (w *logAndList) append(from raft.Index) {
 	w.list, w.commands = w.list[:from-1], w.commands[:from-1]
 	w.term += raft.Term(rapid.IntRange(0, 2).Draw(w.t, "terms"))
@@ -66,7 +67,8 @@ func (w *logAndList) append(from raft.Index) {
 func (w *logAndList) entry(i raft.Index) raft.Entry {
 	e := raft.Entry{Index: i, Term: w.term, Kind: raft.EntryCommand, Data: []byte(fmt.Sprint(i, " of ", w.term))}
 	if rapid.IntRange(0, 2).Draw(w.t, "kind") == 0 {
-		e.Kind, e.Data = raft.EntryNoop, nil
+		e.Kind = raft.EntryNoop
+		e.Data = nil
 	}
 	return e
 }
@@ -78,7 +80,7 @@ func (w *logAndList) compact(t *rapid.T) {
 	w.log.compact(w.draw("through", w.log.base+1, w.last()))
 }
 
-// reset acts like a leader's snapshot far ahead.
+// reset simulates a snapshot from the leader that is ahead of the log.
 func (w *logAndList) reset(t *rapid.T) {
 	for range w.draw("ahead", 1, 5) {
 		w.put(w.entry(w.last() + 1))

@@ -30,6 +30,6 @@ func TestLongSnapshotAllCrash(t *testing.T)               { TestSnapshotAllCrash
 func TestLongSnapshotOfEveryCommand(t *testing.T)         { TestSnapshotOfEveryCommand(t) }
 func TestLongNumbersOfCommands(t *testing.T)              { TestNumbersOfCommands(t) }
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// The property test runs again with more cases, because only the Makefile's quick targets limit their number.
 
 func TestLongLogAgreesWithAList(t *testing.T) { TestLogAgreesWithAList(t) }

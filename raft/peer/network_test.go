@@ -12,51 +12,61 @@ import (
 // network carries the calls between peers, all of them encoded with gob, and
 // applies the faults that a scenario asks for.
 type network struct {
-	mu    sync.Mutex // guards all below
-	rng   *rand.Rand
-	peers []*Raft // nil if it is not running
-	lives []int   // number of starts of each peer
-	cut   [][]bool
-	kind  weather
-	calls []int // number of calls sent to each peer
-	bytes int   // of arguments and replies
-	out   int   // calls that have not returned
+	// mu guards the fields below.
+	mu  sync.Mutex
+	rng *rand.Rand
+	// peers has nil for a peer that is not running.
+	peers []*Raft
+	// incarnations counts the starts of each peer.
+	incarnations []int
+	cut          [][]bool
+	faults       netFaults
+	// calls counts the calls sent to each peer.
+	calls []int
+	// bytes is the total size of all arguments and replies.
+	bytes int
+	// out counts the calls that have not returned.
+	out int
 }
 
-// weather describes the faults on a connected network.
-type weather struct {
-	lossy      bool // delay up to 26 ms; a tenth of the requests and a tenth of the replies are lost
-	reordering bool // two thirds of the replies take 0.2 to 2.2 s
-	late       bool // a tenth of the requests take 1 to 3 s
-	hanging    bool // a lost call returns after up to 7 s instead of soon
+// netFaults describes the faults on a connected network.
+type netFaults struct {
+	// lossy delays requests by up to 26 ms, and drops a tenth of the requests and of the replies.
+	lossy bool
+	// reordering delays two thirds of the replies by 0.2 to 2.2 s.
+	reordering bool
+	// late delays a tenth of the requests by 1 to 3 s.
+	late bool
+	// hanging makes a lost call block for up to 7 s, instead of up to 100 ms.
+	hanging bool
 }
 
-// storm is everything at once.
-var storm = weather{lossy: true, reordering: true, late: true, hanging: true}
+// allFaults combines all network faults.
+var allFaults = netFaults{lossy: true, reordering: true, late: true, hanging: true}
 
 func newNetwork(n int, seed uint64) *network {
-	net := &network{rng: rand.New(rand.NewPCG(seed, seed)), peers: make([]*Raft, n), lives: make([]int, n), calls: make([]int, n)}
+	net := &network{rng: rand.New(rand.NewPCG(seed, seed)), peers: make([]*Raft, n), incarnations: make([]int, n), calls: make([]int, n)}
 	for range n {
 		net.cut = append(net.cut, make([]bool, n))
 	}
 	return net
 }
 
-// wire connects one start of a peer to another peer.
+// wire connects one incarnation of a peer to another peer.
 type wire struct {
-	net      *network
-	from, to int
-	life     int
+	net         *network
+	from, to    int
+	incarnation int
 }
 
 // ends returns the connections of a newly started peer.
 func (net *network) ends(from int) []ClientEnd {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	net.lives[from]++
+	net.incarnations[from]++
 	var ends []ClientEnd
 	for to := range net.peers {
-		ends = append(ends, &wire{net, from, to, net.lives[from]})
+		ends = append(ends, &wire{net, from, to, net.incarnations[from]})
 	}
 	return ends
 }
@@ -73,7 +83,7 @@ func (w *wire) Call(method string, args, reply any) bool {
 		return false
 	}
 	raw = dispatch(target, method, raw)
-	after, lost, hang := w.net.back(w, target, len(raw))
+	after, lost, hang := w.net.returnTrip(w, target, len(raw))
 	if lost {
 		time.Sleep(hang)
 		return false
@@ -83,7 +93,7 @@ func (w *wire) Call(method string, args, reply any) bool {
 	return true
 }
 
-// dispatch calls the handler like a network that only knows the handler's types.
+// dispatch decodes a call, runs its handler, and encodes the reply, as an RPC library would.
 func dispatch(rf *Raft, method string, raw []byte) []byte {
 	if method != "Raft.Deliver" {
 		panic("no method " + method)
@@ -94,18 +104,18 @@ func dispatch(rf *Raft, method string, raw []byte) []byte {
 	return encode(reply)
 }
 
-// depart draws the fate of a request.
+// depart decides at random whether a request is delayed or lost.
 func (net *network) depart(w *wire, size int) (delay time.Duration, lost bool, hang time.Duration) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	net.out++
 	net.calls[w.to]++
 	net.bytes += size
-	if net.kind.lossy {
+	if net.faults.lossy {
 		delay = net.upTo(26 * time.Millisecond)
 		lost = net.rng.IntN(10) == 0
 	}
-	if net.kind.late && net.rng.IntN(10) == 0 {
+	if net.faults.late && net.rng.IntN(10) == 0 {
 		delay = time.Second + net.upTo(2*time.Second)
 	}
 	return delay, lost, net.hang()
@@ -124,14 +134,14 @@ func (net *network) quiet() bool {
 	return net.out == 0
 }
 
-// back draws the fate of a reply. It is also lost if one of the two peers has
-// stopped or was disconnected in the meantime.
-func (net *network) back(w *wire, target *Raft, size int) (delay time.Duration, lost bool, hang time.Duration) {
+// returnTrip decides at random whether a reply is delayed or lost. The reply is also lost if either peer has stopped or
+// was disconnected in the meantime.
+func (net *network) returnTrip(w *wire, target *Raft, size int) (delay time.Duration, lost bool, hang time.Duration) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	net.bytes += size
-	lost = net.peers[w.to] != target || net.lives[w.from] != w.life || net.cut[w.from][w.to] || net.kind.lossy && net.rng.IntN(10) == 0
-	if net.kind.reordering && net.rng.IntN(3) > 0 {
+	lost = net.peers[w.to] != target || net.incarnations[w.from] != w.incarnation || net.cut[w.from][w.to] || net.faults.lossy && net.rng.IntN(10) == 0
+	if net.faults.reordering && net.rng.IntN(3) > 0 {
 		delay = 200*time.Millisecond + net.upTo(time.Duration(net.rng.IntN(2000)+1)*time.Millisecond)
 	}
 	return delay, lost, net.hang()
@@ -141,14 +151,14 @@ func (net *network) back(w *wire, target *Raft, size int) (delay time.Duration, 
 func (net *network) target(w *wire) *Raft {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	if net.cut[w.from][w.to] || net.lives[w.from] != w.life {
+	if net.cut[w.from][w.to] || net.incarnations[w.from] != w.incarnation {
 		return nil
 	}
 	return net.peers[w.to]
 }
 
 func (net *network) hang() time.Duration {
-	if net.kind.hanging {
+	if net.faults.hanging {
 		return net.upTo(7 * time.Second)
 	}
 	return net.upTo(100 * time.Millisecond)
@@ -158,20 +168,19 @@ func (net *network) upTo(d time.Duration) time.Duration {
 	return time.Duration(net.rng.Int64N(int64(d)))
 }
 
-func (net *network) place(i int, rf *Raft) {
+func (net *network) setPeer(i int, rf *Raft) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	net.peers[i] = rf
 }
 
-func (net *network) set(kind weather) {
+func (net *network) set(kind netFaults) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	net.kind = kind
+	net.faults = kind
 }
 
-// partition only keeps the connections within each side. A peer in no side is
-// alone.
+// partition cuts all connections except those within each side. A peer that is in no side is isolated.
 func (net *network) partition(sides ...[]int) {
 	net.mu.Lock()
 	defer net.mu.Unlock()

@@ -47,7 +47,7 @@ func TestRestarts(t *testing.T) {
 	})
 }
 
-// Majorities change while other peers are down.
+// Different majorities commit commands while the other peers are down.
 func TestRestartsOfChangingMajorities(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		for range size.Of(c.t, 2, 5) {
@@ -93,8 +93,8 @@ func TestRestartOfALeaderWithAPartition(t *testing.T) {
 	})
 }
 
-// Figure 8 of the paper at random: leaders crash with entries that may or may not
-// be on a majority.
+// TestFigure8 is a randomized version of Figure 8 of the Raft paper. Leaders crash with entries that may or may not be
+// on a majority.
 func TestFigure8(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(1)
@@ -122,7 +122,7 @@ func TestFigure8(t *testing.T) {
 				c.start(i)
 				up++
 			}
-			c.ok()
+			c.stopIfFailed()
 		}
 		for i := range c.peers {
 			if c.peers[i] == nil {
@@ -133,15 +133,15 @@ func TestFigure8(t *testing.T) {
 	})
 }
 
-// The same with partitions, on a network that loses and reorders messages.
+// TestFigure8Unreliable is like TestFigure8, but with partitions, on a network that loses and reorders messages.
 func TestFigure8Unreliable(t *testing.T) {
-	figure8(t, weather{lossy: true}, weather{lossy: true, reordering: true})
+	figure8(t, netFaults{lossy: true}, netFaults{lossy: true, reordering: true})
 }
 
-// The same with all network faults.
-func TestFigure8InAStorm(t *testing.T) { figure8(t, weather{lossy: true, late: true}, storm) }
+// TestFigure8InAStorm is like TestFigure8Unreliable, but with all network faults.
+func TestFigure8InAStorm(t *testing.T) { figure8(t, netFaults{lossy: true, late: true}, allFaults) }
 
-func figure8(t *testing.T, first, then weather) {
+func figure8(t *testing.T, first, then netFaults) {
 	scenario(t, 5, func(c *cluster) {
 		c.net.set(first)
 		c.agree(1)
@@ -167,25 +167,24 @@ func figure8(t *testing.T, first, then weather) {
 			if i := c.net.intn(5); len(c.alive()) < 3 && !c.linked[i] {
 				c.link(i)
 			}
-			c.ok()
+			c.stopIfFailed()
 		}
 		c.link(0, 1, 2, 3, 4)
 		c.agree(5)
 	})
 }
 
-func TestChurn(t *testing.T) { churn(t, weather{}, 20) }
+func TestChurn(t *testing.T) { churn(t, netFaults{}, 20) }
 
-func TestUnreliableChurn(t *testing.T) { churn(t, weather{lossy: true}, 5) }
+func TestUnreliableChurn(t *testing.T) { churn(t, netFaults{lossy: true}, 5) }
 
-// With all faults and half of the peers down, possibly nothing is committed.
-func TestChurnInAStorm(t *testing.T) { churn(t, storm, 0) }
+// With all faults and half of the peers down, it is acceptable that nothing is committed.
+func TestChurnInAStorm(t *testing.T) { churn(t, allFaults, 0) }
 
-// churn crashes, restarts, disconnects and reconnects peers while clients write.
-// At the end, everything that a client has seen committed must be in the log, and
-// there must be at least as much as if the group had started to work only after
-// the churn.
-func churn(t *testing.T, kind weather, least int) {
+// churn crashes, restarts, disconnects and reconnects peers while clients write. In the end, every command that a
+// client saw committed must be in the log. There must be at least minConfirmed such commands. The quiet period
+// after the churn is long enough for that many.
+func churn(t *testing.T, kind netFaults, minConfirmed int) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(5)
 		c.net.set(kind)
@@ -193,7 +192,7 @@ func churn(t *testing.T, kind weather, least int) {
 		for range size.Of(c.t, 6, 20) {
 			c.churnOnce(clients)
 			time.Sleep(time.Duration(100+c.net.intn(600)) * time.Millisecond)
-			c.ok()
+			c.stopIfFailed()
 		}
 		clients.lock.Lock()
 		for i := range c.peers {
@@ -203,9 +202,10 @@ func churn(t *testing.T, kind weather, least int) {
 		}
 		c.link(0, 1, 2, 3, 4)
 		clients.lock.Unlock()
-		time.Sleep(3 * electionTimeout) // during the churn there may never have been a majority for long
+		// Give the clients a quiet period, because the churn may never have left a stable majority.
+		time.Sleep(3 * electionTimeout)
 		confirmed := clients.stop()
-		c.net.set(weather{})
+		c.net.set(netFaults{})
 		c.agree(5)
 		c.caughtUp()
 		for index, command := range confirmed {
@@ -213,7 +213,7 @@ func churn(t *testing.T, kind weather, least int) {
 				c.fatal("command %d, %q, was confirmed to a client and is gone", index, command)
 			}
 		}
-		if len(confirmed) < least {
+		if len(confirmed) < minConfirmed {
 			c.fatal("through the whole churn only %d commands were confirmed", len(confirmed))
 		}
 		c.t.Logf("%d commands confirmed, %d in the log", len(confirmed), c.check.length())
@@ -237,14 +237,16 @@ func (c *cluster) churnOnce(clients *clients) {
 	}
 }
 
-// clients write without pause, each one command after the other.
+// clients write continuously. Each client has one command in progress at a time.
 type clients struct {
-	c       *cluster
-	lock    sync.RWMutex // guards the cluster's peers while a client uses them
+	c *cluster
+	// lock guards the cluster's peers while a client uses them.
+	lock    sync.RWMutex
 	running sync.WaitGroup
 	ended   atomic.Bool
 
-	mu        sync.Mutex // guards confirmed
+	// mu guards confirmed.
+	mu        sync.Mutex
 	confirmed map[int]string
 }
 
@@ -266,7 +268,7 @@ func (cl *clients) write(id int) {
 	for n := 0; !cl.ended.Load() && !cl.c.check.hasFailed(); n++ {
 		command := fmt.Sprintf("client %d writes %d", id, n)
 		index := cl.start(command)
-		// The outcome is unknown, so the client continues with the next command.
+		// Wait a while for the command to commit. If it does not, its outcome is unknown, and the client moves on.
 		for range 40 {
 			time.Sleep(time.Duration(10+cl.c.net.intn(60)) * time.Millisecond)
 			if index > 0 && cl.c.isCommitted(index, []byte(command), 1) {

@@ -10,28 +10,30 @@ import (
 // snapshot after every ten small commands.
 const stateLimit = 2000
 
-func TestSnapshotBasic(t *testing.T) { snapshots(t, away{}, weather{}, 30) }
+func TestSnapshotBasic(t *testing.T) { snapshots(t, absence{}, netFaults{}, 30) }
 
-func TestSnapshotInstallDisconnected(t *testing.T) { snapshots(t, away{unlinked: true}, weather{}, 30) }
+func TestSnapshotInstallDisconnected(t *testing.T) {
+	snapshots(t, absence{unlinked: true}, netFaults{}, 30)
+}
 
 func TestSnapshotInstallDisconnectedUnreliable(t *testing.T) {
-	snapshots(t, away{unlinked: true}, weather{lossy: true}, 30)
+	snapshots(t, absence{unlinked: true}, netFaults{lossy: true}, 30)
 }
 
-func TestSnapshotInstallCrash(t *testing.T) { snapshots(t, away{crashed: true}, weather{}, 30) }
+func TestSnapshotInstallCrash(t *testing.T) { snapshots(t, absence{crashed: true}, netFaults{}, 30) }
 
 func TestSnapshotInstallCrashUnreliable(t *testing.T) {
-	snapshots(t, away{crashed: true}, weather{lossy: true}, 30)
+	snapshots(t, absence{crashed: true}, netFaults{lossy: true}, 30)
 }
 
-func TestSnapshotInstallInAStorm(t *testing.T) { snapshots(t, away{crashed: true}, storm, 12) }
+func TestSnapshotInstallInAStorm(t *testing.T) { snapshots(t, absence{crashed: true}, allFaults, 12) }
 
-// away is the reason why a peer misses the commands that the others compact.
-type away struct{ unlinked, crashed bool }
+// absence says why a peer misses the commands that the others compact.
+type absence struct{ unlinked, crashed bool }
 
-// snapshots repeatedly makes a peer miss more than the others' logs keep. A
-// snapshot must bring it up to date, and no state may grow.
-func snapshots(t *testing.T, why away, kind weather, rounds int) {
+// snapshots repeatedly makes a peer miss more commands than the other peers keep in their logs. A snapshot must bring
+// it up to date, and the saved state must stay small.
+func snapshots(t *testing.T, why absence, kind netFaults, rounds int) {
 	scenarioWith(t, 3, 10, func(c *cluster) {
 		c.net.set(kind)
 		c.agree(3)
@@ -52,7 +54,7 @@ func snapshots(t *testing.T, why away, kind weather, rounds int) {
 			for range 5 + c.net.intn(10) {
 				c.peers[sender].Start(c.command())
 			}
-			if why == (away{}) {
+			if why == (absence{}) {
 				c.agree(3)
 			} else {
 				c.agree(2)
@@ -65,7 +67,7 @@ func snapshots(t *testing.T, why away, kind weather, rounds int) {
 			if why.crashed {
 				c.start(victim)
 			}
-			if why != (away{}) {
+			if why != (absence{}) {
 				c.agree(3)
 			}
 			leader = c.leader()
@@ -92,7 +94,7 @@ func TestSnapshotAllCrash(t *testing.T) {
 			before := c.agree(3)
 			c.restart(0, 1, 2)
 			if after := c.agree(3); after < before+1 {
-				c.fatal("before all crashed there were %d commands, behind it the next is %d", before, after)
+				c.fatal("before all crashed there were %d commands, and the next index afterwards is %d", before, after)
 			}
 		}
 	})
@@ -117,7 +119,7 @@ func TestSnapshotAndSecondRestart(t *testing.T) {
 // snapshot, while leaders change.
 func TestSnapshotOfEveryCommand(t *testing.T) {
 	scenarioWith(t, 3, 1, func(c *cluster) {
-		c.net.set(weather{lossy: true})
+		c.net.set(netFaults{lossy: true})
 		for range size.Of(c.t, 5, 20) {
 			victim := c.net.intn(3)
 			c.crash(victim)

@@ -10,8 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// someState returns what a peer of three has saved: a snapshot and a log after
-// it.
+// someState returns the saved state of one of three peers: a snapshot and the log after it.
 func someState() (state, snapshot []byte) {
 	l := memoryLog{}
 	l.reset(5, 2, 4)
@@ -30,7 +29,9 @@ func someState() (state, snapshot []byte) {
 
 func TestStateIsReadBack(t *testing.T) {
 	state, snapshot := someState()
-	if len(state) != headerBytes+1+7+3 { // a no-op; term, length and five bytes; a term in two bytes, length 0
+	// The no-op takes 1 byte. The next entry takes 7: term, length and five bytes of data. The last takes 3: a two-byte
+	// term and a zero length.
+	if len(state) != headerBytes+1+7+3 {
 		t.Errorf("the state has %d bytes: doc.go says otherwise", len(state))
 	}
 	rp, err := openReplica(3, 1, func(int) int { return 0 }, state, snapshot)
@@ -49,8 +50,8 @@ func TestStateIsReadBack(t *testing.T) {
 	}
 }
 
-// TestStateThatIsNotOurs: a peer does not start with a state that it cannot read
-// or that is not its own, and says what is wrong.
+// TestStateThatIsNotOurs checks that a peer refuses to start with a state that is unreadable or belongs to another
+// peer, and explains why.
 func TestStateThatIsNotOurs(t *testing.T) {
 	state, snapshot := someState()
 	change := func(at int, b byte) []byte {
@@ -101,13 +102,13 @@ func TestMakePanics(t *testing.T) {
 		"no persister":  {nil, "the persister is nil"},
 		"no way":        {&disk{state: state, snapshot: snapshot}, "peers[0] is nil"},
 	} {
-		said := func() (said string) {
-			defer func() { said = fmt.Sprint(recover()) }()
+		message := func() (message string) {
+			defer func() { message = fmt.Sprint(recover()) }()
 			Make(make([]ClientEnd, 3), 1, test.persister, make(chan ApplyMsg)).Kill()
 			return ""
 		}()
-		if !strings.Contains(said, "peer 1 of 3 cannot start") || !strings.Contains(said, test.want) {
-			t.Errorf("%s: Make panics with %q, want a text with %q", name, said, test.want)
+		if !strings.Contains(message, "peer 1 of 3 cannot start") || !strings.Contains(message, test.want) {
+			t.Errorf("%s: Make panics with %q, want a text with %q", name, message, test.want)
 		}
 	}
 }
@@ -121,7 +122,7 @@ func FuzzState(f *testing.F) {
 	f.Add(state[:headerBytes], snapshot)
 	f.Add([]byte{}, []byte{})
 	p := persisted{peers: 3, me: 1, hard: raft.HardState{Term: 3}, baseTerm: 2}
-	f.Add(p.encode(nil), []byte{}) // a term without an entry
+	f.Add(p.encode(nil), []byte{}) // This state has a base term but no entry.
 	f.Fuzz(func(t *testing.T, state, snapshot []byte) {
 		if len(state) >= headerBytes {
 			copy(state, stateMagic)
@@ -158,12 +159,12 @@ func FuzzState(f *testing.F) {
 	})
 }
 
-// drive runs a peer's turns. Disk and state machine take everything at once.
+// drive runs a peer's turns until it is idle. Saves and applies complete at once.
 func drive(t *testing.T, rp *replica) {
 	t.Helper()
 	for n := 0; rp.ready(); n++ {
 		if n > 1000 {
-			t.Fatal("turns have no end")
+			t.Fatal("the peer never runs out of turns")
 		}
 		turn := rp.turn()
 		if turn.save {

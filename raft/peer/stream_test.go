@@ -6,15 +6,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// prompt is a follower that has everything. lagging is one that needs a snapshot.
+// These are the two followers. prompt has the whole log, and lagging needs a snapshot.
 const (
 	prompt  = 1
 	lagging = 2
 )
 
-// laggard returns the leader of three peers that has just sent a snapshot to one
-// of its followers.
-func laggard(t *testing.T) *replica {
+// newLeaderWithLaggard returns the leader of three peers, just after it has sent a snapshot to the lagging follower.
+func newLeaderWithLaggard(t *testing.T) *replica {
 	t.Helper()
 	rp, err := openReplica(3, 0, func(int) int { return 0 }, nil, nil)
 	if err != nil {
@@ -24,7 +23,7 @@ func laggard(t *testing.T) *replica {
 		rp.tick()
 		for _, r := range requestsOf(rp) {
 			if v := r.RequestVote; v != nil {
-				hear(rp, prompt, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
+				deliverReply(rp, prompt, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
 			}
 		}
 	}
@@ -34,7 +33,7 @@ func laggard(t *testing.T) *replica {
 		}
 	}
 	requestsOf(rp)
-	hear(rp, prompt, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
+	deliverReply(rp, prompt, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
 	requestsOf(rp)
 	if !rp.compact(3, []byte("abc")) {
 		t.Fatal("the snapshot was refused")
@@ -46,8 +45,8 @@ func laggard(t *testing.T) *replica {
 	return rp
 }
 
-// hear delivers an answer to the leader.
-func hear(rp *replica, from int, a Answer) {
+// deliverReply delivers a follower's reply to the leader.
+func deliverReply(rp *replica, from int, a Answer) {
 	rp.answered(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true)
 }
 
@@ -71,7 +70,7 @@ func requestsOf(rp *replica) (list []Request) {
 	return list
 }
 
-// ticksUntilSnapshot ticks until a snapshot is sent, while the follower answers
+// ticksUntilSnapshot ticks until a snapshot is sent, while the follower replies to
 // every heartbeat with an empty log. It returns -1 if none is sent within that
 // many ticks.
 func ticksUntilSnapshot(rp *replica, limit int) int {
@@ -82,29 +81,29 @@ func ticksUntilSnapshot(rp *replica, limit int) int {
 				return n
 			}
 			if a := r.AppendEntries; a != nil {
-				hear(rp, lagging, Answer{Term: r.Term, AppendEntries: &AppendEntriesReply{Success: a.PrevLogIndex == 0, RejectedPrev: a.PrevLogIndex, ConflictIndex: 1}})
+				deliverReply(rp, lagging, Answer{Term: r.Term, AppendEntries: &AppendEntriesReply{Success: a.PrevLogIndex == 0, RejectedPrev: a.PrevLogIndex, ConflictIndex: 1}})
 			}
 		}
 	}
 	return -1
 }
 
-// A snapshot whose call hangs is sent again after a second, then after increasing
-// times up to eight seconds, because the network may only be slow.
+// A snapshot whose call hangs is sent again after a second. The interval then doubles up to eight seconds, because the
+// network may just be slow.
 func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
-	rp := laggard(t)
+	rp := newLeaderWithLaggard(t)
 	for _, factor := range []int{1, 2, 4, 8, 8} {
 		n := ticksUntilSnapshot(rp, 10*snapshotTicks)
 		if want := factor * snapshotTicks; n < want-1 || n > want+heartbeatTicks {
-			t.Fatalf("sent again after %d ticks, not %d", n, want)
+			t.Fatalf("sent again after %d ticks, want %d", n, want)
 		}
 	}
 }
 
-// A snapshot whose call failed is sent again when the next heartbeat is answered,
+// A snapshot whose call failed is sent again when the next heartbeat gets a reply,
 // and not before.
 func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
-	rp := laggard(t)
+	rp := newLeaderWithLaggard(t)
 	lost := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
 	rp.answered(lagging, lost, &DeliverReply{}, false)
 	for range heartbeatTicks {
@@ -122,7 +121,7 @@ func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 
 // An installed snapshot is not sent again. Entries follow it.
 func TestSnapshotThatArrived(t *testing.T) {
-	rp := laggard(t)
+	rp := newLeaderWithLaggard(t)
 	arrived := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
 	rp.answered(lagging, arrived, &DeliverReply{Installed: true}, true)
 	for _, r := range requestsOf(rp) {

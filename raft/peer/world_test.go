@@ -11,23 +11,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestNumbersOfCommands steps three replicas by hand, without time, goroutines or
-// a network. Calls arrive in any order, twice or never. Peers crash before and
-// after saves, take snapshots at any time and apply late. Commands must come out
-// in one order, with the numbers that Start returned.
+// TestNumbersOfCommands steps three replicas by hand, without time, goroutines or a network. Calls arrive in any order,
+// twice or never. Peers crash before and after saves, take snapshots at any time, and apply late. All peers must apply
+// the commands in the same order, with the indexes that Start returned.
 func TestNumbersOfCommands(t *testing.T) {
 	t.Parallel()
-	var seen happenings
+	var seen coverage
 	steps := size.Of(t, 200, 600)
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, 3)
 		actions := []func(*rapid.T){
-			w.tick, w.rush, w.start, w.start, w.start, w.deliver, w.deliver, w.deliver, w.deliver,
+			w.tick, w.forceCampaign, w.start, w.start, w.start, w.deliver, w.deliver, w.deliver, w.deliver,
 			w.settle, w.settle, w.settle, w.snapshot, w.snapshot, w.snapshot, w.crash, w.leave, w.depose,
 		}
 		for range steps {
 			rapid.SampledFrom(actions).Draw(t, "action")(t)
-			w.examine()
+			w.checkInvariants()
 		}
 		seen.add(&w.seen)
 	})
@@ -37,15 +36,19 @@ func TestNumbersOfCommands(t *testing.T) {
 	t.Logf("%+v", seen)
 }
 
-// happenings counts the events that the test must cover.
-type happenings struct {
-	kept      int // commands with the number that Start returned
-	installed int // snapshots from a leader
-	replaced  int // turns that replaced entries
-	restored  int // starts from a snapshot
+// coverage counts the events that the test must cover.
+type coverage struct {
+	// kept counts the commands that were applied with the index that Start returned.
+	kept int
+	// installed counts the snapshots received from a leader.
+	installed int
+	// replaced counts the turns that replaced entries.
+	replaced int
+	// restored counts the starts from a snapshot.
+	restored int
 }
 
-func (h *happenings) add(o *happenings) {
+func (h *coverage) add(o *coverage) {
 	h.kept += o.kept
 	h.installed += o.installed
 	h.replaced += o.replaced
@@ -57,12 +60,16 @@ type world struct {
 	t        *rapid.T
 	machines []*machine
 	calls    []call
-	log      []string          // command n is at n-1, as first applied
-	promised map[string]int    // the number that Start returned
-	taken    map[int]*snapshot // by command
-	serial   int
-	away     int // a disconnected peer; -1 if there is none
-	seen     happenings
+	// log holds command n at index n-1, as the first peer applied it.
+	log []string
+	// promised maps each command to the index that Start returned.
+	promised map[string]int
+	// taken maps a command's index to the snapshot taken there.
+	taken  map[int]*snapshot
+	serial int
+	// away is the disconnected peer, or -1.
+	away int
+	seen coverage
 }
 
 // machine is one peer: the replica, what it has saved and what it has applied.
@@ -73,7 +80,7 @@ type machine struct {
 	applied  int
 }
 
-// call is a call on its way to a peer, or, with a reply, on its way back.
+// call is a request in transit. If reply is set, it is the reply in transit.
 type call struct {
 	args  DeliverArgs
 	reply *DeliverReply
@@ -96,7 +103,8 @@ func (w *world) open(i int) {
 	if err != nil {
 		w.t.Fatalf("peer %d cannot open its state: %v", i, err)
 	}
-	m.rp, m.applied = rp, rp.snapshot.command
+	m.rp = rp
+	m.applied = rp.snapshot.command
 	if m.applied > 0 {
 		w.seen.restored++
 	}
@@ -110,8 +118,8 @@ func (w *world) tick(t *rapid.T) {
 	w.pump(i, 0)
 }
 
-// rush ticks a peer until it campaigns.
-func (w *world) rush(t *rapid.T) {
+// forceCampaign ticks a peer until it campaigns.
+func (w *world) forceCampaign(t *rapid.T) {
 	i := w.pick(t)
 	for range 2 * electionTicks {
 		w.machines[i].rp.tick()
@@ -138,8 +146,7 @@ func (w *world) startAt(i int) {
 	}
 }
 
-// deliver picks any call and delivers it, loses it, or delivers it and keeps it
-// for later.
+// deliver picks a random call. It delivers the call, drops it, or delivers it and keeps a duplicate.
 func (w *world) deliver(t *rapid.T) {
 	if len(w.calls) == 0 {
 		return
@@ -215,7 +222,7 @@ func (w *world) move(c call) {
 	}
 }
 
-// The points within a turn at which a peer may crash. 0 means that it does not.
+// These are the points in a turn at which a peer may crash. 0 means no crash.
 const (
 	crashBeforeSave = 1 + iota
 	crashAfterSave
@@ -239,7 +246,7 @@ func (w *world) pump(i, crash int) {
 	m := w.machines[i]
 	for n := 0; m.rp.ready(); n++ {
 		if n > 1000 {
-			w.t.Fatalf("peer %d: turns have no end", i)
+			w.t.Fatalf("peer %d: never runs out of turns", i)
 		}
 		before := slices.Clone(m.rp.log.entries)
 		t := m.rp.turn()
@@ -332,17 +339,17 @@ func (w *world) snapshot(t *rapid.T) {
 	w.taken[n] = m.rp.snapshot
 	w.pump(i, 0)
 	if m.rp.log.base != m.rp.snapshot.index || string(m.snapshot) != string(data) {
-		t.Fatalf("peer %d: the log begins behind %d, the snapshot is at %d", i, m.rp.log.base, m.rp.snapshot.index)
+		t.Fatalf("peer %d: the log begins after %d, the snapshot is at %d", i, m.rp.log.base, m.rp.snapshot.index)
 	}
 }
 
-func (w *world) examine() {
+func (w *world) checkInvariants() {
 	for i, m := range w.machines {
 		if err := m.rp.core.CheckInvariants(); err != nil {
 			w.t.Fatalf("peer %d: %v", i, err)
 		}
 		if through := m.rp.log.baseCommands; through != m.rp.snapshot.command {
-			w.t.Fatalf("peer %d: the log begins behind command %d, the snapshot is at %d", i, through, m.rp.snapshot.command)
+			w.t.Fatalf("peer %d: the log begins after command %d, the snapshot is at %d", i, through, m.rp.snapshot.command)
 		}
 	}
 }

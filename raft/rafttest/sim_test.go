@@ -83,8 +83,7 @@ func add(total *SimResult, r SimResult) {
 	total.Sleeps += r.Sleeps
 }
 
-// TestSameSeedSameTrace: a run is repeatable, so that a failing seed can be
-// replayed.
+// TestSameSeedSameTrace checks that a run is repeatable, so that a failing seed can be replayed.
 func TestSameSeedSameTrace(t *testing.T) {
 	for s := uint64(1); s <= 20; s++ {
 		a, b := RunSim(SimOptions{Seed: s}), RunSim(SimOptions{Seed: s})

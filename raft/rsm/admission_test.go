@@ -110,7 +110,8 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 		w.kill(3)
 		i := &w.node(2).stores.identity
 		i.mu.Lock()
-		i.roster.drop([]raft.NodeID{1, 3}) // A directory of release 0.4.0 knows no others.
+		// A directory of release 0.4.0 has no records of other nodes.
+		i.roster.drop([]raft.NodeID{1, 3})
 		err := i.saveLocked()
 		i.mu.Unlock()
 		w.must(err)

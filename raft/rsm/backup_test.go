@@ -66,10 +66,10 @@ func (w *world) wantKeys(want map[string]string, nodes ...raft.NodeID) {
 	}
 }
 
-// interlude is an empty reader that runs a function.
-type interlude func()
+// callbackReader is an empty reader that calls a function when it is read.
+type callbackReader func()
 
-func (f interlude) Read([]byte) (int, error) {
+func (f callbackReader) Read([]byte) (int, error) {
 	f()
 	return 0, io.EOF
 }
@@ -77,7 +77,7 @@ func (f interlude) Read([]byte) (int, error) {
 // interrupted returns a reader that calls f in the middle of a backup.
 func interrupted(backup []byte, f func()) io.Reader {
 	half := len(backup) / 2
-	return io.MultiReader(bytes.NewReader(backup[:half]), interlude(f), bytes.NewReader(backup[half:]))
+	return io.MultiReader(bytes.NewReader(backup[:half]), callbackReader(f), bytes.NewReader(backup[half:]))
 }
 
 func TestARestoreSurvivesTheLossOfTheLeader(t *testing.T) {

@@ -30,7 +30,7 @@ func blobs(s *State, command []byte) ([]byte, error) {
 	return counters(s, command)
 }
 
-// startWithBlobs starts the founders, and puts the blobs "a" to "e" into their tables.
+// startWithBlobs starts the founders, writes the blobs "a" to "e", and flushes them to table files.
 func (w *world) startWithBlobs() {
 	w.programs = map[raft.NodeID]ApplyFunc{1: blobs, 2: blobs, 3: blobs}
 	w.startAndMeet()
@@ -44,7 +44,7 @@ func (w *world) startWithBlobs() {
 	}
 }
 
-// flip changes a bit wherever a text first occurs in a file of a directory.
+// flip flips a bit at the first occurrence of text in each file of a directory.
 func (w *world) flip(node raft.NodeID, dir string, text []byte) {
 	w.t.Helper()
 	fs := w.node(node).disk
@@ -54,7 +54,7 @@ func (w *world) flip(node raft.NodeID, dir string, text []byte) {
 	for _, name := range names {
 		file, err := fs.OpenReadWrite(dir+"/"+name, vfs.WriteCategoryUnspecified)
 		w.must(err)
-		content, _ := io.ReadAll(file) // It may be a directory.
+		content, _ := io.ReadAll(file) // Ignore the error, because name may be a directory.
 		if at := bytes.Index(content, text); at >= 0 {
 			found = true
 			_, err = file.WriteAt([]byte{content[at] ^ 1}, int64(at))

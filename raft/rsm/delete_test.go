@@ -13,7 +13,8 @@ func TestADecisionShutsOutRelease040(t *testing.T) {
 			t.Helper()
 			for _, node := range []raft.NodeID{1, 2} {
 				id, _ := w.node(node).stores.log.Identity()
-				if got := len(id.LastNodes) == 8; got != want { // This is the check of that release.
+				// Release 0.4.0 accepts a directory by this check.
+				if got := len(id.LastNodes) == 8; got != want {
 					t.Fatalf("0.4.0 accepts the directory of node %d: got %t, want %t", node, got, want)
 				}
 			}

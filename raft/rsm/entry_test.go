@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// TestAnEntryTakesOnlyWhatFits: the other commands have no effect, and can come again.
+// TestAnEntryTakesOnlyWhatFits checks that commands beyond an entry's limit have no effect, and can be proposed again.
 func TestAnEntryTakesOnlyWhatFits(t *testing.T) {
 	const fit = entryBytesMax / resultBytesMax
 	calls, result := 0, make([]byte, resultBytesMax)

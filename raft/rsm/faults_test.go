@@ -16,8 +16,8 @@ import (
 
 func TestFaults(t *testing.T) { runFaults(t, 1, 2) }
 
-// runFaults has five nodes add to a counter of each group and read it, while each fault happens so many
-// times. The seed decides the faults, but not the order of goroutines.
+// runFaults has five nodes increment and read a counter in each group, while each fault is injected the given number of
+// times. The seed determines the faults, but not the order of goroutines.
 func runFaults(t *testing.T, seed uint64, rounds int) {
 	inWorld(t, 2, func(t *testing.T, w *world) {
 		w.tune = trimEarly
@@ -62,15 +62,16 @@ func runFaults(t *testing.T, seed uint64, rounds int) {
 
 type faults struct {
 	*world
-	random    *rand.Rand
-	snapshots uint64 // installed by nodes that were killed
+	random *rand.Rand
+	// snapshots counts the snapshots installed by nodes that were later killed.
+	snapshots uint64
 }
 
 func (f *faults) pause() { time.Sleep(time.Duration(300+f.random.IntN(1500)) * time.Millisecond) }
 
 func (f *faults) anyNode() raft.NodeID { return raft.NodeID(1 + f.random.IntN(5)) }
 
-// status returns that of a group at its leader.
+// status picks a random group, and returns its status at the leader.
 func (f *faults) status() (raft.GroupID, Status) {
 	id := raft.GroupID(1 + f.random.IntN(f.groups))
 	for range 100 {
@@ -97,7 +98,8 @@ func (f *faults) killLeader() {
 	f.restart(s.Leader)
 }
 
-// loseAnswers lets requests reach a leader, but not its answers. Then it may die with them.
+// loseAnswers lets requests reach a leader, but drops its responses. The leader may then be killed before it can
+// deliver them.
 func (f *faults) loseAnswers() {
 	_, s := f.status()
 	for range 2 {
@@ -116,10 +118,10 @@ func (f *faults) isolateLeader() {
 	_, s := f.status()
 	f.isolate(s.Leader)
 	f.pause()
-	f.net.HealAll() // now the requests arrive that were given up
+	f.net.HealAll() // The abandoned requests arrive now.
 }
 
-// replaceMember adds a node and removes another, while any node restarts.
+// replaceMember adds one node and removes another, while a random node restarts.
 func (f *faults) replaceMember() {
 	id, s := f.status()
 	added, caller, victim := f.anyNode(), f.anyNode(), f.anyNode()
@@ -137,17 +139,21 @@ func (f *faults) replaceMember() {
 	f.must(<-done)
 }
 
-// history has the calls on one counter.
+// history records the calls on one counter.
 type history struct {
-	mu    sync.Mutex // guards all below
-	clock int        // counts the beginnings and ends of calls
+	// mu guards the fields below.
+	mu sync.Mutex
+	// clock is a logical clock that ticks when a call begins or ends.
+	clock int
 	calls []call
 }
 
 type call struct {
-	begin, end int // end is math.MaxInt if the outcome is unknown
+	// begin and end are times of history.clock. end is math.MaxInt if the outcome is unknown.
+	begin, end int
 	adds       bool
-	sum        int // that the call has returned
+	// sum is the value that the call returned.
+	sum int
 }
 
 func (h *history) tick() int {
@@ -157,13 +163,14 @@ func (h *history) tick() int {
 	return h.clock
 }
 
-// call adds or reads. Some calls give up early, so that their slots are used again.
+// call makes one random add or read. Some calls time out early, so that their slots are reused.
 func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand.Rand) {
 	ctx, cancel := context.WithTimeout(ctx, []time.Duration{100 * time.Millisecond, time.Minute}[random.IntN(2)])
 	defer cancel()
 	c, do := call{begin: h.tick()}, read
 	if random.IntN(3) > 0 {
-		c.adds, do = true, add
+		c.adds = true
+		do = add
 	}
 	var err error
 	c.sum, err = do(ctx, g, "k")
@@ -181,9 +188,9 @@ func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand
 	h.calls = append(h.calls, c)
 }
 
-// check returns an error unless the history is linearizable, with each addition counted at most once. The
-// sums give the order, so no search is needed. A sum that no addition has returned belongs to one with an
-// unknown outcome; the earliest that is left fits best.
+// check returns an error unless the history is linearizable and counts each addition at most once. The sums determine
+// the order, so no search is needed. A sum that no addition returned must come from an addition with an unknown
+// outcome, and the earliest remaining one is the best candidate.
 func (h *history) check(final int) error {
 	adds, reads := make(map[int]call), make(map[int][]call)
 	var unknown []call
@@ -203,7 +210,8 @@ func (h *history) check(final int) error {
 			adds[c.sum] = c
 		}
 	}
-	var latest call // which begins last, among those that are already ordered
+	// latest is the call that began last among those ordered so far.
+	var latest call
 	for sum := range final + 1 {
 		ordered := reads[sum]
 		if c, known := adds[sum]; known {
@@ -212,7 +220,8 @@ func (h *history) check(final int) error {
 			if len(unknown) == 0 {
 				return fmt.Errorf("no call is left for the sum %d: a command has counted twice", sum)
 			}
-			ordered, unknown = slices.Insert(ordered, 0, unknown[0]), unknown[1:]
+			ordered = slices.Insert(ordered, 0, unknown[0])
+			unknown = unknown[1:]
 		}
 		for _, c := range ordered {
 			if c.end < latest.begin {

@@ -34,7 +34,8 @@ func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
 }
 
 func TestALostAnswerIsRepeated(t *testing.T) {
-	for _, proposer := range []raft.NodeID{1, 4} { // a follower, and a node without a replica
+	// Node 1 is a follower, and node 4 has no replica.
+	for _, proposer := range []raft.NodeID{1, 4} {
 		inWorld(t, 1, func(t *testing.T, w *world) {
 			w.start(1, 2, 3, 4)
 			leader, _, third := w.roles()
@@ -48,7 +49,7 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 				}
 			})
 			time.Sleep(100 * time.Millisecond)
-			w.wantAdd(third, 3) // so the command has taken effect
+			w.wantAdd(third, 3) // This shows that the command has taken effect.
 			w.kill(leader)
 			proposing.Wait()
 			w.wantRead(third, 3)
@@ -92,7 +93,8 @@ func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
 func TestAllSurviveALossOfPower(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
-		for round := range 2 { // the slots and numbers of the second round are those of the first
+		// The second round reuses the slots and numbers of the first.
+		for round := range 2 {
 			w.wantAdd(1, round+1)
 			for _, node := range w.founders {
 				w.kill(node)
@@ -161,11 +163,12 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 	})
 }
 
-// TestGroupOneIsLikeTheOthers: in a node of Flotilla it is the config group, which sends more messages.
+// TestGroupOneIsLikeTheOthers checks that group 1 sends no more than other groups. In a Flotilla node, group 1 is the
+// config group, which sends more messages.
 func TestGroupOneIsLikeTheOthers(t *testing.T) {
 	inWorld(t, 4, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
-		leader, follower, _ := w.roles() // also of group 4
+		leader, follower, _ := w.roles() // Group 4 has the same roles.
 		sent := func(id raft.GroupID) int {
 			time.Sleep(5 * time.Second)
 			before := w.net.Sent(ipOf(leader), ipOf(follower))
@@ -182,7 +185,8 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 	})
 }
 
-// TestFollowersApplyLazily: they collect entries until a tick, but no read waits for that.
+// TestFollowersApplyLazily checks that followers collect entries and apply them once per tick, but that a read does not
+// wait for the tick.
 func TestFollowersApplyLazily(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
@@ -192,7 +196,8 @@ func TestFollowersApplyLazily(t *testing.T) {
 		for n := 1; n <= commands; n++ {
 			w.wantAdd(leader, n)
 			began := time.Now()
-			if w.wantRead(follower, n); time.Since(began) > 5*memnet.Latency {
+			w.wantRead(follower, n)
+			if time.Since(began) > 5*memnet.Latency {
 				t.Fatalf("a read at a follower has taken %v", time.Since(began))
 			}
 			batches[w.at(third).Status().Applied] = true
@@ -202,7 +207,7 @@ func TestFollowersApplyLazily(t *testing.T) {
 		}
 		wait.Promised(t, 200*time.Millisecond, func() error {
 			if got, want := w.at(third).Status().Applied, w.at(leader).Status().Applied; got != want {
-				return fmt.Errorf("it has applied %d entries of %d", got, want)
+				return fmt.Errorf("the follower has applied %d entries of %d", got, want)
 			}
 			return nil
 		})

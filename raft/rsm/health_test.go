@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// outdatedAt returns programs in which some nodes answer the command "new KEY" with an error.
+// outdatedAt returns programs with which the given nodes reject the command "new KEY" with err.
 func outdatedAt(err error, nodes ...raft.NodeID) map[raft.NodeID]ApplyFunc {
 	programs := make(map[raft.NodeID]ApplyFunc)
 	for _, node := range nodes {
@@ -102,7 +102,7 @@ func TestTwoReplicasThatDifferAreReported(t *testing.T) {
 }
 
 func TestCommandsThatHangStopOnlyTheirGroups(t *testing.T) {
-	const hanging = 3 // more than there are appliers
+	const hanging = 3 // This exceeds the number of appliers.
 	inWorld(t, hanging+1, func(t *testing.T, w *world) {
 		released := make(chan struct{})
 		release := sync.OnceFunc(func() { close(released) })

@@ -41,7 +41,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			_, err := Open(o)
 			wantError(t, err, text)
 		}
-		w.start(2) // no failure has kept the port
+		w.start(2) // No failed Open may have kept the port.
 		for text, founders := range map[string][]raft.NodeID{
 			"0 founders": nil, "founder twice": {1, 2, 1}, "node id 0": {0}, "already open": {1, 2, 3},
 		} {
@@ -136,8 +136,12 @@ func TestGossipFindsANodeThatMoves(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		ips := map[raft.NodeID]string{1: ipOf(1), 2: ipOf(2), 3: ipOf(3)}
 		w.tune = func(node raft.NodeID, o *Options) {
-			o.Peers, o.Addr, o.Network = nil, ips[node]+":0", w.net.Host(ips[node])
-			o.GossipListen, o.Join, o.GossipKey = ips[node]+":7001", []string{ipOf(1) + ":7001"}, make([]byte, 16)
+			o.Peers = nil
+			o.Addr = ips[node] + ":0"
+			o.Network = w.net.Host(ips[node])
+			o.GossipListen = ips[node] + ":7001"
+			o.Join = []string{ipOf(1) + ":7001"}
+			o.GossipKey = make([]byte, 16)
 		}
 		w.start(1, 2, 3)
 		w.wantAdd(3, 1)
@@ -151,7 +155,7 @@ func TestGossipFindsANodeThatMoves(t *testing.T) {
 }
 
 func TestStrangersAreRefused(t *testing.T) {
-	for name, estrange := range map[string]func(*testing.T, *Options){
+	for name, misconfigure := range map[string]func(*testing.T, *Options){
 		"another cluster": func(_ *testing.T, o *Options) { o.Cluster = "other" },
 		"wrong addresses": func(_ *testing.T, o *Options) {
 			o.Peers = map[raft.NodeID]string{1: addrOf(2), 2: addrOf(1), 4: addrOf(4)}
@@ -167,12 +171,14 @@ func TestStrangersAreRefused(t *testing.T) {
 			ca := tlstest.NewCA(t, "ours")
 			w.tune = func(node raft.NodeID, o *Options) {
 				o.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Node(t, ipOf(node)).TLS(t)}}
-				if strings.HasPrefix(name, "ClientAuth") { // the system's authorities would refuse the members
+				// Without ClientCAs, the host must use RootCAs. The system's authorities would refuse the members.
+				if strings.HasPrefix(name, "ClientAuth") {
 					o.TLS.ClientAuth = tls.RequireAndVerifyClientCert
 				}
 				if node == 4 {
-					estrange(t, o)
-					if name == "wrong addresses" { // the certificates must not be what refuses it
+					misconfigure(t, o)
+					// Skip certificate checks, so that they are not the reason for the refusal.
+					if name == "wrong addresses" {
 						o.TLS.InsecureSkipVerify = true
 					}
 				}

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// copyDisk returns what a snapshot of a node's volume would have.
+// copyDisk returns a copy of a node's disk, like a volume snapshot.
 func (w *world) copyDisk(node raft.NodeID) *vfs.MemFS {
 	synctest.Wait()
 	return w.node(node).disk.CrashClone(vfs.CrashCloneCfg{})
@@ -29,7 +29,8 @@ func (w *world) swapDisk(node raft.NodeID, disk *vfs.MemFS) *vfs.MemFS {
 	return old
 }
 
-// wantStop runs a program with these options. It must end with an error, without having served a call.
+// wantStop opens a host with the given options. The host must fail with an error that contains text, before it serves a
+// call.
 func (w *world) wantStop(o Options, text string) {
 	w.t.Helper()
 	h, err := Open(o)
@@ -92,7 +93,8 @@ func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
 		w.wantProblem(1, callMax, "belong to different clusters")
 		w.wantProblem(2, callMax, "belong to different clusters")
 
-		w.kill(3) // The stranger has left no trace, so the ID is still free.
+		// The foreign node has left no trace, so its ID is still free.
+		w.kill(3)
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(3)
 		w.wantRead(3, 2)
@@ -111,7 +113,7 @@ func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
 			w.wantAdd(3, 2)
 			time.Sleep(3 * stampEvery)
 			w.kill(1)
-			w.wantAdd(3, 3) // Only the nodes 2 and 3 have this command.
+			w.wantAdd(3, 3) // Only nodes 2 and 3 have this command.
 			w.kill(2)
 			w.kill(3)
 			w.start(1)
@@ -165,8 +167,8 @@ func (w *world) twinOf(node raft.NodeID) Options {
 	return o
 }
 
-// withHalfOf returns the options of a stopped node, on a copy of its disk in which the log or the state is that of
-// another disk. If that is nil, the half is missing.
+// withHalfOf returns the options of a stopped node, with a copy of its disk in which the directory half ("log" or
+// "state") comes from another disk. If other is nil, that directory is missing.
 func (w *world) withHalfOf(node raft.NodeID, half string, other *vfs.MemFS) Options {
 	o := w.options(node)
 	o.fs = w.copyDisk(node)
@@ -214,7 +216,8 @@ func TestNodesLearnAndKeepAddresses(t *testing.T) {
 		w.start(3)
 		w.wantAdd(3, 2)
 
-		// An empty node 1 lists nobody. It stops when the others find it, and from then on it asks them first.
+		// An empty node 1 knows no peers. It stops when the others find it, and at later starts it asks them before it
+		// serves.
 		w.tune = listOnlyNodeOne
 		w.swapDisk(1, vfs.NewCrashableMem())
 		h, err := Open(w.options(1))
@@ -255,7 +258,8 @@ func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
 		for _, wrong := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
 			w.founders = wrong
 			w.start(3)
-			_, err := add(w.within(startWait+time.Second), w.at(3), "k") // The start waits for node 4, if that is listed.
+			// If node 4 is listed, the start waits for it.
+			_, err := add(w.within(startWait+time.Second), w.at(3), "k")
 			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrong))
 			w.kill(3)
 		}
@@ -304,7 +308,7 @@ func TestOnlyAdmittedProcessesAreHeard(t *testing.T) {
 func TestMalformedGreetingsAreRefused(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1)
-		for name, spoil := range map[string]func(*greeting){
+		for name, corrupt := range map[string]func(*greeting){
 			"no nodes":      func(g *greeting) { g.Roster.Nodes = nil },
 			"node 0":        func(g *greeting) { g.Roster.Nodes[0] = nodeRecord{} },
 			"a huge stamp":  func(g *greeting) { g.Roster.Nodes[1] = nodeRecord{Stamp: 1 << 63} },
@@ -313,7 +317,7 @@ func TestMalformedGreetingsAreRefused(t *testing.T) {
 		} {
 			sender := roster{Self: 2, Nodes: map[raft.NodeID]nodeRecord{2: {Dir: "d", Boot: 1}}}
 			g := &greeting{Cluster: []byte(clusterDefault), To: 1, Roster: sender}
-			spoil(g)
+			corrupt(g)
 			request, err := json.Marshal(g)
 			w.must(err)
 			if _, err := w.node(1).serveGreeting(request); err == nil {
@@ -331,7 +335,7 @@ func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
 		w.wantAdd(1, 1)
 		for _, node := range []raft.NodeID{1, 2} {
 			if third := w.node(node).transport.Peers()[1]; third.QueueMessages > 0 {
-				t.Errorf("node %d has messages for whoever listens at %s", node, third.Addr)
+				t.Errorf("node %d has messages for the unknown listener at %s", node, third.Addr)
 			}
 		}
 	})

@@ -16,20 +16,20 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// alone is a machine without a group.
-type alone struct {
+// soloMachine is a state machine that runs without a group.
+type soloMachine struct {
 	machine
 	replica *statestore.Replica
 	index   raft.Index
 }
 
-func newAlone(apply ApplyFunc) *alone {
+func newSoloMachine(apply ApplyFunc) *soloMachine {
 	store := statestore.OpenModel(statestore.NewModel(), nil)
-	return &alone{machine: machine{apply: apply}, replica: store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})}
+	return &soloMachine{machine: machine{apply: apply}, replica: store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})}
 }
 
 // do applies a command in an entry of its own.
-func (a *alone) do(t ticket, command string) (string, error) {
+func (a *soloMachine) do(t ticket, command string) (string, error) {
 	b := a.replica.NewBatch()
 	defer b.Close()
 	a.index++
@@ -44,12 +44,12 @@ func (a *alone) do(t ticket, command string) (string, error) {
 	return string(result), err
 }
 
-func (a *alone) next(command string) (string, error) {
+func (a *soloMachine) next(command string) (string, error) {
 	return a.do(ticket{node: 1, number: uint64(a.index)}, command)
 }
 
 func TestASlotAppliesEachSerialOnce(t *testing.T) {
-	a := newAlone(counters)
+	a := newSoloMachine(counters)
 	for _, step := range []struct {
 		what          string
 		ticket        ticket
@@ -73,9 +73,10 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 	}
 }
 
-// TestASnapshotReplacesTheSerials: the machine has seen an earlier serial of the slot than the snapshot has.
+// TestASnapshotReplacesTheSerials installs a snapshot that has a later serial for a slot than the machine has seen. The
+// machine must use the snapshot's serial.
 func TestASnapshotReplacesTheSerials(t *testing.T) {
-	lagging, leader := newAlone(counters), newAlone(counters)
+	lagging, leader := newSoloMachine(counters), newSoloMachine(counters)
 	first, second := ticket{1, 0, 5, 1}, ticket{1, 0, 5, 2}
 	lagging.do(first, "add k")
 	leader.do(first, "add k")
@@ -89,11 +90,11 @@ func TestASnapshotReplacesTheSerials(t *testing.T) {
 	}
 }
 
-// TestManyChanges: beyond a few, a command's changes are kept in another way.
+// TestManyChanges runs a command with more than changesKeptMax changes, which are stored differently.
 func TestManyChanges(t *testing.T) {
 	const keys = 2 * changesKeptMax
 	value := func(key, round int) string { return strings.Repeat(fmt.Sprint(round), key) }
-	a := newAlone(func(s *State, command []byte) ([]byte, error) {
+	a := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
 		for round := range len(command) {
 			for key := range keys {
 				s.Set(fmt.Sprint(key), []byte(value(key, round)))
@@ -106,7 +107,8 @@ func TestManyChanges(t *testing.T) {
 		}
 		return fmt.Append(nil, len(maps.Collect(s.Prefix("")))), nil
 	})
-	for _, rounds := range []string{"..", ""} { // the second command reads what the first has stored
+	// The second command reads what the first one stored.
+	for _, rounds := range []string{"..", ""} {
 		if got, err := a.next(rounds); got != fmt.Sprint(keys) {
 			t.Errorf("got %q, %v, want %d keys", got, err, keys)
 		}
@@ -114,7 +116,7 @@ func TestManyChanges(t *testing.T) {
 }
 
 func TestLimitsRejectACommand(t *testing.T) {
-	a := newAlone(func(s *State, command []byte) ([]byte, error) {
+	a := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
 		if string(command) == "count" {
 			return fmt.Append(nil, len(maps.Collect(s.Prefix(""))), " ", s.Time().Format(time.StampMilli)), nil
 		}
@@ -146,7 +148,7 @@ func TestStateIsLikeAMap(t *testing.T) {
 	})
 	rapid.Check(t, func(t *rapid.T) {
 		kept := map[string]string{}
-		a := newAlone(func(s *State, _ []byte) ([]byte, error) {
+		a := newSoloMachine(func(s *State, _ []byte) ([]byte, error) {
 			model := maps.Clone(kept)
 			for range rapid.IntRange(0, 12).Draw(t, "steps") {
 				key, value := keys.Draw(t, "key"), keys.Draw(t, "value")
@@ -161,7 +163,7 @@ func TestStateIsLikeAMap(t *testing.T) {
 					in := func(k string) bool { return strings.HasPrefix(k, key) }
 					wantKeys(t, func(yield func(string, []byte) bool) {
 						for k, v := range s.Prefix(key) {
-							s.Set(k+"a", v) // the loop must not see it
+							s.Set(k+"a", v) // The running loop must not see this key.
 							defer func() { model[k+"a"] = string(v) }()
 							yield(k, v)
 						}

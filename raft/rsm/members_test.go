@@ -35,7 +35,7 @@ func (w *world) wantNoReplica(node raft.NodeID, limit time.Duration) {
 	wantError(w.t, err, "", ErrNotMember)
 }
 
-// trimEarly makes the log so small that members that lag get a snapshot.
+// trimEarly keeps so little of the log that lagging members need a snapshot.
 func trimEarly(_ raft.NodeID, o *Options) { o.limits.LogKeepBytes = 1 }
 
 func TestAGroupMovesToOtherNodes(t *testing.T) {
@@ -44,7 +44,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.start(1, 2, 3)
 		w.wantAdd(1, 1)
 		time.Sleep(3 * time.Second)
-		w.start(4, 5) // the founders do not list them
+		w.start(4, 5) // The founders do not list these nodes as peers.
 		w.must(w.at(4).AddMember(w.within(callMax), 4))
 		w.wantRead(4, 1)
 		if got := w.node(4).raft.Stats().SnapshotsInstalled; got != 1 {
@@ -60,7 +60,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.wantMembers(4, 4, 5)
 
 		w.kill(1)
-		w.start(1) // a founder that has left does not found the group again
+		w.start(1) // A removed founder must not found the group again.
 		w.wantNoReplica(1, 0)
 		w.wantAdd(1, 2)
 		w.must(w.at(1).AddMember(w.within(callMax), 1))
@@ -79,7 +79,8 @@ func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
 			w.start(3)
 		}
 		removeWhileAway()
-		w.must(w.at(1).AddMember(w.within(upkeepEvery-1), 3)) // before it has noticed
+		// Add node 3 again before it has noticed its removal.
+		w.must(w.at(1).AddMember(w.within(upkeepEvery-1), 3))
 		w.wantRead(3, 1)
 		removeWhileAway()
 		w.wantNoReplica(3, 2*upkeepEvery)

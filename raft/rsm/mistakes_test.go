@@ -15,9 +15,9 @@ import (
 
 func TestMistakes(t *testing.T) { runMistakes(t, 1, 1) }
 
-// runMistakes has three nodes add to a counter and read it, while an operator makes each mistake so many times, in random
-// order and beside kills and cuts. One node with the evidence stays reachable. Each mistake must give a clear error, and
-// the history must be linearizable.
+// runMistakes has three nodes increment and read a counter, while an operator makes each mistake the given number of
+// times, in random order and together with crashes and partitions. One node that can detect the mistake stays
+// reachable. Each mistake must cause a clear error, and the history must be linearizable.
 func runMistakes(t *testing.T, seed uint64, rounds int) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		m := mistakes{faults: faults{world: w, random: rand.New(rand.NewPCG(seed, 0))}}
@@ -42,7 +42,7 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 			for _, i := range m.random.Perm(len(all)) {
 				m.drawRoles()
 				all[i]()
-				m.mend()
+				m.restoreService()
 			}
 		}
 		stop()
@@ -61,9 +61,9 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 
 type mistakes struct {
 	faults
-	// The mistake happens at the victim. The witness can be reached meanwhile, and the third node often cannot.
+	// victim is the node at which the mistake happens. witness stays reachable, and third often does not.
 	victim, witness, third raft.NodeID
-	// foreign has the disks of another cluster with the same IDs and addresses.
+	// foreign holds the disks of another cluster with the same IDs and addresses.
 	foreign map[raft.NodeID]*vfs.MemFS
 }
 
@@ -82,7 +82,7 @@ func (m *mistakes) drawRoles() {
 	m.pause()
 }
 
-// endanger kills the victim after the witness has missed commands, and often takes the third node away too.
+// endanger kills the victim after the witness has missed some commands. It often kills or isolates the third node too.
 func (m *mistakes) endanger() {
 	m.isolate(m.witness)
 	m.pause()
@@ -100,11 +100,12 @@ func (m *mistakes) endanger() {
 	}
 }
 
-// mend starts the nodes that were killed, and waits until all serve.
-func (m *mistakes) mend() {
+// restoreService heals the network, starts the nodes that were killed, and waits until all serve.
+func (m *mistakes) restoreService() {
 	m.net.HealAll()
 	for _, node := range m.founders {
-		if m.node(node).Err() == ErrClosed { // A host that has failed has another error.
+		// Only a killed host has exactly ErrClosed. A host that has failed has a different error.
+		if m.node(node).Err() == ErrClosed {
 			m.start(node)
 		}
 	}
@@ -180,7 +181,7 @@ func (m *mistakes) wrongPeers() {
 	m.kill(m.victim)
 }
 
-// secondCluster runs a majority of the other cluster beside the witness.
+// secondCluster runs a majority of the other cluster while the witness is still running.
 func (m *mistakes) secondCluster() {
 	m.kill(m.victim)
 	m.kill(m.third)

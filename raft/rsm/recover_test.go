@@ -128,7 +128,7 @@ func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
 		w.kill(2)
 		w.recoverAt(3)
 		w.kill(3)
-		w.start(1, 2) // Only node 4 can tell them.
+		w.start(1, 2) // Only node 4 can tell them about the recovery.
 		_, err := add(w.within(5*time.Second), w.at(2), "k")
 		wantError(t, err, "")
 		w.wantNoRecovery(2, "node 1 has the best replica")
@@ -248,7 +248,8 @@ func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
 func TestAGroupRecoversFromOlderCopies(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startWithOne(1, 2, 3)
-		for _, node := range w.founders { // This is what a host does with an older copy of its directory.
+		// Mark each log as suspect, as a host does when it finds an older copy of its directory.
+		for _, node := range w.founders {
 			w.must(w.node(node).stores.log.MarkSuspect())
 			w.kill(node)
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongRows tries the rows of docs/raft-faults.md that no quick test has. Node 2 leads when a fault begins.
+// TestLongRows covers the rows of docs/raft-faults.md that no quick test covers. Node 2 leads when a fault begins.
 func TestLongRows(t *testing.T) {
 	for name, row := range map[string]func(*testing.T, *world){
 		"killed while starting": func(_ *testing.T, w *world) {

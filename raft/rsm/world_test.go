@@ -23,8 +23,8 @@ import (
 
 var errRefused = errors.New("refused")
 
-// counters is the state machine of the tests. "add KEY" adds 1 and returns the sum. "refuse KEY" does the
-// same, and then fails.
+// counters is the state machine of the tests. "add KEY" adds 1 and returns the sum. "refuse KEY" also adds 1, and then
+// returns an error.
 func counters(s *State, command []byte) ([]byte, error) {
 	verb, key, _ := strings.Cut(string(command), " ")
 	sum := []byte(strconv.Itoa(count(&s.View, key) + 1))
@@ -57,22 +57,27 @@ func read(ctx context.Context, g *Group, key string) (n int, err error) {
 	return n, err
 }
 
-// world has hosts in virtual time, with their real stores and transport, on disks and a network in memory.
+// world runs hosts in virtual time, with the real stores and transport, on in-memory disks and an in-memory network.
 type world struct {
 	t        *testing.T
 	net      *memnet.Network
 	founders []raft.NodeID
-	groups   int                         // each node opens the groups 1 to this
-	tune     func(raft.NodeID, *Options) // may be nil
-	programs map[raft.NodeID]ApplyFunc   // for nodes that do not run counters
+	// groups is the number of groups that each node opens, starting at ID 1.
+	groups int
+	// tune, if set, changes the options of each node.
+	tune func(raft.NodeID, *Options)
+	// programs holds the state machines of nodes that do not run counters.
+	programs map[raft.NodeID]ApplyFunc
 	log      logTail
-	ending   sync.WaitGroup // killed hosts that still close
+	// ending tracks the killed hosts that are still closing.
+	ending sync.WaitGroup
 
-	mu    sync.Mutex // guards nodes
+	// mu guards nodes.
+	mu    sync.Mutex
 	nodes map[raft.NodeID]*process
 }
 
-// process is one start of a node.
+// process is one run of a node, from its start until it stops.
 type process struct {
 	*Host
 	groups map[raft.GroupID]*Group
@@ -80,7 +85,7 @@ type process struct {
 	disk   *vfs.MemFS
 }
 
-// inWorld runs a test in a world whose groups are founded by the nodes 1 to 3. No node runs yet.
+// inWorld runs a test in a world whose groups are founded by nodes 1 to 3. No node is running yet.
 func inWorld(t *testing.T, groups int, test func(*testing.T, *world)) {
 	bubble.Test(t, func(t *testing.T) {
 		w := &world{t: t, net: memnet.New(), founders: []raft.NodeID{1, 2, 3}, groups: groups}
@@ -95,7 +100,7 @@ func (w *world) close() {
 		w.ending.Go(func() { p.Close() })
 	}
 	w.ending.Wait()
-	time.Sleep(time.Minute) // for the timers of gRPC and gossip
+	time.Sleep(time.Minute) // Let the timers of gRPC and gossip expire.
 	if w.t.Failed() {
 		w.t.Logf("the last lines of the log:\n%s", strings.Join(w.log.lines, ""))
 	}
@@ -104,7 +109,7 @@ func (w *world) close() {
 func ipOf(node raft.NodeID) string   { return fmt.Sprintf("10.0.0.%d", node) }
 func addrOf(node raft.NodeID) string { return ipOf(node) + ":7000" }
 
-// options lists as peers the founders, and the nodes with lower ids.
+// options returns a node's options. Its peers are the founders and all nodes with lower IDs.
 func (w *world) options(node raft.NodeID) Options {
 	o := Options{Dir: "data", Self: node, Peers: make(map[raft.NodeID]string), fs: vfs.NewCrashableMem()}
 	for peer := range max(node, slices.Max(w.founders)) {
@@ -130,7 +135,8 @@ func (w *world) start(nodes ...raft.NodeID) {
 		h, err := Open(o)
 		w.must(err)
 		p := &process{Host: h, groups: make(map[raft.GroupID]*Group)}
-		p.socket, p.disk = o.Network.(*memnet.Host), vfs.Root(o.fs).(*vfs.MemFS)
+		p.socket = o.Network.(*memnet.Host)
+		p.disk = vfs.Root(o.fs).(*vfs.MemFS)
 		apply, special := w.programs[node]
 		if !special {
 			apply = counters
@@ -157,7 +163,7 @@ func (w *world) node(node raft.NodeID) *process {
 // at returns group 1 at a node.
 func (w *world) at(node raft.NodeID) *Group { return w.node(node).groups[1] }
 
-// kill is a loss of power: the next start gets only what was synced.
+// kill simulates a power failure. The node's next start sees only the synced data.
 func (w *world) kill(node raft.NodeID) {
 	p := w.node(node)
 	if err := p.Err(); err != nil {
@@ -170,7 +176,7 @@ func (w *world) kill(node raft.NodeID) {
 	w.ending.Go(func() { p.Close() })
 }
 
-// isolate cuts a node off from the nodes 1 to 5.
+// isolate cuts a node off from nodes 1 to 5.
 func (w *world) isolate(node raft.NodeID) {
 	for other := raft.NodeID(1); other <= 5; other++ {
 		if other != node {
@@ -207,7 +213,7 @@ func (w *world) must(err error) {
 	}
 }
 
-// callMax is the time in which a call must get through an election.
+// callMax is the time limit for a call, including an election.
 const callMax = 3 * time.Second
 
 func (w *world) wantAdd(node raft.NodeID, want int) {
@@ -224,12 +230,12 @@ func (w *world) wantRead(node raft.NodeID, want int) {
 	}
 }
 
-func wantError(t *testing.T, err error, text string, are ...error) {
+func wantError(t *testing.T, err error, text string, targets ...error) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		t.Fatalf("got the error %v, want one with %q", err, text)
 	}
-	for _, target := range are {
+	for _, target := range targets {
 		if !errors.Is(err, target) {
 			t.Fatalf("the error %q is not %q", err, target)
 		}
@@ -238,7 +244,8 @@ func wantError(t *testing.T, err error, text string, are ...error) {
 
 // logTail keeps the last lines of a log.
 type logTail struct {
-	mu    sync.Mutex // guards lines
+	// mu guards lines.
+	mu    sync.Mutex
 	lines []string
 }
 

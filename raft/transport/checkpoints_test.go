@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// A recorder's answers about checkpoints repeat the arguments of the call.
+// The checkpoint methods of recorder echo their arguments, so that tests can check what arrived.
 
 func (r *recorder) TakeCheckpoint(_ context.Context, g raft.GroupID, holder raft.ReplicaID) (raft.Index, error) {
 	return 10*raft.Index(g) + raft.Index(holder), nil
@@ -30,7 +30,7 @@ func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, outcome Ou
 }
 
 func TestCheckpointCallsArriveUnchanged(t *testing.T) {
-	a, b := pair(t)
+	a, b := startPair(t)
 	peer := a.CheckpointsOf(b.id)
 	if index, err := peer.TakeCheckpoint(t.Context(), 4, 2); index != 42 {
 		t.Errorf("take: %d, %v", index, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// everyMessage is one message of each kind, with every field set.
+// everyMessage returns one message of each kind, with every field set.
 func everyMessage() []raft.Message {
 	mark := raft.SnapshotMark{Index: 9, Term: 3, Membership: raft.Membership{
 		Epoch:    4,
@@ -57,7 +57,7 @@ func overTheWire(t testing.TB, batch *flotillav1.RaftBatch) *flotillav1.RaftBatc
 	return out
 }
 
-// The encoder uses its memory again: a batch must not see the one before it.
+// The encoder reuses its memory, so this also checks that no field leaks from one batch into the next.
 func TestCodecKeepsEveryField(t *testing.T) {
 	var e batchEncoder
 	want := everyMessage()
@@ -74,15 +74,15 @@ func TestCodecKeepsEveryField(t *testing.T) {
 			}
 			for i := range ms {
 				if !reflect.DeepEqual(got[i], ms[i]) {
-					t.Errorf("round %d: %T came as\n%+v %+v, was\n%+v %+v", round, ms[i].Body, got[i], got[i].Body, ms[i], ms[i].Body)
+					t.Errorf("round %d: %T was decoded as\n%+v %+v, was\n%+v %+v", round, ms[i].Body, got[i], got[i].Body, ms[i], ms[i].Body)
 				}
 			}
 		}
 	}
 }
 
-// Every field of every body must be among those that everyMessage sets, so that
-// a field that is added to the core cannot be forgotten here.
+// everyMessage must set every field of every message body, so that the codec cannot miss a field that is added to the
+// core.
 func TestCodecTestSetsEveryField(t *testing.T) {
 	set := make(map[string]bool)
 	fields := make(map[string]bool)
@@ -105,7 +105,9 @@ func TestSizesAreUpperBounds(t *testing.T) {
 	var e batchEncoder
 	big := everyMessage()
 	for i := range big {
-		big[i].Group, big[i].From, big[i].Term = math.MaxUint64, math.MaxUint64, math.MaxUint64
+		big[i].Group = math.MaxUint64
+		big[i].From = math.MaxUint64
+		big[i].Term = math.MaxUint64
 		if a, ok := big[i].Body.(*raft.AppendEntries); ok {
 			for j := range a.Entries {
 				a.Entries[j].Index, a.Entries[j].Term = math.MaxUint64, math.MaxUint64
@@ -113,7 +115,7 @@ func TestSizesAreUpperBounds(t *testing.T) {
 		}
 		encoded := proto.Size(e.encode(nil, big[i:i+1]))
 		if bound := messageBytes(&big[i]); encoded > bound {
-			t.Errorf("%T takes %d bytes, reckoned were %d", big[i].Body, encoded, bound)
+			t.Errorf("%T takes %d bytes, want at most the estimate of %d", big[i].Body, encoded, bound)
 		}
 		e.release()
 	}
@@ -127,7 +129,7 @@ func TestCodecDropsWhatIsMalformed(t *testing.T) {
 	if _, err := decodeMessage(good()); err != nil {
 		t.Fatal(err)
 	}
-	for name, spoil := range map[string]func(*flotillav1.RaftMessage, *flotillav1.AppendEntries){
+	for name, corrupt := range map[string]func(*flotillav1.RaftMessage, *flotillav1.AppendEntries){
 		"no group":             func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Group = 0 },
 		"no sender":            func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.From = 0 },
 		"no recipient":         func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.To = 0 },
@@ -157,7 +159,7 @@ func TestCodecDropsWhatIsMalformed(t *testing.T) {
 		},
 	} {
 		bad := good()
-		spoil(bad, bad.GetAppendEntries())
+		corrupt(bad, bad.GetAppendEntries())
 		ms, invalid, _ := decodeBatch(&flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{good(), bad, nil, good()}}, nil)
 		if len(ms) != 2 || invalid != 2 {
 			t.Errorf("%s: %d messages passed and %d were dropped, want 2 and 2", name, len(ms), invalid)
@@ -172,7 +174,7 @@ func TestEnvelopeCheck(t *testing.T) {
 	if err := good.check(self, ours); err != nil {
 		t.Fatal(err)
 	}
-	for name, spoil := range map[string]func(*envelope){
+	for name, corrupt := range map[string]func(*envelope){
 		"another cluster":         func(e *envelope) { e.clusterID = "theirs" },
 		"no cluster":              func(e *envelope) { e.clusterID = "" },
 		"another recipient":       func(e *envelope) { e.to = 3 },
@@ -185,7 +187,7 @@ func TestEnvelopeCheck(t *testing.T) {
 		"nothing at all":          func(e *envelope) { *e = envelope{} },
 	} {
 		bad := good
-		spoil(&bad)
+		corrupt(&bad)
 		if bad.check(self, ours) == nil {
 			t.Errorf("%s: accepted", name)
 		}
@@ -195,7 +197,7 @@ func TestEnvelopeCheck(t *testing.T) {
 func TestEnvelopeKeepsEveryField(t *testing.T) {
 	want := envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Range{Current: 5, Oldest: 4}}
 	if got := decodeEnvelope(overTheWire(t, &flotillav1.RaftBatch{Envelope: want.encode()}).GetEnvelope()); got != want {
-		t.Errorf("%+v came as %+v", want, got)
+		t.Errorf("%+v was decoded as %+v", want, got)
 	}
 	node := &Transport{opts: Options{Levels: protocol.NewLevels(5, 4, nil)}}
 	if sent := node.envelopeTo(2); sent.Protocol != 5 || sent.OldestProtocol != 4 {
@@ -203,11 +205,11 @@ func TestEnvelopeKeepsEveryField(t *testing.T) {
 	}
 }
 
-// TestDecodedMessagesShareNothing writes over the memory that a batch came in, which
-// the next one will do too.
+// TestDecodedMessagesShareNothing overwrites a batch's buffer after decoding, as the next batch would. The decoded
+// messages must not change.
 func TestDecodedMessagesShareNothing(t *testing.T) {
 	var e batchEncoder
-	in := new(flotillav1.RaftBatch) // decoded into again and again
+	in := new(flotillav1.RaftBatch) // All rounds decode into the same batch.
 	for n := range 4 {
 		sent := everyMessage()
 		if n%2 == 1 {
@@ -252,7 +254,7 @@ func FuzzDecodeBatch(f *testing.F) {
 				t.Fatalf("passed: %+v", m)
 			}
 		}
-		// What passes can be sent on, and passes again.
+		// Valid messages must still be valid after they are encoded again.
 		var e batchEncoder
 		again, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
 		if invalid != 0 || len(again) != len(ms) {

@@ -9,14 +9,14 @@ import (
 
 func TestNodesTellHowFullTheirDisksAre(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		if a.DiskFull(2) != 0 || a.DiskFull(9) != 0 {
-			t.Error("nobody has said anything")
+			t.Error("a disk counts as full although no node has reported one")
 		}
 		b.TellDiskFull(2)
 		wait.For(t, "a knows", func() bool { return a.DiskFull(2) == 2 })
 		if b.DiskFull(1) != 0 {
-			t.Error("a has room")
+			t.Error("a's disk counts as full, but only b has reported one")
 		}
 		b.TellDiskFull(0)
 		wait.For(t, "a knows of the room", func() bool { return a.DiskFull(2) == 0 })

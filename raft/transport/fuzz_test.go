@@ -25,8 +25,8 @@ func encoded(f *testing.F, m proto.Message) []byte {
 	return b
 }
 
-// FuzzSnapshotWire decodes what the streams of snapshots and of liveness carry.
-// What passes is within bounds, and is the same when it is sent on.
+// FuzzSnapshotWire decodes arbitrary snapshot and liveness messages. A message that is accepted must be within bounds,
+// and a header must survive being encoded again.
 func FuzzSnapshotWire(f *testing.F) {
 	h := testHeader()
 	f.Add(encoded(f, h.encode()))
@@ -74,17 +74,17 @@ func FuzzSnapshotWire(f *testing.F) {
 	})
 }
 
-// canned is a stream whose chunks were written before it began.
-type canned struct {
+// cannedStream is a snapshot stream that returns a fixed list of chunks.
+type cannedStream struct {
 	snapshotServer
 	ctx    context.Context
 	chunks []*flotillav1.SnapshotChunk
 }
 
-func (s *canned) Context() context.Context             { return s.ctx }
-func (s *canned) Send(*flotillav1.SnapshotReply) error { return nil }
+func (s *cannedStream) Context() context.Context             { return s.ctx }
+func (s *cannedStream) Send(*flotillav1.SnapshotReply) error { return nil }
 
-func (s *canned) RecvMsg(into any) error {
+func (s *cannedStream) RecvMsg(into any) error {
 	if len(s.chunks) == 0 {
 		return io.EOF
 	}
@@ -93,23 +93,22 @@ func (s *canned) RecvMsg(into any) error {
 	return nil
 }
 
-// taker takes snapshots in, and nothing else.
-type taker struct {
+// snapshotSink is a Handler that handles only snapshots.
+type snapshotSink struct {
 	Handler
 	took []byte
 	done bool
 }
 
-func (k *taker) HandleSnapshot(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
+func (k *snapshotSink) HandleSnapshot(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
 	var err error
 	k.took, err = readAll(next)
 	k.done = err == nil
 	return err
 }
 
-// FuzzSnapshotStream feeds the receiver of snapshots a stream of any chunks. The
-// handler gets those that are whole and in their turn, it is told the end only
-// when the last of them came, and nothing of the stream outlives the transport.
+// FuzzSnapshotStream feeds arbitrary chunks to the snapshot receiver. The handler must get only intact chunks, in
+// order, and must see the end only after the last chunk. The stream must not outlive the transport.
 func FuzzSnapshotStream(f *testing.F) {
 	h := testHeader()
 	hello := &flotillav1.SnapshotChunk{Envelope: envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), Header: h.encode(), Transfer: 1}
@@ -129,7 +128,7 @@ func FuzzSnapshotStream(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		s := &canned{ctx: ctx}
+		s := &cannedStream{ctx: ctx}
 		for len(b) > 2 {
 			n := min(int(b[0])<<8|int(b[1]), len(b)-2)
 			c := new(flotillav1.SnapshotChunk)
@@ -139,26 +138,26 @@ func FuzzSnapshotStream(f *testing.F) {
 			s.chunks = append(s.chunks, c)
 			b = b[2+n:]
 		}
-		whole, complete := wanted(s.chunks)
+		whole, complete := expectedData(s.chunks)
 		tr, err := New(Options{Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		k := new(taker)
+		k := new(snapshotSink)
 		if err := tr.Start(Identity{ClusterID: "c", Self: 2, Boot: 1}, k); err != nil {
 			t.Fatal(err)
 		}
 		_ = (&bulkService{t: tr}).Snapshot(s)
-		cancel()   // as gRPC does when its handler returns
-		tr.Close() // waits for the handler
+		cancel()   // gRPC also cancels the context when its handler returns.
+		tr.Close() // Close waits for the handler.
 		if !bytes.HasPrefix(whole, k.took) || k.done && (!complete || len(k.took) != len(whole)) {
 			t.Fatalf("took %q of %q, to the end %v, complete %v", k.took, whole, k.done, complete)
 		}
 	})
 }
 
-// wanted is what a handler may get of a stream, and whether its end is in it.
-func wanted(chunks []*flotillav1.SnapshotChunk) (whole []byte, complete bool) {
+// expectedData returns the data that a handler may receive from a stream, and whether the stream is complete.
+func expectedData(chunks []*flotillav1.SnapshotChunk) (whole []byte, complete bool) {
 	next := uint64(0)
 	for _, c := range chunks[min(1, len(chunks)):] {
 		piece, err := decodeChunk(c)

@@ -14,25 +14,26 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// levelledNode starts a node whose build supports feature levels up to highest.
-func levelledNode(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffer) (*testNode, *protocol.Levels) {
+// startNodeAtLevel starts a node whose build supports feature levels up to highest.
+func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffer) (*testNode, *protocol.Levels) {
 	levels := protocol.NewLevels(highest, 1, func(uint32) error { return nil })
 	return startNode(t, nodeSpec{id: id, change: func(o *Options) {
-		o.Levels, o.Timing.RefusedPause = levels, time.Millisecond
+		o.Levels = levels
+		o.Timing.RefusedPause = time.Millisecond
 		o.Logger = slog.New(slog.NewTextHandler(log, nil))
 	}}), levels
 }
 
-// TestPreparedNodesLeaveOlderBuilds: as soon as a node is prepared for level 2, it neither hears nor
-// tells anything to a build that only supports level 1, although their streams are open. Streams to
-// other nodes stay.
+// TestPreparedNodesLeaveOlderBuilds checks that a node that is prepared for level 2 at once stops exchanging messages
+// with a build that supports only level 1, although their streams are open. Streams to other nodes stay open.
 func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		var logs [3]bytes.Buffer // complete when their nodes have stopped
-		a, levels := levelledNode(t, 1, 2, &logs[0])
-		old, _ := levelledNode(t, 2, 1, &logs[1])
-		other, _ := levelledNode(t, 3, 2, &logs[2])
-		meet(t, a, old, other)
+		// Read each log only after its node has stopped.
+		var logs [3]bytes.Buffer
+		a, levels := startNodeAtLevel(t, 1, 2, &logs[0])
+		old, _ := startNodeAtLevel(t, 2, 1, &logs[1])
+		other, _ := startNodeAtLevel(t, 3, 2, &logs[2])
+		introduce(t, a, old, other)
 		awaitUp(t, a, old, other)
 		a.Send(old.id, []raft.Message{numbered(1)})
 		old.Send(a.id, []raft.Message{numbered(1)})
@@ -65,12 +66,13 @@ func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	})
 }
 
-// TestMessagesOfANewerVersion: what only a newer build understands is not called malformed.
+// TestMessagesOfANewerVersion checks that a message that only a newer build understands is reported as newer, not as
+// malformed.
 func TestMessagesOfANewerVersion(t *testing.T) {
 	entry := &flotillav1.RaftMessage{Group: 1, From: 1, To: 2, Term: 1, Body: &flotillav1.RaftMessage_AppendEntries{
 		AppendEntries: &flotillav1.AppendEntries{Entries: []*flotillav1.RaftEntry{{Index: 1, Term: 1, Kind: 99}}}}}
 	body := &flotillav1.RaftMessage{Group: 1, From: 1, To: 2, Term: 1}
-	body.ProtoReflect().SetUnknown([]byte{0xfa, 0x07, 0x00}) // field 127, empty
+	body.ProtoReflect().SetUnknown([]byte{0xfa, 0x07, 0x00}) // This is an empty field 127.
 	snapshot := &flotillav1.RaftMessage{Group: 1, From: 1, To: 2, Term: 1, Body: &flotillav1.RaftMessage_InstallSnapshot{
 		InstallSnapshot: &flotillav1.InstallSnapshot{Snapshot: &flotillav1.SnapshotMark{Index: 1, Term: 1, Membership: []byte{99}}}}}
 	for name, m := range map[string]*flotillav1.RaftMessage{"entry": entry, "body": body, "membership": snapshot} {

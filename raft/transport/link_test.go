@@ -7,7 +7,7 @@ import (
 
 const testSuspect = 500 * time.Millisecond
 
-// exchange lets x send a ping to y, delay on the way.
+// exchange sends a ping from x to y, which arrives after delay.
 func exchange(x, y *link, now, delay time.Duration) {
 	p := x.next(at(now), at(now).UnixMilli())
 	y.heard(at(now+delay), p, testSuspect)
@@ -17,13 +17,13 @@ func at(d time.Duration) time.Time { return time.Unix(1_000_000, 0).Add(d) }
 
 const ms = time.Millisecond
 
-// upPair is two links that have proven themselves to each other by 30 ms.
+// upPair returns two links that consider each other up before the time 30 ms.
 func upPair(t *testing.T) (a, b *link) {
 	t.Helper()
 	x, y := newLink(11), newLink(22)
 	exchange(&x, &y, 0, 1*ms)
 	if y.up {
-		t.Fatal("up without an echo: it may be deaf")
+		t.Fatal("the link is up without an echo, although the peer may receive nothing")
 	}
 	exchange(&y, &x, 10*ms, 1*ms)
 	if !x.up {
@@ -49,7 +49,8 @@ func TestLinkRoundTrip(t *testing.T) {
 func TestLinkDeafPeerGoesDown(t *testing.T) {
 	a, b := upPair(t)
 	now := 30 * ms
-	for range 20 { // b speaks, and hears nothing
+	// b sends pings, but receives none.
+	for range 20 {
 		now += 100 * ms
 		a.next(at(now), at(now).UnixMilli())
 		exchange(b, a, now, 1*ms)
@@ -95,11 +96,12 @@ func TestLinkNewBootIsADeath(t *testing.T) {
 func TestLinkBreakNeedsNewProof(t *testing.T) {
 	a, b := upPair(t)
 	if !a.broken() || a.up {
-		t.Fatal("a reset connection is a death")
+		t.Fatal("the link is still up after a reset")
 	}
-	exchange(b, a, 30*ms, 1*ms) // an echo of what it heard before the break
+	// This ping echoes one that b received before the break.
+	exchange(b, a, 30*ms, 1*ms)
 	if a.up {
-		t.Error("an old echo proves nothing about the time after the break")
+		t.Error("an echo from before the break brought the link up")
 	}
 	exchange(a, b, 40*ms, 1*ms)
 	exchange(b, a, 50*ms, 1*ms)
@@ -112,10 +114,10 @@ func TestLinkIgnoresLies(t *testing.T) {
 	a, b := upPair(t)
 	proven, heard := a.provenAt, a.heardAt
 	p := b.next(at(30*ms), at(30*ms).UnixMilli())
-	p.echoSeq = a.seq + 1000 // never sent
+	p.echoSeq = a.seq + 1000 // a never sent this ping.
 	a.heard(at(31*ms), p, testSuspect)
 	if !a.provenAt.Equal(proven) {
-		t.Error("an echo of a ping that was never sent proves something")
+		t.Error("an echo of a ping that was never sent was accepted")
 	}
 	late := p
 	late.seq = 1
@@ -124,11 +126,11 @@ func TestLinkIgnoresLies(t *testing.T) {
 		t.Error("a late ping counts, or a timely one does not")
 	}
 	p = b.next(at(70*ms), at(70*ms).UnixMilli())
-	p.echoBoot = 99 // it heard another process of ours
+	p.echoBoot = 99 // The echo refers to another boot of a.
 	p.echoSeq = a.next(at(65*ms), at(65*ms).UnixMilli()).seq
 	a.heard(at(71*ms), p, testSuspect)
 	if !a.provenAt.Equal(proven) {
-		t.Error("an echo of another boot proves something")
+		t.Error("an echo of another boot was accepted")
 	}
 }
 
@@ -137,12 +139,13 @@ func TestLinkClock(t *testing.T) {
 	if got, want := a.clockNow(at(100*ms)), at(99*ms).UnixMilli(); got != want {
 		t.Errorf("clock %d, want %d: as read, plus what has passed", got, want)
 	}
-	exchange(b, a, 200*ms, 300*ms) // delayed: the peer's clock looks 300 ms slow
+	// The delay makes the peer's clock look 300 ms slow.
+	exchange(b, a, 200*ms, 300*ms)
 	if got, want := a.clockNow(at(600*ms)), at(599*ms).UnixMilli(); got != want {
 		t.Errorf("clock %d, want %d: a delayed reading has displaced a better one", got, want)
 	}
 	p := b.next(at(700*ms), at(700*ms).UnixMilli())
-	p.clock -= 3_600_000 // set back by an hour
+	p.clock -= 3_600_000 // The peer's clock is set back by an hour.
 	a.heard(at(701*ms), p, testSuspect)
 	if got, want := a.clockNow(at(702*ms)), at(701*ms).UnixMilli()-3_600_000; got != want {
 		t.Errorf("clock %d, want %d: no ping takes an hour, it was set back", got, want)
@@ -160,17 +163,17 @@ func TestLinkClock(t *testing.T) {
 func TestPauseWatch(t *testing.T) {
 	w := pauseWatch{suspectAfter: testSuspect, last: at(0)}
 	if !w.mayJudge(at(50*ms)) || !w.mayJudge(at(100*ms)) {
-		t.Error("in its normal pace it must judge")
+		t.Error("mayJudge is false although there was no pause")
 	}
 	if w.mayJudge(at(10 * time.Second)) {
-		t.Error("it stood still for ten seconds and judges at once")
+		t.Error("mayJudge is true right after a pause of ten seconds")
 	}
 	for now := 10*time.Second + 50*ms; now < 10*time.Second+testSuspect; now += 50 * ms {
 		if w.mayJudge(at(now)) {
-			t.Fatalf("it judges %v after a standstill", now-10*time.Second)
+			t.Fatalf("mayJudge is true only %v after a pause", now-10*time.Second)
 		}
 	}
 	if !w.mayJudge(at(10*time.Second + testSuspect)) {
-		t.Error("it never judges again")
+		t.Error("mayJudge is still false after SuspectAfter")
 	}
 }

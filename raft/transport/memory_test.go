@@ -29,11 +29,12 @@ func newMemoryWorld(seed uint64, ids ...raft.NodeID) *memoryWorld {
 }
 
 func (w *memoryWorld) boot(id raft.NodeID, boot uint64) {
-	w.node[id], w.heard[id] = w.Join(Identity{ClusterID: "c", Self: id, Boot: boot}), newRecorder()
+	w.node[id] = w.Join(Identity{ClusterID: "c", Self: id, Boot: boot})
+	w.heard[id] = newRecorder()
 	w.node[id].Start(w.heard[id])
 }
 
-// run lets d pass, from one event to the next.
+// run advances the clock by d, from one event to the next.
 func (w *memoryWorld) run(d time.Duration) {
 	for end := w.clock.Add(d); w.clock.Before(end); {
 		w.Turn()
@@ -64,16 +65,17 @@ func TestMemoryLiveness(t *testing.T) {
 			t.Fatalf("node %d: alive %v, clocks %v", id, w.node[1].Alive(id), w.node[id].Clocks())
 		}
 	}
-	w.SetFaults(2, 1, Faults{Cut: true}) // 1 hears nothing of 2; 2 is told so by the echo
+	// Node 1 receives nothing from node 2. Node 2 notices because its pings are no longer echoed.
+	w.SetFaults(2, 1, Faults{Cut: true})
 	w.run(2 * time.Second)
 	if w.node[1].Alive(2) || w.node[2].Alive(1) || !w.node[3].Alive(2) {
-		t.Error("one direction is cut: neither of the pair is alive to the other, all else is")
+		t.Error("with one direction cut, want nodes 1 and 2 down for each other, and all other pairs up")
 	}
 	w.Heal()
 	w.run(time.Second)
 	w.Crash(2)
 	if w.node[1].Alive(2) {
-		t.Error("a crash resets the connections: the peers know at once")
+		t.Error("node 2 is still alive right after its crash")
 	}
 	w.boot(2, 2)
 	w.run(time.Second)
@@ -101,7 +103,9 @@ func TestMemoryMessages(t *testing.T) {
 	if got := w.terms(2, 1); !slices.Equal(got, want) {
 		t.Errorf("out of order: %v", got)
 	}
-	slow.Reorder, slow.Drop, slow.Duplicate = true, 0.3, 0.3
+	slow.Reorder = true
+	slow.Drop = 0.3
+	slow.Duplicate = 0.3
 	w.SetFaults(1, 2, slow)
 	w.boot(2, 2)
 	for i := range want {
@@ -111,7 +115,7 @@ func TestMemoryMessages(t *testing.T) {
 	w.run(time.Second)
 	got := w.terms(2, 1)
 	if slices.IsSorted(got) {
-		t.Error("nothing overtook")
+		t.Error("no message was reordered")
 	}
 	slices.Sort(got)
 	distinct := slices.Compact(slices.Clone(got))
@@ -120,7 +124,7 @@ func TestMemoryMessages(t *testing.T) {
 	}
 }
 
-// A packet shares no memory with its sender and does not outlive a process.
+// A packet shares no memory with its sender, and is dropped if its receiver restarts.
 func TestMemoryIsAWire(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	w.SetFaults(1, 2, Faults{DelayMin: 10 * ms, DelayMax: 11 * ms})
@@ -165,14 +169,15 @@ func TestMemorySnapshot(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	var got []byte
 	w.heard[2].onSnapshot(readInto(&got))
-	next, whole := pieces(5, 100)
+	next, whole := chunkSource(5, 100)
 	if err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), next); err != nil || string(got) != string(whole) {
 		t.Errorf("%v, %d bytes of %d", err, len(got), len(whole))
 	}
-	next, _ = pieces(50, 100)
+	next, _ = chunkSource(50, 100)
 	calls := 0
 	err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), func() ([]byte, error) {
-		if calls++; calls == 10 {
+		calls++
+		if calls == 10 {
 			w.SetFaults(1, 2, Faults{Cut: true})
 		}
 		return next()

@@ -9,20 +9,21 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// strangers returns nodes that know each other's addresses, and have no partners.
-func strangers(t *testing.T, n int) (nodes []*testNode, networks []*faultyNet) {
+// startUnpartnered returns nodes that know each other's addresses, but have no partners.
+func startUnpartnered(t *testing.T, n int) (nodes []*testNode, networks []*faultyNet) {
 	for i := range n {
 		network := newFaultyNet(t)
 		node := startNode(t, nodeSpec{id: raft.NodeID(i + 1), change: func(o *Options) { o.Dial = network.dial }})
 		node.SetPartners(nil)
 		node.TellFinder(true)
-		nodes, networks = append(nodes, node), append(networks, network)
+		nodes = append(nodes, node)
+		networks = append(networks, network)
 	}
-	meet(t, nodes...)
+	introduce(t, nodes...)
 	return nodes, networks
 }
 
-// pingsIn returns how many pings a node sends in the next seconds.
+// pingsIn waits for the given number of seconds, and returns how many pings the node sent meanwhile.
 func (n *testNode) pingsIn(seconds time.Duration) uint64 {
 	before := n.Stats().PingsSent
 	time.Sleep(seconds * time.Second)
@@ -37,12 +38,13 @@ func (f *faultyNet) dials() int {
 
 func TestTheHigherWishSetsThePace(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, networks := strangers(t, 2)
+		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
 		for _, step := range []struct {
-			what  string
-			do    func()
-			pings uint64 // of each node in three seconds
+			what string
+			do   func()
+			// pings is how many pings each node sends in three seconds.
+			pings uint64
 		}{
 			{"no wish", func() {}, 0},
 			{"a partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
@@ -69,7 +71,7 @@ func TestTheHigherWishSetsThePace(t *testing.T) {
 
 func TestAMessageOrAQuestionWakesALine(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, networks := strangers(t, 2)
+		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
 		a.Send(2, []raft.Message{numbered(1)})
 		time.Sleep(50 * ms)
@@ -99,10 +101,10 @@ func TestAMessageOrAQuestionWakesALine(t *testing.T) {
 	})
 }
 
-// An earlier version needs all pings, and tells no roster.
+// A node of an earlier version needs pings at the full rate, and sends no roster. So all nodes must become partners.
 func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, _ := strangers(t, 3)
+		nodes, _ := startUnpartnered(t, 3)
 		a := nodes[0]
 		nodes[1].stop()
 		for seq := range uint64(30) {
@@ -115,10 +117,11 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 	})
 }
 
-// Node 1 watches, nodes 2 and 3 are partners, and node 4 pings nobody.
+// Node 1 watches all nodes, nodes 2 and 3 are partners, and node 4 pings nobody. Node 4 must learn from node 1 which
+// nodes serve.
 func TestTheWatcherTellsWhoServes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, networks := strangers(t, 4)
+		nodes, networks := startUnpartnered(t, 4)
 		nodes[0].WatchAll(true)
 		nodes[1].SetPartners([]raft.NodeID{3})
 		expect := func(within time.Duration, node raft.NodeID, serves, current bool) {
@@ -142,7 +145,7 @@ func TestTheWatcherTellsWhoServes(t *testing.T) {
 
 func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, networks := strangers(t, 2)
+		nodes, networks := startUnpartnered(t, 2)
 		a := nodes[0]
 		a.SetPartners([]raft.NodeID{2})
 		awaitUp(t, nodes...)
@@ -158,7 +161,7 @@ func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 		downs := a.Stats().PeerDowns
 		stutter(20)
 		if now := a.Stats().PeerDowns; downs == 0 || now > downs || networks[0].dials()+networks[1].dials() > 2 {
-			t.Errorf("it was down %d times at first, and %d in all, with %d connections", downs, now, networks[0].dials())
+			t.Errorf("the peer was down %d times at first, and %d in all, with %d connections", downs, now, networks[0].dials())
 		}
 		time.Sleep(time.Minute)
 		if late := a.Lateness(); late != 0 {
@@ -169,7 +172,7 @@ func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 
 func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		nodes, networks := strangers(t, 2)
+		nodes, networks := startUnpartnered(t, 2)
 		nodes[0].SetPartners([]raft.NodeID{2})
 		awaitUp(t, nodes...)
 		defer networks[0].stall()()
@@ -195,7 +198,7 @@ func TestALateNodeWaitsLonger(t *testing.T) {
 	}
 }
 
-// Data from a holds its pings up for seconds. Neither node may take the other for dead.
+// Bulk data from a delays its pings for seconds. Neither node may consider the other dead.
 func TestLinkBytesAreASignOfLife(t *testing.T) {
 	a, b := upPair(t)
 	now := 30 * ms
@@ -208,7 +211,8 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 			t.Fatalf("after %v a takes b for up: %t, and b takes a for up: %t", now, a.up, b.up)
 		}
 	}
-	for range 6 { // now b's pings are lost, and those of a arrive
+	// Now b's pings are lost, while a's pings arrive.
+	for range 6 {
 		now += 100 * ms
 		b.next(at(now), 0)
 		b.readAt = at(now)

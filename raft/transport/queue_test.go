@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestQueueAgainstASlice drives the ring and a plain slice alike.
+// TestQueueAgainstASlice applies the same operations to the ring buffer and to a plain slice, and compares them.
 func TestQueueAgainstASlice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := queue{messagesMax: rapid.IntRange(1, 100).Draw(t, "messagesMax"), bytesMax: rapid.IntRange(1, 20_000).Draw(t, "bytesMax")}
@@ -38,7 +38,7 @@ func TestQueueAgainstASlice(t *testing.T) {
 				for i, m := range taken {
 					size += messageBytes(&m)
 					if m.Term != model[i].Term {
-						t.Fatalf("message %d taken at place %d, want %d", m.Term, i, model[i].Term)
+						t.Fatalf("message %d taken at position %d, want %d", m.Term, i, model[i].Term)
 					}
 				}
 				if len(taken) > messagesMax || len(taken) > 1 && size > bytesMax || len(taken) == 0 && len(model) > 0 {

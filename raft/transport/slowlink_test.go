@@ -17,7 +17,7 @@ import (
 
 const hostA, hostB = "10.0.0.1", "10.0.0.2"
 
-// onSlowLink runs a test with two nodes. The first sends 20 kB a second.
+// onSlowLink runs a test with two nodes. The first can send only 20 kB per second.
 func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a, b *testNode)) {
 	bubble.Test(t, func(t *testing.T) {
 		network := memnet.New()
@@ -30,7 +30,8 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 				t.Fatal(err)
 			}
 			n := &testNode{Transport: tr, recorder: newRecorder(), id: id, addr: ip + ":7000"}
-			n.server, n.served = grpc.NewServer(ServerOptions()...), make(chan struct{})
+			n.server = grpc.NewServer(ServerOptions()...)
+			n.served = make(chan struct{})
 			l, err := host.Listen(t.Context(), "tcp", n.addr)
 			if err != nil {
 				t.Fatal(err)
@@ -47,7 +48,7 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 			return n
 		}
 		a, b := start(1, hostA), start(2, hostB)
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		test(t, network, a, b)
 	})
@@ -63,13 +64,14 @@ func TestAMessageMayTakeLongerThanAllTimeouts(t *testing.T) {
 	})
 }
 
-// Each chunk takes 25 s. After four minutes the link fails for longer than keepalives and SnapshotGrace.
+// Each chunk takes 25 s. After four minutes, the link fails for longer than the keepalive timeout and SnapshotGrace.
+// The snapshot must resume.
 func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 	onSlowLink(t, func(t *testing.T, network *memnet.Network, a, b *testNode) {
-		a.SetPartners(nil) // pings would only slow the test down
+		a.SetPartners(nil) // Pings would only slow the test down.
 		b.SetPartners(nil)
 		results := b.installs()
-		next, whole := pieces(12, 500_000)
+		next, whole := chunkSource(12, 500_000)
 		time.AfterFunc(4*time.Minute, func() {
 			network.Cut(hostA, hostB)
 			network.Cut(hostB, hostA)

@@ -25,9 +25,9 @@ func testHeader() SnapshotHeader {
 	}
 }
 
-// pieces is a source of count chunks of size bytes, and what they add up to.
-// The source uses one buffer for all.
-func pieces(count, size int) (next func() ([]byte, error), whole []byte) {
+// chunkSource returns a source of count chunks of size bytes each, and their concatenation. The source reuses one
+// buffer for all chunks.
+func chunkSource(count, size int) (next func() ([]byte, error), whole []byte) {
 	random := rand.NewChaCha8([32]byte{1})
 	whole = make([]byte, count*size)
 	random.Read(whole)
@@ -41,7 +41,7 @@ func pieces(count, size int) (next func() ([]byte, error), whole []byte) {
 	}, whole
 }
 
-// readAll is an install that keeps what it reads.
+// readAll reads all chunks of a snapshot and returns their concatenation.
 func readAll(next func() ([]byte, error)) ([]byte, error) {
 	var all []byte
 	for {
@@ -62,7 +62,7 @@ type installed struct {
 	err    error
 }
 
-// installs makes the node take snapshots in, and reports each.
+// installs makes the node accept snapshots, and returns a channel that reports each of them.
 func (n *testNode) installs() <-chan installed {
 	out := make(chan installed, 10)
 	n.onSnapshot(func(_ context.Context, _ raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error {
@@ -73,13 +73,13 @@ func (n *testNode) installs() <-chan installed {
 	return out
 }
 
-// await receives, within the deadline.
+// await receives from ch, and fails the test after wait.Deadline.
 func await[T any](t testing.TB, ch <-chan T) (v T) {
 	t.Helper()
 	select {
 	case v = <-ch:
 	case <-time.After(wait.Deadline):
-		t.Fatal("nothing came")
+		t.Fatal("timed out waiting for a result")
 	}
 	return v
 }
@@ -92,11 +92,11 @@ func (r *recorder) onSnapshot(fn func(context.Context, raft.NodeID, SnapshotHead
 
 func TestSnapshotArrivesWhole(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		results := b.installs()
 		for _, count := range []int{0, 1, 20} {
-			next, whole := pieces(count, 100_000)
-			if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
+			next, whole := chunkSource(count, 100_000)
+			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 				t.Fatal(err)
 			}
 			got := await(t, results)
@@ -116,20 +116,20 @@ func TestSnapshotArrivesWhole(t *testing.T) {
 	})
 }
 
-// A stream that breaks in the middle is taken up where the receiver stands; no
-// chunk is lost or given twice.
+// A stream that breaks in the middle resumes at the receiver's position. No chunk is lost or delivered twice.
 func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		results := b.installs()
-		next, whole := pieces(60, 50_000)
+		next, whole := chunkSource(60, 50_000)
 		sent := 0
-		err := a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-			if sent++; sent%20 == 10 {
+		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
+			sent++
+			if sent%20 == 10 {
 				network.cut()
 			}
 			return next()
@@ -141,7 +141,7 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 			t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(whole))
 		}
 		if a.Stats().SnapshotsResumed < 3 || b.Stats().SnapshotsResumed < 3 {
-			t.Errorf("taken up %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
+			t.Errorf("resumed %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
 		}
 	})
 }
@@ -152,7 +152,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
 				a, b := startNode(t, nodeSpec{id: 1, change: brief}), startNode(t, nodeSpec{id: 2, change: brief})
-				meet(t, a, b)
+				introduce(t, a, b)
 				awaitUp(t, a, b)
 				test(t, a, b)
 			})
@@ -163,8 +163,8 @@ func TestSnapshotOutcomes(t *testing.T) {
 		b.onSnapshot(func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
 			return errors.New("have a newer one")
 		})
-		next, _ := pieces(50, 100_000)
-		err := a.SendSnapshot(deadlined(t), 2, testHeader(), next)
+		next, _ := chunkSource(50, 100_000)
+		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		if !errors.Is(err, ErrSnapshotRefused) || !bytes.Contains([]byte(err.Error()), []byte("have a newer one")) {
 			t.Errorf("%v, want the handler's refusal", err)
 		}
@@ -174,17 +174,18 @@ func TestSnapshotOutcomes(t *testing.T) {
 			_, err := next()
 			return err
 		})
-		next, _ := pieces(5, 1000)
-		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotRefused) {
+		next, _ := chunkSource(5, 1000)
+		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotRefused) {
 			t.Errorf("%v: half a snapshot counts as installed", err)
 		}
 	})
 	run("source fails", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
-		next, _ := pieces(5, 1000)
+		next, _ := chunkSource(5, 1000)
 		broken, calls := errors.New("disk"), 0
-		err := a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-			if calls++; calls == 4 {
+		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
+			calls++
+			if calls == 4 {
 				return nil, broken
 			}
 			return next()
@@ -199,10 +200,11 @@ func TestSnapshotOutcomes(t *testing.T) {
 	run("cancelled", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
 		ctx, cancel := context.WithCancel(t.Context())
-		next, _ := pieces(1000, 1000)
+		next, _ := chunkSource(1000, 1000)
 		calls := 0
 		err := a.SendSnapshot(ctx, 2, testHeader(), func() ([]byte, error) {
-			if calls++; calls == 10 {
+			calls++
+			if calls == 10 {
 				cancel()
 			}
 			return next()
@@ -216,33 +218,34 @@ func TestSnapshotOutcomes(t *testing.T) {
 	})
 	run("chunk too large", func(t *testing.T, a, b *testNode) {
 		b.installs()
-		next, _ := pieces(1, SnapshotChunkBytesMax+1)
-		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotTooLarge) {
+		next, _ := chunkSource(1, SnapshotChunkBytesMax+1)
+		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotTooLarge) {
 			t.Errorf("%v", err)
 		}
 	})
 	run("unknown peer", func(t *testing.T, a, b *testNode) {
-		if err := a.SendSnapshot(deadlined(t), 9, testHeader(), nil); !errors.Is(err, ErrUnknownPeer) {
+		if err := a.SendSnapshot(contextWithDeadline(t), 9, testHeader(), nil); !errors.Is(err, ErrUnknownPeer) {
 			t.Errorf("%v", err)
 		}
 	})
 	run("nobody there", func(t *testing.T, a, b *testNode) {
 		a.SetAddr(5, "127.0.0.1:1")
-		next, _ := pieces(1, 10)
-		if err := a.SendSnapshot(deadlined(t), 5, testHeader(), next); !errors.Is(err, ErrSnapshotBroken) {
+		next, _ := chunkSource(1, 10)
+		if err := a.SendSnapshot(contextWithDeadline(t), 5, testHeader(), next); !errors.Is(err, ErrSnapshotBroken) {
 			t.Errorf("%v", err)
 		}
 	})
 	run("receiver restarts", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
-		next, _ := pieces(100, 1000)
+		next, _ := chunkSource(100, 1000)
 		calls := 0
-		err := a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-			if calls++; calls == 50 {
+		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
+			calls++
+			if calls == 50 {
 				b.stop()
 				again := startNode(t, nodeSpec{id: 2, boot: 2, addr: b.addr})
 				again.installs()
-				meet(t, a, again)
+				introduce(t, a, again)
 			}
 			return next()
 		})
@@ -259,14 +262,15 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a := startNode(t, nodeSpec{id: 1})
 		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Timing.SnapshotGrace = 200 * time.Millisecond }})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		results := b.installs()
-		next, _ := pieces(100, 1000)
+		next, _ := chunkSource(100, 1000)
 		calls := 0
 		done := make(chan error, 1)
-		a.SendSnapshot(deadlined(t), 2, testHeader(), func() ([]byte, error) {
-			if calls++; calls == 50 {
+		a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
+			calls++
+			if calls == 50 {
 				go func() { a.stop(); done <- nil }()
 				wait.For(t, "b misses a", func() bool { return !b.Alive(1) })
 			}
@@ -284,7 +288,7 @@ func TestSnapshotLimits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		one := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
 		a, b, c := startNode(t, nodeSpec{id: 1, change: one}), startNode(t, nodeSpec{id: 2, change: one}), startNode(t, nodeSpec{id: 3})
-		meet(t, a, b, c)
+		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
 		begun, hold := make(chan struct{}, 10), make(chan struct{})
 		b.onSnapshot(func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
@@ -296,12 +300,12 @@ func TestSnapshotLimits(t *testing.T) {
 		c.installs()
 		first := make(chan error, 1)
 		go func() {
-			next, _ := pieces(3, 1000)
-			first <- a.SendSnapshot(deadlined(t), 2, testHeader(), next)
+			next, _ := chunkSource(3, 1000)
+			first <- a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		}()
 		<-begun
-		next, _ := pieces(3, 1000)
-		if err := c.SendSnapshot(deadlined(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
+		next, _ := chunkSource(3, 1000)
+		if err := c.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
 			t.Errorf("a second snapshot: %v, want busy", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -313,21 +317,20 @@ func TestSnapshotLimits(t *testing.T) {
 		if err := <-first; err != nil {
 			t.Error(err)
 		}
-		if err := a.SendSnapshot(deadlined(t), 3, testHeader(), next); err != nil {
+		if err := a.SendSnapshot(contextWithDeadline(t), 3, testHeader(), next); err != nil {
 			t.Errorf("after the slot is free: %v", err)
 		}
 	})
 }
 
-func deadlined(t *testing.T) context.Context {
+func contextWithDeadline(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// TestSnapshotWithoutASender: a transfer whose stream broke holds a slot while it waits
-// for its sender. It ends for one whose sender is there if that needs the slot, or
-// comes for the same replica.
+// TestSnapshotWithoutASender checks a transfer whose stream has broken, and which holds a slot while it waits for its
+// sender. It must end when a new transfer needs the slot, or is for the same replica.
 func TestSnapshotWithoutASender(t *testing.T) {
 	other := testHeader()
 	other.Group++
@@ -345,7 +348,7 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 		o.Limits.SnapshotReceivesMax = receives
 		o.Timing.SnapshotGrace = time.Hour
 	}})
-	meet(t, a, b, c)
+	introduce(t, a, b, c)
 	awaitUp(t, a, b, c)
 	results := b.installs()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -369,8 +372,8 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 	}
 	wait.For(t, "the sender is gone", left)
 	wait.For(t, "another gets in", func() bool {
-		next, _ := pieces(1, 10)
-		err := c.SendSnapshot(deadlined(t), 2, second, next)
+		next, _ := chunkSource(1, 10)
+		err := c.SendSnapshot(contextWithDeadline(t), 2, second, next)
 		if err != nil && !errors.Is(err, ErrSnapshotBusy) {
 			t.Fatal(err)
 		}
@@ -381,13 +384,13 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 			return
 		}
 	}
-	t.Error("the first goes on")
+	t.Error("the first transfer was not ended")
 }
 
-// bulkStream speaks the protocol by hand.
+// bulkStream opens a raw snapshot stream, on which the test speaks the protocol itself.
 func bulkStream(t *testing.T, from, to *testNode) snapshotClient {
 	t.Helper()
-	stream, err := flotillav1.NewBulkClient(from.peer(to.id).currentConn().bulk).Snapshot(deadlined(t))
+	stream, err := flotillav1.NewBulkClient(from.peer(to.id).currentConn().bulk).Snapshot(contextWithDeadline(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -411,12 +414,12 @@ func TestSnapshotDamagedOnTheWay(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				a, b := pair(t)
+				a, b := startPair(t)
 				results := b.installs()
 				stream, header := bulkStream(t, a, b), testHeader()
 				stream.Send(&flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Transfer: uint64(1000 + i)})
 				stream.Send(good(0))
-				stream.Send(good(0)) // a repetition does no harm
+				stream.Send(good(0)) // A repeated chunk is harmless.
 				stream.Send(c.second)
 				got := await(t, results)
 				if !errors.Is(got.err, ErrSnapshotDamaged) {
@@ -441,7 +444,7 @@ func TestSnapshotDamagedOnTheWay(t *testing.T) {
 
 func TestSnapshotHelloRefused(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		header := testHeader()
 		for _, c := range []struct {
 			name  string
@@ -475,7 +478,7 @@ func TestBucketHoldsTheRate(t *testing.T) {
 		total += wait
 		now = now.Add(wait)
 	}
-	// 5,000 bytes at 1,000 a second, less what was saved up.
+	// 5,000 bytes at 1,000 per second take 5 s, minus the initial burst.
 	if total < 4800*time.Millisecond || total > 5*time.Second {
 		t.Errorf("5,000 bytes at 1,000/s took %v", total)
 	}
@@ -495,11 +498,11 @@ func TestSnapshotRate(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		b.installs()
-		next, _ := pieces(8, 64<<10)
+		next, _ := chunkSource(8, 64<<10)
 		begun := time.Now()
-		if err := a.SendSnapshot(deadlined(t), 2, testHeader(), next); err != nil {
+		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 			t.Fatal(err)
 		}
 		if took := time.Since(begun); took < 300*time.Millisecond {
@@ -508,7 +511,7 @@ func TestSnapshotRate(t *testing.T) {
 	})
 }
 
-// readInto is an install that leaves in got what it read.
+// readInto returns a snapshot handler that stores the data in got.
 func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
 	return func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) (err error) {
 		*got, err = readAll(next)
@@ -516,25 +519,25 @@ func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, fu
 	}
 }
 
-// Without ReuseChunks a handler may keep the chunks. With it, each is intact until the handler asks
-// for the next, although later ones arrive meanwhile, and their memory is used again.
+// Without ReuseChunks, a handler may keep the chunks. With it, their memory is reused, but each chunk stays intact
+// until the handler asks for the next one, even while later chunks arrive.
 func TestHowLongAChunkIsValid(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const count, size = 200, 100_000
 		for _, reuse := range []bool{false, true} {
 			a := startNode(t, nodeSpec{id: 1})
 			b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
-			meet(t, a, b)
-			source, whole := pieces(count, size)
+			introduce(t, a, b)
+			source, whole := chunkSource(count, size)
 			var kept [][]byte
-			places := make(map[*byte]bool)
+			buffers := make(map[*byte]bool)
 			b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
 				for {
 					piece, err := next()
 					if err != nil {
-						return nil // the transport fails the transfer unless this is io.EOF
+						return nil // The transport fails the transfer unless err is io.EOF.
 					}
-					places[&piece[0]] = true
+					buffers[&piece[0]] = true
 					if reuse {
 						// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
 						for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
@@ -545,14 +548,14 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 					kept = append(kept, piece)
 				}
 			})
-			if err := a.SendSnapshot(deadlined(t), 2, testHeader(), source); err != nil {
+			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), source); err != nil {
 				t.Fatal(err)
 			}
 			if !bytes.Equal(bytes.Join(kept, nil), whole) {
 				t.Errorf("ReuseChunks %v: the chunks differ from those that were sent", reuse)
 			}
-			if reused := len(places) < count; reused != reuse {
-				t.Errorf("ReuseChunks %v: %d chunks were in %d places", reuse, count, len(places))
+			if reused := len(buffers) < count; reused != reuse {
+				t.Errorf("ReuseChunks %v: %d chunks used %d buffers", reuse, count, len(buffers))
 			}
 		}
 	})

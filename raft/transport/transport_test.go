@@ -18,7 +18,7 @@ import (
 
 func TestMessagesArriveInOrder(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		const n = 5000
 		for i := 1; i <= n; i += 10 {
 			var ms []raft.Message
@@ -30,7 +30,7 @@ func TestMessagesArriveInOrder(t *testing.T) {
 		wait.For(t, "all messages arrive", func() bool { return b.got(1) == n })
 		for i, m := range b.from(1) {
 			if m.Term != raft.Term(i+1) {
-				t.Fatalf("message %d came at place %d", m.Term, i+1)
+				t.Fatalf("message %d arrived at position %d", m.Term, i+1)
 			}
 		}
 		s := a.Stats()
@@ -43,7 +43,7 @@ func TestMessagesArriveInOrder(t *testing.T) {
 func TestBothWaysAmongThree(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes := []*testNode{startNode(t, nodeSpec{id: 1}), startNode(t, nodeSpec{id: 2}), startNode(t, nodeSpec{id: 3})}
-		meet(t, nodes...)
+		introduce(t, nodes...)
 		awaitUp(t, nodes...)
 		for _, from := range nodes {
 			for _, to := range nodes {
@@ -66,13 +66,13 @@ func TestBothWaysAmongThree(t *testing.T) {
 	})
 }
 
-// TestWallClock: a node tells its peers the time of Options.Wall, and goes by it itself.
+// TestWallClock checks that a node uses Options.Wall as its own clock, and reports that time to its peers.
 func TestWallClock(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const shown = 1_000_000
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Wall = func() int64 { return shown } }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		if ms, ok := a.Clock(1); !ok || ms != shown {
 			t.Errorf("its own clock shows %d, %v", ms, ok)
@@ -83,14 +83,13 @@ func TestWallClock(t *testing.T) {
 	})
 }
 
-// A receiver that stands still must cost its sender no more than the queue, and
-// never block it.
+// A stalled receiver must never block its sender, or cost it more memory than the queue.
 func TestStalledReceiverIsBounded(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const queueBytes = 1 << 20
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.QueueBytes = queueBytes; o.Limits.BatchBytes = 256 << 10 }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		gate := make(chan struct{})
 		b.recorder.mu.Lock()
@@ -113,7 +112,7 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 		}
 		wait.For(t, "old messages are dropped", func() bool { return a.Stats().DroppedQueueFull > n/2 })
 		if !a.Alive(2) || !b.Alive(1) {
-			t.Error("a slow handler must not look like a death: liveness has its own stream")
+			t.Error("a slow handler made a node look dead, although liveness has its own stream")
 		}
 		release()
 		wait.For(t, "the newest message arrives", func() bool {
@@ -127,7 +126,7 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 	for _, newPort := range []bool{false, true} {
 		t.Run(fmt.Sprintf("newPort=%v", newPort), func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				a, b := pair(t)
+				a, b := startPair(t)
 				b.stop()
 				wait.For(t, "the death is noticed", func() bool { return !a.Alive(2) })
 				spec := nodeSpec{id: 2, boot: 2}
@@ -135,7 +134,7 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 					spec.addr = b.addr
 				}
 				b2 := startNode(t, spec)
-				meet(t, a, b2)
+				introduce(t, a, b2)
 				awaitUp(t, a, b2)
 				a.Send(2, []raft.Message{numbered(7)})
 				wait.For(t, "message arrives at the new process", func() bool { return b2.got(1) > 0 })
@@ -148,30 +147,30 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 	}
 }
 
-// A reset connection is a hint that saves an election timeout: it must not take
-// SuspectAfter.
+// A reset connection must mark the peer as down at once, without waiting for SuspectAfter. This saves an election
+// timeout.
 func TestResetConnectionIsADeathAtOnce(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
 		a, b := startNode(t, nodeSpec{id: 1, change: slow}), startNode(t, nodeSpec{id: 2, change: slow})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		b.stop()
 		wait.For(t, "the reset is noticed", func() bool { return a.eventLine() == "up 2/1, down 2" })
 	})
 }
 
-// The peer's stream to us may be the only one that tells.
+// A reset of the peer's connection to this node must count too, because it may be the only sign of a failure.
 func TestResetOfTheirConnectionIsADeath(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
 		network := newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { slow(o); o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2, change: slow})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		network.refuse(true)
-		network.cut() // a's connections; b's own stand
+		network.cut() // Cut a's connections, and leave b's open.
 		wait.For(t, "b notices", func() bool { return b.eventLine() == "up 1/1, down 1" })
 		network.refuse(false)
 		wait.For(t, "b sees a again", func() bool { return b.eventLine() == "up 1/1, down 1, up 1/1" })
@@ -183,9 +182,10 @@ func TestSilenceIsADeath(t *testing.T) {
 		network := newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
-		heal := network.stall() // a's own connections: b hears nothing of a, and a hears b
+		// Stall a's connections, so that b receives nothing from a, while a still receives from b.
+		heal := network.stall()
 		defer heal()
 		timing := a.opts.Timing
 		time.Sleep(timing.SuspectAfter + timing.PingInterval)
@@ -198,17 +198,16 @@ func TestSilenceIsADeath(t *testing.T) {
 	})
 }
 
-// A connection that passes nothing any more, with no word to either side, must
-// not keep the pair apart until keepalive notices.
+// A connection may silently stop carrying data. The nodes must reconnect without waiting for the keepalive to notice.
 func TestHalfOpenConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		dial := func(o *Options) { o.Dial = network.dial }
 		a, b := startNode(t, nodeSpec{id: 1, change: dial}), startNode(t, nodeSpec{id: 2, change: dial})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		begun := time.Now()
-		network.strand()
+		network.makeHalfOpen()
 		wait.For(t, "the silence is noticed", func() bool { return !a.Alive(2) && !b.Alive(1) })
 		awaitUp(t, a, b)
 		if took := time.Since(begun); took > keepaliveTime/2 {
@@ -219,17 +218,16 @@ func TestHalfOpenConnections(t *testing.T) {
 	})
 }
 
-// One that learns of the other's death by a reset, and not by silence, has a
-// half-open connection of its own to give up.
+// A node that learns of a failure from a reset, not from silence, must also replace its own half-open connection.
 func TestHalfOpenAfterAReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		ofA, ofB := newFaultyNet(t), newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = ofA.dial }})
 		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Dial = ofB.dial }})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		begun := time.Now()
-		ofB.strand()
+		ofB.makeHalfOpen()
 		ofA.cut()
 		wait.For(t, "b notices", func() bool { return b.eventLine() == "up 1/1, down 1" })
 		awaitUp(t, a, b)
@@ -239,15 +237,14 @@ func TestHalfOpenAfterAReset(t *testing.T) {
 	})
 }
 
-// A peer is alive only if it hears us: here b can send to a, but a cannot reach
-// b.
+// A peer counts as alive only if messages pass in both directions. Here b can send to a, but a cannot reach b.
 func TestOneWayIsNotAlive(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		network.refuse(true)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		wait.For(t, "a hears b", func() bool { l, _ := a.Liveness(2); return l.Boot == 1 && a.Stats().PingsReceived > 10 })
 		if a.Alive(2) || b.Alive(1) {
 			t.Fatalf("alive: a says %v, b says %v; only b's messages arrive", a.Alive(2), b.Alive(1))
@@ -260,14 +257,13 @@ func TestOneWayIsNotAlive(t *testing.T) {
 	})
 }
 
-// A Send that hangs on a peer that is not up must not hold up the peer's
-// return.
+// A send that is blocked on a dead peer must not delay the peer's return.
 func TestSuspicionCancelsABlockedSend(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		heal := network.stall()
 		defer heal()
@@ -290,8 +286,9 @@ func TestStrangersAreRefused(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		spec nodeSpec
-		as   raft.NodeID // what a takes it for
-		say  string
+		// as is the node ID that a expects at the address.
+		as  raft.NodeID
+		say string
 	}{
 		{"another cluster", nodeSpec{id: 2, cluster: "another"}, 2, "cluster"},
 		{"another node at the address", nodeSpec{id: 3}, 2, "node 3 listens at this address"},
@@ -319,16 +316,16 @@ func TestStrangersAreRefused(t *testing.T) {
 	}
 }
 
-// Of two processes of one node the peers keep to the one that they hear, and the other is
-// told to stop. When the one is gone the other is welcome, at once if it said that it leaves.
+// If two processes run as the same node, its peers keep the one that they are connected to, and tell the other to stop.
+// Once the first process is gone, they accept the second.
 func TestTwins(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		twins := make(chan error, 100)
 		a := startNode(t, nodeSpec{id: 1})
 		one := startNode(t, nodeSpec{id: 2, boot: 5, change: func(o *Options) {
-			o.OnTwin = func(err error) { t.Errorf("who was there is told: %v", err) }
+			o.OnTwin = func(err error) { t.Errorf("OnTwin was called for the first process: %v", err) }
 		}})
-		meet(t, a, one)
+		introduce(t, a, one)
 		awaitUp(t, a, one)
 		other := startNode(t, nodeSpec{id: 2, boot: 6, change: func(o *Options) {
 			o.Timing.TwinAfter = 200 * time.Millisecond
@@ -348,13 +345,13 @@ func TestTwins(t *testing.T) {
 				t.Error(err)
 			}
 		case <-time.After(10 * time.Second):
-			t.Fatal("nobody is told")
+			t.Fatal("OnTwin was not called for the second process")
 		}
 		if boot, _ := a.Boot(2); boot != 5 || !a.Alive(2) || a.eventLine() != "up 2/5" {
 			t.Errorf("the peer hears boot %d: %s", boot, a.eventLine())
 		}
 		one.stop()
-		meet(t, a, other)
+		introduce(t, a, other)
 		awaitUp(t, a, other)
 		if boot, _ := a.Boot(2); boot != 6 {
 			t.Errorf("the peer hears boot %d", boot)
@@ -364,30 +361,32 @@ func TestTwins(t *testing.T) {
 
 func TestAPeerThatLeavesSaysSo(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		if a.Leaving(2) || b.Leaving(1) {
-			t.Fatal("nobody leaves")
+			t.Fatal("a node counts as leaving before Leave was called")
 		}
 		b.Leave()
 		wait.For(t, "a knows", func() bool { return a.Leaving(2) })
 		if !a.Alive(2) || b.Leaving(1) {
-			t.Error("b is still there, and a stays")
+			t.Error("want b still alive, and a not leaving")
 		}
 	})
 }
 
-// Who is refused tries again for as long as it runs. Each side says once why, and
-// once more what the other says, if that is in other words.
+// A refused node keeps retrying as long as it runs. Each side must log its own reason once, and the other side's reason
+// once.
 func TestRefusalsAreLoggedOnce(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		var logs [2]bytes.Buffer // a logger writes under a lock, and is done when its node has stopped
+		// The logger writes under a lock. Read each log only after its node has stopped.
+		var logs [2]bytes.Buffer
 		var nodes [2]*testNode
 		for i := range nodes {
 			nodes[i] = startNode(t, nodeSpec{id: raft.NodeID(i + 1), cluster: fmt.Sprint("cluster-", i), change: func(o *Options) {
-				o.Logger, o.Timing.RefusedPause = slog.New(slog.NewTextHandler(&logs[i], nil)), time.Millisecond
+				o.Logger = slog.New(slog.NewTextHandler(&logs[i], nil))
+				o.Timing.RefusedPause = time.Millisecond
 			}})
 		}
-		meet(t, nodes[:]...)
+		introduce(t, nodes[:]...)
 		for _, n := range nodes {
 			wait.For(t, "refusals", func() bool { return n.Stats().StreamsRefused > 10 })
 		}
@@ -404,7 +403,7 @@ func TestRefusalsAreLoggedOnce(t *testing.T) {
 
 func TestRemovedPeer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		a.RemovePeer(2)
 		wait.For(t, "the handler is told", func() bool { return a.eventLine() == "up 2/1, down 2" })
 		before := a.Stats().DroppedUnknownPeer
@@ -416,7 +415,7 @@ func TestRemovedPeer(t *testing.T) {
 		if a.Alive(2) || len(a.Peers()) != 0 {
 			t.Error("a removed peer is still there")
 		}
-		meet(t, a, b)
+		introduce(t, a, b)
 		awaitUp(t, a, b)
 		wait.For(t, "it can come back", func() bool { return a.eventLine() == "up 2/1, down 2, up 2/1" })
 	})
@@ -424,7 +423,7 @@ func TestRemovedPeer(t *testing.T) {
 
 func TestTooLargeForAnyPeer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a, b := pair(t)
+		a, b := startPair(t)
 		a.Send(2, []raft.Message{numbered(1), heavy(2, messageBytesMax+1), numbered(3), heavy(4, 12<<20)})
 		wait.For(t, "the others arrive", func() bool { return b.got(1) == 3 })
 		if a.Stats().DroppedTooLarge != 1 {
@@ -438,7 +437,7 @@ func TestLifeCycle(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr.Send(2, []raft.Message{numbered(1)}) // before Start: dropped
+	tr.Send(2, []raft.Message{numbered(1)}) // A message sent before Start is dropped.
 	if err := tr.SetAddr(2, "127.0.0.1:1"); !errors.Is(err, ErrNotStarted) {
 		t.Errorf("SetAddr before Start: %v", err)
 	}
@@ -476,15 +475,16 @@ func TestLifeCycle(t *testing.T) {
 
 func TestNoGoroutineIsLeft(t *testing.T) {
 	noGoroutineLeft(t, func() {
-		overTCP := func(o *Options) { o.Dial, o.Timing.SuspectAfter = nil, time.Hour } // in real time, silence means nothing
+		// This test runs in real time, where a busy machine can delay pings.
+		overTCP := func(o *Options) { o.Dial, o.Timing.SuspectAfter = nil, time.Hour }
 		a, b, c := startNode(t, nodeSpec{id: 1, change: overTCP}), startNode(t, nodeSpec{id: 2, change: overTCP}), startNode(t, nodeSpec{id: 3, change: overTCP})
-		meet(t, a, b, c)
+		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
 		a.SetAddr(4, porttest.Closed(t))
 		a.Send(2, []raft.Message{numbered(1)})
 		a.Send(4, []raft.Message{numbered(1)})
 		wait.For(t, "arrival", func() bool { return b.got(1) == 1 })
-		c.Close() // its server still runs
+		c.Close() // c's gRPC server keeps running.
 		wait.For(t, "the end of c is noticed", func() bool { return !a.Alive(3) && !b.Alive(3) })
 		a.RemovePeer(2)
 		a.stop()
@@ -493,16 +493,18 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 	})
 }
 
-// A node whose timer for pings does not fire stays up. Here the timer has an hour, which passes in 36 ms on the node's clock.
+// A node whose ping timer does not fire must stay up. Here the timer is set to an hour, but the node's clock runs so
+// fast that an hour passes in 36 ms.
 func TestLatePingsAreSentWithoutATimer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		began := time.Now()
 		a := startNode(t, nodeSpec{id: 1})
 		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) {
-			o.Timing.PingInterval, o.Timing.SuspectAfter = time.Hour, 10_000*time.Hour
+			o.Timing.PingInterval = time.Hour
+			o.Timing.SuspectAfter = 10_000 * time.Hour
 			o.Clock = func() time.Time { return began.Add(100_000 * time.Since(began)) }
 		}})
-		meet(t, a, b)
+		introduce(t, a, b)
 		wait.For(t, "ten pings", func() bool { return a.count.pingsReceived.Load() >= 10 && a.Alive(b.id) })
 		if sent, most := a.count.pingsSent.Load(), 5+2*uint64(time.Since(began)/a.opts.Timing.PingInterval); sent > most {
 			t.Errorf("the other node has sent %d pings, want at most %d: it answers pings although its own are in time", sent, most)

@@ -22,13 +22,14 @@ import (
 
 const testCluster = "6f1c2a5e-test"
 
-// recorder is a Handler that keeps what it is given.
+// recorder is a Handler that records all messages and events.
 type recorder struct {
 	mu       sync.Mutex
 	messages map[raft.NodeID][]raft.Message
 	events   []string
-	gate     chan struct{} // if set, HandleMessages waits for it
-	install  func(ctx context.Context, from raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error
+	// gate, if set, blocks HandleMessages until it is closed.
+	gate    chan struct{}
+	install func(ctx context.Context, from raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error
 }
 
 func newRecorder() *recorder { return &recorder{messages: make(map[raft.NodeID][]raft.Message)} }
@@ -95,11 +96,12 @@ type testNode struct {
 	once   sync.Once
 }
 
-// nodeSpec says how a test node differs from the usual.
+// nodeSpec configures a test node. Zero fields get defaults.
 type nodeSpec struct {
-	id      raft.NodeID
-	boot    uint64
-	addr    string // to listen at; "": a free port
+	id   raft.NodeID
+	boot uint64
+	// addr is the address to listen on. If it is empty, the node uses a free port.
+	addr    string
 	cluster string
 	change  func(*Options)
 }
@@ -140,7 +142,7 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 	return n
 }
 
-// stop ends the node as a process ends: its connections are reset.
+// stop stops the node like an exiting process, whose connections are reset.
 func (n *testNode) stop() {
 	n.once.Do(func() {
 		n.server.Stop()
@@ -149,8 +151,8 @@ func (n *testNode) stop() {
 	})
 }
 
-// meet makes each a peer of the others.
-func meet(t testing.TB, nodes ...*testNode) {
+// introduce gives each node the addresses of all others.
+func introduce(t testing.TB, nodes ...*testNode) {
 	t.Helper()
 	for _, a := range nodes {
 		for _, b := range nodes {
@@ -170,18 +172,18 @@ func awaitUp(t testing.TB, nodes ...*testNode) {
 	}
 }
 
-// toldUp reports whether the last event of a peer is that it is up. Events come later than Alive changes, and a peer
-// that comes and goes in between has none.
+// toldUp reports whether the last event for a peer says that it is up. Events lag behind Alive, and a peer that goes up
+// and down again within that lag causes no event.
 func (r *recorder) toldUp(peer raft.NodeID) bool {
 	events := r.eventLine() + ","
 	return strings.LastIndex(events, fmt.Sprintf("up %d/", peer)) > strings.LastIndex(events, fmt.Sprintf("down %d,", peer))
 }
 
-// pair is two nodes that see each other.
-func pair(t testing.TB) (a, b *testNode) {
+// startPair starts two nodes, and waits until they see each other.
+func startPair(t testing.TB) (a, b *testNode) {
 	t.Helper()
 	a, b = startNode(t, nodeSpec{id: 1}), startNode(t, nodeSpec{id: 2})
-	meet(t, a, b)
+	introduce(t, a, b)
 	awaitUp(t, a, b)
 	return a, b
 }
@@ -196,12 +198,12 @@ func (l testLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// numbered is a small message that can be told from others by its term.
+// numbered returns a small message that is identified by its term.
 func numbered(n int) raft.Message {
 	return raft.Message{Group: 2, From: 1, To: 2, Term: raft.Term(n), Body: &raft.AppendEntriesReply{MatchIndex: raft.Index(n)}}
 }
 
-// heavy is numbered with an entry of size bytes.
+// heavy is like numbered, but the message has an entry of size bytes.
 func heavy(n, size int) raft.Message {
 	return raft.Message{Group: 2, From: 1, To: 2, Term: raft.Term(n), Body: &raft.AppendEntries{
 		Entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryCommand, Data: make([]byte, size)}}}}
@@ -234,23 +236,23 @@ func ownGoroutines() []string {
 	return own
 }
 
-// faultyNet is a dialer whose connections can be made to stand still or be
-// refused.
+// faultyNet is a dialer whose connections can be stalled, cut or refused.
 type faultyNet struct {
 	connect dialFunc
 
 	mu      sync.Mutex
 	refused bool
-	stalled chan struct{} // set: reads and writes wait for its closing
+	// stalled, if set, blocks all reads and writes until it is closed.
+	stalled chan struct{}
 	conns   []net.Conn
-	dead    chan struct{} // of the connections made from now on; closed: they pass nothing any more
+	// dead is shared by the connections made since the last call of strand. Once it is closed, they carry no more data.
+	dead chan struct{}
 }
 
 func newFaultyNet(t *testing.T) *faultyNet { return &faultyNet{connect: loopback.Dialer(t)} }
 
-// strand makes every connection made so far a half-open one: nothing passes,
-// and nobody is told.
-func (f *faultyNet) strand() {
+// makeHalfOpen makes all existing connections half-open: they carry no data, and neither side gets an error.
+func (f *faultyNet) makeHalfOpen() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	close(f.deadLocked())
@@ -288,7 +290,7 @@ func (f *faultyNet) refuse(refused bool) {
 	f.refused = refused
 }
 
-// cut ends every connection made so far.
+// cut closes all existing connections.
 func (f *faultyNet) cut() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
