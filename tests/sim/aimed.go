@@ -7,10 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// Drawn faults rarely happen between two steps of a transaction, which takes milliseconds. Aimed
-// faults happen there: a leader fails when it has just applied a step, or a client ends or pauses.
+// Random faults rarely fall between two steps of a transaction, because a transaction takes only
+// milliseconds. This file aims faults at those moments: a leader fails right after it has applied
+// a step, or a client dies or pauses.
 
-// txnStep is the kind of a group's command that carries out a step of a transaction.
+// txnStep is the command kind of one step of a transaction.
 type txnStep byte
 
 const (
@@ -25,7 +26,8 @@ func (s txnStep) String() string {
 	return [...]string{"prepare", "decide", "resolve", "ask", "forget"}[s-txnPrepare]
 }
 
-// stepped is called when a replica applies an entry.
+// onEntryApplied counts the transaction steps in an entry that a leader applies, and may inject a
+// fault after each.
 func (w *world) stepped(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	if key.Group == raft.ConfigGroup || w.phase != phaseFaulty || w.raft.group(key.Group).log(key.Replica).leads == 0 {
 		return
@@ -48,7 +50,8 @@ func (w *world) stepped(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	}
 }
 
-// aim causes a fault at a node. It is called in the middle of what the node does.
+// injectAfterStep schedules a random fault at n. The fault cannot happen at once, because n is
+// still applying the step.
 func (w *world) aim(n *node, step txnStep) {
 	w.counts.Aimed++
 	life := n.process
@@ -66,7 +69,8 @@ func (w *world) aim(n *node, step txnStep) {
 	}
 	switch w.rng.IntN(5) {
 	case 0:
-		n.silent = true // no other node learns that the step was carried out
+		// No other node learns that the step was applied.
+		n.silent = true
 		strike(0, crash)
 	case 1:
 		strike(w.upTo(3*w.profile.delay), crash)
@@ -91,7 +95,8 @@ func (w *world) isolate(n *node, d time.Duration) {
 	w.after(d, func() { w.network.rejoin(party(n.place), others) })
 }
 
-// loseClient ends or pauses a client. The first one stays, because the watcher uses it.
+// killOrPauseClient kills or pauses a random client. It spares the first client, which the watcher
+// uses.
 func (w *world) loseClient() {
 	c := w.clients[1+w.rng.IntN(len(w.clients)-1)]
 	if w.chance(50) {

@@ -20,38 +20,47 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// Backups are taken in many runs, as package internal/ops/backup does it. What a backup has is recorded as a transaction that
-// has read all keys at the time of its cut. So all checks of transactions apply to it.
+// Many runs take backups in the same way as package internal/ops/backup. The contents of a backup are recorded as a
+// transaction that read all keys at the time of the cut, so all transaction checks apply to backups too.
 
 const (
-	backupEvery = 20 * time.Millisecond  // turns of a backup under way
-	markTimeout = 200 * time.Millisecond // until a group is asked again
-	cutAhead    = 200 * time.Millisecond // as in internal/ops/backup
+	// backupEvery is the interval between two steps of a backup.
+	backupEvery = 20 * time.Millisecond
+	// markTimeout is how long a backup waits for a group's response before it asks again.
+	markTimeout = 200 * time.Millisecond
+	// cutAhead is how far in the future the cut lies, as in internal/ops/backup.
+	cutAhead = 200 * time.Millisecond
 )
 
-// backup is a backup under way.
+// backup is a backup in progress.
 type backup struct {
-	w      *world
-	rng    *rand.Rand // of its own, so that other decisions stay the same
+	w *world
+	// rng is separate from the world's, so that backups do not change other random choices.
+	rng    *rand.Rand
 	copies map[raft.GroupID]*groupCopy
-	began  time.Duration // when the cut was chosen; 0: not yet
-	cut    int64
-	passed time.Duration // when the groups have passed the cut by their clocks
-	asking bool          // the config group, for the groups that exist
+	// began is the time at which the backup started to choose its cut, or 0 before that.
+	began time.Duration
+	cut   int64
+	// passed is the time at which the clocks of all groups will have passed the cut.
+	passed time.Duration
+	// asking is true while the backup waits for the config group's list of groups.
+	asking bool
 }
 
-// groupCopy is the copy of a group: a state, and the log after it.
+// groupCopy holds a snapshot of a group and the log entries that follow it.
 type groupCopy struct {
 	state   [][]byte
 	at      raft.SnapshotMark
 	entries []raft.Entry
 	last    raft.Index
-	moment  int64      // of the group; 0: not known
-	mark    raft.Index // where the cut is marked; 0: not yet
-	asked   time.Duration
+	// moment is the earliest cut that the group accepts, or 0 if it is not known yet.
+	moment int64
+	// mark is the log index that marks the cut, or 0 if the cut is not marked yet.
+	mark  raft.Index
+	asked time.Duration
 }
 
-// beginBackups takes backups until the run ends, if the seed wants it.
+// beginBackups takes backups until the run ends. It does so for one seed in three, and only from feature level 2 on.
 func (w *world) beginBackups() {
 	rng := rand.New(rand.NewPCG(w.options.Seed, 0x6261636b))
 	if rng.IntN(3) > 0 || w.rollout.level < 2 {
@@ -66,7 +75,7 @@ func (b *backup) again() {
 	b.copies, b.began, b.cut = make(map[raft.GroupID]*groupCopy), 0, 0
 }
 
-// newCut has the next turns choose another cut.
+// newCut discards the current cut, so that the following turns choose a new one.
 func (b *backup) newCut() {
 	b.began, b.cut = 0, 0
 	for _, c := range b.copies {
@@ -76,7 +85,7 @@ func (b *backup) newCut() {
 	}
 }
 
-// turn takes the next steps.
+// turn advances the backup as far as it can without waiting.
 func (b *backup) turn() {
 	if b.w.done || b.asking || !b.copyAll() {
 		return
@@ -100,7 +109,7 @@ func (b *backup) turn() {
 	}
 }
 
-// each calls do for all groups, and reports whether it has returned true for each.
+// each calls do for every group, and reports whether all calls returned true.
 func (b *backup) each(do func(raft.GroupID, *groupCopy) bool) bool {
 	all := true
 	for _, id := range slices.Sorted(maps.Keys(b.copies)) {
@@ -109,7 +118,7 @@ func (b *backup) each(do func(raft.GroupID, *groupCopy) bool) bool {
 	return all
 }
 
-// copyAll copies what is new of each group, and reports whether all have a copy.
+// copyAll brings the copy of each group up to date, and reports whether every group has a copy.
 func (b *backup) copyAll() bool {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
 	if !n.up() || n.control.current == nil {
@@ -122,7 +131,8 @@ func (b *backup) copyAll() bool {
 		}
 	}
 	for id := range b.copies {
-		if _, there := n.control.current.Group(id); !there { // its shards are in other groups now
+		// A removed group has handed its shards to other groups.
+		if _, there := n.control.current.Group(id); !there {
 			delete(b.copies, id)
 			b.newCut()
 		}
@@ -149,7 +159,7 @@ func (b *backup) copyAll() bool {
 	})
 }
 
-// replica is a node with a replica of the group that a backup can read, or nil.
+// replica picks a random node. It returns nil unless that node has a replica of the group that a backup can read.
 func (b *backup) replica(id raft.GroupID) *node {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
 	if !n.up() || n.until > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
@@ -182,7 +192,8 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 	}
 }
 
-// mark asks some node for the group's moment, or to mark the cut. The answer comes later, if at all.
+// mark asks a random node to mark the cut, or for the group's moment if no cut is chosen yet. It always returns false,
+// because the response arrives later, if at all.
 func (b *backup) mark(id raft.GroupID, c *groupCopy) bool {
 	n, cut := b.replica(id), b.cut
 	if n == nil || b.w.now < c.asked+markTimeout {
@@ -202,7 +213,8 @@ func (b *backup) mark(id raft.GroupID, c *groupCopy) bool {
 	return false
 }
 
-// askGroups asks the config group which groups exist. One that was founded meanwhile may have got a shard before the cut.
+// askGroups asks the config group which groups exist. A group that was created during the backup may have received a
+// shard before the cut.
 func (b *backup) askGroups() {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
 	if !n.up() || n.host == nil || n.control.machine == nil {
@@ -226,7 +238,7 @@ func (b *backup) askGroups() {
 	n.settle()
 }
 
-// finish records what the backup has.
+// finish adds the contents of the backup to the history, and starts the next backup.
 func (b *backup) finish(shards int) {
 	w := b.w
 	keys, err := b.rebuild(shards)
@@ -238,7 +250,8 @@ func (b *backup) finish(shards int) {
 	o.compared, o.backup = true, true
 	o.then = slices.DeleteFunc(o.then, func(one *op) bool {
 		has, there := keys[one.key]
-		return there && has.Version == 0 && single(one.key) // its version is not known, and the checks need it
+		// The checks need the key's version, so leave out keys without one.
+		return there && has.Version == 0 && single(one.key)
 	})
 	w.history.began(0, b.began, o)
 	o.close(w.now, outcomeOK)
@@ -254,7 +267,7 @@ func (b *backup) finish(shards int) {
 	b.again()
 }
 
-// install gives a group of a rebuilt cluster the copy's state.
+// install loads the snapshot into a group of the rebuilt cluster.
 func (g *groupCopy) install(c *rebuild.Cluster, id raft.GroupID) error {
 	pieces := g.state
 	return c.Install(id, g.at, func() ([]byte, error) {
@@ -267,7 +280,7 @@ func (g *groupCopy) install(c *rebuild.Cluster, id raft.GroupID) error {
 	})
 }
 
-// rebuild finds out what the cluster held at the cut.
+// rebuild returns the keys that the cluster held at the cut.
 func (b *backup) rebuild(shards int) (map[string]rebuild.Record, error) {
 	c := rebuild.New(statestore.OpenModel(statestore.NewModel(), nil), b.cut, b.w.profile.shardLimits())
 	for _, id := range slices.Sorted(maps.Keys(b.copies)) {

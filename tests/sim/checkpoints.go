@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// caller is one process of a node, as it compares and patches replicas. Only tasks may use it.
+// caller makes the blocking calls that a node's process needs to compare and patch replicas. Only tasks may use it.
 type caller struct {
 	n    *node
 	life *process
@@ -29,13 +29,13 @@ func (c caller) sleep(ctx context.Context, d time.Duration) error {
 // peer implements multiraft.Options.Peers.
 func (c caller) peer(id raft.NodeID) transport.Checkpoints { return peerCheckpoints{c, id} }
 
-// peerCheckpoints are the checkpoints of another node, behind the simulated network.
+// peerCheckpoints accesses the checkpoints of another node over the simulated network.
 type peerCheckpoints struct {
 	caller
 	to raft.NodeID
 }
 
-// call runs do at the peer. The request or the answer may be lost.
+// call runs do at the peer. The request or the response may be lost.
 func (p peerCheckpoints) call(ctx context.Context, do func(transport.Checkpoints) error) error {
 	w, n := p.n.w, p.n
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {

@@ -6,12 +6,14 @@ import (
 	"time"
 )
 
-// clockProfile says how wrong clocks are in a run, beyond the single clocks that jump.
+// clockProfile describes the clock errors of a run, apart from jumps of a single node's
+// clock.
 type clockProfile struct {
-	// ahead is how far all nodes' clocks jump ahead together, for some seconds; 0 means never.
-	// It stands for what a node accepts: package node ignores short jumps.
+	// ahead is how far the clocks of all nodes jump ahead together for a few seconds, or 0 if
+	// they never do. It models only the jumps that a node accepts, since package node ignores
+	// short ones.
 	ahead time.Duration
-	// clients are how much the clients' clocks are ahead.
+	// clients holds the offset of each client's clock.
 	clients []time.Duration
 }
 
@@ -20,7 +22,9 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 	pick := func(list ...time.Duration) time.Duration { return list[rng.IntN(len(list))] }
 	const day = 24 * time.Hour
 	for range clientsMost {
-		if r.release == oldRelease { // it does not tell clients a time at which it accepts their sessions
+		// The old release does not tell clients its time, so it only accepts sessions from nearly
+		// correct clocks.
+		if r.release == oldRelease {
 			p.clients = append(p.clients, pick(0, 0, 30*time.Second, -30*time.Minute))
 		} else {
 			p.clients = append(p.clients, pick(0, 0, 0, 30*time.Second, -30*time.Minute, 3*time.Hour, -3*time.Hour, 40*day, -40*day))
@@ -29,7 +33,9 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 	if r.release == newRelease || r.installEvery > 0 {
 		p.ahead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
 	}
-	if sessions > 0 { // a session that begins in the future is young for too long to make room
+	// A session that starts in the future counts as young for too long, so a full group could
+	// not evict it.
+	if sessions > 0 {
 		p.ahead = 0
 		for i := range p.clients {
 			p.clients[i] = min(p.clients[i], 0)
@@ -38,10 +44,11 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 	return p
 }
 
-// aheadTurn lets all clocks of the nodes jump ahead, and back after a while.
+// jumpClocksAhead moves the clocks of all nodes ahead, and moves them back after a while.
 func (w *world) aheadTurn() {
 	if w.phase != phaseFaulty || w.ahead != 0 || w.profile.quiet && w.counts.Jumps > 0 {
-		return // a quiet run has one jump, so that there is time to see what follows
+		// A quiet run has only one jump, which leaves time to observe the recovery.
+		return
 	}
 	w.ahead = w.clocks.ahead
 	w.counts.Jumps++
@@ -50,7 +57,7 @@ func (w *world) aheadTurn() {
 	w.after(w.between(100*time.Millisecond, 3*time.Second), w.notAhead)
 }
 
-// notAhead sets the clocks right again.
+// resetClocks undoes jumpClocksAhead.
 func (w *world) notAhead() {
 	if w.ahead != 0 {
 		w.note("not ahead", 0, 0, 0, nil)
@@ -59,11 +66,12 @@ func (w *world) notAhead() {
 	}
 }
 
-// clockFault is a time in which the clock of a node was wrong, or all clocks jumped.
+// clockFault is an interval during which a node's clock was wrong or all clocks jumped.
 type clockFault struct{ from, to time.Duration }
 
-// clocksRight is called when no clock is wrong any more. Other nodes learn it a little later.
-// At level 1 the time of a group may stay ahead.
+// endClockFaults is called when all clocks are correct again. The other nodes learn this
+// after a delay. At feature level 1 a group's time may stay ahead, so a jump of all clocks
+// never counts as ended.
 func (w *world) clocksRight() {
 	for i := range w.clockFaults {
 		if w.clocks.ahead == 0 || w.rollout.level > 1 {
@@ -72,15 +80,15 @@ func (w *world) clocksRight() {
 	}
 }
 
-// rightClocks reports whether no clock was wrong in a time.
+// clocksCorrect reports whether all clocks were correct during an interval.
 func (w *world) rightClocks(from, to time.Duration) bool {
 	return !slices.ContainsFunc(w.clockFaults, func(f clockFault) bool { return f.from < to && from < f.to })
 }
 
-// leapBy is more than the age at which sessions end.
+// leapBy exceeds the age at which sessions expire.
 const leapBy = 61 * time.Minute
 
-// leapTurn lets an hour pass.
+// leapForward advances the true time by leapBy.
 func (w *world) leapTurn() {
 	w.leap += leapBy
 	w.leaps = append(w.leaps, w.now)
@@ -88,7 +96,7 @@ func (w *world) leapTurn() {
 	w.counts.Jumps++
 }
 
-// passed returns how much time has passed between two times by the right clock.
+// elapsed returns the true time between two simulation times, including leaps.
 func (w *world) passed(from, to time.Duration) time.Duration {
 	d := to - from
 	for _, at := range w.leaps {

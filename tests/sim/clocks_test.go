@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// TestWritesAfterClocksWereAhead: all clocks of the nodes jump hours ahead for a while, and the
-// clients' clocks are wrong by hours or days. As soon as the nodes' clocks are right, each write
-// succeeds at once.
+// TestWritesAfterClocksWereAhead moves all node clocks hours ahead for a while, and gives the
+// clients clocks that are off by hours or days. Once the node clocks are correct again, every
+// write must succeed promptly.
 func TestWritesAfterClocksWereAhead(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := newWorld(Options{Seed: seed})
@@ -22,16 +22,17 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 		writes := 0
 		for _, o := range w.history.ops {
 			if !o.writes() || !w.rightClocks(o.begin, o.begin) || w.rollout.level < 2 && (o.kind == opTxn || o.part) {
-				continue // clusters of level 1 refuse transactions on several shards
+				// At feature level 1, a cluster refuses transactions on several shards.
+				continue
 			}
 			writes++
 			if took := o.end - o.begin; o.outcome != outcomeOK || took > time.Second {
-				t.Errorf("seed %d: client %d has to wait %v after the clocks are right: %v", seed, -o.client, took, o)
+				t.Errorf("seed %d: client %d waited %v although the clocks were correct: %v", seed, -o.client, took, o)
 			}
 		}
-		// At level 1 only the writes before the jump count, and the seed decides how early that is.
+		// At level 1 only the writes before the jump count, and their number depends on the seed.
 		if r.Counts.Jumps != 1 || writes < 100 && w.rollout.level > 1 {
-			t.Errorf("seed %d: %d jumps, %d writes with right clocks: the test tests nothing", seed, r.Counts.Jumps, writes)
+			t.Errorf("seed %d: got %d jumps and %d writes with correct clocks, want 1 jump and at least 100 writes", seed, r.Counts.Jumps, writes)
 		}
 	}
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// comparisons says how far the replicas of each group have been compared.
+// comparisons tracks the progress of each group's replica comparison.
 type comparisons map[raft.GroupID]*comparison
 
 // comparison is a pass over the keys of a group.
 type comparison struct {
 	next    []byte
 	running bool
-	// last is true for the pass that ends the run. It repeats each step until all replicas are equal.
+	// last is true for the final pass of the run, which repeats each step until all replicas are equal.
 	last, done bool
 	// trusted is the node that the operator has chosen to win a dispute, or 0.
 	trusted raft.NodeID
@@ -40,7 +40,8 @@ func (w *world) beginComparisons() {
 			return
 		}
 		for _, s := range n.host.Statuses() {
-			if s.Role == raft.Leader { // The others may have a new leader already.
+			// The node may be a deposed leader that does not know it yet.
+			if s.Role == raft.Leader {
 				n.compare(s.Key.Group)
 			}
 		}
@@ -54,7 +55,7 @@ func (n *node) compare(g raft.GroupID) {
 		return
 	}
 	pass.running = true
-	// A wiped node may stay a member.
+	// Ignore wiped nodes, which may still be members.
 	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
 	w.begin(func() {
 		defer func() { pass.running = false }()
@@ -100,7 +101,7 @@ func (w *world) comparedAll() bool {
 	return complete
 }
 
-// foundDifference checks No False Alarm, for all comparisons including those of moves and snapshots.
+// foundDifference checks the property No False Alarm. It sees all comparisons, including those of moves and snapshots.
 func (w *world) foundDifference(g raft.GroupID, c multiraft.Comparison) {
 	for _, v := range c.Replicas {
 		if (v.Finding == multiraft.Different || v.Finding == multiraft.Disputed) && !w.wrong.explains(g, v) {

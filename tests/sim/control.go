@@ -24,12 +24,16 @@ const (
 	clusterID    = "simulated"
 )
 
-// control is a node's part of the config group.
+// control holds the node's control plane state.
 type control struct {
-	machine *shardctrler.Machine // of the local replica of the config group; nil if there is none
-	current *shardmap.Map        // nil if no map is known yet
-	asked   time.Duration        // no other registration attempt before this time
-	leading *leaderTerm          // set while this node leads the config group
+	// machine is the state machine of the local config group replica, or nil if the node has none.
+	machine *shardctrler.Machine
+	// shardMap is nil until the node has learned a map.
+	current *shardmap.Map
+	// nextRegister is the earliest time of the next attempt to register.
+	asked time.Duration
+	// leading is set while this node leads the config group.
+	leading *leaderTerm
 	hints   map[raft.GroupID]raft.NodeID
 }
 
@@ -38,16 +42,20 @@ type leaderTerm struct {
 	term       raft.Term
 	machine    *shardctrler.Machine
 	reconciler *shardctrler.Reconciler
-	barred     bool // the read barrier has not completed
-	deciding   int  // proposed commands that are not decided yet
-	asked      time.Duration
-	completed  time.Duration            // the last attempt to complete an upgrade
-	reports    []*flotillav1.NodeReport // the latest of each node
-	results    []shardctrler.SendResult
+	// barrierPending is true until the term's first read index has completed.
+	barred bool
+	// pending counts the proposed commands that have no result yet.
+	deciding int
+	asked    time.Duration
+	// lastUpgradeAttempt is the time of the last attempt to complete an upgrade.
+	completed time.Duration
+	// reports holds the latest report of each node.
+	reports []*flotillav1.NodeReport
+	results []shardctrler.SendResult
 }
 
-// found creates the cluster. The first node founds it, and the others start a
-// little later.
+// bootstrap creates the cluster. The first node initializes it, and the others start a little
+// later.
 func (w *world) found() {
 	for range w.profile.nodes {
 		n := w.newNode()
@@ -106,7 +114,8 @@ func (n *node) registration() shardctrler.Registration {
 	return r
 }
 
-// zone is the node's zone. A third of the runs have none, a third have two, and a third have three.
+// zone returns the node's zone. A third of the runs have no zones, a third have two, and a third
+// have three.
 func (n *node) zone() string {
 	zones := []int{0, 2, 3}[n.w.options.Seed%3]
 	if zones == 0 {
@@ -115,8 +124,7 @@ func (n *node) zone() string {
 	return string(rune('a' + n.place%zones))
 }
 
-// send runs do at another node, if the message arrives and the node is up then.
-// do must not modify shared data.
+// send runs do at node o, if the message arrives while o is up. do must not modify shared data.
 func (n *node) send(o *node, do func()) {
 	if n == o {
 		n.forLife(0, func() { do(); n.settle() })
@@ -143,14 +151,15 @@ func (n *node) controlTurn() {
 	n.settle()
 }
 
-// register asks some node for an identity.
+// register asks a random node to assign this node an ID.
 func (n *node) register() {
 	w := n.w
 	if w.now < n.control.asked {
 		return
 	}
 	o := w.anyUp()
-	if w.machines != nil { // among so many nodes, chance would rarely find the leader
+	// In a large cluster a random choice would rarely find the leader.
+	if w.machines != nil {
 		if i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.up() && o.governs() }); i >= 0 {
 			o = w.nodes[i]
 		}
@@ -230,8 +239,8 @@ func (n *node) offer(m *shardmap.Map) {
 	}
 }
 
-// follow starts the replicas that the map assigns to this node, and deletes those
-// that were removed.
+// syncReplicas starts the replicas that the map assigns to this node, and deletes those that were
+// removed.
 func (n *node) follow() {
 	m := n.control.current
 	removed := n.removed
@@ -324,7 +333,7 @@ func (n *node) governs() bool {
 	return s.Damage != raft.Halted
 }
 
-// govern runs a turn of the reconciler, as the Controller's loop does.
+// reconcile runs a turn of the reconciler, as the Controller's loop does.
 func (n *node) govern() {
 	if !n.governs() {
 		n.control.leading = nil
@@ -379,7 +388,7 @@ func (n *node) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) 
 	return hints
 }
 
-// carry makes one attempt to carry out an operation at the node in charge.
+// execute makes one attempt to execute an operation at the node that is responsible for it.
 func (n *node) carry(r *leaderTerm, s shardctrler.Send) {
 	w := n.w
 	answered := false

@@ -7,7 +7,7 @@
 //	make sim                          1,000 seeds, starting at 1
 //	make sim FIRST=5000 SEEDS=200     other seeds
 //	make sim SEED=7                   replay seed 7 and print its timeline
-//	make sim ONLY=transactions        small clusters that carry out little else than transactions
+//	make sim ONLY=transactions        small clusters that run mostly transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
@@ -41,37 +41,38 @@
 // the reconciler, request handling, watches, shard moves, liveness detection
 // between nodes, and the client's router with its sessions and retries.
 //
-// Simulated are time, the network, the disks (the models of both stores, where
-// the simulation decides what is durable), and the loops that call the real code.
+// The simulation replaces time, the network, the disks and the loops that call
+// the real code. The disks are models of both stores, in which the simulation
+// decides what is durable.
 //
 // # A run
 //
-// First the cluster is created: one node founds it, the others register, and
+// First the cluster is created: one node initializes it, the others register, and
 // groups are created.
 //
 // Then faults happen, in a mix that the seed draws (profile.go):
 //
 //   - Network: messages are lost, repeated and delayed. Nodes are isolated, in
 //     one or both directions, or connected only in halves, rings or chains.
-//     Snapshots are damaged on their way.
+//     Snapshots are corrupted in transit.
 //   - Processes: they crash, stop gracefully or pause, and come back.
 //   - Disks: they are slow, blocked or full. After a crash any part of the
-//     unsynced data may be there. Logs lose synced entries at their end, which
-//     also stands for torn and damaged frames, because the log store treats them
+//     unsynced data may survive. Logs lose synced entries at their end, which
+//     also models torn and damaged frames, because the log store treats them
 //     the same way. Nodes lose all their data.
 //   - Clocks: they run at different rates and jump, alone or all together. Clients' clocks are
 //     wrong by up to weeks.
-//   - Transactions: a leader fails when it has just applied a step of one, and clients end or
+//   - Transactions: a leader fails when it has just applied a step of one, and clients die or
 //     pause between two steps. See aimed.go.
-//   - An operator orders shard moves, new groups, and drains all the time.
+//   - An operator keeps requesting shard moves, new groups and drains.
 //   - Releases: in three of ten runs the cluster stays at feature level 1, and in three it begins
-//     with level 2. In the others all nodes begin with an old release. They get the new one, and
+//     at the newest level. In the others all nodes begin with an old release. They get the new one, and
 //     sometimes the old one again, and an operator tries to finish the upgrade. See levels.go.
 //
 // From feature level 5 on, leaders compare the replicas of all groups at random times (compare.go).
 //
 // Finally all faults end. Within 40 simulated seconds every group must serve
-// again, all replicas must have caught up, all orders must have been carried out, and
+// again, all replicas must have caught up, all operator commands must have completed, and
 // no transaction may have left anything behind. A last comparison must then find all replicas equal.
 //
 // # Damage
@@ -80,13 +81,13 @@
 // keeps a good copy (unreadable.go). In some runs one replica also has a wrong record (wrong.go). Nodes crash during
 // repairs, and start without applied records.
 //
-// All replicas must end whole, with three exceptions that the result counts (repairs.go):
+// All replicas must be undamaged in the end, with three exceptions that the result counts (repairs.go):
 //
 //	StuckApart       The good copies are at replicas that have stopped at different indexes.
-//	StuckInDispute   Replicas disagree without a majority, and the operator has no whole, right one to trust.
+//	StuckInDispute   Replicas disagree without a majority, and the operator has no undamaged, correct replica to trust.
 //	WrongCopied      The wrong record was copied while no voter could be a witness, or the copy could not wait for one.
 //
-// A run with a stuck group ends early. No replica may have lost a record, and all answers so far must be right.
+// A run with a stuck group ends early. No replica may have lost a record, and all responses so far must be correct.
 //
 // # Checked properties
 //
@@ -104,9 +105,9 @@
 //	No False Alarm         no comparison finds a difference that was not planted, or blames the wrong replica
 //	                       (compare.go)
 //	Good Copies            no snapshot or patch spreads a wrong record that another replica contradicts (wrong.go)
-//	Clean Apply            a replica can apply each entry, and each compare holds that its array of last
-//	                       writes lets it skip (raft.go)
-//	Explained              questions about shards, groups, nodes and decisions get true answers (state.go)
+//	Clean Apply            a replica can apply each entry, and every compare that it would skip as an
+//	                       optimization really holds (raft.go)
+//	Explained              questions about shards, groups, nodes and decisions get correct explanations (state.go)
 //	Equal Histories        a version of a shard is the same change at every replica (state.go)
 //	Linearizability        of each key; writes with an unknown outcome may or may not have happened
 //	                       (history.go)
@@ -117,14 +118,14 @@
 //	Watches                report every change once and in order, or say that they cannot (watch.go)
 //	Versions               no two writes of a shard have the same version (history.go)
 //	Lanes                  operations that a client orders take effect in that order (history.go)
-//	Strict Serializability some order of all operations and transactions explains all answers, and
-//	                       keeps what came after another in that order (txn_check.go)
-//	One Moment             what a transaction reads was there at one time: money that moves between
+//	Strict Serializability some order of all operations and transactions explains all responses, and
+//	                       respects their real-time order (txn_check.go)
+//	One Moment             all reads of a transaction see the same point in time: money that moves between
 //	                       accounts is never lost or doubled (txn_check.go)
 //	Acknowledged Writes    are still there at the end (history.go)
 //	Lost Updates           a program overwrites no write that came after its read (races.go)
 //	Expiry                 a key exists as long as it should, and never comes back (expiry.go)
-//	Feature Levels         never fall, and nothing of a level reaches a node whose files are not prepared
+//	Feature Levels         never decrease, and no data of a level reaches a node whose files are not prepared
 //	                       for it (levels.go)
 //	Progress               after the faults the cluster recovers in time (progress.go)
 //	Bounded                queues stay within their limits (progress.go)

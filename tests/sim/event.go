@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// event is a planned event. Events of the same time keep the order in which they
-// were planned.
+// event is a scheduled action. Events with the same time run in the order in
+// which they were scheduled.
 type event struct {
 	at  time.Duration
 	seq uint64
@@ -48,8 +48,8 @@ func (h *eventHeap) Pop() any {
 	return last
 }
 
-// task is a function that can wait, such as a snapshot transfer. It runs as a
-// coroutine, so never at the same time as other code.
+// task is a function that can block, such as a snapshot transfer. It runs as a
+// coroutine, so it never runs concurrently with other code.
 type task struct {
 	yield func(time.Duration) bool
 	next  func() (time.Duration, bool)

@@ -2,13 +2,14 @@ package sim
 
 import "time"
 
-// Keys that expire have names that begin with t. Each value is written once, and only
-// their expiry removes the keys.
+// The names of expiring keys begin with "t". Each value is written only once, and nothing but
+// expiry removes these keys.
 
-// ttl is how long the key of a write exists.
+// ttl returns the time to live that the write sets.
 func (o *op) ttl() time.Duration {
 	if o.id%4 == 0 {
-		return 8 * time.Second // long enough to see that it does not expire early
+		// This TTL is long enough to reveal an early expiry.
+		return 8 * time.Second
 	}
 	return time.Duration(50+o.id%700) * time.Millisecond
 }
@@ -27,9 +28,9 @@ func (c *client) probe(written *op) {
 	}
 }
 
-// expirySlack is how far the time of a group may be from the right one if all clocks are right.
-// They may run at different rates. After an outage a leader does not know enough clocks for a
-// short time, and then nothing expires.
+// expirySlack returns how far a group's time may be from the true time when no clock has jumped.
+// Clocks may still run at different rates. Also, right after an outage a leader knows too few
+// clocks, and expires nothing.
 func (w *world) expirySlack(now time.Duration) time.Duration {
 	slack := 5 * time.Second
 	if w.profile.quiet {
@@ -38,16 +39,16 @@ func (w *world) expirySlack(now time.Duration) time.Duration {
 	return slack + 2*now*time.Duration(w.profile.drift)/1000
 }
 
-// lateBy is how long before the read a leader that knows its group's clocks saw the value of
-// put expire. A leap of all clocks right before the read does not count: the leader may not
-// know it yet.
+// lateBy returns how long the value of put was overdue when read began, after subtracting the
+// slack. A leap of all clocks just before the read does not count, because the leader may not
+// have learned of it yet.
 func (w *world) lateBy(put, read *op) time.Duration {
 	known := max(put.end, read.begin-w.expirySlack(read.end))
 	return w.passed(put.end, known) - put.ttl()
 }
 
-// lateMost is how late a key may expire that existed in a time. If clocks were wrong, it is late
-// by as much as they were wrong.
+// maxLateness returns how late a key may expire if it existed during the given interval. A wrong
+// clock can delay the expiry by the size of its error.
 func (w *world) lateMost(from, to time.Duration) time.Duration {
 	if w.rightClocks(from, to) {
 		return 0
@@ -55,25 +56,26 @@ func (w *world) lateMost(from, to time.Duration) time.Duration {
 	return w.clocks.ahead + max(skewMost, leapBy)
 }
 
-// checkExpiry checks Expiry: once a read has not found a key, its value never comes back,
-// and a key exists as long as it should.
+// checkExpiry checks the property Expiry: a key lives as long as its TTL says, and a value never
+// reappears after a read has missed it.
 func (w *world) checkExpiry(key string, ops []*op) {
 	for _, put := range ops {
 		if put.kind != opTTL || put.outcome == outcomeFailed {
 			continue
 		}
-		there := put.end // the value was written by then
+		// writtenBy is the earliest time at which the value is known to have been written.
+		writtenBy := put.end
 		if put.outcome != outcomeOK {
-			there = never
+			writtenBy = never
 		}
 		for _, read := range ops {
 			if read.sees(put) {
-				there = min(there, read.end)
+				writtenBy = min(writtenBy, read.end)
 			}
 		}
 		gone := never
 		for _, read := range ops {
-			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > there {
+			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > writtenBy {
 				gone = min(gone, read.end)
 				w.checkEarly(put, read, ops)
 			}
@@ -93,8 +95,8 @@ func (w *world) checkExpiry(key string, ops []*op) {
 	}
 }
 
-// checkEarly: a read that does not find a key is late enough. It can only tell if no other
-// write of the key may have been applied since.
+// checkEarly checks that a read did not miss the key before its TTL ran out. It skips the check
+// if another write may have replaced the value.
 func (w *world) checkEarly(put, read *op, ops []*op) {
 	early := put.ttl() - (read.end - put.begin)
 	if put.outcome != outcomeOK || early <= w.expirySlack(read.end) || !w.rightClocks(put.begin, read.end) {

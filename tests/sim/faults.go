@@ -7,7 +7,6 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// faultKind is a kind of fault.
 type faultKind int
 
 const (
@@ -35,7 +34,7 @@ const (
 
 var errDiskFull = errors.New("no space left on device")
 
-// faultTurn causes one fault, or ends some.
+// faultTurn injects a random fault, or heals the network.
 func (w *world) faultTurn() {
 	if w.phase != phaseFaulty {
 		return
@@ -90,8 +89,8 @@ func (w *world) faultTurn() {
 	}
 }
 
-// failAllDisks lets a sync of each node fail, like trouble of the storage that they
-// share. The nodes stop and start again, and then the power fails.
+// failAllDisks makes a sync fail on every node, as a failure of shared storage
+// would. The nodes stop and restart, and then all of them lose power.
 func (w *world) failAllDisks() {
 	for _, o := range w.upNodes() {
 		o.broken = errDiskFull
@@ -129,7 +128,8 @@ func (w *world) partition(k faultKind, n *node) {
 	case faultSplit:
 		at := 1 + w.rng.IntN(len(all)-1)
 		w.network.split(all[:at], all[at:], true)
-		for _, c := range w.clients { // each client is on one of the sides
+		// Put each client on one side of the partition.
+		for _, c := range w.clients {
 			side := all[:at]
 			if w.chance(50) {
 				side = all[at:]
@@ -155,8 +155,8 @@ func (w *world) partition(k faultKind, n *node) {
 	}
 }
 
-// damage damages a disk, within what the profile allows. More could affect a
-// majority, which no cluster survives.
+// damage damages a disk in the one way that the profile allows. Mixing several ways
+// could affect a majority, which no cluster survives.
 func (w *world) damage(n *node) {
 	if n.id == 0 || len(w.nodes) < w.profile.nodes {
 		return
@@ -169,14 +169,15 @@ func (w *world) damage(n *node) {
 	}
 }
 
-// cutLog crashes a node and cuts one of its logs, if every group can continue
-// without it. That means that no other node is still suspect because of an
-// earlier cut, and that no group has only two voters, as the config group does
-// when the third of three nodes is drained.
+// cutLog crashes a node and truncates one of its logs, provided that every group
+// can continue without the node. So no replica may still be suspect after an
+// earlier cut, and every group must have at least three voters. The config group
+// has only two while one of three nodes is drained.
 func (w *world) cutLog(n *node) {
 	for _, o := range w.nodes {
 		if !o.up() || o.host == nil {
-			return // it may be suspect
+			// A node that is down may have a suspect replica.
+			return
 		}
 		for _, s := range o.host.Statuses() {
 			if s.Suspect || s.Membership.Joint() || len(s.Membership.Voters) < 3 {
@@ -197,7 +198,7 @@ func (w *world) cutLog(n *node) {
 	n.planRestart()
 }
 
-// wipe removes a machine for good. A new one with another name takes its place.
+// wipe destroys a machine permanently. A new machine with another name replaces it.
 func (w *world) wipe(n *node) {
 	for _, o := range w.nodes {
 		if o.wiped || !o.up() || o.host == nil {
@@ -205,7 +206,8 @@ func (w *world) wipe(n *node) {
 		}
 		for _, s := range o.host.Statuses() {
 			if s.Membership.Joint() || len(s.Membership.Voters) < 3 || s.Key.Group != raft.ConfigGroup && s.Leader.Node == 0 {
-				return // a group that is being created is not safe yet
+				// A group that is still being created cannot afford the loss.
+				return
 			}
 		}
 	}
@@ -220,16 +222,17 @@ func (w *world) wipe(n *node) {
 	w.after(w.between(100*time.Millisecond, time.Second), o.start)
 }
 
-// clockTold is how old other nodes' knowledge of a clock may be.
+// clockNewsDelay is the longest time that other nodes need to learn of a change to
+// a clock.
 const clockTold = 3 * time.Second
 
-// skewMost is how wrong the clock of a single node may be.
+// maxSkew is the largest error of a single node's clock.
 const skewMost = time.Hour
 
-// jump sets a node's wall clock wrong, or right again. Only a minority of clocks
-// may be wrong, because the majority determines the time. This must also hold
-// from the view of other nodes, which may not know yet that a clock is right
-// again.
+// jump gives a node's wall clock a random error, or corrects it. Only a minority of
+// clocks may be wrong, because the majority determines the time. A recently
+// corrected clock still counts as wrong, since other nodes may not have learned of
+// the correction yet.
 func (w *world) jump(n *node) {
 	wrong := 0
 	for _, o := range w.nodes {
@@ -262,7 +265,8 @@ func (w *world) transfer(n *node) {
 		to := s.Membership.Voters[w.rng.IntN(len(s.Membership.Voters))]
 		w.counts.Transfers++
 		w.note("transfer", n.place, uint64(s.Key.Group), uint64(to.Replica), nil)
-		_ = n.host.Transfer(s.Key.Group, to.Replica) // it may be refused
+		// A refusal is fine.
+		_ = n.host.Transfer(s.Key.Group, to.Replica)
 		break
 	}
 	n.settle()

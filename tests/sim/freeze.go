@@ -13,24 +13,28 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// In some runs single groups are frozen for a moment, in the middle of transactions, moves and backups. The usual
-// checks then show that a refused write has no effect, and that all which was under way ends.
+// Some runs briefly freeze single groups in the middle of transactions, moves and backups. The usual checks then show
+// that a refused write has no effect, and that all work in progress completes.
 
 const (
-	freezeEvery = 50 * time.Millisecond // turns of the freezer
-	freezeOdds  = 10                    // one turn in so many freezes a group
-	frozenMax   = 800 * time.Millisecond
-	freezeSeeds = 13 // one seed in so many has freezes
+	// freezeEvery is the interval between two turns of the freezer.
+	freezeEvery = 50 * time.Millisecond
+	// A turn freezes a group with a probability of 1/freezeOdds.
+	freezeOdds = 10
+	frozenMax  = 800 * time.Millisecond
+	// Only seeds that are multiples of freezeSeeds have freezes.
+	freezeSeeds = 13
 )
 
 // freezer freezes and thaws groups.
 type freezer struct {
-	w     *world
-	rng   *rand.Rand // of its own, so that other decisions stay the same
+	w *world
+	// rng is separate from the world's, so that freezes do not change other random choices.
+	rng   *rand.Rand
 	until map[raft.GroupID]time.Duration
 }
 
-// beginFreezes freezes groups until the faults end, if the seed wants it.
+// beginFreezes freezes groups at random until the faults end. It does nothing for most seeds.
 func (w *world) beginFreezes() {
 	if w.options.Seed%freezeSeeds != 0 {
 		return
@@ -40,7 +44,8 @@ func (w *world) beginFreezes() {
 	w.every(func() time.Duration { return freezeEvery }, f.turn)
 }
 
-// turn asks one node to thaw the groups whose time is up, and perhaps to freeze one. Only a leader can.
+// turn asks a random node to thaw the groups whose time is up, and sometimes to freeze a group. The requests only
+// succeed at the group's leader.
 func (f *freezer) turn() {
 	w := f.w
 	n := w.nodes[f.rng.IntN(len(w.nodes))]
@@ -71,21 +76,22 @@ func (f *freezer) turn() {
 	n.settle()
 }
 
-// closeGroup proposes a step, and does not wait for the answer.
+// closeGroup proposes a CloseRequest without waiting for the response.
 func (n *node) closeGroup(q *flotillav1.CloseRequest) {
-	n.callBackup(func(ended context.Context, service flotillav1.BackupServer) { _, _ = service.Close(ended, q) })
+	n.callBackup(func(canceled context.Context, service flotillav1.BackupServer) { _, _ = service.Close(canceled, q) })
 }
 
-// callBackup passes the node's Backup service to call, with a context that has ended. So nothing waits for an answer.
+// callBackup passes the node's Backup service to call. The context is already canceled, so the RPC does not wait for
+// a response.
 func (n *node) callBackup(call func(context.Context, flotillav1.BackupServer)) {
 	var service backupService
 	n.kv.RegisterBackup(&service, func() shardkv.Copies { return n.host })
-	ended, cancel := context.WithCancel(context.Background())
+	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
-	call(ended, service.BackupServer)
+	call(canceled, service.BackupServer)
 }
 
-// backupService gets the service that a server registers.
+// backupService captures the service that a server registers.
 type backupService struct{ flotillav1.BackupServer }
 
 // RegisterService implements grpc.ServiceRegistrar.

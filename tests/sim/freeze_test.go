@@ -2,7 +2,8 @@ package sim
 
 import "testing"
 
-// TestFrozenGroups runs seeds with freezes, until one has the feature level for them.
+// TestFrozenGroups runs seeds with freezes until it finds one whose feature level
+// supports them.
 func TestFrozenGroups(t *testing.T) {
 	t.Parallel()
 	for i := uint64(1); i <= 50; i++ {

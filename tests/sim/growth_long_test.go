@@ -18,8 +18,9 @@ func TestLongGroupsComeAndGoWhileNodesCrash(t *testing.T) {
 	}
 }
 
-// TestLongALargeCluster: nodes with unequal disks join and are lost, the data grows, a zone is away and a shard
-// is hot. After each of these the cluster comes to rest, no disk is too full, and it survives any zone.
+// TestLongALargeCluster adds and loses nodes with unequal disks, grows the data, takes a zone down and
+// overloads a shard. After each change the cluster must stabilize, keep free space on every disk, and tolerate
+// the loss of any zone.
 func TestLongALargeCluster(t *testing.T) {
 	shards := 256
 	for shards < 8**nodesFlag {

@@ -14,21 +14,24 @@ import (
 
 const (
 	gib = 1 << 30
-	// restFor is longer than the planner waits before it balances.
+	// stableFor exceeds the delay after which the planner starts to balance.
 	restFor = 35 * time.Second
-	// restWithin is the time after a change in which the cluster must come to rest.
+	// stableWithin is how soon the cluster must stabilize after a change.
 	restWithin = 10 * time.Minute
 )
 
-// growth is a run in which the planner owns the groups, while clients work and all properties are checked.
+// growth is a run in which the planner manages the number of groups, while clients work and all properties
+// are checked.
 type growth struct {
 	*world
-	t    *testing.T
-	disk func() uint64 // of a new node
+	t *testing.T
+	// disk returns the disk size for a new node.
+	disk func() uint64
 }
 
 func newGrowth(t *testing.T, seed uint64, shards int) *growth {
-	w := newWorld(Options{Seed: 3*seed + 2}) // which has three zones
+	// Seeds of this form have three zones.
+	w := newWorld(Options{Seed: 3*seed + 2})
 	w.rollout, w.clocks.ahead = rollout{release: newRelease, level: newRelease}, 0
 	p := &w.profile
 	p.beQuiet()
@@ -49,11 +52,14 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	return g
 }
 
-// pass lets time pass. No disk may be full afterwards.
+// advance runs the simulation for d, and then checks that no disk is full.
 func (g *growth) pass(d time.Duration) {
 	g.t.Helper()
 	paused := false
-	g.after(d, func() { paused, g.done = !g.done, true })
+	g.after(d, func() {
+		paused = !g.done
+		g.done = true
+	})
 	g.live()
 	if g.err != nil {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
@@ -71,7 +77,7 @@ func (g *growth) until(what string, holds func() bool) {
 	for began := g.now; !holds(); g.pass(time.Second) {
 		if g.now-began > restWithin {
 			s := g.state()
-			g.t.Fatalf("seed %d: not after %v: %s; %s; last events: %+v", g.options.Seed, restWithin, what, g.movesWait(), s.Events[max(0, len(s.Events)-10):])
+			g.t.Fatalf("seed %d: timed out after %v waiting until %s; %s; last events: %+v", g.options.Seed, restWithin, what, g.movesWait(), s.Events[max(0, len(s.Events)-10):])
 		}
 	}
 }
@@ -96,7 +102,7 @@ func (g *growth) order(c shardctrler.Command) {
 	}
 }
 
-// join starts nodes at random times within some seconds.
+// join starts new nodes at random times within a few seconds, and waits until they are registered.
 func (g *growth) join(nodes int) {
 	for range nodes {
 		n := g.newNode()
@@ -109,7 +115,7 @@ func (g *growth) join(nodes int) {
 	})
 }
 
-// lose ends a node for good, and removes it as an operator would.
+// lose kills a node permanently, and removes it as an operator would.
 func (g *growth) lose(n *node) {
 	n.crash()
 	n.wiped = true
@@ -119,7 +125,7 @@ func (g *growth) lose(n *node) {
 	})
 }
 
-// rest waits until the planner has decided nothing for restFor, and checks the cluster then.
+// waitStable waits until the planner has made no decision for stableFor, and then checks the cluster.
 func (g *growth) rest(after string) {
 	g.t.Helper()
 	began, last, since := g.now, shardctrler.DecisionID(0), g.now
@@ -143,14 +149,15 @@ func (g *growth) rest(after string) {
 		zones := make(map[string]int)
 		for _, m := range group.Members {
 			zone := g.find(m.Node).zone()
-			if zones[zone]++; 2*zones[zone] >= len(group.Members) {
+			zones[zone]++
+			if 2*zones[zone] >= len(group.Members) {
 				g.t.Errorf("the loss of zone %s would stop group %d: %+v", zone, group.ID, group.Members)
 			}
 		}
 	}
 }
 
-// withoutZone takes a zone away for some time. All groups must serve meanwhile.
+// withoutZone takes a zone down for d. All groups must have a leader in the meantime.
 func (g *growth) withoutZone(zone string, d time.Duration) {
 	g.t.Helper()
 	away := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.zone() != zone })
@@ -180,14 +187,15 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 func (g *growth) finish() {
 	g.t.Helper()
 	g.heal()
-	if g.live(); g.err != nil {
+	g.live()
+	if g.err != nil {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
 	}
 	g.t.Logf("%v of simulated time: %d operations of clients, %d shards moved, %d decisions", g.now, g.counts.Operations, g.counts.Moved, g.state().LastDecision)
 }
 
-// TestGroupsComeAndGoWhileNodesCrash: the planner adds groups and removes them, and leaders of all kinds
-// crash meanwhile.
+// TestGroupsComeAndGoWhileNodesCrash lets the planner add and remove groups while random nodes crash,
+// including leaders.
 func TestGroupsComeAndGoWhileNodesCrash(t *testing.T) { growAndShrink(t, *firstFlag) }
 
 func growAndShrink(t *testing.T, seed uint64) {

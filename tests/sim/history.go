@@ -26,55 +26,78 @@ const (
 	opCAS
 	opIncr
 	opAppend
-	opStale // a stale read; see checkStale
-	opTTL   // a write that expires; see checkExpiry
-	opTxn   // several of the others in one atomic step; see txn.go
+	// opStale is a stale read. See checkStale.
+	opStale
+	// opTTL writes a key that expires. See checkExpiry.
+	opTTL
+	// opTxn runs several other operations atomically. See txn.go.
+	opTxn
 )
 
-// outcome is the outcome of an operation.
+// outcome says how an operation ended.
 type outcome uint8
 
 const (
-	outcomeOpen    outcome = iota // in progress
-	outcomeOK                     // answered
-	outcomeUnknown                // it may still take effect at any time
-	outcomeApplied                // it took effect, but its result is not known
-	outcomeFailed                 // it did not and will not take effect
+	// outcomeOpen means that the operation is in progress.
+	outcomeOpen outcome = iota
+	// outcomeOK means that the client received the result.
+	outcomeOK
+	// outcomeUnknown means that the operation may still take effect at any time.
+	outcomeUnknown
+	// outcomeApplied means that the operation took effect, but its result is
+	// unknown.
+	outcomeApplied
+	// outcomeFailed means that the operation did not and will not take effect.
+	outcomeFailed
 )
 
 // op is one operation of a client.
 type op struct {
-	id      int
-	client  int
-	life    int // of the client's processes, the one that began it
-	kind    kind
-	key     string
-	value   string // put, CAS: the new value; append: the token
-	old     string // CAS: the expected value, if hasOld
-	hasOld  bool
-	by      int64 // incr: the amount; append: by how much the transaction changes the account
-	read    flotillav1.Consistency
-	anyone  bool // a follower may answer
-	lane    bool
-	part    bool // of a transaction
-	backup  bool // not of a client: a backup has these values
-	patient bool // its client waits as long as it takes
-	*txn         // set if kind is opTxn
+	id     int
+	client int
+	// process is the number of the client process that started the operation.
+	life int
+	kind kind
+	key  string
+	// value is the new value of a put or CAS, or the token of an append.
+	value string
+	// old is the value that a CAS expects, if hasOld is true.
+	old    string
+	hasOld bool
+	// by is the amount of an increment. In an append that logs a transfer, it is
+	// the change to the account.
+	by     int64
+	read   flotillav1.Consistency
+	anyone bool
+	lane   bool
+	// inTxn is true if the operation is part of a transaction.
+	part bool
+	// backup is true if the operation represents the contents of a backup.
+	backup bool
+	// longDeadline makes the client wait until the operation completes.
+	patient bool
+	// txn is set if kind is opTxn.
+	*txn
 
 	begin, end time.Duration
 	outcome    outcome
 
-	// The answer.
-	present bool   // get, delete: the key existed; CAS: the value was changed
-	folded  string // get of a list: the result in the model's form
-	result  string // get: the value; incr: the new value
+	// The remaining fields hold the response.
+	//
+	// present is true if a get or delete found the key, or if a CAS changed the
+	// value.
+	present bool
+	// modelValue is the result of a get as the model stores it. Lists are hashed.
+	folded string
+	// result is the value that a get read, or the new value after an increment.
+	result  string
 	version uint64
 }
 
-// question asks for the outcome of an operation.
+// outcomeQuery asks for the outcome of another operation. Its ID is the negated
+// ID of that operation.
 type question = op
 
-// newQuestion returns the op that represents a question about another op.
 func newQuestion(about *op) *question {
 	return &op{id: -about.id, key: about.key, client: about.client}
 }
@@ -144,7 +167,7 @@ func (c *client) chooseOne() *op {
 	return o
 }
 
-// request returns the operation as a client sends it.
+// request builds the request for the operation.
 func (o *op) request() *flotillav1.Request {
 	q := &flotillav1.Request{Consistency: o.read, Follower: o.anyone}
 	switch o.kind {
@@ -159,7 +182,7 @@ func (o *op) request() *flotillav1.Request {
 	return q
 }
 
-// wire returns an operation on one key as a client sends it.
+// wire converts a single-key operation to its protobuf form.
 func (o *op) wire() *flotillav1.Op {
 	key, value := []byte(o.key), []byte(o.value)
 	put := &flotillav1.Put{Key: key, Value: value}
@@ -213,10 +236,10 @@ func (o *op) writes() bool {
 // isList reports whether a key holds tokens.
 func isList(key string) bool { return key[0] == 'l' || key[0] == 'j' }
 
-// isCollection reports whether a key holds tokens in a list of Redis.
+// isCollection reports whether a key holds tokens in a Redis list.
 func isCollection(key string) bool { return key[0] == 'p' }
 
-// wrote reports whether an answered operation gave its key a new version.
+// wrote reports whether a completed operation gave its key a new version.
 func (o *op) wrote() bool {
 	switch o.kind {
 	case opPut, opIncr, opAppend, opTTL:
@@ -227,14 +250,18 @@ func (o *op) wrote() bool {
 	return false
 }
 
-// history is everything that the clients did and the answers that they got.
+// history records all operations of the clients and their responses.
 type history struct {
-	last   int
-	ops    []*op
-	seen   map[string]*op // the last read of each key
-	healed int            // operations started after the faults
-	finals int            // final reads, which are the last operations
-	all    *op            // reads all keys as of one time after the faults
+	last int
+	ops  []*op
+	// seen holds the last read of each key.
+	seen map[string]*op
+	// healed counts the operations that started after the faults ended.
+	healed int
+	// finals counts the final reads, which are the last elements of ops.
+	finals int
+	// all is the transaction that reads all keys after the faults have ended.
+	all *op
 }
 
 // opsAfterHeal is how many operations must succeed after the faults.
@@ -242,13 +269,14 @@ const opsAfterHeal = 30
 
 func (h *history) full() bool { return h.healed >= opsAfterHeal }
 
-// new returns an operation with an ID of its own.
+// new returns an operation with a new ID.
 func (h *history) new() *op {
 	h.last++
 	return &op{id: h.last}
 }
 
-// began records an operation, and those on each key if it is a transaction.
+// began records the start of an operation. For a transaction, it also records the
+// operations inside.
 func (h *history) began(client int, now time.Duration, o *op) {
 	for _, one := range o.all() {
 		one.client, one.begin, one.part = client, now, one != o
@@ -256,7 +284,7 @@ func (h *history) began(client int, now time.Duration, o *op) {
 	}
 }
 
-// all returns the operation and, if it is a transaction, those on each key.
+// all returns the operation itself and, for a transaction, the operations inside.
 func (o *op) all() []*op {
 	all := []*op{o}
 	if o.kind == opTxn {
@@ -270,12 +298,13 @@ func (o *op) close(now time.Duration, is outcome) {
 	for _, one := range o.all() {
 		one.end, one.outcome = now, is
 		if is != outcomeOK && !one.writes() {
-			one.outcome = outcomeFailed // it is not known what it has read
+			// A read without a result says nothing, so it counts as failed.
+			one.outcome = outcomeFailed
 		}
 	}
 }
 
-// ended records the result of an operation, or of a question about one.
+// ended records the result of an operation or of an outcomeQuery.
 func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 	if o.id < 0 {
 		h.learn(now, -o.id, d)
@@ -304,15 +333,15 @@ func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 	}
 }
 
-// givenUp reports whether a value was written by an operation with an unknown
-// outcome.
+// hasUnknownWrite reports whether an operation with an unknown outcome tried to
+// write the value.
 func (h *history) givenUp(key, value string) bool {
 	return slices.ContainsFunc(h.ops, func(o *op) bool {
 		return o.key == key && o.value == value && o.outcome == outcomeUnknown
 	})
 }
 
-// learn records the answer to a question.
+// recordOutcome records the response to an outcomeQuery.
 func (h *history) learn(now time.Duration, id int, d routing.Delivery) {
 	if d.Failure != nil {
 		return
@@ -323,7 +352,9 @@ func (h *history) learn(now time.Duration, id int, d routing.Delivery) {
 		}
 		switch d.Response.GetOutcome() {
 		case flotillav1.OutcomeState_APPLIED:
-			if o.kind != opTxn || len(o.compares) == 0 { // otherwise it is not known which operations ran
+			// A conditional transaction stays unknown, because the response does not
+			// say which branch ran.
+			if o.kind != opTxn || len(o.compares) == 0 {
 				o.close(now, outcomeApplied)
 			}
 		case flotillav1.OutcomeState_NOT_APPLIED:
@@ -332,8 +363,9 @@ func (h *history) learn(now time.Duration, id int, d routing.Delivery) {
 	}
 }
 
-// fold appends a token to a list in the model's form, a hash. Lists are long, and
-// the search for an order compares states all the time.
+// hashAppend appends a token to a hashed list. The model stores lists as hashes,
+// because lists are long and the linearizability search compares states
+// constantly.
 func fold(list, token string) string {
 	h := fnv.New64a()
 	h.Write([]byte(list))
@@ -353,13 +385,15 @@ func foldList(value string) (list string) {
 // keyState is the state of a key in the model.
 type keyState struct {
 	present bool
-	value   string // hashed if it is a list; see fold
-	version uint64 // of the last write; 0 if unknown
-	floor   uint64 // the highest version seen; later writes have higher ones
+	// value is hashed if the key is a list. See hashAppend.
+	value string
+	// version is the version of the last write, or 0 if it is unknown.
+	version uint64
+	// floor is the highest version seen so far. Later writes must exceed it.
+	floor uint64
 }
 
-// hash returns a hash of the state, with which the search recognizes states that
-// it has seen.
+// hash lets the search recognize states that it has already visited.
 func (s keyState) hash() uint64 {
 	h := sum([]byte(s.value)) ^ s.version<<1 ^ s.floor<<32
 	if s.present {
@@ -403,7 +437,7 @@ func step(s keyState, o *op) (bool, keyState) {
 	return s.write(o.value, o.version)
 }
 
-// write gives the key a new value. The version is 0 if no answer had it.
+// write gives the key a new value. version is 0 if the client never learned it.
 func (s keyState) write(value string, version uint64) (bool, keyState) {
 	if version != 0 && version <= s.floor {
 		return false, s
@@ -411,8 +445,8 @@ func (s keyState) write(value string, version uint64) (bool, keyState) {
 	return true, keyState{present: true, value: value, version: version, floor: max(s.floor, version)}
 }
 
-// model returns the model of a key. It counts steps down in left and refuses
-// further ones at 0.
+// model returns the Porcupine model of one key. Each step decrements *left, and
+// all steps fail once that budget is used up.
 func model(left *int) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return keyState{} },
@@ -488,7 +522,7 @@ func (w *world) count(o *op) {
 	}
 }
 
-// checkOrder: some order of the operations explains all answers.
+// checkLinearizable checks that the operations on a key are linearizable.
 func (w *world) checkOrder(key string, ops []*op) {
 	var all []porcupine.Operation
 	for _, o := range ops {
@@ -526,7 +560,8 @@ func lastRead(ops []*op) (last *op) {
 	return last
 }
 
-// checkList: every token is in the list as often as it may be.
+// checkList checks that an acknowledged token appears exactly once, a failed one
+// never, and any other at most once.
 func (w *world) checkList(key string, ops []*op) {
 	last := lastRead(ops)
 	if last == nil {
@@ -553,8 +588,8 @@ func (w *world) checkList(key string, ops []*op) {
 	}
 }
 
-// checkCounter: the counter is at least the number of acknowledged increments,
-// and at most the number that may have happened.
+// checkCounter checks that the counter lies between the number of acknowledged
+// increments and the number of increments that may have taken effect.
 func (w *world) checkCounter(key string, ops []*op) {
 	last := lastRead(ops)
 	if last == nil {
@@ -576,18 +611,19 @@ func (w *world) checkCounter(key string, ops []*op) {
 	}
 }
 
-// staleBound is the age that stale reads ask for, measured by the clock of the
-// answering node. staleMost is that age by the right time, if that clock is as
-// slow as a profile allows.
+// staleBound is the maximum age that stale reads ask for, by the clock of the
+// responding node. maxStaleness is the same age in true time, for the slowest
+// clock that a profile allows.
 const (
 	staleBound = 2 * time.Second
 	staleMost  = 3 * time.Second
 )
 
-// checkStale: a stale read returns a value that the key really had, not one that
-// was never or not yet written.
+// checkStale checks that stale reads return only values that had been written by
+// then.
 func (w *world) checkStale(key string, ops []*op) {
-	writes := make(map[string]*op) // by value or token, each of which only one operation writes
+	// Each value or token is unique, so it identifies its write.
+	writes := make(map[string]*op)
 	for _, o := range ops {
 		if o.kind == opPut || o.kind == opCAS || o.kind == opAppend {
 			writes[o.value] = o
@@ -621,8 +657,8 @@ func (w *world) checkStale(key string, ops []*op) {
 	}
 }
 
-// checkStaleList: lists only grow. So an old value is a prefix of the final one,
-// and only recent tokens may be missing.
+// checkStaleList checks a stale read of a list. Lists only grow, so the result
+// must be a prefix of the final value, and may lack only recent tokens.
 func (w *world) checkStaleList(o, last *op, ops []*op) {
 	if last != nil && last.begin > o.end && !strings.HasPrefix(last.result, o.result) {
 		w.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, last.result)
@@ -635,8 +671,8 @@ func (w *world) checkStaleList(o, last *op, ops []*op) {
 	}
 }
 
-// checkLanes: the writes of a client's lane take effect in the order in which
-// they were sent, shard by shard, and later reads in the lane see them.
+// checkLanes checks that the writes of a lane take effect in the order in which
+// they were sent, within each shard. Later reads in the lane must see them.
 func (w *world) checkLanes() {
 	type lane struct {
 		client int
@@ -648,7 +684,8 @@ func (w *world) checkLanes() {
 	}
 	written := make(map[lane]*op)
 	latest := make(map[laneKey]*op)
-	for _, o := range w.history.ops { // in the order in which they were started
+	// The history is sorted by start time.
+	for _, o := range w.history.ops {
 		if !o.lane || o.outcome != outcomeOK {
 			continue
 		}
@@ -668,18 +705,18 @@ func (w *world) checkLanes() {
 	}
 }
 
-// checkVersions: no two writes of a shard share a version.
+// checkVersions checks that no two writes to a shard have the same version.
 func (w *world) checkVersions() {
-	type place struct {
+	type shardVersion struct {
 		shard   shardmap.ShardID
 		version uint64
 	}
-	owners := make(map[place]*op)
+	owners := make(map[shardVersion]*op)
 	for _, o := range w.history.ops {
 		if o.outcome != outcomeOK || !o.wrote() || o.version == 0 {
 			continue
 		}
-		p := place{shardmap.Shard([]byte(o.key), w.profile.shards), o.version}
+		p := shardVersion{shardmap.Shard([]byte(o.key), w.profile.shards), o.version}
 		if other := owners[p]; other != nil {
 			w.fail("Versions", "operations %d and %d of shard %d both have version %d", other.id, o.id, p.shard, p.version)
 		}

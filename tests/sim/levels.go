@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The releases that nodes run, each named by the highest feature level that it supports.
-// The code is the same for all. A node with an old release does not use what only new ones
-// have, and levelChecker makes sure that it meets nothing of theirs.
+// A release is identified by the highest feature level that it supports. All simulated
+// releases run the same code. A node with the old release does not use newer features, and
+// levelChecker verifies that it never receives their data.
 const (
 	oldRelease = 1
 	newRelease = protocol.Highest
@@ -23,18 +23,25 @@ const (
 
 // rollout says which releases the nodes run, and how they change in a run.
 type rollout struct {
-	release      uint32        // of all nodes at the beginning
-	level        uint32        // of the new cluster
-	installEvery time.Duration // interval at which a node gets another release; 0 means never
-	back         int           // percentage of these changes that go back to the old release
-	finishEvery  time.Duration // interval at which an operator tries to finish the upgrade
+	// release is the release that all nodes start with.
+	release uint32
+	// level is the feature level at which the cluster is created.
+	level uint32
+	// installEvery is the mean interval between two changes of a node's release, or 0 for none.
+	installEvery time.Duration
+	// rollbackPercent is the share of these changes that go back to the old release.
+	back int
+	// finishEvery is the mean interval between an operator's attempts to finish the upgrade.
+	finishEvery time.Duration
 
-	ends      bool // the upgrade is finished after the faults
-	completes bool // no operator helps if a finish was broken off
+	// mustFinish is true if the upgrade has to be finished after the faults end.
+	ends bool
+	// selfCompletes is true if an interrupted finish has to complete without an operator.
+	completes bool
 }
 
-// drawRollout has its own random source, so that the rest of a seed's run does not depend
-// on it as long as the cluster stays at level 1.
+// drawRollout uses a separate random source, so that it does not affect the rest of a run that
+// stays at level 1.
 func drawRollout(seed uint64) rollout {
 	rng := rand.New(rand.NewPCG(seed, 0x6c6576656c))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
@@ -50,8 +57,8 @@ func drawRollout(seed uint64) rollout {
 
 var errStopped = errors.New("the process has stopped")
 
-// openLevels checks at the start what the node's files are prepared for, as the stores do
-// with their FORMAT files.
+// openLevels checks at startup that the release supports the level of the node's files, as the
+// stores do with their FORMAT files.
 func (n *node) openLevels(life *process) error {
 	if n.files > n.release {
 		return &protocol.TooOldError{Needed: n.files, Highest: n.release}
@@ -64,7 +71,9 @@ func (n *node) openLevels(life *process) error {
 		if n.broken != nil {
 			n.failed = n.broken
 			if n.w.chance(50) {
-				return n.broken // otherwise the disk has written it, but does not say so
+				// In half of the cases the write is lost. In the others it reaches the disk despite
+				// the error.
+				return n.broken
 			}
 		}
 		n.w.note("prepared", n.place, uint64(n.files), uint64(level), nil)
@@ -82,7 +91,8 @@ func (n *node) groupsLevel() uint32 {
 	return min(max(n.control.current.Level, oldRelease), n.levels.Prepared())
 }
 
-// followLevel prepares the node for the level in a map. The old release does not see it.
+// followLevel prepares the node for the feature level in a shard map. The old release ignores
+// that field.
 func (n *node) followLevel(m *shardmap.Map) {
 	if n.levels.Highest() > oldRelease {
 		if err := n.levels.Prepare(m.Level); err != nil {
@@ -117,13 +127,14 @@ func (n *node) admits(g greeting) bool {
 	return true
 }
 
-// levelChecker checks Feature Levels.
+// levelChecker checks the property Feature Levels.
 type levelChecker struct {
-	w     *world
-	rises map[rise]raft.Index // the lowest known index at which a group has a level
+	w *world
+	// rises holds the lowest log index at which each group is known to have reached each level.
+	rises map[rise]raft.Index
 }
 
-// rise is a feature level that a group has got.
+// groupLevel is a group together with a feature level.
 type rise struct {
 	group raft.GroupID
 	level uint32
@@ -131,7 +142,8 @@ type rise struct {
 
 func newLevelChecker(w *world) levelChecker { return levelChecker{w, make(map[rise]raft.Index)} }
 
-// The last commands of release 0.1.0: the second byte of a command is its kind.
+// These are the highest command kinds of release 0.1.0. The second byte of a command is its
+// kind.
 const (
 	lastConfigCommand = 19
 	lastGroupCommand  = 21
@@ -153,7 +165,8 @@ func (c *levelChecker) entry(n *node, group raft.GroupID, e multiraft.Applied) {
 	}
 }
 
-// raise checks that nodes that are said to be prepared for a level are.
+// checkRaise checks that all nodes listed in a RaiseLevel command are really prepared for the
+// level.
 func (c *levelChecker) raise(command []byte) {
 	decoded, err := shardctrler.DecodeCommand(command)
 	raise, ok := decoded.(shardctrler.RaiseLevel)
@@ -175,7 +188,8 @@ func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
 		level = n.control.machine.State().FeatureLevel()
 	}
 	if level == 0 && c.w.options.Unreadable {
-		return // The server hides a halted replica until its repair has ended.
+		// The server hides a halted replica until its repair has ended.
+		return
 	}
 	if level > n.files {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.place, group, level, n.files)
@@ -195,7 +209,7 @@ func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
 	}
 }
 
-// checkMembers: each member of the cluster is prepared for its level.
+// checkMembers checks that every member is prepared for the cluster's feature level.
 func (c *levelChecker) checkMembers() {
 	for _, leader := range c.w.nodes {
 		if leader.wiped || !leader.governs() {

@@ -8,18 +8,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// machines is what the nodes report in a run about growth: disks and cores, and sizes and loads that the few
-// keys of a run do not have. Replicas and shards move for real.
+// fakeHardware supplies the figures that nodes report in a growth test. It invents disks and cores, and
+// shard sizes and loads that the few keys of a run could not produce. Replicas and shards still really move.
 type machines struct {
 	disks      map[*node]uint64
 	shardBytes uint64
-	loads      map[shardmap.ShardID]uint64 // reads a second; the other shards have loadUsual
-	loadUsual  uint64
+	// loads holds extra reads per second for some shards, on top of baseLoad.
+	loads     map[shardmap.ShardID]uint64
+	loadUsual uint64
 
 	partners map[*node]partnersAt
 }
 
-// partnersAt are the nodes that share a group with one, by its map.
+// partnerCache lists the nodes that share a group with some node, according to the map m.
 type partnersAt struct {
 	m     *shardmap.Map
 	nodes map[raft.NodeID]bool
@@ -35,7 +36,7 @@ func (m *machines) stored(n *node) (bytes uint64) {
 	return bytes
 }
 
-// describe changes the report of a node.
+// fillReport writes the invented figures into a node's report.
 func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
 	r.Cores, r.DiskTotal = 2, m.disks[n]
 	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.stored(n))
@@ -54,8 +55,8 @@ func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
 	}
 }
 
-// pings reports whether one node pings another: if they share a group, or one leads the config group. In the
-// small clusters of other runs, all do.
+// pings reports whether n pings o. It does if they share a group, or if one of them leads the config group.
+// In runs without fakeHardware, all nodes ping each other.
 func (m *machines) pings(n, o *node) bool {
 	if n.control.current == nil {
 		return false

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// lookEvery is the interval at which the test checks the progress of the move. No
-// step takes less time.
+// pollEvery is the interval at which the test checks the progress of the move.
+// Every step takes longer than this.
 const lookEvery = 300 * time.Microsecond
 
 // allSteps makes TestEachStepOfAMove run all combinations.
@@ -26,12 +26,18 @@ type moveStep int
 const (
 	stepNone moveStep = iota
 	stepOrdered
-	stepImporting // the target has committed BeginImport
-	stepExporting // the source has committed BeginExport
-	stepHandedOff // the source has committed HandOff
-	stepServed    // the target has committed Activate
-	stepDeleted   // the source has deleted its copy
-	stepDone      // the config group has recorded it
+	// stepImporting means that the target has committed BeginImport.
+	stepImporting
+	// stepExporting means that the source has committed BeginExport.
+	stepExporting
+	// stepHandedOff means that the source has committed HandOff.
+	stepHandedOff
+	// stepServed means that the target has committed Activate.
+	stepServed
+	// stepDeleted means that the source has deleted its copy.
+	stepDeleted
+	// stepDone means that the config group has recorded the end of the move.
+	stepDone
 	moveSteps
 )
 
@@ -39,27 +45,30 @@ func (s moveStep) String() string {
 	return [...]string{"none", "ordered", "importing", "exporting", "handed-off", "served", "deleted", "done"}[s]
 }
 
-// script moves a shard without other faults. When the move has reached a step, it
-// causes one fault at one node.
+// moveScenario moves a shard in an otherwise healthy cluster, and injects one
+// fault when the move reaches a given step.
 type script struct {
 	*testing.T
-	w      *world
-	step   moveStep
-	victim string // whose leader is affected: source, target or config
-	fault  string // kill, pause or cut
-	twice  bool
+	w    *world
+	step moveStep
+	// victim names the group whose leader fails: "source", "target" or "config".
+	victim string
+	// fault is "kill", "pause" or "cut".
+	fault string
+	twice bool
 
 	from, to raft.GroupID
-	ordered  time.Duration // 0: not yet
+	// ordered is the time at which the move was requested, or 0 before that.
+	ordered  time.Duration
 	looked   time.Duration
 	injected int
 	reached  moveStep
 }
 
-// TestEachStepOfAMove: when a move has just reached a step, the leader of the
-// source, of the target (which drives the move) or of the config group is killed,
-// paused or disconnected, once or twice. The move must still end, no write may be
-// lost or applied twice, and one group must serve the shard.
+// TestEachStepOfAMove kills, pauses or disconnects a leader right after each step
+// of a move, once or twice. The victim leads the source, the target (which drives
+// the move) or the config group. The move must still complete, no write may be
+// lost or applied twice, and exactly one group must serve the shard.
 func TestEachStepOfAMove(t *testing.T) {
 	seed := uint64(0)
 	for step := stepOrdered; step < moveSteps; step++ {
@@ -103,9 +112,9 @@ func (s *script) play(seed uint64) {
 	case r.Violation != nil:
 		s.Fatalf("seed %d: %v", seed, r.Violation)
 	case s.injected == 0:
-		s.Fatalf("the move came to %v, never to %v", s.reached, s.step)
+		s.Fatalf("the move reached step %v, want %v", s.reached, s.step)
 	case s.reached != stepDone:
-		s.Fatalf("the move came to %v", s.reached)
+		s.Fatalf("the move got stuck at step %v", s.reached)
 	}
 }
 
@@ -125,7 +134,8 @@ func (s *script) look() {
 	}
 }
 
-// order orders a move of the shard that has a key with writes to the other group.
+// order requests that the shard of key c0, which clients write to, move to the
+// other group.
 func (s *script) order() {
 	n := s.w.leader(raft.ConfigGroup)
 	if n == nil {
@@ -190,12 +200,14 @@ func (s *script) now() moveStep {
 	return step
 }
 
-// inject causes the fault, and, if wanted, a second one when the first is over.
+// inject injects the fault. If s.twice is set, it injects a second one after the
+// first has ended.
 func (s *script) inject() {
 	group := map[string]raft.GroupID{"source": s.from, "target": s.to, "config": raft.ConfigGroup}[s.victim]
 	n := s.w.leader(group)
 	if n == nil {
-		return // tried again after the next event
+		// poll will try again after the next event.
+		return
 	}
 	s.injected++
 	w := s.w

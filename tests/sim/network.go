@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// party is a node, by its place from 1, or a client, with a negative number.
+// endpoint is the number of a node, starting at 1, or the negative number of a
+// client.
 type party int
 
 type direction struct{ from, to party }
@@ -15,15 +16,17 @@ type network struct {
 	w       *world
 	blocked map[direction]bool
 	calm    bool
-	order   map[direction]time.Duration // arrival time of the last message of each ordered stream
+	// lastArrival holds the arrival time of the last message in each direction, to
+	// keep streams in order.
+	order map[direction]time.Duration
 }
 
 func newNetwork(w *world) network {
 	return network{w: w, blocked: make(map[direction]bool), order: make(map[direction]time.Duration)}
 }
 
-// fates returns the delays after which the copies of a datagram arrive. An empty
-// result means that it is lost.
+// datagramDelays returns a delay for each copy of a datagram that arrives. An
+// empty result means that the datagram is lost.
 func (n *network) fates(from, to party) (delays []time.Duration) {
 	w, p := n.w, &n.w.profile
 	if n.blocked[direction{from, to}] {
@@ -88,7 +91,7 @@ func (n *network) split(a, b []party, both bool) {
 	}
 }
 
-// rejoin connects a party with others again.
+// rejoin reconnects x with the other endpoints.
 func (n *network) rejoin(x party, others []party) {
 	for _, y := range others {
 		delete(n.blocked, direction{x, y})

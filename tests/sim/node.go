@@ -20,42 +20,56 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// Intervals of a node's loops.
+// These are the intervals of a node's loops.
 const (
-	tickEvery    = 50 * time.Millisecond // like multiraft's
+	// tickEvery matches the tick interval of multiraft.
+	tickEvery    = 50 * time.Millisecond
 	pingEvery    = 100 * time.Millisecond
 	suspectAfter = 500 * time.Millisecond
 )
 
 // node is a machine. Its disks outlive the process that runs on it.
 type node struct {
-	w      *world
-	place  int // from 1
-	name   string
-	random string // the random id in its data directory
+	w *world
+	// num numbers the machines from 1. It is independent of the node ID.
+	place int
+	name  string
+	// randomID is the random ID in the node's data directory.
+	random string
 	addr   string
 
-	largestCommand int64 // bytes
+	largestCommand int64
 
 	log    *logstore.Model
 	states *statestore.Model
-	wiped  bool // the machine and its disks are gone
+	// wiped is true if the machine and its disks are gone permanently.
+	wiped bool
 
-	// Faults of the disks and the clock.
-	broken  error         // the result of every sync; nil if the disk works
-	slow    time.Duration // added to each sync
-	rate    int64         // how fast the clock runs, in thousandths above normal
-	skew    time.Duration // how much its wall clock is ahead
-	wobble  time.Duration // added to skew, but too little to count as a wrong clock
-	wrongAt time.Duration // when it was last corrected; 0 if it never was wrong
+	// diskErr is the error that every sync returns, or nil if the disk works.
+	broken error
+	// syncDelay is added to the duration of each sync.
+	slow time.Duration
+	// drift is how much too fast the clock runs, in thousandths.
+	rate int64
+	// skew is how far the wall clock is ahead.
+	skew time.Duration
+	// wobble is added to skew, but is too small to count as a wrong clock.
+	wobble time.Duration
+	// correctedAt is the time at which the clock was last corrected, or 0 if it was
+	// never wrong.
+	wrongAt time.Duration
 
-	release uint32 // the installed one
-	files   uint32 // feature level that its files are prepared for
+	// release is the installed release.
+	release uint32
+	// filesLevel is the feature level that the node's files are prepared for.
+	files uint32
 
-	*process // nil if it is down
-	boots    uint64
-	crashes  []time.Duration
-	id       raft.NodeID // as stored on its disk; 0 if it is not registered
+	// process is nil while the node is down.
+	*process
+	boots   uint64
+	crashes []time.Duration
+	// id is the ID stored on the node's disk, or 0 before the node is registered.
+	id raft.NodeID
 
 	// zoneForgotten is true if the node does not tell the cluster its zone.
 	zoneForgotten bool
@@ -63,26 +77,32 @@ type node struct {
 
 // process is a running process of a node.
 type process struct {
-	boot      uint64
-	since     time.Duration // start time
-	until     time.Duration // the process is paused until then
-	store     *logstore.ModelStore
-	data      *statestore.Store
-	host      *multiraft.Host // nil until the node has an identity
-	kv        *shardkv.Server
-	levels    *protocol.Levels
-	admitted  map[raft.NodeID]uint64 // boot number of the process of each node that was accepted
-	lives     map[raft.NodeID]*transport.Liveness
-	syncing   bool
-	flush     bool
-	failed    error // the reason why it must stop
-	silent    bool  // it sends no more answers, because it is about to crash
+	boot  uint64
+	since time.Duration
+	until time.Duration
+	store *logstore.ModelStore
+	data  *statestore.Store
+	// host is nil until the node has an ID.
+	host   *multiraft.Host
+	kv     *shardkv.Server
+	levels *protocol.Levels
+	// admitted holds the boot number of each peer whose connection was accepted.
+	admitted map[raft.NodeID]uint64
+	lives    map[raft.NodeID]*transport.Liveness
+	syncing  bool
+	flush    bool
+	// failed is the fatal error that makes the process stop.
+	failed error
+	// silent is true if the process sends no more responses, because it is about to
+	// crash.
+	silent    bool
 	removed   []raft.ReplicaKey
 	control   control
 	own       *client
 	suppliers map[raft.GroupID]suppliers
 	watches   []*shardkv.DirectWatch
-	sources   map[raft.GroupID]raft.NodeID // leaders of the groups from which it pulls shards, as last reported
+	// sources caches the leaders of the groups from which the node pulls shards.
+	sources map[raft.GroupID]raft.NodeID
 }
 
 func (n *node) up() bool { return n.process != nil }
@@ -307,7 +327,7 @@ func (n *node) again(interval func() time.Duration, do func()) {
 // turnsMax limits the turns that one event may cause. More means an endless loop.
 const turnsMax = 10_000
 
-// settle lets the process do everything that it can do now.
+// settle runs the process until it has no more work that is ready.
 func (n *node) settle() {
 	if !n.up() || n.until > n.w.now {
 		return
@@ -319,17 +339,22 @@ func (n *node) settle() {
 		}
 		n.kv.RunOnce(n.clock())
 		if n.until > n.w.now {
-			return // it stalls
+			// The process has stalled during this turn.
+			return
 		}
 		if n.host == nil || !n.host.RunOnce() && !n.host.Pending() {
 			break
 		}
 	}
-	n.kv.RunOnce(n.clock()) // answers the lookups of the last turn,
-	n.kv.RunOnce(n.clock()) // and those of this one
+	// The first call responds to the lookups of the last turn, and the second to
+	// those that the first has started.
+	n.kv.RunOnce(n.clock())
+	n.kv.RunOnce(n.clock())
 	n.turnWatches()
 	n.w.raft.counted()
-	if errors.Is(n.failed, raft.ErrLogCut) { // the store knows of every simulated cut
+	// The log store detects every simulated cut, so Raft must never be the one to
+	// find it.
+	if errors.Is(n.failed, raft.ErrLogCut) {
 		n.w.fail("LogCut", "node %d: %v", n.place, n.failed)
 		return
 	}
@@ -342,7 +367,8 @@ func (n *node) settle() {
 	n.useDisk()
 }
 
-// settleLife returns settle for one process.
+// settleFunc returns a function that calls settle, unless the given process has
+// ended.
 func (n *node) settleLife(life *process) func() {
 	return func() {
 		if n.process == life {
@@ -371,7 +397,8 @@ func (n *node) useDisk() {
 		n.forLife(w.upTo(w.profile.flush)+n.slow, func() {
 			n.flush = false
 			if n.broken != nil {
-				n.failed = n.broken // the state store reports it to its owner
+				// The real state store reports this error to its owner.
+				n.failed = n.broken
 				n.settle()
 				return
 			}
@@ -386,9 +413,10 @@ func (n *node) useDisk() {
 	}
 }
 
-// crash ends the process like a power failure. Unsynced data is lost, except for
-// a part that had reached the disk. If the process has stopped because of its disk,
-// the machine runs on, and the next process reads what the disk does not have.
+// crash ends the process as a power failure would: only a random prefix of the
+// unsynced writes survives. But if the process stopped because of an error, the
+// machine stays up, and the next process also reads writes that have not reached
+// the disk.
 func (n *node) crash() {
 	w := n.w
 	keep := w.rng.IntN(n.log.Queued() + 1)
@@ -398,7 +426,8 @@ func (n *node) crash() {
 	life := n.process
 	n.process = nil
 	if many := n.states.Unflushed(); many > 0 && w.chance(30) {
-		n.states.FlushSome(w.rng.IntN(many + 1)) // a flush was in progress
+		// Simulate a partly completed flush.
+		n.states.FlushSome(w.rng.IntN(many + 1))
 	}
 	if life.failed != nil {
 		n.log.Restart()
@@ -409,7 +438,7 @@ func (n *node) crash() {
 	n.end(life)
 }
 
-// Times of a graceful stop, as in package node.
+// These timings of a graceful stop match those of package node.
 const (
 	handOverEvery = 20 * time.Millisecond
 	handOverMost  = 5 * time.Second
@@ -459,7 +488,8 @@ func (n *node) end(life *process) {
 	}
 	life.kv.Close()
 	n.w.raft.crashed(n)
-	reset := n.w.chance(70) // the machine is still up, so connections to it are refused
+	// If the machine is still up, it resets the connections of the dead process.
+	reset := n.w.chance(70)
 	for _, o := range n.w.nodes {
 		if reset && o.up() {
 			o.forLife(n.w.upTo(5*time.Millisecond), func() { o.reset(n) })
@@ -483,7 +513,8 @@ func (n *node) planRestart() {
 // revive starts a machine that is down, unless it was wiped.
 func (n *node) revive() {
 	if !n.up() && !n.wiped {
-		n.broken = nil // disk space was freed
+		// Assume that somebody has freed disk space.
+		n.broken = nil
 		n.w.counts.Restarts++
 		n.start()
 	}
@@ -491,7 +522,7 @@ func (n *node) revive() {
 
 var errCutOff = errors.New("cut off")
 
-// logger returns a logger that writes to the timeline if that is wanted.
+// logger returns a logger that writes to the timeline if Options.Logs is set.
 func (n *node) logger() *slog.Logger {
 	if !n.w.options.Logs || n.w.options.Timeline == nil {
 		return slog.New(slog.DiscardHandler)

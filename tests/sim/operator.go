@@ -12,7 +12,7 @@ import (
 // groupsMost limits the number of groups in a run.
 const groupsMost = 6
 
-// operate gives an order, like an operator. It may be refused.
+// operate issues a random operator command, which the config group may refuse.
 func (w *world) operate() {
 	var leader *node
 	for _, n := range w.upNodes() {
@@ -49,7 +49,7 @@ func (w *world) operate() {
 	leader.settle()
 }
 
-// order draws an order. It may return nil.
+// drawCommand draws an operator command. It may return nil.
 func (w *world) order(leader *node) shardctrler.Command {
 	state := leader.control.machine.State()
 	group := state.Groups[w.rng.IntN(len(state.Groups))].ID

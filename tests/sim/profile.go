@@ -9,63 +9,91 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// profile is the kind of environment that a seed draws: few faults of many kinds,
-// or many of a few kinds. So different seeds test different situations, not only
-// other random numbers.
+// profile describes the environment that a seed draws, such as a few faults of
+// many kinds or many faults of a few kinds. Profiles make different seeds test
+// different situations.
 type profile struct {
 	nodes    int
 	replicas int
 	groups   int
 	shards   int
 	clients  int
-	window   int // operations in progress per client
-	keys     int // of each kind
-	lanes    int // percentage of operations that use their client's lane
+	// window limits each client's operations in progress.
+	window int
+	// keys is the number of keys of each kind.
+	keys int
+	// lanes is the percentage of operations that use their client's lane.
+	lanes int
 
-	// Network. Per mille of the messages.
+	// drop, repeat and late say how many messages in a thousand are lost,
+	// duplicated and delayed.
 	drop, repeat, late int
 	delay, lateMost    time.Duration
-	damagedChunks      int // per mille of the snapshot chunks that are damaged
+	// damagedChunks says how many snapshot chunks in a thousand are corrupted.
+	damagedChunks int
 
-	// Disks.
-	sync        time.Duration // largest duration of a sync
-	flush       time.Duration // largest duration of a flush of the state
-	flushAll    bool
-	smallLogs   bool // logs are compacted at once, so that snapshots are needed
-	eagerTrims  bool // states are flushed and logs are trimmed with each tick
-	smallQueues bool // each group accepts little more than one command at a time
-	concurrent  int  // limit for concurrent campaigns per worker and snapshots per node; 0 means the default
-	smallSend   bool // messages carry little more than one entry
-	appendBytes int  // if smallSend
+	// sync is the longest duration of a log sync.
+	sync time.Duration
+	// flush is the longest duration of a flush of the state store.
+	flush    time.Duration
+	flushAll bool
+	// smallLogs compacts logs early, so that followers need snapshots.
+	smallLogs bool
+	// eagerTrims flushes states and trims logs at every tick.
+	eagerTrims bool
+	// smallQueues makes each group accept little more than one command at a time.
+	smallQueues bool
+	// concurrent limits the campaigns per worker and the snapshots per node. 0
+	// selects the default.
+	concurrent int
+	// smallSend limits messages to appendBytes, which is little more than one
+	// entry.
+	smallSend   bool
+	appendBytes int
 
-	// compareBytes is the size of a step of a comparison, and compareEvery the mean pause between two of them.
+	// compareBytes is the size of one comparison step, and compareEvery is the mean
+	// pause between comparisons.
 	compareBytes int64
 	compareEvery time.Duration
 
-	drift  int // largest deviation of a clock's rate, in thousandths
+	// drift is the largest error of a clock's rate, in thousandths.
+	drift  int
 	leases bool
 
-	smallPages    bool          // shards move item by item, and most commands enter the log in pieces
-	sessions      int           // number of sessions that a group remembers; 0 means the default. A Redis command on several groups needs two at once
-	moveEvery     time.Duration // interval of an operator's orders; 0 means never
-	replace       time.Duration // a node is replaced after this much silence; 0 means never
-	leaderCrashes int           // percentage of new leaders that crash soon after their election
+	// smallPages makes shards move item by item, and splits most commands into
+	// several log entries.
+	smallPages bool
+	// sessions is the number of sessions that a group remembers. 0 selects the
+	// default. A Redis command on several groups needs two sessions at once.
+	sessions int
+	// moveEvery is the mean interval between operator commands, or 0 for none.
+	moveEvery time.Duration
+	// replace is how long a node may be silent before it is replaced, or 0 for no
+	// limit.
+	replace time.Duration
+	// leaderCrashes is the percentage of new leaders that crash soon after their
+	// election.
+	leaderCrashes int
 	faultEvery    time.Duration
-	faults        [faultKinds]int // weights
-	damage        damage
-	opEvery       time.Duration
-	duration      time.Duration
-	quiet         bool // there are no faults except those of clocks
+	// faults holds the relative weight of each kind of fault.
+	faults   [faultKinds]int
+	damage   damage
+	opEvery  time.Duration
+	duration time.Duration
+	// quiet is true if the run has only clock faults.
+	quiet bool
 }
 
-// damage is what may happen to synced data. Several kinds in one run could affect
-// a majority.
+// damage says what may happen to synced data. A run has only one kind, because
+// several could affect a majority.
 type damage uint8
 
 const (
 	damageNone damage = iota
-	damageCut         // logs lose their end, one at a time
-	damageWipe        // a node loses everything, for good
+	// damageCut truncates logs, one at a time.
+	damageCut
+	// damageWipe permanently destroys all data of a node.
+	damageWipe
 )
 
 // clientsMost is the largest number of clients in a run.
@@ -113,7 +141,8 @@ func drawProfile(rng *rand.Rand) profile {
 		p.replicas = pick(3, 5)
 	}
 	if p.leases {
-		p.drift = min(p.drift, 50) // two clocks together must stay within what the lease allows, a tenth
+		// A lease tolerates a difference of 10% between the rates of two clocks.
+		p.drift = min(p.drift, 50)
 	} else if rng.IntN(4) == 0 {
 		p.drift = 300
 	}
@@ -128,9 +157,9 @@ func drawProfile(rng *rand.Rand) profile {
 	return p
 }
 
-// shortLeaderships creates the situation of figure 8 of the paper: leaders that
-// crash soon after their election, with entries on some disks and not on others,
-// and messages with a single entry.
+// shortLeaderships provokes the situation in figure 8 of the Raft paper. Leaders
+// crash soon after their election and leave entries on only some disks, and each
+// message carries a single entry.
 func (p *profile) shortLeaderships() {
 	p.leaderCrashes, p.smallSend, p.appendBytes = 70, true, 1
 	p.drop, p.repeat, p.late, p.damage = 0, 0, 0, damageNone
@@ -139,7 +168,7 @@ func (p *profile) shortLeaderships() {
 	p.faults = [faultKinds]int{faultCrash: 1, faultIsolate: 1, faultHeal: 2, faultTransfer: 1}
 }
 
-// beQuiet leaves out all faults except those of clocks.
+// beQuiet disables all faults except clock faults.
 func (p *profile) beQuiet() {
 	p.quiet = true
 	p.drop, p.repeat, p.late, p.damagedChunks, p.drift, p.leaderCrashes = 0, 0, 0, 0, 0, 0
@@ -151,7 +180,8 @@ func (p *profile) beQuiet() {
 
 // String returns the drawn values.
 func (p profile) String() string {
-	type plain profile // without this method
+	// The new type has no String method, which avoids endless recursion.
+	type plain profile
 	return fmt.Sprintf("%+v", plain(p))
 }
 
@@ -169,9 +199,9 @@ func (p profile) limits() multiraft.Limits {
 	return l
 }
 
-// shardLimits returns the limits of package shardkv. With one item per page, a
-// small shard has as many pages as a large one. With few sessions, a few clients
-// exceed the limit like thousands normally do.
+// shardLimits returns the limits for package shardkv. With one item per page, a
+// small shard needs as many pages as a large one normally does. With a low
+// session limit, a few clients are enough to reach it.
 func (p profile) shardLimits() shardkv.Limits {
 	l := shardkv.Limits{Sessions: p.sessions, SessionYoung: 200 * time.Millisecond, SessionsOver: 300 * time.Millisecond}
 	if p.smallPages {

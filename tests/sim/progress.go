@@ -11,18 +11,25 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// Limits.
 const (
-	foundWithin  = 60 * time.Second // until the cluster serves
-	healedWithin = 40 * time.Second // from the end of the faults until everything works
+	// readyWithin is how soon a new cluster must serve requests.
+	foundWithin = 60 * time.Second
+	// healedWithin is how soon everything must work again after the faults end.
+	healedWithin = 40 * time.Second
 
-	// Limits for queues. They are several times the largest values seen in a
-	// correct cluster, so that a growing queue is found while it is small.
-	writesMost = 1000 // writes that wait for a node's disk, which may be blocked for seconds
-	callsMost  = 30   // calls of a client
-	stepsMost  = 200  // the same with the steps of transactions, also of attempts that were given up
+	// The following queue limits are several times the largest values seen in a correct
+	// cluster. They catch a growing queue while it is still small.
+	// maxQueuedWrites limits the writes that wait for a node's disk, which may block for
+	// seconds.
+	writesMost = 1000
+	// maxCalls limits a client's calls in progress.
+	callsMost = 30
+	// maxRouterCalls also counts the steps of transactions, including those of abandoned
+	// attempts.
+	stepsMost = 200
 
-	// proposalOverhead is what multiraft counts for a proposal besides its command.
+	// proposalOverhead is the number of bytes that multiraft charges for a proposal in
+	// addition to its command.
 	proposalOverhead = 128
 )
 
@@ -140,10 +147,13 @@ func (w *world) heal() {
 	}
 }
 
-// waitsFor returns what is not finished or recovered yet, or "".
+// pendingWork describes something that has not finished or recovered yet. It returns ""
+// if there is nothing.
 func (w *world) waitsFor() string {
 	if why := w.upgradeWaits(); why != "" {
-		return why // prepared nodes refuse old releases, so groups may have to wait for this
+		// This check comes first. Prepared nodes refuse old releases, so groups may be
+		// waiting for the upgrade.
+		return why
 	}
 	for _, n := range w.nodes {
 		if n.wiped {
@@ -187,7 +197,7 @@ func (w *world) waitsFor() string {
 	return w.txnsWait()
 }
 
-// txnsWait returns a transaction that has not ended, or "".
+// pendingTxn describes an unfinished transaction, or returns "".
 func (w *world) txnsWait() string {
 	for _, n := range w.nodes {
 		if n.wiped {
@@ -205,7 +215,8 @@ func (w *world) txnsWait() string {
 	return ""
 }
 
-// movesWait returns a decision that is not carried out yet, or "".
+// pendingMove describes a decision of the controller that is not carried out yet, or
+// returns "".
 func (w *world) movesWait() string {
 	for _, n := range w.nodes {
 		if n.wiped || !n.governs() {
@@ -239,7 +250,7 @@ func (w *world) movesWait() string {
 	return ""
 }
 
-// groupWaits returns what a replica waits for, or "".
+// pendingReplica says why a replica has not recovered yet, or returns "".
 func (w *world) groupWaits(n *node, g raft.GroupID) string {
 	s, _ := n.host.Status(g)
 	leader := w.find(s.Leader.Node)
@@ -264,7 +275,8 @@ func (w *world) groupWaits(n *node, g raft.GroupID) string {
 	return ""
 }
 
-// finish reads every key once more, and ends the run when all reads are answered.
+// finish reads every key once more, and runs the final checks when all reads have
+// completed.
 func (w *world) finish() {
 	h := &w.history
 	if h.finals == 0 {
@@ -306,7 +318,8 @@ func (w *world) finish() {
 	w.states.checkDecisions()
 	w.states.checkExplained()
 	for o := range w.states.owners {
-		w.counts.Moved += int(o.generation) - 1 // of the current owners
+		// Each move raises the generation of a shard by one.
+		w.counts.Moved += int(o.generation) - 1
 	}
 	w.checkHistory()
 	w.checkRaces()
@@ -314,7 +327,8 @@ func (w *world) finish() {
 	w.done = true
 }
 
-// measuredHost notes the largest command that a node proposes, and lets the node stall.
+// measuredHost records the size of the largest command that a node proposes, and may
+// stall the node after a proposal.
 type measuredHost struct {
 	*multiraft.Host
 	n *node
@@ -327,7 +341,7 @@ func (h measuredHost) Propose(g raft.GroupID, command []byte, done func(multiraf
 	h.n.proposed()
 }
 
-// checkBounds: queues stay within their limits.
+// checkBounds checks that all queues are within their limits.
 func (w *world) checkBounds() {
 	for _, n := range w.nodes {
 		if queued := n.log.Queued(); queued > writesMost {
@@ -337,7 +351,8 @@ func (w *world) checkBounds() {
 			continue
 		}
 		limits, s := w.profile.limits(), n.host.Stats()
-		most := max(limits.NodeBytes, n.largestCommand+proposalOverhead) // a single one is accepted whatever its size
+		// A single proposal is accepted regardless of its size.
+		most := max(limits.NodeBytes, n.largestCommand+proposalOverhead)
 		if s.InFlightBytes > most || s.ReadsWaiting > limits.ReadsMax {
 			w.fail("Bounded", "node %d has %d bytes of proposals and %d reads in progress; the limits are %d and %d",
 				n.place, s.InFlightBytes, s.ReadsWaiting, most, limits.ReadsMax)

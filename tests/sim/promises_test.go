@@ -23,7 +23,8 @@ func (g *growth) status() *flotillav1.ClusterStatus {
 	return shardctrler.StatusOf(g.state().Map(), reports)
 }
 
-// drawPromise picks nodes, and says what has promised that they may stop. It returns "" if nothing has.
+// drawPromise picks nodes that "status" or "can-stop" says may be stopped, and names the source of that promise. The
+// name is empty if neither makes a promise.
 func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away []*node) {
 	up := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
 	g.rng.Shuffle(len(up), func(i, j int) { up[i], up[j] = up[j], up[i] })
@@ -38,7 +39,8 @@ func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away 
 		return "can-stop, for a zone", inZone
 	}
 	var ids []uint64
-	for _, n := range up { // It takes as many as it may.
+	// Pick as many nodes as can-stop allows.
+	for _, n := range up {
 		if report.CanStop(s, append(ids, uint64(n.id)), g.clock()).OK {
 			promise = "can-stop, for nodes"
 			ids = append(ids, uint64(n.id))
@@ -48,10 +50,11 @@ func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away 
 	return promise, away
 }
 
-// unserved returns those of the groups whose leaders do not get a read confirmed by a majority within some seconds.
+// unserved returns the groups that cannot complete a read index within a few seconds.
 func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupStatus {
 	served := make(map[uint64]bool)
-	g.pass(time.Second) // Messages of the stopped nodes may be on their way.
+	// Wait for messages of the stopped nodes that are still in flight.
+	g.pass(time.Second)
 	for began := g.now; len(groups) > 0 && g.now-began < 8*time.Second; {
 		for _, group := range groups {
 			for _, n := range g.upNodes() {
@@ -73,8 +76,8 @@ func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupS
 	return groups
 }
 
-// TestPromisesAreTried stops the nodes that status or can-stop say the cluster can do without, while nodes join, are
-// drained, are down or catch up.
+// TestPromisesAreTried stops the nodes that "status" or "can-stop" declares safe to stop, and checks that all groups
+// still serve. Meanwhile other nodes join, drain, crash and catch up.
 func TestPromisesAreTried(t *testing.T) { tryPromises(t, *firstFlag) }
 
 func tryPromises(t *testing.T, seed uint64) {
@@ -109,11 +112,13 @@ func tryPromises(t *testing.T, seed uint64) {
 			}
 		}
 		for _, n := range g.nodes {
-			n.crashes = nil // Otherwise all nodes would soon be on probation.
+			// Forget the crashes, or all nodes would soon be on probation.
+			n.crashes = nil
 			n.revive()
 		}
 	}
-	if t.Logf("seed %d: %v", seed, tried); tried[""] > 20 {
+	t.Logf("seed %d: %v", seed, tried)
+	if tried[""] > 20 {
 		t.Errorf("seed %d: hardly anything was promised", seed)
 	}
 }

@@ -13,15 +13,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A leader runs a program on the keys as they are, and proposes its effects. Until that entry is applied, the keys can
-// be written, deleted or cleared, they can expire or move, and a replica can be restored. With Options.Races all that
-// happens often, on the keys x0, x1, ... Each of them is a list of tokens, or a string with one token.
+// A leader runs a program on the current values of its keys, and proposes the effects. Before that entry is applied,
+// the keys can be written, deleted, cleared, expired or moved, and a replica can be restored. Options.Races makes all
+// of this happen often, on the keys x0, x1 and so on. Each key holds a list of tokens, or a string with one token.
 
 // raceKind is what a racer does to its key.
 type raceKind uint8
 
 const (
-	racePush raceKind = iota // a program that appends a token, and returns the list
+	// racePush runs a program that appends a token and returns the list.
+	racePush raceKind = iota
 	racePut
 	racePutTTL
 	raceExpire
@@ -37,38 +38,46 @@ end
 redis.call('rpush', KEYS[1], ARGV[1])
 return table.concat(redis.call('lrange', KEYS[1], 0, -1), ' ')`
 
-// Times and limits of races.
 const (
-	raceWindow = 4                      // a client begins no racer while it has so many calls in progress
-	raceTTL    = 30 * time.Millisecond  // the longest time to live
-	stallMost  = 30 * time.Millisecond  // the longest time between a proposal and its stamp
-	wobbleMost = 100 * time.Millisecond // by how much a clock may be set ahead during a stall
-	lagMost    = 300 * time.Millisecond // how long a follower is cut off; it does not campaign yet
+	// raceWindow limits the calls that a racing client has in progress.
+	raceWindow = 4
+	// raceTTL is the longest time to live.
+	raceTTL = 30 * time.Millisecond
+	// maxStall is the longest delay between a proposal and its time stamp.
+	stallMost = 30 * time.Millisecond
+	// maxWobble is how far a clock may be set ahead during a stall.
+	wobbleMost = 100 * time.Millisecond
+	// maxLag is the longest time that a follower is cut off. It is too short to start an election.
+	lagMost = 300 * time.Millisecond
 )
 
-// raceProfile says how the racers of a run are mixed.
+// raceProfile describes the mix of racers in a run.
 type raceProfile struct {
 	keys    int
 	weights [raceKinds]int
-	stalls  int // percentage of the proposals after which a node stalls
+	// stalls is the percentage of proposals after which a node stalls.
+	stalls int
 }
 
-// racer is an operation on a key that others use at the same time.
+// racer is an operation on a key that other clients use concurrently.
 type racer struct {
 	kind       raceKind
 	key, token string
-	begin, end time.Duration // end is never if there was no answer
-	failed     bool          // it certainly had no effect
-	list       []string      // the answer to a push
+	// end equals never if no response arrived.
+	begin, end time.Duration
+	// failed is true if the operation definitely had no effect.
+	failed bool
+	// list is the result of a push.
+	list []string
 }
 
-// String describes the racer and its answer.
+// String describes the racer and its result.
 func (r *racer) String() string {
 	kind := [...]string{"push", "put", "put ttl", "expire", "delete", "clear"}[r.kind]
 	return fmt.Sprintf("%s %s %s %v", r.key, kind, r.token, r.list)
 }
 
-// onlyRaces changes what was drawn for Options.Races.
+// onlyRaces adjusts the profile for Options.Races.
 func (w *world) onlyRaces() {
 	pick := func(list ...int) int { return list[w.rng.IntN(len(list))] }
 	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
@@ -90,7 +99,7 @@ func (w *world) beginRaces() {
 	w.every(func() time.Duration { return w.between(lagMost, lagMost*3/2) }, w.lagTurn)
 }
 
-// race begins a racer.
+// race starts a random racer.
 func (c *client) race() {
 	w := c.w
 	if w.phase != phaseFaulty || c.until > w.now || c.calls >= raceWindow {
@@ -109,7 +118,7 @@ func (c *client) race() {
 	c.pump()
 }
 
-// wire returns the racer as a client sends it.
+// wire converts the racer to its protobuf form.
 func (r *racer) wire(ttlMS int64) *flotillav1.Op {
 	key, token := []byte(r.key), []byte(r.token)
 	switch r.kind {
@@ -128,7 +137,7 @@ func (r *racer) wire(ttlMS int64) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: args, Keys: []uint32{3}, Quick: true}}}
 }
 
-// raced records the answer to a racer.
+// onRaceDelivery records the result of a racer.
 func (c *client) raced(r *racer, d routing.Delivery) {
 	w := c.w
 	if f := d.Failure; f != nil {
@@ -137,7 +146,8 @@ func (c *client) raced(r *racer, d routing.Delivery) {
 		r.failed = !f.Possible
 		return
 	}
-	if r.end = w.now; r.kind == racePush {
+	r.end = w.now
+	if r.kind == racePush {
 		got, err := reply.Decode(d.Response.GetResults()[0].GetValue())
 		assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", r, got.Text, err)
 		r.list = strings.Fields(got.Text)
@@ -149,8 +159,8 @@ func (c *client) raced(r *racer, d routing.Delivery) {
 	w.note("raced", c.place, uint64(len(r.list)), uint64(r.kind), r.String)
 }
 
-// proposed is called when a node proposes a command. It may stall before the entry gets its stamp, and its clock may be
-// set meanwhile. So the group's time can be later or earlier than the time at which a program has run.
+// maybeStall is called after a node has proposed a command. It may stall the node before the entry gets its time stamp,
+// and change the node's clock. The entry's time can then be later or earlier than the time at which the program ran.
 func (n *node) proposed() {
 	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stalls > 0 && w.chance(w.races.stalls) {
 		w.note("stall", n.place, 0, 0, nil)
@@ -159,7 +169,8 @@ func (n *node) proposed() {
 	}
 }
 
-// lagTurn cuts a follower off until it needs a snapshot, which it gets without a restart or an election.
+// lagTurn isolates a follower just long enough that it needs a snapshot. The follower then receives it without a
+// restart or an election.
 func (w *world) lagTurn() {
 	n := w.anyUp()
 	if w.phase != phaseFaulty || n == nil || n.control.current == nil {
@@ -172,13 +183,15 @@ func (w *world) lagTurn() {
 	}
 }
 
-// checkRaces checks Lost Updates.
+// checkRaces checks the property Lost Updates.
 func (w *world) checkRaces() {
-	writers := make(map[string]*racer) // by token
+	// writers maps each token to the racer that wrote it.
+	writers := make(map[string]*racer)
 	for _, r := range w.racers {
 		writers[r.token] = r
 	}
-	next := make(map[string]string) // the token that follows another
+	// next maps each token to its successor in the list.
+	next := make(map[string]string)
 	for _, push := range w.racers {
 		for i, token := range push.list {
 			if writers[token].failed || slices.Contains(push.list[:i], token) {
@@ -197,7 +210,7 @@ func (w *world) checkRaces() {
 	}
 }
 
-// checkReplaced: between the write that has created a list and a push that finds it, the key was not replaced.
+// checkReplaced checks that no write replaced the key between first, which created the list, and push, which found it.
 func (w *world) checkReplaced(push, first *racer) {
 	for _, r := range w.racers {
 		replaces := r.key == push.key && r.kind != racePush && r.kind != raceExpire

@@ -11,16 +11,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// raftChecker observes every write, message and applied entry of all groups, and
-// checks the properties in figure 3 of the paper and some more.
+// raftChecker observes every write, message and applied entry of all groups. It checks the properties in figure 3
+// of the Raft paper, and a few others.
 type raftChecker struct {
-	w       *world
-	groups  map[raft.GroupID]*groupHistory
-	commits []commit // not checked against acknowledgements yet
+	w      *world
+	groups map[raft.GroupID]*groupHistory
+	// commits lists the commits that have not been checked against acknowledgements yet.
+	commits []commit
 }
 
-// commit says that a leader has committed more than any replica was known to
-// have.
+// commit records that a leader has raised its commit index beyond the highest one known so far.
 type commit struct {
 	n       *node
 	group   raft.GroupID
@@ -28,21 +28,25 @@ type commit struct {
 	through raft.Index
 }
 
-// groupHistory is what is known about a group. A chain is a hash of a log through
-// an index.
+// groupHistory holds everything that the checker knows about a group. A chain is the hash of all log entries up to
+// and including an index.
 type groupHistory struct {
-	leaders    map[raft.Term]*leader
-	terms      []raft.Term // of the leaders, in the order in which they were elected
-	chains     map[position]uint64
-	committed  []committedEntry // by index-1
-	logs       map[raft.ReplicaID]*logView
-	applied    map[raft.Index]uint64 // hash of each applied entry, from the first replica that applied it
-	top        raft.Index            // the highest index that any replica knew to be committed
-	acks       map[reporter]acks
-	aloneStamp int64 // the latest wrong time stamp that a group with one voter has accepted
+	leaders map[raft.Term]*leader
+	// terms lists the terms that had a leader, in the order of the elections.
+	terms  []raft.Term
+	chains map[position]uint64
+	// committed[i-1] describes the entry at index i.
+	committed []committedEntry
+	logs      map[raft.ReplicaID]*logView
+	// applied holds the hash of each entry as the first replica applied it.
+	applied map[raft.Index]uint64
+	// maxCommit is the highest commit index of any replica.
+	top  raft.Index
+	acks map[reporter]acks
+	// soleVoterStamp is the latest wrong time stamp that the group accepted while it had only one voter.
+	aloneStamp int64
 }
 
-// reporter is a replica in a term.
 type reporter struct {
 	replica raft.ReplicaID
 	term    raft.Term
@@ -50,8 +54,10 @@ type reporter struct {
 
 // acks says what a replica has acknowledged in a term.
 type acks struct {
-	counts  raft.Index // through this index
-	suspect raft.Index // and through this index while it was suspect, which does not count
+	// counted is the highest acknowledged index that counts towards a quorum.
+	counts raft.Index
+	// suspect is the highest index that the replica acknowledged while it was suspect. It does not count.
+	suspect raft.Index
 }
 
 type position struct {
@@ -64,24 +70,26 @@ type committedEntry struct {
 	known bool
 	term  raft.Term
 	chain uint64
-	by    raft.Term // term of the first leader that was seen to know it committed
+	// commitTerm is the term of the first leader that announced the entry as committed.
+	by raft.Term
 }
 
-// leader is an elected leader with its log at the election.
+// leader records an elected leader and its log at the time of the election.
 type leader struct {
 	replica raft.ReplicaID
 	log     logView
 }
 
-// logView is a log, followed through its writes.
+// logView mirrors a replica's log by observing its writes.
 type logView struct {
 	base      raft.Index
 	baseChain uint64
 	baseKnown bool
 	terms     []raft.Term
 	chains    []uint64
-	leads     raft.Term // the term in which the replica is leader now; 0 if it is not
-	applied   raft.Index
+	// leaderTerm is the term in which the replica currently leads, or 0 if it is not the leader.
+	leads   raft.Term
+	applied raft.Index
 }
 
 func (v *logView) last() raft.Index { return v.base + raft.Index(len(v.chains)) }
@@ -157,9 +165,8 @@ func (l watchedLog) Append(writes []logstore.Write, done func(error)) {
 	l.ModelStore.Append(writes, done)
 }
 
-// written follows a replica's log. It checks Log Matching (if two logs have an
-// entry with the same index and term, they are equal through that entry) and
-// Leader Append-Only.
+// onWrite updates the view of a replica's log. It checks Leader Append-Only and Log Matching: if two logs have an
+// entry with the same index and term, they are identical up to that entry.
 func (c *raftChecker) written(n *node, w logstore.Write) {
 	g := c.group(w.ID.Group)
 	v := g.log(w.ID.Replica)
@@ -208,7 +215,8 @@ func (c *raftChecker) leaderChanged(n *node, change multiraft.LeaderChange) {
 	}
 	v.leads = change.Term
 	if s, ok := n.host.Status(change.Group); ok {
-		g.top = max(g.top, s.Commit) // it may have committed that in an earlier term, and no other replica knows
+		// The leader may have committed these entries in an earlier term without telling any other replica.
+		g.top = max(g.top, s.Commit)
 	}
 	if other := g.leaders[change.Term]; other != nil {
 		if other.replica != change.Replica {
@@ -228,7 +236,7 @@ func (c *raftChecker) leaderChanged(n *node, change multiraft.LeaderChange) {
 	}
 }
 
-// complete: the leader of a term had a committed entry when it was elected.
+// checkCompleteness checks that the leader of a term had the committed entry i when it was elected.
 func (c *raftChecker) complete(id raft.GroupID, g *groupHistory, term raft.Term, i raft.Index) {
 	l := g.leaders[term]
 	if i < l.log.base || !l.log.baseKnown {
@@ -239,8 +247,8 @@ func (c *raftChecker) complete(id raft.GroupID, g *groupHistory, term raft.Term,
 	}
 }
 
-// sent checks that everything that a message promises is on disk. From a leader's
-// messages it also learns what is committed.
+// onSend checks that everything a message promises is already on disk. It also learns the commit index from a
+// leader's messages.
 func (c *raftChecker) sent(n *node, m *raft.Message) {
 	id := raft.ReplicaKey{Group: m.Group, Replica: m.From}
 	switch b := m.Body.(type) {
@@ -276,8 +284,8 @@ func (g *groupHistory) acknowledged(id raft.ReplicaID, term raft.Term, b *raft.A
 	g.acks[reporter{id, term}] = a
 }
 
-// heard records a message when it arrives. Once a replica is no longer suspect,
-// the leader may also count what it acknowledged earlier in the term.
+// onReceive records a message when it arrives. Once a replica is no longer suspect, the leader may also count its
+// earlier acknowledgements of the same term.
 func (c *raftChecker) heard(m *raft.Message) {
 	if b, ok := m.Body.(*raft.AppendEntriesReply); ok && !b.Suspect {
 		g := c.group(m.Group)
@@ -287,9 +295,8 @@ func (c *raftChecker) heard(m *raft.Message) {
 	}
 }
 
-// counted checks Quorum Commit for what leaders have committed since the last
-// call: an entry of the leader's own term (section 5.4.2) which a majority,
-// without suspect replicas, has acknowledged.
+// checkCommits checks Quorum Commit for all commits since the last call. The committed entry must be from the
+// leader's own term (Raft section 5.4.2). A majority must have acknowledged it, not counting suspect replicas.
 func (c *raftChecker) counted() {
 	commits := c.commits
 	c.commits = nil
@@ -301,7 +308,8 @@ func (c *raftChecker) counted() {
 		}
 		s, ok := commit.n.host.Status(commit.group)
 		if !ok || s.Role != raft.Leader || s.Term != commit.term || s.Commit <= g.top {
-			g.top = max(g.top, commit.through) // no longer leader, so it cannot be checked
+			// The commit cannot be checked if the node no longer leads.
+			g.top = max(g.top, commit.through)
 			continue
 		}
 		g.top = s.Commit
@@ -310,8 +318,7 @@ func (c *raftChecker) counted() {
 			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting",
 				commit.n.place, commit.group, s.Term, s.Commit, v.terms[i-1])
 		}
-		// The status is the current one: a membership change may have started in
-		// the meantime.
+		// A membership change may have started since the commit, so a majority of the outgoing voters is enough too.
 		if !g.quorum(commit.n, s, s.Membership.Voters) &&
 			!(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
 			c.w.fail("Quorum Commit",
@@ -321,7 +328,7 @@ func (c *raftChecker) counted() {
 	}
 }
 
-// quorum reports whether a majority has what the leader has committed.
+// quorum reports whether a majority of voters has acknowledged the leader's commit index.
 func (g *groupHistory) quorum(leader *node, s multiraft.GroupStatus, voters []raft.Member) bool {
 	have := 0
 	for _, m := range voters {
@@ -357,7 +364,8 @@ func (c *raftChecker) committed(n *node, m *raft.Message, through raft.Index) {
 			if d.chain != at {
 				c.w.fail("State Machine Safety", "node %d commits entry %d of group %d with term %d, but the committed one has term %d", n.place, i, m.Group, v.terms[i-v.base-1], d.term)
 			}
-			break // equal chains mean that all earlier entries are equal too
+			// Equal chains imply that all earlier entries are equal too.
+			break
 		}
 		*d = committedEntry{known: true, term: v.terms[i-v.base-1], chain: at, by: m.Term}
 		for _, t := range g.terms {
@@ -375,8 +383,9 @@ type watchedMachine struct {
 	state *statestore.Replica
 }
 
-// Apply implements multiraft.StateMachine. It checks Clean Apply. The machines of a manual server also evaluate the
-// compares that their array of last writes lets them skip, and return an error if one does not hold.
+// Apply implements multiraft.StateMachine and checks Clean Apply. In production, a machine skips the compares that
+// its array of last writes proves to hold. With shardkv.Options.Manual it evaluates them anyway, and returns an
+// error if one fails.
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	m.n.checkHalted(m.state)
 	m.n.w.raft.apply(m.n, m.state.ID(), e)
@@ -386,7 +395,8 @@ func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results 
 	err := m.StateMachine.Apply(b, e, results)
 	if statestore.IsDamage(err) {
 		m.n.w.counts.Halts++
-	} else if err != nil { // the node would stop, and a restart could hide the cause
+	} else if err != nil {
+		// Fail now. The node would stop, and a restart could hide the cause.
 		m.n.w.fail("Clean Apply", "node %d, group %d, entry %d: %v", m.n.place, m.state.ID().Group, e.Index, err)
 	}
 	return err
@@ -395,7 +405,8 @@ func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results 
 // Committed implements multiraft.StateMachine.
 func (m watchedMachine) Committed(applied raft.Index) {
 	m.StateMachine.Committed(applied)
-	if m.n.w.options.Unreadable { // A repair may begin or end at any index.
+	// A repair may begin or end at any index, so compare after every batch.
+	if m.n.w.options.Unreadable {
 		m.n.w.states.compareState(m.n, m.state.ID())
 	}
 	m.n.w.levels.has(m.n, m.state.ID().Group, applied)
@@ -412,7 +423,8 @@ func (m watchedMachine) Restored(r *statestore.Replica) error {
 	}
 	m.n.w.levels.has(m.n, r.ID().Group, applied)
 	if v := m.n.w.raft.group(r.ID().Group).log(r.ID().Replica); m.n.w.options.Unreadable {
-		v.applied = applied // A halted replica repeats the batch that has failed.
+		// A halted replica repeats the batch that failed.
+		v.applied = applied
 	}
 	return nil
 }
@@ -424,8 +436,7 @@ func (m watchedMachine) SetDamage(d raft.Damage) {
 	}
 }
 
-// stampAhead is how much a correct clock may be ahead in a run, in which clocks
-// run up to 30 % too fast.
+// stampAhead is how far a correct clock may get ahead during a run. Clocks run up to 30% too fast.
 const stampAhead = time.Minute
 
 // stamped checks Group Time: a single wrong clock does not determine the time of
@@ -443,8 +454,8 @@ func (c *raftChecker) stamped(n *node, state *statestore.Replica, e multiraft.Ap
 	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.place, state.ID().Group, e.Index, ahead/1000)
 }
 
-// apply: no two replicas apply different entries at the same index, and none goes
-// back.
+// apply checks that all replicas apply the same entry at an index, and that each applies entries in ascending
+// order.
 func (c *raftChecker) apply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	g := c.group(key.Group)
 	v := g.log(key.Replica)
@@ -476,7 +487,7 @@ func (c *raftChecker) crashed(n *node) {
 	c.eachOn(n, func(_ *groupHistory, _ raft.ReplicaKey, v *logView) { v.leads = 0 })
 }
 
-// restarted reads the logs as they are on disk.
+// restarted rebuilds the views of a node's logs from its disk.
 func (c *raftChecker) restarted(n *node) {
 	c.eachOn(n, func(g *groupHistory, key raft.ReplicaKey, v *logView) {
 		r := n.store.Reader(key)

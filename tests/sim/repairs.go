@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// repairCrashes is the percentage of steps of a repair after which one of its two nodes crashes.
+	// repairCrashes is the percentage of repair steps after which one of the two nodes involved crashes.
 	repairCrashes = 15
-	// stuckAfter is how long a healed group must be beyond repair before the run ends.
+	// stuckAfter is how long a group must stay unrepairable after the faults before the run ends.
 	stuckAfter = 8 * time.Second
 )
 
-// suppliers are the nodes whose records a patch has fetched at one checkpoint.
+// suppliers lists the nodes from which a patch has fetched records at one checkpoint.
 type suppliers struct {
 	index raft.Index
 	nodes map[raft.NodeID]bool
@@ -27,7 +27,7 @@ func (n *node) isMarked(g raft.GroupID) bool {
 	return slices.ContainsFunc(n.states.Inspect().Damaged(), func(key raft.ReplicaKey) bool { return key.Group == g })
 }
 
-// fetched is called when the node has got records of another replica.
+// fetched is called when the node has received records from another replica.
 func (n *node) fetched(from raft.NodeID, c transport.Checkpoint) {
 	g := c.Replica.Group
 	if n.suppliers[g].index != c.Index {
@@ -71,8 +71,8 @@ func (n *node) repaired(r multiraft.Repair) {
 	w.after(0, w.wrong.check)
 }
 
-// endIfStuck ends the run if a group cannot be repaired by design. Its replicas must have kept their data, and all answers
-// so far must have been right.
+// endIfStuck ends the run if a group is in a state that the design cannot repair. Its replicas must still have their
+// data, and all responses so far must have been correct.
 func (w *world) endIfStuck() {
 	count := w.stuckCounter()
 	if count == nil {
@@ -91,8 +91,8 @@ func (w *world) endIfStuck() {
 	w.done = true
 }
 
-// stuckCounter returns the counter for the reason why some group is beyond repair, or nil if none is. It decides the
-// disputes that an operator can decide.
+// stuckCounter returns the counter for the reason why a group is unrepairable, or nil if all groups are repairable. It
+// also resolves the disputes that an operator could resolve.
 func (w *world) stuckCounter() *int {
 	all := w.replicas()
 	for _, leader := range all {
@@ -122,7 +122,8 @@ type stuckGroup struct {
 	voters []replica
 }
 
-// stop returns the first entry that a replica cannot apply without a repair or a snapshot, or 0 if it follows the log.
+// blockedAt returns the first index that a replica cannot apply without a repair or a snapshot. It returns 0 if the
+// replica can keep up with the log.
 func (g stuckGroup) stop(r replica) raft.Index {
 	if r.Damage == raft.Halted || g.isBehind(r) {
 		return r.Applied + 1
@@ -135,7 +136,8 @@ func (g stuckGroup) isBehind(r replica) bool {
 	return r.Commit+1 < g.leader.n.store.Reader(g.leader.Key).FirstIndex()
 }
 
-// decide lets a whole replica without the wrong record win the dispute. It returns false if there is none.
+// decide resolves the dispute in favour of an undamaged replica that lacks the wrong record. It returns false if there
+// is no such replica.
 func (g stuckGroup) decide() bool {
 	w := g.leader.n.w
 	for _, r := range g.voters {
@@ -152,7 +154,8 @@ func (g stuckGroup) decide() bool {
 	return false
 }
 
-// isApart reports whether no voter can send a snapshot, and the good copies that each one needs are at other indexes.
+// isApart reports whether the group is stuck because its replicas stopped at different indexes. No voter can send a
+// snapshot, and the good copies that each voter needs exist only at other indexes.
 func (g stuckGroup) isApart() bool {
 	for _, r := range g.voters {
 		hasSource := func(o replica) bool { return g.stop(o) == g.stop(r) && !o.state().Different() }
@@ -174,7 +177,7 @@ func (g stuckGroup) canRead(keys statestore.KeyRange, chosen func(replica) bool)
 	})
 }
 
-// isDisputed reports whether the voters that follow the log disagree about the wrong record, without a majority.
+// isDisputed reports whether the unblocked voters disagree about the wrong record, and neither side has a majority.
 func (g stuckGroup) isDisputed() bool {
 	x := g.leader.n.w.wrong
 	if x == nil {

@@ -10,18 +10,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Some transactions are sent as Redis commands, which the leader of their home runs in memory. Their results
-// are translated, so that all checks apply to them.
+// Some transactions are sent as Redis commands, which the leader of the home group runs in memory. Their replies are
+// converted to ordinary results, so that all checks apply to them.
 
-// runnable reports whether a transaction can be sent as Redis commands. Their replies tell no versions, which
-// the checks of keys that are also used one by one need.
+// fitsRedis reports whether a transaction can be sent as Redis commands. Redis replies carry no versions, so the
+// transaction must avoid the keys that are checked individually.
 func (o *op) runnable() bool {
 	return len(o.compares) == 0 && !slices.ContainsFunc(o.then, func(one *op) bool {
 		return single(one.key) || one.kind == opCAS || one.kind == opTTL || one.kind == opStale
 	})
 }
 
-// useCollections has transfers add their tokens to lists of Redis too, and reads read those lists.
+// useCollections mirrors each append and get on a j list to the matching Redis list.
 func (w *world) useCollections(o *op) {
 	for _, one := range o.then {
 		if one.key[0] == 'j' && (one.kind == opAppend || one.kind == opGet) {
@@ -30,12 +30,13 @@ func (w *world) useCollections(o *op) {
 	}
 }
 
-// Small collections use pages too. Each append also replaces a copy of the list, whose pages have to go then.
+// Tiny pages make even small collections use several pages. Each append also replaces a copy of the list, so the
+// pages of the old copy have to be deleted.
 func init() { keyspace.SmallPages(20, 40) }
 
 const appendAndCopy = `local n = redis.call('rpush', KEYS[1], ARGV[1]) redis.call('copy', KEYS[1], KEYS[2], 'replace') return n`
 
-// runOnList is an operation on a collection as a Redis command.
+// redisListOp converts an operation on a collection to a Redis command.
 func (o *op) runOnList() *flotillav1.Op {
 	run := &flotillav1.Run{Keys: []uint32{1}, Reads: true, Args: [][]byte{[]byte("lrange"), []byte(o.key), []byte("0"), []byte("-1")}}
 	if o.kind == opAppend {
@@ -45,8 +46,8 @@ func (o *op) runOnList() *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
 }
 
-// run is an operation on one key as a Redis command. If the request does not name the key, the group has to find out
-// that the command uses it, as with scripts.
+// redisOp converts a single-key operation to a Redis command. If named is false, the request does not declare the
+// key, and the group has to discover it as it does for scripts.
 func (o *op) run(named bool) *flotillav1.Op {
 	if isCollection(o.key) {
 		return o.runOnList()
@@ -68,7 +69,7 @@ func (o *op) run(named bool) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
 }
 
-// plain is the result that the operation would have had without Redis.
+// fromRedis converts a Redis reply to the result of the equivalent native operation.
 func (o *op) plain(r *flotillav1.Result) *flotillav1.Result {
 	got, err := reply.Decode(r.GetValue())
 	assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", o, got.Text, err)

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// A node has a client of its own, with which it finishes the transactions of clients that are gone.
+// Each node has an internal client, with which it finishes the transactions of dead clients.
 
-// sendTimeout is how long a node's request may take if it does not say so.
+// sendTimeout is the default timeout of a node's own requests.
 const sendTimeout = 2 * time.Second
 
-// newOwnClient returns the client of the node's process. It runs and ends with the process.
+// newOwnClient returns the node's internal client, which lives as long as the node's process.
 func (n *node) newOwnClient() *client {
 	c := &client{w: n.w, place: n.place, node: n, process: n.process}
 	c.options = routing.Options{Rand: rand.New(rand.NewPCG(uint64(n.place)<<32|n.boot, 0x6f776e)).Uint64}
@@ -34,13 +34,14 @@ func (n *node) newOwnClient() *client {
 
 var errNoAnswer = errors.New("no answer")
 
-// request has the node's own client carry out a request.
+// request sends a request through the node's internal client.
 func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	timeout := sendTimeout
 	if ms := q.GetTimeoutMs(); ms > 0 {
 		timeout = time.Duration(ms) * time.Millisecond
 	}
-	n.forLife(0, func() { // the server must not be called back before it returns
+	// Use a new event, because done must not be called before request returns.
+	n.forLife(0, func() {
 		c := n.own
 		c.router.MapChanged(c.now(), n.control.current)
 		c.calls++
@@ -50,7 +51,8 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 	})
 }
 
-// waitForMap gives a node's own client the node's map as soon as that is newer.
+// waitForMap passes the node's shard map to its internal client as soon as the node has a newer
+// one.
 func (c *client) waitForMap() {
 	if c.asking {
 		return
@@ -69,7 +71,7 @@ func (c *client) waitForMap() {
 	})
 }
 
-// allClients returns the clients and those of the running nodes.
+// allClients returns the external clients and the internal clients of all running nodes.
 func (w *world) allClients() []*client {
 	all := slices.Clone(w.clients)
 	for _, n := range w.upNodes() {

@@ -26,11 +26,11 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-// TestSmallSeeds does the same with runs that have little else than transactions.
+// TestSmallSeeds is like TestSeeds, with runs that consist mostly of transactions.
 func TestSmallSeeds(t *testing.T) {
 	total := runSeeds(t, Options{Transactions: true}, "make sim ONLY=transactions")
 	if total.Steps == 0 || total.Aimed == 0 || total.Nearby == 0 {
-		t.Errorf("%d steps of transactions, %d with a fault, %d local reads: the test tests nothing",
+		t.Errorf("got %d transaction steps, %d aimed faults and %d local reads, want some of each",
 			total.Steps, total.Aimed, total.Nearby)
 	}
 	if total.RefusedInFrames == 0 || total.Framed < 2*total.RefusedInFrames {
@@ -38,20 +38,23 @@ func TestSmallSeeds(t *testing.T) {
 	}
 }
 
-// TestRaces does the same with runs in which programs and plain writes use the same keys.
+// TestRaces is like TestSeeds, with runs in which programs and plain writes use the same
+// keys.
 func TestRaces(t *testing.T) {
 	total := runSeeds(t, Options{Races: true}, "make sim ONLY=races")
 	if total.Raced == 0 || total.RefusedInFrames == 0 || total.Snapshots == 0 {
-		t.Errorf("%d racers, %d refusals in frames, %d snapshots: the test tests nothing",
+		t.Errorf("got %d racers, %d refusals in frames and %d snapshots, want some of each",
 			total.Raced, total.RefusedInFrames, total.Snapshots)
 	}
 }
 
-// TestUnreadable does the same with runs in which parts of the states become unreadable.
+// TestUnreadable is like TestSeeds, with runs in which parts of the states become
+// unreadable.
 func TestUnreadable(t *testing.T) {
 	total := runSeeds(t, Options{Unreadable: true}, "make sim ONLY=unreadable")
 	needed := []int{total.AllDamaged, total.Halts, total.Patched, total.Replaced}
-	if total.Unreadable > 200 { // A few seeds may lack the rarer events.
+	// Require the rarer events only if there were enough seeds.
+	if total.Unreadable > 200 {
 		needed = append(needed, total.PatchedBySeveral, total.RepairCrashes, total.Outvoted, total.Moved, total.Backups)
 	}
 	if slices.Contains(needed, 0) {
@@ -59,26 +62,26 @@ func TestUnreadable(t *testing.T) {
 	}
 }
 
-func runSeeds(t *testing.T, o Options, called string) (total Counts) {
+func runSeeds(t *testing.T, o Options, replayCommand string) (total Counts) {
 	seeds := cmp.Or(*seedsFlag, size.Of(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {
 		o.Seed = seed
 		r := Run(o)
 		total.Add(r.Counts)
 		if r.Violation != nil {
-			t.Fatalf("seed %d: violation: %v\nreplay: %s SEED=%d", seed, r.Violation, called, seed)
+			t.Fatalf("seed %d: violation: %v\nreplay: %s SEED=%d", seed, r.Violation, replayCommand, seed)
 		}
 	}
 	t.Logf("%d seeds: %+v", seeds, total)
 	return total
 }
 
-// hashesFile holds the trace hashes of the first seeds. They change if the
-// simulated code behaves differently; then use -rewrite.
+// hashesFile holds the trace hashes of the first seeds. If the simulated code changes its
+// behaviour, update them with -rewrite.
 const hashesFile = "testdata/hashes"
 
-// TestSameSeedSameTrace: a seed gives the same run, twice in one process and on
-// any machine.
+// TestSameSeedSameTrace checks that a seed produces the same run twice in one process,
+// and on every machine.
 func TestSameSeedSameTrace(t *testing.T) {
 	var lines strings.Builder
 	for seed := uint64(1); seed <= 10; seed++ {

@@ -13,28 +13,34 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// With Options.Standby the cluster has one group and no clients. A follower closes it, and writes keys that expire soon
-// by the time of a source, which is a minute behind the clocks of the nodes. Meanwhile all the usual faults happen.
+// With Options.Standby the cluster has one group and no clients. A standbyWriter closes the group and loads keys into
+// it. The keys expire soon by the clock of the source cluster, which is a minute behind the nodes' clocks. Meanwhile
+// all the usual faults happen.
 //
-// Held Clock: each replica has every key that expires after the time at which its clock is held. After the faults the
-// follower opens the group, and then all keys must expire.
+// The property Held Clock says that each replica keeps every key that expires after the time at which its clock is
+// held. After the faults the writer opens the group, and then all keys must expire.
 
 const (
-	followEvery = 20 * time.Millisecond // turns of the follower
+	// followEvery is the interval between two turns of the standbyWriter.
+	followEvery = 20 * time.Millisecond
 	followName  = "standby"
 	followKeys  = 6
 	sourceLag   = time.Minute
-	// heldSlack is how far a group's time may pass its held clock. It is rounded up when it has to step back.
+	// heldSlack is how far a group's time may exceed its held clock. The time is rounded up when it has to step back.
 	heldSlack = 100 * time.Millisecond
 )
 
-// follower writes to a standby. It gets no answers: a replica's closure shows which of its steps are committed.
+// standbyWriter writes to a standby cluster. It receives no responses. Instead, it reads a replica's closure record to
+// see which of its steps are committed.
 type follower struct {
-	w      *world
-	group  raft.GroupID
-	source int64                     // the time of the source, unix ms
-	loads  []*flotillav1.LoadRequest // by their rounds. Only the last one may be under way
-	opens  bool                      // it has begun to open the group
+	w     *world
+	group raft.GroupID
+	// source is the time of the source cluster in Unix milliseconds.
+	source int64
+	// loads is sorted by round. Only the last load may still be in flight.
+	loads []*flotillav1.LoadRequest
+	// opening is true once the writer has begun to open the group.
+	opens bool
 }
 
 // onlyStandby changes the profile for Options.Standby.
@@ -54,7 +60,7 @@ func (w *world) beginFollower() {
 	w.every(func() time.Duration { return followEvery }, f.turn)
 }
 
-// turn checks the replica of one node, and asks that node for the next step. Only a leader can take it.
+// turn checks the replica on a random node, and sends the next step to that node. The step only succeeds at the leader.
 func (f *follower) turn() {
 	w := f.w
 	n := w.nodes[w.rng.IntN(len(w.nodes))]
@@ -69,7 +75,8 @@ func (f *follower) turn() {
 	switch last := len(f.loads) - 1; {
 	case f.opens:
 		q.Step = flotillav1.CloseRequest_OPEN_RESTORED
-	case closed == nil && last >= 0: // the replica lags
+	case closed == nil && last >= 0:
+		// This replica lags behind.
 		return
 	case closed == nil:
 		q.Reason, q.Until = flotillav1.Closure_FOLLOW, 1
@@ -92,7 +99,7 @@ func (f *follower) turn() {
 	n.settle()
 }
 
-// firstRound is above the rounds that a group grants, however often a delayed CLOSE arrives.
+// firstRound exceeds every round that a group grants, no matter how many delayed copies of CLOSE arrive.
 const firstRound = 1 << 60
 
 // renewal returns a load that gives some key a new expiry.
@@ -105,17 +112,18 @@ func (f *follower) renewal() *flotillav1.LoadRequest {
 	}
 }
 
-// roundsApart leaves room between two loads for what delayed copies of CLOSE add to the group's round.
+// roundsApart is the gap between the rounds of two loads. It leaves room for delayed copies of CLOSE, which raise the
+// group's round.
 const roundsApart = 1 << 46
 
-// load proposes a load, and does not wait for the answer.
+// load proposes a load without waiting for the response.
 func (f *follower) load(n *node, q *flotillav1.LoadRequest) {
 	f.w.note("load", n.place, uint64(f.group), q.GetRound(), q.String)
-	n.callBackup(func(ended context.Context, service flotillav1.BackupServer) { _, _ = service.Load(ended, q) })
+	n.callBackup(func(canceled context.Context, service flotillav1.BackupServer) { _, _ = service.Load(canceled, q) })
 	n.settle()
 }
 
-// check checks Held Clock at the replica of a node.
+// check checks the property Held Clock at the replica on n.
 func (f *follower) check(n *node, closed *flotillav1.Closure) {
 	has, ok := f.stored(n)
 	if !ok {
@@ -130,7 +138,8 @@ func (f *follower) check(n *node, closed *flotillav1.Closure) {
 	for i := range followKeys {
 		name := fmt.Sprint("renewed", i)
 		if at := want[name]; at > closed.GetUntil()+heldSlack.Milliseconds() {
-			if f.w.counts.Held++; has[name] != at {
+			f.w.counts.Held++
+			if has[name] != at {
 				f.w.fail("Held Clock", "node %d lacks %s, which expires %d ms after its held clock",
 					n.place, name, at-closed.GetUntil())
 			}

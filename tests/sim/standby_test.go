@@ -2,7 +2,7 @@ package sim
 
 import "testing"
 
-// TestHeldClock runs some seeds of a standby.
+// TestHeldClock runs a few seeds with Options.Standby.
 func TestHeldClock(t *testing.T) { t.Parallel(); runStandbys(t, 8) }
 
 func runStandbys(t *testing.T, seeds uint64) {

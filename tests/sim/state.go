@@ -18,11 +18,13 @@ type stateChecker struct {
 	w       *world
 	digests map[raft.GroupID]map[raft.Index]digest
 	owners  map[owned]raft.GroupID
-	decided shardctrler.DecisionID // decisions through this one were replayed
-	// Decisions through this one were explained.
+	// replayed is the ID of the last decision that was replayed.
+	decided shardctrler.DecisionID
+	// explained is the ID of the last decision that was explained.
 	explained shardctrler.DecisionID
 	changes   map[changeID]changeHashes
-	seen      map[*shardkv.Server]seenChanges // by server, because a server's history ends with its process
+	// seen is kept per server, because a server's change history ends with its process.
+	seen map[*shardkv.Server]seenChanges
 }
 
 // changeID identifies a write of a shard by its version.
@@ -36,11 +38,12 @@ type seenChanges map[raft.ReplicaKey]uint64
 
 // digest is the hash of a replica's state at an applied index.
 type digest struct {
-	sum   uint64
-	place int // node that had this index first
+	sum uint64
+	// nodeNum is the first node that was seen at this index.
+	place int
 }
 
-// owned is a shard in a generation.
+// shardGeneration identifies one generation of a shard.
 type owned struct{ shard, generation uint64 }
 
 func newStateChecker(w *world) stateChecker {
@@ -48,8 +51,7 @@ func newStateChecker(w *world) stateChecker {
 		changes: make(map[changeID]changeHashes), seen: make(map[*shardkv.Server]seenChanges)}
 }
 
-// compare compares all replicas of a node with what others had at the same
-// applied index.
+// compare checks each replica on a node against the state that other replicas had at the same applied index.
 func (c *stateChecker) compare(n *node) {
 	if !n.up() || n.host == nil {
 		return
@@ -107,11 +109,11 @@ func (c *stateChecker) compareChanges(n *node, key raft.ReplicaKey) {
 	})
 }
 
-// changeHashes holds the hashes of a change; 0 means unknown.
+// changeHashes holds the hashes of a change. A hash of 0 means that the part is unknown.
 type changeHashes struct{ head, value uint64 }
 
-// agrees reports whether both can be the same change. A value may be unknown,
-// because a replica does not keep all values if it applies much at once.
+// agrees reports whether t and now can describe the same change. A value may be unknown, because a replica drops
+// some values when it applies a large batch.
 func (t changeHashes) agrees(now changeHashes) bool {
 	return (t.head == 0 || t.head == now.head) && (t.value == 0 || now.value == 0 || t.value == now.value)
 }
@@ -122,7 +124,8 @@ func sum(b []byte) uint64 {
 	return h.Sum64()
 }
 
-// digestOf leaves out the wrong record, which has its own checks.
+// digestOf returns a replica's applied index and the hash of its state. It skips the planted wrong record, which
+// has its own checks.
 func (c *stateChecker) digestOf(r *statestore.Replica) (raft.Index, uint64, error) {
 	view, err := r.View()
 	if err != nil {
@@ -147,7 +150,7 @@ func (c *stateChecker) digestOf(r *statestore.Replica) (raft.Index, uint64, erro
 	return index, h.Sum64(), it.Close()
 }
 
-// checkOwners: in each generation a shard has one group.
+// checkOwners checks that only one group owns each generation of a shard.
 func (c *stateChecker) checkOwners(n *node) {
 	for _, s := range n.host.Statuses() {
 		if s.Key.Group == raft.ConfigGroup {
@@ -159,7 +162,7 @@ func (c *stateChecker) checkOwners(n *node) {
 	}
 }
 
-// checkTable: the owners according to the config group are the real ones.
+// checkTable checks that the config group's table names the real owner of each shard.
 func (c *stateChecker) checkTable() {
 	for _, n := range c.w.nodes {
 		if n.wiped || !n.governs() {
@@ -174,8 +177,7 @@ func (c *stateChecker) checkTable() {
 	}
 }
 
-// checkDecisions: from its record, each decision of the controller can be
-// repeated with the same result.
+// checkDecisions replays each recorded decision of the controller, and checks that the result is the same.
 func (c *stateChecker) checkDecisions() {
 	for _, n := range c.w.nodes {
 		if n.wiped || !n.governs() {
@@ -193,7 +195,7 @@ func (c *stateChecker) checkDecisions() {
 	}
 }
 
-// checkExplained: the leader of the config group explains everything correctly.
+// checkExplained checks the explanations that the config group's leader gives.
 func (c *stateChecker) checkExplained() {
 	for _, n := range c.w.nodes {
 		if n.wiped || !n.governs() {

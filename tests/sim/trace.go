@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// trace is a hash of all events, and optionally prints them.
+// trace hashes all events, and optionally prints them.
 type trace struct {
 	hash uint64
 	line func(string)
@@ -20,9 +20,9 @@ func (t *trace) mix(v uint64) {
 	t.hash = h ^ h>>29
 }
 
-// note adds an event with two numbers to the trace. place says where it happened.
-// detail is only called if the trace is printed. The name is part of the hash, so
-// it cannot be changed without changing all hashes.
+// note adds an event with two numbers to the trace. num identifies the node or client
+// where it happened. detail is only called if the trace is printed. The event's name is
+// part of the hash, so renaming an event changes all hashes.
 func (w *world) note(what string, place int, a, b uint64, detail func() string) {
 	t := &w.trace
 	t.mix(uint64(w.now))
@@ -56,8 +56,8 @@ func column(n uint64) string {
 	return fmt.Sprintf("#%08x", uint32(n^n>>32))
 }
 
-// placeName returns the name of a place: nodes are positive, clients negative, and 0 is
-// the simulation itself.
+// endpointName returns the name for a number in the timeline. Nodes are positive,
+// clients are negative, and 0 is the simulation itself.
 func placeName(place int) string {
 	switch {
 	case place > 0:

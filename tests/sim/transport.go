@@ -64,7 +64,7 @@ func (n *node) pinged(from greeting, p transport.Ping) {
 	n.settle()
 }
 
-// lateness is what transport.Transport.Lateness says of the peers.
+// lateness simulates transport.Transport.Lateness.
 func (n *node) lateness() (most time.Duration) {
 	if !n.up() {
 		return 0
@@ -85,11 +85,12 @@ func (n *node) reset(o *node) {
 	}
 }
 
-// tellChanges tells the host what has changed about another node.
+// reportLiveness tells the host if a peer has gone down or come up.
 func (n *node) tellChanges(id raft.NodeID, l *transport.Liveness) {
 	down, up, boot := l.News()
 	if down {
-		delete(n.admitted, id) // the connection is closed
+		// The connection is closed, so the peer must be admitted again.
+		delete(n.admitted, id)
 		n.host.PeerDown(id)
 	}
 	if up {
@@ -100,7 +101,7 @@ func (n *node) tellChanges(id raft.NodeID, l *transport.Liveness) {
 	}
 }
 
-// The transport of the host.
+// The following methods are the host's transport.
 
 // Send implements multiraft.Transport.
 func (n *node) Send(to raft.NodeID, ms []raft.Message) {
@@ -152,23 +153,24 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	if o == nil || !o.up() || o.host == nil || life == nil || !o.admits(n.greeting()) {
 		return errCutOff
 	}
-	there := o.process
+	receiver := o.process
 	w.note("snapshot", n.place, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", o.place) })
 	w.wrong.offered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, o, false)
 	passes := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false
 		}
-		for o.process == there && there.until > w.now { // it is paused
-			if !w.wait(there.until - w.now) {
+		// Wait while the receiver is paused.
+		for o.process == receiver && receiver.until > w.now {
+			if !w.wait(receiver.until - w.now) {
 				return false
 			}
 		}
-		return ctx.Err() == nil && n.process == life && o.process == there &&
+		return ctx.Err() == nil && n.process == life && o.process == receiver &&
 			!w.network.blocked[direction{party(n.place), party(o.place)}]
 	}
 	damaged := false
-	err := there.host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
+	err := receiver.host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
 		if !passes() {
 			return nil, io.ErrUnexpectedEOF
 		}
@@ -187,7 +189,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 			w.fail("Equal Replicas", "node %d accepts a snapshot of group %d that was damaged on its way", o.place, h.Group)
 		}
 	}
-	if o.process == there {
+	if o.process == receiver {
 		o.settle()
 	}
 	if errors.Is(err, multiraft.ErrSnapshotRefused) {
@@ -213,8 +215,8 @@ func (n *node) Alive(id raft.NodeID) bool {
 	return id == n.id || n.up() && n.lives[id] != nil && n.lives[id].Up()
 }
 
-// Leaving implements multiraft.Transport. Nodes stop without an announcement
-// here.
+// Leaving implements multiraft.Transport. Simulated nodes never announce that
+// they will stop.
 func (n *node) Leaving(raft.NodeID) bool { return false }
 
 // Clock implements multiraft.Transport.
@@ -238,7 +240,7 @@ func (n *node) Clocks() []int64 {
 	return clocks
 }
 
-// Moves of shards.
+// The following methods carry shard moves.
 
 // pull sends a request of a shard move to the leader of a group.
 func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
@@ -292,7 +294,7 @@ func (n *node) anyMember(id raft.GroupID) *node {
 	return n.w.find(g.Members[n.w.rng.IntN(len(g.Members))].Node)
 }
 
-// damaged returns the answer, possibly with one changed bit.
+// maybeCorrupt returns the response, sometimes with one bit flipped.
 func (w *world) damaged(r *flotillav1.PullResponse) *flotillav1.PullResponse {
 	if len(r.GetItems()) == 0 || len(r.Items[0].Stored) == 0 || w.network.calm || w.rng.IntN(1000) >= w.profile.damagedChunks {
 		return r
@@ -302,10 +304,11 @@ func (w *world) damaged(r *flotillav1.PullResponse) *flotillav1.PullResponse {
 	return r
 }
 
-// serve handles a request. It calls answer unless the process ends first.
-func (n *node) serve(q *flotillav1.Request, answer func(*flotillav1.Response)) {
+// serve handles a request. It calls respond unless the process ends first.
+func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) {
 	life := n.process
-	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease // which does not know the field
+	// The old release does not know this field.
+	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease
 	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
 		if n.process != life || n.silent {
 			return
@@ -313,10 +316,11 @@ func (n *node) serve(q *flotillav1.Request, answer func(*flotillav1.Response)) {
 		if n.levels.Highest() == oldRelease {
 			r.ClockMs = 0
 		}
-		answer(r)
+		respond(r)
 	})
 	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
-		n.w.after(2*time.Millisecond, n.settleLife(life)) // so that other requests come before its programs run
+		// Delay the frame, so that other requests arrive before its programs run.
+		n.w.after(2*time.Millisecond, n.settleLife(life))
 		return
 	}
 	n.settle()

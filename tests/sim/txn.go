@@ -21,42 +21,50 @@ import (
 
 // txn is the part of an op that only transactions have.
 type txn struct {
-	compares  []compare
-	then      []*op // run if all compares hold
-	otherwise []*op // gets that run if one does not
-	blind     bool  // the client does not need the versions of what it puts
-	runs      bool  // it is sent as Redis commands; see runs.go
-	compared  bool  // the answer: the compares held
+	compares []compare
+	// then runs if all compares hold.
+	then []*op
+	// otherwise lists the gets that run if a compare fails.
+	otherwise []*op
+	// blind is true if the client does not need the versions of its puts.
+	blind bool
+	// asRedis is true if the transaction is sent as Redis commands. See runs.go.
+	runs bool
+	// compared is true if the response says that all compares held.
+	compared bool
 }
 
-// compare is a condition on a key: that it has a value, or that it does not exist.
+// compare requires that a key has a given value, or that it does not exist.
 type compare struct {
 	key    string
 	value  string
 	exists bool
 }
 
-// holds reports whether the condition was true when a get of the key was answered.
+// holds reports whether the result of a get satisfies the condition.
 func (c compare) holds(read *op) bool {
 	return read.present == c.exists && (!c.exists || read.result == c.value)
 }
 
 // txnProfile says how many transactions a run has, and which faults are aimed at them.
 type txnProfile struct {
-	share    int // percentage of the operations that are transactions
+	// share is the percentage of operations that are transactions.
+	share    int
 	accounts int
-	aimed    int // per mille of their steps that cause a fault at the leader that has applied them
-	vanish   int // per mille of their steps at which a client ends or pauses
+	// aimed says after how many steps in a thousand the leader suffers a fault.
+	aimed int
+	// vanish says after how many steps in a thousand a client dies or pauses.
+	vanish int
 }
 
-// drawTxns has its own random source, like drawRollout.
+// drawTxns uses a separate random source, like drawRollout.
 func drawTxns(seed uint64) txnProfile {
 	rng := rand.New(rand.NewPCG(seed, 0x74786e73))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
 	return txnProfile{share: pick(0, 20, 50, 90), accounts: pick(2, 3, 5), aimed: pick(0, 5, 20, 50), vanish: pick(0, 5, 20)}
 }
 
-// onlyTransactions changes what was drawn for Options.Transactions.
+// onlyTransactions adjusts the profile for Options.Transactions.
 func (w *world) onlyTransactions() {
 	pick := func(list ...int) int { return list[w.rng.IntN(len(list))] }
 	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
@@ -135,7 +143,7 @@ func (w *world) transferIf(o *op) {
 	w.readCompared(o)
 }
 
-// readCompared reads all compared keys if a condition does not hold.
+// readCompared makes the transaction read all compared keys if a condition fails.
 func (w *world) readCompared(o *op) {
 	for _, c := range o.compares {
 		read := w.history.new()
@@ -144,7 +152,7 @@ func (w *world) readCompared(o *op) {
 	}
 }
 
-// readTogether reads many keys as of one time.
+// readTogether makes the transaction read many keys atomically.
 func (w *world) readTogether(o *op) {
 	letters := []string{"a", "aj", "ajn", "jl", "rcl", "an"}[w.rng.IntN(6)]
 	for _, letter := range letters {
@@ -160,11 +168,11 @@ func (w *world) readTogether(o *op) {
 	}
 }
 
-// single reports whether clients also use a key on its own. Then its operations are checked one by
-// one.
+// usedAlone reports whether clients also use a key outside transactions. The history of such a key
+// is checked individually.
 func single(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
 
-// readAll reads all keys as of one time. It is the last transaction.
+// readAll returns a transaction that reads all keys.
 func (w *world) readAll() *op {
 	o := w.history.new()
 	o.kind, o.txn = opTxn, new(txn)
@@ -176,7 +184,7 @@ func (w *world) readAll() *op {
 	return o
 }
 
-// places is how many keys there are whose names begin with a letter.
+// keyCount returns the number of keys whose names begin with letter.
 func (w *world) places(letter rune) int {
 	if strings.ContainsRune("ajn", letter) {
 		return w.txns.accounts
@@ -184,7 +192,8 @@ func (w *world) places(letter rune) int {
 	return w.profile.keys
 }
 
-// createTogether writes all n keys if none exists, and reads them otherwise. Or it deletes them.
+// createTogether makes the transaction either delete all n keys, or create them all if none
+// exists. If one exists, it reads them instead.
 func (w *world) createTogether(o *op) {
 	removes := w.chance(40)
 	for place := range w.txns.accounts {
@@ -199,7 +208,7 @@ func (w *world) createTogether(o *op) {
 	w.readCompared(o)
 }
 
-// mix draws operations on several keys that clients also use one by one.
+// mix fills the transaction with operations on keys that clients also use outside transactions.
 func (c *client) mix(o *op) {
 	w := c.w
 	used := make(map[string]bool)
@@ -207,7 +216,8 @@ func (c *client) mix(o *op) {
 	for range 2 + w.rng.IntN(4) {
 		one := c.chooseOne()
 		if used[one.key] || one.kind == opStale || puts && one.kind != opPut && one.kind != opTTL {
-			continue // with two operations on a key, their order would have to be checked
+			// Use each key once, because the checks ignore the order within a transaction.
+			continue
 		}
 		used[one.key] = true
 		one.lane, one.anyone, one.read = false, false, flotillav1.Consistency_LINEARIZABLE
@@ -240,19 +250,19 @@ func (t *txn) fill(q *flotillav1.Request) {
 	}
 }
 
-// ran returns the operations that ran, if the transaction was answered, and the others.
-func (t *txn) ran() (ran, not []*op) {
+// ran returns the branch that a completed transaction ran, and the branch that it skipped.
+func (t *txn) ran() (ran, skipped []*op) {
 	if t.compared {
 		return t.then, t.otherwise
 	}
 	return t.otherwise, t.then
 }
 
-// hearAll records the answer to a transaction.
+// recordAll records the response to a transaction.
 func (t *txn) hearAll(p *flotillav1.Response) {
 	t.compared = p.GetCompared()
-	ran, not := t.ran()
-	for _, o := range not {
+	ran, skipped := t.ran()
+	for _, o := range skipped {
 		o.outcome = outcomeFailed
 	}
 	assert.That(len(p.GetResults()) == len(ran), "%d operations have %d results", len(ran), len(p.GetResults()))

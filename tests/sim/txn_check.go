@@ -10,9 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkMoments checks One Moment: what a transaction reads was there at one time.
+// checkMoments checks the property One Moment: all reads of a transaction see the same point in time.
 func (w *world) checkMoments() {
-	amounts := make(map[string]int64) // by token
+	// amounts maps each token to the amount of its transfer.
+	amounts := make(map[string]int64)
 	for _, o := range w.history.ops {
 		if o.kind == opAppend {
 			amounts[o.value] = o.by
@@ -38,7 +39,7 @@ func (w *world) checkMoments() {
 	}
 }
 
-// checkCompares: the transaction took the right branch.
+// checkCompares checks that the transaction took the right branch.
 func (w *world) checkCompares(o *op, read map[string]*op) {
 	if len(o.compares) == 0 {
 		if !o.compared {
@@ -65,7 +66,7 @@ func (w *world) checkCompares(o *op, read map[string]*op) {
 	}
 }
 
-// checkSum: transfers change no sum.
+// checkSum checks that the balances of all accounts add up to 0.
 func (w *world) checkSum(o *op, read map[string]*op) {
 	sum := int64(0)
 	for account := range w.txns.accounts {
@@ -80,7 +81,7 @@ func (w *world) checkSum(o *op, read map[string]*op) {
 	}
 }
 
-// checkBalances: a balance is the sum of the transfers in the account's list.
+// checkBalances checks that each balance equals the sum of the transfers in the account's list.
 func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int64) {
 	for account := range w.txns.accounts {
 		balance, list := read[fmt.Sprint("a", account)], read[fmt.Sprint("j", account)]
@@ -97,7 +98,7 @@ func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int
 	}
 }
 
-// checkCreated: the n keys come and go together.
+// checkCreated checks that the n keys appear and disappear together.
 func (w *world) checkCreated(o *op, read map[string]*op) {
 	var first *op
 	for place := range w.txns.accounts {
@@ -114,8 +115,8 @@ func (w *world) checkCreated(o *op, read map[string]*op) {
 	}
 }
 
-// checkCycles checks Strict Serializability: of all transactions, and of operations on one key. Backups only have to fit
-// into some order of them that each client can believe in, because the groups pass a cut by their clocks.
+// checkCycles checks Strict Serializability of all transactions and single-key operations. Groups pass a backup's cut
+// by their own clocks, so backups need only fit into an order that respects each client's own order.
 func (w *world) checkCycles() {
 	if a := cycles.Check(w.ordered(false)); a != nil {
 		w.fail("Strict Serializability", "%v", a)
@@ -128,7 +129,7 @@ func (w *world) checkCycles() {
 	}
 }
 
-// ordered are the transactions that need an order, with or without backups.
+// cycleTxns converts the history for the cycle checker, with or without backups.
 func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 	for _, o := range w.history.ops {
 		if o.part || o.backup && !backups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
@@ -136,7 +137,8 @@ func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 		}
 		t := cycles.Txn{Name: fmt.Sprint("operation ", o.id), Begin: o.begin, End: o.end}
 		if backups {
-			t.Client, t.Early = o.life, !o.backup && !o.writes() // reads do not raise a group's moment to the client's
+			// A read does not advance a group's moment to that of the client.
+			t.Client, t.Early = o.life, !o.backup && !o.writes()
 		}
 		switch o.outcome {
 		case outcomeOpen, outcomeUnknown:
@@ -152,7 +154,7 @@ func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 			}
 		}
 		for _, one := range ran {
-			if op, tells := one.seen(); tells {
+			if op, ok := one.seen(); ok {
 				t.Ops = append(t.Ops, op)
 			}
 		}
@@ -163,8 +165,8 @@ func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 	return txns
 }
 
-// seen returns what an operation on one key tells about the order of transactions, if it tells
-// anything. Keys that are deleted or expire tell nothing while they are absent.
+// cycleOp converts a single-key operation for the cycle checker. It returns false if the operation says nothing about
+// the order of transactions, such as a read of a deleted or expired key.
 func (o *op) seen() (cycles.Op, bool) {
 	answered := o.outcome == outcomeOK
 	switch {
@@ -175,14 +177,16 @@ func (o *op) seen() (cycles.Op, bool) {
 	case isList(o.key), isCollection(o.key):
 		return cycles.Op{Kind: cycles.ReadList, Key: o.key, Value: o.result}, answered
 	case o.kind == opGet:
-		return cycles.Op{Kind: cycles.Read, Key: o.key, Version: o.version, Value: o.written()}, answered && o.present && o.version != 0 // the replies of Redis commands tell no versions
+		// Redis replies carry no versions, so they are skipped too.
+		return cycles.Op{Kind: cycles.Read, Key: o.key, Version: o.version, Value: o.written()}, answered && o.present && o.version != 0
 	case o.kind == opDelete, answered && !o.wrote():
 		return cycles.Op{}, false
 	}
 	return cycles.Op{Kind: cycles.Write, Key: o.key, Version: o.version, Value: o.written()}, true
 }
 
-// written is the value of the key if it is written only once.
+// uniqueValue returns the value that the operation read or wrote. It returns "" for accounts and counters, whose values
+// repeat.
 func (o *op) written() string {
 	switch {
 	case o.key[0] == 'a' || o.key[0] == 'c':
@@ -193,14 +197,14 @@ func (o *op) written() string {
 	return o.value
 }
 
-// The kinds of what a group keeps of unfinished transactions: the first byte of the key.
+// These bytes begin the keys under which a group stores unfinished transactions.
 const (
 	kindIntent   = 't'
 	kindDecision = 'q'
 )
 
-// txnsWait returns what a replica still keeps of a transaction, or "". While there are intents, keys
-// are locked.
+// pendingTxn describes transaction state that a replica still stores, or returns "". Keys stay locked while intents
+// exist.
 func (n *node) txnsWait(key raft.ReplicaKey) string {
 	view, err := n.data.Replica(key).View()
 	if err != nil {
@@ -209,18 +213,18 @@ func (n *node) txnsWait(key raft.ReplicaKey) string {
 	defer view.Close()
 	for _, kind := range []byte{kindIntent, kindDecision} {
 		it := view.NewIter([]byte{kind}, []byte{kind + 1})
-		there := it.First()
+		found := it.First()
 		if err := it.Close(); err != nil {
 			return err.Error()
 		}
-		if there {
+		if found {
 			return fmt.Sprintf("group %d has not finished a transaction (%c)", key.Group, kind)
 		}
 	}
 	return ""
 }
 
-// restsWait returns a deleted collection whose pages a replica has not removed yet, or "".
+// pendingCleanup describes a deleted collection whose pages a replica has not removed yet, or returns "".
 func (n *node) restsWait(key raft.ReplicaKey) string {
 	view, err := n.data.Replica(key).View()
 	if err != nil {

@@ -13,21 +13,28 @@ import (
 // notices that a machine is gone, and the election of a leader.
 const usableWithin = 6 * time.Second
 
-// strike is one fault in the middle of a transaction, in a run without other faults.
+// txnScenario injects one fault in the middle of a transaction, in an otherwise healthy cluster.
 type strike struct {
 	*testing.T
-	w      *world
-	step   txnStep // when a leader has just applied this
-	victim string  // home, participant or client
-	fault  string  // kill, silent (killed before its answer to the step is sent), pause or cut
+	w *world
+	// The fault happens right after a leader has applied step.
+	step txnStep
+	// victim is "home", "participant" or "client".
+	victim string
+	// fault is "kill", "pause", "cut" or "silent". A silent fault kills the leader before it responds to
+	// the step.
+	fault string
 
-	at      time.Duration // 0: not yet
-	watched *op           // reads all keys; started with the fault
+	// at is the time of the fault, or 0 before it.
+	at time.Duration
+	// probe is a read of all keys that starts together with the fault.
+	watched *op
 }
 
-// TestEachStepOfATransaction: when a leader has just applied a step, the leader of the home, the
-// leader of a participant, or the clients are killed, paused or disconnected, with and without moves
-// of shards at the same time. Nothing may be torn, lost or doubled, and soon no key is locked.
+// TestEachStepOfATransaction injects a fault right after each step of a transaction, with and without
+// concurrent shard moves. It kills, pauses or disconnects the home's leader, a participant's leader or
+// the clients. No transaction may be partly applied, lost or applied twice, and all keys must be
+// unlocked soon.
 func TestEachStepOfATransaction(t *testing.T) {
 	seed := uint64(0)
 	for step := txnPrepare; step <= txnForget; step++ {
@@ -84,7 +91,8 @@ func (s *strike) stepped(n *node, group raft.GroupID, step txnStep) {
 	switch {
 	case s.at != 0 || w.counts.Steps < 30:
 		return
-	case step == txnPrepare && s.step == txnAsk: // a participant asks only if its client is gone
+	case step == txnPrepare && s.step == txnAsk:
+		// A participant only asks for the decision if its client is gone.
 		for _, c := range w.clients[1:] {
 			w.after(0, c.vanish)
 		}
@@ -94,7 +102,8 @@ func (s *strike) stepped(n *node, group raft.GroupID, step txnStep) {
 	}
 	s.at = w.now
 	victim := n
-	if (s.victim == "home") != (group == homeGroup) { // the other side
+	// If the victim leads the other group, leave it to inject to find that leader.
+	if (s.victim == "home") != (group == homeGroup) {
 		victim = nil
 	}
 	if victim != nil && s.fault == "silent" {
@@ -103,7 +112,8 @@ func (s *strike) stepped(n *node, group raft.GroupID, step txnStep) {
 	w.after(0, func() { s.cause(victim) })
 }
 
-// The groups of these runs. The one with the highest ID is the home of all transactions that touch it.
+// These runs have two groups. The one with the higher ID is the home of every transaction that touches
+// it.
 const (
 	otherGroup raft.GroupID = 2
 	homeGroup  raft.GroupID = 3

@@ -12,19 +12,19 @@ import (
 
 // plantedDamage is the part of the world that Options.Unreadable uses.
 type plantedDamage struct {
-	// hotDamage is the percentage of damage that may hit the values of clients.
+	// hotDamage is the percentage of damaged ranges that may include client data.
 	hotDamage int
 	// damageBounds has both bounds of each range that was ever damaged.
 	damageBounds []string
 	wrong        *wrongRecord
-	// unconfirmedByEnded is the sum of multiraft.Stats.UnconfirmedCopies of all processes that have ended.
+	// unconfirmedByEnded is the sum of multiraft.Stats.UnconfirmedCopies over all processes that have ended.
 	unconfirmedByEnded uint64
 	// repairableAt is the last time at which no group was beyond repair.
 	repairableAt time.Duration
 }
 
-// addUnreadable lets parts of the states become unreadable, on all disks at once, but each record keeps a good copy. No
-// log is cut and no disk is wiped in such a run, because that could take the last one.
+// addUnreadable makes parts of the states unreadable. All disks may be affected at once, but each record keeps one good
+// copy. Such a run cuts no log and wipes no disk, because that could destroy the last good copy.
 func (w *world) addUnreadable() {
 	w.profile.damage = damageNone
 	w.rollout = rollout{release: newRelease, level: newRelease}
@@ -56,7 +56,7 @@ func (w *world) replicas() (all []replica) {
 	return all
 }
 
-// state can also read damaged keys, and does not notice their damage.
+// state returns a view of the replica that ignores damage, so that the checks can read every key.
 func (r replica) state() *statestore.Replica { return r.n.states.Inspect().Replica(r.Key) }
 
 func (r replica) keys() (keys []string) {
@@ -68,15 +68,15 @@ func (r replica) keys() (keys []string) {
 	return keys
 }
 
-// canRead is false for all keys of a replica that does not know its applied index.
+// canRead reports whether a key is readable. No key is readable if the replica has lost its applied record.
 func (r replica) canRead(key string) bool {
 	return !r.n.states.HasDamageAt(r.Key, []byte(key)) && !r.isRecordless()
 }
 
 func (r replica) isRecordless() bool { return r.n.states.HasDamageAt(r.Key, nil) }
 
-// runningVoters returns those voters of a group that run and have a state, in random order. It returns none if the group
-// has no leader, has fewer than three voters or is changing them.
+// runningVoters returns a group's voters that are running and have a state, in random order. It returns nil if the
+// group has no leader, has fewer than three voters or is changing its membership.
 func (w *world) runningVoters(g raft.GroupID) []replica {
 	leader := w.leader(g)
 	if leader == nil {
@@ -121,7 +121,8 @@ func (w *world) unreadableTurn() {
 		switch pattern {
 		case 1:
 			r.damage(r.drawKeys(), voters)
-		case 2: // No single replica can supply the first range.
+		case 2:
+			// Damage a part of the first range, so that no single replica can supply all of it.
 			r.damage([]string{first[w.rng.IntN(len(first))]}, voters)
 		}
 	}
@@ -144,11 +145,12 @@ func (r replica) crashWithoutRecord() {
 	n.w.counts.Recordless++
 }
 
-// damage makes the range of some sorted keys unreadable, unless the other voters lack a good copy of a part of it.
+// damage makes the range from the first to the last key unreadable. It does nothing if that would destroy the last good
+// copy of any key.
 func (r replica) damage(keys []string, voters []replica) {
 	w := r.n.w
 	lo, hi := keys[0], keys[len(keys)-1]+"\x00"
-	// A range that nobody else can read begins at a bound of some damage.
+	// It is enough to check the bounds of all damaged ranges, because an unreadable range must begin at one of them.
 	bounds := append(slices.Clone(w.damageBounds), lo, hi)
 	for _, key := range bounds {
 		good := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isAt(o.n, o.Key) }
@@ -158,13 +160,14 @@ func (r replica) damage(keys []string, voters []replica) {
 	}
 	w.damageBounds = bounds
 	w.note("unreadable", r.n.place, uint64(r.Key.Group), 0, func() string { return fmt.Sprintf("g%d %q to %q", r.Key.Group, lo, hi) })
-	r.n.states.Flush() // Only what is on the disk can be damaged.
+	// Only data on the disk can be damaged.
+	r.n.states.Flush()
 	r.n.states.Damage(r.Key, []byte(lo), []byte(hi))
 	w.counts.Unreadable++
 }
 
-// drawKeys returns one stored key, or several adjacent ones. Unless the damage is hot, they precede the values of
-// clients, which almost every entry reads.
+// drawKeys returns one stored key or several adjacent ones. Except in hotDamage percent of the calls, it avoids client
+// data, which almost every entry reads.
 func (r replica) drawKeys() []string {
 	const kindValue = "k"
 	w, keys := r.n.w, r.keys()

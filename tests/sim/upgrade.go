@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// completeEvery is the interval at which the leader of the config group tries to complete
-// an upgrade that was broken off.
+// completeEvery is the interval at which the config group's leader tries to complete an
+// interrupted upgrade.
 const completeEvery = time.Second
 
 // installTurn gives some node another release, as an operator does in an upgrade.
@@ -50,8 +50,8 @@ func (n *node) refuse(err error) {
 	})
 }
 
-// finishTurn is an operator who runs "flotilla upgrade finish", whether or not the nodes are
-// ready, and perhaps while it runs already.
+// finishTurn simulates an operator who runs "flotilla upgrade finish". The nodes may not be
+// ready, and another finish may be in progress.
 func (w *world) finishTurn() {
 	for _, n := range w.upNodes() {
 		if n.governs() && n.levels.Highest() == newRelease {
@@ -80,8 +80,8 @@ type upgradeSteps struct {
 	life *process
 }
 
-// until waits for something. It returns an error if the process has ended by then, or if it
-// takes too long.
+// waitFor waits until *done is true. It returns an error if the process ends or the wait times
+// out.
 func (u upgradeSteps) until(done *bool) error {
 	w := u.n.w
 	for end := w.now + askTimeout; !*done && w.now < end; {
@@ -135,14 +135,16 @@ func (u upgradeSteps) AskLevels(_ context.Context, nodes []raft.NodeID, level ui
 		})
 	}
 	_ = u.until(&done)
-	done = true // later answers come too late
+	// Ignore responses that arrive from now on.
+	done = true
 	return answers
 }
 
-// prepareLevel answers PrepareLevel. The node may crash after it has prepared its files, and
-// before its answer is sent.
+// prepareLevel handles the PrepareLevel RPC. The node may crash after it has prepared its files,
+// but before it responds.
 func (n *node) prepareLevel(level uint32) (a shardctrler.LevelAnswer) {
-	if n.levels.Highest() == oldRelease { // it does not have the service
+	// The old release does not have this RPC.
+	if n.levels.Highest() == oldRelease {
 		a.Answer = &flotillav1.PrepareLevelResponse{Highest: oldRelease, Prepared: oldRelease}
 		return a
 	}
@@ -184,8 +186,8 @@ func (u upgradeSteps) RaiseLevel(_ context.Context, c shardctrler.RaiseLevel) er
 	return failed
 }
 
-// completeUpgrade does what the config group's leader does if a node is prepared for a higher
-// level than the cluster has.
+// completeUpgrade resumes an interrupted upgrade if a node is prepared for a higher level than
+// the cluster has, as the real leader of the config group does.
 func (n *node) completeUpgrade(r *leaderTerm, s *shardctrler.State) {
 	prepared := n.levels.Prepared()
 	for _, report := range r.reports {
@@ -197,8 +199,8 @@ func (n *node) completeUpgrade(r *leaderTerm, s *shardctrler.State) {
 	}
 }
 
-// endRollout decides after the faults how the upgrade ends. It goes on if it has come too far to
-// go back. Otherwise the nodes may also keep their releases.
+// endRollout decides how the upgrade ends after the faults. It must be finished if a node is
+// already prepared for the new level. Otherwise the nodes sometimes keep their current releases.
 func (w *world) endRollout() {
 	r := &w.rollout
 	if r.installEvery == 0 {
@@ -210,18 +212,20 @@ func (w *world) endRollout() {
 	}
 }
 
-// upgradeWaits does the operator's next step after the faults, and returns what the upgrade
-// waits for, or "".
+// driveUpgrade performs the operator's next step after the faults. It returns what the upgrade
+// is waiting for, or "".
 func (w *world) upgradeWaits() string {
 	prepared := false
-	for _, n := range w.nodes { // a finish that began before the end of the faults may still prepare nodes
+	// A finish that began before the faults ended may still prepare nodes.
+	for _, n := range w.nodes {
 		w.rollout.ends = w.rollout.ends || w.rollout.installEvery != 0 && n.files > oldRelease && !n.wiped
 	}
 	for _, n := range w.nodes {
 		if n.wiped || !w.rollout.ends {
 			continue
 		}
-		if n.up() && n.levels.Highest() < newRelease { // prepared nodes do not let it join
+		// Prepared nodes refuse to talk to a node with the old release.
+		if n.up() && n.levels.Highest() < newRelease {
 			if n.release < newRelease {
 				n.install(newRelease)
 			}
@@ -241,7 +245,7 @@ func (w *world) upgradeWaits() string {
 		level = s.FeatureLevel()
 		if w.rollout.ends && level < newRelease {
 			w.removeWiped(n, s)
-			// A finish that was broken off completes itself.
+			// Sometimes leave an interrupted finish to complete without the operator.
 			if !(prepared && w.rollout.completes) && w.chance(20) {
 				w.finishTurn()
 			}
@@ -261,8 +265,8 @@ func (w *world) upgradeWaits() string {
 	return ""
 }
 
-// removeWiped removes lost nodes from the cluster: an upgrade cannot be finished without an
-// answer of each member.
+// removeWiped removes lost nodes from the cluster, because finishing an upgrade needs a response
+// from every member.
 func (w *world) removeWiped(leader *node, s *shardctrler.State) {
 	for _, n := range w.nodes {
 		for _, member := range s.Nodes {

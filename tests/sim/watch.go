@@ -15,14 +15,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// watcher watches all keys throughout the run, with the connections and the
-// router of the first client, as the client's Watcher does. It must receive every
-// change once and in order, or get the answer that this is impossible. It can verify
-// this because counters grow by one and lists by one token.
+// watcher watches all keys throughout the run, as the real client's Watcher does. It uses
+// the connections and the router of the first client. It must receive every change once and
+// in order, or be told that the history is compacted. It can verify this because counters
+// grow by one and lists grow by one token.
 type watcher struct {
-	w       *world
-	c       *client
-	shards  []*watchedShard // all shards
+	w *world
+	c *client
+	// shards is indexed by shard ID.
+	shards  []*watchedShard
 	streams map[raft.GroupID]*watchStream
 	keys    map[string]*watchedKey
 }
@@ -32,9 +33,11 @@ type watchedShard struct {
 	id      shardmap.ShardID
 	start   flotillav1.WatchFrom_Start
 	version uint64
-	begun   bool // its stream has started
-	stream  *watchStream
-	retry   time.Duration // no new attempt before this time
+	// begun is true once the stream has sent BEGIN for the shard.
+	begun  bool
+	stream *watchStream
+	// retry is the earliest time of the next attempt to watch the shard.
+	retry time.Duration
 }
 
 // watchedKey is the last reported state of a key.
@@ -43,7 +46,9 @@ type watchedKey struct {
 	present bool
 	value   string
 	version uint64
-	stated  bool // reported since the shard's state was last sent
+	// reported is true if the key was reported since the watch of its shard last started from
+	// a full state.
+	stated bool
 }
 
 // watchStream is a stream from a node. It lives as long as both ends do.
@@ -51,11 +56,11 @@ type watchStream struct {
 	group raft.GroupID
 	to    routing.Target
 	node  *node
-	heard time.Duration // time of the last message
+	heard time.Duration
 	over  bool
 }
 
-// Times of the watcher, as in the client.
+// These timings match those of the real client.
 const (
 	watchPlaceEvery = 20 * time.Millisecond
 	watchSilence    = 4 * time.Second
@@ -74,9 +79,8 @@ func (w *world) newWatcher() {
 	w.every(func() time.Duration { return watchPlaceEvery }, v.place)
 }
 
-// place opens streams for the shards that have none. If there is a stream to the
-// same group already, that one is ended, and the next call opens one for all
-// shards.
+// openStreams opens streams for the shards that have none. If a stream to the same group
+// exists, it ends that stream, and the next call opens one for all of the group's shards.
 func (v *watcher) place() {
 	w := v.w
 	for _, s := range v.sorted() {
@@ -110,7 +114,7 @@ func (v *watcher) sorted() (all []*watchStream) {
 	return all
 }
 
-// end ends a stream. Its shards are tried again after up to wait.
+// end ends a stream. Its shards are retried after a random delay below wait.
 func (v *watcher) end(s *watchStream, wait time.Duration) {
 	if s.over {
 		return
@@ -142,7 +146,8 @@ func (v *watcher) open(group raft.GroupID, shards []*watchedShard) {
 	}
 	d, passes := w.network.passes(party(v.c.place), party(s.node.place))
 	if !passes {
-		return // no answer
+		// The request is lost.
+		return
 	}
 	w.after(d, func() {
 		if !s.node.up() {
@@ -170,7 +175,8 @@ func (n *node) turnWatches() {
 func (v *watcher) send(s *watchStream, r *flotillav1.WatchResponse) error {
 	d, passes := v.w.network.passes(party(s.node.place), party(v.c.place))
 	if s.over || !passes {
-		return errStreamOver // the watcher receives nothing and gives up after a while
+		// The watcher receives nothing, and times out after a while.
+		return errStreamOver
 	}
 	v.w.after(d, func() { v.receive(s, r) })
 	return nil
@@ -257,7 +263,8 @@ func (v *watcher) begin(s *watchStream, sh *watchedShard, version uint64) {
 	}
 }
 
-// changes: each event is the next one of its shard and fits the previous state.
+// handleChanges checks that each event is the next one of its shard and is consistent with
+// the key's previous value.
 func (v *watcher) changes(sh *watchedShard, p *flotillav1.WatchPart) {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() != sh.version {
 		v.wrong(sh, "was reported through version %d, but continues after version %d", sh.version, p.GetAfter())
@@ -294,8 +301,8 @@ func (k *watchedKey) tell(present bool, value string, version uint64) {
 	}
 }
 
-// follows reports whether a value can come directly after another: counters grow
-// by one, and lists by one token or, if several transactions have run as one batch, by some.
+// follows reports whether value can directly follow before. Counters grow by one. Lists grow
+// by one token, or by several if transactions ran as one batch.
 func follows(key, before, value string) bool {
 	switch {
 	case key[0] == 'c':
@@ -309,8 +316,8 @@ func follows(key, before, value string) bool {
 	return true
 }
 
-// state: the keys as of the version at which the watch of the shard starts. None
-// may be older than what was reported before.
+// handleState checks the full state with which the watch of a shard starts. No key may be
+// older than an earlier report of it.
 func (v *watcher) state(sh *watchedShard, p *flotillav1.WatchPart) {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
 		v.wrong(sh, "restarts at version %d, but gets the keys of version %d", sh.version, p.GetVersion())
@@ -339,7 +346,7 @@ func (v *watcher) state(sh *watchedShard, p *flotillav1.WatchPart) {
 	}
 }
 
-// grows reports whether a value can come some time after another.
+// grows reports whether value can follow before after any number of writes.
 func grows(key, before, value string) bool {
 	switch {
 	case key[0] == 'c':
@@ -352,8 +359,9 @@ func grows(key, before, value string) bool {
 	return true
 }
 
-// waits returns which final value the watcher has not reported yet, or "". A
-// write whose client has given up may take effect later and be reported too.
+// pending describes a final read whose value the watcher has not seen yet, or returns "".
+// The watcher may also see a newer value, because a write with an unknown outcome can take
+// effect after the final read.
 func (v *watcher) waits(final *op) string {
 	k := v.keys[final.key]
 	switch {

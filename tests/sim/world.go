@@ -16,12 +16,14 @@ type Options struct {
 	// Faulty is how long faults happen, in simulated time. 0 means that the seed
 	// decides: 3 to 8 s.
 	Faulty time.Duration
-	// Transactions makes runs small and short: a few nodes, almost only transactions, and shards that
-	// move. A seed takes a fraction of the time.
+	// Transactions selects small, short runs with a few nodes, moving shards, and
+	// mostly transactions. Such a seed runs much faster than a normal one.
 	Transactions bool
-	// Races makes runs small and short too. Programs and plain writes use the same one or two keys; see races.go.
+	// Races selects small, short runs in which programs and plain writes use the
+	// same one or two keys. See races.go.
 	Races bool
-	// Standby replaces the clients by a follower, which holds the clock of the cluster.
+	// Standby runs the cluster as a standby, with a held clock and without
+	// clients. See standby.go.
 	Standby bool
 	// Unreadable adds damage to the states of replicas; see unreadable.go.
 	Unreadable bool
@@ -33,8 +35,10 @@ type Options struct {
 
 // Result is the result of a run.
 type Result struct {
-	Hash      uint64 // hash of the trace
-	Violation error  // nil if all properties held
+	// Hash is the hash of the trace.
+	Hash uint64
+	// Violation is nil if all properties held.
+	Violation error
 	Took      time.Duration
 	Profile   string
 	Counts    Counts
@@ -46,22 +50,50 @@ type Counts struct {
 	Leaders, Crashes, Restarts, Cuts    int
 	Snapshots, Wiped, FullDisks, Pauses int
 	Partitions, Jumps, Transfers        int
-	Moves, Moved, Cancels               int // shard moves ordered, carried out, and requested to be cancelled
-	Joins, Leaves, Drains               int // groups added and removed; drains of nodes started or ended
-	Stops, Damaged                      int // graceful stops; snapshots damaged on their way
-	Watched, Resets                     int // events that the watch received; shards that it had to read again
-	Txns, Steps, Aimed, Vanished        int // transactions and their steps; faults aimed at them; clients that ended
-	Installed, Refused, Mismatches      int // nodes that got another release; starts refused because of the files; connections refused because of the releases
-	Finishes, Finished                  int // attempts to raise the feature level, and successful ones
-	Spread                              int // transactions that were sent as spread requests
-	Nearby                              int // local reads that a replica has answered
-	Framed, RefusedInFrames             int // commands in frames, and those that were refused
-	Raced                               int // racers that were answered
-	Backups                             int // that were completed
-	Thaws                               int // that were asked for, of frozen groups
-	Held                                int // checks of a key that only a held clock has kept
-	Unreadable, Halts                   int // replicas that were damaged, and entries that failed because of it
-	Unchecked                           int // keys for which the search for a valid order took too long
+	// Moves, Moved and Cancels count the requested shard moves, the completed
+	// ones, and the cancellations.
+	Moves, Moved, Cancels int
+	// Joins and Leaves count added and removed groups. Drains counts the commands
+	// that start or end a drain.
+	Joins, Leaves, Drains int
+	// Stops counts graceful stops. Damaged counts the snapshots that were
+	// corrupted in transit.
+	Stops, Damaged int
+	// Watched counts the events that the watcher received. Resets counts the
+	// shards that it had to reread.
+	Watched, Resets int
+	// Txns and Steps count transactions and their steps. Aimed counts the faults
+	// aimed at them, and Vanished counts killed clients.
+	Txns, Steps, Aimed, Vanished int
+	// Installed counts changes of a node's release. Refused counts the starts
+	// that failed because the files were too new. Mismatches counts the
+	// connections that were refused because of the peer's release.
+	Installed, Refused, Mismatches int
+	// Finishes counts the attempts to raise the feature level, and Finished
+	// counts the successful ones.
+	Finishes, Finished int
+	// Spread counts the transactions that were sent as spread requests.
+	Spread int
+	// Nearby counts the local reads that a replica served.
+	Nearby int
+	// Framed counts the commands in frames, and RefusedInFrames counts the
+	// refused ones among them.
+	Framed, RefusedInFrames int
+	// Raced counts the racers that got a response.
+	Raced int
+	// Backups counts completed backups.
+	Backups int
+	// Thaws counts the requests to thaw a frozen group.
+	Thaws int
+	// Held counts the checks of keys that would have expired without a held
+	// clock.
+	Held int
+	// Unreadable counts damaged replicas. Halts counts the entries that could not
+	// be applied because of damage.
+	Unreadable, Halts int
+	// Unchecked counts the keys for which the linearizability search ran out of
+	// steps.
+	Unchecked int
 
 	// Compared counts the steps of comparisons in which all replicas were equal.
 	Compared int
@@ -69,7 +101,7 @@ type Counts struct {
 	AllDamaged int
 	// These count the repairs with records of one other replica, with those of several, and with a snapshot.
 	Patched, PatchedBySeveral, Replaced int
-	// RepairCrashes counts the crashes that were aimed at a repair and have come before its end.
+	// RepairCrashes counts the crashes that interrupted a repair.
 	RepairCrashes int
 	// These count the planted wrong records, the verdicts against them, and those that were copied without a witness.
 	Wrong, Outvoted, WrongCopied int
@@ -166,47 +198,61 @@ const (
 
 // world is the whole simulation. It runs in one goroutine.
 type world struct {
-	options  Options
-	profile  profile
-	rollout  rollout
-	txns     txnProfile
-	races    raceProfile
-	clocks   clockProfile
-	machines *machines // nil: nodes report what they have, and no disks
+	options Options
+	profile profile
+	rollout rollout
+	txns    txnProfile
+	races   raceProfile
+	clocks  clockProfile
+	// hardware is set only in growth tests. Without it, nodes report their real
+	// sizes and no disks.
+	machines *machines
 	rng      *rand.Rand
 	now      time.Duration
 	events   eventQueue
 	trace    trace
 	counts   Counts
-	lives    int // of clients, so far
+	// clientStarts counts the client processes that were started so far.
+	lives int
 
 	phase    phase
 	healedAt time.Duration
 	done     bool
 	err      error
 
-	network     network
-	nodes       []*node // includes wiped nodes, which never come back
-	clients     []*client
-	leap        time.Duration   // how much all correct clocks have jumped
-	leaps       []time.Duration // when they jumped
-	ahead       time.Duration   // how much the clocks of all nodes are ahead now
+	network network
+	// nodes includes wiped nodes, which never come back.
+	nodes   []*node
+	clients []*client
+	// leap is how far the true time has jumped in total.
+	leap time.Duration
+	// leaps lists the times of these jumps.
+	leaps []time.Duration
+	// ahead is how far the clocks of all nodes are currently ahead of the true
+	// time.
+	ahead       time.Duration
 	clockFaults []clockFault
 
-	raft     raftChecker
-	states   stateChecker
-	levels   levelChecker
-	history  history
-	racers   []*racer
-	watcher  *watcher
-	follower *follower // nil without Options.Standby
+	raft    raftChecker
+	states  stateChecker
+	levels  levelChecker
+	history history
+	racers  []*racer
+	watcher *watcher
+	// standby is nil without Options.Standby.
+	follower *follower
 
 	comparisons comparisons
 	plantedDamage
 
-	watch   func()                             // called after each event, if set
-	onStep  func(*node, raft.GroupID, txnStep) // called when a leader has applied a step of a transaction, if set
-	tasks   []*task                            // waiting tasks, which have to be ended with the simulation
+	// afterEvent, if set, is called after each event.
+	watch func()
+	// onStep, if set, is called when a leader has applied a step of a
+	// transaction.
+	onStep func(*node, raft.GroupID, txnStep)
+	// tasks lists the waiting tasks, which must be stopped when the simulation
+	// ends.
+	tasks   []*task
 	running *task
 }
 
@@ -278,7 +324,7 @@ func (w *world) fail(property, format string, args ...any) {
 	}
 }
 
-// after plans do for d from now.
+// after schedules do to run after d.
 func (w *world) after(d time.Duration, do func()) { w.events.push(w.now+max(d, 0), do) }
 
 // every runs do repeatedly.

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// wrongRecord is a record with a right checksum that only one replica has. No state machine reads it, so all other
+// wrongRecord is a record with a valid checksum that only one replica has. No state machine reads it, so all other
 // properties still hold. A nil *wrongRecord means that the run has none.
 type wrongRecord struct {
 	w       *world
@@ -18,11 +18,12 @@ type wrongRecord struct {
 	key     []byte
 	// unconfirmed is the number of unconfirmed copies that the hosts had made when the record was planted.
 	unconfirmed uint64
-	// excused is true if it was offered to a replica that was allowed to take it without a witness.
+	// excused is true if the record was offered to a replica that was allowed to copy it without a witness.
 	excused bool
 	// planted is the time at which the record appeared.
 	planted time.Duration
-	// spread is true if it was copied while no second replica could be read. It must still outvote nobody.
+	// spread is true if the record was copied while no witness was readable. Even then it must not outvote a correct
+	// replica.
 	spread bool
 }
 
@@ -51,7 +52,8 @@ func (w *world) plantWrongRecord() {
 	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, planted: w.now, unconfirmed: w.unconfirmedCopies()}
 	w.counts.Wrong++
 	if w.chance(50) {
-		w.profile.compareEvery = time.Hour // The record has time to meet snapshots and patches.
+		// Delay comparisons, so that snapshots and patches have time to encounter the record.
+		w.profile.compareEvery = time.Hour
 	}
 }
 
@@ -99,14 +101,14 @@ func (x *wrongRecord) offered(from *node, key raft.ReplicaKey, to *node, isPatch
 		if r.n == from || r.n == to || g.stop(r) != 0 || !r.canRead(string(x.key)) {
 			witnesses--
 		}
-		// Without its witnesses, the group may need this voter for a quorum.
+		// The witnesses may be down, so the group may need the receiver for a quorum.
 		needed = needed || r.n == to && !isPatch && g.isBehind(r)
 	}
 	urgent := needed || isPatch && from.isMarked(key.Group)
 	x.excused = x.excused || witnesses == 0 || urgent || x.w.now-x.planted >= witnessPatience
 }
 
-// check checks Good Copies.
+// check checks the property Good Copies.
 func (x *wrongRecord) check() {
 	if x == nil {
 		return
@@ -137,7 +139,8 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 		return true
 	}
 	x.w.counts.Outvoted++
-	// After a snapshot, the replica may have lost the record since the checkpoint. So the verdict counts, not its state.
+	// A snapshot may have removed the record since the checkpoint, so look at the verdict instead of the replica's
+	// state.
 	hasRecord := func(d multiraft.Difference) bool { return d.Got != nil }
 	return v.Member.Replica == x.replica.Replica || x.spread && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
 }
@@ -149,7 +152,7 @@ func (n *node) checkHalted(state *statestore.Replica) {
 	}
 }
 
-// checkGone fails if the record has outlasted the last comparison.
+// checkGone fails if the record has survived the final comparison.
 func (x *wrongRecord) checkGone() {
 	x.check()
 	if x != nil && !x.spread && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isAt(r.n, r.Key) }) {

@@ -33,8 +33,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/sim"
 )
 
-// gcPercent makes the garbage collector run rarely. There is little live data,
-// and collecting took a sixth of the time.
+// gcPercent makes the garbage collector run rarely. There is little live data, and with the default setting collection
+// takes a sixth of the time.
 const gcPercent = 800
 
 func main() {
@@ -49,7 +49,7 @@ func main() {
 	flag.DurationVar(&o.duration, "for", 0, "stop after this `duration`; 0 means when all seeds are done, or at an interrupt")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "the `number` of seeds that run in parallel")
 	flag.StringVar(&o.keep, "keep", "sim-failures", "`directory` for the timelines of failed seeds")
-	flag.StringVar(&o.called, "called", "make sim", "the `command` to print for replaying a seed")
+	flag.StringVar(&o.replayCommand, "called", "make sim", "the `command` to print for replaying a seed")
 	flag.Parse()
 	debug.SetGCPercent(gcPercent)
 	replays := false
@@ -65,21 +65,21 @@ func main() {
 }
 
 type options struct {
-	seed         uint64
-	logs         bool
-	transactions bool
-	races        bool
-	unreadable   bool
-	first        uint64
-	seeds        uint64
-	duration     time.Duration
-	workers      int
-	keep         string
-	called       string
+	seed          uint64
+	logs          bool
+	transactions  bool
+	races         bool
+	unreadable    bool
+	first         uint64
+	seeds         uint64
+	duration      time.Duration
+	workers       int
+	keep          string
+	replayCommand string
 }
 
-// of returns the options of a seed's run.
-func (o *options) of(seed uint64) sim.Options {
+// simOptions returns the simulation options for a seed.
+func (o *options) simOptions(seed uint64) sim.Options {
 	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Unreadable: o.unreadable}
 }
 
@@ -87,7 +87,7 @@ func (o *options) of(seed uint64) sim.Options {
 func (o *options) replay() (status int) {
 	out := bufio.NewWriter(os.Stdout)
 	defer out.Flush()
-	run := o.of(o.seed)
+	run := o.simOptions(o.seed)
 	run.Logs, run.Timeline = o.logs, func(line string) { fmt.Fprintln(out, line) }
 	r := sim.Run(run)
 	fmt.Fprintf(out, "profile: %s\n", r.Profile)
@@ -105,7 +105,7 @@ func (o *options) run() (status int) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	began, cpu, total := time.Now(), cpuTime(), tally{options: o}
-	abandoned := o.eachSeed(ctx, func(seed uint64) { total.add(sim.Run(o.of(seed)), seed) })
+	abandoned := o.eachSeed(ctx, func(seed uint64) { total.add(sim.Run(o.simOptions(seed)), seed) })
 	if len(abandoned) > 0 {
 		fmt.Printf("seeds %v have not ended %v after the interrupt; to see where one hangs, replay it and send SIGQUIT\n",
 			abandoned, stopGrace)
@@ -124,17 +124,18 @@ func (o *options) run() (status int) {
 // stopGrace is how long the seeds that are running may take after an interrupt.
 const stopGrace = 5 * time.Second
 
-// eachSeed calls do for each seed until all are done, the time is over, or interrupt ends. A bug can make a seed run for
-// ever, so it abandons those that outlast stopGrace.
+// eachSeed calls do for each seed until all are done, the time is up, or interrupt is canceled. A bug can make a seed
+// run forever, so eachSeed then waits only for stopGrace, and returns the seeds that are still running.
 func (o *options) eachSeed(interrupt context.Context, do func(seed uint64)) (abandoned []uint64) {
 	var (
-		next    atomic.Uint64
-		running sync.Map // the keys are seeds
-		worker  sync.WaitGroup
+		next atomic.Uint64
+		// running is the set of seeds in progress.
+		running sync.Map
+		workers sync.WaitGroup
 	)
 	began := time.Now()
 	for range o.workers {
-		worker.Go(func() {
+		workers.Go(func() {
 			for interrupt.Err() == nil && (o.duration <= 0 || time.Since(began) < o.duration) {
 				n := next.Add(1) - 1
 				if o.seeds != 0 && n >= o.seeds {
@@ -147,7 +148,7 @@ func (o *options) eachSeed(interrupt context.Context, do func(seed uint64)) (aba
 		})
 	}
 	done := make(chan struct{})
-	go func() { worker.Wait(); close(done) }()
+	go func() { workers.Wait(); close(done) }()
 	select {
 	case <-done:
 	case <-interrupt.Done():
@@ -175,7 +176,8 @@ func cpuTime() time.Duration {
 type tally struct {
 	options *options
 
-	mu         sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu         sync.Mutex
 	seeds      int
 	violations int
 	simulated  time.Duration
@@ -193,17 +195,17 @@ func (t *tally) add(r sim.Result, seed uint64) {
 	t.counts.Add(r.Counts)
 	if r.Violation != nil {
 		t.violations++
-		called := t.options.called
+		replayCommand := t.options.replayCommand
 		if t.options.transactions {
-			called += " ONLY=transactions"
+			replayCommand += " ONLY=transactions"
 		}
 		if t.options.unreadable {
-			called += " ONLY=unreadable"
+			replayCommand += " ONLY=unreadable"
 		}
 		if t.options.races {
-			called += " ONLY=races"
+			replayCommand += " ONLY=races"
 		}
-		fmt.Printf("seed %d: violation: %v\nreplay: %s SEED=%d\n", seed, r.Violation, called, seed)
+		fmt.Printf("seed %d: violation: %v\nreplay: %s SEED=%d\n", seed, r.Violation, replayCommand, seed)
 		if err := t.options.keepTimeline(seed); err != nil {
 			fmt.Fprintf(os.Stderr, "could not store the timeline of seed %d: %v\n", seed, err)
 		}
@@ -224,7 +226,7 @@ func (o *options) keepTimeline(seed uint64) error {
 		return err
 	}
 	out := bufio.NewWriter(file)
-	run := o.of(seed)
+	run := o.simOptions(seed)
 	run.Logs, run.Timeline = true, func(line string) { fmt.Fprintln(out, line) }
 	r := sim.Run(run)
 	fmt.Fprintf(out, "profile: %s\nviolation: %v\ntrace hash: %016x\n", r.Profile, r.Violation, r.Hash)

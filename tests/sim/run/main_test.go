@@ -14,7 +14,8 @@ func TestAnInterruptAbandonsAnEndlessSeed(t *testing.T) {
 		interrupt, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		abandoned := (&options{first: 1, workers: 2}).eachSeed(interrupt, func(seed uint64) {
-			if time.Sleep(stopGrace / 2); seed == 2 {
+			time.Sleep(stopGrace / 2)
+			if seed == 2 {
 				<-t.Context().Done()
 			}
 		})

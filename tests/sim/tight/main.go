@@ -26,7 +26,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
-// limit is a constant and the value that replaces its own.
+// limit names a constant and gives the low value that replaces it.
 type limit struct{ dir, name, value string }
 
 var limits = []limit{
@@ -166,7 +166,9 @@ func tighten(path, dir string, left map[limit]bool) (string, error) {
 			low[l.name] = l
 		}
 	}
-	for i := len(parsed.Decls) - 1; i >= 0; i-- { // backwards, so that earlier positions stay valid
+	// Go backwards, so that an edit does not shift the positions that are still
+	// needed.
+	for i := len(parsed.Decls) - 1; i >= 0; i-- {
 		d, ok := parsed.Decls[i].(*ast.GenDecl)
 		if !ok || d.Tok != token.CONST {
 			continue

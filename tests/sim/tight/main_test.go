@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestEveryLimitFits: each constant exists, and the changed files parse.
+// TestEveryLimitFits checks that each constant exists and that the changed
+// files still parse.
 func TestEveryLimitFits(t *testing.T) {
 	mod, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
