@@ -67,20 +67,24 @@ func (w *world) beginBackups() {
 		return
 	}
 	b := &backup{w: w, rng: rng}
-	b.again()
+	b.reset()
 	w.every(func() time.Duration { return backupEvery }, b.turn)
 }
 
-func (b *backup) again() {
-	b.copies, b.began, b.cut = make(map[raft.GroupID]*groupCopy), 0, 0
+func (b *backup) reset() {
+	b.copies = make(map[raft.GroupID]*groupCopy)
+	b.began = 0
+	b.cut = 0
 }
 
 // newCut discards the current cut, so that the following turns choose a new one.
 func (b *backup) newCut() {
-	b.began, b.cut = 0, 0
+	b.began = 0
+	b.cut = 0
 	for _, c := range b.copies {
 		if c != nil {
-			c.moment, c.mark = 0, 0
+			c.moment = 0
+			c.mark = 0
 		}
 	}
 }
@@ -121,10 +125,10 @@ func (b *backup) each(do func(raft.GroupID, *groupCopy) bool) bool {
 // copyAll brings the copy of each group up to date, and reports whether every group has a copy.
 func (b *backup) copyAll() bool {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
-	if !n.up() || n.control.current == nil {
+	if !n.up() || n.control.shardMap == nil {
 		return false
 	}
-	for _, g := range n.control.current.Groups {
+	for _, g := range n.control.shardMap.Groups {
 		if _, known := b.copies[g.ID]; g.ID != raft.ConfigGroup && !known {
 			b.copies[g.ID] = nil
 			b.newCut()
@@ -132,7 +136,7 @@ func (b *backup) copyAll() bool {
 	}
 	for id := range b.copies {
 		// A removed group has handed its shards to other groups.
-		if _, there := n.control.current.Group(id); !there {
+		if _, found := n.control.shardMap.Group(id); !found {
 			delete(b.copies, id)
 			b.newCut()
 		}
@@ -152,7 +156,8 @@ func (b *backup) copyAll() bool {
 				return false
 			}
 			if len(entries) > 0 {
-				c.entries, c.last = append(c.entries, entries...), entries[len(entries)-1].Index
+				c.entries = append(c.entries, entries...)
+				c.last = entries[len(entries)-1].Index
 			}
 		}
 		return b.copies[id] != nil
@@ -162,7 +167,7 @@ func (b *backup) copyAll() bool {
 // replica picks a random node. It returns nil unless that node has a replica of the group that a backup can read.
 func (b *backup) replica(id raft.GroupID) *node {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
-	if !n.up() || n.until > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
+	if !n.up() || n.pausedUntil > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
 		return nil
 	}
 	return n
@@ -185,7 +190,7 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 			return nil
 		}
 		if err != nil {
-			n.w.fail("Assertion", "node %d cannot copy group %d: %v", n.place, id, err)
+			n.w.fail("Assertion", "node %d cannot copy group %d: %v", n.num, id, err)
 			return nil
 		}
 		c.state = append(c.state, bytes.Clone(piece))
@@ -204,7 +209,8 @@ func (b *backup) mark(id raft.GroupID, c *groupCopy) bool {
 		switch {
 		case r.GetCode() != flotillav1.Code_OK || b.cut != cut || b.copies[id] != c:
 		case cut == 0 && b.began != 0:
-			c.moment, c.asked = max(r.GetMoment(), r.GetClock()+cutAhead.Milliseconds()), 0
+			c.moment = max(r.GetMoment(), r.GetClock()+cutAhead.Milliseconds())
+			c.asked = 0
 		case cut != 0:
 			c.mark = raft.Index(r.GetIndex())
 		}
@@ -228,8 +234,8 @@ func (b *backup) askGroups() {
 			return
 		}
 		current := machine.Map()
-		lacks := slices.ContainsFunc(current.Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && b.copies[g.ID] == nil })
-		if lacks {
+		incomplete := slices.ContainsFunc(current.Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && b.copies[g.ID] == nil })
+		if incomplete {
 			b.newCut()
 			return
 		}
@@ -247,24 +253,25 @@ func (b *backup) finish(shards int) {
 		return
 	}
 	o := w.readAll()
-	o.compared, o.backup = true, true
+	o.compared = true
+	o.backup = true
 	o.then = slices.DeleteFunc(o.then, func(one *op) bool {
-		has, there := keys[one.key]
+		record, found := keys[one.key]
 		// The checks need the key's version, so leave out keys without one.
-		return there && has.Version == 0 && single(one.key)
+		return found && record.Version == 0 && usedAlone(one.key)
 	})
 	w.history.began(0, b.began, o)
 	o.close(w.now, outcomeOK)
 	for _, one := range o.then {
 		r := &flotillav1.Result{Status: flotillav1.Result_ABSENT}
-		if has, there := keys[one.key]; there {
-			r = &flotillav1.Result{Value: has.Value, Version: has.Version}
+		if record, found := keys[one.key]; found {
+			r = &flotillav1.Result{Value: record.Value, Version: record.Version}
 		}
 		one.record(r)
 	}
 	w.counts.Backups++
 	w.note("backup", 0, uint64(o.id), uint64(b.cut), o.String)
-	b.again()
+	b.reset()
 }
 
 // install loads the snapshot into a group of the rebuilt cluster.

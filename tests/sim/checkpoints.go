@@ -12,14 +12,15 @@ import (
 // caller makes the blocking calls that a node's process needs to compare and patch replicas. Only tasks may use it.
 type caller struct {
 	n    *node
-	life *process
+	proc *process
 }
 
 // sleep implements multiraft.Options.Sleep. It also waits for the end of a pause, and fails if the process has ended.
 func (c caller) sleep(ctx context.Context, d time.Duration) error {
 	w := c.n.w
-	for w.wait(d) && c.n.process == c.life {
-		if d = c.life.until - w.now; d <= 0 {
+	for w.wait(d) && c.n.process == c.proc {
+		d = c.proc.pausedUntil - w.now
+		if d <= 0 {
 			return ctx.Err()
 		}
 	}
@@ -41,13 +42,13 @@ func (p peerCheckpoints) call(ctx context.Context, do func(transport.Checkpoints
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}
-	blocked := func(from, to *node) bool { return w.network.blocked[direction{party(from.place), party(to.place)}] }
+	blocked := func(from, to *node) bool { return w.network.blocked[direction{endpoint(from.num), endpoint(to.num)}] }
 	o := w.find(p.to)
-	if o == nil || !o.up() || o.host == nil || o.until > w.now || blocked(n, o) || !o.admits(n.greeting()) {
+	if o == nil || !o.up() || o.host == nil || o.pausedUntil > w.now || blocked(n, o) || !o.admits(n.greeting()) {
 		return errCutOff
 	}
 	result := do(o.host)
-	o.forLife(0, o.settle)
+	o.schedule(0, o.settle)
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 	rng := rand.New(rand.NewPCG(seed, 0x636c6f636b))
 	pick := func(list ...time.Duration) time.Duration { return list[rng.IntN(len(list))] }
 	const day = 24 * time.Hour
-	for range clientsMost {
+	for range maxClients {
 		// The old release does not tell clients its time, so it only accepts sessions from nearly
 		// correct clocks.
 		if r.release == oldRelease {
@@ -45,7 +45,7 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 }
 
 // jumpClocksAhead moves the clocks of all nodes ahead, and moves them back after a while.
-func (w *world) aheadTurn() {
+func (w *world) jumpClocksAhead() {
 	if w.phase != phaseFaulty || w.ahead != 0 || w.profile.quiet && w.counts.Jumps > 0 {
 		// A quiet run has only one jump, which leaves time to observe the recovery.
 		return
@@ -54,15 +54,15 @@ func (w *world) aheadTurn() {
 	w.counts.Jumps++
 	w.note("ahead", 0, uint64(w.ahead), 0, w.ahead.String)
 	w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
-	w.after(w.between(100*time.Millisecond, 3*time.Second), w.notAhead)
+	w.after(w.between(100*time.Millisecond, 3*time.Second), w.resetClocks)
 }
 
 // resetClocks undoes jumpClocksAhead.
-func (w *world) notAhead() {
+func (w *world) resetClocks() {
 	if w.ahead != 0 {
 		w.note("not ahead", 0, 0, 0, nil)
 		w.ahead = 0
-		w.clocksRight()
+		w.endClockFaults()
 	}
 }
 
@@ -72,16 +72,16 @@ type clockFault struct{ from, to time.Duration }
 // endClockFaults is called when all clocks are correct again. The other nodes learn this
 // after a delay. At feature level 1 a group's time may stay ahead, so a jump of all clocks
 // never counts as ended.
-func (w *world) clocksRight() {
+func (w *world) endClockFaults() {
 	for i := range w.clockFaults {
 		if w.clocks.ahead == 0 || w.rollout.level > 1 {
-			w.clockFaults[i].to = min(w.clockFaults[i].to, w.now+clockTold)
+			w.clockFaults[i].to = min(w.clockFaults[i].to, w.now+clockNewsDelay)
 		}
 	}
 }
 
 // clocksCorrect reports whether all clocks were correct during an interval.
-func (w *world) rightClocks(from, to time.Duration) bool {
+func (w *world) clocksCorrect(from, to time.Duration) bool {
 	return !slices.ContainsFunc(w.clockFaults, func(f clockFault) bool { return f.from < to && from < f.to })
 }
 
@@ -89,15 +89,15 @@ func (w *world) rightClocks(from, to time.Duration) bool {
 const leapBy = 61 * time.Minute
 
 // leapForward advances the true time by leapBy.
-func (w *world) leapTurn() {
+func (w *world) leapForward() {
 	w.leap += leapBy
 	w.leaps = append(w.leaps, w.now)
-	w.clockFaults = append(w.clockFaults, clockFault{w.now, w.now + clockTold})
+	w.clockFaults = append(w.clockFaults, clockFault{w.now, w.now + clockNewsDelay})
 	w.counts.Jumps++
 }
 
 // elapsed returns the true time between two simulation times, including leaps.
-func (w *world) passed(from, to time.Duration) time.Duration {
+func (w *world) elapsed(from, to time.Duration) time.Duration {
 	d := to - from
 	for _, at := range w.leaps {
 		if from < at && at < to {

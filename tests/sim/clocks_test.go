@@ -14,14 +14,15 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 		w.rollout = rollout{release: newRelease, level: 2 - uint32(seed%2)}
 		w.clocks = clockProfile{ahead: 5 * time.Hour, clients: []time.Duration{0, 3 * time.Hour, -40 * 24 * time.Hour, 0}}
 		w.profile.beQuiet()
-		w.profile.duration, w.profile.opEvery = 16*time.Second, 50*time.Millisecond
+		w.profile.duration = 16 * time.Second
+		w.profile.opEvery = 50 * time.Millisecond
 		r := w.run()
 		if r.Violation != nil {
 			t.Errorf("seed %d: %v", seed, r.Violation)
 		}
 		writes := 0
 		for _, o := range w.history.ops {
-			if !o.writes() || !w.rightClocks(o.begin, o.begin) || w.rollout.level < 2 && (o.kind == opTxn || o.part) {
+			if !o.writes() || !w.clocksCorrect(o.begin, o.begin) || w.rollout.level < 2 && (o.kind == opTxn || o.inTxn) {
 				// At feature level 1, a cluster refuses transactions on several shards.
 				continue
 			}

@@ -50,18 +50,18 @@ func (w *world) beginComparisons() {
 
 // compare continues the pass over a group until it ends or fails.
 func (n *node) compare(g raft.GroupID) {
-	w, life, pass := n.w, n.process, n.w.comparisons.of(g)
+	w, proc, pass := n.w, n.process, n.w.comparisons.of(g)
 	if pass.running {
 		return
 	}
 	pass.running = true
 	// Ignore wiped nodes, which may still be members.
 	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
-	w.begin(func() {
+	w.startTask(func() {
 		defer func() { pass.running = false }()
-		for (caller{n, life}).sleep(context.Background(), 0) == nil {
-			c, err := life.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.next}, pass.trusted)
-			w.note("compare", n.place, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
+		for (caller{n, proc}).sleep(context.Background(), 0) == nil {
+			c, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.next}, pass.trusted)
+			w.note("compare", n.num, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
 			equal := err == nil && !slices.ContainsFunc(c.Replicas, unequal)
 			if err != nil || pass.last && !equal {
 				return
@@ -75,7 +75,7 @@ func (n *node) compare(g raft.GroupID) {
 				return
 			}
 		}
-	}, n.settleLife(life))
+	}, n.settleFunc(proc))
 }
 
 // comparedAll runs the last pass over all groups, and reports whether it is complete. It does so at every feature level,

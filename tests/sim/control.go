@@ -29,9 +29,9 @@ type control struct {
 	// machine is the state machine of the local config group replica, or nil if the node has none.
 	machine *shardctrler.Machine
 	// shardMap is nil until the node has learned a map.
-	current *shardmap.Map
+	shardMap *shardmap.Map
 	// nextRegister is the earliest time of the next attempt to register.
-	asked time.Duration
+	nextRegister time.Duration
 	// leading is set while this node leads the config group.
 	leading *leaderTerm
 	hints   map[raft.GroupID]raft.NodeID
@@ -43,12 +43,12 @@ type leaderTerm struct {
 	machine    *shardctrler.Machine
 	reconciler *shardctrler.Reconciler
 	// barrierPending is true until the term's first read index has completed.
-	barred bool
+	barrierPending bool
 	// pending counts the proposed commands that have no result yet.
-	deciding int
-	asked    time.Duration
+	pending           int
+	lastReportRequest time.Duration
 	// lastUpgradeAttempt is the time of the last attempt to complete an upgrade.
-	completed time.Duration
+	lastUpgradeAttempt time.Duration
 	// reports holds the latest report of each node.
 	reports []*flotillav1.NodeReport
 	results []shardctrler.SendResult
@@ -56,11 +56,11 @@ type leaderTerm struct {
 
 // bootstrap creates the cluster. The first node initializes it, and the others start a little
 // later.
-func (w *world) found() {
+func (w *world) bootstrap() {
 	for range w.profile.nodes {
 		n := w.newNode()
-		if n.place == 1 {
-			n.foundCluster()
+		if n.num == 1 {
+			n.initCluster()
 			continue
 		}
 		w.after(w.upTo(300*time.Millisecond), n.start)
@@ -71,14 +71,14 @@ func (w *world) found() {
 	w.every(func() time.Duration { return 100 * time.Millisecond }, w.phaseTurn)
 }
 
-// foundCluster does what "flotilla init" does at the first node.
-func (n *node) foundCluster() {
+// initCluster does what "flotilla init" does at the first node.
+func (n *node) initCluster() {
 	store, err := n.log.Open()
 	if err != nil {
 		n.w.fail("Assertion", "cannot open the first node's log: %v", err)
 		return
 	}
-	n.files = n.w.rollout.level
+	n.filesLevel = n.w.rollout.level
 	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1}
 	first := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}
 	err = store.Create(key, first)
@@ -99,7 +99,7 @@ func (n *node) initialise() {
 	command := shardctrler.Init{ClusterID: clusterID, Shards: uint64(p.shards), Replicas: uint64(p.replicas), Groups: uint64(p.groups),
 		ReplaceAfter: uint64(p.replace.Milliseconds()), First: n.registration(), Level: n.levels.Prepared()}
 	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(multiraft.Result) {})
-	n.forLife(100*time.Millisecond, func() {
+	n.schedule(100*time.Millisecond, func() {
 		if n.control.machine == nil || !n.control.machine.State().Initialised() {
 			n.initialise()
 		}
@@ -107,7 +107,7 @@ func (n *node) initialise() {
 }
 
 func (n *node) registration() shardctrler.Registration {
-	r := shardctrler.Registration{RandomID: n.random, Name: n.name, Addr: n.addr}
+	r := shardctrler.Registration{RandomID: n.randomID, Name: n.name, Addr: n.addr}
 	if !n.zoneForgotten {
 		r.Zone = n.zone()
 	}
@@ -121,19 +121,19 @@ func (n *node) zone() string {
 	if zones == 0 {
 		return ""
 	}
-	return string(rune('a' + n.place%zones))
+	return string(rune('a' + n.num%zones))
 }
 
 // send runs do at node o, if the message arrives while o is up. do must not modify shared data.
 func (n *node) send(o *node, do func()) {
 	if n == o {
-		n.forLife(0, func() { do(); n.settle() })
+		n.schedule(0, func() { do(); n.settle() })
 		return
 	}
-	for _, d := range n.w.network.fates(party(n.place), party(o.place)) {
+	for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
 		n.w.after(d, func() {
 			if o.up() {
-				o.forLife(0, func() { do(); o.settle() })
+				o.schedule(0, func() { do(); o.settle() })
 			}
 		})
 	}
@@ -146,34 +146,34 @@ func (n *node) controlTurn() {
 		return
 	}
 	n.learnMap()
-	n.follow()
-	n.govern()
+	n.syncReplicas()
+	n.reconcile()
 	n.settle()
 }
 
 // register asks a random node to assign this node an ID.
 func (n *node) register() {
 	w := n.w
-	if w.now < n.control.asked {
+	if w.now < n.control.nextRegister {
 		return
 	}
 	o := w.anyUp()
 	// In a large cluster a random choice would rarely find the leader.
-	if w.machines != nil {
-		if i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.up() && o.governs() }); i >= 0 {
+	if w.hardware != nil {
+		if i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.up() && o.leadsConfigGroup() }); i >= 0 {
 			o = w.nodes[i]
 		}
 	}
 	if o == n || o.id == 0 {
 		return
 	}
-	n.control.asked = w.now + askTimeout/3
-	life, greeting := n.process, n.greeting()
+	n.control.nextRegister = w.now + askTimeout/3
+	proc, greeting := n.process, n.greeting()
 	n.send(o, func() {
 		o.registerHere(n.registration(), greeting.Node, func(id raft.NodeID, level uint32) {
 			o.send(n, func() {
-				if n.process == life && n.host == nil && n.levels.Prepare(level) == nil {
-					n.adopt(id)
+				if n.process == proc && n.host == nil && n.levels.Prepare(level) == nil {
+					n.saveIdentity(id)
 				}
 			})
 		})
@@ -182,7 +182,7 @@ func (n *node) register() {
 
 // registerHere proposes a registration, if this node leads the config group.
 func (n *node) registerHere(r shardctrler.Registration, from protocol.Node, answer func(id raft.NodeID, level uint32)) {
-	if n.host == nil || !n.governs() || protocol.Check(n.greeting().Node, from) != nil {
+	if n.host == nil || !n.leadsConfigGroup() || protocol.Check(n.greeting().Node, from) != nil {
 		return
 	}
 	command := shardctrler.Register{Registration: r}
@@ -196,14 +196,14 @@ func (n *node) registerHere(r shardctrler.Registration, from protocol.Node, answ
 	})
 }
 
-// adopt stores the node's new identity.
-func (n *node) adopt(id raft.NodeID) {
+// saveIdentity stores the node's new identity.
+func (n *node) saveIdentity(id raft.NodeID) {
 	if err := n.store.SetIdentity(logstore.Identity{ClusterID: clusterID, Node: id}); err != nil {
-		n.w.fail("Assertion", "node %d cannot record its identity: %v", n.place, err)
+		n.w.fail("Assertion", "node %d cannot record its identity: %v", n.num, err)
 		return
 	}
 	n.id = id
-	n.w.note("registered", n.place, uint64(id), 0, nil)
+	n.w.note("registered", n.num, uint64(id), 0, nil)
 	n.openHost()
 }
 
@@ -214,7 +214,7 @@ func (n *node) adopt(id raft.NodeID) {
 func (n *node) learnMap() {
 	if m := n.control.machine; m != nil && m.State().Initialised() && !n.w.chance(5) {
 		if s, ok := n.host.Status(raft.ConfigGroup); ok && s.Leader.Node != 0 && s.Applied >= s.Commit && !s.Suspect {
-			n.offer(m.Map())
+			n.mergeMap(m.Map())
 			return
 		}
 	}
@@ -222,27 +222,27 @@ func (n *node) learnMap() {
 	if o == n {
 		return
 	}
-	life := n.process
+	proc := n.process
 	n.send(o, func() {
-		m := o.control.current
+		m := o.control.shardMap
 		o.send(n, func() {
-			if n.process == life {
-				n.offer(m)
+			if n.process == proc {
+				n.mergeMap(m)
 			}
 		})
 	})
 }
 
-func (n *node) offer(m *shardmap.Map) {
+func (n *node) mergeMap(m *shardmap.Map) {
 	if m != nil {
-		n.control.current = shardmap.Merge(n.control.current, m)
+		n.control.shardMap = shardmap.Merge(n.control.shardMap, m)
 	}
 }
 
 // syncReplicas starts the replicas that the map assigns to this node, and deletes those that were
 // removed.
-func (n *node) follow() {
-	m := n.control.current
+func (n *node) syncReplicas() {
+	m := n.control.shardMap
 	removed := n.removed
 	n.removed = nil
 	for _, key := range removed {
@@ -272,7 +272,7 @@ func (n *node) follow() {
 // that is not in the map was removed.
 func (n *node) askRemoved(key raft.ReplicaKey) {
 	o := n.w.anyUp()
-	life := n.process
+	proc := n.process
 	n.send(o, func() {
 		if o.host == nil || o.control.machine == nil {
 			return
@@ -281,7 +281,7 @@ func (n *node) askRemoved(key raft.ReplicaKey) {
 		o.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
 			if removed, _ := machine.State().Removed(key); err == nil && removed {
 				o.send(n, func() {
-					if n.process == life {
+					if n.process == proc {
 						n.remove(key)
 					}
 				})
@@ -293,7 +293,7 @@ func (n *node) askRemoved(key raft.ReplicaKey) {
 func (n *node) remove(key raft.ReplicaKey) {
 	if err := n.host.Remove(key); err == nil {
 		n.kv.RemoveGroup(key)
-		n.w.note("removed", n.place, uint64(key.Group), uint64(key.Replica), nil)
+		n.w.note("removed", n.num, uint64(key.Group), uint64(key.Replica), nil)
 	}
 }
 
@@ -305,11 +305,11 @@ func (n *node) leaderChanged(c multiraft.LeaderChange) {
 	}
 	w.raft.leaderChanged(n, c)
 	if c.Role == raft.Leader && w.phase == phaseFaulty && w.chance(w.profile.leaderCrashes) {
-		life := n.process
+		proc := n.process
 		w.after(w.upTo(w.profile.sync+2*w.profile.delay), func() {
-			if n.process == life {
+			if n.process == proc {
 				n.crash()
-				n.planRestart()
+				n.scheduleRestart()
 			}
 		})
 	}
@@ -317,11 +317,11 @@ func (n *node) leaderChanged(c multiraft.LeaderChange) {
 		n.control.hints = make(map[raft.GroupID]raft.NodeID)
 	}
 	n.control.hints[c.Group] = c.Leader.Node
-	w.note("leader", n.place, uint64(c.Group), uint64(c.Term), func() string { return "node " + placeName(int(c.Leader.Node)) + " " + c.Role.String() })
+	w.note("leader", n.num, uint64(c.Group), uint64(c.Term), func() string { return "node " + endpointName(int(c.Leader.Node)) + " " + c.Role.String() })
 }
 
-// governs reports whether this node leads the config group.
-func (n *node) governs() bool {
+// leadsConfigGroup reports whether this node leads the config group.
+func (n *node) leadsConfigGroup() bool {
 	if !n.up() || n.host == nil {
 		return false
 	}
@@ -334,18 +334,18 @@ func (n *node) governs() bool {
 }
 
 // reconcile runs a turn of the reconciler, as the Controller's loop does.
-func (n *node) govern() {
-	if !n.governs() {
+func (n *node) reconcile() {
+	if !n.leadsConfigGroup() {
 		n.control.leading = nil
 		return
 	}
 	_, term, _ := n.host.Leader(raft.ConfigGroup)
 	r := n.control.leading
 	if r == nil || r.term != term || r.machine != n.control.machine {
-		r = &leaderTerm{term: term, machine: n.control.machine, reconciler: shardctrler.NewReconciler(), barred: true}
+		r = &leaderTerm{term: term, machine: n.control.machine, reconciler: shardctrler.NewReconciler(), barrierPending: true}
 		n.control.leading = r
 		n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
-			r.barred = false
+			r.barrierPending = false
 			if err != nil && n.up() {
 				n.control.leading = nil
 			}
@@ -354,7 +354,7 @@ func (n *node) govern() {
 	}
 	state := r.machine.State()
 	status, ok := shardctrler.OverMultiraft(n.host).Status(raft.ConfigGroup)
-	if r.barred || r.deciding > 0 || !ok || !state.Initialised() {
+	if r.barrierPending || r.pending > 0 || !ok || !state.Initialised() {
 		return
 	}
 	n.askReports(r)
@@ -365,11 +365,11 @@ func (n *node) govern() {
 	})
 	r.results = nil
 	for _, s := range out.Sends {
-		n.carry(r, s)
+		n.execute(r, s)
 	}
 	for _, c := range out.Commands {
-		r.deciding++
-		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { r.deciding-- })
+		r.pending++
+		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { r.pending-- })
 	}
 }
 
@@ -389,7 +389,7 @@ func (n *node) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) 
 }
 
 // execute makes one attempt to execute an operation at the node that is responsible for it.
-func (n *node) carry(r *leaderTerm, s shardctrler.Send) {
+func (n *node) execute(r *leaderTerm, s shardctrler.Send) {
 	w := n.w
 	answered := false
 	end := func(answer *flotillav1.ExecuteResponse, err error) {
@@ -398,7 +398,7 @@ func (n *node) carry(r *leaderTerm, s shardctrler.Send) {
 			r.results = append(r.results, s.Result(answer, err))
 		}
 	}
-	w.note("carry", n.place, s.Request.OperationId, uint64(s.To), nil)
+	w.note("carry", n.num, s.Request.OperationId, uint64(s.To), nil)
 	w.after(2*askTimeout, func() { end(nil, errCutOff) })
 	o := w.find(s.To)
 	if o == nil {
@@ -419,10 +419,10 @@ func (n *node) carry(r *leaderTerm, s shardctrler.Send) {
 // askReports regularly asks every node for its report.
 func (n *node) askReports(r *leaderTerm) {
 	w := n.w
-	if w.now-r.asked < reportEvery && r.asked != 0 {
+	if w.now-r.lastReportRequest < reportEvery && r.lastReportRequest != 0 {
 		return
 	}
-	r.asked = w.now
+	r.lastReportRequest = w.now
 	for _, o := range w.nodes {
 		if o.id == 0 || o.wiped {
 			continue
@@ -432,12 +432,14 @@ func (n *node) askReports(r *leaderTerm) {
 				return
 			}
 			report := shardctrler.Report(o.id, shardctrler.OverMultiraft(o.host), o.kv, new(flotillav1.GetNodeReportRequest))
-			report.Ready, report.Failures = true, o.failures()
-			if w.machines != nil && o.control.current != nil {
-				w.machines.describe(o, report)
+			report.Ready = true
+			report.Failures = o.failures()
+			if w.hardware != nil && o.control.shardMap != nil {
+				w.hardware.fillReport(o, report)
 			}
 			if o.levels.Highest() > oldRelease {
-				report.Protocol, report.Level = o.levels.Highest(), o.levels.Prepared()
+				report.Protocol = o.levels.Highest()
+				report.Level = o.levels.Prepared()
 			}
 			o.send(n, func() { r.reports = newestReports(r.reports, report) })
 		})
@@ -452,7 +454,7 @@ func (n *node) failures() (all []*flotillav1.NodeFailure) {
 	return all
 }
 
-func newestReports(all []*flotillav1.NodeReport, come *flotillav1.NodeReport) []*flotillav1.NodeReport {
-	all = slices.DeleteFunc(slices.Clone(all), func(r *flotillav1.NodeReport) bool { return r.NodeId == come.NodeId })
-	return append(all, come)
+func newestReports(all []*flotillav1.NodeReport, latest *flotillav1.NodeReport) []*flotillav1.NodeReport {
+	all = slices.DeleteFunc(slices.Clone(all), func(r *flotillav1.NodeReport) bool { return r.NodeId == latest.NodeId })
+	return append(all, latest)
 }

@@ -56,8 +56,8 @@ type task struct {
 	stop  func()
 }
 
-// begin runs f as a task and calls settle after each of its steps.
-func (w *world) begin(f func(), settle func()) {
+// startTask runs f as a task and calls settle after each of its steps.
+func (w *world) startTask(f func(), settle func()) {
 	t := &task{}
 	t.next, t.stop = iter.Pull(func(yield func(time.Duration) bool) {
 		t.yield = yield

@@ -20,7 +20,7 @@ func (c *client) probe(written *op) {
 	late := written.ttl() + w.expirySlack(w.now) + w.upTo(time.Second)
 	for _, at := range []time.Duration{w.upTo(2 * written.ttl()), late} {
 		w.after(at, func() {
-			if w.history.finals == 0 && c.calls < callsMost/2 {
+			if w.history.finals == 0 && c.calls < maxCalls/2 {
 				w.history.last++
 				c.begin(&op{id: w.history.last, kind: opGet, key: written.key})
 			}
@@ -44,16 +44,16 @@ func (w *world) expirySlack(now time.Duration) time.Duration {
 // have learned of it yet.
 func (w *world) lateBy(put, read *op) time.Duration {
 	known := max(put.end, read.begin-w.expirySlack(read.end))
-	return w.passed(put.end, known) - put.ttl()
+	return w.elapsed(put.end, known) - put.ttl()
 }
 
 // maxLateness returns how late a key may expire if it existed during the given interval. A wrong
 // clock can delay the expiry by the size of its error.
-func (w *world) lateMost(from, to time.Duration) time.Duration {
-	if w.rightClocks(from, to) {
+func (w *world) maxLateness(from, to time.Duration) time.Duration {
+	if w.clocksCorrect(from, to) {
 		return 0
 	}
-	return w.clocks.ahead + max(skewMost, leapBy)
+	return w.clocks.ahead + max(maxSkew, leapBy)
 }
 
 // checkExpiry checks the property Expiry: a key lives as long as its TTL says, and a value never
@@ -88,7 +88,7 @@ func (w *world) checkExpiry(key string, ops []*op) {
 				w.fail("Expiry", "operation %d reads %q of %s again, which had expired at %d ms", read.id, put.value, key, gone.Milliseconds())
 			}
 			late := w.lateBy(put, read)
-			if put.outcome == outcomeOK && late > w.lateMost(put.begin, read.end) {
+			if put.outcome == outcomeOK && late > w.maxLateness(put.begin, read.end) {
 				w.fail("Expiry", "operation %d reads %q of %s %v after it should have expired", read.id, put.value, key, late)
 			}
 		}
@@ -99,7 +99,7 @@ func (w *world) checkExpiry(key string, ops []*op) {
 // if another write may have replaced the value.
 func (w *world) checkEarly(put, read *op, ops []*op) {
 	early := put.ttl() - (read.end - put.begin)
-	if put.outcome != outcomeOK || early <= w.expirySlack(read.end) || !w.rightClocks(put.begin, read.end) {
+	if put.outcome != outcomeOK || early <= w.expirySlack(read.end) || !w.clocksCorrect(put.begin, read.end) {
 		return
 	}
 	for _, other := range ops {

@@ -44,19 +44,19 @@ func (w *world) faultTurn() {
 		return
 	}
 	k := faultKind(draw(w.rng, w.profile.faults[:]))
-	w.note("fault", n.place, uint64(k), 0, k.String)
+	w.note("fault", n.num, uint64(k), 0, k.String)
 	switch k {
 	case faultCrash:
 		n.crash()
-		n.planRestart()
+		n.scheduleRestart()
 	case faultCrashAll:
 		for _, o := range w.upNodes() {
 			o.crash()
-			o.planRestart()
+			o.scheduleRestart()
 		}
 	case faultStop:
 		w.counts.Stops++
-		n.handOver(w.now + handOverMost)
+		n.handOver(w.now + handOverTimeout)
 	case faultPause:
 		n.pause(w.between(100*time.Millisecond, 2500*time.Millisecond))
 	case faultIsolate, faultSplit, faultOneWay, faultRing, faultChain, faultSwizzle, faultClientCut:
@@ -65,9 +65,9 @@ func (w *world) faultTurn() {
 	case faultHeal:
 		w.network.heal()
 	case faultSlowDisk:
-		n.slow = []time.Duration{0, 30 * time.Millisecond, 200 * time.Millisecond, time.Second}[w.rng.IntN(4)]
+		n.syncDelay = []time.Duration{0, 30 * time.Millisecond, 200 * time.Millisecond, time.Second}[w.rng.IntN(4)]
 	case faultFullDisk:
-		n.broken = errDiskFull
+		n.diskErr = errDiskFull
 		w.counts.FullDisks++
 		if w.chance(20) {
 			w.failAllDisks()
@@ -78,7 +78,7 @@ func (w *world) faultTurn() {
 		w.jump(n)
 	case faultLeap:
 		if w.chance(20) {
-			w.leapTurn()
+			w.leapForward()
 		}
 	case faultTransfer:
 		w.transfer(n)
@@ -93,7 +93,7 @@ func (w *world) faultTurn() {
 // would. The nodes stop and restart, and then all of them lose power.
 func (w *world) failAllDisks() {
 	for _, o := range w.upNodes() {
-		o.broken = errDiskFull
+		o.diskErr = errDiskFull
 	}
 	w.after(w.between(time.Second, 4*time.Second), func() {
 		if w.phase != phaseFaulty {
@@ -101,7 +101,7 @@ func (w *world) failAllDisks() {
 		}
 		for _, o := range w.upNodes() {
 			o.crash()
-			o.planRestart()
+			o.scheduleRestart()
 		}
 	})
 }
@@ -114,17 +114,17 @@ func (k faultKind) String() string {
 
 func (n *node) pause(d time.Duration) {
 	n.w.counts.Pauses++
-	n.until = n.w.now + d
-	n.forLife(d, n.settle)
+	n.pausedUntil = n.w.now + d
+	n.schedule(d, n.settle)
 }
 
 // partition cuts the network in one of several ways.
 func (w *world) partition(k faultKind, n *node) {
-	all := w.parties()
-	self := party(n.place)
+	all := w.shuffledNodes()
+	self := endpoint(n.num)
 	switch k {
 	case faultIsolate:
-		w.network.split([]party{self}, all, true)
+		w.network.split([]endpoint{self}, all, true)
 	case faultSplit:
 		at := 1 + w.rng.IntN(len(all)-1)
 		w.network.split(all[:at], all[at:], true)
@@ -134,14 +134,14 @@ func (w *world) partition(k faultKind, n *node) {
 			if w.chance(50) {
 				side = all[at:]
 			}
-			w.network.split([]party{party(c.place)}, side, true)
+			w.network.split([]endpoint{endpoint(c.num)}, side, true)
 		}
 	case faultOneWay:
 		some := all[:1+w.rng.IntN(len(all)-1)]
 		if w.chance(50) {
-			w.network.split([]party{self}, some, false)
+			w.network.split([]endpoint{self}, some, false)
 		} else {
-			w.network.split(some, []party{self}, false)
+			w.network.split(some, []endpoint{self}, false)
 		}
 	case faultRing:
 		w.network.ring(all, max(1, len(all)/4))
@@ -151,7 +151,7 @@ func (w *world) partition(k faultKind, n *node) {
 		w.swizzle()
 	case faultClientCut:
 		c := w.clients[w.rng.IntN(len(w.clients))]
-		w.network.cut(party(c.place), self, w.chance(50))
+		w.network.cut(endpoint(c.num), self, w.chance(50))
 	}
 }
 
@@ -191,11 +191,11 @@ func (w *world) cutLog(n *node) {
 	}
 	key := keys[w.rng.IntN(len(keys))]
 	entries := 1 + w.rng.IntN(20)
-	w.note("cut", n.place, uint64(key.Group), uint64(entries), nil)
+	w.note("cut", n.num, uint64(key.Group), uint64(entries), nil)
 	n.crash()
 	n.log.CrashCut(key, entries)
 	w.counts.Cuts++
-	n.planRestart()
+	n.scheduleRestart()
 }
 
 // wipe destroys a machine permanently. A new machine with another name replaces it.
@@ -211,10 +211,10 @@ func (w *world) wipe(n *node) {
 			}
 		}
 	}
-	if m := n.control.current; m == nil || len(m.Groups) <= 1 {
+	if m := n.control.shardMap; m == nil || len(m.Groups) <= 1 {
 		return
 	}
-	w.note("wipe", n.place, 0, 0, nil)
+	w.note("wipe", n.num, 0, 0, nil)
 	n.crash()
 	n.wiped = true
 	w.counts.Wiped++
@@ -224,10 +224,10 @@ func (w *world) wipe(n *node) {
 
 // clockNewsDelay is the longest time that other nodes need to learn of a change to
 // a clock.
-const clockTold = 3 * time.Second
+const clockNewsDelay = 3 * time.Second
 
 // maxSkew is the largest error of a single node's clock.
-const skewMost = time.Hour
+const maxSkew = time.Hour
 
 // jump gives a node's wall clock a random error, or corrects it. Only a minority of
 // clocks may be wrong, because the majority determines the time. A recently
@@ -236,21 +236,21 @@ const skewMost = time.Hour
 func (w *world) jump(n *node) {
 	wrong := 0
 	for _, o := range w.nodes {
-		if o != n && (o.skew != 0 || o.wrongAt != 0 && w.now-o.wrongAt < clockTold) {
+		if o != n && (o.skew != 0 || o.correctedAt != 0 && w.now-o.correctedAt < clockNewsDelay) {
 			wrong++
 		}
 	}
 	if n.skew != 0 {
-		n.wrongAt = w.now
-		w.clocksRight()
+		n.correctedAt = w.now
+		w.endClockFaults()
 	}
 	n.skew = 0
 	if wrong == 0 && w.chance(70) {
-		n.skew = time.Duration(w.rng.Int64N(2*int64(skewMost)) - int64(skewMost))
+		n.skew = time.Duration(w.rng.Int64N(2*int64(maxSkew)) - int64(maxSkew))
 		w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
 	}
 	w.counts.Jumps++
-	w.note("jump", n.place, uint64(n.skew), 0, n.skew.String)
+	w.note("jump", n.num, uint64(n.skew), 0, n.skew.String)
 }
 
 // transfer asks a leader to transfer its leadership to some voter.
@@ -264,7 +264,7 @@ func (w *world) transfer(n *node) {
 		}
 		to := s.Membership.Voters[w.rng.IntN(len(s.Membership.Voters))]
 		w.counts.Transfers++
-		w.note("transfer", n.place, uint64(s.Key.Group), uint64(to.Replica), nil)
+		w.note("transfer", n.num, uint64(s.Key.Group), uint64(to.Replica), nil)
 		// A refusal is fine.
 		_ = n.host.Transfer(s.Key.Group, to.Replica)
 		break

@@ -49,17 +49,18 @@ func (w *world) beginFreezes() {
 func (f *freezer) turn() {
 	w := f.w
 	n := w.nodes[f.rng.IntN(len(w.nodes))]
-	if w.done || !n.up() || n.until > w.now || n.host == nil || n.control.current == nil {
+	if w.done || !n.up() || n.pausedUntil > w.now || n.host == nil || n.control.shardMap == nil {
 		return
 	}
-	for _, g := range n.control.current.Groups {
+	for _, g := range n.control.shardMap.Groups {
 		q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(g.ID), Backup: protocol.Frozen}
 		closure := n.kv.Closure(g.ID)
 		switch frozen := closure != nil; {
 		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Level4:
 			continue
 		case frozen && w.now >= f.until[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
-			q.Reason, q.Backup = flotillav1.Closure_FREEZE, protocol.Thawing
+			q.Reason = flotillav1.Closure_FREEZE
+			q.Backup = protocol.Thawing
 		case frozen && w.now >= f.until[g.ID]:
 			q.Backup = closure.GetName()
 			q.Step = flotillav1.CloseRequest_THAW
@@ -70,7 +71,7 @@ func (f *freezer) turn() {
 		default:
 			continue
 		}
-		w.note("close", n.place, uint64(g.ID), uint64(q.GetStep()), q.String)
+		w.note("close", n.num, uint64(g.ID), uint64(q.GetStep()), q.String)
 		n.closeGroup(q)
 	}
 	n.settle()

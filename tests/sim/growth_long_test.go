@@ -29,39 +29,39 @@ func TestLongALargeCluster(t *testing.T) {
 	g := newGrowth(t, *firstFlag, shards)
 	g.disk = func() uint64 { return 16 * gib << g.rng.IntN(3) }
 	for _, n := range g.nodes {
-		g.machines.disks[n] = 64 * gib
+		g.hardware.disks[n] = 64 * gib
 	}
 	fill := func(percent uint64) {
 		all := uint64(0)
 		for _, n := range g.upNodes() {
-			all += g.machines.disks[n]
+			all += g.hardware.disks[n]
 		}
-		g.machines.shardBytes = all * percent / 100 / 3 / uint64(shards)
+		g.hardware.shardBytes = all * percent / 100 / 3 / uint64(shards)
 	}
-	g.machines.loadUsual = 100
+	g.hardware.baseLoad = 100
 	g.join(*nodesFlag/4 + g.rng.IntN(*nodesFlag/4))
-	g.rest("nodes have joined")
+	g.waitStable("nodes have joined")
 	fill(40)
 	g.join(*nodesFlag - len(g.nodes))
-	g.rest("more have joined")
+	g.waitStable("more have joined")
 
 	fill(55)
 	g.lose(g.anyUp())
 	g.lose(g.anyUp())
 	g.join(2)
-	g.rest("the data has grown and two nodes were replaced")
+	g.waitStable("the data has grown and two nodes were replaced")
 
 	g.withoutZone("b", 2*g.profile.replace)
-	g.rest("a zone was away")
+	g.waitStable("a zone was away")
 
 	hot, before := shardmap.ShardID(g.rng.IntN(shards)), g.state().Config().Num
-	g.machines.loads = map[shardmap.ShardID]uint64{hot: 1_200}
-	g.until("the hot shard is relieved", func() bool { return g.state().Config().Num > before })
-	g.machines.loads = nil
-	g.until("its group is filled again", func() bool {
+	g.hardware.loads = map[shardmap.ShardID]uint64{hot: 1_200}
+	g.waitUntil("the hot shard is relieved", func() bool { return g.state().Config().Num > before })
+	g.hardware.loads = nil
+	g.waitUntil("its group is filled again", func() bool {
 		s := g.state()
-		return g.movesWait() == "" && 2*len(s.ShardsOf(s.Shards[hot].Group)) > shards/len(s.Groups)
+		return g.pendingMove() == "" && 2*len(s.ShardsOf(s.Shards[hot].Group)) > shards/len(s.Groups)
 	})
-	g.rest("a shard was hot")
+	g.waitStable("a shard was hot")
 	g.finish()
 }

@@ -15,9 +15,9 @@ import (
 const (
 	gib = 1 << 30
 	// stableFor exceeds the delay after which the planner starts to balance.
-	restFor = 35 * time.Second
+	stableFor = 35 * time.Second
 	// stableWithin is how soon the cluster must stabilize after a change.
-	restWithin = 10 * time.Minute
+	stableWithin = 10 * time.Minute
 )
 
 // growth is a run in which the planner manages the number of groups, while clients work and all properties
@@ -32,19 +32,30 @@ type growth struct {
 func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	// Seeds of this form have three zones.
 	w := newWorld(Options{Seed: 3*seed + 2})
-	w.rollout, w.clocks.ahead = rollout{release: newRelease, level: newRelease}, 0
+	w.rollout = rollout{release: newRelease, level: newRelease}
+	w.clocks.ahead = 0
 	p := &w.profile
 	p.beQuiet()
-	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.window, p.keys = 3, 3, 4, shards, 2, 1, 3
-	p.smallPages, p.concurrent, p.replace, p.opEvery, p.duration = false, 0, 20*time.Second, time.Second, 1000*time.Hour
-	w.machines = &machines{disks: make(map[*node]uint64), partners: make(map[*node]partnersAt), shardBytes: 1 << 20}
+	p.nodes = 3
+	p.replicas = 3
+	p.groups = 4
+	p.shards = shards
+	p.clients = 2
+	p.window = 1
+	p.keys = 3
+	p.smallPages = false
+	p.concurrent = 0
+	p.replace = 20 * time.Second
+	p.opEvery = time.Second
+	p.duration = 1000 * time.Hour
+	w.hardware = &fakeHardware{disks: make(map[*node]uint64), partners: make(map[*node]partnerCache), shardBytes: 1 << 20}
 	g := &growth{world: w, t: t, disk: func() uint64 { return 1000 * gib }}
-	w.found()
+	w.bootstrap()
 	for _, n := range w.nodes {
-		w.machines.disks[n] = g.disk()
+		w.hardware.disks[n] = g.disk()
 	}
-	g.until("the cluster serves", func() bool { return w.phase == phaseFaulty })
-	g.until("the planner owns the groups", func() bool {
+	g.waitUntil("the cluster serves", func() bool { return w.phase == phaseFaulty })
+	g.waitUntil("the planner owns the groups", func() bool {
 		g.order(shardctrler.Set{Name: "groups", Number: 1})
 		return g.state().Policy.AutoGroups
 	})
@@ -53,31 +64,31 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 }
 
 // advance runs the simulation for d, and then checks that no disk is full.
-func (g *growth) pass(d time.Duration) {
+func (g *growth) advance(d time.Duration) {
 	g.t.Helper()
 	paused := false
 	g.after(d, func() {
 		paused = !g.done
 		g.done = true
 	})
-	g.live()
+	g.runEvents()
 	if g.err != nil {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
 	}
 	g.done = !paused
 	for _, n := range g.upNodes() {
-		if n.host != nil && g.machines.stored(n) > g.machines.disks[n] {
+		if n.host != nil && g.hardware.stored(n) > g.hardware.disks[n] {
 			g.t.Fatalf("seed %d: after %v the disk of node %d is full", g.options.Seed, g.now, n.id)
 		}
 	}
 }
 
-func (g *growth) until(what string, holds func() bool) {
+func (g *growth) waitUntil(what string, holds func() bool) {
 	g.t.Helper()
-	for began := g.now; !holds(); g.pass(time.Second) {
-		if g.now-began > restWithin {
+	for began := g.now; !holds(); g.advance(time.Second) {
+		if g.now-began > stableWithin {
 			s := g.state()
-			g.t.Fatalf("seed %d: timed out after %v waiting until %s; %s; last events: %+v", g.options.Seed, restWithin, what, g.movesWait(), s.Events[max(0, len(s.Events)-10):])
+			g.t.Fatalf("seed %d: timed out after %v waiting until %s; %s; last events: %+v", g.options.Seed, stableWithin, what, g.pendingMove(), s.Events[max(0, len(s.Events)-10):])
 		}
 	}
 }
@@ -95,7 +106,7 @@ func (g *growth) state() *shardctrler.State {
 
 func (g *growth) order(c shardctrler.Command) {
 	for _, n := range g.upNodes() {
-		if n.governs() {
+		if n.leadsConfigGroup() {
 			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) {})
 			n.settle()
 		}
@@ -106,11 +117,11 @@ func (g *growth) order(c shardctrler.Command) {
 func (g *growth) join(nodes int) {
 	for range nodes {
 		n := g.newNode()
-		g.machines.disks[n] = g.disk()
+		g.hardware.disks[n] = g.disk()
 		g.after(g.upTo(8*time.Second), n.start)
 	}
-	g.pass(8 * time.Second)
-	g.until("all nodes are registered", func() bool {
+	g.advance(8 * time.Second)
+	g.waitUntil("all nodes are registered", func() bool {
 		return !slices.ContainsFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
 	})
 }
@@ -119,26 +130,28 @@ func (g *growth) join(nodes int) {
 func (g *growth) lose(n *node) {
 	n.crash()
 	n.wiped = true
-	g.until("the node is removed", func() bool {
+	g.waitUntil("the node is removed", func() bool {
 		g.order(shardctrler.RemoveNode{Node: n.id})
 		return slices.ContainsFunc(g.state().Nodes, func(o shardctrler.Node) bool { return o.ID == n.id && o.State == shardmap.NodeRemoved })
 	})
 }
 
 // waitStable waits until the planner has made no decision for stableFor, and then checks the cluster.
-func (g *growth) rest(after string) {
+func (g *growth) waitStable(after string) {
 	g.t.Helper()
 	began, last, since := g.now, shardctrler.DecisionID(0), g.now
-	g.until("the cluster rests after "+after, func() bool {
-		if s := g.state(); s.LastDecision != last || g.movesWait() != "" {
-			last, since = s.LastDecision, g.now
+	g.waitUntil("the cluster rests after "+after, func() bool {
+		if s := g.state(); s.LastDecision != last || g.pendingMove() != "" {
+			last = s.LastDecision
+			since = g.now
 		}
-		return g.now-since >= restFor
+		return g.now-since >= stableFor
 	})
 	s, fullest, emptiest := g.state(), 0.0, 1.0
 	for _, n := range g.upNodes() {
-		fill := float64(g.machines.stored(n)) / float64(g.machines.disks[n])
-		fullest, emptiest = max(fullest, fill), min(emptiest, fill)
+		fill := float64(g.hardware.stored(n)) / float64(g.hardware.disks[n])
+		fullest = max(fullest, fill)
+		emptiest = min(emptiest, fill)
 	}
 	g.t.Logf("%s: at rest after %v with %d nodes, %d groups, and disks that are %.0f to %.0f %% full",
 		after, since-began, len(g.upNodes()), len(s.Groups)-1, 100*emptiest, 100*fullest)
@@ -164,7 +177,7 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 	for _, n := range away {
 		n.crash()
 	}
-	g.pass(5 * time.Second)
+	g.advance(5 * time.Second)
 	for _, group := range g.state().Groups {
 		if !slices.ContainsFunc(group.Members, func(m shardmap.Member) bool {
 			n := g.find(m.Node)
@@ -177,9 +190,9 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 			g.t.Errorf("without zone %s, group %d has no leader", zone, group.ID)
 		}
 	}
-	g.pass(d - 5*time.Second)
+	g.advance(d - 5*time.Second)
 	for _, n := range away {
-		n.revive()
+		n.restartIfDown()
 	}
 }
 
@@ -187,7 +200,7 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 func (g *growth) finish() {
 	g.t.Helper()
 	g.heal()
-	g.live()
+	g.runEvents()
 	if g.err != nil {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
 	}
@@ -201,25 +214,25 @@ func TestGroupsComeAndGoWhileNodesCrash(t *testing.T) { growAndShrink(t, *firstF
 func growAndShrink(t *testing.T, seed uint64) {
 	g := newGrowth(t, seed, 64)
 	reach := func(groups int) {
-		g.until(fmt.Sprint("there are ", groups, " groups"), func() bool { return len(g.state().Config().Groups) >= groups || g.state().MovesToPlan() > 0 })
+		g.waitUntil(fmt.Sprint("there are ", groups, " groups"), func() bool { return len(g.state().Config().Groups) >= groups || g.state().MovesToPlan() > 0 })
 		for range 5 {
-			g.pass(g.upTo(time.Second))
+			g.advance(g.upTo(time.Second))
 			n := g.anyUp()
 			n.crash()
-			g.pass(g.upTo(time.Second))
-			n.revive()
+			g.advance(g.upTo(time.Second))
+			n.restartIfDown()
 		}
-		g.until("the moves have ended", func() bool { return len(g.state().Groups) == groups+1 && g.movesWait() == "" })
+		g.waitUntil("the moves have ended", func() bool { return len(g.state().Groups) == groups+1 && g.pendingMove() == "" })
 	}
 	g.join(3)
 	reach(12)
 	for _, n := range g.nodes[3:] {
-		g.until("the node is being drained", func() bool {
+		g.waitUntil("the node is being drained", func() bool {
 			g.order(shardctrler.DrainNode{Node: n.id})
 			return g.state().Nodes[n.id-1].Drain
 		})
 	}
-	g.until("groups leave", func() bool {
+	g.waitUntil("groups leave", func() bool {
 		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
 	})
 	reach(6)

@@ -56,9 +56,9 @@ type op struct {
 	id     int
 	client int
 	// process is the number of the client process that started the operation.
-	life int
-	kind kind
-	key  string
+	process int
+	kind    kind
+	key     string
 	// value is the new value of a put or CAS, or the token of an append.
 	value string
 	// old is the value that a CAS expects, if hasOld is true.
@@ -66,16 +66,16 @@ type op struct {
 	hasOld bool
 	// by is the amount of an increment. In an append that logs a transfer, it is
 	// the change to the account.
-	by     int64
-	read   flotillav1.Consistency
-	anyone bool
-	lane   bool
+	by            int64
+	read          flotillav1.Consistency
+	allowFollower bool
+	lane          bool
 	// inTxn is true if the operation is part of a transaction.
-	part bool
+	inTxn bool
 	// backup is true if the operation represents the contents of a backup.
 	backup bool
 	// longDeadline makes the client wait until the operation completes.
-	patient bool
+	longDeadline bool
 	// txn is set if kind is opTxn.
 	*txn
 
@@ -88,7 +88,7 @@ type op struct {
 	// value.
 	present bool
 	// modelValue is the result of a get as the model stores it. Lists are hashed.
-	folded string
+	modelValue string
 	// result is the value that a get read, or the new value after an increment.
 	result  string
 	version uint64
@@ -96,9 +96,9 @@ type op struct {
 
 // outcomeQuery asks for the outcome of another operation. Its ID is the negated
 // ID of that operation.
-type question = op
+type outcomeQuery = op
 
-func newQuestion(about *op) *question {
+func newOutcomeQuery(about *op) *outcomeQuery {
 	return &op{id: -about.id, key: about.key, client: about.client}
 }
 
@@ -136,45 +136,60 @@ func (c *client) chooseOne() *op {
 	h := &w.history
 	o := h.new()
 	o.lane = w.chance(w.profile.lanes)
-	place := w.rng.IntN(w.profile.keys)
+	keyIndex := w.rng.IntN(w.profile.keys)
 	switch n := w.rng.IntN(100); {
 	case n < 25:
-		o.kind, o.key, o.value = opAppend, fmt.Sprint("l", place), fmt.Sprintf("%d,", o.id)
+		o.kind = opAppend
+		o.key = fmt.Sprint("l", keyIndex)
+		o.value = fmt.Sprintf("%d,", o.id)
 	case n < 40:
-		o.kind, o.key, o.by = opIncr, fmt.Sprint("c", place), 1
+		o.kind = opIncr
+		o.key = fmt.Sprint("c", keyIndex)
+		o.by = 1
 	case n < 65:
-		o.kind, o.key = opGet, fmt.Sprint(string("rcl"[w.rng.IntN(3)]), place)
+		o.kind = opGet
+		o.key = fmt.Sprint(string("rcl"[w.rng.IntN(3)]), keyIndex)
 		switch w.rng.IntN(5) {
 		case 0:
-			o.anyone = true
+			o.allowFollower = true
 		case 1:
 			o.read = flotillav1.Consistency_LEASE
 		}
 	case n < 75:
-		o.kind, o.key, o.value = opPut, fmt.Sprint("r", place), fmt.Sprint(o.id)
+		o.kind = opPut
+		o.key = fmt.Sprint("r", keyIndex)
+		o.value = fmt.Sprint(o.id)
 	case n < 85:
-		o.kind, o.key, o.value = opCAS, fmt.Sprint("r", place), fmt.Sprint(o.id)
+		o.kind = opCAS
+		o.key = fmt.Sprint("r", keyIndex)
+		o.value = fmt.Sprint(o.id)
 		if last := h.seen[o.key]; last != nil {
-			o.old, o.hasOld = last.result, last.present
+			o.old = last.result
+			o.hasOld = last.present
 		}
 	case n < 90:
-		o.kind, o.key = opDelete, fmt.Sprint("r", place)
+		o.kind = opDelete
+		o.key = fmt.Sprint("r", keyIndex)
 	case n < 95:
-		o.kind, o.key = opStale, fmt.Sprint(string("rl"[w.rng.IntN(2)]), place)
+		o.kind = opStale
+		o.key = fmt.Sprint(string("rl"[w.rng.IntN(2)]), keyIndex)
 	default:
-		o.kind, o.key, o.value = opTTL, fmt.Sprint("t", w.rng.IntN(8)), fmt.Sprint(o.id)
+		o.kind = opTTL
+		o.key = fmt.Sprint("t", w.rng.IntN(8))
+		o.value = fmt.Sprint(o.id)
 	}
 	return o
 }
 
 // request builds the request for the operation.
 func (o *op) request() *flotillav1.Request {
-	q := &flotillav1.Request{Consistency: o.read, Follower: o.anyone}
+	q := &flotillav1.Request{Consistency: o.read, Follower: o.allowFollower}
 	switch o.kind {
 	case opTxn:
 		o.fill(q)
 	case opStale:
-		q.Consistency, q.StalenessMs = flotillav1.Consistency_STALE, uint32(staleBound.Milliseconds())
+		q.Consistency = flotillav1.Consistency_STALE
+		q.StalenessMs = uint32(staleBound.Milliseconds())
 		fallthrough
 	default:
 		q.Ops = []*flotillav1.Op{o.wire()}
@@ -192,7 +207,8 @@ func (o *op) wire() *flotillav1.Op {
 	case opCAS:
 		put.Condition = flotillav1.Put_IF_ABSENT
 		if o.hasOld {
-			put.Condition, put.Expected = flotillav1.Put_IF_VALUE, []byte(o.old)
+			put.Condition = flotillav1.Put_IF_VALUE
+			put.Expected = []byte(o.old)
 		}
 	case opDelete:
 		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}
@@ -211,10 +227,11 @@ func (o *op) record(r *flotillav1.Result) {
 	o.version = r.GetVersion()
 	switch o.kind {
 	case opGet, opStale:
-		o.present, o.result = r.GetStatus() == flotillav1.Result_DONE, string(r.GetValue())
-		o.folded = o.result
+		o.present = r.GetStatus() == flotillav1.Result_DONE
+		o.result = string(r.GetValue())
+		o.modelValue = o.result
 		if isList(o.key) || isCollection(o.key) {
-			o.folded = foldList(o.result)
+			o.modelValue = hashList(o.result)
 		}
 	case opDelete:
 		o.present = r.GetExisted()
@@ -279,7 +296,9 @@ func (h *history) new() *op {
 // operations inside.
 func (h *history) began(client int, now time.Duration, o *op) {
 	for _, one := range o.all() {
-		one.client, one.begin, one.part = client, now, one != o
+		one.client = client
+		one.begin = now
+		one.inTxn = one != o
 		h.ops = append(h.ops, one)
 	}
 }
@@ -294,10 +313,11 @@ func (o *op) all() []*op {
 }
 
 // close records how an operation has ended.
-func (o *op) close(now time.Duration, is outcome) {
+func (o *op) close(now time.Duration, result outcome) {
 	for _, one := range o.all() {
-		one.end, one.outcome = now, is
-		if is != outcomeOK && !one.writes() {
+		one.end = now
+		one.outcome = result
+		if result != outcomeOK && !one.writes() {
 			// A read without a result says nothing, so it counts as failed.
 			one.outcome = outcomeFailed
 		}
@@ -307,14 +327,14 @@ func (o *op) close(now time.Duration, is outcome) {
 // ended records the result of an operation or of an outcomeQuery.
 func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 	if o.id < 0 {
-		h.learn(now, -o.id, d)
+		h.recordOutcome(now, -o.id, d)
 		return
 	}
 	switch f := d.Failure; {
 	case f == nil:
 		o.close(now, outcomeOK)
 		if o.kind == opTxn {
-			o.hearAll(d.Response)
+			o.recordAll(d.Response)
 		} else {
 			o.record(d.Response.GetResults()[0])
 		}
@@ -335,14 +355,14 @@ func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 
 // hasUnknownWrite reports whether an operation with an unknown outcome tried to
 // write the value.
-func (h *history) givenUp(key, value string) bool {
+func (h *history) hasUnknownWrite(key, value string) bool {
 	return slices.ContainsFunc(h.ops, func(o *op) bool {
 		return o.key == key && o.value == value && o.outcome == outcomeUnknown
 	})
 }
 
 // recordOutcome records the response to an outcomeQuery.
-func (h *history) learn(now time.Duration, id int, d routing.Delivery) {
+func (h *history) recordOutcome(now time.Duration, id int, d routing.Delivery) {
 	if d.Failure != nil {
 		return
 	}
@@ -366,17 +386,17 @@ func (h *history) learn(now time.Duration, id int, d routing.Delivery) {
 // hashAppend appends a token to a hashed list. The model stores lists as hashes,
 // because lists are long and the linearizability search compares states
 // constantly.
-func fold(list, token string) string {
+func hashAppend(list, token string) string {
 	h := fnv.New64a()
 	h.Write([]byte(list))
 	h.Write([]byte(token))
 	return string(h.Sum(nil))
 }
 
-func foldList(value string) (list string) {
+func hashList(value string) (list string) {
 	for _, token := range strings.SplitAfter(value, ",") {
 		if token != "" {
-			list = fold(list, token)
+			list = hashAppend(list, token)
 		}
 	}
 	return list
@@ -406,11 +426,12 @@ func step(s keyState, o *op) (bool, keyState) {
 	answered := o.outcome == outcomeOK
 	switch o.kind {
 	case opGet:
-		if o.present != s.present || s.present && (o.folded != s.value || s.version != 0 && o.version != s.version || o.version < s.floor) {
+		if o.present != s.present || s.present && (o.modelValue != s.value || s.version != 0 && o.version != s.version || o.version < s.floor) {
 			return false, s
 		}
 		if s.present {
-			s.version, s.floor = o.version, o.version
+			s.version = o.version
+			s.floor = o.version
 		}
 		return true, s
 	case opDelete:
@@ -432,7 +453,7 @@ func step(s keyState, o *op) (bool, keyState) {
 		}
 		return s.write(next, o.version)
 	case opAppend:
-		return s.write(fold(s.value, o.value), o.version)
+		return s.write(hashAppend(s.value, o.value), o.version)
 	}
 	return s.write(o.value, o.version)
 }
@@ -489,7 +510,7 @@ func (w *world) checkHistory() {
 	w.checkMoments()
 	w.checkCycles()
 	for _, key := range keys {
-		if !single(key) {
+		if !usedAlone(key) {
 			continue
 		}
 		switch key[0] {
@@ -501,13 +522,13 @@ func (w *world) checkHistory() {
 		case 'c':
 			w.checkCounter(key, byKey[key])
 		}
-		w.checkOrder(key, byKey[key])
+		w.checkLinearizable(key, byKey[key])
 		w.checkStale(key, byKey[key])
 	}
 }
 
 func (w *world) count(o *op) {
-	if o.part {
+	if o.inTxn {
 		return
 	}
 	if o.kind == opTxn {
@@ -523,7 +544,7 @@ func (w *world) count(o *op) {
 }
 
 // checkLinearizable checks that the operations on a key are linearizable.
-func (w *world) checkOrder(key string, ops []*op) {
+func (w *world) checkLinearizable(key string, ops []*op) {
 	var all []porcupine.Operation
 	for _, o := range ops {
 		if o.kind == opStale || o.outcome == outcomeFailed || o.outcome == outcomeOpen && !o.writes() {
@@ -615,8 +636,8 @@ func (w *world) checkCounter(key string, ops []*op) {
 // responding node. maxStaleness is the same age in true time, for the slowest
 // clock that a profile allows.
 const (
-	staleBound = 2 * time.Second
-	staleMost  = 3 * time.Second
+	staleBound   = 2 * time.Second
+	maxStaleness = 3 * time.Second
 )
 
 // checkStale checks that stale reads return only values that had been written by
@@ -664,7 +685,7 @@ func (w *world) checkStaleList(o, last *op, ops []*op) {
 		w.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, last.result)
 	}
 	for _, by := range ops {
-		old := by.kind == opAppend && by.outcome == outcomeOK && by.end+staleMost < o.begin
+		old := by.kind == opAppend && by.outcome == outcomeOK && by.end+maxStaleness < o.begin
 		if old && !strings.Contains(","+o.result, ","+by.value) {
 			w.fail("Stale Reads", "operation %d reads %s as %q without %q, which was acknowledged %v earlier", o.id, o.key, o.result, by.value, o.begin-by.end)
 		}

@@ -19,13 +19,30 @@ func TestAnOperatorsHour(t *testing.T) {
 	duration := cmp.Or(*ordersFlag, size.Of(t, 30*time.Second, 2*time.Minute))
 	w := newWorld(Options{Seed: *firstFlag})
 	p := &w.profile
-	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.window, p.keys = 5, 3, 3, 8, 2, 2, 2
-	p.damage, p.smallSend, p.leaderCrashes, p.leases, p.replace = damageNone, false, 0, false, 4*time.Second
-	p.drop, p.delay, p.sync, p.drift = 10, 3*time.Millisecond, 3*time.Millisecond, 10
-	p.moveEvery, p.faultEvery, p.opEvery, p.duration = time.Second, 3*time.Second, 500*time.Millisecond, duration
-	w.rollout.installEvery, w.clocks.ahead = 0, 0
+	p.nodes = 5
+	p.replicas = 3
+	p.groups = 3
+	p.shards = 8
+	p.clients = 2
+	p.window = 2
+	p.keys = 2
+	p.damage = damageNone
+	p.smallSend = false
+	p.leaderCrashes = 0
+	p.leases = false
+	p.replace = 4 * time.Second
+	p.drop = 10
+	p.delay = 3 * time.Millisecond
+	p.sync = 3 * time.Millisecond
+	p.drift = 10
+	p.moveEvery = time.Second
+	p.faultEvery = 3 * time.Second
+	p.opEvery = 500 * time.Millisecond
+	p.duration = duration
+	w.rollout.installEvery = 0
+	w.clocks.ahead = 0
 	checks, lastCheck := 0, time.Duration(0)
-	w.watch = func() {
+	w.afterEvent = func() {
 		if w.now-lastCheck >= time.Second {
 			lastCheck = w.now
 			checks++
@@ -40,7 +57,8 @@ func TestAnOperatorsHour(t *testing.T) {
 	decisions, events := shardctrler.DecisionID(0), uint64(0)
 	for _, n := range w.nodes {
 		if m := n.control.machine; m != nil {
-			decisions, events = max(decisions, m.State().LastDecision), max(events, uint64(m.State().LastEvent))
+			decisions = max(decisions, m.State().LastDecision)
+			events = max(events, uint64(m.State().LastEvent))
 		}
 	}
 	t.Logf("in %v of simulated time: %d rounds of explanations, %d decisions, %d events, %+v", r.Took, checks, decisions, events, r.Counts)

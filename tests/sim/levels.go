@@ -30,14 +30,14 @@ type rollout struct {
 	// installEvery is the mean interval between two changes of a node's release, or 0 for none.
 	installEvery time.Duration
 	// rollbackPercent is the share of these changes that go back to the old release.
-	back int
+	rollbackPercent int
 	// finishEvery is the mean interval between an operator's attempts to finish the upgrade.
 	finishEvery time.Duration
 
 	// mustFinish is true if the upgrade has to be finished after the faults end.
-	ends bool
+	mustFinish bool
 	// selfCompletes is true if an interrupted finish has to complete without an operator.
-	completes bool
+	selfCompletes bool
 }
 
 // drawRollout uses a separate random source, so that it does not affect the rest of a run that
@@ -52,43 +52,43 @@ func drawRollout(seed uint64) rollout {
 	case n < 6:
 		return rollout{release: uint32(pick(oldRelease, newRelease)), level: 1}
 	}
-	return rollout{release: oldRelease, level: 1, installEvery: ms(100, 300, 1000), back: pick(0, 10, 40), finishEvery: ms(100, 500, 2000)}
+	return rollout{release: oldRelease, level: 1, installEvery: ms(100, 300, 1000), rollbackPercent: pick(0, 10, 40), finishEvery: ms(100, 500, 2000)}
 }
 
 var errStopped = errors.New("the process has stopped")
 
 // openLevels checks at startup that the release supports the level of the node's files, as the
 // stores do with their FORMAT files.
-func (n *node) openLevels(life *process) error {
-	if n.files > n.release {
-		return &protocol.TooOldError{Needed: n.files, Highest: n.release}
+func (n *node) openLevels(proc *process) error {
+	if n.filesLevel > n.release {
+		return &protocol.TooOldError{Needed: n.filesLevel, Highest: n.release}
 	}
-	life.admitted = make(map[raft.NodeID]uint64)
-	life.levels = protocol.NewLevels(n.release, n.files, func(level uint32) error {
-		if n.process != life {
+	proc.admitted = make(map[raft.NodeID]uint64)
+	proc.levels = protocol.NewLevels(n.release, n.filesLevel, func(level uint32) error {
+		if n.process != proc {
 			return errStopped
 		}
-		if n.broken != nil {
-			n.failed = n.broken
+		if n.diskErr != nil {
+			n.failed = n.diskErr
 			if n.w.chance(50) {
 				// In half of the cases the write is lost. In the others it reaches the disk despite
 				// the error.
-				return n.broken
+				return n.diskErr
 			}
 		}
-		n.w.note("prepared", n.place, uint64(n.files), uint64(level), nil)
-		n.files = level
-		return n.broken
+		n.w.note("prepared", n.num, uint64(n.filesLevel), uint64(level), nil)
+		n.filesLevel = level
+		return n.diskErr
 	})
 	return nil
 }
 
 // groupsLevel is the feature level to which the node raises the groups that it leads.
 func (n *node) groupsLevel() uint32 {
-	if n.levels.Highest() == oldRelease || n.control.current == nil {
+	if n.levels.Highest() == oldRelease || n.control.shardMap == nil {
 		return oldRelease
 	}
-	return min(max(n.control.current.Level, oldRelease), n.levels.Prepared())
+	return min(max(n.control.shardMap.Level, oldRelease), n.levels.Prepared())
 }
 
 // followLevel prepares the node for the feature level in a shard map. The old release ignores
@@ -120,7 +120,7 @@ func (n *node) admits(g greeting) bool {
 	}
 	if err := protocol.Check(n.greeting().Node, g.Node); err != nil {
 		n.w.counts.Mismatches++
-		n.w.note("mismatch", n.place, uint64(g.from), 0, err.Error)
+		n.w.note("mismatch", n.num, uint64(g.from), 0, err.Error)
 		return false
 	}
 	n.admitted[g.from] = g.boot
@@ -131,16 +131,16 @@ func (n *node) admits(g greeting) bool {
 type levelChecker struct {
 	w *world
 	// rises holds the lowest log index at which each group is known to have reached each level.
-	rises map[rise]raft.Index
+	rises map[groupLevel]raft.Index
 }
 
 // groupLevel is a group together with a feature level.
-type rise struct {
+type groupLevel struct {
 	group raft.GroupID
 	level uint32
 }
 
-func newLevelChecker(w *world) levelChecker { return levelChecker{w, make(map[rise]raft.Index)} }
+func newLevelChecker(w *world) levelChecker { return levelChecker{w, make(map[groupLevel]raft.Index)} }
 
 // These are the highest command kinds of release 0.1.0. The second byte of a command is its
 // kind.
@@ -149,40 +149,40 @@ const (
 	lastGroupCommand  = 21
 )
 
-// entry checks that a node's release knows the commands of an entry that it applies.
-func (c *levelChecker) entry(n *node, group raft.GroupID, e multiraft.Applied) {
+// checkEntry checks that a node's release knows the commands of an entry that it applies.
+func (c *levelChecker) checkEntry(n *node, group raft.GroupID, e multiraft.Applied) {
 	last := byte(lastGroupCommand)
 	if group == raft.ConfigGroup {
 		last = lastConfigCommand
 	}
 	for _, command := range e.Commands {
 		if group == raft.ConfigGroup {
-			c.raise(command)
+			c.checkRaise(command)
 		}
-		if command[1] > last && n.files == oldRelease {
-			c.w.fail("Feature Levels", "node %d applies entry %d of group %d with a command %d, but its files are not prepared for that", n.place, e.Index, group, command[1])
+		if command[1] > last && n.filesLevel == oldRelease {
+			c.w.fail("Feature Levels", "node %d applies entry %d of group %d with a command %d, but its files are not prepared for that", n.num, e.Index, group, command[1])
 		}
 	}
 }
 
 // checkRaise checks that all nodes listed in a RaiseLevel command are really prepared for the
 // level.
-func (c *levelChecker) raise(command []byte) {
+func (c *levelChecker) checkRaise(command []byte) {
 	decoded, err := shardctrler.DecodeCommand(command)
 	raise, ok := decoded.(shardctrler.RaiseLevel)
 	if err != nil || !ok {
 		return
 	}
 	for _, n := range c.w.nodes {
-		if slices.Contains(raise.Nodes, n.id) && n.files < raise.Level {
-			c.w.fail("Feature Levels", "the cluster gets level %d, but the files of node %d are prepared for level %d", raise.Level, n.place, n.files)
+		if slices.Contains(raise.Nodes, n.id) && n.filesLevel < raise.Level {
+			c.w.fail("Feature Levels", "the cluster gets level %d, but the files of node %d are prepared for level %d", raise.Level, n.num, n.filesLevel)
 		}
 	}
 }
 
-// has checks the feature level of a replica after it has applied an entry, was started, or has
+// checkLevel checks the feature level of a replica after it has applied an entry, was started, or has
 // received a snapshot.
-func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
+func (c *levelChecker) checkLevel(n *node, group raft.GroupID, index raft.Index) {
 	level := n.kv.GroupLevel(group)
 	if group == raft.ConfigGroup {
 		level = n.control.machine.State().FeatureLevel()
@@ -191,20 +191,20 @@ func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
 		// The server hides a halted replica until its repair has ended.
 		return
 	}
-	if level > n.files {
-		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.place, group, level, n.files)
+	if level > n.filesLevel {
+		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.num, group, level, n.filesLevel)
 	}
-	if at, known := c.rises[rise{group, newRelease}]; known && index >= at && level < newRelease {
-		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.place, group, level, index, at)
+	if at, known := c.rises[groupLevel{group, newRelease}]; known && index >= at && level < newRelease {
+		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.num, group, level, index, at)
 	}
 	if level < newRelease {
 		return
 	}
-	at := rise{group, level}
+	at := groupLevel{group, level}
 	if first, known := c.rises[at]; !known || index < first {
 		c.rises[at] = index
 	}
-	if _, risen := c.rises[rise{raft.ConfigGroup, level}]; !risen && group != raft.ConfigGroup {
+	if _, risen := c.rises[groupLevel{raft.ConfigGroup, level}]; !risen && group != raft.ConfigGroup {
 		c.w.fail("Feature Levels", "group %d has level %d, and the cluster does not", group, level)
 	}
 }
@@ -212,13 +212,13 @@ func (c *levelChecker) has(n *node, group raft.GroupID, index raft.Index) {
 // checkMembers checks that every member is prepared for the cluster's feature level.
 func (c *levelChecker) checkMembers() {
 	for _, leader := range c.w.nodes {
-		if leader.wiped || !leader.governs() {
+		if leader.wiped || !leader.leadsConfigGroup() {
 			continue
 		}
 		s := leader.control.machine.State()
 		for _, member := range s.Nodes {
-			if n := c.w.find(member.ID); n != nil && member.State != shardmap.NodeRemoved && n.files < s.FeatureLevel() {
-				c.w.fail("Feature Levels", "the cluster has level %d, but the files of its member %d are prepared for level %d", s.Level, n.place, n.files)
+			if n := c.w.find(member.ID); n != nil && member.State != shardmap.NodeRemoved && n.filesLevel < s.FeatureLevel() {
+				c.w.fail("Feature Levels", "the cluster has level %d, but the files of its member %d are prepared for level %d", s.Level, n.num, n.filesLevel)
 			}
 		}
 	}

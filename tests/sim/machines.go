@@ -10,24 +10,24 @@ import (
 
 // fakeHardware supplies the figures that nodes report in a growth test. It invents disks and cores, and
 // shard sizes and loads that the few keys of a run could not produce. Replicas and shards still really move.
-type machines struct {
+type fakeHardware struct {
 	disks      map[*node]uint64
 	shardBytes uint64
 	// loads holds extra reads per second for some shards, on top of baseLoad.
-	loads     map[shardmap.ShardID]uint64
-	loadUsual uint64
+	loads    map[shardmap.ShardID]uint64
+	baseLoad uint64
 
-	partners map[*node]partnersAt
+	partners map[*node]partnerCache
 }
 
 // partnerCache lists the nodes that share a group with some node, according to the map m.
-type partnersAt struct {
+type partnerCache struct {
 	m     *shardmap.Map
 	nodes map[raft.NodeID]bool
 }
 
 // stored returns the size of the replicas that run on a node.
-func (m *machines) stored(n *node) (bytes uint64) {
+func (m *fakeHardware) stored(n *node) (bytes uint64) {
 	for _, s := range n.host.Statuses() {
 		if s.Key.Group != raft.ConfigGroup {
 			bytes += n.kv.Size(s.Key.Group).GetShards() * m.shardBytes
@@ -37,8 +37,9 @@ func (m *machines) stored(n *node) (bytes uint64) {
 }
 
 // fillReport writes the invented figures into a node's report.
-func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
-	r.Cores, r.DiskTotal = 2, m.disks[n]
+func (m *fakeHardware) fillReport(n *node, r *flotillav1.NodeReport) {
+	r.Cores = 2
+	r.DiskTotal = m.disks[n]
 	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.stored(n))
 	for _, g := range r.Groups {
 		if g.Size != nil {
@@ -47,9 +48,9 @@ func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
 	}
 	for _, l := range r.Loads {
 		l.Shards = nil
-		for shard, at := range n.control.current.Shards {
+		for shard, at := range n.control.shardMap.Shards {
 			if uint64(at.Group) == l.Group {
-				l.Shards = append(l.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.loadUsual + m.loads[shardmap.ShardID(shard)]})
+				l.Shards = append(l.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.baseLoad + m.loads[shardmap.ShardID(shard)]})
 			}
 		}
 	}
@@ -57,13 +58,13 @@ func (m *machines) describe(n *node, r *flotillav1.NodeReport) {
 
 // pings reports whether n pings o. It does if they share a group, or if one of them leads the config group.
 // In runs without fakeHardware, all nodes ping each other.
-func (m *machines) pings(n, o *node) bool {
-	if n.control.current == nil {
+func (m *fakeHardware) pings(n, o *node) bool {
+	if n.control.shardMap == nil {
 		return false
 	}
 	known := m.partners[n]
-	if known.m != n.control.current {
-		known = partnersAt{n.control.current, make(map[raft.NodeID]bool)}
+	if known.m != n.control.shardMap {
+		known = partnerCache{n.control.shardMap, make(map[raft.NodeID]bool)}
 		for _, g := range known.m.Groups {
 			if slices.ContainsFunc(g.Members, func(member shardmap.Member) bool { return member.Node == n.id }) {
 				for _, member := range g.Members {

@@ -15,7 +15,7 @@ import (
 
 // pollEvery is the interval at which the test checks the progress of the move.
 // Every step takes longer than this.
-const lookEvery = 300 * time.Microsecond
+const pollEvery = 300 * time.Microsecond
 
 // allSteps makes TestEachStepOfAMove run all combinations.
 var allSteps = flag.Bool("all-steps", false, "run all combinations of TestEachStepOfAMove")
@@ -47,7 +47,7 @@ func (s moveStep) String() string {
 
 // moveScenario moves a shard in an otherwise healthy cluster, and injects one
 // fault when the move reaches a given step.
-type script struct {
+type moveScenario struct {
 	*testing.T
 	w    *world
 	step moveStep
@@ -60,7 +60,7 @@ type script struct {
 	from, to raft.GroupID
 	// ordered is the time at which the move was requested, or 0 before that.
 	ordered  time.Duration
-	looked   time.Duration
+	lastPoll time.Duration
 	injected int
 	reached  moveStep
 }
@@ -84,8 +84,8 @@ func TestEachStepOfAMove(t *testing.T) {
 						name += "/twice"
 					}
 					t.Run(name, func(t *testing.T) {
-						s := &script{T: t, step: step, victim: victim, fault: fault, twice: twice}
-						s.play(seed)
+						s := &moveScenario{T: t, step: step, victim: victim, fault: fault, twice: twice}
+						s.run(seed)
 					})
 				}
 			}
@@ -93,15 +93,24 @@ func TestEachStepOfAMove(t *testing.T) {
 	}
 }
 
-func (s *script) play(seed uint64) {
+func (s *moveScenario) run(seed uint64) {
 	w := newWorld(Options{Seed: seed})
 	p := &w.profile
-	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.window, p.keys = 5, 3, 2, 4, 3, 3, 2
+	p.nodes = 5
+	p.replicas = 3
+	p.groups = 2
+	p.shards = 4
+	p.clients = 3
+	p.window = 3
+	p.keys = 2
 	p.beQuiet()
-	p.quiet, w.rollout.installEvery, w.clocks.ahead = false, 0, 0
-	p.opEvery, p.duration = 5*time.Millisecond, 4*time.Second
+	p.quiet = false
+	w.rollout.installEvery = 0
+	w.clocks.ahead = 0
+	p.opEvery = 5 * time.Millisecond
+	p.duration = 4 * time.Second
 	s.w = w
-	w.watch = s.look
+	w.afterEvent = s.poll
 	r := w.run()
 	defer func() {
 		if s.Failed() {
@@ -118,17 +127,17 @@ func (s *script) play(seed uint64) {
 	}
 }
 
-// look is called after each event.
-func (s *script) look() {
+// poll is called after each event.
+func (s *moveScenario) poll() {
 	w := s.w
 	if w.phase == phaseFaulty && s.ordered == 0 {
 		s.order()
 	}
-	if s.ordered == 0 || s.reached == stepDone || w.now-s.looked < lookEvery {
+	if s.ordered == 0 || s.reached == stepDone || w.now-s.lastPoll < pollEvery {
 		return
 	}
-	s.looked = w.now
-	s.reached = max(s.reached, s.now())
+	s.lastPoll = w.now
+	s.reached = max(s.reached, s.currentStep())
 	if s.injected == 0 && s.reached >= s.step {
 		s.inject()
 	}
@@ -136,7 +145,7 @@ func (s *script) look() {
 
 // order requests that the shard of key c0, which clients write to, move to the
 // other group.
-func (s *script) order() {
+func (s *moveScenario) order() {
 	n := s.w.leader(raft.ConfigGroup)
 	if n == nil {
 		return
@@ -161,8 +170,8 @@ func (s *script) order() {
 	s.w.after(0, propose)
 }
 
-// now returns how far the move has come, according to the leaders.
-func (s *script) now() moveStep {
+// currentStep returns how far the move has come, according to the leaders.
+func (s *moveScenario) currentStep() moveStep {
 	step := stepNone
 	if n := s.w.leader(raft.ConfigGroup); n != nil {
 		for _, m := range n.control.machine.State().Moves {
@@ -202,7 +211,7 @@ func (s *script) now() moveStep {
 
 // inject injects the fault. If s.twice is set, it injects a second one after the
 // first has ended.
-func (s *script) inject() {
+func (s *moveScenario) inject() {
 	group := map[string]raft.GroupID{"source": s.from, "target": s.to, "config": raft.ConfigGroup}[s.victim]
 	n := s.w.leader(group)
 	if n == nil {
@@ -212,16 +221,16 @@ func (s *script) inject() {
 	s.injected++
 	w := s.w
 	over := 600 * time.Millisecond
-	w.note("script", n.place, uint64(s.reached), 0, func() string { return s.fault })
+	w.note("script", n.num, uint64(s.reached), 0, func() string { return s.fault })
 	w.after(0, func() {
 		switch s.fault {
 		case "kill":
 			n.crash()
-			w.after(over, n.revive)
+			w.after(over, n.restartIfDown)
 		case "pause":
 			n.pause(over)
 		default:
-			w.network.split([]party{party(n.place)}, w.parties(), true)
+			w.network.split([]endpoint{endpoint(n.num)}, w.shuffledNodes(), true)
 			w.after(over, w.network.heal)
 		}
 	})

@@ -7,9 +7,9 @@ import (
 
 // endpoint is the number of a node, starting at 1, or the negative number of a
 // client.
-type party int
+type endpoint int
 
-type direction struct{ from, to party }
+type direction struct{ from, to endpoint }
 
 // network decides what happens to messages.
 type network struct {
@@ -18,16 +18,16 @@ type network struct {
 	calm    bool
 	// lastArrival holds the arrival time of the last message in each direction, to
 	// keep streams in order.
-	order map[direction]time.Duration
+	lastArrival map[direction]time.Duration
 }
 
 func newNetwork(w *world) network {
-	return network{w: w, blocked: make(map[direction]bool), order: make(map[direction]time.Duration)}
+	return network{w: w, blocked: make(map[direction]bool), lastArrival: make(map[direction]time.Duration)}
 }
 
 // datagramDelays returns a delay for each copy of a datagram that arrives. An
 // empty result means that the datagram is lost.
-func (n *network) fates(from, to party) (delays []time.Duration) {
+func (n *network) datagramDelays(from, to endpoint) (delays []time.Duration) {
 	w, p := n.w, &n.w.profile
 	if n.blocked[direction{from, to}] {
 		return nil
@@ -45,16 +45,16 @@ func (n *network) fates(from, to party) (delays []time.Duration) {
 	for range copies {
 		d := w.upTo(p.delay)
 		if w.rng.IntN(1000) < p.late {
-			d += w.upTo(p.lateMost)
+			d += w.upTo(p.maxExtraDelay)
 		}
 		delays = append(delays, d)
 	}
 	return delays
 }
 
-// passes returns the delay of the next message of an ordered stream, or false if
+// streamDelay returns the delay of the next message of an ordered stream, or false if
 // the direction is blocked.
-func (n *network) passes(from, to party) (time.Duration, bool) {
+func (n *network) streamDelay(from, to endpoint) (time.Duration, bool) {
 	w := n.w
 	key := direction{from, to}
 	if n.blocked[key] {
@@ -64,13 +64,13 @@ func (n *network) passes(from, to party) (time.Duration, bool) {
 	if !n.calm {
 		d = w.upTo(w.profile.delay)
 	}
-	at := max(w.now+d, n.order[key])
-	n.order[key] = at
+	at := max(w.now+d, n.lastArrival[key])
+	n.lastArrival[key] = at
 	return at - w.now, true
 }
 
 // cut blocks one direction, or both.
-func (n *network) cut(from, to party, both bool) {
+func (n *network) cut(from, to endpoint, both bool) {
 	if from == to {
 		return
 	}
@@ -83,7 +83,7 @@ func (n *network) cut(from, to party, both bool) {
 func (n *network) heal() { clear(n.blocked) }
 
 // split cuts the connections between the two sides.
-func (n *network) split(a, b []party, both bool) {
+func (n *network) split(a, b []endpoint, both bool) {
 	for _, x := range a {
 		for _, y := range b {
 			n.cut(x, y, both)
@@ -92,7 +92,7 @@ func (n *network) split(a, b []party, both bool) {
 }
 
 // rejoin reconnects x with the other endpoints.
-func (n *network) rejoin(x party, others []party) {
+func (n *network) rejoin(x endpoint, others []endpoint) {
 	for _, y := range others {
 		delete(n.blocked, direction{x, y})
 		delete(n.blocked, direction{y, x})
@@ -101,7 +101,7 @@ func (n *network) rejoin(x party, others []party) {
 
 // ring connects each node only to its neighbours, so that each sees a different
 // majority. With three nodes, all are neighbours, so one pair is disconnected.
-func (n *network) ring(all []party, reach int) {
+func (n *network) ring(all []endpoint, reach int) {
 	if len(all) == 3 {
 		n.chain(all)
 		return
@@ -117,7 +117,7 @@ func (n *network) ring(all []party, reach int) {
 }
 
 // chain connects each node only to the one before and after it.
-func (n *network) chain(all []party) {
+func (n *network) chain(all []endpoint) {
 	for i, x := range all {
 		for j, y := range all {
 			if i-j > 1 || j-i > 1 {
@@ -127,12 +127,12 @@ func (n *network) chain(all []party) {
 	}
 }
 
-// parties returns the nodes in random order.
-func (w *world) parties() []party {
-	var all []party
+// shuffledNodes returns the nodes in random order.
+func (w *world) shuffledNodes() []endpoint {
+	var all []endpoint
 	for _, n := range w.nodes {
 		if !n.wiped {
-			all = append(all, party(n.place))
+			all = append(all, endpoint(n.num))
 		}
 	}
 	w.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
@@ -142,14 +142,14 @@ func (w *world) parties() []party {
 // swizzle disconnects some nodes one after the other, and reconnects them in
 // another order.
 func (w *world) swizzle() {
-	all := w.parties()
+	all := w.shuffledNodes()
 	some := all[:1+w.rng.IntN(len(all))]
 	at := time.Duration(0)
 	for _, x := range some {
 		w.after(at, func() {
 			if w.phase == phaseFaulty {
 				w.note("clog", int(x), 0, 0, nil)
-				w.network.split([]party{x}, all, true)
+				w.network.split([]endpoint{x}, all, true)
 			}
 		})
 		at += w.upTo(300 * time.Millisecond)

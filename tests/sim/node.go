@@ -32,13 +32,13 @@ const (
 type node struct {
 	w *world
 	// num numbers the machines from 1. It is independent of the node ID.
-	place int
-	name  string
+	num  int
+	name string
 	// randomID is the random ID in the node's data directory.
-	random string
-	addr   string
+	randomID string
+	addr     string
 
-	largestCommand int64
+	maxCommandBytes int64
 
 	log    *logstore.Model
 	states *statestore.Model
@@ -46,23 +46,23 @@ type node struct {
 	wiped bool
 
 	// diskErr is the error that every sync returns, or nil if the disk works.
-	broken error
+	diskErr error
 	// syncDelay is added to the duration of each sync.
-	slow time.Duration
+	syncDelay time.Duration
 	// drift is how much too fast the clock runs, in thousandths.
-	rate int64
+	drift int64
 	// skew is how far the wall clock is ahead.
 	skew time.Duration
 	// wobble is added to skew, but is too small to count as a wrong clock.
 	wobble time.Duration
 	// correctedAt is the time at which the clock was last corrected, or 0 if it was
 	// never wrong.
-	wrongAt time.Duration
+	correctedAt time.Duration
 
 	// release is the installed release.
 	release uint32
 	// filesLevel is the feature level that the node's files are prepared for.
-	files uint32
+	filesLevel uint32
 
 	// process is nil while the node is down.
 	*process
@@ -77,20 +77,20 @@ type node struct {
 
 // process is a running process of a node.
 type process struct {
-	boot  uint64
-	since time.Duration
-	until time.Duration
-	store *logstore.ModelStore
-	data  *statestore.Store
+	boot        uint64
+	startedAt   time.Duration
+	pausedUntil time.Duration
+	store       *logstore.ModelStore
+	data        *statestore.Store
 	// host is nil until the node has an ID.
 	host   *multiraft.Host
 	kv     *shardkv.Server
 	levels *protocol.Levels
 	// admitted holds the boot number of each peer whose connection was accepted.
 	admitted map[raft.NodeID]uint64
-	lives    map[raft.NodeID]*transport.Liveness
+	liveness map[raft.NodeID]*transport.Liveness
 	syncing  bool
-	flush    bool
+	flushing bool
 	// failed is the fatal error that makes the process stop.
 	failed error
 	// silent is true if the process sends no more responses, because it is about to
@@ -110,7 +110,7 @@ func (n *node) up() bool { return n.process != nil }
 // clock is the monotonic clock that drives the node's ticks. It runs at the
 // node's rate.
 func (n *node) clock() time.Time {
-	return epoch.Add(n.w.now + n.w.now*time.Duration(n.rate)/1000)
+	return epoch.Add(n.w.now + n.w.now*time.Duration(n.drift)/1000)
 }
 
 // wall returns the node's wall clock in Unix milliseconds.
@@ -120,14 +120,14 @@ func (n *node) wall() int64 {
 
 // newNode creates a machine with empty disks.
 func (w *world) newNode() *node {
-	place := len(w.nodes) + 1
+	num := len(w.nodes) + 1
 	n := &node{
-		w: w, place: place, name: fmt.Sprintf("n%d", place), random: fmt.Sprintf("random-%d", place),
-		addr: fmt.Sprintf("10.0.0.%d:7000", place), log: logstore.NewModel(), states: statestore.NewModel(),
-		release: w.rollout.release, files: protocol.Lowest,
+		w: w, num: num, name: fmt.Sprintf("n%d", num), randomID: fmt.Sprintf("random-%d", num),
+		addr: fmt.Sprintf("10.0.0.%d:7000", num), log: logstore.NewModel(), states: statestore.NewModel(),
+		release: w.rollout.release, filesLevel: protocol.Lowest,
 	}
 	if d := int64(w.profile.drift); d > 0 {
-		n.rate = w.rng.Int64N(2*d+1) - d
+		n.drift = w.rng.Int64N(2*d+1) - d
 	}
 	w.nodes = append(w.nodes, n)
 	return n
@@ -136,19 +136,20 @@ func (w *world) newNode() *node {
 // start starts the process.
 func (n *node) start() {
 	w := n.w
-	life := &process{boot: n.boots + 1, since: w.now, lives: make(map[raft.NodeID]*transport.Liveness), sources: make(map[raft.GroupID]raft.NodeID)}
-	if err := n.openLevels(life); err != nil {
+	proc := &process{boot: n.boots + 1, startedAt: w.now, liveness: make(map[raft.NodeID]*transport.Liveness), sources: make(map[raft.GroupID]raft.NodeID)}
+	if err := n.openLevels(proc); err != nil {
 		n.refuse(err)
 		return
 	}
 	store, err := n.log.Open()
 	if err != nil {
-		w.fail("Assertion", "node %d: cannot open the log: %v", n.place, err)
+		w.fail("Assertion", "node %d: cannot open the log: %v", n.num, err)
 		return
 	}
 	n.boots++
-	life.suppliers = make(map[raft.GroupID]suppliers)
-	life.store, n.process = store, life
+	proc.suppliers = make(map[raft.GroupID]suppliers)
+	proc.store = store
+	n.process = proc
 	n.own = n.newOwnClient()
 	n.kv = shardkv.NewServer(shardkv.Options{
 		ClusterID: func() string { return clusterID },
@@ -159,56 +160,58 @@ func (n *node) start() {
 		HasQuorum: n.hasQuorum,
 		Pull:      n.pull,
 		Compare: func(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
-			return life.host.CompareRange(ctx, id, keys)
+			return proc.host.CompareRange(ctx, id, keys)
 		},
-		Go:     func(f func()) { w.begin(f, n.settleLife(life)) },
+		Go:     func(f func()) { w.startTask(f, n.settleFunc(proc)) },
 		Send:   n.request,
 		Owner:  n.ownerOf,
 		Logger: n.logger(),
-		Random: rand.New(rand.NewPCG(w.options.Seed, uint64(n.place)<<32|n.boot)).Uint64,
+		Random: rand.New(rand.NewPCG(w.options.Seed, uint64(n.num)<<32|n.boot)).Uint64,
 		Manual: true,
 		Limits: w.profile.shardLimits(),
 	})
-	w.note("start", n.place, n.boot, uint64(n.id), nil)
+	w.note("start", n.num, n.boot, uint64(n.id), nil)
 	w.raft.restarted(n)
 	if identity, ok := store.Identity(); ok {
 		n.id = identity.Node
 		n.openHost()
 	}
-	n.loop(func() time.Duration { return n.slower(tickEvery) }, n.settle)
+	n.loop(func() time.Duration { return n.toSimTime(tickEvery) }, n.settle)
 	n.loop(func() time.Duration { return pingEvery }, n.ping)
 	n.loop(func() time.Duration { return controlEvery }, n.controlTurn)
 	n.settle()
 }
 
-// slower converts a duration on the node's clock to simulated time.
-func (n *node) slower(d time.Duration) time.Duration { return d * 1000 / time.Duration(1000+n.rate) }
+// toSimTime converts a duration on the node's clock to simulated time.
+func (n *node) toSimTime(d time.Duration) time.Duration {
+	return d * 1000 / time.Duration(1000+n.drift)
+}
 
 // openHost starts the replicas in the log store.
 func (n *node) openHost() {
-	w, life := n.w, n.process
-	life.data = statestore.OpenModel(n.states, func() {
-		if n.process == life && life.host != nil {
-			life.host.Flushed()
+	w, proc := n.w, n.process
+	proc.data = statestore.OpenModel(n.states, func() {
+		if n.process == proc && proc.host != nil {
+			proc.host.Flushed()
 		}
 	})
 	host, err := multiraft.Open(multiraft.Options{
-		Self: n.id, Log: watchedLog{n.store, n}, States: life.data, Transport: n, Manual: true, Workers: 2,
-		Clock: n.clock, Wall: n.wall, Sleep: caller{n, life}.sleep, Peers: caller{n, life}.peer,
-		Go:           func(f func()) { w.begin(f, n.settleLife(life)) },
-		Rand:         rand.New(rand.NewPCG(uint64(n.place), n.boot)),
+		Self: n.id, Log: watchedLog{n.store, n}, States: proc.data, Transport: n, Manual: true, Workers: 2,
+		Clock: n.clock, Wall: n.wall, Sleep: caller{n, proc}.sleep, Peers: caller{n, proc}.peer,
+		Go:           func(f func()) { w.startTask(f, n.settleFunc(proc)) },
+		Rand:         rand.New(rand.NewPCG(uint64(n.num), n.boot)),
 		Logger:       n.logger(),
 		OnLeader:     n.leaderChanged,
-		OnRemoved:    func(key raft.ReplicaKey) { life.removed = append(life.removed, key) },
+		OnRemoved:    func(key raft.ReplicaKey) { proc.removed = append(proc.removed, key) },
 		OnDifference: w.foundDifference,
 		OnRepair:     n.repaired,
-		OnFatal:      func(err error) { life.failed = err },
+		OnFatal:      func(err error) { proc.failed = err },
 		Lateness:     n.lateness,
 		Limits:       w.profile.limits(),
 		Timing:       w.profile.timing(),
 	})
 	if err != nil {
-		w.fail("Assertion", "node %d: cannot open the host: %v", n.place, err)
+		w.fail("Assertion", "node %d: cannot open the host: %v", n.num, err)
 		return
 	}
 	n.host = host
@@ -231,33 +234,33 @@ func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferre
 		}
 	} else {
 		spec.LeaseReads = n.w.profile.leases
-		made := n.kv.NewStateMachine(key.Group)
+		newMachine := n.kv.NewStateMachine(key.Group)
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
-			return watchedMachine{made(r), n, r}
+			return watchedMachine{newMachine(r), n, r}
 		}
 	}
 	if err := n.host.Start(spec); err != nil {
-		n.w.note("refused", n.place, uint64(key.Group), uint64(key.Replica), err.Error)
+		n.w.note("refused", n.num, uint64(key.Group), uint64(key.Replica), err.Error)
 	}
 }
 
 func (n *node) shards() int {
-	if n.control.current == nil {
+	if n.control.shardMap == nil {
 		return 0
 	}
-	return len(n.control.current.Shards)
+	return len(n.control.shardMap.Shards)
 }
 
 func (n *node) ownerOf(shard shardmap.ShardID) raft.GroupID {
-	if n.control.current == nil {
+	if n.control.shardMap == nil {
 		return 0
 	}
-	return n.control.current.Shards[shard].Group
+	return n.control.shardMap.Shards[shard].Group
 }
 
 func (n *node) addressOf(id raft.NodeID) string {
-	if n.control.current != nil {
-		if node, ok := n.control.current.Node(id); ok {
+	if n.control.shardMap != nil {
+		if node, ok := n.control.shardMap.Node(id); ok {
 			return node.Addr
 		}
 	}
@@ -267,10 +270,10 @@ func (n *node) addressOf(id raft.NodeID) string {
 // hasQuorum reports whether a majority of a group's voters is on nodes that are
 // alive, as package node does.
 func (n *node) hasQuorum(id raft.GroupID) bool {
-	if n.control.current == nil {
+	if n.control.shardMap == nil {
 		return true
 	}
-	group, ok := n.control.current.Group(id)
+	group, ok := n.control.shardMap.Group(id)
 	if !ok {
 		return true
 	}
@@ -287,16 +290,16 @@ func (n *node) hasQuorum(id raft.GroupID) bool {
 	return alive > voters/2
 }
 
-// forLife runs do after d, unless this process has ended by then. If the process
+// schedule runs do after d, unless this process has ended by then. If the process
 // is paused, do runs when it resumes.
-func (n *node) forLife(d time.Duration, do func()) {
-	life := n.process
+func (n *node) schedule(d time.Duration, do func()) {
+	proc := n.process
 	var run func()
 	run = func() {
 		switch {
-		case n.process != life:
-		case life.until > n.w.now:
-			n.w.after(life.until-n.w.now, run)
+		case n.process != proc:
+		case proc.pausedUntil > n.w.now:
+			n.w.after(proc.pausedUntil-n.w.now, run)
 		default:
 			do()
 		}
@@ -306,20 +309,20 @@ func (n *node) forLife(d time.Duration, do func()) {
 
 // loop runs do repeatedly while the process lives.
 func (n *node) loop(interval func() time.Duration, do func()) {
-	n.forLife(n.w.upTo(interval()), func() {
+	n.schedule(n.w.upTo(interval()), func() {
 		do()
 		if n.up() {
-			n.again(interval, do)
+			n.repeat(interval, do)
 		}
 	})
 }
 
-func (n *node) again(interval func() time.Duration, do func()) {
-	n.forLife(interval(), func() {
-		life := n.process
+func (n *node) repeat(interval func() time.Duration, do func()) {
+	n.schedule(interval(), func() {
+		proc := n.process
 		do()
-		if n.process == life {
-			n.again(interval, do)
+		if n.process == proc {
+			n.repeat(interval, do)
 		}
 	})
 }
@@ -329,16 +332,16 @@ const turnsMax = 10_000
 
 // settle runs the process until it has no more work that is ready.
 func (n *node) settle() {
-	if !n.up() || n.until > n.w.now {
+	if !n.up() || n.pausedUntil > n.w.now {
 		return
 	}
 	for turns := 0; ; turns++ {
 		if turns == turnsMax {
-			n.w.fail("Bounded", "node %d is in an endless loop", n.place)
+			n.w.fail("Bounded", "node %d is in an endless loop", n.num)
 			return
 		}
 		n.kv.RunOnce(n.clock())
-		if n.until > n.w.now {
+		if n.pausedUntil > n.w.now {
 			// The process has stalled during this turn.
 			return
 		}
@@ -351,17 +354,17 @@ func (n *node) settle() {
 	n.kv.RunOnce(n.clock())
 	n.kv.RunOnce(n.clock())
 	n.turnWatches()
-	n.w.raft.counted()
+	n.w.raft.checkCommits()
 	// The log store detects every simulated cut, so Raft must never be the one to
 	// find it.
 	if errors.Is(n.failed, raft.ErrLogCut) {
-		n.w.fail("LogCut", "node %d: %v", n.place, n.failed)
+		n.w.fail("LogCut", "node %d: %v", n.num, n.failed)
 		return
 	}
 	if n.failed != nil {
-		n.w.note("fatal", n.place, 0, 0, n.failed.Error)
+		n.w.note("fatal", n.num, 0, 0, n.failed.Error)
 		n.crash()
-		n.planRestart()
+		n.scheduleRestart()
 		return
 	}
 	n.useDisk()
@@ -369,9 +372,9 @@ func (n *node) settle() {
 
 // settleFunc returns a function that calls settle, unless the given process has
 // ended.
-func (n *node) settleLife(life *process) func() {
+func (n *node) settleFunc(proc *process) func() {
 	return func() {
-		if n.process == life {
+		if n.process == proc {
 			n.settle()
 		}
 	}
@@ -382,31 +385,31 @@ func (n *node) useDisk() {
 	w := n.w
 	if queued := n.log.Queued(); queued > 0 && !n.syncing {
 		n.syncing = true
-		n.forLife(w.upTo(w.profile.sync)+n.slow, func() {
+		n.schedule(w.upTo(w.profile.sync)+n.syncDelay, func() {
 			n.syncing = false
-			if n.broken != nil {
-				n.log.Fail(n.broken)
+			if n.diskErr != nil {
+				n.log.Fail(n.diskErr)
 			} else {
 				n.log.Sync(queued)
 			}
 			n.settle()
 		})
 	}
-	if n.states.FlushWanted() && !n.flush {
-		n.flush = true
-		n.forLife(w.upTo(w.profile.flush)+n.slow, func() {
-			n.flush = false
-			if n.broken != nil {
+	if n.states.FlushWanted() && !n.flushing {
+		n.flushing = true
+		n.schedule(w.upTo(w.profile.flush)+n.syncDelay, func() {
+			n.flushing = false
+			if n.diskErr != nil {
 				// The real state store reports this error to its owner.
-				n.failed = n.broken
+				n.failed = n.diskErr
 				n.settle()
 				return
 			}
-			many := n.states.Unflushed()
-			if many > 0 && !w.profile.flushAll {
-				many = 1 + w.rng.IntN(many)
+			unflushed := n.states.Unflushed()
+			if unflushed > 0 && !w.profile.flushAll {
+				unflushed = 1 + w.rng.IntN(unflushed)
 			}
-			n.states.FlushSome(many)
+			n.states.FlushSome(unflushed)
 			w.states.compare(n)
 			n.settle()
 		})
@@ -420,28 +423,28 @@ func (n *node) useDisk() {
 func (n *node) crash() {
 	w := n.w
 	keep := w.rng.IntN(n.log.Queued() + 1)
-	w.note("crash", n.place, uint64(keep), uint64(n.log.Queued()), nil)
+	w.note("crash", n.num, uint64(keep), uint64(n.log.Queued()), nil)
 	w.counts.Crashes++
 	n.crashes = append(n.crashes, w.now)
-	life := n.process
+	proc := n.process
 	n.process = nil
-	if many := n.states.Unflushed(); many > 0 && w.chance(30) {
+	if unflushed := n.states.Unflushed(); unflushed > 0 && w.chance(30) {
 		// Simulate a partly completed flush.
-		n.states.FlushSome(w.rng.IntN(many + 1))
+		n.states.FlushSome(w.rng.IntN(unflushed + 1))
 	}
-	if life.failed != nil {
+	if proc.failed != nil {
 		n.log.Restart()
 	} else {
 		n.log.CrashKeep(keep)
 	}
 	n.states.Crash()
-	n.end(life)
+	n.end(proc)
 }
 
 // These timings of a graceful stop match those of package node.
 const (
-	handOverEvery = 20 * time.Millisecond
-	handOverMost  = 5 * time.Second
+	handOverEvery   = 20 * time.Millisecond
+	handOverTimeout = 5 * time.Second
 )
 
 // handOver transfers the node's leaderships and then closes it, as SIGTERM does.
@@ -449,50 +452,50 @@ func (n *node) handOver(until time.Duration) {
 	if n.host != nil {
 		left, err := n.host.DrainOnce()
 		if err != nil {
-			n.w.fail("Assertion", "node %d cannot hand over: %v", n.place, err)
+			n.w.fail("Assertion", "node %d cannot hand over: %v", n.num, err)
 			return
 		}
-		life := n.process
+		proc := n.process
 		n.settle()
 		switch {
-		case n.process != life:
+		case n.process != proc:
 			return
 		case left > 0 && n.w.now < until:
-			n.forLife(handOverEvery, func() { n.handOver(until) })
+			n.schedule(handOverEvery, func() { n.handOver(until) })
 			return
 		}
 	}
 	n.close()
-	n.planRestart()
+	n.scheduleRestart()
 }
 
 // close ends the process after everything has been written to its disks.
 func (n *node) close() {
-	if n.broken == nil {
+	if n.diskErr == nil {
 		n.log.SyncAll()
 		n.states.Flush()
 	}
-	n.w.note("close", n.place, uint64(n.log.Queued()), 0, nil)
-	life := n.process
+	n.w.note("close", n.num, uint64(n.log.Queued()), 0, nil)
+	proc := n.process
 	n.process = nil
 	n.log.Crash()
 	n.states.Crash()
-	n.end(life)
+	n.end(proc)
 }
 
 // end stops the components of a process.
-func (n *node) end(life *process) {
-	if life.host != nil {
-		n.w.unconfirmedByEnded += life.host.Stats().UnconfirmedCopies
-		life.host.Close()
+func (n *node) end(proc *process) {
+	if proc.host != nil {
+		n.w.unconfirmedByEnded += proc.host.Stats().UnconfirmedCopies
+		proc.host.Close()
 	}
-	life.kv.Close()
+	proc.kv.Close()
 	n.w.raft.crashed(n)
 	// If the machine is still up, it resets the connections of the dead process.
 	reset := n.w.chance(70)
 	for _, o := range n.w.nodes {
 		if reset && o.up() {
-			o.forLife(n.w.upTo(5*time.Millisecond), func() { o.reset(n) })
+			o.schedule(n.w.upTo(5*time.Millisecond), func() { o.reset(n) })
 		}
 	}
 	for _, c := range n.w.allClients() {
@@ -500,21 +503,21 @@ func (n *node) end(life *process) {
 	}
 }
 
-// planRestart restarts the machine after a while.
-func (n *node) planRestart() {
+// scheduleRestart restarts the machine after a while.
+func (n *node) scheduleRestart() {
 	boots := n.boots
 	n.w.after(n.w.between(10*time.Millisecond, 1500*time.Millisecond), func() {
 		if n.boots == boots {
-			n.revive()
+			n.restartIfDown()
 		}
 	})
 }
 
-// revive starts a machine that is down, unless it was wiped.
-func (n *node) revive() {
+// restartIfDown starts a machine that is down, unless it was wiped.
+func (n *node) restartIfDown() {
 	if !n.up() && !n.wiped {
 		// Assume that somebody has freed disk space.
-		n.broken = nil
+		n.diskErr = nil
 		n.w.counts.Restarts++
 		n.start()
 	}
@@ -540,6 +543,6 @@ func (n *node) logger() *slog.Logger {
 type logWriter struct{ n *node }
 
 func (o logWriter) Write(line []byte) (int, error) {
-	o.n.w.print(o.n.place, "log", "", "", strings.TrimSpace(string(line)))
+	o.n.w.print(o.n.num, "log", "", "", strings.TrimSpace(string(line)))
 	return len(line), nil
 }

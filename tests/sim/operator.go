@@ -9,25 +9,25 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// groupsMost limits the number of groups in a run.
-const groupsMost = 6
+// maxGroups limits the number of groups in a run.
+const maxGroups = 6
 
 // operate issues a random operator command, which the config group may refuse.
 func (w *world) operate() {
 	var leader *node
 	for _, n := range w.upNodes() {
-		if n.host != nil && n.governs() {
+		if n.host != nil && n.leadsConfigGroup() {
 			leader = n
 		}
 	}
 	if leader == nil || len(leader.control.machine.State().Configs) == 0 {
 		return
 	}
-	command := w.order(leader)
+	command := w.drawCommand(leader)
 	if command == nil {
 		return
 	}
-	w.note("order", leader.place, 0, 0, func() string { return fmt.Sprintf("%T%+v", command, command) })
+	w.note("order", leader.num, 0, 0, func() string { return fmt.Sprintf("%T%+v", command, command) })
 	leader.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(r multiraft.Result) {
 		if _, refused := r.Value.(error); r.Err != nil || refused {
 			return
@@ -44,13 +44,13 @@ func (w *world) operate() {
 		default:
 			w.counts.Drains++
 		}
-		w.note("ordered", leader.place, 0, 0, nil)
+		w.note("ordered", leader.num, 0, 0, nil)
 	})
 	leader.settle()
 }
 
 // drawCommand draws an operator command. It may return nil.
-func (w *world) order(leader *node) shardctrler.Command {
+func (w *world) drawCommand(leader *node) shardctrler.Command {
 	state := leader.control.machine.State()
 	group := state.Groups[w.rng.IntN(len(state.Groups))].ID
 	switch draw := w.rng.IntN(100); {
@@ -66,7 +66,7 @@ func (w *world) order(leader *node) shardctrler.Command {
 		for _, n := range state.Nodes {
 			seen.Nodes = append(seen.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
 		}
-		if command, err := shardctrler.Join(state, seen, 1, 0); err == nil && len(state.Groups) < groupsMost {
+		if command, err := shardctrler.Join(state, seen, 1, 0); err == nil && len(state.Groups) < maxGroups {
 			return command
 		}
 	case draw < 88:

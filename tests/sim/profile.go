@@ -27,8 +27,8 @@ type profile struct {
 
 	// drop, repeat and late say how many messages in a thousand are lost,
 	// duplicated and delayed.
-	drop, repeat, late int
-	delay, lateMost    time.Duration
+	drop, repeat, late   int
+	delay, maxExtraDelay time.Duration
 	// damagedChunks says how many snapshot chunks in a thousand are corrupted.
 	damagedChunks int
 
@@ -96,8 +96,8 @@ const (
 	damageWipe
 )
 
-// clientsMost is the largest number of clients in a run.
-const clientsMost = 4
+// maxClients is the largest number of clients in a run.
+const maxClients = 4
 
 func drawProfile(rng *rand.Rand) profile {
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
@@ -106,7 +106,7 @@ func drawProfile(rng *rand.Rand) profile {
 		nodes:         pick(3, 3, 3, 4, 5),
 		groups:        pick(1, 2, 3),
 		shards:        pick(4, 8),
-		clients:       pick(2, 3, clientsMost),
+		clients:       pick(2, 3, maxClients),
 		window:        pick(1, 2, 4),
 		keys:          pick(1, 2, 3),
 		lanes:         pick(20, 20, 90),
@@ -114,7 +114,7 @@ func drawProfile(rng *rand.Rand) profile {
 		repeat:        pick(0, 20, 200),
 		late:          pick(0, 20, 200),
 		delay:         ms(1, 3, 8, 30),
-		lateMost:      ms(20, 100, 1000),
+		maxExtraDelay: ms(20, 100, 1000),
 		damagedChunks: pick(0, 0, 50, 300),
 		sync:          ms(1, 3, 15, 60),
 		flush:         ms(5, 50, 300),
@@ -161,21 +161,44 @@ func drawProfile(rng *rand.Rand) profile {
 // crash soon after their election and leave entries on only some disks, and each
 // message carries a single entry.
 func (p *profile) shortLeaderships() {
-	p.leaderCrashes, p.smallSend, p.appendBytes = 70, true, 1
-	p.drop, p.repeat, p.late, p.damage = 0, 0, 0, damageNone
-	p.opEvery, p.window, p.sync, p.delay = 15*time.Millisecond, 2, 3*time.Millisecond, 8*time.Millisecond
-	p.faultEvery, p.duration = 600*time.Millisecond, 3*time.Second
+	p.leaderCrashes = 70
+	p.smallSend = true
+	p.appendBytes = 1
+	p.drop = 0
+	p.repeat = 0
+	p.late = 0
+	p.damage = damageNone
+	p.opEvery = 15 * time.Millisecond
+	p.window = 2
+	p.sync = 3 * time.Millisecond
+	p.delay = 8 * time.Millisecond
+	p.faultEvery = 600 * time.Millisecond
+	p.duration = 3 * time.Second
 	p.faults = [faultKinds]int{faultCrash: 1, faultIsolate: 1, faultHeal: 2, faultTransfer: 1}
 }
 
 // beQuiet disables all faults except clock faults.
 func (p *profile) beQuiet() {
 	p.quiet = true
-	p.drop, p.repeat, p.late, p.damagedChunks, p.drift, p.leaderCrashes = 0, 0, 0, 0, 0, 0
-	p.delay, p.sync, p.flush = 2*time.Millisecond, 2*time.Millisecond, 50*time.Millisecond
-	p.leases, p.smallSend, p.smallQueues, p.damage, p.replace, p.sessions = false, false, false, damageNone, 0, 0
-	p.moveEvery, p.faultEvery = 0, 1000*time.Hour
-	p.opEvery, p.duration = 8*time.Millisecond, 8*time.Second
+	p.drop = 0
+	p.repeat = 0
+	p.late = 0
+	p.damagedChunks = 0
+	p.drift = 0
+	p.leaderCrashes = 0
+	p.delay = 2 * time.Millisecond
+	p.sync = 2 * time.Millisecond
+	p.flush = 50 * time.Millisecond
+	p.leases = false
+	p.smallSend = false
+	p.smallQueues = false
+	p.damage = damageNone
+	p.replace = 0
+	p.sessions = 0
+	p.moveEvery = 0
+	p.faultEvery = 1000 * time.Hour
+	p.opEvery = 8 * time.Millisecond
+	p.duration = 8 * time.Second
 }
 
 // String returns the drawn values.
@@ -188,13 +211,18 @@ func (p profile) String() string {
 func (p profile) limits() multiraft.Limits {
 	l := multiraft.Limits{CampaignsMax: p.concurrent, SnapshotSendsMax: p.concurrent, CompareBytes: p.compareBytes}
 	if p.smallLogs {
-		l.LogKeepBytes, l.FollowerKeepBytes = 2<<10, 1<<10
+		l.LogKeepBytes = 2 << 10
+		l.FollowerKeepBytes = 1 << 10
 	}
 	if p.smallSend {
-		l.AppendBytes, l.EntryBytes, l.ApplyBatchBytes = p.appendBytes, 200, 4<<10
+		l.AppendBytes = p.appendBytes
+		l.EntryBytes = 200
+		l.ApplyBatchBytes = 4 << 10
 	}
 	if p.smallQueues {
-		l.GroupBytes, l.NodeBytes, l.ReadsMax = 400, 800, 3
+		l.GroupBytes = 400
+		l.NodeBytes = 800
+		l.ReadsMax = 3
 	}
 	return l
 }
@@ -205,7 +233,9 @@ func (p profile) limits() multiraft.Limits {
 func (p profile) shardLimits() shardkv.Limits {
 	l := shardkv.Limits{Sessions: p.sessions, SessionYoung: 200 * time.Millisecond, SessionsOver: 300 * time.Millisecond}
 	if p.smallPages {
-		l.PageBytes, l.ComparedPages, l.PieceBytes = 1, 2, 64
+		l.PageBytes = 1
+		l.ComparedPages = 2
+		l.PieceBytes = 64
 	}
 	return l
 }

@@ -13,7 +13,7 @@ import (
 
 const (
 	// readyWithin is how soon a new cluster must serve requests.
-	foundWithin = 60 * time.Second
+	readyWithin = 60 * time.Second
 	// healedWithin is how soon everything must work again after the faults end.
 	healedWithin = 40 * time.Second
 
@@ -21,12 +21,12 @@ const (
 	// cluster. They catch a growing queue while it is still small.
 	// maxQueuedWrites limits the writes that wait for a node's disk, which may block for
 	// seconds.
-	writesMost = 1000
+	maxQueuedWrites = 1000
 	// maxCalls limits a client's calls in progress.
-	callsMost = 30
+	maxCalls = 30
 	// maxRouterCalls also counts the steps of transactions, including those of abandoned
 	// attempts.
-	stepsMost = 200
+	maxRouterCalls = 200
 
 	// proposalOverhead is the number of bytes that multiraft charges for a proposal in
 	// addition to its command.
@@ -37,27 +37,27 @@ const (
 func (w *world) phaseTurn() {
 	w.checkBounds()
 	switch w.phase {
-	case phaseFound:
+	case phaseBootstrap:
 		if w.serves() {
 			w.beginFaults()
-		} else if w.now > foundWithin {
-			w.fail("Progress", "the cluster is not ready after %v%s", foundWithin, w.describe())
+		} else if w.now > readyWithin {
+			w.fail("Progress", "the cluster is not ready after %v%s", readyWithin, w.describe())
 		}
 	case phaseHealed:
-		if w.follower != nil {
-			w.follower.healedTurn()
+		if w.standby != nil {
+			w.standby.healedTurn()
 			return
 		}
 		if w.options.Unreadable {
 			w.endIfStuck()
 		}
-		waits := w.waitsFor()
+		pending := w.pendingWork()
 		switch {
 		case w.done:
-		case waits == "":
+		case pending == "":
 			w.finish()
 		case w.now-w.healedAt > healedWithin:
-			w.fail("Progress", "%v after the end of the faults: %s%s", healedWithin, waits, w.describe())
+			w.fail("Progress", "%v after the end of the faults: %s%s", healedWithin, pending, w.describe())
 		}
 	}
 }
@@ -65,10 +65,10 @@ func (w *world) phaseTurn() {
 // serves reports whether the cluster is ready: all groups exist and have leaders.
 func (w *world) serves() bool {
 	n := w.nodes[0]
-	if !n.up() || n.control.current == nil || len(n.control.current.Groups) <= w.profile.groups {
+	if !n.up() || n.control.shardMap == nil || len(n.control.shardMap.Groups) <= w.profile.groups {
 		return false
 	}
-	for _, g := range n.control.current.Groups {
+	for _, g := range n.control.shardMap.Groups {
 		led := false
 		for _, member := range g.Members {
 			if o := w.find(member.Node); o != nil && o.up() && o.host != nil {
@@ -87,7 +87,7 @@ func (w *world) beginFaults() {
 	w.phase = phaseFaulty
 	w.note("faults begin", 0, 0, 0, nil)
 	if w.options.Standby {
-		w.beginFollower()
+		w.beginStandby()
 	} else {
 		w.newWatcher()
 		w.beginBackups()
@@ -118,7 +118,7 @@ func (w *world) beginFaults() {
 		})
 	}
 	if w.clocks.ahead > 0 {
-		w.every(func() time.Duration { return w.between(300*time.Millisecond, 4*time.Second) }, w.aheadTurn)
+		w.every(func() time.Duration { return w.between(300*time.Millisecond, 4*time.Second) }, w.jumpClocksAhead)
 	}
 	w.after(duration, w.heal)
 }
@@ -126,31 +126,34 @@ func (w *world) beginFaults() {
 // heal ends all faults.
 func (w *world) heal() {
 	w.note("healed", 0, 0, 0, nil)
-	w.phase, w.healedAt = phaseHealed, w.now
+	w.phase = phaseHealed
+	w.healedAt = w.now
 	w.network.heal()
 	w.network.calm = true
 	if w.profile.smallPages {
 		// Each command takes several syncs then, so the clients alone could overload the slowest disks.
 		w.profile.sync = min(w.profile.sync, 15*time.Millisecond)
 	}
-	w.notAhead()
-	w.clocksRight()
+	w.resetClocks()
+	w.endClockFaults()
 	w.endRollout()
 	for _, n := range w.nodes {
-		n.broken, n.slow, n.skew = nil, 0, 0
+		n.diskErr = nil
+		n.syncDelay = 0
+		n.skew = 0
 		if n.up() {
-			n.until = min(n.until, w.now)
+			n.pausedUntil = min(n.pausedUntil, w.now)
 			n.settle()
 		} else if n.boots > 0 {
-			n.revive()
+			n.restartIfDown()
 		}
 	}
 }
 
 // pendingWork describes something that has not finished or recovered yet. It returns ""
 // if there is nothing.
-func (w *world) waitsFor() string {
-	if why := w.upgradeWaits(); why != "" {
+func (w *world) pendingWork() string {
+	if why := w.driveUpgrade(); why != "" {
 		// This check comes first. Prepared nodes refuse old releases, so groups may be
 		// waiting for the upgrade.
 		return why
@@ -160,23 +163,23 @@ func (w *world) waitsFor() string {
 			continue
 		}
 		if !n.up() || n.host == nil {
-			return fmt.Sprintf("node %d does not run", n.place)
+			return fmt.Sprintf("node %d does not run", n.num)
 		}
-		if n.control.current == nil {
-			return fmt.Sprintf("node %d has no map", n.place)
+		if n.control.shardMap == nil {
+			return fmt.Sprintf("node %d has no map", n.num)
 		}
 		for _, s := range n.host.Statuses() {
-			if why := w.groupWaits(n, s.Key.Group); why != "" {
+			if why := w.pendingReplica(n, s.Key.Group); why != "" {
 				return why
 			}
 		}
-		for key := range n.control.current.Replicas(n.id) {
+		for key := range n.control.shardMap.Replicas(n.id) {
 			if _, running := n.host.Status(key.Group); !running {
-				return fmt.Sprintf("node %d does not run its replica of group %d", n.place, key.Group)
+				return fmt.Sprintf("node %d does not run its replica of group %d", n.num, key.Group)
 			}
 		}
 	}
-	if why := w.movesWait(); why != "" {
+	if why := w.pendingMove(); why != "" {
 		return why
 	}
 	if !w.history.full() {
@@ -184,21 +187,21 @@ func (w *world) waitsFor() string {
 	}
 	level := uint32(0)
 	for _, n := range w.upNodes() {
-		level = max(level, n.control.current.Level)
+		level = max(level, n.control.shardMap.Level)
 	}
 	for _, c := range w.clients {
 		if c.calls > 0 {
-			return fmt.Sprintf("client %d waits for %d calls", -c.place, c.calls)
+			return fmt.Sprintf("client %d waits for %d calls", -c.num, c.calls)
 		}
 		if c.router.Map().Level < level {
-			return fmt.Sprintf("client %d does not know yet that the cluster has a new feature level", -c.place)
+			return fmt.Sprintf("client %d does not know yet that the cluster has a new feature level", -c.num)
 		}
 	}
-	return w.txnsWait()
+	return w.pendingTxn()
 }
 
 // pendingTxn describes an unfinished transaction, or returns "".
-func (w *world) txnsWait() string {
+func (w *world) pendingTxn() string {
 	for _, n := range w.nodes {
 		if n.wiped {
 			continue
@@ -207,7 +210,7 @@ func (w *world) txnsWait() string {
 			if s.Key.Group == raft.ConfigGroup {
 				continue
 			}
-			if why := cmp.Or(n.txnsWait(s.Key), n.restsWait(s.Key)); why != "" {
+			if why := cmp.Or(n.pendingTxn(s.Key), n.pendingCleanup(s.Key)); why != "" {
 				return why
 			}
 		}
@@ -217,9 +220,9 @@ func (w *world) txnsWait() string {
 
 // pendingMove describes a decision of the controller that is not carried out yet, or
 // returns "".
-func (w *world) movesWait() string {
+func (w *world) pendingMove() string {
 	for _, n := range w.nodes {
-		if n.wiped || !n.governs() {
+		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
 		state := n.control.machine.State()
@@ -251,22 +254,22 @@ func (w *world) movesWait() string {
 }
 
 // pendingReplica says why a replica has not recovered yet, or returns "".
-func (w *world) groupWaits(n *node, g raft.GroupID) string {
+func (w *world) pendingReplica(n *node, g raft.GroupID) string {
 	s, _ := n.host.Status(g)
 	leader := w.find(s.Leader.Node)
 	if leader == nil || !leader.up() || leader.host == nil {
-		return fmt.Sprintf("node %d does not know a leader of group %d", n.place, g)
+		return fmt.Sprintf("node %d does not know a leader of group %d", n.num, g)
 	}
 	l, ok := leader.host.Status(g)
 	switch {
 	case !ok || l.Role != raft.Leader:
-		return fmt.Sprintf("node %d believes that node %d leads group %d", n.place, leader.place, g)
+		return fmt.Sprintf("node %d believes that node %d leads group %d", n.num, leader.num, g)
 	case s.Suspect:
-		return fmt.Sprintf("the replica of node %d in group %d is still suspect", n.place, g)
+		return fmt.Sprintf("the replica of node %d in group %d is still suspect", n.num, g)
 	case s.Damage != raft.Whole || n.states.HasDamage(s.Key):
-		return fmt.Sprintf("the replica of node %d in group %d is still damaged", n.place, g)
+		return fmt.Sprintf("the replica of node %d in group %d is still damaged", n.num, g)
 	case s.Applied < l.Commit:
-		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.place, s.Applied, l.Commit, g)
+		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.num, s.Applied, l.Commit, g)
 	case s.Membership.Joint():
 		return fmt.Sprintf("group %d is still in joint consensus", g)
 	case n.kv.Moving(g) > 0:
@@ -283,9 +286,10 @@ func (w *world) finish() {
 		h.all = w.readAll()
 		w.clients[0].begin(h.all)
 		for _, letter := range "rclajn" {
-			for place := range w.places(letter) {
+			for keyIndex := range w.keyCount(letter) {
 				read := h.new()
-				read.kind, read.key = opGet, fmt.Sprint(string(letter), place)
+				read.kind = opGet
+				read.key = fmt.Sprint(string(letter), keyIndex)
 				h.finals++
 				w.clients[0].begin(read)
 			}
@@ -296,7 +300,7 @@ func (w *world) finish() {
 		w.fail("Progress", "nobody can read all keys together, although the cluster has the feature level for that")
 	}
 	for _, o := range h.ops[len(h.ops)-h.finals:] {
-		if why := w.watcher.waits(o); why != "" {
+		if why := w.watcher.pending(o); why != "" {
 			if w.now-w.healedAt > healedWithin {
 				w.fail("Watches", "%v after the end of the faults %s", healedWithin, why)
 			}
@@ -336,31 +340,31 @@ type measuredHost struct {
 
 // Propose implements shardkv.Host.
 func (h measuredHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
-	h.n.largestCommand = max(h.n.largestCommand, int64(len(command)))
+	h.n.maxCommandBytes = max(h.n.maxCommandBytes, int64(len(command)))
 	h.Host.Propose(g, command, done)
-	h.n.proposed()
+	h.n.maybeStall()
 }
 
 // checkBounds checks that all queues are within their limits.
 func (w *world) checkBounds() {
 	for _, n := range w.nodes {
-		if queued := n.log.Queued(); queued > writesMost {
-			w.fail("Bounded", "%d writes are waiting for the disk of node %d", queued, n.place)
+		if queued := n.log.Queued(); queued > maxQueuedWrites {
+			w.fail("Bounded", "%d writes are waiting for the disk of node %d", queued, n.num)
 		}
 		if !w.profile.smallQueues || !n.up() || n.host == nil {
 			continue
 		}
 		limits, s := w.profile.limits(), n.host.Stats()
 		// A single proposal is accepted regardless of its size.
-		most := max(limits.NodeBytes, n.largestCommand+proposalOverhead)
+		most := max(limits.NodeBytes, n.maxCommandBytes+proposalOverhead)
 		if s.InFlightBytes > most || s.ReadsWaiting > limits.ReadsMax {
 			w.fail("Bounded", "node %d has %d bytes of proposals and %d reads in progress; the limits are %d and %d",
-				n.place, s.InFlightBytes, s.ReadsWaiting, most, limits.ReadsMax)
+				n.num, s.InFlightBytes, s.ReadsWaiting, most, limits.ReadsMax)
 		}
 	}
 	for _, c := range w.clients {
-		if calls := c.router.Calls(); c.calls > callsMost || calls > stepsMost {
-			w.fail("Bounded", "client %d has %d calls in progress", -c.place, calls)
+		if calls := c.router.Calls(); c.calls > maxCalls || calls > maxRouterCalls {
+			w.fail("Bounded", "client %d has %d calls in progress", -c.num, calls)
 		}
 	}
 }
@@ -370,12 +374,12 @@ func (w *world) describe() string {
 	var b strings.Builder
 	for _, n := range w.nodes {
 		if !n.up() || n.host == nil {
-			fmt.Fprintf(&b, "\n  node %d: id %d, up %t, wiped %t, boots %d", n.place, n.id, n.up(), n.wiped, n.boots)
+			fmt.Fprintf(&b, "\n  node %d: id %d, up %t, wiped %t, boots %d", n.num, n.id, n.up(), n.wiped, n.boots)
 			continue
 		}
 		for _, s := range n.host.Statuses() {
 			fmt.Fprintf(&b, "\n  node %d group %d replica %d: %v of term %d, leader on %d, last %d commit %d applied %d, voters %v learners %v epoch %d, asleep %t suspect %t quorum %t damage %d",
-				n.place, s.Key.Group, s.Key.Replica, s.Role, s.Term, s.Leader.Node, s.Last, s.Commit, s.Applied, s.Membership.Voters, s.Membership.Learners, s.Membership.Epoch, s.Asleep, s.Suspect, s.HasQuorum, s.Damage)
+				n.num, s.Key.Group, s.Key.Replica, s.Role, s.Term, s.Leader.Node, s.Last, s.Commit, s.Applied, s.Membership.Voters, s.Membership.Learners, s.Membership.Epoch, s.Asleep, s.Suspect, s.HasQuorum, s.Damage)
 		}
 	}
 	return b.String()

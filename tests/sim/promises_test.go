@@ -54,7 +54,7 @@ func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away 
 func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupStatus {
 	served := make(map[uint64]bool)
 	// Wait for messages of the stopped nodes that are still in flight.
-	g.pass(time.Second)
+	g.advance(time.Second)
 	for began := g.now; len(groups) > 0 && g.now-began < 8*time.Second; {
 		for _, group := range groups {
 			for _, n := range g.upNodes() {
@@ -67,7 +67,7 @@ func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupS
 				n.settle()
 			}
 		}
-		g.pass(500 * time.Millisecond)
+		g.advance(500 * time.Millisecond)
 		groups = slices.DeleteFunc(groups, func(group *flotillav1.GroupStatus) bool {
 			_, exists := g.state().Group(raft.GroupID(group.Id))
 			return served[group.Id] || !exists
@@ -88,7 +88,7 @@ func tryPromises(t *testing.T, seed uint64) {
 		case round%3 == 2 && len(g.nodes) < 7:
 			n := g.newNode()
 			n.zoneForgotten = len(g.nodes) == 7
-			g.machines.disks[n] = g.disk()
+			g.hardware.disks[n] = g.disk()
 			n.start()
 		case round == 15 && g.chance(50):
 			g.order(shardctrler.Set{Name: "replicas", Number: 5})
@@ -97,7 +97,7 @@ func tryPromises(t *testing.T, seed uint64) {
 		case g.chance(25):
 			g.anyUp().crash()
 		}
-		g.pass(g.upTo(3 * time.Second))
+		g.advance(g.upTo(3 * time.Second))
 		s := g.status()
 		promise, away := g.drawPromise(s)
 		tried[promise]++
@@ -114,7 +114,7 @@ func tryPromises(t *testing.T, seed uint64) {
 		for _, n := range g.nodes {
 			// Forget the crashes, or all nodes would soon be on probation.
 			n.crashes = nil
-			n.revive()
+			n.restartIfDown()
 		}
 	}
 	t.Logf("seed %d: %v", seed, tried)

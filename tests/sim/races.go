@@ -44,11 +44,11 @@ const (
 	// raceTTL is the longest time to live.
 	raceTTL = 30 * time.Millisecond
 	// maxStall is the longest delay between a proposal and its time stamp.
-	stallMost = 30 * time.Millisecond
+	maxStall = 30 * time.Millisecond
 	// maxWobble is how far a clock may be set ahead during a stall.
-	wobbleMost = 100 * time.Millisecond
+	maxWobble = 100 * time.Millisecond
 	// maxLag is the longest time that a follower is cut off. It is too short to start an election.
-	lagMost = 300 * time.Millisecond
+	maxLag = 300 * time.Millisecond
 )
 
 // raceProfile describes the mix of racers in a run.
@@ -83,11 +83,24 @@ func (w *world) onlyRaces() {
 	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
 	p := &w.profile
 	p.beQuiet()
-	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.keys = 3, 3, pick(1, 1, 2), 4, 3, 1
-	p.quiet, p.smallLogs, p.eagerTrims, p.flush = false, true, true, 5*time.Millisecond
-	p.delay, p.sync, p.opEvery = ms(1, 3), ms(3, 8), 200*time.Millisecond
-	p.faultEvery, p.moveEvery, p.duration = ms(600, 3000), ms(0, 400), 1500*time.Millisecond
-	w.rollout, w.txns = rollout{release: newRelease, level: newRelease}, txnProfile{accounts: 2}
+	p.nodes = 3
+	p.replicas = 3
+	p.groups = pick(1, 1, 2)
+	p.shards = 4
+	p.clients = 3
+	p.keys = 1
+	p.quiet = false
+	p.smallLogs = true
+	p.eagerTrims = true
+	p.flush = 5 * time.Millisecond
+	p.delay = ms(1, 3)
+	p.sync = ms(3, 8)
+	p.opEvery = 200 * time.Millisecond
+	p.faultEvery = ms(600, 3000)
+	p.moveEvery = ms(0, 400)
+	p.duration = 1500 * time.Millisecond
+	w.rollout = rollout{release: newRelease, level: newRelease}
+	w.txns = txnProfile{accounts: 2}
 	w.races = raceProfile{keys: pick(1, 1, 2), stalls: pick(0, 10, 30)}
 	w.races.weights = [raceKinds]int{6, pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 1)}
 }
@@ -96,19 +109,20 @@ func (w *world) beginRaces() {
 	for _, c := range w.clients {
 		w.every(func() time.Duration { return w.between(time.Millisecond, 10*time.Millisecond) }, c.race)
 	}
-	w.every(func() time.Duration { return w.between(lagMost, lagMost*3/2) }, w.lagTurn)
+	w.every(func() time.Duration { return w.between(maxLag, maxLag*3/2) }, w.lagTurn)
 }
 
 // race starts a random racer.
 func (c *client) race() {
 	w := c.w
-	if w.phase != phaseFaulty || c.until > w.now || c.calls >= raceWindow {
+	if w.phase != phaseFaulty || c.pausedUntil > w.now || c.calls >= raceWindow {
 		return
 	}
 	r := &racer{kind: raceKind(draw(w.rng, w.races.weights[:])), begin: w.now, end: never}
-	r.key, r.token = fmt.Sprint("x", w.rng.IntN(w.races.keys)), fmt.Sprint(len(w.racers))
+	r.key = fmt.Sprint("x", w.rng.IntN(w.races.keys))
+	r.token = fmt.Sprint(len(w.racers))
 	w.racers = append(w.racers, r)
-	w.note("race", c.place, uint64(len(w.racers)), uint64(r.kind), r.String)
+	w.note("race", c.num, uint64(len(w.racers)), uint64(r.kind), r.String)
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{r.wire(1 + w.upTo(raceTTL).Milliseconds())}}
 	if r.kind == raceClear {
 		q.Shard = uint64(shardmap.Shard([]byte(r.key), w.profile.shards))
@@ -138,7 +152,7 @@ func (r *racer) wire(ttlMS int64) *flotillav1.Op {
 }
 
 // onRaceDelivery records the result of a racer.
-func (c *client) raced(r *racer, d routing.Delivery) {
+func (c *client) onRaceDelivery(r *racer, d routing.Delivery) {
 	w := c.w
 	if f := d.Failure; f != nil {
 		assert.That(f.Reason != routing.ReasonInvalid, "%s is refused: %+v", r, f)
@@ -156,16 +170,16 @@ func (c *client) raced(r *racer, d routing.Delivery) {
 		}
 	}
 	w.counts.Raced++
-	w.note("raced", c.place, uint64(len(r.list)), uint64(r.kind), r.String)
+	w.note("raced", c.num, uint64(len(r.list)), uint64(r.kind), r.String)
 }
 
 // maybeStall is called after a node has proposed a command. It may stall the node before the entry gets its time stamp,
 // and change the node's clock. The entry's time can then be later or earlier than the time at which the program ran.
-func (n *node) proposed() {
+func (n *node) maybeStall() {
 	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stalls > 0 && w.chance(w.races.stalls) {
-		w.note("stall", n.place, 0, 0, nil)
-		n.pause(w.between(time.Millisecond, stallMost))
-		n.wobble = w.upTo(wobbleMost)
+		w.note("stall", n.num, 0, 0, nil)
+		n.pause(w.between(time.Millisecond, maxStall))
+		n.wobble = w.upTo(maxWobble)
 	}
 }
 
@@ -173,13 +187,13 @@ func (n *node) proposed() {
 // restart or an election.
 func (w *world) lagTurn() {
 	n := w.anyUp()
-	if w.phase != phaseFaulty || n == nil || n.control.current == nil {
+	if w.phase != phaseFaulty || n == nil || n.control.shardMap == nil {
 		return
 	}
 	group := n.ownerOf(shardmap.Shard([]byte("x0"), w.profile.shards))
 	if w.leader(group) != n {
-		w.note("lag", n.place, uint64(group), 0, nil)
-		w.isolate(n, w.between(lagMost/2, lagMost))
+		w.note("lag", n.num, uint64(group), 0, nil)
+		w.isolate(n, w.between(maxLag/2, maxLag))
 	}
 }
 

@@ -41,13 +41,13 @@ type groupHistory struct {
 	// applied holds the hash of each entry as the first replica applied it.
 	applied map[raft.Index]uint64
 	// maxCommit is the highest commit index of any replica.
-	top  raft.Index
-	acks map[reporter]acks
+	maxCommit raft.Index
+	acks      map[replicaTerm]acks
 	// soleVoterStamp is the latest wrong time stamp that the group accepted while it had only one voter.
-	aloneStamp int64
+	soleVoterStamp int64
 }
 
-type reporter struct {
+type replicaTerm struct {
 	replica raft.ReplicaID
 	term    raft.Term
 }
@@ -55,7 +55,7 @@ type reporter struct {
 // acks says what a replica has acknowledged in a term.
 type acks struct {
 	// counted is the highest acknowledged index that counts towards a quorum.
-	counts raft.Index
+	counted raft.Index
 	// suspect is the highest index that the replica acknowledged while it was suspect. It does not count.
 	suspect raft.Index
 }
@@ -71,7 +71,7 @@ type committedEntry struct {
 	term  raft.Term
 	chain uint64
 	// commitTerm is the term of the first leader that announced the entry as committed.
-	by raft.Term
+	commitTerm raft.Term
 }
 
 // leader records an elected leader and its log at the time of the election.
@@ -88,8 +88,8 @@ type logView struct {
 	terms     []raft.Term
 	chains    []uint64
 	// leaderTerm is the term in which the replica currently leads, or 0 if it is not the leader.
-	leads   raft.Term
-	applied raft.Index
+	leaderTerm raft.Term
+	applied    raft.Index
 }
 
 func (v *logView) last() raft.Index { return v.base + raft.Index(len(v.chains)) }
@@ -117,7 +117,7 @@ func (c *raftChecker) group(id raft.GroupID) *groupHistory {
 	if g == nil {
 		g = &groupHistory{
 			leaders: make(map[raft.Term]*leader), chains: make(map[position]uint64),
-			logs: make(map[raft.ReplicaID]*logView), applied: make(map[raft.Index]uint64), acks: make(map[reporter]acks),
+			logs: make(map[raft.ReplicaID]*logView), applied: make(map[raft.Index]uint64), acks: make(map[replicaTerm]acks),
 		}
 		c.groups[id] = g
 	}
@@ -160,45 +160,47 @@ type watchedLog struct {
 // Append implements multiraft.Log.
 func (l watchedLog) Append(writes []logstore.Write, done func(error)) {
 	for _, w := range writes {
-		l.n.w.raft.written(l.n, w)
+		l.n.w.raft.onWrite(l.n, w)
 	}
 	l.ModelStore.Append(writes, done)
 }
 
 // onWrite updates the view of a replica's log. It checks Leader Append-Only and Log Matching: if two logs have an
 // entry with the same index and term, they are identical up to that entry.
-func (c *raftChecker) written(n *node, w logstore.Write) {
+func (c *raftChecker) onWrite(n *node, w logstore.Write) {
 	g := c.group(w.ID.Group)
 	v := g.log(w.ID.Replica)
 	if mark := w.Write.Reset; mark != nil {
 		at, known := g.chainOf(mark.Index)
 		*v = logView{base: mark.Index, baseChain: at, baseKnown: known, applied: max(v.applied, mark.Index)}
-		g.top = max(g.top, mark.Index)
+		g.maxCommit = max(g.maxCommit, mark.Index)
 	}
 	if len(w.Write.Entries) == 0 {
 		return
 	}
 	first := w.Write.Entries[0].Index
 	if first <= v.base || first > v.last()+1 {
-		c.w.fail("Log Matching", "node %d group %d: entry %d is written to a log that has (%d, %d]", n.place, w.ID.Group, first, v.base, v.last())
+		c.w.fail("Log Matching", "node %d group %d: entry %d is written to a log that has (%d, %d]", n.num, w.ID.Group, first, v.base, v.last())
 		return
 	}
-	if v.leads != 0 && first <= v.last() {
-		c.w.fail("Leader Append-Only", "node %d leads group %d in term %d and overwrites its log from entry %d on; the log ended at %d", n.place, w.ID.Group, v.leads, first, v.last())
+	if v.leaderTerm != 0 && first <= v.last() {
+		c.w.fail("Leader Append-Only", "node %d leads group %d in term %d and overwrites its log from entry %d on; the log ended at %d", n.num, w.ID.Group, v.leaderTerm, first, v.last())
 	}
 	keep := first - v.base - 1
 	at, known := v.chainAt(first - 1)
-	v.terms, v.chains = v.terms[:keep], v.chains[:keep]
+	v.terms = v.terms[:keep]
+	v.chains = v.chains[:keep]
 	for i := range w.Write.Entries {
 		e := &w.Write.Entries[i]
 		at = chain(at, e)
-		v.terms, v.chains = append(v.terms, e.Term), append(v.chains, at)
+		v.terms = append(v.terms, e.Term)
+		v.chains = append(v.chains, at)
 		p := position{e.Index, e.Term}
 		if !known {
 			continue
 		}
 		if other, seen := g.chains[p]; seen && other != at {
-			c.w.fail("Log Matching", "node %d group %d: entry %d of term %d has other content, or follows another log, than elsewhere", n.place, w.ID.Group, e.Index, e.Term)
+			c.w.fail("Log Matching", "node %d group %d: entry %d of term %d has other content, or follows another log, than elsewhere", n.num, w.ID.Group, e.Index, e.Term)
 		}
 		g.chains[p] = at
 	}
@@ -209,14 +211,14 @@ func (c *raftChecker) written(n *node, w logstore.Write) {
 func (c *raftChecker) leaderChanged(n *node, change multiraft.LeaderChange) {
 	g := c.group(change.Group)
 	v := g.log(change.Replica)
-	v.leads = 0
+	v.leaderTerm = 0
 	if change.Role != raft.Leader {
 		return
 	}
-	v.leads = change.Term
+	v.leaderTerm = change.Term
 	if s, ok := n.host.Status(change.Group); ok {
 		// The leader may have committed these entries in an earlier term without telling any other replica.
-		g.top = max(g.top, s.Commit)
+		g.maxCommit = max(g.maxCommit, s.Commit)
 	}
 	if other := g.leaders[change.Term]; other != nil {
 		if other.replica != change.Replica {
@@ -226,18 +228,19 @@ func (c *raftChecker) leaderChanged(n *node, change multiraft.LeaderChange) {
 	}
 	c.w.counts.Leaders++
 	l := &leader{replica: change.Replica, log: *v}
-	l.log.terms, l.log.chains = append([]raft.Term(nil), v.terms...), append([]uint64(nil), v.chains...)
+	l.log.terms = append([]raft.Term(nil), v.terms...)
+	l.log.chains = append([]uint64(nil), v.chains...)
 	g.leaders[change.Term] = l
 	g.terms = append(g.terms, change.Term)
 	for i, d := range g.committed {
-		if d.known && d.by < change.Term {
-			c.complete(change.Group, g, change.Term, raft.Index(i+1))
+		if d.known && d.commitTerm < change.Term {
+			c.checkCompleteness(change.Group, g, change.Term, raft.Index(i+1))
 		}
 	}
 }
 
 // checkCompleteness checks that the leader of a term had the committed entry i when it was elected.
-func (c *raftChecker) complete(id raft.GroupID, g *groupHistory, term raft.Term, i raft.Index) {
+func (c *raftChecker) checkCompleteness(id raft.GroupID, g *groupHistory, term raft.Term, i raft.Index) {
 	l := g.leaders[term]
 	if i < l.log.base || !l.log.baseKnown {
 		return
@@ -249,22 +252,22 @@ func (c *raftChecker) complete(id raft.GroupID, g *groupHistory, term raft.Term,
 
 // onSend checks that everything a message promises is already on disk. It also learns the commit index from a
 // leader's messages.
-func (c *raftChecker) sent(n *node, m *raft.Message) {
+func (c *raftChecker) onSend(n *node, m *raft.Message) {
 	id := raft.ReplicaKey{Group: m.Group, Replica: m.From}
 	switch b := m.Body.(type) {
 	case *raft.AppendEntries:
 		c.committed(n, m, b.LeaderCommit)
 	case *raft.RequestVote:
 		if hard, _ := n.log.Durable(id); !b.PreVote && (hard.Term != m.Term || hard.Vote != m.From) {
-			c.w.fail("Durable Promise", "node %d asks for votes of group %d in term %d, but its disk has term %d and a vote for %d", n.place, m.Group, m.Term, hard.Term, hard.Vote)
+			c.w.fail("Durable Promise", "node %d asks for votes of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.Group, m.Term, hard.Term, hard.Vote)
 		}
 	case *raft.RequestVoteReply:
 		if hard, _ := n.log.Durable(id); !b.PreVote && b.Granted && (hard.Term != m.Term || hard.Vote != m.To) {
-			c.w.fail("Durable Promise", "node %d votes for replica %d of group %d in term %d, but its disk has term %d and a vote for %d", n.place, m.To, m.Group, m.Term, hard.Term, hard.Vote)
+			c.w.fail("Durable Promise", "node %d votes for replica %d of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.To, m.Group, m.Term, hard.Term, hard.Vote)
 		}
 	case *raft.AppendEntriesReply:
 		if hard, last := n.log.Durable(id); b.Success && (b.MatchIndex > last || hard.Term < m.Term) {
-			c.w.fail("Durable Promise", "node %d acknowledges entry %d of group %d in term %d, but its disk ends at entry %d and has term %d", n.place, b.MatchIndex, m.Group, m.Term, last, hard.Term)
+			c.w.fail("Durable Promise", "node %d acknowledges entry %d of group %d in term %d, but its disk ends at entry %d and has term %d", n.num, b.MatchIndex, m.Group, m.Term, last, hard.Term)
 		}
 		c.group(m.Group).acknowledged(m.From, m.Term, b)
 	}
@@ -275,55 +278,56 @@ func (g *groupHistory) acknowledged(id raft.ReplicaID, term raft.Term, b *raft.A
 	if !b.Success {
 		return
 	}
-	a := g.acks[reporter{id, term}]
+	a := g.acks[replicaTerm{id, term}]
 	if b.Suspect {
 		a.suspect = max(a.suspect, b.MatchIndex)
 	} else {
-		a.counts = max(a.counts, b.MatchIndex)
+		a.counted = max(a.counted, b.MatchIndex)
 	}
-	g.acks[reporter{id, term}] = a
+	g.acks[replicaTerm{id, term}] = a
 }
 
 // onReceive records a message when it arrives. Once a replica is no longer suspect, the leader may also count its
 // earlier acknowledgements of the same term.
-func (c *raftChecker) heard(m *raft.Message) {
+func (c *raftChecker) onReceive(m *raft.Message) {
 	if b, ok := m.Body.(*raft.AppendEntriesReply); ok && !b.Suspect {
 		g := c.group(m.Group)
-		a := g.acks[reporter{m.From, m.Term}]
-		a.counts, a.suspect = max(a.counts, a.suspect), 0
-		g.acks[reporter{m.From, m.Term}] = a
+		a := g.acks[replicaTerm{m.From, m.Term}]
+		a.counted = max(a.counted, a.suspect)
+		a.suspect = 0
+		g.acks[replicaTerm{m.From, m.Term}] = a
 	}
 }
 
 // checkCommits checks Quorum Commit for all commits since the last call. The committed entry must be from the
 // leader's own term (Raft section 5.4.2). A majority must have acknowledged it, not counting suspect replicas.
-func (c *raftChecker) counted() {
+func (c *raftChecker) checkCommits() {
 	commits := c.commits
 	c.commits = nil
 	for _, commit := range commits {
 		g := c.group(commit.group)
 		if !commit.n.up() || commit.n.host == nil {
-			g.top = max(g.top, commit.through)
+			g.maxCommit = max(g.maxCommit, commit.through)
 			continue
 		}
 		s, ok := commit.n.host.Status(commit.group)
-		if !ok || s.Role != raft.Leader || s.Term != commit.term || s.Commit <= g.top {
+		if !ok || s.Role != raft.Leader || s.Term != commit.term || s.Commit <= g.maxCommit {
 			// The commit cannot be checked if the node no longer leads.
-			g.top = max(g.top, commit.through)
+			g.maxCommit = max(g.maxCommit, commit.through)
 			continue
 		}
-		g.top = s.Commit
+		g.maxCommit = s.Commit
 		v := g.log(s.Key.Replica)
 		if i := s.Commit - v.base; i > 0 && i <= raft.Index(len(v.terms)) && v.terms[i-1] != s.Term {
 			c.w.fail("Quorum Commit", "node %d leads group %d in term %d and commits entry %d of term %d by counting",
-				commit.n.place, commit.group, s.Term, s.Commit, v.terms[i-1])
+				commit.n.num, commit.group, s.Term, s.Commit, v.terms[i-1])
 		}
 		// A membership change may have started since the commit, so a majority of the outgoing voters is enough too.
 		if !g.quorum(commit.n, s, s.Membership.Voters) &&
 			!(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
 			c.w.fail("Quorum Commit",
 				"node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v",
-				commit.n.place, commit.group, s.Term, s.Commit, g.acks)
+				commit.n.num, commit.group, s.Term, s.Commit, g.acks)
 		}
 	}
 }
@@ -332,7 +336,7 @@ func (c *raftChecker) counted() {
 func (g *groupHistory) quorum(leader *node, s multiraft.GroupStatus, voters []raft.Member) bool {
 	have := 0
 	for _, m := range voters {
-		through := g.acks[reporter{m.Replica, s.Term}].counts
+		through := g.acks[replicaTerm{m.Replica, s.Term}].counted
 		if m.Replica == s.Key.Replica {
 			_, through = leader.log.Durable(s.Key)
 		}
@@ -348,10 +352,10 @@ func (c *raftChecker) committed(n *node, m *raft.Message, through raft.Index) {
 	g := c.group(m.Group)
 	v := g.log(m.From)
 	if through > v.last() {
-		c.w.fail("State Machine Safety", "node %d leads group %d and commits entry %d, but its log ends at %d", n.place, m.Group, through, v.last())
+		c.w.fail("State Machine Safety", "node %d leads group %d and commits entry %d, but its log ends at %d", n.num, m.Group, through, v.last())
 		return
 	}
-	if through > g.top {
+	if through > g.maxCommit {
 		c.commits = append(c.commits, commit{n, m.Group, m.Term, through})
 	}
 	for i := raft.Index(len(g.committed)) + 1; i <= through; i++ {
@@ -362,15 +366,15 @@ func (c *raftChecker) committed(n *node, m *raft.Message, through raft.Index) {
 		d := &g.committed[i-1]
 		if d.known {
 			if d.chain != at {
-				c.w.fail("State Machine Safety", "node %d commits entry %d of group %d with term %d, but the committed one has term %d", n.place, i, m.Group, v.terms[i-v.base-1], d.term)
+				c.w.fail("State Machine Safety", "node %d commits entry %d of group %d with term %d, but the committed one has term %d", n.num, i, m.Group, v.terms[i-v.base-1], d.term)
 			}
 			// Equal chains imply that all earlier entries are equal too.
 			break
 		}
-		*d = committedEntry{known: true, term: v.terms[i-v.base-1], chain: at, by: m.Term}
+		*d = committedEntry{known: true, term: v.terms[i-v.base-1], chain: at, commitTerm: m.Term}
 		for _, t := range g.terms {
 			if t > m.Term {
-				c.complete(m.Group, g, t, i)
+				c.checkCompleteness(m.Group, g, t, i)
 			}
 		}
 	}
@@ -389,15 +393,15 @@ type watchedMachine struct {
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	m.n.checkHalted(m.state)
 	m.n.w.raft.apply(m.n, m.state.ID(), e)
-	m.n.w.raft.stamped(m.n, m.state, e)
-	m.n.w.levels.entry(m.n, m.state.ID().Group, e)
-	m.n.w.stepped(m.n, m.state.ID(), e)
+	m.n.w.raft.checkStamp(m.n, m.state, e)
+	m.n.w.levels.checkEntry(m.n, m.state.ID().Group, e)
+	m.n.w.onEntryApplied(m.n, m.state.ID(), e)
 	err := m.StateMachine.Apply(b, e, results)
 	if statestore.IsDamage(err) {
 		m.n.w.counts.Halts++
 	} else if err != nil {
 		// Fail now. The node would stop, and a restart could hide the cause.
-		m.n.w.fail("Clean Apply", "node %d, group %d, entry %d: %v", m.n.place, m.state.ID().Group, e.Index, err)
+		m.n.w.fail("Clean Apply", "node %d, group %d, entry %d: %v", m.n.num, m.state.ID().Group, e.Index, err)
 	}
 	return err
 }
@@ -409,7 +413,7 @@ func (m watchedMachine) Committed(applied raft.Index) {
 	if m.n.w.options.Unreadable {
 		m.n.w.states.compareState(m.n, m.state.ID())
 	}
-	m.n.w.levels.has(m.n, m.state.ID().Group, applied)
+	m.n.w.levels.checkLevel(m.n, m.state.ID().Group, applied)
 }
 
 // Restored implements multiraft.StateMachine.
@@ -421,7 +425,7 @@ func (m watchedMachine) Restored(r *statestore.Replica) error {
 	if err != nil {
 		return err
 	}
-	m.n.w.levels.has(m.n, r.ID().Group, applied)
+	m.n.w.levels.checkLevel(m.n, r.ID().Group, applied)
 	if v := m.n.w.raft.group(r.ID().Group).log(r.ID().Replica); m.n.w.options.Unreadable {
 		// A halted replica repeats the batch that failed.
 		v.applied = applied
@@ -439,19 +443,19 @@ func (m watchedMachine) SetDamage(d raft.Damage) {
 // stampAhead is how far a correct clock may get ahead during a run. Clocks run up to 30% too fast.
 const stampAhead = time.Minute
 
-// stamped checks Group Time: a single wrong clock does not determine the time of
+// checkStamp checks Group Time: a single wrong clock does not determine the time of
 // a group, unless the group has one voter, or had one when the entry was stamped.
-func (c *raftChecker) stamped(n *node, state *statestore.Replica, e multiraft.Applied) {
+func (c *raftChecker) checkStamp(n *node, state *statestore.Replica, e multiraft.Applied) {
 	ahead := e.Stamp - c.w.clock().Add(c.w.clocks.ahead).UnixMilli()
 	g := c.group(state.ID().Group)
-	if ahead <= stampAhead.Milliseconds() || e.Stamp <= g.aloneStamp {
+	if ahead <= stampAhead.Milliseconds() || e.Stamp <= g.soleVoterStamp {
 		return
 	}
 	if _, _, m, err := state.Applied(); err == nil && len(m.Voters) <= 1 {
-		g.aloneStamp = e.Stamp
+		g.soleVoterStamp = e.Stamp
 		return
 	}
-	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.place, state.ID().Group, e.Index, ahead/1000)
+	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.num, state.ID().Group, e.Index, ahead/1000)
 }
 
 // apply checks that all replicas apply the same entry at an index, and that each applies entries in ascending
@@ -460,15 +464,15 @@ func (c *raftChecker) apply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	g := c.group(key.Group)
 	v := g.log(key.Replica)
 	if e.Index <= v.applied {
-		c.w.fail("State Machine Safety", "node %d group %d applies entry %d after entry %d", n.place, key.Group, e.Index, v.applied)
+		c.w.fail("State Machine Safety", "node %d group %d applies entry %d after entry %d", n.num, key.Group, e.Index, v.applied)
 	}
 	v.applied = e.Index
 	switch {
-	case e.Index <= g.top:
-	case v.leads != 0:
-		c.commits = append(c.commits, commit{n, key.Group, v.leads, e.Index})
+	case e.Index <= g.maxCommit:
+	case v.leaderTerm != 0:
+		c.commits = append(c.commits, commit{n, key.Group, v.leaderTerm, e.Index})
 	default:
-		g.top = e.Index
+		g.maxCommit = e.Index
 	}
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d %d ", e.Term, e.Stamp)
@@ -477,14 +481,14 @@ func (c *raftChecker) apply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	}
 	sum := h.Sum64()
 	if first, known := g.applied[e.Index]; known && first != sum {
-		c.w.fail("State Machine Safety", "node %d group %d applies an entry %d that differs from the others'", n.place, key.Group, e.Index)
+		c.w.fail("State Machine Safety", "node %d group %d applies an entry %d that differs from the others'", n.num, key.Group, e.Index)
 	}
 	g.applied[e.Index] = sum
 }
 
 // crashed records that the node is no longer leader of any group.
 func (c *raftChecker) crashed(n *node) {
-	c.eachOn(n, func(_ *groupHistory, _ raft.ReplicaKey, v *logView) { v.leads = 0 })
+	c.eachOn(n, func(_ *groupHistory, _ raft.ReplicaKey, v *logView) { v.leaderTerm = 0 })
 }
 
 // restarted rebuilds the views of a node's logs from its disk.
@@ -497,12 +501,13 @@ func (c *raftChecker) restarted(n *node) {
 		if last := r.LastIndex(); last > base {
 			entries, err := r.Entries(base+1, last+1, 1<<30)
 			if err != nil {
-				c.w.fail("Assertion", "node %d: the log of group %d cannot be read: %v", n.place, key.Group, err)
+				c.w.fail("Assertion", "node %d: the log of group %d cannot be read: %v", n.num, key.Group, err)
 				return
 			}
 			for i := range entries {
 				at = chain(at, &entries[i])
-				v.terms, v.chains = append(v.terms, entries[i].Term), append(v.chains, at)
+				v.terms = append(v.terms, entries[i].Term)
+				v.chains = append(v.chains, at)
 			}
 		}
 	})
@@ -513,7 +518,7 @@ func (c *raftChecker) restarted(n *node) {
 func (c *raftChecker) reopened(n *node) {
 	for _, s := range n.host.Statuses() {
 		g := c.group(s.Key.Group)
-		g.top = max(g.top, s.Commit)
+		g.maxCommit = max(g.maxCommit, s.Commit)
 	}
 }
 

@@ -23,7 +23,7 @@ type suppliers struct {
 	nodes map[raft.NodeID]bool
 }
 
-func (n *node) isMarked(g raft.GroupID) bool {
+func (n *node) isMarkedDamaged(g raft.GroupID) bool {
 	return slices.ContainsFunc(n.states.Inspect().Damaged(), func(key raft.ReplicaKey) bool { return key.Group == g })
 }
 
@@ -40,26 +40,26 @@ func (n *node) fetched(from raft.NodeID, c transport.Checkpoint) {
 // aimAtRepair may crash this node or its source, if the node's replica is being repaired.
 func (n *node) aimAtRepair(g raft.GroupID, source *node) {
 	w := n.w
-	if w.phase != phaseFaulty || !n.isMarked(g) || !w.chance(repairCrashes) {
+	if w.phase != phaseFaulty || !n.isMarkedDamaged(g) || !w.chance(repairCrashes) {
 		return
 	}
 	victim := n
 	if source.up() && w.chance(30) {
 		victim = source
 	}
-	victim.forLife(w.upTo(2*w.profile.delay), func() {
-		if n.isMarked(g) {
+	victim.schedule(w.upTo(2*w.profile.delay), func() {
+		if n.isMarkedDamaged(g) {
 			w.counts.RepairCrashes++
 		}
 		victim.crash()
-		victim.planRestart()
+		victim.scheduleRestart()
 	})
 }
 
 // repaired implements multiraft.Options.OnRepair.
 func (n *node) repaired(r multiraft.Repair) {
 	w := n.w
-	w.note("repaired", n.place, uint64(r.Key.Group), 0, nil)
+	w.note("repaired", n.num, uint64(r.Key.Group), 0, nil)
 	switch {
 	case r.Snapshot:
 		w.counts.Replaced++
@@ -124,7 +124,7 @@ type stuckGroup struct {
 
 // blockedAt returns the first index that a replica cannot apply without a repair or a snapshot. It returns 0 if the
 // replica can keep up with the log.
-func (g stuckGroup) stop(r replica) raft.Index {
+func (g stuckGroup) blockedAt(r replica) raft.Index {
 	if r.Damage == raft.Halted || g.isBehind(r) {
 		return r.Applied + 1
 	}
@@ -141,7 +141,7 @@ func (g stuckGroup) isBehind(r replica) bool {
 func (g stuckGroup) decide() bool {
 	w := g.leader.n.w
 	for _, r := range g.voters {
-		if g.stop(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isAt(r.n, r.Key) {
+		if g.blockedAt(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isAt(r.n, r.Key) {
 			continue
 		}
 		if pass := w.comparisons.of(r.Key.Group); pass.trusted == 0 {
@@ -158,9 +158,9 @@ func (g stuckGroup) decide() bool {
 // snapshot, and the good copies that each voter needs exist only at other indexes.
 func (g stuckGroup) isApart() bool {
 	for _, r := range g.voters {
-		hasSource := func(o replica) bool { return g.stop(o) == g.stop(r) && !o.state().Different() }
+		hasSource := func(o replica) bool { return g.blockedAt(o) == g.blockedAt(r) && !o.state().Different() }
 		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
-		follows := g.stop(r) == 0
+		follows := g.blockedAt(r) == 0
 		patches := follows || r.Damage == raft.Halted && !r.state().Different() && !r.isRecordless()
 		if follows && r.Damage == raft.Whole || patches && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
 			return false
@@ -186,7 +186,7 @@ func (g stuckGroup) isDisputed() bool {
 	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
 		// The model can tell that a key does not exist, even in a damaged range.
-		if has := x.isAt(r.n, r.Key); g.stop(r) == 0 && (!has || r.canRead(string(x.key))) {
+		if has := x.isAt(r.n, r.Key); g.blockedAt(r) == 0 && (!has || r.canRead(string(x.key))) {
 			votes[has]++
 			unconfirmed[has] = unconfirmed[has] || r.state().Unconfirmed()
 		}

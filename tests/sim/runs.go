@@ -15,9 +15,9 @@ import (
 
 // fitsRedis reports whether a transaction can be sent as Redis commands. Redis replies carry no versions, so the
 // transaction must avoid the keys that are checked individually.
-func (o *op) runnable() bool {
+func (o *op) fitsRedis() bool {
 	return len(o.compares) == 0 && !slices.ContainsFunc(o.then, func(one *op) bool {
-		return single(one.key) || one.kind == opCAS || one.kind == opTTL || one.kind == opStale
+		return usedAlone(one.key) || one.kind == opCAS || one.kind == opTTL || one.kind == opStale
 	})
 }
 
@@ -25,7 +25,7 @@ func (o *op) runnable() bool {
 func (w *world) useCollections(o *op) {
 	for _, one := range o.then {
 		if one.key[0] == 'j' && (one.kind == opAppend || one.kind == opGet) {
-			w.on(o, one.kind, "p"+one.key[1:]).by = one.by
+			w.addOp(o, one.kind, "p"+one.key[1:]).by = one.by
 		}
 	}
 }
@@ -37,7 +37,7 @@ func init() { keyspace.SmallPages(20, 40) }
 const appendAndCopy = `local n = redis.call('rpush', KEYS[1], ARGV[1]) redis.call('copy', KEYS[1], KEYS[2], 'replace') return n`
 
 // redisListOp converts an operation on a collection to a Redis command.
-func (o *op) runOnList() *flotillav1.Op {
+func (o *op) redisListOp() *flotillav1.Op {
 	run := &flotillav1.Run{Keys: []uint32{1}, Reads: true, Args: [][]byte{[]byte("lrange"), []byte(o.key), []byte("0"), []byte("-1")}}
 	if o.kind == opAppend {
 		run = &flotillav1.Run{Keys: []uint32{3, 4}, Args: [][]byte{[]byte("eval"), []byte(appendAndCopy), []byte("2"), []byte(o.key), []byte("{" + o.key + "}copy"), []byte(o.value)}}
@@ -48,9 +48,9 @@ func (o *op) runOnList() *flotillav1.Op {
 
 // redisOp converts a single-key operation to a Redis command. If named is false, the request does not declare the
 // key, and the group has to discover it as it does for scripts.
-func (o *op) run(named bool) *flotillav1.Op {
+func (o *op) redisOp(named bool) *flotillav1.Op {
 	if isCollection(o.key) {
-		return o.runOnList()
+		return o.redisListOp()
 	}
 	args := map[kind][]string{
 		opGet:    {"get", o.key},
@@ -70,7 +70,7 @@ func (o *op) run(named bool) *flotillav1.Op {
 }
 
 // fromRedis converts a Redis reply to the result of the equivalent native operation.
-func (o *op) plain(r *flotillav1.Result) *flotillav1.Result {
+func (o *op) fromRedis(r *flotillav1.Result) *flotillav1.Result {
 	got, err := reply.Decode(r.GetValue())
 	assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", o, got.Text, err)
 	plain := &flotillav1.Result{Value: got.Data, Number: got.N, Existed: got.N > 0}

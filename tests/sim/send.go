@@ -17,8 +17,8 @@ const sendTimeout = 2 * time.Second
 
 // newOwnClient returns the node's internal client, which lives as long as the node's process.
 func (n *node) newOwnClient() *client {
-	c := &client{w: n.w, place: n.place, node: n, process: n.process}
-	c.options = routing.Options{Rand: rand.New(rand.NewPCG(uint64(n.place)<<32|n.boot, 0x6f776e)).Uint64}
+	c := &client{w: n.w, num: n.num, node: n, process: n.process}
+	c.options = routing.Options{Rand: rand.New(rand.NewPCG(uint64(n.num)<<32|n.boot, 0x6f776e)).Uint64}
 	c.options.PreferZone = n.zone()
 	c.deliver = func(d routing.Delivery) {
 		done := d.Call.Owner.(func(*flotillav1.Response, error))
@@ -41,9 +41,9 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 		timeout = time.Duration(ms) * time.Millisecond
 	}
 	// Use a new event, because done must not be called before request returns.
-	n.forLife(0, func() {
+	n.schedule(0, func() {
 		c := n.own
-		c.router.MapChanged(c.now(), n.control.current)
+		c.router.MapChanged(c.now(), n.control.shardMap)
 		c.calls++
 		c.router.Submit(c.now(), &routing.Call{Request: q, Deadline: c.now().Add(timeout), Owner: done})
 		c.pump()
@@ -60,7 +60,7 @@ func (c *client) waitForMap() {
 	c.asking = true
 	c.later(controlEvery/2, func() {
 		c.asking = false
-		has, m := c.router.Map(), c.node.control.current
+		has, m := c.router.Map(), c.node.control.shardMap
 		switch {
 		case m != nil && (has == nil || m.Revision > has.Revision):
 			c.router.MapChanged(c.now(), m)

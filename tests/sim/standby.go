@@ -32,7 +32,7 @@ const (
 
 // standbyWriter writes to a standby cluster. It receives no responses. Instead, it reads a replica's closure record to
 // see which of its steps are committed.
-type follower struct {
+type standbyWriter struct {
 	w     *world
 	group raft.GroupID
 	// source is the time of the source cluster in Unix milliseconds.
@@ -40,31 +40,35 @@ type follower struct {
 	// loads is sorted by round. Only the last load may still be in flight.
 	loads []*flotillav1.LoadRequest
 	// opening is true once the writer has begun to open the group.
-	opens bool
+	opening bool
 }
 
 // onlyStandby changes the profile for Options.Standby.
 func (w *world) onlyStandby() {
 	p := &w.profile
-	p.groups, p.clients, p.moveEvery, p.replace = 1, 0, 0, 0
+	p.groups = 1
+	p.clients = 0
+	p.moveEvery = 0
+	p.replace = 0
 	p.faults[faultClientCut] = 0
-	w.rollout, w.txns = rollout{release: newRelease, level: newRelease}, txnProfile{}
+	w.rollout = rollout{release: newRelease, level: newRelease}
+	w.txns = txnProfile{}
 }
 
-func (w *world) beginFollower() {
-	f := &follower{w: w, source: w.clock().Add(-sourceLag).UnixMilli()}
-	for _, g := range w.nodes[0].control.current.Groups {
+func (w *world) beginStandby() {
+	f := &standbyWriter{w: w, source: w.clock().Add(-sourceLag).UnixMilli()}
+	for _, g := range w.nodes[0].control.shardMap.Groups {
 		f.group = max(f.group, g.ID)
 	}
-	w.follower = f
+	w.standby = f
 	w.every(func() time.Duration { return followEvery }, f.turn)
 }
 
 // turn checks the replica on a random node, and sends the next step to that node. The step only succeeds at the leader.
-func (f *follower) turn() {
+func (f *standbyWriter) turn() {
 	w := f.w
 	n := w.nodes[w.rng.IntN(len(w.nodes))]
-	if w.done || !n.up() || n.until > w.now || n.host == nil || !n.kv.Born(f.group) {
+	if w.done || !n.up() || n.pausedUntil > w.now || n.host == nil || !n.kv.Born(f.group) {
 		return
 	}
 	closed := n.kv.Closure(f.group)
@@ -73,28 +77,30 @@ func (f *follower) turn() {
 	}
 	q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(f.group), Backup: followName}
 	switch last := len(f.loads) - 1; {
-	case f.opens:
+	case f.opening:
 		q.Step = flotillav1.CloseRequest_OPEN_RESTORED
 	case closed == nil && last >= 0:
 		// This replica lags behind.
 		return
 	case closed == nil:
-		q.Reason, q.Until = flotillav1.Closure_FOLLOW, 1
+		q.Reason = flotillav1.Closure_FOLLOW
+		q.Until = 1
 	case last >= 0 && closed.GetRound() < f.loads[last].GetRound():
 		f.load(n, f.loads[last])
 		return
 	case last >= 0 && w.phase == phaseHealed:
-		f.opens = true
+		f.opening = true
 		return
 	case w.chance(50):
 		f.loads = append(f.loads, f.renewal())
 		return
 	default:
 		f.source += w.rng.Int64N(2 * followEvery.Milliseconds())
-		q.Step, q.Until = flotillav1.CloseRequest_HOLD, f.source
+		q.Step = flotillav1.CloseRequest_HOLD
+		q.Until = f.source
 		q.Standby = &flotillav1.StandbyReport{Source: followName, Cut: f.source}
 	}
-	w.note("close", n.place, uint64(f.group), uint64(q.GetStep()), q.String)
+	w.note("close", n.num, uint64(f.group), uint64(q.GetStep()), q.String)
 	n.closeGroup(q)
 	n.settle()
 }
@@ -103,7 +109,7 @@ func (f *follower) turn() {
 const firstRound = 1 << 60
 
 // renewal returns a load that gives some key a new expiry.
-func (f *follower) renewal() *flotillav1.LoadRequest {
+func (f *standbyWriter) renewal() *flotillav1.LoadRequest {
 	name := fmt.Append(nil, "renewed", f.w.rng.IntN(followKeys))
 	return &flotillav1.LoadRequest{
 		ClusterId: clusterID, Group: uint64(f.group), Shard: uint32(shardmap.Shard(name, f.w.profile.shards)),
@@ -117,14 +123,14 @@ func (f *follower) renewal() *flotillav1.LoadRequest {
 const roundsApart = 1 << 46
 
 // load proposes a load without waiting for the response.
-func (f *follower) load(n *node, q *flotillav1.LoadRequest) {
-	f.w.note("load", n.place, uint64(f.group), q.GetRound(), q.String)
+func (f *standbyWriter) load(n *node, q *flotillav1.LoadRequest) {
+	f.w.note("load", n.num, uint64(f.group), q.GetRound(), q.String)
 	n.callBackup(func(canceled context.Context, service flotillav1.BackupServer) { _, _ = service.Load(canceled, q) })
 	n.settle()
 }
 
 // check checks the property Held Clock at the replica on n.
-func (f *follower) check(n *node, closed *flotillav1.Closure) {
+func (f *standbyWriter) check(n *node, closed *flotillav1.Closure) {
 	has, ok := f.stored(n)
 	if !ok {
 		return
@@ -141,14 +147,14 @@ func (f *follower) check(n *node, closed *flotillav1.Closure) {
 			f.w.counts.Held++
 			if has[name] != at {
 				f.w.fail("Held Clock", "node %d lacks %s, which expires %d ms after its held clock",
-					n.place, name, at-closed.GetUntil())
+					n.num, name, at-closed.GetUntil())
 			}
 		}
 	}
 }
 
 // stored returns the keys that the replica of a node stores, with their expiries.
-func (f *follower) stored(n *node) (keys map[string]int64, ok bool) {
+func (f *standbyWriter) stored(n *node) (keys map[string]int64, ok bool) {
 	g, shards := n.copyGroup(f.group), f.w.profile.shards
 	if g == nil {
 		return nil, false
@@ -171,29 +177,29 @@ func (f *follower) stored(n *node) (keys map[string]int64, ok bool) {
 		}
 	}
 	if err != nil {
-		f.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.place, f.group, err)
+		f.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.num, f.group, err)
 	}
 	return keys, err == nil
 }
 
 // healedTurn ends the run when all replicas are open, and their keys have expired.
-func (f *follower) healedTurn() {
-	w, waits := f.w, ""
+func (f *standbyWriter) healedTurn() {
+	w, pending := f.w, ""
 	for _, n := range w.upNodes() {
 		if n.host == nil || !n.kv.Born(f.group) {
 			continue
 		}
 		if keys, _ := f.stored(n); len(keys) > 0 || n.kv.Closure(f.group) != nil {
-			waits = fmt.Sprintf("node %d has %d keys, and closure %v", n.place, len(keys), n.kv.Closure(f.group))
+			pending = fmt.Sprintf("node %d has %d keys, and closure %v", n.num, len(keys), n.kv.Closure(f.group))
 		}
 	}
 	switch {
-	case f.opens && waits == "" && w.comparedAll():
+	case f.opening && pending == "" && w.comparedAll():
 		for _, n := range w.upNodes() {
 			w.states.compare(n)
 		}
 		w.done = true
 	case w.now-w.healedAt > healedWithin:
-		w.fail("Progress", "%v after the end of the faults: %s%s", healedWithin, waits, w.describe())
+		w.fail("Progress", "%v after the end of the faults: %s%s", healedWithin, pending, w.describe())
 	}
 }

@@ -17,9 +17,9 @@ import (
 type stateChecker struct {
 	w       *world
 	digests map[raft.GroupID]map[raft.Index]digest
-	owners  map[owned]raft.GroupID
+	owners  map[shardGeneration]raft.GroupID
 	// replayed is the ID of the last decision that was replayed.
-	decided shardctrler.DecisionID
+	replayed shardctrler.DecisionID
 	// explained is the ID of the last decision that was explained.
 	explained shardctrler.DecisionID
 	changes   map[changeID]changeHashes
@@ -40,14 +40,14 @@ type seenChanges map[raft.ReplicaKey]uint64
 type digest struct {
 	sum uint64
 	// nodeNum is the first node that was seen at this index.
-	place int
+	nodeNum int
 }
 
 // shardGeneration identifies one generation of a shard.
-type owned struct{ shard, generation uint64 }
+type shardGeneration struct{ shard, generation uint64 }
 
 func newStateChecker(w *world) stateChecker {
-	return stateChecker{w: w, digests: make(map[raft.GroupID]map[raft.Index]digest), owners: make(map[owned]raft.GroupID),
+	return stateChecker{w: w, digests: make(map[raft.GroupID]map[raft.Index]digest), owners: make(map[shardGeneration]raft.GroupID),
 		changes: make(map[changeID]changeHashes), seen: make(map[*shardkv.Server]seenChanges)}
 }
 
@@ -69,7 +69,7 @@ func (c *stateChecker) compare(n *node) {
 func (c *stateChecker) compareState(n *node, key raft.ReplicaKey) {
 	index, sum, err := c.digestOf(n.states.Inspect().Replica(key))
 	if err != nil {
-		c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.place, key.Group, err)
+		c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.num, key.Group, err)
 		return
 	}
 	if index == 0 {
@@ -82,12 +82,12 @@ func (c *stateChecker) compareState(n *node, key raft.ReplicaKey) {
 	}
 	first, known := byIndex[index]
 	if !known {
-		byIndex[index] = digest{sum, n.place}
+		byIndex[index] = digest{sum, n.num}
 	} else if first.sum != sum {
-		c.w.fail("Equal Replicas", "group %d at index %d: nodes %d and %d have different data", key.Group, index, first.place, n.place)
+		c.w.fail("Equal Replicas", "group %d at index %d: nodes %d and %d have different data", key.Group, index, first.nodeNum, n.num)
 		return
 	}
-	c.w.note("digest", n.place, uint64(key.Group)<<32|uint64(index), sum, func() string { return fmt.Sprintf("g%d at %d", key.Group, index) })
+	c.w.note("digest", n.num, uint64(key.Group)<<32|uint64(index), sum, func() string { return fmt.Sprintf("g%d at %d", key.Group, index) })
 }
 
 // compareChanges compares the changes that a replica reports to watches with
@@ -103,7 +103,7 @@ func (c *stateChecker) compareChanges(n *node, key raft.ReplicaKey) {
 			now.value = sum(value)
 		}
 		if !first.agrees(now) {
-			c.w.fail("Equal Histories", "shard %d version %d: node %d, group %d: the change differs from the one at other replicas", shard, version, n.place, key.Group)
+			c.w.fail("Equal Histories", "shard %d version %d: node %d, group %d: the change differs from the one at other replicas", shard, version, n.num, key.Group)
 		}
 		c.changes[at] = changeHashes{now.head, cmp.Or(first.value, now.value)}
 	})
@@ -165,11 +165,11 @@ func (c *stateChecker) checkOwners(n *node) {
 // checkTable checks that the config group's table names the real owner of each shard.
 func (c *stateChecker) checkTable() {
 	for _, n := range c.w.nodes {
-		if n.wiped || !n.governs() {
+		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
 		for i, at := range n.control.machine.State().Shards {
-			owner, known := c.owners[owned{uint64(i), uint64(at.Generation)}]
+			owner, known := c.owners[shardGeneration{uint64(i), uint64(at.Generation)}]
 			if at.Group != 0 && (!known || owner != at.Group) {
 				c.w.fail("One Owner", "shard %d of generation %d is owned by group %d, but the config group says group %d", i, at.Generation, owner, at.Group)
 			}
@@ -180,14 +180,14 @@ func (c *stateChecker) checkTable() {
 // checkDecisions replays each recorded decision of the controller, and checks that the result is the same.
 func (c *stateChecker) checkDecisions() {
 	for _, n := range c.w.nodes {
-		if n.wiped || !n.governs() {
+		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
 		for _, d := range n.control.machine.State().Decisions {
-			if d.ID <= c.decided {
+			if d.ID <= c.replayed {
 				continue
 			}
-			c.decided = d.ID
+			c.replayed = d.ID
 			if differs, err := d.Replay(); err != nil || differs != "" {
 				c.w.fail("Replay", "decision %d: %s, %v", d.ID, differs, err)
 			}
@@ -198,7 +198,7 @@ func (c *stateChecker) checkDecisions() {
 // checkExplained checks the explanations that the config group's leader gives.
 func (c *stateChecker) checkExplained() {
 	for _, n := range c.w.nodes {
-		if n.wiped || !n.governs() {
+		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
 		s := n.control.machine.State()
@@ -218,7 +218,7 @@ func (c *stateChecker) owns(g raft.GroupID, s *flotillav1.ShardStatus) {
 	if s.GetState() != "owned" {
 		return
 	}
-	key := owned{s.GetShard(), s.GetGeneration()}
+	key := shardGeneration{s.GetShard(), s.GetGeneration()}
 	if other, known := c.owners[key]; known && other != g {
 		c.w.fail("One Owner", "shard %d of generation %d is owned by groups %d and %d", key.shard, key.generation, other, g)
 	}

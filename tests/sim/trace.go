@@ -23,13 +23,13 @@ func (t *trace) mix(v uint64) {
 // note adds an event with two numbers to the trace. num identifies the node or client
 // where it happened. detail is only called if the trace is printed. The event's name is
 // part of the hash, so renaming an event changes all hashes.
-func (w *world) note(what string, place int, a, b uint64, detail func() string) {
+func (w *world) note(what string, num int, a, b uint64, detail func() string) {
 	t := &w.trace
 	t.mix(uint64(w.now))
 	for i := range len(what) {
 		t.mix(uint64(what[i]))
 	}
-	t.mix(uint64(place))
+	t.mix(uint64(num))
 	t.mix(a)
 	t.mix(b)
 	if t.line == nil {
@@ -39,12 +39,12 @@ func (w *world) note(what string, place int, a, b uint64, detail func() string) 
 	if detail != nil {
 		text = detail()
 	}
-	w.print(place, what, column(a), column(b), text)
+	w.print(num, what, column(a), column(b), text)
 }
 
 // print writes a line of the timeline.
-func (w *world) print(place int, what, a, b, text string) {
-	w.trace.line(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), placeName(place), what, a, b, text))
+func (w *world) print(num int, what, a, b, text string) {
+	w.trace.line(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), endpointName(num), what, a, b, text))
 }
 
 // column formats a number to fit its column. Large numbers are hashes or sums.
@@ -58,12 +58,12 @@ func column(n uint64) string {
 
 // endpointName returns the name for a number in the timeline. Nodes are positive,
 // clients are negative, and 0 is the simulation itself.
-func placeName(place int) string {
+func endpointName(num int) string {
 	switch {
-	case place > 0:
-		return fmt.Sprintf("n%d", place)
-	case place < 0:
-		return fmt.Sprintf("c%d", -place)
+	case num > 0:
+		return fmt.Sprintf("n%d", num)
+	case num < 0:
+		return fmt.Sprintf("c%d", -num)
 	}
 	return "-"
 }

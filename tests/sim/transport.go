@@ -17,11 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-func (n *node) life(of raft.NodeID) *transport.Liveness {
-	l := n.lives[of]
+func (n *node) livenessOf(of raft.NodeID) *transport.Liveness {
+	l := n.liveness[of]
 	if l == nil {
 		l = transport.NewLiveness(n.boot)
-		n.lives[of] = l
+		n.liveness[of] = l
 	}
 	return l
 }
@@ -33,60 +33,60 @@ func (n *node) ping() {
 	}
 	stuck := n.host.Stuck() != ""
 	for _, o := range n.w.nodes {
-		if o == n || o.id == 0 || o.wiped && n.lives[o.id] == nil {
+		if o == n || o.id == 0 || o.wiped && n.liveness[o.id] == nil {
 			continue
 		}
-		pings := n.w.machines == nil || n.w.machines.pings(n, o)
+		pings := n.w.hardware == nil || n.w.hardware.pings(n, o)
 		if !pings && !n.Alive(o.id) {
 			continue
 		}
-		l := n.life(o.id)
+		l := n.livenessOf(o.id)
 		l.Expire(n.clock(), suspectAfter)
-		n.tellChanges(o.id, l)
+		n.reportLiveness(o.id, l)
 		if stuck || !pings {
 			continue
 		}
 		p, greeting := l.Next(n.clock(), n.wall()), n.greeting()
-		for _, d := range n.w.network.fates(party(n.place), party(o.place)) {
-			n.w.after(d, func() { o.pinged(greeting, p) })
+		for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
+			n.w.after(d, func() { o.onPing(greeting, p) })
 		}
 	}
 	n.settle()
 }
 
-func (n *node) pinged(from greeting, p transport.Ping) {
-	if !n.up() || n.host == nil || n.until > n.w.now || !n.admits(from) {
+func (n *node) onPing(from greeting, p transport.Ping) {
+	if !n.up() || n.host == nil || n.pausedUntil > n.w.now || !n.admits(from) {
 		return
 	}
-	l := n.life(from.from)
+	l := n.livenessOf(from.from)
 	l.Heard(n.clock(), p, suspectAfter)
-	n.tellChanges(from.from, l)
+	n.reportLiveness(from.from, l)
 	n.settle()
 }
 
 // lateness simulates transport.Transport.Lateness.
-func (n *node) lateness() (most time.Duration) {
+func (n *node) lateness() (worst time.Duration) {
 	if !n.up() {
 		return 0
 	}
 	now := n.clock()
-	for _, l := range n.lives {
-		most = max(most, l.Lateness(now))
+	for _, l := range n.liveness {
+		worst = max(worst, l.Lateness(now))
 	}
-	return most
+	return worst
 }
 
 // reset is called when the connection to a node has broken.
 func (n *node) reset(o *node) {
-	if l := n.lives[o.id]; l != nil && n.host != nil {
+	if l := n.liveness[o.id]; l != nil && n.host != nil {
 		l.Broken()
-		n.tellChanges(o.id, l)
+		n.reportLiveness(o.id, l)
 		n.settle()
 	}
 }
 
 // reportLiveness tells the host if a peer has gone down or come up.
-func (n *node) tellChanges(id raft.NodeID, l *transport.Liveness) {
+func (n *node) reportLiveness(id raft.NodeID, l *transport.Liveness) {
 	down, up, boot := l.News()
 	if down {
 		// The connection is closed, so the peer must be admitted again.
@@ -97,7 +97,7 @@ func (n *node) tellChanges(id raft.NodeID, l *transport.Liveness) {
 		n.host.PeerUp(id, boot)
 	}
 	if down || up {
-		n.w.note("peer", n.place, uint64(id), boot, func() string { return fmt.Sprintf("down %t up %t", down, up) })
+		n.w.note("peer", n.num, uint64(id), boot, func() string { return fmt.Sprintf("down %t up %t", down, up) })
 	}
 }
 
@@ -113,9 +113,9 @@ func (n *node) Send(to raft.NodeID, ms []raft.Message) {
 	ms = append([]raft.Message(nil), ms...)
 	greeting := n.greeting()
 	for i := range ms {
-		w.raft.sent(n, &ms[i])
+		w.raft.onSend(n, &ms[i])
 	}
-	for _, d := range w.network.fates(party(n.place), party(o.place)) {
+	for _, d := range w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
 		w.after(d, func() { o.deliver(greeting, ms) })
 	}
 }
@@ -124,10 +124,10 @@ func (n *node) deliver(from greeting, ms []raft.Message) {
 	switch {
 	case !n.up() || n.host == nil:
 		return
-	case n.until > n.w.now:
-		life := n.process
-		n.w.after(n.until-n.w.now, func() {
-			if n.process == life {
+	case n.pausedUntil > n.w.now:
+		proc := n.process
+		n.w.after(n.pausedUntil-n.w.now, func() {
+			if n.process == proc {
 				n.deliver(from, ms)
 			}
 		})
@@ -137,8 +137,8 @@ func (n *node) deliver(from greeting, ms []raft.Message) {
 	}
 	for i := range ms {
 		m := &ms[i]
-		n.w.raft.heard(m)
-		n.w.note("deliver", n.place, uint64(from.from), hashOf(m), func() string { return describe(m) })
+		n.w.raft.onReceive(m)
+		n.w.note("deliver", n.num, uint64(from.from), hashOf(m), func() string { return describe(m) })
 	}
 	n.host.HandleMessages(from.from, ms)
 	n.settle()
@@ -149,29 +149,29 @@ func (n *node) deliver(from greeting, ms []raft.Message) {
 func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error)) error {
 	w := n.w
 	o := w.find(to)
-	life := n.process
-	if o == nil || !o.up() || o.host == nil || life == nil || !o.admits(n.greeting()) {
+	proc := n.process
+	if o == nil || !o.up() || o.host == nil || proc == nil || !o.admits(n.greeting()) {
 		return errCutOff
 	}
 	receiver := o.process
-	w.note("snapshot", n.place, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", o.place) })
+	w.note("snapshot", n.num, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", o.num) })
 	w.wrong.offered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, o, false)
-	passes := func() bool {
+	nextChunkArrives := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false
 		}
 		// Wait while the receiver is paused.
-		for o.process == receiver && receiver.until > w.now {
-			if !w.wait(receiver.until - w.now) {
+		for o.process == receiver && receiver.pausedUntil > w.now {
+			if !w.wait(receiver.pausedUntil - w.now) {
 				return false
 			}
 		}
-		return ctx.Err() == nil && n.process == life && o.process == receiver &&
-			!w.network.blocked[direction{party(n.place), party(o.place)}]
+		return ctx.Err() == nil && n.process == proc && o.process == receiver &&
+			!w.network.blocked[direction{endpoint(n.num), endpoint(o.num)}]
 	}
 	damaged := false
 	err := receiver.host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
-		if !passes() {
+		if !nextChunkArrives() {
 			return nil, io.ErrUnexpectedEOF
 		}
 		o.aimAtRepair(h.Group, n)
@@ -184,9 +184,9 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	})
 	if damaged {
 		w.counts.Damaged++
-		w.note("damaged", o.place, uint64(h.Group), uint64(h.Mark.Index), nil)
-		if err == nil && n.process == life {
-			w.fail("Equal Replicas", "node %d accepts a snapshot of group %d that was damaged on its way", o.place, h.Group)
+		w.note("damaged", o.num, uint64(h.Group), uint64(h.Mark.Index), nil)
+		if err == nil && n.process == proc {
+			w.fail("Equal Replicas", "node %d accepts a snapshot of group %d that was damaged on its way", o.num, h.Group)
 		}
 	}
 	if o.process == receiver {
@@ -198,7 +198,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	if err == nil {
 		w.counts.Snapshots++
 		w.wrong.check()
-		w.note("installed", o.place, uint64(h.Group), uint64(h.Mark.Index), nil)
+		w.note("installed", o.num, uint64(h.Group), uint64(h.Mark.Index), nil)
 	}
 	return err
 }
@@ -212,7 +212,7 @@ func flipped(rng *rand.Rand, chunk []byte) []byte {
 
 // Alive implements multiraft.Transport.
 func (n *node) Alive(id raft.NodeID) bool {
-	return id == n.id || n.up() && n.lives[id] != nil && n.lives[id].Up()
+	return id == n.id || n.up() && n.liveness[id] != nil && n.liveness[id].Up()
 }
 
 // Leaving implements multiraft.Transport. Simulated nodes never announce that
@@ -221,7 +221,7 @@ func (n *node) Leaving(raft.NodeID) bool { return false }
 
 // Clock implements multiraft.Transport.
 func (n *node) Clock(id raft.NodeID) (int64, bool) {
-	if l := n.lives[id]; l != nil {
+	if l := n.liveness[id]; l != nil {
 		return l.Clock(n.clock())
 	}
 	return 0, false
@@ -244,10 +244,10 @@ func (n *node) Clocks() []int64 {
 
 // pull sends a request of a shard move to the leader of a group.
 func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
-	w, life, answered := n.w, n.process, false
+	w, proc, answered := n.w, n.process, false
 	group := raft.GroupID(q.GetGroup())
 	end := func(r *flotillav1.PullResponse) {
-		if answered || n.process != life {
+		if answered || n.process != proc {
 			return
 		}
 		answered = true
@@ -269,14 +269,14 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		}
 		n.sources[group] = o.id
 	}
-	w.note("pull", n.place, q.GetShard(), q.GetMigration(), func() string { return fmt.Sprintf("g%d at n%d: %v", group, o.place, q.GetWant()) })
+	w.note("pull", n.num, q.GetShard(), q.GetMigration(), func() string { return fmt.Sprintf("g%d at n%d: %v", group, o.num, q.GetWant()) })
 	n.send(o, func() {
 		if o.host == nil {
 			return
 		}
 		o.kv.PullDirectly(q, func(r *flotillav1.PullResponse) {
 			if o.up() {
-				o.send(n, func() { end(w.damaged(r)) })
+				o.send(n, func() { end(w.maybeCorrupt(r)) })
 			}
 		})
 	})
@@ -284,10 +284,10 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 
 // anyMember returns some member of a group, according to this node's map.
 func (n *node) anyMember(id raft.GroupID) *node {
-	if n.control.current == nil {
+	if n.control.shardMap == nil {
 		return nil
 	}
-	g, ok := n.control.current.Group(id)
+	g, ok := n.control.shardMap.Group(id)
 	if !ok || len(g.Members) == 0 {
 		return nil
 	}
@@ -295,7 +295,7 @@ func (n *node) anyMember(id raft.GroupID) *node {
 }
 
 // maybeCorrupt returns the response, sometimes with one bit flipped.
-func (w *world) damaged(r *flotillav1.PullResponse) *flotillav1.PullResponse {
+func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullResponse {
 	if len(r.GetItems()) == 0 || len(r.Items[0].Stored) == 0 || w.network.calm || w.rng.IntN(1000) >= w.profile.damagedChunks {
 		return r
 	}
@@ -306,11 +306,11 @@ func (w *world) damaged(r *flotillav1.PullResponse) *flotillav1.PullResponse {
 
 // serve handles a request. It calls respond unless the process ends first.
 func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) {
-	life := n.process
+	proc := n.process
 	// The old release does not know this field.
 	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease
 	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
-		if n.process != life || n.silent {
+		if n.process != proc || n.silent {
 			return
 		}
 		if n.levels.Highest() == oldRelease {
@@ -320,7 +320,7 @@ func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) 
 	})
 	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
 		// Delay the frame, so that other requests arrive before its programs run.
-		n.w.after(2*time.Millisecond, n.settleLife(life))
+		n.w.after(2*time.Millisecond, n.settleFunc(proc))
 		return
 	}
 	n.settle()

@@ -29,7 +29,7 @@ type txn struct {
 	// blind is true if the client does not need the versions of its puts.
 	blind bool
 	// asRedis is true if the transaction is sent as Redis commands. See runs.go.
-	runs bool
+	asRedis bool
 	// compared is true if the response says that all compares held.
 	compared bool
 }
@@ -69,10 +69,25 @@ func (w *world) onlyTransactions() {
 	pick := func(list ...int) int { return list[w.rng.IntN(len(list))] }
 	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
 	p := &w.profile
-	p.nodes, p.replicas, p.groups, p.shards, p.clients, p.keys = 3, 3, pick(2, 2, 3), 4, pick(2, 3), 1
-	p.damage, p.smallSend, p.smallQueues, p.leases, p.replace, p.drift = damageNone, false, false, false, 0, min(p.drift, 10)
-	p.delay, p.sync, p.flush, p.opEvery = ms(1, 3, 8), ms(1, 3, 15), ms(5, 50), ms(2, 5, 15)
-	p.faultEvery, p.moveEvery, p.duration = ms(200, 600), ms(0, 100, 300), ms(800, 1500)
+	p.nodes = 3
+	p.replicas = 3
+	p.groups = pick(2, 2, 3)
+	p.shards = 4
+	p.clients = pick(2, 3)
+	p.keys = 1
+	p.damage = damageNone
+	p.smallSend = false
+	p.smallQueues = false
+	p.leases = false
+	p.replace = 0
+	p.drift = min(p.drift, 10)
+	p.delay = ms(1, 3, 8)
+	p.sync = ms(1, 3, 15)
+	p.flush = ms(5, 50)
+	p.opEvery = ms(2, 5, 15)
+	p.faultEvery = ms(200, 600)
+	p.moveEvery = ms(0, 100, 300)
+	p.duration = ms(800, 1500)
 	w.txns = txnProfile{share: pick(80, 95), accounts: pick(2, 3, 4), aimed: pick(20, 60, 150), vanish: pick(0, 20, 60)}
 	if w.rng.IntN(5) > 0 {
 		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, 5, 5))}
@@ -83,7 +98,9 @@ func (w *world) onlyTransactions() {
 func (c *client) chooseTxn() *op {
 	w := c.w
 	o := w.history.new()
-	o.kind, o.lane, o.txn = opTxn, w.chance(w.profile.lanes), new(txn)
+	o.kind = opTxn
+	o.lane = w.chance(w.profile.lanes)
+	o.txn = new(txn)
 	switch n := w.rng.IntN(100); {
 	case n < 30:
 		w.transferMoney(o, w.between64(1, 9))
@@ -96,8 +113,8 @@ func (c *client) chooseTxn() *op {
 	default:
 		c.mix(o)
 	}
-	o.runs = w.rollout.level > 1 && o.id%2 == 0 && o.runnable()
-	if o.runs {
+	o.asRedis = w.rollout.level > 1 && o.id%2 == 0 && o.fitsRedis()
+	if o.asRedis {
 		w.useCollections(o)
 	}
 	return o
@@ -105,10 +122,11 @@ func (c *client) chooseTxn() *op {
 
 func (w *world) between64(lo, hi int64) int64 { return lo + w.rng.Int64N(hi-lo+1) }
 
-// on adds an operation to a transaction.
-func (w *world) on(o *op, k kind, key string) *op {
+// addOp adds an operation to a transaction.
+func (w *world) addOp(o *op, k kind, key string) *op {
 	one := w.history.new()
-	one.kind, one.key = k, key
+	one.kind = k
+	one.key = key
 	if k == opAppend {
 		one.value = fmt.Sprintf("%d,", one.id)
 	}
@@ -124,8 +142,8 @@ func (w *world) transferMoney(o *op, amount int64) (from, to int) {
 		account int
 		by      int64
 	}{{from, -amount}, {to, amount}} {
-		w.on(o, opIncr, fmt.Sprint("a", side.account)).by = side.by
-		w.on(o, opAppend, fmt.Sprint("j", side.account)).by = side.by
+		w.addOp(o, opIncr, fmt.Sprint("a", side.account)).by = side.by
+		w.addOp(o, opAppend, fmt.Sprint("j", side.account)).by = side.by
 	}
 	return from, to
 }
@@ -136,7 +154,8 @@ func (w *world) transferIf(o *op) {
 	for _, account := range []int{from, to} {
 		expected := compare{key: fmt.Sprint("a", account)}
 		if seen := w.history.seen[expected.key]; seen != nil {
-			expected.exists, expected.value = seen.present, seen.result
+			expected.exists = seen.present
+			expected.value = seen.result
 		}
 		o.compares = append(o.compares, expected)
 	}
@@ -147,7 +166,8 @@ func (w *world) transferIf(o *op) {
 func (w *world) readCompared(o *op) {
 	for _, c := range o.compares {
 		read := w.history.new()
-		read.kind, read.key = opGet, c.key
+		read.kind = opGet
+		read.key = c.key
 		o.otherwise = append(o.otherwise, read)
 	}
 }
@@ -156,13 +176,13 @@ func (w *world) readCompared(o *op) {
 func (w *world) readTogether(o *op) {
 	letters := []string{"a", "aj", "ajn", "jl", "rcl", "an"}[w.rng.IntN(6)]
 	for _, letter := range letters {
-		for place := range w.places(letter) {
-			w.on(o, opGet, fmt.Sprint(string(letter), place))
+		for keyIndex := range w.keyCount(letter) {
+			w.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
 		}
 	}
 	switch w.rng.IntN(5) {
 	case 0:
-		o.anyone = true
+		o.allowFollower = true
 	case 1:
 		o.read = flotillav1.Consistency_LEASE
 	}
@@ -170,22 +190,23 @@ func (w *world) readTogether(o *op) {
 
 // usedAlone reports whether clients also use a key outside transactions. The history of such a key
 // is checked individually.
-func single(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
+func usedAlone(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
 
 // readAll returns a transaction that reads all keys.
 func (w *world) readAll() *op {
 	o := w.history.new()
-	o.kind, o.txn = opTxn, new(txn)
+	o.kind = opTxn
+	o.txn = new(txn)
 	for _, letter := range "rclajn" {
-		for place := range w.places(letter) {
-			w.on(o, opGet, fmt.Sprint(string(letter), place))
+		for keyIndex := range w.keyCount(letter) {
+			w.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
 		}
 	}
 	return o
 }
 
 // keyCount returns the number of keys whose names begin with letter.
-func (w *world) places(letter rune) int {
+func (w *world) keyCount(letter rune) int {
 	if strings.ContainsRune("ajn", letter) {
 		return w.txns.accounts
 	}
@@ -196,13 +217,13 @@ func (w *world) places(letter rune) int {
 // exists. If one exists, it reads them instead.
 func (w *world) createTogether(o *op) {
 	removes := w.chance(40)
-	for place := range w.txns.accounts {
-		key := fmt.Sprint("n", place)
+	for keyIndex := range w.txns.accounts {
+		key := fmt.Sprint("n", keyIndex)
 		if removes {
-			w.on(o, opDelete, key)
+			w.addOp(o, opDelete, key)
 			continue
 		}
-		w.on(o, opPut, key).value = fmt.Sprint(o.id)
+		w.addOp(o, opPut, key).value = fmt.Sprint(o.id)
 		o.compares = append(o.compares, compare{key: key})
 	}
 	w.readCompared(o)
@@ -220,11 +241,13 @@ func (c *client) mix(o *op) {
 			continue
 		}
 		used[one.key] = true
-		one.lane, one.anyone, one.read = false, false, flotillav1.Consistency_LINEARIZABLE
+		one.lane = false
+		one.allowFollower = false
+		one.read = flotillav1.Consistency_LINEARIZABLE
 		o.then = append(o.then, one)
 	}
 	if len(o.then) == 0 {
-		w.on(o, opPut, "r0").value = fmt.Sprint(o.id)
+		w.addOp(o, opPut, "r0").value = fmt.Sprint(o.id)
 	}
 	o.blind = puts && w.chance(70)
 }
@@ -234,13 +257,14 @@ func (t *txn) fill(q *flotillav1.Request) {
 	for _, c := range t.compares {
 		wire := &flotillav1.Compare{Target: flotillav1.Compare_ABSENT, Key: []byte(c.key)}
 		if c.exists {
-			wire.Target, wire.Value = flotillav1.Compare_VALUE, []byte(c.value)
+			wire.Target = flotillav1.Compare_VALUE
+			wire.Value = []byte(c.value)
 		}
 		q.Compares = append(q.Compares, wire)
 	}
 	for i, o := range t.then {
-		if t.runs {
-			q.Ops = append(q.Ops, o.run(i == 0 || o.id%3 > 0))
+		if t.asRedis {
+			q.Ops = append(q.Ops, o.redisOp(i == 0 || o.id%3 > 0))
 			continue
 		}
 		q.Ops = append(q.Ops, o.wire())
@@ -259,7 +283,7 @@ func (t *txn) ran() (ran, skipped []*op) {
 }
 
 // recordAll records the response to a transaction.
-func (t *txn) hearAll(p *flotillav1.Response) {
+func (t *txn) recordAll(p *flotillav1.Response) {
 	t.compared = p.GetCompared()
 	ran, skipped := t.ran()
 	for _, o := range skipped {
@@ -267,8 +291,8 @@ func (t *txn) hearAll(p *flotillav1.Response) {
 	}
 	assert.That(len(p.GetResults()) == len(ran), "%d operations have %d results", len(ran), len(p.GetResults()))
 	for i, o := range ran {
-		if t.runs {
-			o.record(o.plain(p.GetResults()[i]))
+		if t.asRedis {
+			o.record(o.fromRedis(p.GetResults()[i]))
 			continue
 		}
 		o.record(p.GetResults()[i])
@@ -290,8 +314,8 @@ func (t *txn) describe() string {
 	return b.String()
 }
 
-// number returns the balance that a get of an account has read.
-func (o *op) number() int64 {
+// balance returns the balance that a get of an account has read.
+func (o *op) balance() int64 {
 	n, _ := strconv.ParseInt(o.result, 10, 64)
 	return n
 }

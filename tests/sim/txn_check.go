@@ -74,7 +74,7 @@ func (w *world) checkSum(o *op, read map[string]*op) {
 		if balance == nil {
 			return
 		}
-		sum += balance.number()
+		sum += balance.balance()
 	}
 	if sum != 0 {
 		w.fail("One Moment", "operation %d reads accounts whose sum is %d: %s", o.id, sum, o)
@@ -92,7 +92,7 @@ func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int
 		for token := range strings.SplitAfterSeq(list.result, ",") {
 			sum += amounts[token]
 		}
-		if sum != balance.number() {
+		if sum != balance.balance() {
 			w.fail("One Moment", "operation %d reads balance %s of account %d, but the sum of its transfers is %d: %s", o.id, balance.result, account, sum, o)
 		}
 	}
@@ -101,8 +101,8 @@ func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int
 // checkCreated checks that the n keys appear and disappear together.
 func (w *world) checkCreated(o *op, read map[string]*op) {
 	var first *op
-	for place := range w.txns.accounts {
-		one := read[fmt.Sprint("n", place)]
+	for keyIndex := range w.txns.accounts {
+		one := read[fmt.Sprint("n", keyIndex)]
 		if one == nil {
 			return
 		}
@@ -118,27 +118,28 @@ func (w *world) checkCreated(o *op, read map[string]*op) {
 // checkCycles checks Strict Serializability of all transactions and single-key operations. Groups pass a backup's cut
 // by their own clocks, so backups need only fit into an order that respects each client's own order.
 func (w *world) checkCycles() {
-	if a := cycles.Check(w.ordered(false)); a != nil {
+	if a := cycles.Check(w.cycleTxns(false)); a != nil {
 		w.fail("Strict Serializability", "%v", a)
 	}
 	if w.counts.Backups == 0 {
 		return
 	}
-	if a := cycles.Check(w.ordered(true)); a != nil {
+	if a := cycles.Check(w.cycleTxns(true)); a != nil {
 		w.fail("Backup", "%v", a)
 	}
 }
 
 // cycleTxns converts the history for the cycle checker, with or without backups.
-func (w *world) ordered(backups bool) (txns []cycles.Txn) {
+func (w *world) cycleTxns(backups bool) (txns []cycles.Txn) {
 	for _, o := range w.history.ops {
-		if o.part || o.backup && !backups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
+		if o.inTxn || o.backup && !backups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
 			continue
 		}
 		t := cycles.Txn{Name: fmt.Sprint("operation ", o.id), Begin: o.begin, End: o.end}
 		if backups {
 			// A read does not advance a group's moment to that of the client.
-			t.Client, t.Early = o.life, !o.backup && !o.writes()
+			t.Client = o.process
+			t.Early = !o.backup && !o.writes()
 		}
 		switch o.outcome {
 		case outcomeOpen, outcomeUnknown:
@@ -154,7 +155,7 @@ func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 			}
 		}
 		for _, one := range ran {
-			if op, ok := one.seen(); ok {
+			if op, ok := one.cycleOp(); ok {
 				t.Ops = append(t.Ops, op)
 			}
 		}
@@ -167,7 +168,7 @@ func (w *world) ordered(backups bool) (txns []cycles.Txn) {
 
 // cycleOp converts a single-key operation for the cycle checker. It returns false if the operation says nothing about
 // the order of transactions, such as a read of a deleted or expired key.
-func (o *op) seen() (cycles.Op, bool) {
+func (o *op) cycleOp() (cycles.Op, bool) {
 	answered := o.outcome == outcomeOK
 	switch {
 	case o.key[0] == 't':
@@ -178,16 +179,16 @@ func (o *op) seen() (cycles.Op, bool) {
 		return cycles.Op{Kind: cycles.ReadList, Key: o.key, Value: o.result}, answered
 	case o.kind == opGet:
 		// Redis replies carry no versions, so they are skipped too.
-		return cycles.Op{Kind: cycles.Read, Key: o.key, Version: o.version, Value: o.written()}, answered && o.present && o.version != 0
+		return cycles.Op{Kind: cycles.Read, Key: o.key, Version: o.version, Value: o.uniqueValue()}, answered && o.present && o.version != 0
 	case o.kind == opDelete, answered && !o.wrote():
 		return cycles.Op{}, false
 	}
-	return cycles.Op{Kind: cycles.Write, Key: o.key, Version: o.version, Value: o.written()}, true
+	return cycles.Op{Kind: cycles.Write, Key: o.key, Version: o.version, Value: o.uniqueValue()}, true
 }
 
 // uniqueValue returns the value that the operation read or wrote. It returns "" for accounts and counters, whose values
 // repeat.
-func (o *op) written() string {
+func (o *op) uniqueValue() string {
 	switch {
 	case o.key[0] == 'a' || o.key[0] == 'c':
 		return ""
@@ -205,7 +206,7 @@ const (
 
 // pendingTxn describes transaction state that a replica still stores, or returns "". Keys stay locked while intents
 // exist.
-func (n *node) txnsWait(key raft.ReplicaKey) string {
+func (n *node) pendingTxn(key raft.ReplicaKey) string {
 	view, err := n.data.Replica(key).View()
 	if err != nil {
 		return err.Error()
@@ -225,7 +226,7 @@ func (n *node) txnsWait(key raft.ReplicaKey) string {
 }
 
 // pendingCleanup describes a deleted collection whose pages a replica has not removed yet, or returns "".
-func (n *node) restsWait(key raft.ReplicaKey) string {
+func (n *node) pendingCleanup(key raft.ReplicaKey) string {
 	view, err := n.data.Replica(key).View()
 	if err != nil {
 		return err.Error()

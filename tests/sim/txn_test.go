@@ -14,7 +14,7 @@ import (
 const usableWithin = 6 * time.Second
 
 // txnScenario injects one fault in the middle of a transaction, in an otherwise healthy cluster.
-type strike struct {
+type txnScenario struct {
 	*testing.T
 	w *world
 	// The fault happens right after a leader has applied step.
@@ -28,7 +28,7 @@ type strike struct {
 	// at is the time of the fault, or 0 before it.
 	at time.Duration
 	// probe is a read of all keys that starts together with the fault.
-	watched *op
+	probe *op
 }
 
 // TestEachStepOfATransaction injects a fault right after each step of a transaction, with and without
@@ -50,8 +50,8 @@ func TestEachStepOfATransaction(t *testing.T) {
 						name += "/moves"
 					}
 					t.Run(name, func(t *testing.T) {
-						s := &strike{T: t, step: step, victim: victim, fault: fault}
-						s.play(seed, moves)
+						s := &txnScenario{T: t, step: step, victim: victim, fault: fault}
+						s.run(seed, moves)
 					})
 				}
 			}
@@ -59,34 +59,39 @@ func TestEachStepOfATransaction(t *testing.T) {
 	}
 }
 
-func (s *strike) play(seed uint64, moves bool) {
+func (s *txnScenario) run(seed uint64, moves bool) {
 	w := newWorld(Options{Seed: seed, Transactions: true})
 	s.w = w
 	p := &w.profile
 	p.beQuiet()
-	p.groups, p.clients, p.window, p.quiet = 2, 3, 2, false
-	p.opEvery, p.duration = 8*time.Millisecond, 3*time.Second
+	p.groups = 2
+	p.clients = 3
+	p.window = 2
+	p.quiet = false
+	p.opEvery = 8 * time.Millisecond
+	p.duration = 3 * time.Second
 	if moves {
 		p.moveEvery = 150 * time.Millisecond
 	}
-	w.rollout, w.clocks.ahead = rollout{release: newRelease, level: 2}, 0
+	w.rollout = rollout{release: newRelease, level: 2}
+	w.clocks.ahead = 0
 	w.txns = txnProfile{share: 90, accounts: 3}
-	w.onStep = s.stepped
+	w.onStep = s.onStep
 	r := w.run()
 	switch {
 	case r.Violation != nil:
 		s.Fatalf("seed %d: %v", seed, r.Violation)
 	case s.at == 0:
 		s.Fatal("no leader applied this step")
-	case !moves && s.watched.outcome != outcomeOK:
-		s.Fatalf("the keys could not be read: %v", s.watched)
-	case !moves && s.watched.end-s.at > usableWithin:
-		s.Errorf("all keys could be read again after %v, want at most %v", s.watched.end-s.at, usableWithin)
+	case !moves && s.probe.outcome != outcomeOK:
+		s.Fatalf("the keys could not be read: %v", s.probe)
+	case !moves && s.probe.end-s.at > usableWithin:
+		s.Errorf("all keys could be read again after %v, want at most %v", s.probe.end-s.at, usableWithin)
 	}
 }
 
-// stepped is called when a leader has applied a step.
-func (s *strike) stepped(n *node, group raft.GroupID, step txnStep) {
+// onStep is called when a leader has applied a step.
+func (s *txnScenario) onStep(n *node, group raft.GroupID, step txnStep) {
 	w := s.w
 	switch {
 	case s.at != 0 || w.counts.Steps < 30:
@@ -109,7 +114,7 @@ func (s *strike) stepped(n *node, group raft.GroupID, step txnStep) {
 	if victim != nil && s.fault == "silent" {
 		victim.silent = true
 	}
-	w.after(0, func() { s.cause(victim) })
+	w.after(0, func() { s.inject(victim) })
 }
 
 // These runs have two groups. The one with the higher ID is the home of every transaction that touches
@@ -119,9 +124,9 @@ const (
 	homeGroup  raft.GroupID = 3
 )
 
-const strikeTakes = 800 * time.Millisecond
+const faultDuration = 800 * time.Millisecond
 
-func (s *strike) cause(n *node) {
+func (s *txnScenario) inject(n *node) {
 	w := s.w
 	switch {
 	case n != nil:
@@ -137,24 +142,24 @@ func (s *strike) cause(n *node) {
 			case "kill":
 				c.vanish()
 			case "pause":
-				c.until = w.now + strikeTakes
+				c.pausedUntil = w.now + faultDuration
 			default:
-				w.network.split([]party{party(c.place)}, w.parties(), true)
-				w.after(strikeTakes, w.network.heal)
+				w.network.split([]endpoint{endpoint(c.num)}, w.shuffledNodes(), true)
+				w.after(faultDuration, w.network.heal)
 			}
 		}
 	}
 	switch {
 	case s.victim == "client" || n == nil:
 	case s.fault == "pause":
-		n.pause(strikeTakes)
+		n.pause(faultDuration)
 	case s.fault == "cut":
-		w.isolate(n, strikeTakes)
+		w.isolate(n, faultDuration)
 	default:
 		n.crash()
-		w.after(strikeTakes, n.revive)
+		w.after(faultDuration, n.restartIfDown)
 	}
-	s.watched = w.readAll()
-	s.watched.patient = true
-	w.clients[0].begin(s.watched)
+	s.probe = w.readAll()
+	s.probe.longDeadline = true
+	w.clients[0].begin(s.probe)
 }

@@ -137,11 +137,11 @@ func (w *world) unreadableTurn() {
 // crashWithoutRecord crashes the node, and makes the applied record of the replica unreadable.
 func (r replica) crashWithoutRecord() {
 	n := r.n
-	n.w.note("recordless", n.place, uint64(r.Key.Group), 0, nil)
+	n.w.note("recordless", n.num, uint64(r.Key.Group), 0, nil)
 	n.states.Flush()
 	n.crash()
 	n.states.DamageApplied(r.Key)
-	n.planRestart()
+	n.scheduleRestart()
 	n.w.counts.Recordless++
 }
 
@@ -159,7 +159,7 @@ func (r replica) damage(keys []string, voters []replica) {
 		}
 	}
 	w.damageBounds = bounds
-	w.note("unreadable", r.n.place, uint64(r.Key.Group), 0, func() string { return fmt.Sprintf("g%d %q to %q", r.Key.Group, lo, hi) })
+	w.note("unreadable", r.n.num, uint64(r.Key.Group), 0, func() string { return fmt.Sprintf("g%d %q to %q", r.Key.Group, lo, hi) })
 	// Only data on the disk can be damaged.
 	r.n.states.Flush()
 	r.n.states.Damage(r.Key, []byte(lo), []byte(hi))
@@ -188,7 +188,7 @@ func (r replica) drawKeys() []string {
 // scrub lets the node find all of its damage, like the background check of files.
 func (n *node) scrub() {
 	w := n.w
-	if n.host == nil || n.until > w.now {
+	if n.host == nil || n.pausedUntil > w.now {
 		return
 	}
 	for _, s := range n.host.Statuses() {

@@ -23,7 +23,7 @@ func (w *world) installTurn() {
 		return
 	}
 	release := uint32(newRelease)
-	if w.chance(w.rollout.back) {
+	if w.chance(w.rollout.rollbackPercent) {
 		release = oldRelease
 	}
 	if release != n.release {
@@ -33,20 +33,20 @@ func (w *world) installTurn() {
 
 // install replaces the node's program and restarts it.
 func (n *node) install(release uint32) {
-	n.w.note("install", n.place, uint64(release), 0, nil)
+	n.w.note("install", n.num, uint64(release), 0, nil)
 	n.w.counts.Installed++
 	n.release = release
-	n.handOver(n.w.now + handOverMost)
+	n.handOver(n.w.now + handOverTimeout)
 }
 
 // refuse is called if the node's release is too old for its files. The operator notices it
 // after a while and installs the new one.
 func (n *node) refuse(err error) {
 	n.w.counts.Refused++
-	n.w.note("refuses", n.place, uint64(n.release), uint64(n.files), err.Error)
+	n.w.note("refuses", n.num, uint64(n.release), uint64(n.filesLevel), err.Error)
 	n.w.after(n.w.between(100*time.Millisecond, 1500*time.Millisecond), func() {
 		n.release = newRelease
-		n.revive()
+		n.restartIfDown()
 	})
 }
 
@@ -54,7 +54,7 @@ func (n *node) refuse(err error) {
 // ready, and another finish may be in progress.
 func (w *world) finishTurn() {
 	for _, n := range w.upNodes() {
-		if n.governs() && n.levels.Highest() == newRelease {
+		if n.leadsConfigGroup() && n.levels.Highest() == newRelease {
 			n.raiseLevel(0, "an operator")
 		}
 	}
@@ -62,27 +62,27 @@ func (w *world) finishTurn() {
 
 // raiseLevel runs the steps that raise the cluster's feature level at the leader.
 func (n *node) raiseLevel(to uint32, by string) {
-	w, life := n.w, n.process
+	w, proc := n.w, n.process
 	w.counts.Finishes++
-	w.note("finish", n.place, uint64(to), 0, nil)
-	w.begin(func() {
-		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, life}, to, by)
-		w.note("finished", n.place, uint64(answer.GetLevel()), uint64(len(answer.GetWaitingFor())), func() string { return fmt.Sprint(err, answer.GetWaitingFor()) })
+	w.note("finish", n.num, uint64(to), 0, nil)
+	w.startTask(func() {
+		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, proc}, to, by)
+		w.note("finished", n.num, uint64(answer.GetLevel()), uint64(len(answer.GetWaitingFor())), func() string { return fmt.Sprint(err, answer.GetWaitingFor()) })
 		if raised != nil {
 			w.counts.Finished++
 		}
-	}, n.settleLife(life))
+	}, n.settleFunc(proc))
 }
 
 // upgradeSteps implements shardctrler.UpgradeSteps. Its methods run in a task.
 type upgradeSteps struct {
 	n    *node
-	life *process
+	proc *process
 }
 
 // waitFor waits until *done is true. It returns an error if the process ends or the wait times
 // out.
-func (u upgradeSteps) until(done *bool) error {
+func (u upgradeSteps) waitFor(done *bool) error {
 	w := u.n.w
 	for end := w.now + askTimeout; !*done && w.now < end; {
 		if !w.wait(5 * time.Millisecond) {
@@ -90,7 +90,7 @@ func (u upgradeSteps) until(done *bool) error {
 		}
 	}
 	switch {
-	case u.n.process != u.life:
+	case u.n.process != u.proc:
 		return errStopped
 	case !*done:
 		return errCutOff
@@ -100,12 +100,12 @@ func (u upgradeSteps) until(done *bool) error {
 
 // LatestState implements shardctrler.UpgradeSteps.
 func (u upgradeSteps) LatestState(context.Context) (*shardctrler.State, error) {
-	if u.n.process != u.life || !u.n.governs() {
+	if u.n.process != u.proc || !u.n.leadsConfigGroup() {
 		return nil, errStopped
 	}
 	done, failed := false, error(nil)
 	u.n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{}, func(_ raft.Index, err error) { done, failed = true, err })
-	if err := u.until(&done); err != nil || failed != nil {
+	if err := u.waitFor(&done); err != nil || failed != nil {
 		return nil, errCutOff
 	}
 	return u.n.control.machine.State(), nil
@@ -134,7 +134,7 @@ func (u upgradeSteps) AskLevels(_ context.Context, nodes []raft.NodeID, level ui
 			})
 		})
 	}
-	_ = u.until(&done)
+	_ = u.waitFor(&done)
 	// Ignore responses that arrive from now on.
 	done = true
 	return answers
@@ -155,14 +155,14 @@ func (n *node) prepareLevel(level uint32) (a shardctrler.LevelAnswer) {
 	a.Answer = &flotillav1.PrepareLevelResponse{Highest: n.levels.Highest(), Prepared: n.levels.Prepared()}
 	if level > 0 && n.w.phase == phaseFaulty && n.w.chance(20) {
 		n.crash()
-		n.planRestart()
+		n.scheduleRestart()
 	}
 	return a
 }
 
 // PrepareOwn implements shardctrler.UpgradeSteps.
 func (u upgradeSteps) PrepareOwn(level uint32) error {
-	if u.n.process != u.life {
+	if u.n.process != u.proc {
 		return errStopped
 	}
 	return u.n.levels.Prepare(level)
@@ -170,17 +170,18 @@ func (u upgradeSteps) PrepareOwn(level uint32) error {
 
 // RaiseLevel implements shardctrler.UpgradeSteps.
 func (u upgradeSteps) RaiseLevel(_ context.Context, c shardctrler.RaiseLevel) error {
-	if u.n.process != u.life {
+	if u.n.process != u.proc {
 		return errStopped
 	}
 	done, failed := false, error(nil)
 	u.n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(r multiraft.Result) {
-		done, failed = true, r.Err
+		done = true
+		failed = r.Err
 		if refused, ok := r.Value.(error); ok && failed == nil {
 			failed = refused
 		}
 	})
-	if err := u.until(&done); err != nil {
+	if err := u.waitFor(&done); err != nil {
 		return err
 	}
 	return failed
@@ -193,8 +194,8 @@ func (n *node) completeUpgrade(r *leaderTerm, s *shardctrler.State) {
 	for _, report := range r.reports {
 		prepared = max(prepared, report.GetLevel())
 	}
-	if n.levels.Highest() == newRelease && !s.Has(prepared) && n.w.now-r.completed >= completeEvery {
-		r.completed = n.w.now
+	if n.levels.Highest() == newRelease && !s.Has(prepared) && n.w.now-r.lastUpgradeAttempt >= completeEvery {
+		r.lastUpgradeAttempt = n.w.now
 		n.raiseLevel(prepared, "a node")
 	}
 }
@@ -206,22 +207,23 @@ func (w *world) endRollout() {
 	if r.installEvery == 0 {
 		return
 	}
-	r.ends, r.completes = w.clocks.ahead > 0 || w.chance(75), w.chance(50)
+	r.mustFinish = w.clocks.ahead > 0 || w.chance(75)
+	r.selfCompletes = w.chance(50)
 	for _, n := range w.nodes {
-		r.ends = r.ends || n.files > oldRelease && !n.wiped
+		r.mustFinish = r.mustFinish || n.filesLevel > oldRelease && !n.wiped
 	}
 }
 
 // driveUpgrade performs the operator's next step after the faults. It returns what the upgrade
 // is waiting for, or "".
-func (w *world) upgradeWaits() string {
+func (w *world) driveUpgrade() string {
 	prepared := false
 	// A finish that began before the faults ended may still prepare nodes.
 	for _, n := range w.nodes {
-		w.rollout.ends = w.rollout.ends || w.rollout.installEvery != 0 && n.files > oldRelease && !n.wiped
+		w.rollout.mustFinish = w.rollout.mustFinish || w.rollout.installEvery != 0 && n.filesLevel > oldRelease && !n.wiped
 	}
 	for _, n := range w.nodes {
-		if n.wiped || !w.rollout.ends {
+		if n.wiped || !w.rollout.mustFinish {
 			continue
 		}
 		// Prepared nodes refuse to talk to a node with the old release.
@@ -229,24 +231,24 @@ func (w *world) upgradeWaits() string {
 			if n.release < newRelease {
 				n.install(newRelease)
 			}
-			return fmt.Sprintf("node %d gets the new release", n.place)
+			return fmt.Sprintf("node %d gets the new release", n.num)
 		}
 		if !n.up() || n.host == nil {
-			return fmt.Sprintf("node %d does not run", n.place)
+			return fmt.Sprintf("node %d does not run", n.num)
 		}
-		prepared = prepared || n.files == newRelease
+		prepared = prepared || n.filesLevel == newRelease
 	}
 	level := uint32(0)
 	for _, n := range w.nodes {
-		if n.wiped || !n.governs() {
+		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
 		s := n.control.machine.State()
 		level = s.FeatureLevel()
-		if w.rollout.ends && level < newRelease {
+		if w.rollout.mustFinish && level < newRelease {
 			w.removeWiped(n, s)
 			// Sometimes leave an interrupted finish to complete without the operator.
-			if !(prepared && w.rollout.completes) && w.chance(20) {
+			if !(prepared && w.rollout.selfCompletes) && w.chance(20) {
 				w.finishTurn()
 			}
 			return "the cluster has not got the new feature level"
@@ -258,7 +260,7 @@ func (w *world) upgradeWaits() string {
 		}
 		for _, s := range n.host.Statuses() {
 			if s.Key.Group != raft.ConfigGroup && n.kv.GroupLevel(s.Key.Group) < level {
-				return fmt.Sprintf("group %d has feature level %d at node %d, the cluster has %d", s.Key.Group, n.kv.GroupLevel(s.Key.Group), n.place, level)
+				return fmt.Sprintf("group %d has feature level %d at node %d, the cluster has %d", s.Key.Group, n.kv.GroupLevel(s.Key.Group), n.num, level)
 			}
 		}
 	}

@@ -48,23 +48,23 @@ type watchedKey struct {
 	version uint64
 	// reported is true if the key was reported since the watch of its shard last started from
 	// a full state.
-	stated bool
+	reported bool
 }
 
 // watchStream is a stream from a node. It lives as long as both ends do.
 type watchStream struct {
-	group raft.GroupID
-	to    routing.Target
-	node  *node
-	heard time.Duration
-	over  bool
+	group         raft.GroupID
+	to            routing.Target
+	node          *node
+	lastMessageAt time.Duration
+	closed        bool
 }
 
 // These timings match those of the real client.
 const (
-	watchPlaceEvery = 20 * time.Millisecond
+	watchOpenEvery  = 20 * time.Millisecond
 	watchSilence    = 4 * time.Second
-	watchWaitMost   = 500 * time.Millisecond
+	maxWatchBackoff = 500 * time.Millisecond
 )
 
 var errStreamOver = errors.New("the stream is over")
@@ -76,16 +76,16 @@ func (w *world) newWatcher() {
 		v.shards = append(v.shards, &watchedShard{id: shardmap.ShardID(id), start: flotillav1.WatchFrom_STATE})
 	}
 	w.watcher = v
-	w.every(func() time.Duration { return watchPlaceEvery }, v.place)
+	w.every(func() time.Duration { return watchOpenEvery }, v.openStreams)
 }
 
 // openStreams opens streams for the shards that have none. If a stream to the same group
 // exists, it ends that stream, and the next call opens one for all of the group's shards.
-func (v *watcher) place() {
+func (v *watcher) openStreams() {
 	w := v.w
 	for _, s := range v.sorted() {
-		if w.now-s.heard > watchSilence {
-			v.end(s, watchWaitMost)
+		if w.now-s.lastMessageAt > watchSilence {
+			v.end(s, maxWatchBackoff)
 		}
 	}
 	byGroup := make(map[raft.GroupID][]*watchedShard)
@@ -116,15 +116,17 @@ func (v *watcher) sorted() (all []*watchStream) {
 
 // end ends a stream. Its shards are retried after a random delay below wait.
 func (v *watcher) end(s *watchStream, wait time.Duration) {
-	if s.over {
+	if s.closed {
 		return
 	}
-	s.over = true
+	s.closed = true
 	delete(v.streams, s.group)
 	retry := v.w.now + v.w.upTo(wait)
 	for _, sh := range v.shards {
 		if sh.stream == s {
-			sh.stream, sh.begun, sh.retry = nil, false, retry
+			sh.stream = nil
+			sh.begun = false
+			sh.retry = retry
 		}
 	}
 }
@@ -137,30 +139,30 @@ func (v *watcher) open(group raft.GroupID, shards []*watchedShard) {
 	if at < 0 {
 		return
 	}
-	s := &watchStream{group: group, to: to, node: w.nodes[at], heard: w.now}
+	s := &watchStream{group: group, to: to, node: w.nodes[at], lastMessageAt: w.now}
 	v.streams[group] = s
 	q := &flotillav1.WatchRequest{ClusterId: clusterID, Group: uint64(group)}
 	for _, sh := range shards {
 		sh.stream = s
 		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(sh.id), Start: sh.start, Version: sh.version})
 	}
-	d, passes := w.network.passes(party(v.c.place), party(s.node.place))
-	if !passes {
+	d, reachable := w.network.streamDelay(endpoint(v.c.num), endpoint(s.node.num))
+	if !reachable {
 		// The request is lost.
 		return
 	}
 	w.after(d, func() {
 		if !s.node.up() {
-			v.left(s, nil)
+			v.reportEnd(s, nil)
 			return
 		}
-		s.node.forLife(0, func() { s.node.serveWatch(q, func(r *flotillav1.WatchResponse) error { return v.send(s, r) }) })
+		s.node.schedule(0, func() { s.node.serveWatch(q, func(r *flotillav1.WatchResponse) error { return v.send(s, r) }) })
 	})
 }
 
 // serveWatch serves a stream as long as the process lives.
 func (n *node) serveWatch(q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) {
-	n.w.note("watch", n.place, q.GetGroup(), uint64(len(q.GetShards())), q.String)
+	n.w.note("watch", n.num, q.GetGroup(), uint64(len(q.GetShards())), q.String)
 	n.watches = append(n.watches, n.kv.WatchDirectly(q, send))
 	n.settle()
 }
@@ -173,8 +175,8 @@ func (n *node) turnWatches() {
 
 // send delivers a node's message to the watcher.
 func (v *watcher) send(s *watchStream, r *flotillav1.WatchResponse) error {
-	d, passes := v.w.network.passes(party(s.node.place), party(v.c.place))
-	if s.over || !passes {
+	d, reachable := v.w.network.streamDelay(endpoint(s.node.num), endpoint(v.c.num))
+	if s.closed || !reachable {
 		// The watcher receives nothing, and times out after a while.
 		return errStreamOver
 	}
@@ -184,102 +186,102 @@ func (v *watcher) send(s *watchStream, r *flotillav1.WatchResponse) error {
 
 func (v *watcher) receive(s *watchStream, r *flotillav1.WatchResponse) {
 	w := v.w
-	if s.over {
+	if s.closed {
 		return
 	}
-	s.heard = w.now
+	s.lastMessageAt = w.now
 	switch r.GetCode() {
 	case flotillav1.Code_OK:
 	case flotillav1.Code_INTERNAL, flotillav1.Code_INVALID:
-		w.fail("Watches", "node %d of group %d answers %v: %s", s.node.place, s.group, r.GetCode(), r.GetMessage())
+		w.fail("Watches", "node %d of group %d answers %v: %s", s.node.num, s.group, r.GetCode(), r.GetMessage())
 		return
 	default:
-		v.left(s, r)
+		v.reportEnd(s, r)
 		return
 	}
 	for _, part := range r.GetParts() {
-		w.note("told", v.c.place, part.GetShard(), part.GetVersion(), part.String)
+		w.note("told", v.c.num, part.GetShard(), part.GetVersion(), part.String)
 		sh := v.shards[part.GetShard()]
 		if sh.stream != s {
 			w.fail("Watches", "group %d reports shard %d, which was not requested", s.group, sh.id)
 			return
 		}
-		v.part(s, sh, part)
+		v.handlePart(s, sh, part)
 	}
 	v.c.pump()
 }
 
-// left tells the router how a stream ended. r is nil if the node does not answer.
-func (v *watcher) left(s *watchStream, r *flotillav1.WatchResponse) {
+// reportEnd tells the router how a stream ended. r is nil if the node does not respond.
+func (v *watcher) reportEnd(s *watchStream, r *flotillav1.WatchResponse) {
 	v.c.router.WatchEnded(s.group, s.to, r.GetCode(), raft.NodeID(r.GetLeaderNode()), r.GetLeaderAddr())
-	v.end(s, watchWaitMost)
+	v.end(s, maxWatchBackoff)
 	v.c.pump()
 }
 
-// part handles a message about a shard.
-func (v *watcher) part(s *watchStream, sh *watchedShard, p *flotillav1.WatchPart) {
-	back := func(wait time.Duration) { sh.stream, sh.begun, sh.retry = nil, false, v.w.now+v.w.upTo(wait) }
+// handlePart handles a message about a shard.
+func (v *watcher) handlePart(s *watchStream, sh *watchedShard, p *flotillav1.WatchPart) {
+	detach := func(wait time.Duration) { sh.stream, sh.begun, sh.retry = nil, false, v.w.now+v.w.upTo(wait) }
 	switch p.GetKind() {
 	case flotillav1.WatchPart_BEGIN:
-		v.begin(s, sh, p.GetVersion())
+		v.handleBegin(s, sh, p.GetVersion())
 	case flotillav1.WatchPart_CHANGES:
-		v.changes(sh, p)
+		v.handleChanges(sh, p)
 	case flotillav1.WatchPart_STATE, flotillav1.WatchPart_STATE_END:
-		v.state(sh, p)
+		v.handleState(sh, p)
 	case flotillav1.WatchPart_MOVED:
 		if sh.begun && p.GetVersion() != sh.version {
-			v.wrong(sh, "was reported through version %d, but moves at version %d", sh.version, p.GetVersion())
+			v.fail(sh, "was reported through version %d, but moves at version %d", sh.version, p.GetVersion())
 		}
 		v.c.router.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup()))
-		back(0)
+		detach(0)
 	case flotillav1.WatchPart_COMPACTED:
 		if sh.start == flotillav1.WatchFrom_AFTER {
 			v.w.counts.Resets++
 		}
 		sh.start = flotillav1.WatchFrom_STATE
-		back(watchWaitMost)
+		detach(maxWatchBackoff)
 	}
 }
 
-func (v *watcher) wrong(sh *watchedShard, format string, args ...any) {
+func (v *watcher) fail(sh *watchedShard, format string, args ...any) {
 	v.w.fail("Watches", "shard %d "+format, append([]any{sh.id}, args...)...)
 }
 
-func (v *watcher) begin(s *watchStream, sh *watchedShard, version uint64) {
+func (v *watcher) handleBegin(s *watchStream, sh *watchedShard, version uint64) {
 	v.c.router.Watching(s.group, s.to)
 	sh.begun = true
 	if sh.start != flotillav1.WatchFrom_STATE {
 		if version != sh.version {
-			v.wrong(sh, "was reported through version %d, but the watch starts after version %d", sh.version, version)
+			v.fail(sh, "was reported through version %d, but the watch starts after version %d", sh.version, version)
 		}
 		return
 	}
 	if version < sh.version {
-		v.wrong(sh, "was reported through version %d, but restarts at version %d", sh.version, version)
+		v.fail(sh, "was reported through version %d, but restarts at version %d", sh.version, version)
 	}
 	sh.version = version
 	for _, k := range v.keys {
-		k.stated = k.stated && k.shard != sh.id
+		k.reported = k.reported && k.shard != sh.id
 	}
 }
 
 // handleChanges checks that each event is the next one of its shard and is consistent with
 // the key's previous value.
-func (v *watcher) changes(sh *watchedShard, p *flotillav1.WatchPart) {
+func (v *watcher) handleChanges(sh *watchedShard, p *flotillav1.WatchPart) {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() != sh.version {
-		v.wrong(sh, "was reported through version %d, but continues after version %d", sh.version, p.GetAfter())
+		v.fail(sh, "was reported through version %d, but continues after version %d", sh.version, p.GetAfter())
 	}
 	for _, e := range p.GetEvents() {
 		if e.GetVersion() <= sh.version || e.GetVersion() > p.GetVersion() {
-			v.wrong(sh, "was reported through version %d, but the next event has version %d in a response through version %d", sh.version, e.GetVersion(), p.GetVersion())
+			v.fail(sh, "was reported through version %d, but the next event has version %d in a response through version %d", sh.version, e.GetVersion(), p.GetVersion())
 		}
 		sh.version = e.GetVersion()
 		key, value := string(e.GetKey()), string(e.GetValue())
 		k := v.key(sh, key)
 		if e.GetKind() == flotillav1.WatchEvent_PUT && !follows(key, k.value, value) {
-			v.wrong(sh, "version %d: %s becomes %q, but was %q at version %d", e.GetVersion(), key, value, k.value, k.version)
+			v.fail(sh, "version %d: %s becomes %q, but was %q at version %d", e.GetVersion(), key, value, k.value, k.version)
 		}
-		k.tell(e.GetKind() == flotillav1.WatchEvent_PUT, value, e.GetVersion())
+		k.update(e.GetKind() == flotillav1.WatchEvent_PUT, value, e.GetVersion())
 		v.w.counts.Watched++
 	}
 	sh.version = p.GetVersion()
@@ -294,8 +296,11 @@ func (v *watcher) key(sh *watchedShard, name string) *watchedKey {
 	return k
 }
 
-func (k *watchedKey) tell(present bool, value string, version uint64) {
-	k.present, k.value, k.version, k.stated = present, value, version, true
+func (k *watchedKey) update(present bool, value string, version uint64) {
+	k.present = present
+	k.value = value
+	k.version = version
+	k.reported = true
 	if !present {
 		k.value = ""
 	}
@@ -318,17 +323,17 @@ func follows(key, before, value string) bool {
 
 // handleState checks the full state with which the watch of a shard starts. No key may be
 // older than an earlier report of it.
-func (v *watcher) state(sh *watchedShard, p *flotillav1.WatchPart) {
+func (v *watcher) handleState(sh *watchedShard, p *flotillav1.WatchPart) {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
-		v.wrong(sh, "restarts at version %d, but gets the keys of version %d", sh.version, p.GetVersion())
+		v.fail(sh, "restarts at version %d, but gets the keys of version %d", sh.version, p.GetVersion())
 	}
 	for _, e := range p.GetEvents() {
 		key, value := string(e.GetKey()), string(e.GetValue())
 		k := v.key(sh, key)
-		if k.stated || e.GetVersion() < k.version || e.GetVersion() > sh.version || !grows(key, k.value, value) {
-			v.wrong(sh, "at version %d has %s as %q of version %d, but it was %q at version %d before", sh.version, key, value, e.GetVersion(), k.value, k.version)
+		if k.reported || e.GetVersion() < k.version || e.GetVersion() > sh.version || !grows(key, k.value, value) {
+			v.fail(sh, "at version %d has %s as %q of version %d, but it was %q at version %d before", sh.version, key, value, e.GetVersion(), k.value, k.version)
 		}
-		k.tell(true, value, e.GetVersion())
+		k.update(true, value, e.GetVersion())
 	}
 	if p.GetKind() == flotillav1.WatchPart_STATE {
 		return
@@ -336,13 +341,13 @@ func (v *watcher) state(sh *watchedShard, p *flotillav1.WatchPart) {
 	sh.start = flotillav1.WatchFrom_AFTER
 	for _, name := range slices.Sorted(maps.Keys(v.keys)) {
 		k := v.keys[name]
-		if k.shard != sh.id || k.stated {
+		if k.shard != sh.id || k.reported {
 			continue
 		}
 		if k.present && (name[0] == 'c' || isList(name)) {
-			v.wrong(sh, "has no %s at version %d; it was %q, and no client deletes it", name, sh.version, k.value)
+			v.fail(sh, "has no %s at version %d; it was %q, and no client deletes it", name, sh.version, k.value)
 		}
-		k.tell(false, "", sh.version)
+		k.update(false, "", sh.version)
 	}
 }
 
@@ -362,12 +367,12 @@ func grows(key, before, value string) bool {
 // pending describes a final read whose value the watcher has not seen yet, or returns "".
 // The watcher may also see a newer value, because a write with an unknown outcome can take
 // effect after the final read.
-func (v *watcher) waits(final *op) string {
+func (v *watcher) pending(final *op) string {
 	k := v.keys[final.key]
 	switch {
 	case k == nil && !final.present, k != nil && final.present && k.version > final.version:
 		return ""
-	case k != nil && !final.present && k.present && v.w.history.givenUp(final.key, k.value):
+	case k != nil && !final.present && k.present && v.w.history.hasUnknownWrite(final.key, k.value):
 		return ""
 	case k == nil || k.present != final.present || final.present && (k.value != final.result || k.version != final.version):
 		return "the watch has not reported " + final.String()

@@ -191,7 +191,7 @@ var epoch = time.UnixMilli(1_700_000_000_000).UTC()
 type phase uint8
 
 const (
-	phaseFound phase = iota
+	phaseBootstrap phase = iota
 	phaseFaulty
 	phaseHealed
 )
@@ -206,14 +206,14 @@ type world struct {
 	clocks  clockProfile
 	// hardware is set only in growth tests. Without it, nodes report their real
 	// sizes and no disks.
-	machines *machines
+	hardware *fakeHardware
 	rng      *rand.Rand
 	now      time.Duration
 	events   eventQueue
 	trace    trace
 	counts   Counts
 	// clientStarts counts the client processes that were started so far.
-	lives int
+	clientStarts int
 
 	phase    phase
 	healedAt time.Duration
@@ -240,13 +240,13 @@ type world struct {
 	racers  []*racer
 	watcher *watcher
 	// standby is nil without Options.Standby.
-	follower *follower
+	standby *standbyWriter
 
 	comparisons comparisons
 	plantedDamage
 
 	// afterEvent, if set, is called after each event.
-	watch func()
+	afterEvent func()
 	// onStep, if set, is called when a leader has applied a step of a
 	// transaction.
 	onStep func(*node, raft.GroupID, txnStep)
@@ -285,15 +285,15 @@ func newWorld(o Options) *world {
 }
 
 func (w *world) run() Result {
-	w.found()
-	w.live()
+	w.bootstrap()
+	w.runEvents()
 	w.end()
 	profile := fmt.Sprintf("%v %+v %+v %+v %+v", w.profile, w.rollout, w.txns, w.races, w.clocks)
 	return Result{Hash: w.trace.hash, Violation: w.err, Took: w.now, Profile: profile, Counts: w.counts}
 }
 
-// live processes events until the run ends or a property is violated.
-func (w *world) live() {
+// runEvents processes events until the run ends or a property is violated.
+func (w *world) runEvents() {
 	defer func() {
 		if p := recover(); p != nil {
 			w.fail("Assertion", "%v\n%s", p, debug.Stack())
@@ -305,8 +305,8 @@ func (w *world) live() {
 		w.now = e.at
 		w.counts.Events++
 		e.do()
-		if w.watch != nil {
-			w.watch()
+		if w.afterEvent != nil {
+			w.afterEvent()
 		}
 	}
 }
@@ -368,7 +368,8 @@ func (w *world) leader(g raft.GroupID) (best *node) {
 			continue
 		}
 		if st, ok := n.host.Status(g); ok && st.Role == raft.Leader && st.Term > term {
-			best, term = n, st.Term
+			best = n
+			term = st.Term
 		}
 	}
 	return best

@@ -45,10 +45,10 @@ func (w *world) plantWrongRecord() {
 	b.Set(key, []byte("wrong"))
 	b.SetApplied(index, term, membership)
 	if err := errors.Join(err, b.Commit()); err != nil {
-		w.fail("Assertion", "node %d: cannot plant a record: %v", r.n.place, err)
+		w.fail("Assertion", "node %d: cannot plant a record: %v", r.n.num, err)
 	}
 	r.n.states.Flush()
-	w.note("wrong", r.n.place, uint64(r.Key.Group), uint64(key[0]), nil)
+	w.note("wrong", r.n.num, uint64(r.Key.Group), uint64(key[0]), nil)
 	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, planted: w.now, unconfirmed: w.unconfirmedCopies()}
 	w.counts.Wrong++
 	if w.chance(50) {
@@ -98,13 +98,13 @@ func (x *wrongRecord) offered(from *node, key raft.ReplicaKey, to *node, isPatch
 		if r.Key.Group != key.Group || !status.Membership.IsVoter(r.Key.Replica) {
 			continue
 		}
-		if r.n == from || r.n == to || g.stop(r) != 0 || !r.canRead(string(x.key)) {
+		if r.n == from || r.n == to || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
 			witnesses--
 		}
 		// The witnesses may be down, so the group may need the receiver for a quorum.
 		needed = needed || r.n == to && !isPatch && g.isBehind(r)
 	}
-	urgent := needed || isPatch && from.isMarked(key.Group)
+	urgent := needed || isPatch && from.isMarkedDamaged(key.Group)
 	x.excused = x.excused || witnesses == 0 || urgent || x.w.now-x.planted >= witnessPatience
 }
 
@@ -119,7 +119,7 @@ func (x *wrongRecord) check() {
 			switch {
 			case x.spread || key == x.replica || !x.isAt(n, key):
 			case !x.excused || w.unconfirmedCopies() == x.unconfirmed:
-				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.place, key.Group)
+				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.num, key.Group)
 			default:
 				x.spread = true
 				w.counts.WrongCopied++
@@ -148,7 +148,7 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 // checkHalted fails if a replica that is marked as different applies an entry.
 func (n *node) checkHalted(state *statestore.Replica) {
 	if state.Different() {
-		n.w.fail("Good Copies", "node %d still uses its replica of group %d, which is marked as different", n.place, state.ID().Group)
+		n.w.fail("Good Copies", "node %d still uses its replica of group %d, which is marked as different", n.num, state.ID().Group)
 	}
 }
 

@@ -88,7 +88,8 @@ func (o *options) replay() (status int) {
 	out := bufio.NewWriter(os.Stdout)
 	defer out.Flush()
 	run := o.simOptions(o.seed)
-	run.Logs, run.Timeline = o.logs, func(line string) { fmt.Fprintln(out, line) }
+	run.Logs = o.logs
+	run.Timeline = func(line string) { fmt.Fprintln(out, line) }
 	r := sim.Run(run)
 	fmt.Fprintf(out, "profile: %s\n", r.Profile)
 	fmt.Fprintf(out, "counts: %+v\n", r.Counts)
@@ -227,7 +228,8 @@ func (o *options) keepTimeline(seed uint64) error {
 	}
 	out := bufio.NewWriter(file)
 	run := o.simOptions(seed)
-	run.Logs, run.Timeline = true, func(line string) { fmt.Fprintln(out, line) }
+	run.Logs = true
+	run.Timeline = func(line string) { fmt.Fprintln(out, line) }
 	r := sim.Run(run)
 	fmt.Fprintf(out, "profile: %s\nviolation: %v\ntrace hash: %016x\n", r.Profile, r.Violation, r.Hash)
 	if err := out.Flush(); err != nil {
