@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	// testMemory is too little for trials, so that each large read is first told its size.
+	// testMemory is too small for trial reads, so each large read must first learn the size of
+	// its response.
 	testMemory = 100 << 20
-	// fullHeap leaves room for waiters and connections, but for no promise.
+	// fullHeap is a heap size that leaves room for waiters and connections, but not for a memory
+	// reservation.
 	fullHeap = 70 << 20
 
 	portAddr = "10.0.0.1:2379"
@@ -30,8 +32,8 @@ type fakeHeap struct{ atomic.Int64 }
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// leaveFree promises all other memory to somebody else.
-func (c *stuckCluster) leaveFree(bytes int) *admit.Promise {
+// leaveFree reserves memory for another owner until only the given number of bytes is free.
+func (c *fakeCluster) leaveFree(bytes int) *admit.Promise {
 	promise, _ := c.gate.ByTag(1).TryTake(c.gate.Stats().Free - bytes)
 	c.Cleanup(promise.End)
 	return promise
@@ -48,8 +50,8 @@ func (c slowConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b[:min(len(b), 16<<10)])
 }
 
-// dial connects a client that takes only 64 KiB of a response until it is asked to receive it.
-func (c *stuckCluster) dial(pause time.Duration) *grpc.ClientConn {
+// dial connects a client that buffers only 64 KiB of a response until the test receives it.
+func (c *fakeCluster) dial(pause time.Duration) *grpc.ClientConn {
 	cc, err := grpc.NewClient("passthrough:///a.etcd.test", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(testMemory)),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -67,7 +69,7 @@ func (c *stuckCluster) dial(pause time.Duration) *grpc.ClientConn {
 }
 
 // beginPost sends a call in JSON over a new connection, and does not read the body of the response.
-func (c *stuckCluster) beginPost(path, body string) (*http.Response, error) {
+func (c *fakeCluster) beginPost(path, body string) (*http.Response, error) {
 	q, err := http.NewRequestWithContext(c.Context(), http.MethodPost, "http://"+portAddr+"/v3/"+path, strings.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -76,7 +78,7 @@ func (c *stuckCluster) beginPost(path, body string) (*http.Response, error) {
 	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true, ResponseHeaderTimeout: 4 * bodyTimeout}).RoundTrip(q)
 }
 
-func (c *stuckCluster) post(path, body string) error {
+func (c *fakeCluster) post(path, body string) error {
 	r, err := c.beginPost(path, body)
 	if err != nil {
 		return err

@@ -15,11 +15,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// mixedCluster has keys with the names of etcds. Only "real" is one, and "gone" is deleted after the scan. The others
-// are strings.
+// mixedCluster has keys that are named like virtual etcds. Only "real" holds one. "gone" is deleted after the scan,
+// and all others hold strings.
 type mixedCluster struct {
-	Client // nil: only the methods below are called
-	names  []string
+	// Client is nil, because only the methods below are called.
+	Client
+	names []string
 }
 
 func (c mixedCluster) Scan(context.Context, ...client.ScanOption) iter.Seq2[client.Item, error] {

@@ -16,17 +16,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// past is the history of an etcd in a stuckCluster. A read takes a millisecond.
-type past struct {
-	revisions [][]*mvccpb.Event // from revision 0 on
-	perRead   int               // changes
-	reads     int
-	bytes     int // of all events that were read
+// fakeHistory is the history of a virtual etcd in a fakeCluster. Each read takes a millisecond.
+type fakeHistory struct {
+	// revisions holds the events of each revision, starting at 0.
+	revisions [][]*mvccpb.Event
+	// perRead is the number of changes that one read examines.
+	perRead int
+	reads   int
+	// bytes is the total size of the events that were read.
+	bytes int
 }
 
-// withPast makes a history the answer to "describe" and "events".
-func (c *stuckCluster) withPast(p *past) {
-	c.others = func(op string, request []byte) (reply.Reply, bool) {
+// withHistory makes the cluster serve "describe" and "events" from p.
+func (c *fakeCluster) withHistory(p *fakeHistory) {
+	c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 		if op != "describe" && op != "events" {
 			return reply.Reply{}, false
 		}
@@ -41,8 +44,8 @@ func (c *stuckCluster) withPast(p *past) {
 	}
 }
 
-// read ignores Only, as 0.3.0 does.
-func (p *past) read(q *store.EventsQuery) *store.Events {
+// read ignores the query's Only field, as release 0.3.0 does.
+func (p *fakeHistory) read(q *store.EventsQuery) *store.Events {
 	a := &store.Events{ID: 1, Revision: int64(len(p.revisions) - 1), Next: q.From, Skip: q.Skip}
 	p.reads++
 	for n := 0; n < p.perRead && a.Next <= min(q.Through, a.Revision); n++ {
@@ -50,19 +53,22 @@ func (p *past) read(q *store.EventsQuery) *store.Events {
 			if !q.Previous {
 				e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
 			}
-			a.List, p.bytes = append(a.List, e), p.bytes+proto.Size(e)
+			a.List = append(a.List, e)
+			p.bytes += proto.Size(e)
 		}
-		if a.Skip++; int(a.Skip) == len(p.revisions[a.Next]) {
-			a.Next, a.Skip = a.Next+1, 0
+		a.Skip++
+		if int(a.Skip) == len(p.revisions[a.Next]) {
+			a.Next = a.Next + 1
+			a.Skip = 0
 		}
 	}
 	return a
 }
 
-// add adds a revision that changes keys, whose values were of a size.
-func (p *past) add(before int, keys ...string) {
+// add adds a revision that changes the keys. oldSize is the size of their previous values.
+func (p *fakeHistory) add(oldSize int, keys ...string) {
 	var events []*mvccpb.Event
-	old := &mvccpb.KeyValue{Value: make([]byte, before)}
+	old := &mvccpb.KeyValue{Value: make([]byte, oldSize)}
 	for _, key := range keys {
 		events = append(events, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key),
 			ModRevision: int64(len(p.revisions))}, PrevKv: old})
@@ -70,11 +76,11 @@ func (p *past) add(before int, keys ...string) {
 	p.revisions = append(p.revisions, events)
 }
 
-type watchEnd = stream[pb.WatchRequest, pb.WatchResponse]
+type fakeWatchStream = stream[pb.WatchRequest, pb.WatchResponse]
 
-// watchAll opens a stream with watchers.
-func (c *stuckCluster) watchAll(watchers ...*pb.WatchCreateRequest) *watchEnd {
-	s := &watchEnd{ctx: c.caller(idleGroup, "a"), requests: make(chan *pb.WatchRequest, len(watchers)),
+// watchAll opens one stream that creates all the given watchers.
+func (c *fakeCluster) watchAll(watchers ...*pb.WatchCreateRequest) *fakeWatchStream {
+	s := &fakeWatchStream{ctx: c.caller(idleGroup, "a"), requests: make(chan *pb.WatchRequest, len(watchers)),
 		responses: make(chan *pb.WatchResponse, 5000)}
 	for _, q := range watchers {
 		s.requests <- &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}
@@ -83,63 +89,68 @@ func (c *stuckCluster) watchAll(watchers ...*pb.WatchCreateRequest) *watchEnd {
 	return s
 }
 
-// TestWatchersResumeTogether: each has a key of its own and begins at another revision, one after the other.
+// TestWatchersResumeTogether checks that watchers that catch up share their reads of the history. Each
+// watches its own key and starts at a different revision.
 func TestWatchersResumeTogether(t *testing.T) {
 	const watchers, revisions, perRead = 100, 2000, 50
 	for _, perStream := range []int{1, watchers} {
-		withPort(t, func(c *stuckCluster) {
-			p := &past{perRead: perRead}
+		withPort(t, func(c *fakeCluster) {
+			p := &fakeHistory{perRead: perRead}
 			for i := range revisions {
 				p.add(0, fmt.Sprint(i%watchers))
 			}
-			c.withPast(p)
-			var streams []*watchEnd
+			c.withHistory(p)
+			var streams []*fakeWatchStream
 			var next []*pb.WatchCreateRequest
 			for i := range watchers {
 				q := &pb.WatchCreateRequest{Key: fmt.Append(nil, i), WatchId: int64(i + 1),
 					StartRevision: int64(1 + i*37%watchers*5)}
-				if next = append(next, q); len(next) == perStream {
-					streams, next = append(streams, c.watchAll(next...)), nil
+				next = append(next, q)
+				if len(next) == perStream {
+					streams = append(streams, c.watchAll(next...))
+					next = nil
 					time.Sleep(100 * time.Microsecond)
 				}
 			}
 			time.Sleep(time.Minute)
-			told := make(map[int64]int64)
+			wantNext := make(map[int64]int64)
 			for _, s := range streams {
 				for len(s.responses) > 0 {
 					r := <-s.responses
 					i := r.WatchId - 1
 					if r.Created {
-						for told[i] = i; told[i] < 1+i*37%watchers*5; {
-							told[i] += watchers
+						for wantNext[i] = i; wantNext[i] < 1+i*37%watchers*5; {
+							wantNext[i] += watchers
 						}
 						continue
 					}
 					for _, e := range r.Events {
-						if e.Kv.ModRevision != told[i] {
-							c.Fatalf("watcher %d gets revision %d, want %d", i, e.Kv.ModRevision, told[i])
+						if e.Kv.ModRevision != wantNext[i] {
+							c.Fatalf("watcher %d gets revision %d, want %d", i, e.Kv.ModRevision, wantNext[i])
 						}
-						told[i] += watchers
+						wantNext[i] += watchers
 					}
-					if r.Header.Revision < told[i]-watchers || r.Header.Revision >= told[i] {
-						c.Fatalf("watcher %d lacks revision %d, and its header has %d", i, told[i], r.Header.Revision)
+					if r.Header.Revision < wantNext[i]-watchers || r.Header.Revision >= wantNext[i] {
+						c.Fatalf("watcher %d lacks revision %d, and its header has %d", i, wantNext[i], r.Header.Revision)
 					}
 				}
 			}
 			for i := range int64(watchers) {
-				if told[i] != revisions+i {
-					c.Errorf("watcher %d lacks revision %d", i, told[i])
+				if wantNext[i] != revisions+i {
+					c.Errorf("watcher %d lacks revision %d", i, wantNext[i])
 				}
 			}
-			if c.change(func() {}); p.reads > 4*revisions/perRead {
-				c.Errorf("%d watchers a stream: %d reads of a history of %d pieces", perStream, p.reads,
+			c.locked(func() {})
+			if p.reads > 4*revisions/perRead {
+				c.Errorf("with %d watchers per stream: got %d reads for a history of %d pieces", perStream, p.reads,
 					revisions/perRead)
 			}
 		})
 	}
 }
 
-// TestEarlierLookupsStarveNone: there is always one for an earlier revision.
+// TestEarlierLookupsStarveNone checks that a lookup is served although lookups for earlier revisions keep
+// arriving.
 func TestEarlierLookupsStarveNone(t *testing.T) {
 	all, late := &lookups{asked: newSignal()}, &lookup{from: 1000}
 	all.add(late)
@@ -154,7 +165,8 @@ func TestEarlierLookupsStarveNone(t *testing.T) {
 	t.Error("the lookup still waits")
 }
 
-// TestALargeRevisionIsReadOnlyForItsWatchers: it deletes 40 keys, whose values have 20 MiB together.
+// TestALargeRevisionIsReadOnlyForItsWatchers uses a revision that changes 40 keys, whose old values total 20
+// MiB. The values must only be read for watchers that need them.
 func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	const keys, size = 40, 512 << 10
 	all := func(previous, fragments bool) *pb.WatchCreateRequest {
@@ -163,9 +175,10 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	other := func(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(key), PrevKv: true} }
 	for name, test := range map[string]struct {
 		watchers []*pb.WatchCreateRequest
-		limit    int // of a response
-		want     string
-		readMax  int
+		// limit is the maximum size of a response.
+		limit   int
+		want    string
+		readMax int
 	}{
 		"another key": {[]*pb.WatchCreateRequest{other("z")}, size, "1 events, 1 whole, compacted 0",
 			keys * size / 3},
@@ -180,15 +193,15 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 		"too large": {[]*pb.WatchCreateRequest{all(true, false)}, size, "0 events, 0 whole, compacted 3",
 			keys * size},
 	} {
-		withPort(t, func(c *stuckCluster) {
-			p := &past{perRead: 2}
+		withPort(t, func(c *fakeCluster) {
+			p := &fakeHistory{perRead: 2}
 			p.add(0, "-")
 			p.add(0, "-")
-			c.withPast(p)
+			c.withHistory(p)
 			c.server.replyLimit = test.limit
 			s := c.watchAll(test.watchers...)
 			time.Sleep(time.Second)
-			c.change(func() {
+			c.locked(func() {
 				var names []string
 				for i := range keys {
 					names = append(names, fmt.Sprint("k", i))
@@ -201,12 +214,13 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			events, whole, compacted := 0, 0, int64(0)
 			for len(s.responses) > 0 {
 				r := <-s.responses
-				events, compacted = events+len(r.Events), compacted+r.CompactRevision
+				events = events + len(r.Events)
+				compacted = compacted + r.CompactRevision
 				if len(r.Events) > 0 && !r.Fragment {
 					whole++
 				}
 			}
-			c.change(func() {})
+			c.locked(func() {})
 			got := fmt.Sprintf("%d events, %d whole, compacted %d", events, whole, compacted)
 			if got != test.want || p.bytes > test.readMax {
 				c.Errorf("%s: %s, and %d bytes were read; want %s", name, got, p.bytes, test.want)

@@ -27,21 +27,25 @@ func TestWhatAnAuthorityNames(t *testing.T) {
 }
 
 func TestWhichAddressesAClientIsTold(t *testing.T) {
-	for _, c := range []struct{ called, nodes, want string }{
+	for _, c := range []struct{ dialed, nodes, want string }{
 		{"10.0.0.1:1", "10.0.0.1:1 10.0.0.2:2", "10.0.0.1:1 10.0.0.2:2"},
 		{"10.0.0.1:1,10.0.0.2:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1"},
 		{"localhost:1", "127.0.0.1:1 127.0.0.1:2", "localhost:1 localhost:2"},
 		{"a.localhost:1", "127.0.0.1:1 127.0.0.1:2", "a.localhost:1 a.localhost:2"},
 		{"A.n1.test:1", "n1.test:1 N2.test:1 10.0.0.3:1 [::1]:1", "A.n1.test:1 a.n2.test:1"},
-		{"10.0.0.1:1", "10.0.0.1:1 n2.test:1", "10.0.0.1:1"},          // n2 would name an etcd
-		{"n1.test:1", "n1.test:1 n2.test:1", "n1.test:1"},             // likewise
-		{"a.etcd.test:1", "n1.test:1 n2.test:1", "a.etcd.test:1"},     // a name for all nodes
-		{"10.9.9.9:1", "10.0.0.1:1 10.0.0.2:1", "10.9.9.9:1"},         // a load balancer
-		{"10.0.0.1:31000", "10.0.0.1:1 10.0.0.2:1", "10.0.0.1:31000"}, // a forwarded port
+		// The label n2 would be mistaken for the name of a virtual etcd.
+		{"10.0.0.1:1", "10.0.0.1:1 n2.test:1", "10.0.0.1:1"},
+		{"n1.test:1", "n1.test:1 n2.test:1", "n1.test:1"},
+		// The client uses a name that resolves to all nodes.
+		{"a.etcd.test:1", "n1.test:1 n2.test:1", "a.etcd.test:1"},
+		// The client uses a load balancer.
+		{"10.9.9.9:1", "10.0.0.1:1 10.0.0.2:1", "10.9.9.9:1"},
+		// The client uses a forwarded port.
+		{"10.0.0.1:31000", "10.0.0.1:1 10.0.0.2:1", "10.0.0.1:31000"},
 	} {
-		got := strings.Join(addressesFor(endpointsOf(c.called), "a", strings.Fields(c.nodes), nil), " ")
+		got := strings.Join(addressesFor(endpointsOf(c.dialed), "a", strings.Fields(c.nodes), nil), " ")
 		if got != c.want {
-			t.Errorf("%s with the nodes %s: got %s, want %s", c.called, c.nodes, got, c.want)
+			t.Errorf("%s with the nodes %s: got %s, want %s", c.dialed, c.nodes, got, c.want)
 		}
 	}
 	var many []string

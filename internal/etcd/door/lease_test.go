@@ -14,12 +14,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// TestRepeatedKeepAlivesShareARenewal: a write takes a second, and meanwhile the client asks three times for each lease.
+// TestRepeatedKeepAlivesShareARenewal sends three keep-alives for each lease while a write takes a second. Each lease
+// must be renewed only once.
 func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 	const leases, repeats = store.RenewalsMax + 10, 3
-	withPort(t, func(c *stuckCluster) {
-		var writes []int // how many leases each has renewed
-		c.others = func(op string, request []byte) (reply.Reply, bool) {
+	withPort(t, func(c *fakeCluster) {
+		// writes holds the number of leases that each write renewed.
+		var writes []int
+		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 			if op == "describe" {
 				return reply.Reply{}, false
 			}
@@ -28,7 +30,7 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 			if op != "keepalives" || json.Unmarshal(request, q) != nil {
 				return reply.Reply{}, false
 			}
-			c.change(func() { writes = append(writes, len(q.IDs)) })
+			c.locked(func() { writes = append(writes, len(q.IDs)) })
 			args, _ := encode(&store.Renewed{TTLs: q.IDs})
 			return reply.Bulk(args[3]), true
 		}
@@ -42,23 +44,26 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 		for i := range int64(repeats * leases) {
 			s.requests <- &pb.LeaseKeepAliveRequest{ID: leases - i%leases}
 		}
-		answers := make(map[int64]int)
+		responses := make(map[int64]int)
 		for range 1 + repeats*leases {
 			a := <-s.responses
-			if answers[a.ID]++; a.TTL != a.ID || answers[a.ID] > repeats {
-				c.Fatalf("answer %d for its lease: %v", answers[a.ID], a)
+			responses[a.ID]++
+			if a.TTL != a.ID || responses[a.ID] > repeats {
+				c.Fatalf("unexpected response number %d for a lease: %v", responses[a.ID], a)
 			}
 		}
-		if c.change(func() {}); fmt.Sprint(writes) != fmt.Sprint([]int{store.RenewalsMax, 10}) {
+		c.locked(func() {})
+		if fmt.Sprint(writes) != fmt.Sprint([]int{store.RenewalsMax, 10}) {
 			c.Errorf("the writes have renewed %v leases", writes)
 		}
 	})
 }
 
-// TestKeepAlivesAtAnOldLeader: 0.3.0 knows no operation for several leases.
+// TestKeepAlivesAtAnOldLeader checks the fallback for release 0.3.0, which cannot renew several leases in one
+// operation.
 func TestKeepAlivesAtAnOldLeader(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		c.others = func(op string, request []byte) (reply.Reply, bool) {
+	withPort(t, func(c *fakeCluster) {
+		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 			q := new(pb.LeaseKeepAliveRequest)
 			if op != "keepalive" || proto.Unmarshal(request, q) != nil {
 				return reply.Error("12 the leader does not know this operation"), true

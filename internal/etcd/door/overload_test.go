@@ -33,18 +33,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The groups of a stuckCluster.
+// These are the two groups of a fakeCluster.
 const busyGroup, idleGroup = 2, 3
 
-// stuckCluster keeps puts until the test answers them, and answers all other calls at once. Each etcd has two keys and is at revision 2.
-type stuckCluster struct {
+// fakeCluster holds back puts until the test completes them, and responds to all other calls at once. Each virtual etcd
+// has two keys and is at revision 2.
+type fakeCluster struct {
 	*testing.T
-	Client // nil: only the methods below are called
+	// Client is nil, because only the methods below are called.
+	Client
 	server *Server
 	users  *access.Users
 	shards *shardmap.Map
 	calls  sync.WaitGroup
-	others func(op string, request []byte) (r reply.Reply, answered bool) // if it is not nil, it is asked first
+	// intercept, if set, gets the first chance to handle each operation.
+	intercept func(op string, request []byte) (r reply.Reply, answered bool)
 	// ignoresReplyBytes makes the leader behave like that of release 0.4.0.
 	ignoresReplyBytes bool
 
@@ -52,19 +55,23 @@ type stuckCluster struct {
 	gate *admit.Gate
 	host *memnet.Host
 
-	mu     sync.Mutex // guards what follows
-	puts   []func()
-	refuse map[string]error // by operation
-	onPage func()           // runs before the first page of a range is answered
-	nodes  []string         // that are up
+	// mu guards the fields below.
+	mu   sync.Mutex
+	puts []func()
+	// refuse maps operations to the errors with which they fail.
+	refuse map[string]error
+	// onPage runs before the first page of a range is returned.
+	onPage func()
+	// nodes lists the addresses of the nodes that are up.
+	nodes []string
 }
 
 // withPort runs a test of the port in virtual time.
-func withPort(t *testing.T, test func(*stuckCluster)) { withPortOf(t, testMemory, test) }
+func withPort(t *testing.T, test func(*fakeCluster)) { withPortOf(t, testMemory, test) }
 
-func withPortOf(t *testing.T, memory int, test func(*stuckCluster)) {
+func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &stuckCluster{T: t, users: access.NewUsers(), shards: &shardmap.Map{Shards: []shardmap.Assignment{{Group: busyGroup}, {Group: idleGroup}}}}
+		c := &fakeCluster{T: t, users: access.NewUsers(), shards: &shardmap.Map{Shards: []shardmap.Assignment{{Group: busyGroup}, {Group: idleGroup}}}}
 		c.users.Follow(c.shards)
 		c.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: memory}, Heap: &c.heap})
 		c.host = memnet.New().Host("10.0.0.1")
@@ -77,7 +84,8 @@ func withPortOf(t *testing.T, memory int, test func(*stuckCluster)) {
 			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.up, Observe: func(string, time.Duration, error) {},
 			Refusal: func() string { return "" },
 		})
-		t.Cleanup(func() { // t.Context has ended all calls by now
+		// t.Context has canceled all calls by the time this runs.
+		t.Cleanup(func() {
 			c.calls.Wait()
 			c.server.Close(context.Background())
 			c.expectGate("in the end", 0, 0)
@@ -87,26 +95,27 @@ func withPortOf(t *testing.T, memory int, test func(*stuckCluster)) {
 	})
 }
 
-func (c *stuckCluster) up() []string {
+func (c *fakeCluster) up() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nodes
 }
 
-func (c *stuckCluster) Map() *shardmap.Map { return c.shards }
+func (c *fakeCluster) Map() *shardmap.Map { return c.shards }
 
-func (c *stuckCluster) WatchNamesWithPrefix(context.Context, string) (*client.Watcher, error) {
+func (c *fakeCluster) WatchNamesWithPrefix(context.Context, string) (*client.Watcher, error) {
 	return nil, client.ErrNoQuorum
 }
 
-func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (c *fakeCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	args := q.Ops[0].GetRun().Args
-	answer := func(args [][]byte, _ error) { // responses are encoded like requests
+	// Responses use the same encoding as requests.
+	answer := func(args [][]byte, _ error) {
 		r := reply.Bulk(args[len(args)-1])
 		done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 	}
-	if c.others != nil {
-		if r, answered := c.others(string(args[2]), args[3]); answered {
+	if c.intercept != nil {
+		if r, answered := c.intercept(string(args[2]), args[3]); answered {
 			if need := uint64(len(r.Data)); !c.ignoresReplyBytes && q.ReplyBytes > 0 && need > q.ReplyBytes {
 				done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
 				return
@@ -130,7 +139,7 @@ func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respo
 	case op == "events":
 		answer(encode(&store.Events{ID: 1, Revision: 2, Next: 3, List: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 2}}}}))
 	case op == "range" && onPage != nil:
-		c.change(func() { c.onPage = nil })
+		c.locked(func() { c.onPage = nil })
 		onPage()
 		answer(encode(&pb.RangeResponse{Header: store.Header(1, 2), Kvs: []*mvccpb.KeyValue{{Key: []byte("a")}}, More: true}))
 	case op == "range":
@@ -142,14 +151,14 @@ func (c *stuckCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respo
 
 func encode[A any](a *A) ([][]byte, error) { return store.Op[A, A]{}.Args("", a) }
 
-func (c *stuckCluster) change(do func()) {
+func (c *fakeCluster) locked(do func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	do()
 }
 
-// caller returns the context of a call to an etcd of a group, whose name begins with prefix.
-func (c *stuckCluster) caller(group raft.GroupID, prefix string) context.Context {
+// caller returns the context for a call to a virtual etcd in the given group. The etcd's name begins with prefix.
+func (c *fakeCluster) caller(group raft.GroupID, prefix string) context.Context {
 	for name := prefix + "-"; ; {
 		name += "x"
 		if _, owner := c.shards.Owner([]byte(store.Key(name))); owner.Group == group {
@@ -159,38 +168,38 @@ func (c *stuckCluster) caller(group raft.GroupID, prefix string) context.Context
 	}
 }
 
-// start runs a call, and lets it get as far as it can.
-func (c *stuckCluster) start(call func() error) <-chan error {
+// start runs a call in a goroutine, and waits until it has returned or is blocked.
+func (c *fakeCluster) start(call func() error) <-chan error {
 	ended := make(chan error, 1)
 	c.calls.Go(func() { ended <- call() })
 	synctest.Wait()
 	return ended
 }
 
-func (c *stuckCluster) get(ctx context.Context) error {
+func (c *fakeCluster) get(ctx context.Context) error {
 	_, err := (&kvService{s: c.server}).Range(ctx, virtual.All(0))
 	return err
 }
 
-// meet makes the port read the settings of an etcd, so that later calls need only their own turn.
-func (c *stuckCluster) meet(ctx context.Context) {
+// cacheSettings makes the port read the settings of a virtual etcd, so that each later call needs only one turn.
+func (c *fakeCluster) cacheSettings(ctx context.Context) {
 	c.Helper()
 	if err := c.get(ctx); err != nil {
 		c.Fatal(err)
 	}
 }
 
-// jamCalls is how many calls share the first turn of a jam.
-const jamCalls = 30
+// saturatingCalls is the number of calls with which saturate fills the first turn.
+const saturatingCalls = 30
 
-// jam takes all turns of the busy group with puts, but for those that other calls have.
-func (c *stuckCluster) jam() {
+// saturate fills all free turns of the busy group with puts.
+func (c *fakeCluster) saturate() {
 	var crowd []context.Context
 	for i := range turnsPerCPU * runtime.GOMAXPROCS(0) {
 		crowd = append(crowd, c.caller(busyGroup, fmt.Sprint("crowd", i)))
-		c.meet(crowd[i])
+		c.cacheSettings(crowd[i])
 	}
-	for _, ctx := range append(slices.Repeat(crowd[:1], jamCalls-1), crowd...) {
+	for _, ctx := range append(slices.Repeat(crowd[:1], saturatingCalls-1), crowd...) {
 		c.start(func() error {
 			_, err := (&kvService{s: c.server}).Put(ctx, new(pb.PutRequest))
 			return err
@@ -198,24 +207,24 @@ func (c *stuckCluster) jam() {
 	}
 }
 
-// crawl answers one call of a jam each second. That frees no turn, so other calls are refused with ErrOverloaded.
-func (c *stuckCluster) crawl() {
-	for range jamCalls - 1 {
+// completeSlowly completes one put of saturate per second. This frees no turn, so other calls fail with ErrOverloaded.
+func (c *fakeCluster) completeSlowly() {
+	for range saturatingCalls - 1 {
 		time.Sleep(time.Second)
-		c.answerPut()
+		c.completePut()
 	}
 }
 
-// clear ends a jam.
-func (c *stuckCluster) clear() {
-	for c.answerPut() {
+// completeAll completes all puts, which ends the overload.
+func (c *fakeCluster) completeAll() {
+	for c.completePut() {
 	}
 }
 
-func (c *stuckCluster) answerPut() bool {
+func (c *fakeCluster) completePut() bool {
 	synctest.Wait()
 	var answer func()
-	c.change(func() {
+	c.locked(func() {
 		if len(c.puts) > 0 {
 			answer, c.puts = c.puts[0], c.puts[1:]
 		}
@@ -226,7 +235,7 @@ func (c *stuckCluster) answerPut() bool {
 	return answer != nil
 }
 
-// stream is the server's end of a call with streams.
+// stream is the server side of a streaming call.
 type stream[Q, A any] struct {
 	grpc.ServerStream
 	ctx       context.Context
@@ -252,14 +261,14 @@ func (s *stream[Q, A]) Recv() (*Q, error) {
 }
 
 func TestOverloadStaysInItsGroup(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		c.jam()
+	withPort(t, func(c *fakeCluster) {
+		c.saturate()
 		began := time.Now()
 		if err := c.get(c.caller(idleGroup, "a")); err != nil || time.Since(began) != 0 {
 			c.Errorf("in another group, after %v: %v", time.Since(began), err)
 		}
 		refused := c.start(func() error { return c.get(c.caller(busyGroup, "a")) })
-		c.crawl()
+		c.completeSlowly()
 		if err := <-refused; !errors.Is(err, virtual.ErrOverloaded) {
 			c.Errorf("in the same group: %v", err)
 		}
@@ -267,8 +276,8 @@ func TestOverloadStaysInItsGroup(t *testing.T) {
 }
 
 func TestKeepAlivesDoNotWaitForOtherCalls(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		c.jam()
+	withPort(t, func(c *fakeCluster) {
+		c.saturate()
 		s := newStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse](c.caller(busyGroup, "a"))
 		s.requests <- new(pb.LeaseKeepAliveRequest)
 		c.start(func() error { return (&leaseService{s: c.server}).LeaseKeepAlive(s) })
@@ -278,11 +287,11 @@ func TestKeepAlivesDoNotWaitForOtherCalls(t *testing.T) {
 	})
 }
 
-// watch opens a stream that asks for a leader, jams its group, and wakes its feed.
-func (c *stuckCluster) watch() (*stream[pb.WatchRequest, pb.WatchResponse], <-chan error) {
+// watch opens a stream that requires a leader, saturates its group, and wakes its feed.
+func (c *fakeCluster) watch() (*stream[pb.WatchRequest, pb.WatchResponse], <-chan error) {
 	s := newStream[pb.WatchRequest, pb.WatchResponse](c.caller(busyGroup, "a"))
 	ended := c.start(func() error { return (&watchService{s: c.server}).Watch(s) })
-	c.jam()
+	c.saturate()
 	c.server.feeds.wake(client.Event{Kind: client.EventReset})
 	return s, ended
 }
@@ -291,7 +300,7 @@ func watchFrom(revision int64) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: revision}}}
 }
 
-// Kubernetes lists everything again when its watch ends with "no leader", which would add to an overload.
+// Kubernetes lists all objects again when a watch ends with "no leader", which would make an overload worse.
 func TestAWatchOutlastsAnOverload(t *testing.T) {
 	for name, test := range map[string]struct {
 		request   *pb.WatchRequest
@@ -301,11 +310,11 @@ func TestAWatchOutlastsAnOverload(t *testing.T) {
 		"it reads the revision": {watchFrom(0), 1},
 		"it reads the history":  {watchFrom(1), 2},
 	} {
-		withPort(t, func(c *stuckCluster) {
+		withPort(t, func(c *fakeCluster) {
 			s, ended := c.watch()
 			s.requests <- test.request
-			c.crawl()
-			c.clear()
+			c.completeSlowly()
+			c.completeAll()
 			time.Sleep(time.Second)
 			if len(ended) > 0 {
 				c.Errorf("%s: the stream has ended: %v", name, <-ended)
@@ -317,21 +326,21 @@ func TestAWatchOutlastsAnOverload(t *testing.T) {
 	}
 }
 
-// lockOut takes all rights from the callers.
-func (c *stuckCluster) lockOut() {
+// lockOut revokes all permissions of the callers.
+func (c *fakeCluster) lockOut() {
 	c.users.Follow(&shardmap.Map{Access: shardmap.Access{Revision: 1, Users: []shardmap.User{{Name: access.Default, Rules: "off", Revision: 1}}}})
 }
 
 func TestRightsCountAfterAWait(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		watch, watchEnded := c.watch()
 		watch.requests <- watchFrom(1)
 		list := newStream[pb.RangeRequest, pb.RangeStreamResponse](watch.ctx)
 		listEnded := c.start(func() error { return (&kvService{s: c.server}).RangeStream(virtual.All(0), list) })
 		c.lockOut()
-		c.clear()
+		c.completeAll()
 		if len(watchEnded) == 0 || <-watchEnded == nil || len(watch.responses) != 1 {
-			c.Errorf("the watch goes on, or has more than its creation: %d responses", len(watch.responses))
+			c.Errorf("want a watch that ends after its creation response, got %d responses", len(watch.responses))
 		}
 		if err := <-listEnded; err == nil || len(list.responses) != 0 {
 			c.Errorf("the range has %d responses, and then %v", len(list.responses), err)
@@ -340,11 +349,11 @@ func TestRightsCountAfterAWait(t *testing.T) {
 }
 
 func TestAWatchEndsIfItsGroupDoesNotAnswer(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		_, ended := c.watch()
 		time.Sleep(6 * time.Second)
 		if len(ended) == 0 {
-			c.Fatal("the stream goes on")
+			c.Fatal("the stream is still open")
 		}
 		if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
 			c.Errorf("the stream has ended with %v", err)
@@ -353,17 +362,18 @@ func TestAWatchEndsIfItsGroupDoesNotAnswer(t *testing.T) {
 }
 
 func TestARangeThatHasBegunOutlastsAnOverload(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		jammed := make(chan struct{})
-		c.change(func() { c.onPage = func() { <-jammed } })
+	withPort(t, func(c *fakeCluster) {
+		saturated := make(chan struct{})
+		c.locked(func() { c.onPage = func() { <-saturated } })
 		ended := c.start(func() error { return c.get(c.caller(busyGroup, "a")) })
-		c.jam()
-		close(jammed) // a waiting put takes the turn of the first page
-		c.crawl()
+		c.saturate()
+		// A waiting put now takes the turn that the first page had.
+		close(saturated)
+		c.completeSlowly()
 		if len(ended) > 0 {
 			c.Fatalf("the range has ended during the overload: %v", <-ended)
 		}
-		c.clear()
+		c.completeAll()
 		if err := <-ended; err != nil {
 			c.Error(err)
 		}
@@ -371,23 +381,23 @@ func TestARangeThatHasBegunOutlastsAnOverload(t *testing.T) {
 }
 
 func TestASnapshotOutlastsAnOverload(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.caller(busyGroup, "a"))
-		c.meet(s.ctx)
-		c.jam()
+		c.cacheSettings(s.ctx)
+		c.saturate()
 		ended := c.start(func() error { return (&maintenanceService{s: c.server}).Snapshot(nil, s) })
-		c.crawl()
-		c.clear()
+		c.completeSlowly()
+		c.completeAll()
 		if err := <-ended; err != nil || len(s.responses) == 0 {
 			c.Errorf("%d pieces, and then %v", len(s.responses), err)
 		}
 	})
 }
 
-// A snapshot that waited for ever would keep those of other groups from starting.
+// A snapshot that retried forever would block the snapshots of other groups.
 func TestRetriesEnd(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		c.change(func() { c.refuse = map[string]error{"range": client.ErrBusy} })
+	withPort(t, func(c *fakeCluster) {
+		c.locked(func() { c.refuse = map[string]error{"range": client.ErrBusy} })
 		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.caller(busyGroup, "a"))
 		ended := c.start(func() error { return (&maintenanceService{s: c.server}).Snapshot(nil, s) })
 		if len(ended) > 0 {
@@ -401,10 +411,10 @@ func TestRetriesEnd(t *testing.T) {
 }
 
 func TestOldSettingsDoIfNewOnesCannotBeRead(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		known := c.caller(busyGroup, "a")
-		c.meet(known)
-		c.change(func() { c.refuse = map[string]error{"describe": client.ErrNoQuorum} })
+		c.cacheSettings(known)
+		c.locked(func() { c.refuse = map[string]error{"describe": client.ErrNoQuorum} })
 		time.Sleep(settingsTTL + time.Second)
 		if err := c.get(known); err != nil {
 			c.Errorf("with old settings: %v", err)

@@ -10,7 +10,7 @@ import (
 
 func TestARequestWithVeryManyPartsIsNotDecoded(t *testing.T) {
 	for parts, fits := range map[int]bool{20_000: true, 200_000: false} {
-		withPort(t, func(c *stuckCluster) {
+		withPort(t, func(c *fakeCluster) {
 			q := &pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{{Key: []byte("a key")}}, parts)}
 			_, overGRPC := pb.NewKVClient(c.dial(0)).Txn(c.Context(), q)
 			overJSON := c.post("kv/txn", `{"compare":[{}`+strings.Repeat(",{}", parts-1)+"]}")

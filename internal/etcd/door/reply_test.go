@@ -24,15 +24,15 @@ import (
 
 const largeBytes = 1 << 20
 
-// withLargeValues gives a range some pages with one large value each, and a transaction one such page. It returns the
-// number of times that they have run.
-func (c *stuckCluster) withLargeValues(pages byte) *atomic.Int64 {
+// withLargeValues makes a range return the given number of pages, each with one large value. A transaction returns
+// one such page. The returned counter counts the pages that were read.
+func (c *fakeCluster) withLargeValues(pages byte) *atomic.Int64 {
 	runs, value := new(atomic.Int64), make([]byte, largeBytes)
 	page := func(n byte) *pb.RangeResponse {
 		runs.Add(1)
 		return &pb.RangeResponse{Header: store.Header(1, 2), More: n < pages, Kvs: []*mvccpb.KeyValue{{Key: []byte{n}, Value: value}}}
 	}
-	c.others = func(op string, request []byte) (reply.Reply, bool) {
+	c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 		var args [][]byte
 		switch q := new(pb.RangeRequest); {
 		case op == "range" && proto.Unmarshal(request, q) == nil:
@@ -50,20 +50,20 @@ func (c *stuckCluster) withLargeValues(pages byte) *atomic.Int64 {
 const allAsJSON = `{"key":"AA==","range_end":"AA=="}`
 
 // begin sends a request over a new connection, and does not read the response.
-func (c *stuckCluster) begin(ctx context.Context, method string, q proto.Message) grpc.ClientStream {
+func (c *fakeCluster) begin(ctx context.Context, method string, q proto.Message) grpc.ClientStream {
 	s, err := c.dial(0).NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
 	if err != nil || s.SendMsg(q) != nil {
-		c.Fatal("the call does not begin: ", err)
+		c.Fatal("cannot start the call: ", err)
 	}
 	time.Sleep(time.Second)
 	return s
 }
 
-func (c *stuckCluster) expectGate(when string, waiters, promised int) {
+func (c *fakeCluster) expectGate(when string, waiters, promised int) {
 	c.Helper()
 	synctest.Wait()
 	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promised {
-		c.Errorf("%s: %d wait and %d bytes are promised, want %d and %d", when, s.MemoryWaiters, s.Promised, waiters, promised)
+		c.Errorf("%s: got %d waiters and %d reserved bytes, want %d and %d", when, s.MemoryWaiters, s.Promised, waiters, promised)
 	}
 }
 
@@ -82,8 +82,9 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.All(0))}}, new(pb.TxnResponse)},
 		"write":       {pb.KV_Txn_FullMethodName, putAnd(virtual.All(0)), new(pb.TxnResponse)},
 	} {
-		for _, oldLeader := range []bool{false, name != "write"} { // Only the leader can drop the reply to a write.
-			withPort(t, func(c *stuckCluster) {
+		// Only the leader can drop the reply to a write, so that case needs a new leader.
+		for _, oldLeader := range []bool{false, name != "write"} {
+			withPort(t, func(c *fakeCluster) {
 				c.ignoresReplyBytes = oldLeader
 				c.withLargeValues(2)
 				c.heap.Store(fullHeap)
@@ -101,21 +102,21 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 }
 
 func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
-	withPortOf(t, 128<<20, func(c *stuckCluster) {
+	withPortOf(t, 128<<20, func(c *fakeCluster) {
 		runs := c.withLargeValues(3)
 		for range 2 {
 			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); err != nil || runs.Swap(0) != 3 {
-				c.Errorf("pages are read again, or: %v", err)
+				c.Errorf("want three page reads and no error, got error %v", err)
 			}
 		}
 	})
 }
 
 func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		runs := c.withLargeValues(1)
-		answer := c.others
-		c.others = func(op string, request []byte) (reply.Reply, bool) {
+		answer := c.intercept
+		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 			time.Sleep(sizeWaitMax / 10)
 			return answer(op, request)
 		}
@@ -133,7 +134,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 }
 
 func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(4)
 		other := c.leaveFree(8 * largeBytes)
 		promised := c.gate.Stats().Promised
@@ -148,15 +149,15 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 }
 
 func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(1)
 		c.server.replyLimit = 2 * largeBytes
-		c.meet(c.caller(idleGroup, "a"))
+		c.cacheSettings(c.caller(idleGroup, "a"))
 		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
 			c.Errorf("the same range as JSON: %v", err)
 		}
 	})
-	withPortOf(t, 8<<20, func(c *stuckCluster) {
+	withPortOf(t, 8<<20, func(c *fakeCluster) {
 		c.withLargeValues(4)
 		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); status.Code(err) != codes.ResourceExhausted {
 			c.Errorf("at a tiny node: %v", err)
@@ -165,7 +166,7 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 }
 
 func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		runs := c.withLargeValues(2)
 		c.heap.Store(fullHeap)
 		ctx, leave := context.WithCancel(c.Context())
@@ -181,13 +182,14 @@ func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 }
 
 func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		for _, bytes := range []int{1400e3, 1400e3, 1400e3, 1} {
 			c.begin(c.Context(), pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, bytes)})
 		}
-		for _, want := range []int{3, 1} { // The small write passes the third large one.
+		// The small write overtakes the third large one.
+		for _, want := range []int{3, 1} {
 			var puts []func()
-			c.change(func() { puts, c.puts = c.puts, nil })
+			c.locked(func() { puts, c.puts = c.puts, nil })
 			if len(puts) != want {
 				c.Errorf("the leader has %d writes, want %d", len(puts), want)
 			}
@@ -200,8 +202,9 @@ func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
 }
 
 func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
-		c.withLargeValues(6) // That is more than the network buffers.
+	withPort(t, func(c *fakeCluster) {
+		// The response must be larger than the network's buffers.
+		c.withLargeValues(6)
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
 		stalled, err := c.beginPost("kv/range", allAsJSON)
 		if err != nil {
@@ -225,12 +228,12 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 }
 
 func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		put := func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 4*admit.Small)+`"}`) }
 		for _, heap := range []int64{testMemory, fullHeap} {
 			c.heap.Store(heap)
 			refused := c.start(put)
-			if c.answerPut() {
+			if c.completePut() {
 				c.Errorf("a put has run with a heap of %d bytes", heap)
 			}
 			if text := fmt.Sprint(<-refused); !strings.HasPrefix(text, "503") || !strings.Contains(text, "had no effect") {
@@ -242,7 +245,7 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 		ended := c.start(put)
 		time.Sleep(2 * bodyTimeout)
 		other.End()
-		c.clear()
+		c.completeAll()
 		if err := <-ended; err != nil {
 			c.Errorf("after a long wait: %v", err)
 		}

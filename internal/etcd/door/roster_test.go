@@ -15,30 +15,33 @@ import (
 )
 
 func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		c.shards.Nodes = []shardmap.Node{{Addr: "10.0.0.4:7", State: shardmap.NodeDown}}
-		c.change(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.1:5", "10.0.0.3:1"} })
+		c.locked(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.1:5", "10.0.0.3:1"} })
 		time.Sleep(rosterEvery + time.Second)
-		c.change(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.3:1"} })
+		c.locked(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.3:1"} })
 		time.Sleep(time.Minute)
-		o := c.server.options // it starts again
+		// Restart the server.
+		o := c.server.options
 		c.server.Close(c.Context())
 		o.Listener = admitrpc.NewBranch(c.Context(), o.Listener.Addr())
 		c.server = Serve(o)
-		for called, want := range map[string]string{
+		for dialed, want := range map[string]string{
 			"10.0.0.1:5": "10.0.0.1:5 10.0.0.2:1 10.0.0.3:1",
-			"10.0.0.4:1": "10.0.0.2:1 10.0.0.3:1 10.0.0.4:1", // it has failed before this node joined
+			// This node failed before the responding node joined.
+			"10.0.0.4:1": "10.0.0.2:1 10.0.0.3:1 10.0.0.4:1",
 			"10.0.0.2:1": "10.0.0.2:1 10.0.0.3:1",
-			"10.9.9.9:1": "10.9.9.9:1", // a load balancer
+			// This address is a load balancer.
+			"10.9.9.9:1": "10.9.9.9:1",
 		} {
-			ctx := metadata.NewIncomingContext(c.Context(), metadata.Pairs(authorityHeader, called))
+			ctx := metadata.NewIncomingContext(c.Context(), metadata.Pairs(authorityHeader, dialed))
 			a, err := (&clusterService{s: c.server}).MemberList(ctx, new(pb.MemberListRequest))
 			if err != nil {
 				c.Fatal(err)
 			}
 			urls := slices.Sorted(slices.Values(a.Members[0].ClientURLs))
 			if got := strings.ReplaceAll(strings.Join(urls, " "), "http://", ""); got != want {
-				c.Errorf("a client that calls %s is told %s, want %s", called, got, want)
+				c.Errorf("a client that calls %s is told %s, want %s", dialed, got, want)
 			}
 		}
 	})

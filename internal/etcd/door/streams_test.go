@@ -20,24 +20,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
-func creation(q *pb.WatchCreateRequest) *pb.WatchRequest {
+func createRequest(q *pb.WatchCreateRequest) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}
 }
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
 	for _, test := range []struct {
-		events    int // One read of the history completes fewer than five.
+		// events is the size of the revision. Five events need more than one read
+		// of the history.
+		events    int
 		fragments bool
 	}{{1, false}, {5, false}, {5, true}} {
-		withPort(t, func(c *stuckCluster) {
-			p := &past{perRead: 1}
+		withPort(t, func(c *fakeCluster) {
+			p := &fakeHistory{perRead: 1}
 			p.add(0, "-")
 			p.add(0, "-")
 			p.add(largeBytes, slices.Repeat([]string{"k"}, test.events)...)
-			c.withPast(p)
+			c.withHistory(p)
 			c.heap.Store(fullHeap)
 			s := c.begin(c.Context(), pb.Watch_Watch_FullMethodName,
-				creation(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
+				createRequest(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
 			c.expectGate("at a full node", 1, 0)
 			c.heap.Store(0)
 			time.Sleep(time.Second)
@@ -76,14 +78,15 @@ func TestResponsesShareLargeValues(t *testing.T) {
 
 func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 	const memory = 2 << 20
-	withPortOf(t, memory, func(c *stuckCluster) {
+	withPortOf(t, memory, func(c *fakeCluster) {
 		conn := c.dial(0)
 		watch := func(keyBytes int) (*pb.WatchResponse, error) {
 			s, err := pb.NewWatchClient(conn).Watch(c.Context())
 			if err != nil {
 				return nil, err
 			}
-			_ = s.Send(creation(&pb.WatchCreateRequest{Key: make([]byte, keyBytes)})) // Recv returns the reason.
+			// If Send fails, Recv returns the error.
+			_ = s.Send(createRequest(&pb.WatchCreateRequest{Key: make([]byte, keyBytes)}))
 			return s.Recv()
 		}
 		watch(memory / 16)
@@ -98,7 +101,7 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 			c.Errorf("a stream that does not fit: %v", err)
 		}
 
-		// A put that is not answered uses up the connection's allowance.
+		// A pending put uses up the connection's memory allowance.
 		c.start(func() error {
 			_, err := pb.NewKVClient(conn).Put(c.Context(), &pb.PutRequest{Value: make([]byte, c.gate.ByTag(1).Allowance()-1028)})
 			return err
@@ -106,7 +109,8 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 		c.heap.Store(memory)
 		renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(c.Context())
 		if err == nil {
-			_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv returns the reason.
+			// If Send fails, Recv returns the error.
+			_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: 1})
 			_, err = renewals.Recv()
 		}
 		if err != nil {
@@ -120,7 +124,7 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 }
 
 func TestAWatchReservesMemoryForItsVirtualEtcdUntilItEnds(t *testing.T) {
-	withPort(t, func(c *stuckCluster) {
+	withPort(t, func(c *fakeCluster) {
 		held := func() int64 {
 			clients, _ := c.gate.Sample(c.Context(), time.Second)
 			return clients[admit.Client{Port: admit.Etcd, User: "a", Host: "10.0.0.1", Name: "grpc-go/" + grpc.Version}].HeldBytes

@@ -27,7 +27,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// database has the entries of each bucket.
+// database maps each bucket's name to its entries.
 type database map[string]map[string]string
 
 func newDatabase() database { return database{"key": {}, "meta": {}, "lease": {}, "authUsers": {}} }
@@ -42,7 +42,7 @@ func (d database) remove(revision int64, key string) database {
 	return d.set("key", append(revisionKey(revision, 0), 't'), b)
 }
 
-// grant adds a lease with a remaining time, as after a checkpoint.
+// grant adds a lease that has a remaining TTL, as etcd stores it after a checkpoint.
 func (d database) grant(id int64, ttl byte) database {
 	return d.set("lease", binary.BigEndian.AppendUint64(nil, uint64(id)), append(binary.AppendUvarint([]byte{1 << 3}, uint64(id)), 2<<3, ttl, 3<<3, 1))
 }
@@ -59,8 +59,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// bare returns the file of a member.
-func (d database) bare(t *testing.T) []byte {
+// dbFile returns the database file of an etcd member, which has no checksum.
+func (d database) dbFile(t *testing.T) []byte {
 	t.Helper()
 	db, err := bbolt.Open(filepath.Join(t.TempDir(), "db"), 0o600, &bbolt.Options{NoSync: true, PageSize: testPageBytes})
 	must(t, err)
@@ -81,7 +81,7 @@ func (d database) bare(t *testing.T) []byte {
 const testPageBytes = 1024
 
 func (d database) snapshot(t *testing.T) []byte {
-	content := d.bare(t)
+	content := d.dbFile(t)
 	sum := sha256.Sum256(content)
 	return append(content, sum[:]...)
 }
@@ -108,7 +108,7 @@ func TestLatestVersionsAndRevision(t *testing.T) {
 		"a@7=1 revision 7":               newDatabase().put(7, "a", "1", 0).set("meta", compactionFinished, revisionKey(5, 0)),
 		"map[-1:9 7:60] a@2= revision 2": newDatabase().grant(7, 60).grant(-1, 9).put(2, "a", "", 7),
 	} {
-		for _, content := range [][]byte{d.snapshot(t), d.bare(t)} {
+		for _, content := range [][]byte{d.snapshot(t), d.dbFile(t)} {
 			f, err := open(t, content)
 			must(t, err)
 			var got []string
@@ -149,7 +149,8 @@ func TestPartsAreBounded(t *testing.T) {
 	must(t, err)
 	var gotLeases, gotKeys int
 	must(t, f.parts(t.Context(), func(p *store.Part) error {
-		gotLeases, gotKeys = gotLeases+len(p.Leases), gotKeys+len(p.Keys)
+		gotLeases = gotLeases + len(p.Leases)
+		gotKeys = gotKeys + len(p.Keys)
 		size := len(p.Leases) * entryBytes
 		for _, kv := range p.Keys {
 			size += len(kv.Value)
@@ -164,8 +165,8 @@ func TestPartsAreBounded(t *testing.T) {
 	}
 }
 
-// deep has branch pages, pages that overflow, and inline buckets.
-func deep() database {
+// deepDatabase returns a database with branch pages, overflow pages and inline buckets.
+func deepDatabase() database {
 	d := newDatabase().grant(7, 60).put(200, "large", strings.Repeat("x", 3*testPageBytes), 7)
 	for i := range int64(150) {
 		d.put(2+i, fmt.Sprint("key", i), "value", 0)
@@ -174,13 +175,14 @@ func deep() database {
 }
 
 func TestBadFilesNameTheCause(t *testing.T) {
-	good := deep().snapshot(t)
+	good := deepDatabase().snapshot(t)
 	flipped := slices.Clone(good)
 	flipped[len(good)/2] ^= 1
-	looped := deep().bare(t)
+	looped := deepDatabase().dbFile(t)
 	for at := 2 * testPageBytes; at < len(looped); at += testPageBytes {
 		if page := looped[at:]; native.Uint16(page[8:]) == branchPage {
-			copy(page[headerBytes+8:], page[:8]) // its first child is itself
+			// Make the page its own first child.
+			copy(page[headerBytes+8:], page[:8])
 		}
 	}
 	for _, c := range []struct {
@@ -190,19 +192,19 @@ func TestBadFilesNameTheCause(t *testing.T) {
 		{"is empty", nil},
 		{"not an etcd snapshot", []byte("hello")},
 		{"not an etcd snapshot", bytes.Repeat([]byte("hello"), 10_000)},
-		{"another program", database{"logs": {"a": "b"}}.bare(t)},
+		{"another program", database{"logs": {"a": "b"}}.dbFile(t)},
 		{"incomplete", good[:len(good)/2]},
 		{"incomplete", good[:4*testPageBytes]},
 		{"no checksum", good[:len(good)-1]},
 		{"SHA-256 does not match", flipped},
 		{"a link to page", looped},
-		{"is no revision", newDatabase().set("key", []byte("a"), nil).bare(t)},
-		{"is no revision", newDatabase().put(-5, "a", "", 0).bare(t)},
-		{"is no revision", newDatabase().set("meta", compactionFinished, []byte("a")).bare(t)},
-		{"revision 2 cannot be read", newDatabase().set("key", revisionKey(2, 0), []byte{0xff}).bare(t)},
-		{"impossible numbers", newDatabase().put(1, "a", "", 0).bare(t)},
-		{"cannot be read", newDatabase().set("lease", []byte("12345678"), []byte{0xff}).bare(t)},
-		{"another ID", newDatabase().set("lease", []byte("12345678"), []byte{1 << 3, 1}).bare(t)},
+		{"is no revision", newDatabase().set("key", []byte("a"), nil).dbFile(t)},
+		{"is no revision", newDatabase().put(-5, "a", "", 0).dbFile(t)},
+		{"is no revision", newDatabase().set("meta", compactionFinished, []byte("a")).dbFile(t)},
+		{"revision 2 cannot be read", newDatabase().set("key", revisionKey(2, 0), []byte{0xff}).dbFile(t)},
+		{"impossible numbers", newDatabase().put(1, "a", "", 0).dbFile(t)},
+		{"cannot be read", newDatabase().set("lease", []byte("12345678"), []byte{0xff}).dbFile(t)},
+		{"another ID", newDatabase().set("lease", []byte("12345678"), []byte{1 << 3, 1}).dbFile(t)},
 	} {
 		if _, err := open(t, c.content); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v; want %q", err, c.want)
@@ -223,9 +225,10 @@ func TestFileOfARunningEtcd(t *testing.T) {
 	}
 }
 
-// TestDamageNeverCrashes damages a file without a checksum, mostly where pages have their headers and elements.
+// TestDamageNeverCrashes corrupts a file that has no checksum, mostly in the headers and element tables of its
+// pages.
 func TestDamageNeverCrashes(t *testing.T) {
-	good, path, random := deep().bare(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
+	good, path, random := deepDatabase().dbFile(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
 	refused, files := 0, size.Of(t, 600, 3000)
 	for range files {
 		content := slices.Clone(good)
@@ -246,14 +249,15 @@ func TestDamageNeverCrashes(t *testing.T) {
 	}
 }
 
-// losing is a cluster that loses the answer to a part. From then on the etcd is as after says.
-type losing struct {
-	after  store.Info
-	fails  string // another operation that fails
+// lossyCluster loses the response to "load". Afterwards it describes the virtual etcd with the field after.
+type lossyCluster struct {
+	after store.Info
+	// fails names another operation whose response is lost.
+	fails  string
 	called []string
 }
 
-func (c *losing) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (c *lossyCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	op, info := string(q.Ops[0].GetRun().Args[2]), c.after
 	c.called = append(c.called, op)
 	switch op {
@@ -272,14 +276,14 @@ func TestFailedImportRemovesOnlyItsOwnEtcd(t *testing.T) {
 	f, err := open(t, newDatabase().snapshot(t))
 	must(t, err)
 	for _, c := range []struct {
-		cluster     losing
+		cluster     lossyCluster
 		calls, want string
 	}{
-		{losing{after: store.Info{ID: 1, Loading: true}}, "create load describe dropif", "lost"},
-		{losing{after: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
-		{losing{after: store.Info{ID: 1}}, "create load describe", "<nil>"},
-		{losing{after: store.Info{ID: 1, Loading: true}, fails: "dropif"}, "create load describe dropif", "flotilla etcd delete a"},
-		{losing{fails: "create"}, "create", "lost"},
+		{lossyCluster{after: store.Info{ID: 1, Loading: true}}, "create load describe dropif", "lost"},
+		{lossyCluster{after: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
+		{lossyCluster{after: store.Info{ID: 1}}, "create load describe", "<nil>"},
+		{lossyCluster{after: store.Info{ID: 1, Loading: true}, fails: "dropif"}, "create load describe dropif", "flotilla etcd delete a"},
+		{lossyCluster{fails: "create"}, "create", "lost"},
 	} {
 		_, err := f.Load(context.Background(), virtual.Etcd{Cluster: &c.cluster, Name: "a"}, store.Settings{})
 		if calls := strings.Join(c.cluster.called, " "); calls != c.calls || !strings.Contains(fmt.Sprint(err), c.want) {

@@ -44,7 +44,7 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		t.Errorf("a read of an old revision: %v", err)
 	}
-	w.pass(0)
+	w.advance(0)
 	if got := must(w, Range, all); !proto.Equal(got, want) || w.info().Bytes > before.Bytes/2 || w.info().Leases != 1 ||
 		w.lostPages() != 0 {
 		t.Errorf("%v, %d keys, %+v; before %+v", got.Header, len(got.Kvs), w.info(), before)

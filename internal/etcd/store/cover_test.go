@@ -16,7 +16,8 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 			i := random.IntN(len(keys) - 1)
 			s := keyRange{keys[i], [][]byte{nil, nil, everything, keys[i+1],
 				keys[i+1+random.IntN(len(keys)-i-1)]}[random.IntN(5)]}
-			spans, all = append(spans, s), append(all, BoundsOf(s.key, s.end))
+			spans = append(spans, s)
+			all = append(all, BoundsOf(s.key, s.end))
 		}
 		var q EventsQuery
 		q.Cover(all)

@@ -30,7 +30,7 @@ func TestAnImportCountsAsRewoundForADay(t *testing.T) {
 	must(w, Load, &Part{ID: must(w, Create, &Creation{Loading: true}).ID, Revision: 5})
 	w.put("k", nil)
 	for _, want := range []bool{true, false} {
-		w.pass(rewoundMs - 1)
+		w.advance(rewoundMs - 1)
 		if got := w.info().Rewound; got != want {
 			t.Errorf("Rewound is %v, want %v", got, want)
 		}

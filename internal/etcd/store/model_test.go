@@ -12,11 +12,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// model is etcd without any cleverness: it keeps all keys of every revision, and never forgets one. It shares no code with the store.
+// model is a naive etcd that keeps a full copy of all keys for every revision. It shares no code with the store.
 type model struct {
-	id        uint64
-	revisions []modelRevision // by their numbers
-	open      modelRevision   // what the operation has made of the last one
+	id uint64
+	// revisions is indexed by revision number.
+	revisions []modelRevision
+	// open is the last revision plus the changes of the current operation.
+	open      modelRevision
 	compacted int64
 	leases    map[int64]*modelLease
 }
@@ -38,7 +40,7 @@ func (m *model) header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.last() + int64(min(len(m.open.events), 1))}
 }
 
-// end ends an operation.
+// end commits the changes of the current operation as a new revision.
 func (m *model) end() {
 	if len(m.open.events) > 0 {
 		m.revisions = append(m.revisions, m.open)
@@ -155,7 +157,7 @@ func (m *model) branch(q *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
 	return q.Success, true
 }
 
-// flatten returns all operations of both branches, however deep.
+// flatten returns op and all operations nested in it, from both branches.
 func flatten(op *pb.RequestOp) []*pb.RequestOp {
 	all := []*pb.RequestOp{op}
 	for _, inner := range slices.Concat(op.GetRequestTxn().GetSuccess(), op.GetRequestTxn().GetFailure()) {
@@ -164,8 +166,8 @@ func flatten(op *pb.RequestOp) []*pb.RequestOp {
 	return all
 }
 
-// overwrites reports whether an operation may write a key that another one may put. An open-ended deletion only
-// counts if it comes first, and the put needs the old key.
+// overwrites reports whether one may write a key that other may put. An open-ended deletion only counts if it comes
+// first and the put needs the old value or lease.
 func overwrites(one, other *pb.RequestOp, first bool) bool {
 	for _, x := range flatten(one) {
 		for _, y := range flatten(other) {
@@ -219,7 +221,7 @@ func (m *model) refuses(op *pb.RequestOp) error {
 	return nil
 }
 
-// call runs an operation as a request of its own.
+// call runs an operation as a separate request.
 func (m *model) call(op *pb.RequestOp) (*pb.ResponseOp, error) {
 	if hasDuplicates(op) {
 		return nil, rpctypes.ErrGRPCDuplicateKey
@@ -266,14 +268,15 @@ func (m *model) revoke(id int64) {
 	m.end()
 }
 
-// byEnd returns the IDs of the leases, beginning with the one that ends first.
+// byEnd returns the lease IDs in order of expiry.
 func (m *model) byEnd() []int64 {
 	return slices.SortedFunc(maps.Keys(m.leases), func(x, y int64) int {
 		return cmp.Or(cmp.Compare(m.leases[x].ends, m.leases[y].ends), cmp.Compare(uint64(x), uint64(y)))
 	})
 }
 
-// expire ends the leases that are over, unless the leader is younger than their time to live and than a minute.
+// expire revokes the expired leases. A new leader first grants each lease a grace period of its TTL, but at most a
+// minute.
 func (m *model) expire(now, leadsSince int64) {
 	for _, id := range m.byEnd() {
 		switch l := m.leases[id]; {

@@ -21,7 +21,8 @@ import (
 
 var seeds = flag.Int("seeds", 24, "how many seeds TestAsInAModel tries")
 
-// TestAsInAModel compares the responses to random requests with those of a model. -run 'TestAsInAModel/^7$' replays a seed.
+// TestAsInAModel compares the store's responses to random requests with those of a model. Use -run 'TestAsInAModel/^7$'
+// to replay a seed.
 func TestAsInAModel(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -32,7 +33,8 @@ func TestAsInAModel(t *testing.T) {
 			set(t, &EventBytes, 20<<(seed%9))
 			x := &trial{world: newWorld(t, Settings{}), Rand: rand.New(rand.NewPCG(uint64(seed), 0)), keys: 4 << (seed % 5), compactedAt: map[int64]int64{}}
 			x.m = newModel(x.info().ID)
-			if x.commit(); seed%3 == 0 {
+			x.commit()
+			if seed%3 == 0 {
 				x.fetched = make(map[string]bool)
 			}
 			for x.steps = range 1200 {
@@ -49,12 +51,13 @@ type trial struct {
 	*rand.Rand
 	m           *model
 	keys, steps int
-	compactedAt map[int64]int64 // the time of each compaction
+	// compactedAt maps each compacted revision to the time of its compaction.
+	compactedAt map[int64]int64
 }
 
 func (x *trial) oneIn(n int) bool { return x.IntN(n) == 0 }
 
-// rarely returns a number or, more often, 0.
+// rarely returns n in one of five calls, and otherwise 0.
 func (x *trial) rarely(n int64) int64 {
 	if x.oneIn(5) {
 		return n
@@ -62,7 +65,8 @@ func (x *trial) rarely(n int64) int64 {
 	return 0
 }
 
-// key returns keys that are prefixes of each other, and have the bytes that the index treats specially.
+// key returns a random key. Some keys are prefixes of others, and some contain the bytes that the index treats
+// specially.
 func (x *trial) key() []byte {
 	n := x.IntN(x.keys)
 	return fmt.Appendf(nil, "%s%s", []string{"k", "\x00", "\xff", "g"}[n/4%4], []string{"", "\x00", fmt.Sprint(n), fmt.Sprintf("%0*d", 3*n, n)}[n%4])
@@ -76,7 +80,7 @@ func (x *trial) value() []byte {
 
 func (x *trial) leaseID() int64 { return []int64{1, 2, 3, -1, math.MaxInt64}[x.IntN(5)] }
 
-// revision returns one near the compacted revision, near the current one, or between them.
+// revision returns a random revision near the compacted one, near the current one, or between the two.
 func (x *trial) revision() int64 {
 	from, to := x.m.compacted, x.m.last()
 	return max([]int64{from - x.Int64N(3), from - x.Int64N(20), to + 1 - x.Int64N(5), from + x.Int64N(to-from+1), from + x.Int64N(to-from+1)}[x.IntN(5)], 1)
@@ -140,13 +144,15 @@ func (x *trial) compare() *pb.Compare {
 
 func (x *trial) step() {
 	switch n := x.IntN(100); {
-	case n < 2: // a key may change twice in one revision
+	case n < 2:
+		// Change a key twice in one revision.
 		ops := []*pb.RequestOp{deleteOp(&pb.DeleteRangeRequest{Key: x.key(), RangeEnd: everything}), x.op(1)}
-		x.call(txnOp(then(ops[n], ops[1-n])))
+		x.call(txnOp(txnOf(ops[n], ops[1-n])))
 	case n < 60:
 		x.call(x.op(0))
-	case n < 65: // a program that the leader refuses
-		attemptOp(x.world, Txn, then(x.op(1), x.op(1)))
+	case n < 65:
+		// Run a program that the leader then rolls back.
+		attemptOp(x.world, Txn, txnOf(x.op(1), x.op(1)))
 		x.batch.Space.Undo()
 	case n < 75:
 		x.lease(x.leaseID())
@@ -160,13 +166,13 @@ func (x *trial) step() {
 		if x.oneIn(10) {
 			x.leadsSince = x.now
 		}
-		x.pass([]int64{1, 500, 1000, 1000, 3000, 30_000}[x.IntN(6)])
+		x.advance([]int64{1, 500, 1000, 1000, 3000, 30_000}[x.IntN(6)])
 		x.m.expire(x.now, x.leadsSince)
 		x.describe()
 	}
 }
 
-// expect checks that an operation returns what the model has returned.
+// expect checks that an operation returns the same result as the model.
 func expect[Q, A any](x *trial, op Op[Q, A], q *Q, want *A, wantErr error) {
 	x.t.Helper()
 	got, err := do(x.world, op, q)
@@ -194,7 +200,7 @@ func (x *trial) call(op *pb.RequestOp) {
 	}
 }
 
-// list accepts a response that ends early if it is full and says so.
+// list checks a range request. The response may end early if it has reached the page size and sets More.
 func (x *trial) list(q *pb.RangeRequest, want *pb.RangeResponse, wantErr error) {
 	got, err := do(x.world, Range, q)
 	size := 0
@@ -229,7 +235,8 @@ func (x *trial) lease(id int64) {
 	case 4, 5:
 		want := &pb.LeaseKeepAliveResponse{Header: m.header(), ID: id}
 		if exists {
-			want.TTL, l.ends = l.ttl, x.now+1000*l.ttl
+			want.TTL = l.ttl
+			l.ends = x.now + 1000*l.ttl
 		}
 		expect(x, KeepAlive, &pb.LeaseKeepAliveRequest{ID: id}, want, nil)
 	case 6:
@@ -256,7 +263,8 @@ func (x *trial) compact(revision int64) {
 	}
 }
 
-// events reads a part of the history piece by piece. A live watcher may lose changes only three seconds after their compaction.
+// events reads a part of the history piece by piece. A live watcher may only miss changes that were compacted at least
+// three seconds ago.
 func (x *trial) events() {
 	first := EventsQuery{Key: x.key(), End: x.end(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
 	first.Through = first.From + x.Int64N(12)
@@ -273,10 +281,13 @@ func (x *trial) events() {
 		if mustFail || a.Compacted != 0 || a.Revision != x.m.last() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
 			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.steps, x.m.last(), x.m.compacted, q, a)
 		}
-		got, q.From, q.Skip = slices.Concat(got, a.List), a.Next, a.Skip
+		got = slices.Concat(got, a.List)
+		q.From = a.Next
+		q.Skip = a.Skip
 	}
 	want := x.m.events(&first)
-	for i, e := range got[:min(len(got), len(want))] { // the values before a compacted revision may be swept
+	// A sweep may have removed the previous values of a compacted revision.
+	for i, e := range got[:min(len(got), len(want))] {
 		if at, is := x.compactedAt[e.Kv.ModRevision]; is && at+3000 <= x.now && e.PrevKv == nil {
 			want[i] = &mvccpb.Event{Type: want[i].Type, Kv: want[i].Kv}
 		}
@@ -292,7 +303,7 @@ func (x *trial) describe() {
 	}
 }
 
-// shrink removes all but one key. After a compaction nothing else may be left.
+// shrink deletes all keys but one, and checks that a compaction leaves nothing else behind.
 func (x *trial) shrink() {
 	if n := x.lostPages(); n != 0 {
 		x.t.Fatalf("%d pages are lost", n)
@@ -305,7 +316,7 @@ func (x *trial) shrink() {
 	x.call(putOp(&pb.PutRequest{Key: []byte("z")}))
 	x.compact(x.m.last())
 	for i := 0; x.due() != 0 && i < 100; i++ {
-		x.pass(sweepAfterMs)
+		x.advance(sweepAfterMs)
 	}
 	x.describe()
 	if size := x.info().Bytes; size > 50 || x.lostPages() != 0 || x.due() != 0 {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// TestAFullEtcdTakesWritesAgain: no write can follow the deletion, so the compaction is at its revision.
+// TestAFullEtcdTakesWritesAgain checks that deleting and compacting frees space. A full etcd accepts no
+// write after the deletion, so the compaction has to be at the revision of the deletion itself.
 func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 	for _, size := range []int{0, 2000} {
 		w := newWorld(t, Settings{MaxBytes: 20_000})
@@ -29,7 +30,7 @@ func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 		revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
 		must(w, Compact, &pb.CompactionRequest{Revision: revision})
 		for w.due() != 0 {
-			w.pass(sweepAfterMs)
+			w.advance(sweepAfterMs)
 		}
 		a := must(w, ReadEvents, &EventsQuery{End: everything, From: revision, Through: revision})
 		if len(a.List) != keys {
@@ -41,29 +42,30 @@ func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 	}
 }
 
-// TestResponsesStopAtTheirLimit: what would be refused is not built, and so not encoded.
+// TestResponsesStopAtTheirLimit checks that the store stops building a response once it is too large to
+// be sent.
 func TestResponsesStopAtTheirLimit(t *testing.T) {
 	const size = 200 << 10
 	w := newWorld(t, Settings{})
 	w.put("k", make([]byte, size))
 	w.commit()
-	var told int
+	var responseBytes int
 	var refused bool
 	count := define("count", reads, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
 		a, err := e.runTxn(q)
 		for _, inner := range a.GetResponses() {
 			for _, r := range inner.GetResponseTxn().GetResponses() {
-				told += size * len(r.GetResponseRange().GetKvs())
+				responseBytes += size * len(r.GetResponseRange().GetKvs())
 			}
 		}
 		refused = e.space.TooMuch()
 		return new(Nothing), err
 	})
 	defer delete(operations, count.name)
-	gets := txnOp(then(slices.Repeat([]*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("k")})}, 30)...))
-	must(w, count, then(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
-	if !refused || told > limits.RequestResultBytesMax+size {
-		t.Errorf("the response has %d bytes, refused: %v", told, refused)
+	gets := txnOp(txnOf(slices.Repeat([]*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("k")})}, 30)...))
+	must(w, count, txnOf(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
+	if !refused || responseBytes > limits.RequestResultBytesMax+size {
+		t.Errorf("the response has %d bytes, refused: %v", responseBytes, refused)
 	}
 }
 
@@ -73,8 +75,8 @@ func TestWhatRunsOnFullDisks(t *testing.T) {
 	for name, c := range map[string]struct{ got, want bool }{
 		"put":        {tidies(Put.Args(testName, new(pb.PutRequest))), false},
 		"grant":      {tidies(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
-		"nested put": {tidies(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(then(put))}})), false},
-		"deletions":  {tidies(Txn.Args(testName, then(remove, txnOp(then(remove))))), true},
+		"nested put": {tidies(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(txnOf(put))}})), false},
+		"deletions":  {tidies(Txn.Args(testName, txnOf(remove, txnOp(txnOf(remove))))), true},
 		"renewals":   {tidies(KeepAlives.Args(testName, new(Renewals))), true},
 		"Redis":      {Tidies([][]byte{[]byte("hset"), nil, []byte("delete"), nil}), false},
 	} {

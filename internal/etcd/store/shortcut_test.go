@@ -43,7 +43,7 @@ func TestOldRevisionsSkipLaterChanges(t *testing.T) {
 		w.put("z", nil)
 		must(w, Compact, &pb.CompactionRequest{Revision: w.info().Revision})
 		for w.due() != 0 {
-			w.pass(sweepAfterMs)
+			w.advance(sweepAfterMs)
 		}
 		if left := w.info().Bytes; left > 50 {
 			t.Errorf("%s: %d bytes are left after a compaction", name, left)

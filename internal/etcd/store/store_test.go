@@ -43,7 +43,7 @@ func (w *world) redis(words ...string) (r reply.Reply) {
 	return r
 }
 
-// TestErrors: each refusal has etcd's own error if there is one, and changes nothing.
+// TestErrors checks that each invalid request changes nothing, and fails with etcd's own error if there is one.
 func TestErrors(t *testing.T) {
 	k, absent := []byte("k"), []byte("absent")
 	put, get := putOp(&pb.PutRequest{Key: k}), rangeOp(&pb.RangeRequest{Key: k})
@@ -58,7 +58,8 @@ func TestErrors(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		call func(*world) error
-		want error // without a message, only its code counts
+		// If want has no message, only its code is compared.
+		want error
 	}{
 		{"range without a key", calling(Range, &pb.RangeRequest{}), rpctypes.ErrGRPCEmptyKey},
 		{"unknown order", calling(Range, &pb.RangeRequest{Key: k, SortOrder: 9}), rpctypes.ErrGRPCInvalidSortOption},
@@ -75,16 +76,16 @@ func TestErrors(t *testing.T) {
 		{"large put", calling(Put, &pb.PutRequest{Key: k, Value: make([]byte, Defaults.MaxRequestBytes)}), rpctypes.ErrGRPCRequestTooLarge},
 		{"delete without a key", calling(Delete, &pb.DeleteRangeRequest{}), rpctypes.ErrGRPCEmptyKey},
 
-		{"128 operations", calling(Txn, then(gets(128)...)), nil},
-		{"129 operations", calling(Txn, then(gets(129)...)), rpctypes.ErrGRPCTooManyOps},
-		{"129 with nested ones", calling(Txn, then(txnOp(then(gets(128)...)))), rpctypes.ErrGRPCTooManyOps},
+		{"128 operations", calling(Txn, txnOf(gets(128)...)), nil},
+		{"129 operations", calling(Txn, txnOf(gets(129)...)), rpctypes.ErrGRPCTooManyOps},
+		{"129 with nested ones", calling(Txn, txnOf(txnOp(txnOf(gets(128)...)))), rpctypes.ErrGRPCTooManyOps},
 		{"compare without a key", calling(Txn, &pb.TxnRequest{Compare: []*pb.Compare{{}}}), rpctypes.ErrGRPCEmptyKey},
-		{"empty operation", calling(Txn, then(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
-		{"two puts", calling(Txn, then(put, txnOp(then(put)))), rpctypes.ErrGRPCDuplicateKey},
-		{"put and delete", calling(Txn, then(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
+		{"empty operation", calling(Txn, txnOf(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
+		{"two puts", calling(Txn, txnOf(put, txnOp(txnOf(put)))), rpctypes.ErrGRPCDuplicateKey},
+		{"put and delete", calling(Txn, txnOf(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
 		{"a put in each branch", calling(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
 		{"fault in the other branch", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
-		{"fault after a put", calling(Txn, then(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
+		{"fault after a put", calling(Txn, txnOf(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
 
 		{"second compaction", calling(Compact, &pb.CompactionRequest{Revision: 3}), rpctypes.ErrGRPCCompacted},
 		{"future compaction", calling(Compact, &pb.CompactionRequest{Revision: 5}), rpctypes.ErrGRPCFutureRev},
@@ -93,7 +94,7 @@ func TestErrors(t *testing.T) {
 		{"revoke of no lease", calling(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
 
 		{"put when full", after(full, calling(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
-		{"transaction when full", after(full, calling(Txn, then(put))), rpctypes.ErrGRPCNoSpace},
+		{"transaction when full", after(full, calling(Txn, txnOf(put))), rpctypes.ErrGRPCNoSpace},
 		{"grant when full", after(full, calling(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
 		{"delete when full", after(full, calling(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
 		{"keep-alive when full", after(full, calling(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
@@ -139,7 +140,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestManyLeasesEndAtOnce: there are more than one sweep takes, and each gets a revision of its own.
+// TestManyLeasesEndAtOnce expires more leases than one sweep handles. Each lease must get its own revision.
 func TestManyLeasesEndAtOnce(t *testing.T) {
 	const n = 3 * leasesAtOnce
 	w := newWorld(t, Settings{})
@@ -147,10 +148,12 @@ func TestManyLeasesEndAtOnce(t *testing.T) {
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: must(w, Grant, &pb.LeaseGrantRequest{TTL: 5}).ID})
 	}
 	w.leadsSince = w.now + 1000
-	if w.pass(5999); w.info().Leases != n {
+	w.advance(5999)
+	if w.info().Leases != n {
 		t.Fatalf("before the new leader has led for their time to live: %+v", w.info())
 	}
-	if w.pass(1); w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 1+2*n || w.due() != 0 {
+	w.advance(1)
+	if w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 1+2*n || w.due() != 0 {
 		t.Fatalf("afterwards: %+v", w.info())
 	}
 }
@@ -163,7 +166,8 @@ func TestAHugeLeaseEndsInSeveralRevisions(t *testing.T) {
 	for i := range 10 {
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: id})
 	}
-	if w.pass(5000); w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 11+3 {
+	w.advance(5000)
+	if w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 11+3 {
 		t.Fatalf("%+v", w.info())
 	}
 }
@@ -180,13 +184,13 @@ func TestALeaseThatHasLostKeysCannotBeRenewed(t *testing.T) {
 	}
 }
 
-// revokeOneKey is the first of several sweeps of a lease.
+// revokeOneKey simulates the first of several sweeps that revoke a large lease.
 var revokeOneKey = define("revokeonekey", 0, func(e *etcd, q *pb.LeaseRevokeRequest) (*Nothing, error) {
 	e.revoke(e.lease(q.ID), 1)
 	return new(Nothing), nil
 })
 
-// TestSweepsAreSmall: deletions are small changes, but the values that go with them are not.
+// TestSweepsAreSmall checks that a sweep's size limit also counts the large values that small deletions remove.
 func TestSweepsAreSmall(t *testing.T) {
 	const values, size = 40, 200 << 10
 	w := newWorld(t, Settings{})
@@ -198,7 +202,8 @@ func TestSweepsAreSmall(t *testing.T) {
 	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
 	for w.due() != 0 {
 		before := w.info().Bytes
-		if w.pass(sweepAfterMs); before-w.info().Bytes > sweptBytesMax+2*size {
+		w.advance(sweepAfterMs)
+		if before-w.info().Bytes > sweptBytesMax+2*size {
 			t.Fatalf("one sweep has removed %d bytes", before-w.info().Bytes)
 		}
 	}
@@ -207,7 +212,8 @@ func TestSweepsAreSmall(t *testing.T) {
 	}
 }
 
-// TestLiveEventsAreWholeOrRefused: a sweep ends in the middle of a revision.
+// TestLiveEventsAreWholeOrRefused checks that a watcher gets no partial revision when a sweep stops in the middle of
+// one.
 func TestLiveEventsAreWholeOrRefused(t *testing.T) {
 	const keys = sweptChangesMax * 3 / 4
 	w := newWorld(t, Settings{})
@@ -218,15 +224,17 @@ func TestLiveEventsAreWholeOrRefused(t *testing.T) {
 	w.put("z", nil)
 	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
 	q := &EventsQuery{End: everything, From: revision, Through: revision, Live: true}
-	if w.pass(sweepAfterMs - 1); len(must(w, ReadEvents, q).List) != keys {
+	w.advance(sweepAfterMs - 1)
+	if len(must(w, ReadEvents, q).List) != keys {
 		t.Error("events are gone before the sweep")
 	}
-	if w.pass(1); w.due() == 0 || must(w, ReadEvents, q).Compacted != revision+1 {
+	w.advance(1)
+	if w.due() == 0 || must(w, ReadEvents, q).Compacted != revision+1 {
 		t.Errorf("%d of %d events are told, and the next sweep is at %d", len(must(w, ReadEvents, q).List), keys, w.due())
 	}
 }
 
-// cube is a transaction with 42 * 42 * 42 operations, which the limit of 128 allows.
+// cube returns a nested transaction with 42 * 42 * 42 operations, which is within etcd's limit of 128.
 func cube(op func() *pb.RequestOp) *pb.TxnRequest {
 	many := func(op func() *pb.RequestOp) func() *pb.RequestOp {
 		return func() *pb.RequestOp {
@@ -240,7 +248,7 @@ func cube(op func() *pb.RequestOp) *pb.TxnRequest {
 	return many(many(many(op)))().GetRequestTxn()
 }
 
-// TestRepeatedRangesAreBounded: the response would have 700 GB.
+// TestRepeatedRangesAreBounded sends a transaction whose full response would be 700 GB.
 func TestRepeatedRangesAreBounded(t *testing.T) {
 	w := newWorld(t, Settings{})
 	for i := range 100 {
@@ -252,14 +260,16 @@ func TestRepeatedRangesAreBounded(t *testing.T) {
 		e := newEtcd(w.env(), w.env().Space.Key([]byte(Key(testName))))
 		e.open()
 		a, err := e.runTxn(cube(func() *pb.RequestOp { return rangeOp(q) }))
-		if e.space.Handles(RequestBytesMax); err != nil || proto.Size(a) > 300<<20 || !e.space.TooMuch() {
+		e.space.Handles(RequestBytesMax)
+		if err != nil || proto.Size(a) > 300<<20 || !e.space.TooMuch() {
 			t.Errorf("%v: the response has %d bytes, refused: %v, error: %v", q, proto.Size(a), e.space.TooMuch(), err)
 		}
 		e.space.Undo()
 	}
 }
 
-// TestManyPutsAreCheckedQuickly: comparing each with each takes billions of steps, during which the group does nothing else.
+// TestManyPutsAreCheckedQuickly checks that the search for duplicate keys is not quadratic. That would take billions of
+// steps and block the group.
 func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	n := 0
 	q := cube(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
@@ -269,7 +279,8 @@ func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	}
 }
 
-// TestRedisCommandsLeaveItWhole gives the key to each Redis command. It may delete or replace the key, but must not change the value.
+// TestRedisCommandsLeaveItWhole runs every Redis command on the key of a virtual etcd. A command may delete or replace
+// the key, but must not modify the value.
 func TestRedisCommandsLeaveItWhole(t *testing.T) {
 	t.Cleanup(keyspace.SmallPages(400, 128))
 	w, key := newWorld(t, Settings{}), Key(testName)
@@ -306,14 +317,14 @@ func TestRedisCommandsLeaveItWhole(t *testing.T) {
 	}
 }
 
-// FuzzRun: no request panics, and one that fails changes nothing.
+// FuzzRun checks that no request panics, and that a failed request changes nothing.
 func FuzzRun(f *testing.F) {
 	k := []byte("k1")
 	add := func(args [][]byte, _ error) { f.Add(string(args[2]), args[3], false) }
 	add(Range.Args(testName, &pb.RangeRequest{Key: k, RangeEnd: everything, Revision: 9, Limit: -1, SortTarget: pb.RangeRequest_VALUE}))
 	add(Put.Args(testName, &pb.PutRequest{Key: k, Lease: 7, IgnoreValue: true}))
 	add(Delete.Args(testName, &pb.DeleteRangeRequest{Key: k, RangeEnd: []byte("k3"), PrevKv: true}))
-	add(Txn.Args(testName, &pb.TxnRequest{Compare: []*pb.Compare{{Key: k, Target: 9, Result: 9}}, Success: []*pb.RequestOp{txnOp(then(putOp(&pb.PutRequest{Key: k})))}}))
+	add(Txn.Args(testName, &pb.TxnRequest{Compare: []*pb.Compare{{Key: k, Target: 9, Result: 9}}, Success: []*pb.RequestOp{txnOp(txnOf(putOp(&pb.PutRequest{Key: k})))}}))
 	add(Compact.Args(testName, &pb.CompactionRequest{Revision: 12}))
 	add(ReadEvents.Args(testName, &EventsQuery{End: everything, From: -1, Through: 1 << 62, Skip: 1, Live: true, Previous: true}))
 	add(Grant.Args(testName, &pb.LeaseGrantRequest{ID: -1, TTL: ttlMax}))
@@ -331,7 +342,8 @@ func FuzzRun(f *testing.F) {
 			must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, "k", i%6), Value: make([]byte, 40*i), Lease: int64(i % 2 * 7)})
 		}
 		must(w, Delete, &pb.DeleteRangeRequest{Key: []byte("k2")})
-		if w.commit(); lazy {
+		w.commit()
+		if lazy {
 			w.fetched = make(map[string]bool)
 		}
 		var r reply.Reply
@@ -341,6 +353,6 @@ func FuzzRun(f *testing.F) {
 		if w.keep() && r.IsError() {
 			t.Fatalf("records have changed, and the reply is %s", r.Text)
 		}
-		w.pass(sweepAfterMs)
+		w.advance(sweepAfterMs)
 	})
 }

@@ -15,7 +15,7 @@ import (
 
 const testName = "test"
 
-// world stands for a group: it stores records, and runs programs in batches as a leader does.
+// world simulates a group. It stores records and runs programs in batches, as a leader does.
 type world struct {
 	t          testing.TB
 	records    map[string]keyspace.Stored
@@ -23,8 +23,11 @@ type world struct {
 	leadsSince int64
 	level      uint32
 	random     *rand.Rand
-	fetched    map[string]bool // if it is not nil, a program has to ask for a record before it gets it
-	batch      *commands.Env   // nil between batches
+	// fetched, if not nil, makes loads lazy: a program must miss a record once before it can
+	// read it.
+	fetched map[string]bool
+	// batch is nil between batches.
+	batch *commands.Env
 }
 
 // newWorld returns a world with an empty virtual etcd.
@@ -51,7 +54,8 @@ func (w *world) env() *commands.Env {
 	return w.batch
 }
 
-// attempt runs a program until it has all its records. keep or Undo must follow.
+// attempt reruns a program until it has loaded all records that it needs. The caller must
+// then call keep or Undo.
 func (w *world) attempt(program func(*commands.Env)) {
 	w.t.Helper()
 	for {
@@ -60,7 +64,7 @@ func (w *world) attempt(program func(*commands.Env)) {
 		missing := space.Missing()
 		if len(missing) == 0 {
 			if space.Torn() {
-				w.t.Fatal("a page is gone that the tree still names")
+				w.t.Fatal("the tree refers to a page that does not exist")
 			}
 			return
 		}
@@ -71,7 +75,7 @@ func (w *world) attempt(program func(*commands.Env)) {
 	}
 }
 
-// keep ends a program, and reports whether it has changed something.
+// keep accepts the changes of a program, and reports whether there were any.
 func (w *world) keep() bool {
 	changes := w.batch.Space.Changes()
 	w.batch.Space.Keep()
@@ -99,7 +103,8 @@ func (w *world) commit() {
 	clear(w.fetched)
 }
 
-// lostPages counts the records that a visit of both maps does not read.
+// lostPages counts the leaked records, which a full scan of the index and the history does
+// not reach.
 func (w *world) lostPages() int {
 	w.commit()
 	space := keyspace.New(&world{records: w.records}, w.now)
@@ -110,7 +115,7 @@ func (w *world) lostPages() int {
 	return len(w.records) - len(space.Reads())
 }
 
-// due is when the state machine would ask for a sweep, 0 for never.
+// due returns the time of the next sweep, or 0 if none is needed.
 func (w *world) due() int64 {
 	w.commit()
 	if r := w.records[Key(testName)]; r.Kind&keyspace.Timed != 0 {
@@ -119,8 +124,8 @@ func (w *world) due() int64 {
 	return 0
 }
 
-// pass lets time pass, and then runs the sweeps that are due.
-func (w *world) pass(ms int64) {
+// advance moves the clock forward, and runs the sweeps that are due.
+func (w *world) advance(ms int64) {
 	w.t.Helper()
 	w.commit()
 	w.now += ms
@@ -133,7 +138,7 @@ func (w *world) pass(ms int64) {
 	}
 }
 
-// attemptOp runs an operation like attempt.
+// attemptOp is like attempt, for a single operation.
 func attemptOp[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
 	w.t.Helper()
 	args, err := op.Args(testName, q)
@@ -145,7 +150,8 @@ func attemptOp[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
 	return op.Response(r)
 }
 
-// do runs an operation in the current batch. One that fails or reads must change nothing.
+// do runs an operation in the current batch. It checks that a read or a failed operation
+// changes nothing.
 func do[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
 	w.t.Helper()
 	a, err := attemptOp(w, op, q)
@@ -171,7 +177,7 @@ func (w *world) put(key string, value []byte) {
 
 func (w *world) info() *Info { return must(w, Describe, new(Nothing)) }
 
-// set changes a variable for the time of a test.
+// set changes a variable for the duration of a test.
 func set(t testing.TB, variable *int, to int) {
 	before := *variable
 	*variable = to
@@ -194,7 +200,7 @@ func txnOp(q *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: q}}
 }
 
-// then is a transaction without compares.
-func then(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
+// txnOf returns a transaction without compares.
+func txnOf(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
 
 var everything = []byte{0}

@@ -20,13 +20,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// slowCluster keeps requests until the test ends them. The length of an etcd's name is its group.
+// slowCluster holds back requests until the test completes them. A virtual etcd's group is the length of its name.
 type slowCluster struct {
 	t     *testing.T
 	turns *Turns
 	calls sync.WaitGroup
 
-	mu   sync.Mutex // guards held
+	// mu guards held.
+	mu   sync.Mutex
 	held []heldRequest
 }
 
@@ -37,7 +38,7 @@ type heldRequest struct {
 
 func byLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
 
-// withTurns runs a test in virtual time. At its end no turn may be taken, and nothing may wait.
+// withTurns runs a test in virtual time. It then checks that all turns are free and no call is waiting.
 func withTurns(t *testing.T, each int, test func(*slowCluster)) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &slowCluster{t: t, turns: NewTurns(each, byLength)}
@@ -63,7 +64,7 @@ func (c *slowCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 	c.held = append(c.held, heldRequest{name, done})
 }
 
-// put starts a call, and lets it get as far as it can.
+// put starts a call, and waits until it has returned or is blocked.
 func (c *slowCluster) put(ctx context.Context, etcd string, value []byte) <-chan error {
 	ended := make(chan error, 1)
 	c.calls.Go(func() {
@@ -80,7 +81,7 @@ func (c *slowCluster) start(etcds string) {
 	}
 }
 
-// endAll ends the requests that the cluster has, and returns their etcds, sorted.
+// endAll completes all held requests, and returns the sorted names of their virtual etcds.
 func (c *slowCluster) endAll() (etcds string) {
 	synctest.Wait()
 	c.mu.Lock()
@@ -95,7 +96,7 @@ func (c *slowCluster) endAll() (etcds string) {
 	return etcds
 }
 
-// expect ends requests step by step, and checks which the cluster had at each.
+// expect calls endAll once for each step, and checks which requests the cluster was holding.
 func (c *slowCluster) expect(steps ...string) {
 	c.t.Helper()
 	for i, want := range append(steps, "") {
@@ -156,7 +157,8 @@ func TestACallWhoseCallerHasLeftIsNotSent(t *testing.T) {
 	})
 }
 
-// The cluster goes on with a request whose caller has left. Otherwise clients with short deadlines would have no limit.
+// The cluster keeps working on a request after its caller has given up, so the turn must stay in use. Otherwise clients
+// with short deadlines could bypass the limit.
 func TestATurnOutlastsItsCaller(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Millisecond)
@@ -169,7 +171,7 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 	})
 }
 
-// Callers leave at the moment at which they get a turn. No turn is lost, and none is given twice.
+// Callers give up just as they get a turn. No turn may be leaked or granted twice.
 func TestTurnsWithCallersThatLeave(t *testing.T) {
 	const each = 3
 	withTurns(t, each, func(c *slowCluster) {
@@ -191,7 +193,8 @@ func TestTurnsWithCallersThatLeave(t *testing.T) {
 				}
 			})
 		}
-		if c.calls.Wait(); served.Load() < 200 {
+		c.calls.Wait()
+		if served.Load() < 200 {
 			c.t.Errorf("only %d calls got a turn", served.Load())
 		}
 	})

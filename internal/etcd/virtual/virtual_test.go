@@ -12,21 +12,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 )
 
-// fitting notes for each request whether it may travel in a frame.
-type fitting []bool
+// frameRecorder records for each request whether it fits in a frame.
+type frameRecorder []bool
 
-func (f *fitting) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (f *frameRecorder) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	*f = append(*f, wire.FitsFrame(q.Ops...))
 	Empty{}.Submit(q, done)
 }
 
 func TestWritesFitFramesButRangesDoNot(t *testing.T) {
-	var fits fitting
+	var fits frameRecorder
 	e, key := Etcd{Cluster: &fits, Name: "a"}, []byte("key")
 	_, put := Call(t.Context(), e, store.Put, &pb.PutRequest{Key: key})
 	_, txn := Call(t.Context(), e, store.Txn, &pb.TxnRequest{})
 	_, list := Call(t.Context(), e, store.Range, &pb.RangeRequest{Key: key, RangeEnd: []byte{0}})
-	if err := errors.Join(put, txn, list); err != nil || !slices.Equal(fits, fitting{true, true, false}) {
+	if err := errors.Join(put, txn, list); err != nil || !slices.Equal(fits, frameRecorder{true, true, false}) {
 		t.Errorf("a put, a transaction and a range fit: %v; %v", fits, err)
 	}
 }

@@ -5,12 +5,14 @@ import (
 	"testing"
 )
 
-// TestPermit has the cases that a comparison with ACL DRYRUN of Redis does not cover.
+// TestPermit covers the cases that the comparison with Redis's ACL DRYRUN does not.
 func TestPermit(t *testing.T) {
 	for _, c := range []struct {
 		rules, call string
-		missing     string // the rule, "" if the call is allowed
-		dryRun      bool   // allows it
+		// missing is the rule that the call needs, or "" if the call is allowed.
+		missing string
+		// dryRun is true if DRYRUN allows the call.
+		dryRun bool
 	}{
 		{"+@all ~a*", "flushdb", "%W~*", true},
 		{"+@all %W~*", "flushdb", "", true},

@@ -43,7 +43,8 @@ func TestTableFollowsTheMap(t *testing.T) {
 func TestTableAccepts(t *testing.T) {
 	password := "\n#" + Hash([]byte("p")).String()
 	for _, c := range []struct {
-		rules, given   string // no rules: default as it is at first
+		// Empty rules leave the default user unchanged.
+		rules, given   string
 		enforced, want bool
 	}{
 		{"", "any", false, true},

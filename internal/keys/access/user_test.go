@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// userWith returns a user as a node gets it: through its stored form.
+// userWith builds a user from rules by way of the stored form, as a node does.
 func userWith(t testing.TB, rules string) *User {
 	t.Helper()
 	stored, err := Edit("u", "", strings.Split(rules, " "))
@@ -23,7 +23,7 @@ func userWith(t testing.TB, rules string) *User {
 
 func argsOf(line string) [][]byte { return bytes.Split([]byte(line), []byte(" ")) }
 
-// editCases are rules, and what ACL LIST shows of them.
+// editCases maps rules to the form in which ACL LIST shows them.
 var editCases = map[string]string{
 	"":                                      "off resetchannels -@all",
 	"ON nopass allkeys allchannels +@ALL":   "on nopass ~* &* +@all",
@@ -57,7 +57,7 @@ func TestEditStoresTheRules(t *testing.T) {
 func TestEditRefuses(t *testing.T) {
 	for _, c := range []struct {
 		name, rule, want string
-		ofRedis          bool
+		redisError       bool
 	}{
 		{"a b", "on", "can't contain spaces", true},
 		{"u", "(+get", "Unmatched parenthesis", true},
@@ -77,8 +77,8 @@ func TestEditRefuses(t *testing.T) {
 		{"u", `(~"a")`, "quotes", false},
 	} {
 		_, err := Edit(c.name, "", []string{c.rule})
-		if err == nil || !strings.Contains(err.Error(), c.want) || IsRedisError(err.Error()) != c.ofRedis {
-			t.Errorf("%.20q %.20q: %v; want %q, of Redis: %v", c.name, c.rule, err, c.want, c.ofRedis)
+		if err == nil || !strings.Contains(err.Error(), c.want) || IsRedisError(err.Error()) != c.redisError {
+			t.Errorf("%.20q %.20q: %v; want %q, Redis error: %v", c.name, c.rule, err, c.want, c.redisError)
 		}
 	}
 }

@@ -25,7 +25,8 @@ func TestEntriesAreComplete(t *testing.T) {
 			t.Errorf("FindAtLeader and the entry of %s disagree on whether a leader knows it", e.Name)
 		case e.AtLeader && e.Has("blocking") != (e.Blocks != nil):
 			t.Errorf("%s has the flags %q, but blocksOf disagrees", e.Name, e.Flags)
-		case e.AtLeader && e.Name != "sort_ro" && e.Has("movablekeys") != (e.FindKeys != nil): // SORT_RO has no STORE
+		case e.AtLeader && e.Name != "sort_ro" && e.Has("movablekeys") != (e.FindKeys != nil):
+			// SORT_RO is exempt because it has no STORE option.
 			t.Errorf("%s has the flags %q, but keyFinder disagrees", e.Name, e.Flags)
 		}
 	}
@@ -51,7 +52,8 @@ func TestOnlyLeadersKnowSweep(t *testing.T) {
 	}
 }
 
-// validCalls have a call of each command whose keys have no fixed places, with its keys and their uses.
+// validCalls has a call of each command whose keys are not at fixed positions. The values list the keys
+// and how they are accessed.
 var validCalls = map[string]string{
 	"blmpop 0 2 a b LEFT":                       "a:RW b:RW",
 	"bzmpop 0 2 a b MIN":                        "a:RW b:RW",
@@ -88,7 +90,7 @@ var validCalls = map[string]string{
 	"exists a b":               "a: b:",
 }
 
-// TestKeysAreThoseOfTheCommand compares the keys that are checked with those that a command is run on.
+// TestKeysAreThoseOfTheCommand checks that access control sees the same keys that the command runs on.
 func TestKeysAreThoseOfTheCommand(t *testing.T) {
 	agree := func(e *Entry, args [][]byte) {
 		t.Helper()
@@ -97,7 +99,8 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 			got = append(got, k.At)
 		}
 		want, ok := e.KeysOf(args)
-		if slices.Sort(got); !ok || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+		slices.Sort(got)
+		if !ok || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("%s %q: the keys are at %v, but the command has them at %v, %v", e.Name, args[1:], got, want, ok)
 		}
 	}
@@ -117,8 +120,10 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 	}
 	for _, e := range All() {
 		switch {
-		case !e.Runs || e.Group == "pubsub": // the "key" of SPUBLISH is a channel
-		case e.Name == "pfmerge": // see AppendKeys
+		case !e.Runs || e.Group == "pubsub":
+			// The "key" of SPUBLISH is a channel.
+		case e.Name == "pfmerge":
+			// AppendKeys treats this command specially.
 			agree(e, words("pfmerge a b"))
 		case e.FindKeys != nil && !called[e]:
 			t.Errorf("validCalls has no call of %s", e.Name)

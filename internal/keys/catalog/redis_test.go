@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// Commands go to the groups of their keys, so these must be found without running them.
+// Commands are routed by their keys, so the catalog must find the keys without running the command.
 func TestKeysOfLikeRedis(t *testing.T) {
 	redis := redistest.Start(t)
 	for _, line := range strings.Split(`lpush a b c
@@ -46,7 +46,7 @@ func TestKeysOfLikeRedis(t *testing.T) {
 	}
 }
 
-// What COMMAND INFO tells clients must be the same as in Redis: by it, they find keys and choose nodes.
+// COMMAND INFO must match Redis, because clients use it to find keys and choose nodes.
 func TestRowsLikeRedis(t *testing.T) {
 	redis := redistest.Start(t)
 	for _, c := range All() {
@@ -54,10 +54,12 @@ func TestRowsLikeRedis(t *testing.T) {
 			continue
 		}
 		if c.Name == "spublish" {
-			continue // here every node has all channels, so the channel is not a key
+			// Every node serves all channels, so the channel does not count as a key.
+			continue
 		}
 		if c.Since > "7.0.9" {
-			continue // CI has Redis 7.0; see TestHashExpiryAsRecorded
+			// CI runs Redis 7.0. TestHashExpiryAsRecorded covers newer commands.
+			continue
 		}
 		flags, categories := statuses(c.Flags), statuses(c.Categories)
 		row := fmt.Sprintf("*1\r\n*10\r\n$%d\r\n%s\r\n:%d\r\n%s:%d\r\n:%d\r\n:%d\r\n%s",

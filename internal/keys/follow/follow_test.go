@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// watches counts what a Follower does.
+// watches counts the watches that a Follower has opened, still has open, and
+// has seen fail.
 type watches struct {
 	opened, open, failed atomic.Int32
 	fail                 chan error
@@ -42,7 +43,7 @@ func inBubble(t *testing.T, test func(*testing.T, *Follower, *watches)) {
 	})
 }
 
-func (w *watches) after(t *testing.T, d time.Duration, opened, open, failed int32) {
+func (w *watches) expectAfter(t *testing.T, d time.Duration, opened, open, failed int32) {
 	t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
@@ -54,21 +55,21 @@ func (w *watches) after(t *testing.T, d time.Duration, opened, open, failed int3
 
 func TestUsersShareAWatchThatLingers(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *Follower, w *watches) {
-		w.after(t, time.Hour, 0, 0, 0)
+		w.expectAfter(t, time.Hour, 0, 0, 0)
 		f.Join()
 		f.Join()
 		<-f.Begun()
 		f.Leave()
-		w.after(t, time.Hour, 1, 1, 0)
+		w.expectAfter(t, time.Hour, 1, 1, 0)
 		f.Leave()
-		w.after(t, 59*time.Second, 1, 1, 0)
+		w.expectAfter(t, 59*time.Second, 1, 1, 0)
 		f.Join()
-		w.after(t, time.Hour, 1, 1, 0)
+		w.expectAfter(t, time.Hour, 1, 1, 0)
 		f.Leave()
-		w.after(t, time.Minute, 1, 0, 0)
+		w.expectAfter(t, time.Minute, 1, 0, 0)
 		f.Join()
 		<-f.Begun()
-		w.after(t, 0, 2, 1, 0)
+		w.expectAfter(t, 0, 2, 1, 0)
 	})
 }
 
@@ -76,7 +77,7 @@ func TestAFailedWatchIsOpenedAgain(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *Follower, w *watches) {
 		f.Join()
 		w.fail <- errors.New("no quorum")
-		w.after(t, time.Second-1, 1, 0, 1)
-		w.after(t, 1, 2, 1, 1)
+		w.expectAfter(t, time.Second-1, 1, 0, 1)
+		w.expectAfter(t, 1, 2, 1, 1)
 	})
 }

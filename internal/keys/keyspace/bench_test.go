@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// filled makes a collection of n elements with one program, and stores it.
+// filled returns a cluster that stores one collection with n elements.
 func filled(n int, add func(k *Key, i int)) *cluster {
 	c := &cluster{stored: make(map[string]Stored)}
 	space := New(c, 1)
@@ -22,11 +22,12 @@ func filled(n int, add func(k *Key, i int)) *cluster {
 	return c
 }
 
-// run is a command on element i.
+// run executes a command on element i.
 type run func(k *Key, i int)
 
-// BenchmarkCollections measures commands on collections of different sizes, as a leader runs them: from what is
-// stored to what is proposed. bytes/op is the new content of the key and of all pages that have changed.
+// BenchmarkCollections measures commands on collections of different sizes, from loading the stored records to
+// producing the changes that a leader proposes. stored-bytes/op is the size of all changed records, including
+// pages.
 func BenchmarkCollections(b *testing.B) {
 	member := func(i int) []byte { return []byte("member-" + strconv.Itoa(i)) }
 	hash := func(k *Key, i int) { k.Hash().Put(member(i), []byte("value")) }

@@ -15,7 +15,8 @@ import (
 
 func newKey() *Key { return New(&cluster{stored: make(map[string]Stored)}, 1).Key([]byte("k")) }
 
-// reopened stores a key and reads it again. It checks that a collection without pages knows its size.
+// reopened stores a key and loads it again. For a collection without pages, it checks that the stored body has
+// the expected size.
 func reopened(t *testing.T, k *Key, bytes int) *Key {
 	t.Helper()
 	changes, _ := k.space.Take()
@@ -36,13 +37,13 @@ func TestLargeZSet(t *testing.T) {
 		z := k.ZSet()
 		for range 1500 {
 			member, score := strconv.Itoa(rng.IntN(5000)), float64(rng.IntN(100))
-			if _, there := scores[member]; round%4 == 3 {
-				if z.Remove([]byte(member)) != there {
+			if _, exists := scores[member]; round%4 == 3 {
+				if z.Remove([]byte(member)) != exists {
 					t.Fatalf("Remove of %s is wrong", member)
 				}
 				delete(scores, member)
 			} else {
-				if z.Put([]byte(member), score) == there {
+				if z.Put([]byte(member), score) == exists {
 					t.Fatalf("Put of %s is wrong", member)
 				}
 				scores[member] = score
@@ -99,26 +100,26 @@ func checkZSet(t *testing.T, z *ZSet, scores map[string]float64) {
 	}
 }
 
-// Deleting an entry that does not exist leaves the next one.
+// Deleting an entry that does not exist must not remove its successor.
 func TestDeleteOfAnEntryThatIsGone(t *testing.T) {
 	s := newKey().Stream()
 	for i := range uint64(1000) {
 		s.Add(EntryID{10 * i, 0}, [][]byte{[]byte("field"), make([]byte, 100)})
 	}
 	if s.large == nil || !s.Delete(EntryID{5000, 0}) || s.Delete(EntryID{5000, 0}) || s.Delete(EntryID{5005, 0}) {
-		t.Error("an entry is deleted that does not exist")
+		t.Error("Delete must succeed only for an entry that exists")
 	}
 	if !s.Has(EntryID{5010, 0}) || s.Len() != 999 {
 		t.Errorf("%d entries are left, not 999", s.Len())
 	}
 }
 
-// The keys in inner nodes can be longer than a node should be.
+// The separator keys in inner nodes can exceed the target size of a node.
 func TestNamesWithTheSameLongBeginning(t *testing.T) {
-	k, beginning := newKey(), strings.Repeat("x", 3*nodeMax)
+	k, prefix := newKey(), strings.Repeat("x", 3*nodeMax)
 	var want []string
 	for i := range 300 {
-		name := beginning + strconv.Itoa(1000+i*7%300)
+		name := prefix + strconv.Itoa(1000+i*7%300)
 		k.ZSet().Put([]byte(name), 1)
 		want = append(want, name)
 	}
@@ -141,8 +142,8 @@ func TestNamesWithTheSameLongBeginning(t *testing.T) {
 	}
 }
 
-// TestDamagedPages changes what is stored of collections, and removes pages. Programs may see anything then, but
-// they end.
+// TestDamagedPages corrupts and removes the stored pages of collections. Programs may then return anything, but
+// they must terminate without a panic.
 func TestDamagedPages(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(3, 0))
@@ -164,10 +165,12 @@ func TestDamagedPages(t *testing.T) {
 		c.apply(t, changes)
 		for _, name := range slices.Sorted(maps.Keys(c.stored)) {
 			s := c.stored[name]
-			if s.Body = append([]byte{}, s.Body...); len(s.Body) > 0 && rng.IntN(4) == 0 {
+			s.Body = append([]byte{}, s.Body...)
+			if len(s.Body) > 0 && rng.IntN(4) == 0 {
 				s.Body[rng.IntN(len(s.Body))] = byte(rng.Uint32())
 			}
-			if c.stored[name] = s; rng.IntN(20) == 0 {
+			c.stored[name] = s
+			if rng.IntN(20) == 0 {
 				delete(c.stored, name)
 			}
 		}
@@ -249,26 +252,26 @@ func TestLargeHash(t *testing.T) {
 		h := k.Hash()
 		for i := range 1500 {
 			name := strconv.Itoa(rng.IntN(2500))
-			if _, there := want[name]; round%2 == 1 {
-				if h.Delete([]byte(name)) != there {
+			if _, exists := want[name]; round%2 == 1 {
+				if h.Delete([]byte(name)) != exists {
 					t.Fatalf("Delete of %s is wrong", name)
 				}
 				delete(want, name)
 			} else {
-				if h.Put([]byte(name), fmt.Append(nil, i)) == there {
+				if h.Put([]byte(name), fmt.Append(nil, i)) == exists {
 					t.Fatalf("Put of %s is wrong", name)
 				}
 				want[name] = strconv.Itoa(i)
 			}
 		}
 		k = reopened(t, k, h.bytes)
-		if got := see(k).fields; fmt.Sprint(got) != fmt.Sprint(want) || k.Hash().Len() != len(want) {
+		if got := readContent(k).fields; fmt.Sprint(got) != fmt.Sprint(want) || k.Hash().Len() != len(want) {
 			t.Fatalf("%d fields are stored, want %d", k.Hash().Len(), len(want))
 		}
 	}
 }
 
-// Small hashes keep their order, whatever happens to them. Programs have come to rely on it.
+// Small hashes keep their insertion order through all changes, because applications rely on it.
 func TestSmallHashIsOrdered(t *testing.T) {
 	h := newKey().Hash()
 	var want, got []string
@@ -288,7 +291,8 @@ func TestSmallHashIsOrdered(t *testing.T) {
 	}
 }
 
-// A scan returns at least once what is there all the time, while other elements come and go.
+// A scan must return every element that exists throughout the scan, even while other elements are added and
+// removed.
 func TestScanDuringChanges(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	k := newKey()
@@ -310,7 +314,7 @@ func TestScanDuringChanges(t *testing.T) {
 		}
 	}
 	if pages < 5 {
-		t.Errorf("all in %d pages", pages)
+		t.Errorf("the scan took %d pages, want at least 5", pages)
 	}
 }
 
@@ -375,7 +379,7 @@ func TestPop(t *testing.T) {
 	}
 }
 
-// What is removed as a whole leaves no pages, although most of them were not read.
+// Removing a whole range must delete all of its pages without reading most of them.
 func TestPagesAreRemovedUnread(t *testing.T) {
 	for _, nodeBytes := range []int{2 << 10, 200} {
 		t.Run(strconv.Itoa(nodeBytes), func(t *testing.T) {

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestLimitsOfWhatIsBuilt scales up the cost of intersecting two sets and storing the result.
+// TestLimitsOfWhatIsBuilt measures the cost of intersecting two small sets and storing the
+// result, and extrapolates it to millions of members.
 func TestLimitsOfWhatIsBuilt(t *testing.T) {
 	const members = 5_000
 	c := &cluster{stored: make(map[string]Stored)}
@@ -24,14 +25,17 @@ func TestLimitsOfWhatIsBuilt(t *testing.T) {
 			}
 			return true
 		})
-		if s.MayBuild(s.built * (size/members - 1)); s.elements != 3*members {
+		s.MayBuild(s.built * (size/members - 1))
+		if s.elements != 3*members {
 			t.Fatalf("%d elements are counted", s.elements)
 		}
-		if s.elements = 3 * size; s.TooMuch() != refused {
+		s.elements = 3 * size
+		if s.TooMuch() != refused {
 			t.Errorf("with %d members, %d MiB are refused: %v", size, s.Memory()>>20, !refused)
 		}
 	}
-	if s = New(c, 1); !s.MayBuild(builtMax) || s.MayBuild(1) {
+	s = New(c, 1)
+	if !s.MayBuild(builtMax) || s.MayBuild(1) {
 		t.Error("the limit without elements is not builtMax")
 	}
 }

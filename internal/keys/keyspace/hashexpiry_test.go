@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// withTimedHash is a cluster with a hash "h" whose field i expires at 100+i.
+// withTimedHash returns a cluster with a hash "h" whose field i expires at time 100+i.
 func withTimedHash(t *testing.T, fields int, rng *rand.Rand) *cluster {
 	c := &cluster{stored: make(map[string]Stored), now: 1}
 	space := c.space()
@@ -42,7 +42,8 @@ func TestSweepsLeaveNoPages(t *testing.T) {
 	}
 }
 
-// The state machine still has the key. If DEL compared only that, it would miss a field that another client sets meanwhile.
+// The state machine still stores a hash whose fields have all expired. If DEL checked only that the key exists, it
+// would miss a field that another client sets concurrently.
 func TestALapsedHashIsComparedByVersion(t *testing.T) {
 	c := withTimedHash(t, 1, rand.New(rand.NewPCG(1, 0)))
 	c.now = 100
@@ -55,7 +56,7 @@ func TestALapsedHashIsComparedByVersion(t *testing.T) {
 	}
 }
 
-// TestDamagedTimedHashes is like TestDamagedPages.
+// TestDamagedTimedHashes is like TestDamagedPages, for hashes with expiring fields.
 func TestDamagedTimedHashes(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(4, 0))

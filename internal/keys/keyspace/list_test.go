@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// TestListBodies checks what each program leaves of a list that grows and shrinks everywhere, mostly at its
-// ends. A body must not change later: others still have it.
+// TestListBodies changes a list at random positions, mostly at its ends, and checks the stored body after each
+// program. Later programs must not modify an earlier body, because readers may still hold it.
 func TestListBodies(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		k := New(nothing{}, 0).Key([]byte("list"))
+		k := New(emptySource{}, 0).Key([]byte("list"))
 		var want, before []string
 		var bodies [][]byte
 		var contents [][]string
@@ -25,7 +25,8 @@ func TestListBodies(t *testing.T) {
 			case 1:
 				changes, _ := k.space.Take()
 				for _, c := range changes {
-					bodies, contents = append(bodies, c.Body), append(contents, slices.Clone(want))
+					bodies = append(bodies, c.Body)
+					contents = append(contents, slices.Clone(want))
 				}
 				before = slices.Clone(want)
 			}
@@ -39,7 +40,7 @@ func TestListBodies(t *testing.T) {
 	}
 }
 
-// changeList makes a random change to a list and to its copy, which it returns.
+// changeList applies the same random change to l and to items, and returns the new items.
 func changeList(rng *rand.Rand, l *List, items []string) []string {
 	at := []int{0, len(items), rng.IntN(len(items) + 1)}[rng.IntN(3)]
 	n := rng.IntN(min(len(items)-at, 6) + 1)
@@ -67,7 +68,7 @@ func changeList(rng *rand.Rand, l *List, items []string) []string {
 	return slices.Insert(items, at, item)
 }
 
-// BenchmarkQueue has a queue of 100,000 elements, to which each program adds one, and from which it takes one.
+// BenchmarkQueue pushes and pops one element at a time on a queue of 100,000 elements.
 func BenchmarkQueue(b *testing.B) {
 	for _, test := range []struct {
 		name     string
@@ -83,7 +84,7 @@ func BenchmarkQueue(b *testing.B) {
 		{"in many programs/stack", pushHead, popHead, true},
 	} {
 		b.Run(test.name, func(b *testing.B) {
-			space := New(nothing{}, 0)
+			space := New(emptySource{}, 0)
 			k := space.Key([]byte("queue"))
 			for i := range 100_000 {
 				pushTail(k.List(), []byte("element "+strconv.Itoa(i)))
@@ -105,6 +106,6 @@ func pushTail(l *List, item []byte) { l.Insert(l.Len(), item) }
 func popHead(l *List)               { l.Remove(0, 1) }
 func popTail(l *List)               { l.Remove(l.Len()-1, 1) }
 
-type nothing struct{}
+type emptySource struct{}
 
-func (nothing) Load([]byte) (Stored, bool, error) { return Stored{}, true, nil }
+func (emptySource) Load([]byte) (Stored, bool, error) { return Stored{}, true, nil }

@@ -7,18 +7,22 @@ import (
 	"slices"
 )
 
-// content is what a key has, in the simplest form. The zero value is a key that does not exist.
+// content is the value of a key in the model. The zero value is a key that does not exist.
 type content struct {
-	there   bool
+	exists  bool
 	kind    Kind
 	expires int64
-	text    string             // string
-	items   []string           // list
-	fields  map[string]string  // hash; set without values
-	scores  map[string]float64 // sorted set
+	// text is the value of a string.
+	text string
+	// items holds the elements of a list.
+	items []string
+	// fields holds the fields of a hash, or the members of a set with empty values.
+	fields map[string]string
+	// scores holds the members of a sorted set.
+	scores map[string]float64
 }
 
-// model is a keyspace without any cleverness.
+// model is a naive keyspace.
 type model map[string]content
 
 func (m model) clone() model {
@@ -30,11 +34,13 @@ func (m model) clone() model {
 }
 
 func (c content) clone() content {
-	c.items, c.fields, c.scores = slices.Clone(c.items), maps.Clone(c.fields), maps.Clone(c.scores)
+	c.items = slices.Clone(c.items)
+	c.fields = maps.Clone(c.fields)
+	c.scores = maps.Clone(c.scores)
 	return c
 }
 
-// step is something that programs do to a key. The meaning of the other fields depends on op.
+// step is one operation of a program on a key. The meaning of the other fields depends on op.
 type step struct {
 	op, key, other, name, value string
 	n                           int
@@ -45,21 +51,22 @@ func (s step) String() string {
 	return fmt.Sprintf("%-8s %s other %s name %s value %.10q n %d expires %d", s.op, s.key, s.other, s.name, s.value, s.n, s.expires)
 }
 
-// kindOf is the type of value that steps work on, String for steps that take any.
+// kindOf maps each op to the type of value that it needs. Ops that are not listed map to String, and
+// check the type themselves.
 var kindOf = map[string]Kind{
 	"hput": KindHash, "hput2": KindHash, "hdelete": KindHash, "sadd": KindSet, "sremove": KindSet,
 	"linsert": KindList, "lput": KindList, "lremove": KindList, "lcut": KindList, "zput": KindZSet, "zremove": KindZSet,
 	"sempty": KindSet, "zcut": KindZSet, "zfill": KindZSet,
 }
 
-// do does a step at the time now, and returns what a program sees of it.
+// do applies a step to the model at time now, and returns what the program observes.
 func (m model) do(s step, now int64) string {
 	c := m[s.key].clone()
 	if kind := kindOf[s.op]; kind != String {
-		if c.there && c.kind != kind {
+		if c.exists && c.kind != kind {
 			return "wrong type"
 		}
-		c.there, c.kind = true, kind
+		c.exists, c.kind = true, kind
 		if c.fields == nil {
 			c.fields = map[string]string{}
 		}
@@ -70,16 +77,16 @@ func (m model) do(s step, now int64) string {
 	switch s.op {
 	case "see":
 	case "set":
-		c = content{there: true, text: s.value, expires: s.expires}
+		c = content{exists: true, text: s.value, expires: s.expires}
 	case "write":
-		if c.there && c.kind != String {
+		if c.exists && c.kind != String {
 			return "wrong type"
 		}
 		at := s.at(len(c.text))
 		text := make([]byte, max(len(c.text), at+len(s.value)))
 		copy(text, c.text)
 		copy(text[at:], s.value)
-		c = content{there: true, text: string(text), expires: c.expires}
+		c = content{exists: true, text: string(text), expires: c.expires}
 	case "read":
 		if c.kind != String {
 			return "wrong type"
@@ -89,11 +96,11 @@ func (m model) do(s step, now int64) string {
 	case "delete":
 		c = content{}
 	case "expire":
-		if c.there {
+		if c.exists {
 			c.expires = s.expires
 		}
 	case "copy":
-		if c.there {
+		if c.exists {
 			m[s.other] = c.clone()
 		}
 	case "hput":
@@ -119,7 +126,7 @@ func (m model) do(s step, now int64) string {
 	case "zremove":
 		delete(c.scores, s.name)
 	case "zfill":
-		c = content{there: true, kind: KindZSet, scores: map[string]float64{}}
+		c = content{exists: true, kind: KindZSet, scores: map[string]float64{}}
 		names, scores := s.members()
 		for i, name := range names {
 			c.scores[string(name)] = scores[i]
@@ -135,7 +142,8 @@ func (m model) do(s step, now int64) string {
 	if c.kind != String && len(c.items)+len(c.fields)+len(c.scores) == 0 || c.expires != 0 && c.expires <= now {
 		c = content{}
 	}
-	if m[s.key] = c; !c.there {
+	m[s.key] = c
+	if !c.exists {
 		delete(m, s.key)
 	}
 	return c.String()
@@ -148,7 +156,7 @@ func (c content) ranked() []string {
 	})
 }
 
-// at is a position in a string, or its end. Now and then it is behind that.
+// at returns the offset in a string that the step uses. Some writes start beyond the end.
 func (s step) at(size int) int {
 	if s.op == "write" && s.n == 3 {
 		return size + 40
@@ -156,7 +164,8 @@ func (s step) at(size int) int {
 	return min(size, size*s.n/2)
 }
 
-// members are those of a new sorted set, in no order. Some have the same score, and one may be long.
+// members returns the unsorted members of a new sorted set. Some have equal scores, and one may be
+// long.
 func (s step) members() (names [][]byte, scores []float64) {
 	for i := range len(fieldNames) * s.n {
 		names = append(names, []byte(fieldNames[i%len(fieldNames):][:1]+"++"[:i/len(fieldNames)]))
@@ -165,14 +174,14 @@ func (s step) members() (names [][]byte, scores []float64) {
 	return append(names, []byte("~"+s.value)), append(scores, 1)
 }
 
-// cut is how many of so many elements go, from number n on.
+// cut returns how many elements the step removes, starting at index s.n.
 func (s step) cut(elements int) int { return min(len(s.value), elements-s.n%(elements+1)) }
 
 func (c content) String() string {
-	return fmt.Sprint(c.there, c.kind, c.expires, c.text, c.items, c.fields, c.scores)
+	return fmt.Sprint(c.exists, c.kind, c.expires, c.text, c.items, c.fields, c.scores)
 }
 
-// do does a step in a space, and returns what a program sees of it.
+// do applies a step to a Space, and returns what the program observes.
 func do(space *Space, s step) string {
 	k := space.Key([]byte(s.key))
 	name, value := []byte(s.name), []byte(s.value)
@@ -238,17 +247,18 @@ func do(space *Space, s step) string {
 		k.ZSet().RemoveSpan(s.n%(n+1), s.cut(n))
 	}
 	if s.op == "set" {
-		return "" // a program that only writes does not depend on what was there
+		// Do not read the key, so that the program stays a blind write.
+		return ""
 	}
-	return see(k).String()
+	return readContent(k).String()
 }
 
-// see reads a whole key.
-func see(k *Key) content {
+// readContent reads the whole value of a key.
+func readContent(k *Key) content {
 	if !k.Exists() {
 		return content{}
 	}
-	c := content{there: true, kind: k.Kind(), expires: k.Expires(), fields: map[string]string{}, scores: map[string]float64{}}
+	c := content{exists: true, kind: k.Kind(), expires: k.Expires(), fields: map[string]string{}, scores: map[string]float64{}}
 	switch k.Kind() {
 	case String:
 		c.text = string(k.Bytes())

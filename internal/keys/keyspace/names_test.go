@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-// lister is a source that can list keys. Its list may be older than the keys.
+// lister is a Source that can list keys. Its list may be out of date.
 type lister struct {
 	cluster
-	listed []string // nil if it has none yet
+	// listed is nil until a list is available.
+	listed []string
 }
 
 func (l *lister) List([]byte) (names [][]byte, known bool) {
@@ -42,7 +43,8 @@ func TestNames(t *testing.T) {
 	for _, k := range s.Keys([]byte("page:"), Any) {
 		names = append(names, string(k.Name()))
 	}
-	if slices.Sort(names); !slices.Equal(names, []string{"page:2", "page:3"}) {
+	slices.Sort(names)
+	if !slices.Equal(names, []string{"page:2", "page:3"}) {
 		t.Errorf("the names are %q", names)
 	}
 	if !slices.ContainsFunc(s.Reads(), func(r Read) bool { return string(r.Key) == "page:gone" && r.Version == 0 }) {
@@ -50,7 +52,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestNamesOfLargeValues: a listing ends when the program has read too much, and does not keep the other values too.
+// TestNamesOfLargeValues checks that a listing stops loading values once the program has exceeded its read limit.
 func TestNamesOfLargeValues(t *testing.T) {
 	l := &lister{cluster: cluster{stored: make(map[string]Stored)}}
 	value := make([]byte, 64<<20)
@@ -59,13 +61,14 @@ func TestNamesOfLargeValues(t *testing.T) {
 		l.stored[name], l.listed = Stored{Version: 1, Body: value}, append(l.listed, name)
 	}
 	s := New(l, 0)
-	if s.Keys(nil, Any); !s.TooMuch() || len(s.Reads()) != 5 {
+	s.Keys(nil, Any)
+	if !s.TooMuch() || len(s.Reads()) != 5 {
 		t.Errorf("the program has read %d values of 64 MiB, too much: %v", len(s.Reads()), s.TooMuch())
 	}
 }
 
-// TestPresence: commands that list and delete keys depend on whether the keys exist, not on what other clients write to
-// them. If a program uses more of a key, the results depend on it.
+// TestPresence checks that listing or deleting a key depends only on its existence, so concurrent writes do not
+// conflict. A program that reads the value depends on the value too.
 func TestPresence(t *testing.T) {
 	l := &lister{cluster: cluster{stored: map[string]Stored{}}, listed: []string{"deleted", "gone", "listed", "read", "replaced"}}
 	for _, name := range l.listed {

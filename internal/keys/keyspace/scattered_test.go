@@ -5,24 +5,26 @@ import (
 	"testing"
 )
 
-// distant is a source that has a key only after a program has missed it.
-type distant struct {
+// lazySource is a Source that returns a key only after a program has missed it
+// once.
+type lazySource struct {
 	all     map[string]Stored
 	fetched map[string]bool
 }
 
-func (d *distant) Load(name []byte) (Stored, bool, error) {
+func (d *lazySource) Load(name []byte) (Stored, bool, error) {
 	return d.all[string(name)], d.fetched[string(name)], nil
 }
 
-// run runs a program until it misses nothing.
-func (d *distant) run(program func(*Space)) (rounds, keys int) {
+// run reruns a program until it has all the keys that it needs.
+func (d *lazySource) run(program func(*Space)) (rounds, keys int) {
 	d.fetched = make(map[string]bool)
 	for {
 		s := New(d, 1)
 		s.ExpectScattered()
 		program(s)
-		if rounds++; len(s.Missing()) == 0 {
+		rounds++
+		if len(s.Missing()) == 0 {
 			return rounds, len(d.fetched)
 		}
 		for _, name := range s.Missing() {
@@ -34,7 +36,7 @@ func (d *distant) run(program func(*Space)) (rounds, keys int) {
 func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
 	const elements = 50_000
 	element := func(i int) []byte { return fmt.Appendf(nil, "%0100d", i) }
-	s, d := New(Empty{}, 1), &distant{all: make(map[string]Stored)}
+	s, d := New(Empty{}, 1), &lazySource{all: make(map[string]Stored)}
 	list := s.Key([]byte("list")).List()
 	for i := range elements {
 		list.Insert(i, element(i))

@@ -15,10 +15,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// cluster is a source, and what is stored behind it.
+// cluster is a Source that stores records as a group's state machine would.
 type cluster struct {
 	stored map[string]Stored
-	known  func(name string) bool // nil if it knows all keys
+	// known reports whether Load can return a key yet. If it is nil, all keys are available.
+	known  func(name string) bool
 	now    int64
 	writes uint64
 }
@@ -30,7 +31,7 @@ func (c *cluster) Load(name []byte) (Stored, bool, error) {
 	return c.live(string(name)), true, nil
 }
 
-// space is a new space on the cluster.
+// space returns a new Space that reads from the cluster.
 func (c *cluster) space() *Space {
 	s := New(c, c.now)
 	s.AllowLargeStrings()
@@ -70,7 +71,7 @@ func (c *cluster) apply(t *testing.T, changes []Change) {
 	}
 }
 
-// dropPages removes the pages of a collection that is replaced, as the state machine does.
+// dropPages removes the pages of a collection that a change replaces, as the state machine does.
 func (c *cluster) dropPages(name string, old Stored, change Change) {
 	if old.Kind&Large == 0 || change.Kind&Large != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
 		return
@@ -82,7 +83,7 @@ func (c *cluster) dropPages(name string, old Stored, change Change) {
 	}
 }
 
-// checkPages checks that there are exactly the pages that collections have.
+// checkPages checks that no page is missing or leaked.
 func (c *cluster) checkPages(t *testing.T) {
 	t.Helper()
 	used := 0
@@ -94,7 +95,8 @@ func (c *cluster) checkPages(t *testing.T) {
 			used += c.textPages(t, name, s)
 			continue
 		}
-		space := New(&cluster{stored: c.stored}, 0) // has expired keys too
+		// At time 0, expired keys are visible too.
+		space := New(&cluster{stored: c.stored}, 0)
 		for _, tree := range treesOf(space.Key([]byte(name))) {
 			used += checkTree(t, tree)
 		}
@@ -108,7 +110,7 @@ func (c *cluster) checkPages(t *testing.T) {
 		}
 	}
 	if used != 0 {
-		t.Fatalf("%d pages too few are stored", used)
+		t.Fatalf("%d pages are missing (a negative number means leaked)", used)
 	}
 }
 
@@ -117,8 +119,8 @@ func (c *cluster) textPages(t *testing.T, name string, s Stored) (pages int) {
 	t.Helper()
 	h := largestring.Decode(s.Body)
 	for n := range h.Pages() {
-		page, there := c.stored[string(keyname.Page([]byte(name), h.ID, uint32(n)))]
-		if there {
+		page, exists := c.stored[string(keyname.Page([]byte(name), h.ID, uint32(n)))]
+		if exists {
 			pages++
 		}
 		if len(page.Body) > h.PageBytes || n*h.PageBytes+len(page.Body) > h.Bytes {
@@ -149,7 +151,8 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 	visit = func(n *node, level, from string) (depth int) {
 		for i, k := range n.children {
 			below := tree.pages.open(k.number)
-			if pages++; below.count() != k.count || below.len() == 0 {
+			pages++
+			if below.count() != k.count || below.len() == 0 {
 				t.Fatalf("a node has %d elements, its parent says %d", below.count(), k.count)
 			}
 			if i > 0 {
@@ -163,7 +166,8 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 		}
 		for _, e := range n.elements {
 			pages += len(e.keyParts.all()) + len(e.parts.all())
-			count, size = count+1, size+e.bytes()
+			count++
+			size += e.bytes()
 			if key := string(e.key); key != "" && (key <= last || key < from) {
 				t.Fatalf("%q comes after %q and from %q", key, last, from)
 			} else {
@@ -191,7 +195,7 @@ func randomStep(rng *rand.Rand, now int64) step {
 	}
 }
 
-// batch has programs that run one after another on one space.
+// batch is a list of programs that run one after another on the same Space.
 type batch struct {
 	programs [][]step
 	undone   []bool
@@ -203,12 +207,13 @@ func randomBatch(rng *rand.Rand, now int64) (r batch) {
 		for range 1 + rng.IntN(6) {
 			program = append(program, randomStep(rng, now))
 		}
-		r.programs, r.undone = append(r.programs, program), append(r.undone, rng.IntN(3) == 0)
+		r.programs = append(r.programs, program)
+		r.undone = append(r.undone, rng.IntN(3) == 0)
 	}
 	return r
 }
 
-// run runs the programs. It returns what they have seen, and what they have changed.
+// run runs the programs, and returns their observations and their changes.
 func (r batch) run(space *Space, load func([][]byte)) (seen [][]string, changes []Change) {
 	var bodies []string
 	for i, program := range r.programs {
@@ -239,7 +244,7 @@ func (r batch) run(space *Space, load func([][]byte)) (seen [][]string, changes 
 	return seen, changes
 }
 
-// numberCollections gives the collections of a program the same IDs whenever it runs.
+// numberCollections makes the collection IDs of a program deterministic, so that every rerun draws the same ones.
 func numberCollections(space *Space, program int) {
 	id := uint64(space.now)<<20 + uint64(program)<<10
 	space.DrawIDs(func() uint64 { id += 2; return id })
@@ -252,7 +257,7 @@ func runProgram(space *Space, program []step) (results []string) {
 	return results
 }
 
-// Whatever programs do, they see and leave what the model sees and leaves.
+// Random programs must observe and store the same values as the model.
 func TestRandomPrograms(t *testing.T) {
 	testRandomPrograms(t, size.Of[uint64](t, 100, 300))
 }
@@ -273,7 +278,8 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 		c := &cluster{stored: make(map[string]Stored), now: 1000}
 		want := make(model)
 		for range 30 {
-			c.now += 1 + int64(rng.IntN(20)) // numberCollections needs another time
+			// Time must advance, because numberCollections derives its IDs from it.
+			c.now += 1 + int64(rng.IntN(20))
 			for name, k := range want {
 				if k.expires != 0 && k.expires <= c.now {
 					delete(want, name)
@@ -292,7 +298,7 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 				next := want.clone()
 				for j, s := range program {
 					if result := next.do(s, c.now); seen[i][j] != result && s.op != "set" {
-						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, list(r, i, j), seen[i][j], result)
+						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, formatPrograms(r, i, j), seen[i][j], result)
 					}
 				}
 				if !r.undone[i] {
@@ -304,16 +310,16 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 			c.known = nil
 			c.checkPages(t)
 			for _, name := range names {
-				if left, want := see(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; left.String() != want.String() {
-					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, left, want, list(r, len(r.programs)-1, 99))
+				if left, want := readContent(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; left.String() != want.String() {
+					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, left, want, formatPrograms(r, len(r.programs)-1, 99))
 				}
 			}
 		}
 	}
 }
 
-// list shows the programs up to a step.
-func list(r batch, program, last int) string {
+// formatPrograms formats the programs up to the given step.
+func formatPrograms(r batch, program, last int) string {
 	var b strings.Builder
 	for i := range program + 1 {
 		fmt.Fprintf(&b, "program %d, undone %v\n", i, r.undone[i])
@@ -326,8 +332,8 @@ func list(r batch, program, last int) string {
 	return b.String()
 }
 
-// checkReads checks that the results depend on nothing but the keys that Reads returns: if all others are
-// different, the same happens.
+// checkReads checks that the results depend only on the keys that Reads returns. It changes all other keys and reruns
+// the batch.
 func checkReads(t *testing.T, c *cluster, r batch, space *Space, seen [][]string, changes []Change) {
 	t.Helper()
 	other := &cluster{stored: make(map[string]Stored), now: c.now}
@@ -340,22 +346,25 @@ func checkReads(t *testing.T, c *cluster, r batch, space *Space, seen [][]string
 			t.Fatalf("%s was read in version %d, not %d", read.Key, s.Version, read.Version)
 		}
 		if read.Presence && s.Version != 0 {
-			continue // it exists there too
+			// Only the key's existence was read, and it exists in the other cluster too.
+			continue
 		}
 		other.stored[string(read.Key)] = s
 	}
 	againSeen, againChanges := r.run(other.space(), nil)
 	if !reflect.DeepEqual(seen, againSeen) || !reflect.DeepEqual(changes, againChanges) {
-		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, againSeen, changes, againChanges, list(r, len(r.programs)-1, 99))
+		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, againSeen, changes, againChanges, formatPrograms(r, len(r.programs)-1, 99))
 	}
 }
 
-type failing struct{}
+type failingSource struct{}
 
-func (failing) Load([]byte) (Stored, bool, error) { return Stored{}, false, errors.New("no leader") }
+func (failingSource) Load([]byte) (Stored, bool, error) {
+	return Stored{}, false, errors.New("no leader")
+}
 
 func TestSourceFails(t *testing.T) {
-	s := New(failing{}, 1)
+	s := New(failingSource{}, 1)
 	if s.Stopped() || s.Key([]byte("a")).Exists() || !s.Stopped() || s.Err() == nil || len(s.Missing()) != 0 {
 		t.Errorf("error %v, stopped %v, missing %q", s.Err(), s.Stopped(), s.Missing())
 	}
@@ -368,17 +377,20 @@ func TestTooMuchWork(t *testing.T) {
 		s.Key([]byte("b")).SetBytes(s.Key([]byte("a")).Bytes(), 0)
 	}
 	if s.TooMuch() {
-		t.Error("too much at the limit")
+		t.Error("TooMuch is true at the limit")
 	}
-	if s.Work(1); !s.TooMuch() {
-		t.Error("not too much behind the limit")
+	s.Work(1)
+	if !s.TooMuch() {
+		t.Error("TooMuch is false above the limit")
 	}
-	if s.Undo(); s.TooMuch() {
-		t.Error("the next program has done too much already")
+	s.Undo()
+	if s.TooMuch() {
+		t.Error("TooMuch is still true after Undo")
 	}
 }
 
-// TestAStoppedProgramKeepsNoPartOfAString: the next program of the batch must not take it for the whole.
+// TestAStoppedProgramKeepsNoPartOfAString stops a program while it reads a large string. The next program of the batch
+// must not mistake the loaded part for the whole string.
 func TestAStoppedProgramKeepsNoPartOfAString(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
 	c := &cluster{stored: make(map[string]Stored)}
@@ -421,7 +433,7 @@ func TestKeysAreMissingOnce(t *testing.T) {
 	}
 }
 
-// WATCH asks whether a key has changed since it was read. What programs of the same batch have done counts.
+// WATCH uses HasVersion to learn whether a key has changed. Writes by earlier programs of the same batch must count.
 func TestHasVersion(t *testing.T) {
 	c := &cluster{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
 	s := New(c, 1)
@@ -451,8 +463,8 @@ func TestHasVersion(t *testing.T) {
 	}
 }
 
-// The source has no pages of a string that a program makes. If it were asked for them, a program that runs again would
-// ask for other ones each time.
+// A new string has no pages in the source, so the program must not ask for them. Each rerun draws a new ID, and would
+// ask for different pages forever.
 func TestNewStringsAskForNoPages(t *testing.T) {
 	c := &cluster{stored: make(map[string]Stored), known: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
 	s := c.space()

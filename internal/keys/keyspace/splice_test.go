@@ -6,13 +6,15 @@ import (
 	"testing"
 )
 
-// TestSplice changes random values in one place, and puts the new ones together from what Splice says.
+// TestSplice changes random values at one position, and rebuilds the new value from the result of
+// Splice.
 func TestSplice(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	random := func(n int) []byte {
 		b := make([]byte, n)
 		for i := range b {
-			b[i] = byte('a' + rng.IntN(2)) // with many equal bytes
+			// A small alphabet produces many equal bytes.
+			b[i] = byte('a' + rng.IntN(2))
 		}
 		return b
 	}
@@ -46,7 +48,8 @@ func TestSmallRemainders(t *testing.T) {
 		want   bool
 	}{
 		{Change{Existed: true, Deleted: true}, true},
-		{Change{Deleted: true}, false}, // it was not read
+		// The key was deleted without being read.
+		{Change{Deleted: true}, false},
 		{Change{Existed: true, before: []byte("ab"), Body: []byte("a")}, true},
 		{Change{Existed: true, before: []byte("ab"), Body: []byte("cd")}, false},
 		{Change{Existed: true, before: make([]byte, 2*spliceMin), Body: make([]byte, spliceMin)}, false},

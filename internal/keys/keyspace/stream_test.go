@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// oneKey is a source that has one key.
+// oneKey is a Source that returns the same record for every key.
 type oneKey Stored
 
 func (s oneKey) Load([]byte) (Stored, bool, error) { return Stored(s), true, nil }
@@ -18,7 +18,7 @@ func spaceOf(body []byte, now int64) *Space {
 	return New(oneKey{Version: 1, Kind: KindStream, Body: body}, now)
 }
 
-// describe says all that a stream has.
+// describe formats the complete contents of a stream.
 func describe(s *Stream) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, s.StreamCounters, s.Len(), s.FirstID(), s.TopID())
@@ -43,7 +43,8 @@ func describe(s *Stream) string {
 	return b.String()
 }
 
-// changeStream does something random to a stream. IDs are low, so that they meet.
+// changeStream makes a random change to a stream. It uses small IDs, so that operations often hit the same
+// entries.
 func changeStream(rng *rand.Rand, s *Stream) {
 	id := EntryID{rng.Uint64N(s.LastID.Time + 2), rng.Uint64N(2)}
 	name := []byte{byte('a' + rng.IntN(3))}
@@ -71,8 +72,8 @@ func changeStream(rng *rand.Rand, s *Stream) {
 	}
 }
 
-// Programs change a stream one after another. Whether it is stored or not makes no difference, and what is
-// undone leaves no trace.
+// Programs change a stream one after another. Storing and reloading it must preserve its contents, and Undo
+// must leave no trace.
 func TestStreamsAreStored(t *testing.T) { testStreamsAreStored(t) }
 
 func TestStreamsWithPagesAreStored(t *testing.T) {
@@ -96,7 +97,8 @@ func testStreamsAreStored(t *testing.T) {
 				changeStream(rng, k.Stream())
 			}
 			if rng.IntN(4) == 0 {
-				if space.Undo(); describe(k.Stream()) != before {
+				space.Undo()
+				if describe(k.Stream()) != before {
 					t.Fatalf("seed %d, step %d: undone\n%s\nbefore\n%s", seed, step, describe(k.Stream()), before)
 				}
 				continue
@@ -130,7 +132,7 @@ func checkConsumers(t *testing.T, s *Stream) {
 	}
 }
 
-// To note that a consumer has asked and got nothing, the stream must be stored. That must not happen each time.
+// Updating a consumer's last-seen time rewrites the stream, so an empty read must only do it occasionally.
 func TestConsumersAreSeenNowAndThen(t *testing.T) {
 	space := New(oneKey{}, 1000)
 	s := space.Key([]byte("s")).Stream()
@@ -147,9 +149,10 @@ func TestConsumersAreSeenNowAndThen(t *testing.T) {
 	}
 }
 
-// Damaged streams may have any content, but can be read and changed.
+// A damaged stream may have arbitrary contents, but reading or changing it must not panic.
 func TestDamagedStreams(t *testing.T) {
-	defer SmallPages(1<<20, 2<<10)() // all is in one record
+	// Keep the whole stream in one record.
+	defer SmallPages(1<<20, 2<<10)()
 	rng := rand.New(rand.NewPCG(1, 0))
 	space := New(oneKey{}, 0)
 	k := space.Key([]byte("s"))
@@ -173,7 +176,7 @@ func TestDamagedStreams(t *testing.T) {
 	}
 }
 
-// An entry more costs the same time, however long the stream is, apart from copying it.
+// Adding an entry should take constant time, apart from copying the stream.
 func BenchmarkAddToLongStream(b *testing.B) {
 	space := New(oneKey{}, 0)
 	s := space.Key([]byte("s")).Stream()

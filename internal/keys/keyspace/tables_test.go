@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// tablesModel is what a Tables should have.
+// tablesModel holds the expected contents of a Tables.
 type tablesModel struct {
 	maps [2]map[string]string
 	head string
@@ -44,7 +44,8 @@ func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
 	}
 }
 
-// TestTablesAreSortedMaps changes both maps at random, in programs that are kept or undone, and copies the key now and then.
+// TestTablesAreSortedMaps changes both maps at random, in programs that are kept or undone, and occasionally copies the
+// key.
 func TestTablesAreSortedMaps(t *testing.T) {
 	defer SmallPages(200, 100)()
 	random, c := rand.New(rand.NewPCG(1, 2)), &cluster{stored: make(map[string]Stored), now: 1}
@@ -54,7 +55,9 @@ func TestTablesAreSortedMaps(t *testing.T) {
 	for round := range 400 {
 		s, m := c.space(), kept
 		tables := s.Key(name).Tables()
-		m.maps, m.head, m.due = [2]map[string]string{maps.Clone(m.maps[0]), maps.Clone(m.maps[1])}, key(), random.Int64N(2)*77
+		m.maps = [2]map[string]string{maps.Clone(m.maps[0]), maps.Clone(m.maps[1])}
+		m.head = key()
+		m.due = random.Int64N(2) * 77
 		tables.SetHead([]byte(m.head), m.due)
 		first, second := tables.Maps()
 		for range 10 {
@@ -73,8 +76,10 @@ func TestTablesAreSortedMaps(t *testing.T) {
 			kept.check(t, s.Key(name).Tables(), key(), key())
 			continue
 		}
-		if kept = m; round%50 == 7 {
-			if s.Key(name).CopyTo(s.Key(spare)); s.Key(spare).Tables().ID() == tables.ID() {
+		kept = m
+		if round%50 == 7 {
+			s.Key(name).CopyTo(s.Key(spare))
+			if s.Key(spare).Tables().ID() == tables.ID() {
 				t.Fatal("a copy has the same ID")
 			}
 			s.Key(name).Delete()
@@ -95,7 +100,8 @@ func TestTablesAreSortedMaps(t *testing.T) {
 		second.Delete(fmt.Append(nil, k))
 	}
 	changes, _ := s.Take()
-	if c.apply(t, changes); len(c.stored) != 1 || tables.Bytes() != 0 || !c.space().Key(name).Exists() {
+	c.apply(t, changes)
+	if len(c.stored) != 1 || tables.Bytes() != 0 || !c.space().Key(name).Exists() {
 		t.Errorf("empty tables have %d records and %d bytes", len(c.stored), tables.Bytes())
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// What is written to pages can be read from them, whether pages exist or not.
+// Random writes to a sparse set of pages must read back correctly.
 func TestPages(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	for range 300 {

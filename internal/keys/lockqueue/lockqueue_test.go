@@ -25,7 +25,8 @@ func TestIsPlace(t *testing.T) {
 	}
 }
 
-// TestTheFormatStays pins the values. The claimed ones are what clients of 0.4.0 write.
+// TestTheFormatStays pins the stored encoding. The values with Claimed set are those that clients
+// of release 0.4.0 write.
 func TestTheFormatStays(t *testing.T) {
 	for stored, want := range map[string]Place{
 		"0 a b": {Claimed: true}, "17 a b": {Token: 17, Claimed: true}, "00 a b": {}, "017 a b": {Token: 17},
@@ -37,7 +38,8 @@ func TestTheFormatStays(t *testing.T) {
 	}
 }
 
-// TestSearch divides the tokens 10, 20, ... 90 into pages at random, and searches each page first.
+// TestSearch distributes the tokens 10, 20, ... 90 over pages at random, searches each page, and
+// merges the results.
 func TestSearch(t *testing.T) {
 	for before := uint64(Front); before <= 100; before++ {
 		all := Search{Before: before}

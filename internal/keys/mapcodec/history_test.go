@@ -35,7 +35,8 @@ func withMove(m *shardmap.Map, shard int) *shardmap.Map {
 	return m
 }
 
-// toggled returns a list with an element, or at random without any of its ID.
+// toggled returns a copy of all in which e replaces the element with the same ID. In one of three calls it
+// only removes that element.
 func toggled[E any, ID ~uint64](r *rand.Rand, l list[E, ID], all []E, e E) []E {
 	all = slices.DeleteFunc(slices.Clone(all), func(other E) bool { return l.id(other) == l.id(e) })
 	if r.IntN(3) > 0 {
@@ -45,7 +46,8 @@ func toggled[E any, ID ~uint64](r *rand.Rand, l list[E, ID], all []E, e E) []E {
 	return all
 }
 
-// revised changes a map from few choices, so that changes are often undone.
+// revised returns a copy of m with a random change. There are few possible values, so changes often undo
+// each other.
 func revised(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
 	m = new(*m)
 	m.Revision += r.Uint64N(2)
@@ -61,12 +63,14 @@ func revised(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
 	case 3:
 		m.Access = shardmap.Access{Revision: m.Access.Revision + 1, Users: []shardmap.User{{Name: fmt.Sprint(r.Int())}}}
 	case 4:
-		m.Config, m.Level = m.Config+1, r.Uint32()
+		m.Config = m.Config + 1
+		m.Level = r.Uint32()
 	}
 	return m
 }
 
-// TestChangesLeadToTheSameMap: two senders skip different maps, and a receiver changes between them at will.
+// TestChangesLeadToTheSameMap uses two senders that each skip different maps, and a receiver that switches
+// between them at random.
 func TestChangesLeadToTheSameMap(t *testing.T) {
 	for _, withUsers := range []bool{false, true} {
 		r, m := rand.New(rand.NewPCG(1, 2)), largeMap(64, 4)
@@ -97,7 +101,8 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 				t.Fatalf("map %d after %v\nis   %v\nwant %v", i, w, got, want)
 			}
 			var fresh History
-			if fresh.Add(m); fresh.Latest().Digest != have.Digest {
+			fresh.Add(m)
+			if fresh.Latest().Digest != have.Digest {
 				t.Fatalf("the digest of map %d depends on the maps before it", i)
 			}
 		}
@@ -143,7 +148,7 @@ func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
 		t.Error("the base was modified")
 	}
 	if _, err := Decode(w); err == nil {
-		t.Error("a change passes for a whole map")
+		t.Error("Decode accepted a change as a whole map")
 	}
 }
 
@@ -152,7 +157,7 @@ func TestNextRefuses(t *testing.T) {
 	h.Add(largeMap(16, 3))
 	base := h.Latest()
 	h.Add(withMove(base.Map, 3))
-	for what, spoil := range map[string]func(*Version, *flotillav1.ShardMap){
+	for what, corrupt := range map[string]func(*Version, *flotillav1.ShardMap){
 		"no base":         func(v *Version, _ *flotillav1.ShardMap) { *v = Version{} },
 		"another base":    func(_ *Version, w *flotillav1.ShardMap) { w.Change.Base++ },
 		"another cluster": func(_ *Version, w *flotillav1.ShardMap) { w.ClusterId = "d" },
@@ -160,14 +165,14 @@ func TestNextRefuses(t *testing.T) {
 		"no assignment":   func(_ *Version, w *flotillav1.ShardMap) { w.Shards = nil },
 	} {
 		v, w := base, h.Since(&base.Digest).Encode(false)
-		spoil(&v, w)
+		corrupt(&v, w)
 		if _, err := v.Next(w); err == nil {
 			t.Errorf("%s: accepted", what)
 		}
 	}
 }
 
-// BenchmarkMove is what the move of a shard costs a sender and a receiver together, with 200 nodes.
+// BenchmarkMove measures what one shard move costs the sender and the receiver together, with 200 nodes.
 func BenchmarkMove(b *testing.B) {
 	for _, shards := range []int{1024, 16_384} {
 		first := largeMap(shards, 200)

@@ -44,21 +44,21 @@ func TestDecodeSorts(t *testing.T) {
 }
 
 func TestDecodeRefuses(t *testing.T) {
-	for want, spoil := range map[string]func(*flotillav1.ShardMap){
+	for want, corrupt := range map[string]func(*flotillav1.ShardMap){
 		"no cluster ID": func(w *flotillav1.ShardMap) { w.ClusterId = "" },
 		"0 shards":      func(w *flotillav1.ShardMap) { w.Shards = nil },
 		"3 shards":      func(w *flotillav1.ShardMap) { w.Shards = append(w.Shards, w.Shards[0]) },
 	} {
 		w := Encode(exampleMap())
-		spoil(w)
+		corrupt(w)
 		if _, err := Decode(w); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want %q", err, want)
 		}
 	}
 }
 
-// TestUnknownNodeState decodes a state of a newer release: the node must stay
-// reachable.
+// TestUnknownNodeState decodes a node state from a newer release. The node must
+// count as up.
 func TestUnknownNodeState(t *testing.T) {
 	w := Encode(exampleMap())
 	w.Nodes[0].State = "resting"

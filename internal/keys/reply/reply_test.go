@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// examples has each kind of reply, with what clients get.
+// examples has a reply of each kind, with its RESP2 and RESP3 encodings.
 var examples = []struct {
 	reply        Reply
 	resp2, resp3 string
@@ -71,7 +71,7 @@ func TestWrite(t *testing.T) {
 	}
 }
 
-// Large values are written without a copy, and between small ones.
+// Large values bypass the buffer, and must still stay in order with small ones.
 func TestWriteLarge(t *testing.T) {
 	large := strings.Repeat("x", writeDirectMin)
 	var list [][]byte
@@ -99,7 +99,7 @@ func TestDecodeWhatWasAppended(t *testing.T) {
 				}
 			}
 			if _, err := Decode(append(b, 0)); err == nil {
-				t.Errorf("a byte behind %+v is ignored", r)
+				t.Errorf("Decode ignored a trailing byte after %+v", r)
 			}
 		}
 	}
@@ -110,7 +110,8 @@ func TestDecodeDamaged(t *testing.T) {
 	for range 20000 {
 		b := examples[rng.IntN(len(examples))].reply.Append([]byte{byte(KindArray), 1})
 		b[rng.IntN(len(b))] = byte(rng.Uint32())
-		if r, err := Decode(b); err == nil { // then it is a reply
+		// If the damaged bytes still decode, the result must survive a round trip.
+		if r, err := Decode(b); err == nil {
 			if again, err := Decode(r.Append(nil)); err != nil || !reflect.DeepEqual(r.Append(nil), again.Append(nil)) {
 				t.Fatalf("%x is %+v, and then %+v, %v", b, r, again, err)
 			}
@@ -118,7 +119,7 @@ func TestDecodeDamaged(t *testing.T) {
 	}
 	deep := bytes.Repeat([]byte{byte(KindArray), 1}, 1<<20)
 	if _, err := Decode(deep); err == nil {
-		t.Error("a million arrays in one another are a reply")
+		t.Error("Decode accepted a million nested arrays")
 	}
 }
 

@@ -19,13 +19,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAnArchiveGoesOn: what fails at the start ends it. After the first record it waits for everything, and says so once.
+// TestAnArchiveGoesOn checks that an error ends an archive only before its first record. After that the archive retries
+// forever, and reports each outage once.
 func TestAnArchiveGoesOn(t *testing.T) {
 	broken := errors.New("the disk is full")
 	for _, test := range []struct {
-		name  string
-		fails []int // attempts to save a record
-		said  string
+		name string
+		// fails lists the attempts to save a record that fail.
+		fails   []int
+		reports string
 	}{
 		{"at the start", []int{1}, ""},
 		{"later", []int{3, 4, 5}, "the disk is full, on"},
@@ -40,11 +42,12 @@ func TestAnArchiveGoesOn(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
-				var said []string
+				var reports []string
 				attempts := 0
 				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, To: to, Every: 10 * time.Second,
 					Save: func(context.Context, *Record) error {
-						if attempts++; slices.Contains(test.fails, attempts) {
+						attempts++
+						if slices.Contains(test.fails, attempts) {
 							return broken
 						}
 						return nil
@@ -57,28 +60,29 @@ func TestAnArchiveGoesOn(t *testing.T) {
 					},
 					Waits: func(reason error, _ time.Duration) {
 						if reason == nil {
-							said = append(said, "on")
+							reports = append(reports, "on")
 						} else {
-							said = append(said, reason.Error())
+							reports = append(reports, reason.Error())
 						}
 					},
 				}
 				err := a.Run(ctx)
-				if atStart := test.said == ""; atStart != errors.Is(err, broken) || atStart == errors.Is(err, context.Canceled) {
+				if atStart := test.reports == ""; atStart != errors.Is(err, broken) || atStart == errors.Is(err, context.Canceled) {
 					t.Errorf("it ended with %v", err)
 				}
-				if strings.Join(said, ", ") != test.said {
-					t.Errorf("it said %q, want %s", said, test.said)
+				if strings.Join(reports, ", ") != test.reports {
+					t.Errorf("it said %q, want %s", reports, test.reports)
 				}
 			})
 		})
 	}
 }
 
-// TestAnArchiveNeverGivesUp: it asks a group until that answers. A backup gives up after two minutes.
+// TestAnArchiveNeverGivesUp checks that an archive retries a group until it responds, whereas a backup gives up after
+// two minutes.
 func TestAnArchiveNeverGivesUp(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		said := 0
+		reports := 0
 		back := time.Now().Add(5 * time.Hour)
 		away := func(flotillav1.BackupClient) error {
 			if time.Now().Before(back) {
@@ -90,27 +94,28 @@ func TestAnArchiveNeverGivesUp(t *testing.T) {
 		if err := r.ask(t.Context(), away); err == nil || time.Now().After(back) {
 			t.Errorf("a backup has waited until %v", time.Now())
 		}
-		r.waits = &waiting{report: func(error, time.Duration) { said++ }}
-		if err := r.ask(t.Context(), away); err != nil || said < 20 || said > 40 {
-			t.Errorf("%v, and it has said so %d times", err, said)
+		r.waits = &waiting{report: func(error, time.Duration) { reports++ }}
+		if err := r.ask(t.Context(), away); err != nil || reports < 20 || reports > 40 {
+			t.Errorf("%v, and it has said so %d times", err, reports)
 		}
 	})
 }
 
-// away is a cluster whose config group is away for a while.
-type away struct {
+// downCluster is a cluster whose config group is unavailable for a while.
+type downCluster struct {
 	*mapOnly
 	until time.Time
 }
 
-func (a *away) Map(ctx context.Context) (*shardmap.Map, error) {
+func (a *downCluster) Map(ctx context.Context) (*shardmap.Map, error) {
 	if time.Now().Before(a.until) {
 		return nil, errors.New("no node answers")
 	}
 	return a.mapOnly.Map(ctx)
 }
 
-// TestARestartedArchiveWaitsForTheCluster: if the place has an archive, a new one does not end because the cluster is away.
+// TestARestartedArchiveWaitsForTheCluster checks that an archive with earlier records waits for an unavailable cluster
+// instead of failing at startup.
 func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
@@ -124,7 +129,7 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		saved := false
-		a := Archive{Cluster: &away{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: to, Every: 10 * time.Second,
+		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: to, Every: 10 * time.Second,
 			Save:  func(context.Context, *Record) error { saved = true; return nil },
 			Saved: func(context.Context, *Record) error { stop(); return nil },
 			Waits: func(error, time.Duration) {},
@@ -135,17 +140,20 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 	})
 }
 
-// mixed is a cluster of which the first node is of release 0.2.0.
-type mixed struct {
+// mixedCluster is a cluster whose first node runs release 0.2.0.
+type mixedCluster struct {
 	*mapOnly
-	mu    sync.Mutex // guards asked
+	// mu guards asked.
+	mu    sync.Mutex
 	asked []*flotillav1.KeepLogRequest
 }
 
-func (m *mixed) Conn(addr string) (grpc.ClientConnInterface, error) { return mixedNode{m, addr}, nil }
+func (m *mixedCluster) Conn(addr string) (grpc.ClientConnInterface, error) {
+	return mixedNode{m, addr}, nil
+}
 
 type mixedNode struct {
-	*mixed
+	*mixedCluster
 	addr string
 }
 
@@ -163,22 +171,24 @@ func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallO
 	return nil
 }
 
-// TestEndAnArchive: the place is only named, because it may be gone. Nodes of release 0.2.0 know no archives.
+// TestEndAnArchive checks that EndArchive needs only the name of the location, which may no longer exist. It must
+// ignore nodes of release 0.2.0, which do not know about archives.
 func TestEndAnArchive(t *testing.T) {
-	cluster := &mixed{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
+	cluster := &mixedCluster{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
 	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.asked) != 1 || !cluster.asked[0].Ended || cluster.asked[0].Archive != "/mnt/gone" {
 		t.Errorf("%v, the nodes were asked %v", err, cluster.asked)
 	}
 }
 
-// TestABackupWaitsForTheConfigGroup as it waits for other groups, if all nodes are killed at once.
+// TestABackupWaitsForTheConfigGroup checks that the config group gets the same timeout as other groups. This matters if
+// all nodes are killed at once.
 func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, test := range []struct {
 			lasts time.Duration
 			ends  bool
 		}{{groupTimeout - 5*time.Second, true}, {groupTimeout + 5*time.Second, false}} {
-			s := series{cluster: &away{twoNodes(), time.Now().Add(test.lasts)}, ctx: t.Context()}
+			s := series{cluster: &downCluster{twoNodes(), time.Now().Add(test.lasts)}, ctx: t.Context()}
 			if err := s.newMap(); (err == nil) != test.ends {
 				t.Errorf("after %v: %v", test.lasts, err)
 			}
@@ -186,7 +196,8 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 	})
 }
 
-// TestALogIsGoneOnlyIfNoReplicaHasIt: a replica that got a snapshot does not have the log. Another one, which starts, may have it.
+// TestALogIsGoneOnlyIfNoReplicaHasIt has one replica that lacks the log because it received a snapshot, and another
+// that has the log but is still starting.
 func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}

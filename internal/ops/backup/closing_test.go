@@ -18,13 +18,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// closable is a cluster with the groups 2, 3 and 4. It answers the step CHECK as a test says, and agrees to all others.
-type closable struct {
-	checks map[uint64]*flotillav1.LoadResponse // nil: the group does not answer
+// closableCluster has the groups 2, 3 and 4. The test chooses their responses to the step CHECK, and all other steps
+// succeed.
+type closableCluster struct {
+	// checks holds each group's response. A nil response makes the call fail.
+	checks map[uint64]*flotillav1.LoadResponse
 	steps  []string
 }
 
-func (c *closable) Map(context.Context) (*shardmap.Map, error) {
+func (c *closableCluster) Map(context.Context) (*shardmap.Map, error) {
 	m := &shardmap.Map{Nodes: []shardmap.Node{{ID: 1}}}
 	for id := range c.checks {
 		m.Groups = append(m.Groups, shardmap.Group{ID: raft.GroupID(id), Members: []shardmap.Member{{Node: 1}}})
@@ -33,13 +35,13 @@ func (c *closable) Map(context.Context) (*shardmap.Map, error) {
 	return m, nil
 }
 
-func (c *closable) Conn(string) (grpc.ClientConnInterface, error) { return c, nil }
+func (c *closableCluster) Conn(string) (grpc.ClientConnInterface, error) { return c, nil }
 
-func (c *closable) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *closableCluster) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
 	return nil, errors.New("there are no streams")
 }
 
-func (c *closable) Invoke(_ context.Context, _ string, in, out any, _ ...grpc.CallOption) error {
+func (c *closableCluster) Invoke(_ context.Context, _ string, in, out any, _ ...grpc.CallOption) error {
 	q := in.(*flotillav1.CloseRequest)
 	if q.GetStep() != flotillav1.CloseRequest_CHECK {
 		c.steps = append(c.steps, fmt.Sprint(q.GetStep(), " ", q.GetGroup()))
@@ -52,7 +54,7 @@ func (c *closable) Invoke(_ context.Context, _ string, in, out any, _ ...grpc.Ca
 	return nil
 }
 
-// TestOnlyAnEmptyClusterIsClosed: if one group refuses, no other has been closed.
+// TestOnlyAnEmptyClusterIsClosed checks that no group is closed if any group refuses.
 func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 	empty, full := new(flotillav1.LoadResponse), &flotillav1.LoadResponse{Code: flotillav1.Code_INVALID, Message: "shard 1 has keys"}
 	for _, c := range []struct {
@@ -63,7 +65,7 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 		{full, "shard 1 has keys", "OPEN_EMPTY 2, OPEN_EMPTY 3, OPEN_EMPTY 4"},
 		{nil, "go away", ""},
 	} {
-		to := &closable{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.last}}
+		to := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.last}}
 		_, err := Close(t.Context(), "monday", to)
 		if (err == nil) != (c.why == "") || err != nil && !strings.Contains(err.Error(), c.why) || strings.Contains(fmt.Sprint(err), "stays closed") {
 			t.Errorf("%v, want %q", err, c.why)
@@ -74,10 +76,11 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 	}
 }
 
-// TestAnotherAttemptOpensTheOtherGroups: a restore broke off when the first of three groups was open.
+// TestAnotherAttemptOpensTheOtherGroups resumes a restore that was interrupted after it had opened the first of three
+// groups.
 func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
-	again := func() *closable {
-		return &closable{checks: map[uint64]*flotillav1.LoadResponse{
+	again := func() *closableCluster {
+		return &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{
 			2: {Code: flotillav1.Code_INVALID, Message: "backup monday is already restored"},
 			3: {Restored: true},
 			4: {Restored: true},
@@ -94,7 +97,8 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 	}
 }
 
-// TestFollowersThatOvertakeEachOtherGetOtherRounds: each is the second at one of two groups.
+// TestFollowersThatOvertakeEachOtherGetOtherRounds checks that two competing standby writers get different rounds, even
+// if they reach two groups in opposite order.
 func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
 	var a, b rounds
 	a.granted(roundsOfGrant)

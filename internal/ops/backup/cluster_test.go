@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// mapOnly is a cluster whose nodes are not called.
+// mapOnly is a cluster that serves only its shard map.
 type mapOnly shardmap.Map
 
 func (m *mapOnly) Map(context.Context) (*shardmap.Map, error)    { return (*shardmap.Map)(m), nil }
@@ -28,8 +28,8 @@ func twoNodes() *mapOnly {
 	}
 }
 
-// TestAStartingReplicaIsAskedAgain: a replica that starts says that it is not ready for backups, like one of an old release. Only if
-// all say so for a while, it is true.
+// TestAStartingReplicaIsAskedAgain checks that "not ready" is retried. A starting replica returns the same error as one
+// of an old release, so the error is final only if all replicas keep returning it.
 func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
@@ -51,7 +51,7 @@ func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 	})
 }
 
-// TestSlowCallsAreNotRepeatedForever: a call that fails after a minute has done something, but may never come to an end.
+// TestSlowCallsAreNotRepeatedForever checks that retries end even if each attempt runs for a minute before it fails.
 func TestSlowCallsAreNotRepeatedForever(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}

@@ -15,60 +15,61 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNodesWaitForCopies: packages of backups do not import those of nodes.
+// TestNodesWaitForCopies checks that keptFor matches the constant in multiraft, which this package must not import.
 func TestNodesWaitForCopies(t *testing.T) {
 	if keptFor != multiraft.FollowedFor || logPauseMax >= keptFor {
 		t.Errorf("nodes keep removed groups for %v, not %v, and are asked after %v", multiraft.FollowedFor, keptFor, logPauseMax)
 	}
 }
 
-// TestFollowAfterARecovery: a group was recovered from a replica that has less than was copied. The copy must begin anew, and must not take old
-// entries for new ones. A log that was copied beyond the last mark is no reason.
+// TestFollowAfterARecovery recovers a group from a replica whose log is shorter than the copy. The copy must start over
+// rather than mix old and new entries. It need not start over if the lost entries all follow the last mark.
 func TestFollowAfterARecovery(t *testing.T) {
 	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer to.Close()
-	ended, end := context.WithCancel(t.Context())
-	end()
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
 	for _, sealed := range []bool{false, true} {
 		c := newCopier(twoNodes(), "", 2, to)
 		c.setLogStart(2000, true)
 		c.seal(1520)
 		c.state.sealed = sealed
-		if err := c.follow(ended, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
+		if err := c.follow(canceled, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
 			t.Errorf("the last mark is copied: %v; the copy ended with %v", sealed, err)
 		}
 	}
 }
 
-// lastWords is a cluster whose group answers once, and has been removed when it is asked again.
-type lastWords struct {
-	mixedNode // for NewStream
-	answer    *flotillav1.ReadLogResponse
+// vanishingGroup is a cluster whose only group responds once and is then removed.
+type vanishingGroup struct {
+	// mixedNode provides NewStream.
+	mixedNode
+	response *flotillav1.ReadLogResponse
 }
 
-func (l *lastWords) Map(context.Context) (*shardmap.Map, error) {
-	if l.answer == nil {
+func (l *vanishingGroup) Map(context.Context) (*shardmap.Map, error) {
+	if l.response == nil {
 		return new(shardmap.Map), nil
 	}
 	return (*shardmap.Map)(twoNodes()), nil
 }
 
-func (l *lastWords) Conn(string) (grpc.ClientConnInterface, error) { return l, nil }
+func (l *vanishingGroup) Conn(string) (grpc.ClientConnInterface, error) { return l, nil }
 
-func (l *lastWords) Invoke(_ context.Context, _ string, _, answer any, _ ...grpc.CallOption) error {
-	if l.answer == nil {
+func (l *vanishingGroup) Invoke(_ context.Context, _ string, _, response any, _ ...grpc.CallOption) error {
+	if l.response == nil {
 		return errors.New("no such replica")
 	}
-	proto.Merge(answer.(proto.Message), l.answer)
-	l.answer = nil
+	proto.Merge(response.(proto.Message), l.response)
+	l.response = nil
 	return nil
 }
 
-// TestALogEndsOnlyWithoutShards: the archive has last heard of a group from a replica that was cut off. It lacks the
-// entries with which the group gave its shards away, so it must not list the time of these.
+// TestALogEndsOnlyWithoutShards covers an archive whose last response for a group came from a partitioned replica. The
+// copy then lacks the entries that gave the group's shards away, so it must not count as ended.
 func TestALogEndsOnlyWithoutShards(t *testing.T) {
 	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
@@ -77,7 +78,7 @@ func TestALogEndsOnlyWithoutShards(t *testing.T) {
 	defer to.Close()
 	bubble.Test(t, func(t *testing.T) {
 		for _, hasShards := range []bool{false, true} {
-			c := newCopier(&lastWords{answer: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, to)
+			c := newCopier(&vanishingGroup{response: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, to)
 			c.archive, c.resume = true, []logEnd{{7, 1}}
 			if err := c.run(t.Context()); err != nil || c.status().ended == hasShards ||
 				c.status().removed != hasShards {

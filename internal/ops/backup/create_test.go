@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestWhatAnArchiveContinues: its last record, or a backup that was made since, if the log after that record is gone.
+// TestWhatAnArchiveContinues checks that an archive continues from its last record, or from a later backup if the log
+// after that record is gone. In the table, "a" is an archive record and "b" a backup.
 func TestWhatAnArchiveContinues(t *testing.T) {
 	for records, want := range map[string]string{"": "", "b": "b1", "bb": "b2", "a": "a1", "aa": "a2", "baa": "a3", "aab": "a2 b3", "aabb": "a2 b4", "aaba": "a4"} {
 		var own []*Record
@@ -25,15 +26,16 @@ func TestWhatAnArchiveContinues(t *testing.T) {
 	}
 }
 
-// TestProgressOfStates: what is left is only told if it is known.
+// TestProgressOfStates checks that the expected size is reported only if it is known.
 func TestProgressOfStates(t *testing.T) {
 	for size, want := range map[int64]int64{0: 0, 5: 0, 100: 110} {
-		told := int64(-1)
+		got := int64(-1)
 		s := series{copiers: map[raft.GroupID]*copier{2: {state: copyStatus{bytes: 10}}, 3: {state: copyStatus{bytes: 10, whole: true}}}}
 		s.options.Sizes = map[raft.GroupID]int64{2: size, 3: 7}
-		s.options.Progress = func(_, expected int64) { told = expected }
-		if s.report(); told != want {
-			t.Errorf("with a size of %d: %d bytes are expected, want %d", size, told, want)
+		s.options.Progress = func(_, expected int64) { got = expected }
+		s.report()
+		if got != want {
+			t.Errorf("with a size of %d: %d bytes are expected, want %d", size, got, want)
 		}
 	}
 }

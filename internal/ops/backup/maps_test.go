@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// countedMaps takes a second for each map, and numbers them.
+// countedMaps takes a second to return each map, and numbers the maps.
 type countedMaps struct {
 	Cluster
 	asked atomic.Uint64
@@ -23,7 +23,8 @@ func (c *countedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	return m, tick.Sleep(ctx, time.Second)
 }
 
-// TestThousandsShareAMap: no caller gets a map that was asked for before its call.
+// TestThousandsShareAMap checks that callers share requests for the map, but never
+// get a map that was requested before their call.
 func TestThousandsShareAMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := new(countedMaps)

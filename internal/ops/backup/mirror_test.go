@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestWhichRecordsContinueAMirror: only those that leave out no entry of any group.
+// TestWhichRecordsContinueAMirror checks that a record continues a mirror only if
+// it skips no entry of any group.
 func TestWhichRecordsContinueAMirror(t *testing.T) {
 	m := &Mirror{Last: &Record{Shards: 4},
 		logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}

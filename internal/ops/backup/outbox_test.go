@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// TestMemoryDoesNotGrowWithTheShards restores one shard into very many.
+// TestMemoryDoesNotGrowWithTheShards restores one shard into a thousand shards.
 func TestMemoryDoesNotGrowWithTheShards(t *testing.T) {
 	const records, shards = 1000, 1000
-	waiting, most, sent := 0, 0, make(map[string]bool)
+	waiting, peak, sent := 0, 0, make(map[string]bool)
 	o := outbox{batches: make(map[shardmap.ShardID]*batch), send: func(to shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		for _, r := range records {
 			waiting -= len(r.GetValue())
@@ -26,13 +26,13 @@ func TestMemoryDoesNotGrowWithTheShards(t *testing.T) {
 		if err := o.add(shardmap.ShardID(i%shards), rebuild.Record{Name: fmt.Append(nil, " ", i), Value: value}); err != nil {
 			t.Fatal(err)
 		}
-		most = max(most, waiting)
+		peak = max(peak, waiting)
 	}
 	if err := o.sendAll(); err != nil || o.bytes != 0 || waiting != 0 {
 		t.Errorf("%d bytes are counted, and %d wait, after all was sent (%v)", o.bytes, waiting, err)
 	}
-	if most > outboxBytesMax {
-		t.Errorf("%d bytes waited at once, more than %d", most, outboxBytesMax)
+	if peak > outboxBytesMax {
+		t.Errorf("%d bytes waited at once, more than %d", peak, outboxBytesMax)
 	}
 	for i := range records {
 		if !sent[fmt.Sprint(i%shards, " ", i)] {

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// TestAPlaceBelongsToOneCluster: another one stores nothing there, unless it takes the place over.
+// TestAPlaceBelongsToOneCluster checks that a second cluster cannot store backups at a location
+// unless it takes the location over.
 func TestAPlaceBelongsToOneCluster(t *testing.T) {
 	open := func() *repository.Repository {
 		r, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
@@ -18,13 +19,14 @@ func TestAPlaceBelongsToOneCluster(t *testing.T) {
 		return r
 	}
 	record := func(cluster string, cut int64) *Record {
-		r := whole("", cut, 1, 2)
+		r := backupRecord("", cut, 1, 2)
 		r.ClusterID = cluster
 		return r
 	}
-	place, released := open(), open() // the second one was used by release 0.2.0, in which places had no owners
+	// legacy was written by release 0.2.0, in which locations had no owner.
+	current, legacy := open(), open()
 	for _, r := range []*Record{record("a", 1000), record("b", 2000)} {
-		if err := Save(t.Context(), released, r); err != nil {
+		if err := Save(t.Context(), legacy, r); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -34,23 +36,24 @@ func TestAPlaceBelongsToOneCluster(t *testing.T) {
 		takeOver bool
 		refused  bool
 	}{
-		{place, "a", false, false}, {place, "a", false, false}, {place, "b", false, true}, {place, "b", true, false}, {place, "b", false, false}, {place, "a", false, true},
-		{released, "c", false, true}, {released, "a", false, false}, {released, "b", false, true}, {released, "b", true, false},
+		{current, "a", false, false}, {current, "a", false, false}, {current, "b", false, true}, {current, "b", true, false}, {current, "b", false, false}, {current, "a", false, true},
+		{legacy, "c", false, true}, {legacy, "a", false, false}, {legacy, "b", false, true}, {legacy, "b", true, false},
 	} {
 		if err := Own(t.Context(), x.at, x.cluster, x.takeOver); errors.Is(err, ErrOtherCluster) != x.refused || !x.refused && err != nil {
 			t.Errorf("step %d: %v, want it to be refused: %v", i, err, x.refused)
 		}
 	}
-	// An archive of the other cluster may still run.
-	if err := Save(t.Context(), place, record("a", 3000)); !errors.Is(err, ErrOtherCluster) {
+	// An archive of the previous owner may still be running.
+	if err := Save(t.Context(), current, record("a", 3000)); !errors.Is(err, ErrOtherCluster) {
 		t.Errorf("a cluster stores a backup after another has taken the place over: %v", err)
 	}
-	if err := Save(t.Context(), place, record("b", 3000)); err != nil {
+	if err := Save(t.Context(), current, record("b", 3000)); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestBelonging: a restore takes the backups of the cluster to which the place belonged at that time.
+// TestBelonging checks that a restore uses the backups of the cluster that owned the location at the
+// requested time.
 func TestBelonging(t *testing.T) {
 	of := func(cluster string, cuts ...int64) (records []*Record) {
 		for _, cut := range cuts {
@@ -58,13 +61,15 @@ func TestBelonging(t *testing.T) {
 		}
 		return records
 	}
-	replaced := append(of("a", 1000, 2000, 3000), of("b", 4000, 5000)...) // b was restored from the backups of a
+	// Cluster b was restored from the backups of a.
+	replaced := append(of("a", 1000, 2000, 3000), of("b", 4000, 5000)...)
 	both := append(of("a", 1000, 3000, 5000), of("b", 2000, 4000, 6000)...)
 	for _, x := range []struct {
 		records []*Record
 		owner   string
 		at      int64
-		want    string // "": it must be chosen
+		// want is empty if the user has to choose a cluster.
+		want string
 	}{
 		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
 		{both, "a", never, "a"}, {both, "b", never, "b"}, {both, "a", 4000, "a"}, {both, "", never, ""}, {both, "c", 3000, ""},

@@ -16,37 +16,40 @@ func piece(name string) []repository.Stream {
 	return []repository.Stream{{Bytes: 1, Pieces: []string{name}}}
 }
 
-// whole is the record of a backup, and log that of an archive.
-func whole(name string, cut int64, after, last uint64) *Record {
+// backupRecord returns the record of a backup. archiveRecord returns one of an archive, which has only log entries.
+func backupRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, Index: after + 1, State: piece(name)[0], After: after, Last: last, Log: piece(name)}}}
 }
 
-func log(name string, cut int64, after, last uint64) *Record {
+func archiveRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, After: after, Last: last, Log: piece(name)}}}
 }
 
-// recorded are records as two backups and an archive between them make. Each stream has one piece, with the name of its
+// recorded returns the records of three backups and an archive. Each stream has one piece, which is named after its
 // record.
 func recorded() []*Record {
 	return []*Record{
-		whole("monday", 100, 10, 20),
-		log("log-1", 110, 20, 30),
-		log("log-2", 120, 30, 40),
-		whole("tuesday", 125, 41, 44), // made beside the archive
-		log("log-3", 130, 40, 50),
-		// The archive was away.
-		whole("wednesday", 200, 80, 90),
-		log("log-4", 210, 90, 95),
+		backupRecord("monday", 100, 10, 20),
+		archiveRecord("log-1", 110, 20, 30),
+		archiveRecord("log-2", 120, 30, 40),
+		// This backup was made while the archive was running.
+		backupRecord("tuesday", 125, 41, 44),
+		archiveRecord("log-3", 130, 40, 50),
+		// The archive was down before this backup.
+		backupRecord("wednesday", 200, 80, 90),
+		archiveRecord("log-4", 210, 90, 95),
 	}
 }
 
 func TestPlans(t *testing.T) {
 	for _, x := range []struct {
-		cut   int64
-		state string // the record with the state; "": impossible
+		cut int64
+		// state names the record that supplies the state. It is empty if the time cannot be restored.
+		state string
 		log   []string
 	}{
-		{99, "", nil}, // the state may be later
+		// The first backup's state may be newer than this time.
+		{99, "", nil},
 		{100, "monday", []string{"monday"}},
 		{101, "monday", []string{"monday", "log-1"}},
 		{120, "monday", []string{"monday", "log-1", "log-2"}},
@@ -79,9 +82,10 @@ func TestPlans(t *testing.T) {
 	}
 }
 
-// TestPlanAfterARecovery: a group that was recovered from an old replica writes other entries under numbers that the archive has already.
+// TestPlanAfterARecovery covers a group that was recovered from an old replica, and so writes new entries at indexes
+// that the archive already has.
 func TestPlanAfterARecovery(t *testing.T) {
-	p, err := At([]*Record{whole("monday", 100, 10, 20), log("lost", 110, 20, 2000), whole("tuesday", 200, 1505, 1520), log("new", 210, 1520, 2100)}, 205)
+	p, err := At([]*Record{backupRecord("monday", 100, 10, 20), archiveRecord("lost", 110, 20, 2000), backupRecord("tuesday", 200, 1505, 1520), archiveRecord("new", 210, 1520, 2100)}, 205)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,9 +94,10 @@ func TestPlanAfterARecovery(t *testing.T) {
 	}
 }
 
-// TestNothingNeededIsOutdated: after the outdated records are gone, one can go back to the same times.
+// TestNothingNeededIsOutdated checks that the same times can be restored after the outdated records are deleted.
 func TestNothingNeededIsOutdated(t *testing.T) {
-	overlapping := recorded() // log-2 has an earlier cut than tuesday, but its log ends later
+	// In this variant log-2 has an earlier cut than tuesday, but its log ends later.
+	overlapping := recorded()
 	overlapping[2].Cut, overlapping[2].Groups[0].Last, overlapping[4].Groups[0].After = 124, 45, 45
 	for _, x := range []struct {
 		records  []*Record
@@ -109,7 +114,7 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 		for cut := x.moment; cut < 220; cut++ {
 			_, before := At(x.records, cut)
 			if _, after := At(rest, cut); (before == nil) != (after == nil) {
-				t.Errorf("%d: going back to %d: %v, before %v", x.moment, cut, after, before)
+				t.Errorf("%d: restoring to %d: %v, before %v", x.moment, cut, after, before)
 			}
 		}
 	}
@@ -121,8 +126,8 @@ func prune(records []*Record, moment int64) (outdated int, rest []*Record) {
 	return len(gone), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(gone, r) })
 }
 
-// TestInterleavedRecords: an archive and backups beside it end in any order. Without what is outdated, one can go back to the same times, and
-// has all of the log.
+// TestInterleavedRecords lets an archive and concurrent backups finish in random order. After pruning, the same times
+// must be restorable, with no gap in the log.
 func TestInterleavedRecords(t *testing.T) {
 	for seed := range uint64(500) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -132,7 +137,7 @@ func TestInterleavedRecords(t *testing.T) {
 			_, before := At(records, cut)
 			p, after := At(rest, cut)
 			if (before == nil) != (after == nil) {
-				t.Fatalf("seed %d: going back to %d: %v, before %v", seed, cut, after, before)
+				t.Fatalf("seed %d: restoring to %d: %v, before %v", seed, cut, after, before)
 			}
 			if after != nil {
 				continue
@@ -145,13 +150,14 @@ func TestInterleavedRecords(t *testing.T) {
 				}
 			}
 			if p.groups[0].Index > uint64(cut) || reached <= uint64(cut) {
-				t.Fatalf("seed %d: going back to %d: the log from %d on ends at %d", seed, cut, p.groups[0].Index, reached)
+				t.Fatalf("seed %d: restoring to %d: the log from %d on ends at %d", seed, cut, p.groups[0].Index, reached)
 			}
 		}
 	}
 }
 
-// interleaved returns the records of an archive and of backups. The moment of each log entry is its index. A log ends a bit behind the cut.
+// interleaved returns random records of an archive and of backups. The moment of each log entry equals its index. Each
+// log ends shortly after its cut.
 func interleaved(random *rand.Rand) (records []*Record) {
 	add := func(after, state, cut int) (last int) {
 		last = cut + 1 + random.IntN(4)
@@ -167,8 +173,10 @@ func interleaved(random *rand.Rand) (records []*Record) {
 		now = add(now, state, state+random.IntN(5))
 	}
 	for now, state := 5, 6; now < 90; {
-		now, state = add(now, state, max(now, state)+random.IntN(6)), 0
-		if random.IntN(8) == 0 { // it is away for a while
+		now = add(now, state, max(now, state)+random.IntN(6))
+		state = 0
+		// The archive is down for a while.
+		if random.IntN(8) == 0 {
 			now += random.IntN(10)
 			state = now
 		}
@@ -177,7 +185,7 @@ func interleaved(random *rand.Rand) (records []*Record) {
 	return records
 }
 
-// TestSpans: the spans have exactly the times to which one can go back.
+// TestSpans checks that the spans cover exactly the restorable times.
 func TestSpans(t *testing.T) {
 	away := recorded()
 	for _, r := range away {
@@ -214,7 +222,8 @@ func TestSpans(t *testing.T) {
 		}, []Restorable{{100, 130}}},
 		"the end of a group is there": {[]*Record{
 			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
-			{Cut: 115, Shards: 4, Groups: []Group{{ID: 2, Index: 25, After: 25, Last: 27, State: repository.Stream{Bytes: 1}}}}, // a backup beside the archive
+			// This backup was made while the archive was running.
+			{Cut: 115, Shards: 4, Groups: []Group{{ID: 2, Index: 25, After: 25, Last: 27, State: repository.Stream{Bytes: 1}}}},
 			log(120, more(2, 20, 30), Group{ID: 3, After: 20, Last: 22, Ended: true, Over: true}), log(130, more(2, 30, 40)),
 		}, []Restorable{{100, 130}}},
 		"the end of a group came during the cut": {[]*Record{
@@ -240,13 +249,13 @@ func TestSpans(t *testing.T) {
 		for cut := int64(90); cut < 220; cut++ {
 			_, err := At(x.records, cut)
 			if within := slices.ContainsFunc(spans, func(s Restorable) bool { return s.From <= cut && cut <= s.To }); within != (err == nil) {
-				t.Errorf("%s: going back to %d: %v", name, cut, err)
+				t.Errorf("%s: restoring to %d: %v", name, cut, err)
 			}
 		}
 	}
 }
 
-// TestNearestTimes: an error names the nearest times that there are.
+// TestNearestTimes checks that the error for an unrestorable time names the nearest restorable ones.
 func TestNearestTimes(t *testing.T) {
 	for cut, want := range map[int64]string{
 		99:  "there is none before it, and the first one after it is 1970-01-01T00:00:00.100Z",
@@ -259,7 +268,7 @@ func TestNearestTimes(t *testing.T) {
 	}
 }
 
-// TestJoin: with the joined record one can go back to the same times as with the others.
+// TestJoin checks that a joined record can restore the same times as its parts.
 func TestJoin(t *testing.T) {
 	records := recorded()
 	records[4].Groups[0].LastTerm = 3
@@ -274,7 +283,7 @@ func TestJoin(t *testing.T) {
 		_, before := At(records, cut)
 		p, after := At([]*Record{records[0], joined, records[3], records[5], records[6]}, cut)
 		if (before == nil) != (after == nil) {
-			t.Errorf("going back to %d: %v, before %v", cut, after, before)
+			t.Errorf("restoring to %d: %v, before %v", cut, after, before)
 		}
 		if cut == 105 && len(p.groups[0].Log) != 4 {
 			t.Errorf("the log has %d parts, want all 4", len(p.groups[0].Log))

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestGroupsTakeTurns: the slices of a group come in their order, those of different groups at the same time.
+// TestGroupsTakeTurns checks that the slices of one group are written in order, and those of different groups
+// concurrently.
 func TestGroupsTakeTurns(t *testing.T) {
 	turns := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
 	if got, want := turns.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {

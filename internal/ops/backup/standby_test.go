@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestUnsentNamesAreBounded: their slice is compared instead, and no other.
+// TestUnsentNamesAreBounded checks that too many unsent key names mark their
+// slice as dirty instead of piling up. Other slices must stay clean.
 func TestUnsentNamesAreBounded(t *testing.T) {
 	s := newStandby(&Target{loader: &loader{total: 2}}, &Mirror{Last: &Record{Shards: 4}})
 	clear(s.dirty)

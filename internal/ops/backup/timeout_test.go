@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// slowLog is a node with a long log, behind a link that carries so many bytes a second.
+// slowLog is a node with a long log, behind a link that carries rate bytes per second.
 type slowLog struct {
 	flotillav1.BackupClient
 	rate time.Duration
@@ -39,7 +39,7 @@ func TestTheLogIsReadOverASlowLink(t *testing.T) {
 			}
 		}
 		if c.timeout != 0 {
-			t.Errorf("on a quick link the slowness is still %d", c.timeout)
+			t.Errorf("on a fast link the timeout is still %d, want 0", c.timeout)
 		}
 	})
 }

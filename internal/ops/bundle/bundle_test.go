@@ -32,7 +32,8 @@ func TestTextsLoseTheirData(t *testing.T) {
 		"bounds 6400000000000000026162":                             "bounds #",
 		"at s3://id:p@ss@bucket/dir?token=x failed":                 "at s3://#@bucket/dir?# failed",
 	} {
-		if want = strings.ReplaceAll(want, "#", redacted); want == "" {
+		want = strings.ReplaceAll(want, "#", redacted)
+		if want == "" {
 			want = text
 		}
 		if got := r.text(text); got != want {
@@ -79,13 +80,14 @@ func TestACPUProfileEndsWithItsCall(t *testing.T) {
 	}
 }
 
-// oddNode is a node of an earlier release, or one whose metrics hang.
-type oddNode struct {
+// faultyNode is a node of an earlier release if old is set. Otherwise it hangs
+// when asked for metrics.
+type faultyNode struct {
 	grpc.ClientConnInterface
 	old bool
 }
 
-func (n oddNode) Invoke(ctx context.Context, _ string, request, _ any, _ ...grpc.CallOption) error {
+func (n faultyNode) Invoke(ctx context.Context, _ string, request, _ any, _ ...grpc.CallOption) error {
 	switch q, is := request.(*flotillav1.GetDiagnosticRequest); {
 	case is && n.old:
 		return status.Error(codes.Unimplemented, "unknown service")
@@ -99,7 +101,7 @@ func TestOldAndStuckNodesGiveWhatTheyCan(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		result, err := Write(t.Context(), io.Discard, Options{
 			Map:  &flotillav1.ShardMap{Nodes: []*flotillav1.Node{{Id: 1, Name: "n1", Addr: "old"}, {Id: 2, Name: "rack/n2"}}},
-			Conn: func(addr string) (grpc.ClientConnInterface, error) { return oddNode{old: addr == "old"}, nil },
+			Conn: func(addr string) (grpc.ClientConnInterface, error) { return faultyNode{old: addr == "old"}, nil },
 		})
 		want := []string{"node n1: its version gives no log, metrics or profiles", "nodes/2-rack%2Fn2/metrics.txt: no answer"}
 		if err != nil || result.Nodes != 2 || !slices.Equal(result.Missing, want) {

@@ -23,32 +23,33 @@ func connected(t *testing.T) (*redistest.Server, *server) {
 	return redis, s
 }
 
-func succeeds(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// set has an export write a key.
+// set writes a key through the exporter's connection.
 func set(t *testing.T, s *server, db int, key string) error {
-	succeeds(t, s.queue(t.Context(), db, words("SET", key, "exported")...))
+	must(t, s.queue(t.Context(), db, words("SET", key, "exported")...))
 	return s.flush(t.Context())
 }
 
-// TestAnExportDeletesItsOwnKeys, also those of an earlier process, whatever others have read.
+// TestAnExportDeletesItsOwnKeys checks that a reset deletes the keys of an earlier export, even if other
+// clients have read them.
 func TestAnExportDeletesItsOwnKeys(t *testing.T) {
 	redis, s := connected(t)
-	succeeds(t, s.reset(t.Context()))
+	must(t, s.reset(t.Context()))
 	for i := range 2 * batchCommandsMax {
-		succeeds(t, s.queue(t.Context(), i%3, words("SET", strconv.Itoa(i), "exported")...))
+		must(t, s.queue(t.Context(), i%3, words("SET", strconv.Itoa(i), "exported")...))
 	}
 	redis.Do(t, "GET", "0")
 	redis.Do(t, "EVAL", "return redis.call('GET', '0')", "0")
 	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
-	succeeds(t, err)
+	must(t, err)
 	defer again.Close()
-	succeeds(t, again.reset(t.Context()))
+	must(t, again.reset(t.Context()))
 	if has := redis.Do(t, "INFO", "keyspace"); strings.Count(has, "keys=") != 1 || !strings.Contains(has, "keys=1,") {
 		t.Errorf("want only the mark: %s", has)
 	}
@@ -57,7 +58,8 @@ func TestAnExportDeletesItsOwnKeys(t *testing.T) {
 	}
 }
 
-// TestAnExportDeletesNoKeysOfOthers: neither the running one nor a later one.
+// TestAnExportDeletesNoKeysOfOthers checks that neither the running export nor a later one touches a server
+// that another client has written to.
 func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 	for _, write := range [][]string{
 		{"SET", "other", "theirs"},
@@ -65,7 +67,7 @@ func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 		{"EVAL", "return redis.call('SET', 'own', 'theirs')", "0"},
 	} {
 		redis, s := connected(t)
-		succeeds(t, set(t, s, 0, "own"))
+		must(t, set(t, s, 0, "own"))
 		redis.Do(t, write...)
 		_, later := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 		for _, err := range []error{later, set(t, s, 0, "own"), s.reset(t.Context())} {
@@ -90,7 +92,8 @@ func (c hookedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// TestAKeyThatIsWrittenJustBeforeABatchStays, although the export has counted the writes already.
+// TestAKeyThatIsWrittenJustBeforeABatchStays writes a key after the export has checked for foreign writes, but
+// before its batch. The batch must not overwrite the key.
 func TestAKeyThatIsWrittenJustBeforeABatchStays(t *testing.T) {
 	redis := redistest.Start(t)
 	dial := func(_ context.Context, network, addr string) (net.Conn, error) {
@@ -102,36 +105,38 @@ func TestAKeyThatIsWrittenJustBeforeABatchStays(t *testing.T) {
 		}}, err
 	}
 	s, err := connect(t.Context(), remote.Server{Addr: redis.Addr, Connect: dial}, "c")
-	succeeds(t, err)
+	must(t, err)
 	defer s.Close()
 	if err := set(t, s, 0, "key"); err == nil || !strings.Contains(redis.Do(t, "GET", "key"), "theirs") {
 		t.Errorf("the key is %q: %v", redis.Do(t, "GET", "key"), err)
 	}
 }
 
-// TestAServerThatIsNotReadyIsWaitedFor, unlike one that refuses for another reason.
+// TestAServerThatIsNotReadyIsWaitedFor checks that LOADING and BUSY are temporary errors, and that others are
+// permanent.
 func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
 	_, s := connected(t)
-	for code, lasts := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
+	for code, permanent := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
 		_, err := s.exchange(t.Context(), words("EVAL", "return {err='"+code+" text'}", "0"))
-		if err == nil || errors.As(err, new(permanentError)) != lasts {
+		if err == nil || errors.As(err, new(permanentError)) != permanent {
 			t.Errorf("%s: %#v", code, err)
 		}
 	}
 }
 
-// TestAnExportNoticesEviction of a key that expires, which the comparison of the numbers of keys may not count.
+// TestAnExportNoticesEviction evicts a key with a TTL. Comparing key counts could miss that, because the key
+// might just have expired.
 func TestAnExportNoticesEviction(t *testing.T) {
 	redis, s := connected(t)
-	succeeds(t, s.queue(t.Context(), 0, words("SET", "session", "v", "EX", "1000")...))
-	succeeds(t, s.flush(t.Context()))
+	must(t, s.queue(t.Context(), 0, words("SET", "session", "v", "EX", "1000")...))
+	must(t, s.flush(t.Context()))
 	redis.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
 	redis.Do(t, "CONFIG", "SET", "maxmemory", "0")
 	if err := s.flush(t.Context()); !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "evicted 1 of") {
 		t.Errorf("after an eviction: %v", err)
 	}
 	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
-	succeeds(t, err)
+	must(t, err)
 	defer again.Close()
-	succeeds(t, again.reset(t.Context()))
+	must(t, again.reset(t.Context()))
 }

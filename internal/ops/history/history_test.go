@@ -14,44 +14,58 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// cell is a store in memory that is linearizable, but for the fault it is told
-// to have.
-type cell struct {
+// fakeStore is an in-memory store that is linearizable, except for the fault
+// that it is given.
+type fakeStore struct {
 	fault fault
-	stop  func() // ends the recording
+	// stop ends the recording.
+	stop func()
 
-	mu    sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu    sync.Mutex
 	count uint64
 	items map[string]client.Item
-	old   map[string]client.Item // before the last write
-	n     map[Kind]int
+	// old holds each key's item from before its last write.
+	old map[string]client.Item
+	n   map[Kind]int
 }
 
 type fault int
 
 const (
-	faultNone      fault = iota
-	faultUnknown         // some outcomes are unknown: half of them happened. No fault at all.
-	faultRefused         // some writes fail for certain and do nothing. No fault at all.
-	faultStaleRead       // some reads see what was before the last write
-	faultLostWrite       // some writes are acknowledged and do nothing
-	faultTwice           // some increments happen twice
-	faultGhost           // some writes fail for certain and happen
-	faultVersion         // versions repeat
-	faultDelete          // some deletes say that there was nothing
+	faultNone fault = iota
+	// faultUnknown gives some writes an unknown outcome, and applies half of
+	// those. This is still linearizable.
+	faultUnknown
+	// faultRefused rejects some writes without applying them. This is still
+	// linearizable.
+	faultRefused
+	// faultStaleRead makes some reads return the previous value.
+	faultStaleRead
+	// faultLostWrite acknowledges some writes without applying them.
+	faultLostWrite
+	// faultTwice applies some increments twice.
+	faultTwice
+	// faultGhost rejects some writes but applies them.
+	faultGhost
+	// faultVersion reuses some versions.
+	faultVersion
+	// faultDelete makes some deletes misreport whether the key existed.
+	faultDelete
 )
 
 var errRefused = errors.New("refused")
 
-// enter takes the lock after a moment, so that operations overlap, and tells
-// whether this one is to go wrong.
-func (c *cell) enter(kind Kind) (faulty bool, leave func()) {
+// enter takes the lock after a short pause, so that operations overlap. It
+// reports whether this operation should be faulty.
+func (c *fakeStore) enter(kind Kind) (faulty bool, leave func()) {
 	pause := func() { time.Sleep(time.Duration(rand.IntN(50)) * time.Microsecond) }
 	pause()
 	c.mu.Lock()
 	c.n[kind]++
-	// A wrong answer can be explained by an operation at the same time, so there have to be
-	// several. Deletes are rare, and only every tenth is answered wrongly.
+	// A concurrent operation can happen to explain one wrong response, so the
+	// history needs several. Deletes are rare, and only every tenth one is
+	// faulty.
 	if c.n[Get] >= 500 && (c.fault != faultDelete || c.n[Delete] >= 200) {
 		c.stop()
 	}
@@ -61,7 +75,7 @@ func (c *cell) enter(kind Kind) (faulty bool, leave func()) {
 	}
 }
 
-func (c *cell) Get(_ context.Context, key string, _ ...client.ReadOption) (client.Item, error) {
+func (c *fakeStore) Get(_ context.Context, key string, _ ...client.ReadOption) (client.Item, error) {
 	faulty, leave := c.enter(Get)
 	defer leave()
 	item, ok := c.items[key]
@@ -75,24 +89,24 @@ func (c *cell) Get(_ context.Context, key string, _ ...client.ReadOption) (clien
 }
 
 // write carries out a write under the lock.
-func (c *cell) write(faulty bool, key string, value []byte) (client.PutResult, error) {
-	doIt, err := true, error(nil)
+func (c *fakeStore) write(faulty bool, key string, value []byte) (client.PutResult, error) {
+	apply, err := true, error(nil)
 	if faulty {
 		switch c.fault {
 		case faultUnknown:
-			doIt, err = rand.IntN(2) == 0, &client.UnknownOutcomeError{Cause: context.DeadlineExceeded}
+			apply, err = rand.IntN(2) == 0, &client.UnknownOutcomeError{Cause: context.DeadlineExceeded}
 		case faultRefused:
-			doIt, err = false, errRefused
+			apply, err = false, errRefused
 		case faultGhost:
 			err = errRefused
 		case faultLostWrite:
-			doIt = false
+			apply = false
 		}
 	}
 	if !faulty || c.fault != faultVersion {
 		c.count++
 	}
-	if doIt {
+	if apply {
 		if before, ok := c.items[key]; ok {
 			c.old[key] = before
 		} else {
@@ -103,13 +117,13 @@ func (c *cell) write(faulty bool, key string, value []byte) (client.PutResult, e
 	return client.PutResult{Version: c.count}, err
 }
 
-func (c *cell) Put(_ context.Context, key string, value []byte, _ ...client.PutOption) (client.PutResult, error) {
+func (c *fakeStore) Put(_ context.Context, key string, value []byte, _ ...client.PutOption) (client.PutResult, error) {
 	faulty, leave := c.enter(Put)
 	defer leave()
 	return c.write(faulty, key, value)
 }
 
-func (c *cell) Delete(_ context.Context, key string, _ ...client.DeleteOption) (client.DeleteResult, error) {
+func (c *fakeStore) Delete(_ context.Context, key string, _ ...client.DeleteOption) (client.DeleteResult, error) {
 	faulty, leave := c.enter(Delete)
 	defer leave()
 	_, existed := c.items[key]
@@ -121,7 +135,7 @@ func (c *cell) Delete(_ context.Context, key string, _ ...client.DeleteOption) (
 	return client.DeleteResult{Existed: existed}, nil
 }
 
-func (c *cell) Incr(_ context.Context, key string, by int64) (int64, error) {
+func (c *fakeStore) Incr(_ context.Context, key string, by int64) (int64, error) {
 	faulty, leave := c.enter(Incr)
 	defer leave()
 	n, _ := strconv.ParseInt(string(c.items[key].Value), 10, 64)
@@ -134,7 +148,7 @@ func (c *cell) Incr(_ context.Context, key string, by int64) (int64, error) {
 	return value, err
 }
 
-func (c *cell) CompareAndSwap(_ context.Context, key string, old, value []byte, _ ...client.PutOption) (client.PutResult, error) {
+func (c *fakeStore) CompareAndSwap(_ context.Context, key string, old, value []byte, _ ...client.PutOption) (client.PutResult, error) {
 	faulty, leave := c.enter(CAS)
 	defer leave()
 	if item, ok := c.items[key]; ok != (old != nil) || !bytes.Equal(item.Value, old) {
@@ -151,7 +165,7 @@ func recorded(t *testing.T, f fault) *History {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	return Record(ctx, &cell{fault: f, stop: stop, n: make(map[Kind]int), items: make(map[string]client.Item), old: make(map[string]client.Item)}, p)
+	return Record(ctx, &fakeStore{fault: f, stop: stop, n: make(map[Kind]int), items: make(map[string]client.Item), old: make(map[string]client.Item)}, p)
 }
 
 func TestWhatIsLinearizableIsFoundSo(t *testing.T) {
@@ -183,7 +197,7 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 				t.Fatalf("%s after %d operations", got.Verdict, len(h.Ops))
 			}
 			if check(got.Ops, time.Minute) == "Ok" {
-				t.Fatal("what is shown has an order")
+				t.Fatal("the reported operations are linearizable")
 			}
 			end := len(got.Ops) - 1
 			for i, op := range got.Ops {
@@ -198,7 +212,7 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 				without = append(without, op)
 			}
 			if check(without, time.Minute) != "Ok" {
-				t.Fatalf("the last answer is not the one that breaks it: %v", got.Ops[end])
+				t.Fatalf("the history is already broken before its last operation: %v", got.Ops[end])
 			}
 			var page bytes.Buffer
 			if err := got.Draw(&page, time.Minute); err != nil || !strings.Contains(page.String(), "<html") {
@@ -220,11 +234,11 @@ func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
 	first := r.key(0)
 	for range opsPerKeyMax - 1 {
 		if got := r.key(0); got != first {
-			t.Fatalf("%s already", got)
+			t.Fatalf("the key changed to %s too early", got)
 		}
 	}
 	if r.key(0) == first {
-		t.Fatal("never")
+		t.Fatal("the key never changed")
 	}
 	second := r.key(1)
 	for range opensPerKeyMax {
@@ -235,17 +249,17 @@ func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
 	}
 }
 
-// TestVersionsThatAreNotTold: a door that tells no versions can be recorded
-// beside one that does.
+// TestVersionsThatAreNotTold checks that a history can mix operations that
+// report versions with operations that do not.
 func TestVersionsThatAreNotTold(t *testing.T) {
 	write := Op{Key: "k", Kind: Put, Value: 1, Begin: 1, End: 2, Version: Untold}
 	read := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 3, End: 4, Version: Untold}
-	told := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 5, End: 6, Version: 9}
+	versioned := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 5, End: 6, Version: 9}
 	other := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 7, End: 8, Version: 8}
-	if got := Check(&History{Ops: []Op{write, read, told}}, time.Minute); got.Verdict != Linearizable {
+	if got := Check(&History{Ops: []Op{write, read, versioned}}, time.Minute); got.Verdict != Linearizable {
 		t.Errorf("%s", got.Verdict)
 	}
-	if got := Check(&History{Ops: []Op{write, read, told, other}}, time.Minute); got.Verdict != NotLinearizable {
+	if got := Check(&History{Ops: []Op{write, read, versioned, other}}, time.Minute); got.Verdict != NotLinearizable {
 		t.Errorf("one write has two versions: %s", got.Verdict)
 	}
 }
@@ -255,7 +269,7 @@ func TestPlansAreChecked(t *testing.T) {
 	if err := good.Check(); err != nil {
 		t.Fatal(err)
 	}
-	for name, spoil := range map[string]func(*Plan){
+	for name, invalidate := range map[string]func(*Plan){
 		"clients":  func(p *Plan) { p.Clients = ClientsMax + 1 },
 		"keys":     func(p *Plan) { p.Keys = 0 },
 		"duration": func(p *Plan) { p.Duration = -1 },
@@ -263,7 +277,7 @@ func TestPlansAreChecked(t *testing.T) {
 		"pause":    func(p *Plan) { p.Pause = -1 },
 	} {
 		p := good
-		spoil(&p)
+		invalidate(&p)
 		if p.Check() == nil {
 			t.Errorf("%s: no error", name)
 		}

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// rdbOf returns an RDB file without a checksum. An entry is the name of a string, or a field as NAME=VALUE.
+// rdbOf returns an RDB file without a checksum. Each entry is either the key of a string, or an auxiliary
+// field as NAME=VALUE.
 func rdbOf(entries ...string) string {
 	file := []byte("REDIS0010")
 	for _, entry := range entries {
@@ -45,7 +46,7 @@ func gzipped(data string) string {
 	return b.String()
 }
 
-// keysIn returns those of n numbered keys that are in a range of slots.
+// keysIn generates n numbered keys, and returns those whose slots are in [first, last].
 func keysIn(n, first, last int) (keys []string) {
 	for i := range n {
 		if key := fmt.Appendf(nil, "key:%d", i); first <= hashslot.Of(key) && hashslot.Of(key) <= last {
@@ -55,22 +56,22 @@ func keysIn(n, first, last int) (keys []string) {
 	return keys
 }
 
-// directory maps the names of files to their content. The name - stands for the standard input.
+// directory maps file names to contents. The name "-" stands for standard input.
 type directory map[string]string
 
-// inspect returns all that the check of some files says.
-func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (said string, err error) {
+// inspect checks the given files, and returns the notes, counts and error as one text.
+func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (output string, err error) {
 	t.Chdir(t.TempDir())
 	for name, content := range d {
 		if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	found := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { said += text + "\n" }})}
+	found := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
 	v := found.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
 	defer v.close()
 	err = found.err(t.Context())
-	return fmt.Sprintf("%s%d keys, %d commands: %v", said, v.counts.Keys, v.counts.Commands, err), err
+	return fmt.Sprintf("%s%d keys, %d commands: %v", output, v.counts.Keys, v.counts.Commands, err), err
 }
 
 type fileCase struct {
@@ -104,8 +105,8 @@ func TestWholeDataSetsAreAccepted(t *testing.T) {
 		{aofOf(base, logOf("json.set j . 1", "flushall")+write), ".", "0 keys, 1 commands"},
 		{aofOf(base, logOf("select 1", "set c 1", "flushdb")+write), ".", "1 keys, 1 commands"},
 	} {
-		if said, err := c.files.inspect(t, c.paths, false); err != nil || !strings.HasPrefix(said, c.want) {
-			t.Errorf("case %d: got %s, want %s", i, said, c.want)
+		if output, err := c.files.inspect(t, c.paths, false); err != nil || !strings.HasPrefix(output, c.want) {
+			t.Errorf("case %d: got %s, want %s", i, output, c.want)
 		}
 	}
 }
@@ -131,8 +132,8 @@ func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
 		{directory{"f": rdbOf(keysIn(999, 0, 5460)...), "g": rdbOf(keysIn(999, 10923, 16383)...)}, "f g", "slots 54"},
 	} {
 		for _, accept := range []bool{false, true} {
-			if said, err := c.files.inspect(t, c.paths, accept); (err == nil) != accept || !strings.Contains(said, c.want) {
-				t.Errorf("case %d with AcceptLoss %v: got %s, want %s", i, accept, said, c.want)
+			if output, err := c.files.inspect(t, c.paths, accept); (err == nil) != accept || !strings.Contains(output, c.want) {
+				t.Errorf("case %d with AcceptLoss %v: got %s, want %s", i, accept, output, c.want)
 			}
 		}
 	}
@@ -160,13 +161,14 @@ func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
 		{aofOf(one, logOf("setex a 1 v")), ".", "relative"},
 		{directory{"f": one, "g": logOf("move b 1", "flushdb")}, "f g", "keys of the other files"},
 	} {
-		if said, err := c.files.inspect(t, c.paths, true); err == nil || !strings.Contains(said, c.want) {
-			t.Errorf("case %d: got %s, want %s", i, said, c.want)
+		if output, err := c.files.inspect(t, c.paths, true); err == nil || !strings.Contains(output, c.want) {
+			t.Errorf("case %d: got %s, want %s", i, output, c.want)
 		}
 	}
 }
 
-// Numbered keys leave much wider gaps between their slots than random ones.
+// Numbered keys leave much wider gaps between their slots than random keys do. The gaps must not be
+// mistaken for a missing master.
 func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
 	for _, format := range []string{"key:%d%s", "%08d%s", "%06x%s"} {
 		for suffix := range 32 {

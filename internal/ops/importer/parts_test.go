@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// queueOf returns a filled queue whose stream has these commands, separated by commas.
+// queueOf returns a queue that is filled with the given comma-separated commands.
 func queueOf(commands string, owns *slots) *queue {
 	var stream []byte
 	for command := range strings.SplitSeq(commands, ",") {
@@ -31,9 +31,10 @@ func queueOf(commands string, owns *slots) *queue {
 	return q
 }
 
-// transactions takes all that a queue gives, and describes it by databases and keys.
-func transactions(q *queue, most int) (text string) {
-	for steps := q.next(most, most); len(steps) > 0; steps = q.next(most, most) {
+// transactions drains a queue, and lists the database and key of each command. A "|"
+// ends each transaction.
+func transactions(q *queue, limit int) (text string) {
+	for steps := q.next(limit, limit); len(steps) > 0; steps = q.next(limit, limit) {
 		for _, s := range steps {
 			if s.run != nil {
 				text += fmt.Sprintf("%d%s ", s.run.Database, s.run.Args[min(1, len(s.run.Args)-1)])
@@ -49,7 +50,7 @@ func transactions(q *queue, most int) (text string) {
 func TestWhereTheStreamIsCut(t *testing.T) {
 	for _, c := range []struct {
 		commands string
-		most     int
+		limit    int
 		want     string
 	}{
 		{"incr a,ping,select 3,publish c m,replconf getack *,function flush,incr b", 9, "0a 3b | "},
@@ -60,7 +61,7 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 		{"select 16,flushdb,flushall", 9, "| | 0flushall | "},
 	} {
 		q := queueOf(c.commands, nil)
-		if got := transactions(q, c.most); got != c.want || q.stop != nil {
+		if got := transactions(q, c.limit); got != c.want || q.stop != nil {
 			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stop, c.want)
 		}
 	}
@@ -77,7 +78,8 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 }
 
 func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
-	owns, _ := parseSlots([]string{"15495"}) // that of a
+	// This is the slot of key "a".
+	owns, _ := parseSlots([]string{"15495"})
 	for commands, want := range map[string]string{
 		"json.set k . 1":             `"JSON.SET" on "k" in database 0: Flotilla does not have this command`,
 		"swapdb 0 1":                 "SWAPDB",
@@ -118,7 +120,8 @@ func TestASpoolKeepsTheOrderAndFreesItsFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got = append(got, piece[:n]...); n == 0 {
+		got = append(got, piece[:n]...)
+		if n == 0 {
 			<-s.grown
 		}
 	}
@@ -179,14 +182,16 @@ func TestAFileThatShrinksIsAnError(t *testing.T) {
 	}
 }
 
-// TestALargeCommandIsAnnounced, once for each attempt.
+// TestALargeCommandIsAnnounced checks that only large commands are announced, and only
+// once per attempt.
 func TestALargeCommandIsAnnounced(t *testing.T) {
 	var a applier
 	small, large := []step{{bytes: stepBytesMax}}, []step{{bytes: 1}, {bytes: announcedBytes}}
 	if a.mustAnnounce(small) || !a.mustAnnounce(large) {
 		t.Error("want only the large transaction announced")
 	}
-	if a.announced = true; a.mustAnnounce(large) {
+	a.announced = true
+	if a.mustAnnounce(large) {
 		t.Error("it is announced twice")
 	}
 	if longest := requestTimeout + limits.ExtraTime(announcedBytes); longest >= quietTime {

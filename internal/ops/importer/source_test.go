@@ -45,7 +45,8 @@ func TestCommandsOfAMasterAreRewritten(t *testing.T) {
 	}
 }
 
-// TestTheSuggestedBacklogFits follows the advice, and checks the server again.
+// TestTheSuggestedBacklogFits applies the suggested backlog size, and checks that the
+// server then passes the check.
 func TestTheSuggestedBacklogFits(t *testing.T) {
 	for limit := int64(4 << 20); limit < 1<<40; limit *= 4 {
 		for _, used := range []int64{1 << 20, limit / 2, limit - 1<<20, limit - backlogMin} {

@@ -22,10 +22,11 @@ import (
 type fakeCluster struct {
 	mu     sync.Mutex
 	status *v1.ClusterStatus
-	// compare may change the status. It gets the number of the attempt, starting with 1.
-	compare       func(group uint64, attempt int) (v1.ReplicaVerdict_Kind, error)
-	attempts      map[uint64]int
-	running, most int
+	// compare returns the verdict for a group, and may change the status. attempt starts at
+	// 1.
+	compare             func(group uint64, attempt int) (v1.ReplicaVerdict_Kind, error)
+	attempts            map[uint64]int
+	running, maxRunning int
 }
 
 func newFakeCluster(groups int) *fakeCluster {
@@ -53,7 +54,7 @@ func (c *fakeCluster) count(change int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running += change
-	c.most = max(c.most, c.running)
+	c.maxRunning = max(c.maxRunning, c.running)
 }
 
 type fakeStream struct {
@@ -74,7 +75,8 @@ func (s *fakeStream) RecvMsg(m any) error {
 		return io.EOF
 	}
 	r, compares := s.request.(*v1.CompareGroupRequest)
-	if s.request = nil; !compares {
+	s.request = nil
+	if !compares {
 		return nil
 	}
 	c := s.cluster
@@ -145,8 +147,8 @@ func TestAServerThatIsCutOffIsAvoided(t *testing.T) {
 		cut, foreign, good := newFakeCluster(1), newFakeCluster(1), newFakeCluster(1)
 		cut.status.Verification.Partial = true
 		foreign.status.ClusterId = "another"
-		if _, err := Run(t.Context(), Options{}, cut, foreign, good); err != nil || cut.most+foreign.most > 0 || good.most == 0 {
-			t.Errorf("%v; the servers ran %d, %d and %d checks", err, cut.most, foreign.most, good.most)
+		if _, err := Run(t.Context(), Options{}, cut, foreign, good); err != nil || cut.maxRunning+foreign.maxRunning > 0 || good.maxRunning == 0 {
+			t.Errorf("%v; the servers ran %d, %d and %d checks", err, cut.maxRunning, foreign.maxRunning, good.maxRunning)
 		}
 	})
 }
@@ -161,8 +163,8 @@ func TestGroupsComeAndGo(t *testing.T) {
 			}
 			return v1.ReplicaVerdict_EQUAL, nil
 		}
-		if r, err := Run(t.Context(), Options{Parallel: 3}, c); err != nil || !r.OK || r.Groups != 20 || c.attempts[21] != 1 || c.most != 3 {
-			t.Errorf("%+v, %v, after %v with %d at a time", r, err, c.attempts, c.most)
+		if r, err := Run(t.Context(), Options{Parallel: 3}, c); err != nil || !r.OK || r.Groups != 20 || c.attempts[21] != 1 || c.maxRunning != 3 {
+			t.Errorf("%+v, %v, after %v with %d at a time", r, err, c.attempts, c.maxRunning)
 		}
 	})
 }

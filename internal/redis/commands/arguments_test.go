@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// Commands go on after their first error. Whatever their arguments are, that must not panic, and a command that fails
-// must not have changed a key: local.do checks that.
+// A command keeps executing after its first error. That must never panic, whatever the arguments are. localDB.do also
+// checks that a failed command changes no key.
 func TestWrongArgumentsDoNoHarm(t *testing.T) {
 	words := strings.Fields(`0 1 -1 2 17 -300 99999999999 9223372036854775807 -9223372036854775808 1.5 -inf u8 i64 #9 1-1 5-* * $ > ~ = - + ( (1 [a none
 		a b ab and not bit nx xx get ex px keepttl persist replace db count match by asc alpha store limit withscores rev byscore bylex weights aggregate
@@ -27,7 +27,8 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		if len(c.Subs) > 0 {
 			c = c.Subs[rng.IntN(len(c.Subs))]
 		}
-		if !c.Runs || c.Name == "pfselftest" { // which takes long
+		// PFSELFTEST is too slow for this test.
+		if !c.Runs || c.Name == "pfselftest" {
 			continue
 		}
 		args := append(strings.Split(c.Name, "|"), keys[rng.IntN(len(keys))])

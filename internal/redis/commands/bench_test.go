@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// fill runs a command with the numbers from 1 to n as further arguments, each behind some words.
-func (l *local) fill(n int, before string, command ...string) {
+// fill runs a command with the numbers 1 to n as extra arguments. The words in before precede
+// each number.
+func (l *localDB) fill(n int, before string, command ...string) {
 	for from := 1; from <= n; from += 1000 {
 		args := command[:len(command):len(command)]
 		for i := from; i < min(from+1000, n+1); i++ {
@@ -18,7 +19,7 @@ func (l *local) fill(n int, before string, command ...string) {
 	}
 }
 
-// BenchmarkPending measures commands on groups that have many entries pending.
+// BenchmarkPending measures commands on consumer groups that have many pending entries.
 func BenchmarkPending(b *testing.B) {
 	for _, pending := range []int{10, 100_000} {
 		here := newLocal()
@@ -47,7 +48,7 @@ func BenchmarkPending(b *testing.B) {
 	}
 }
 
-// BenchmarkRemoveMany measures commands that remove a half or all of 200,000 elements.
+// BenchmarkRemoveMany measures commands that remove half or all of 200,000 elements.
 func BenchmarkRemoveMany(b *testing.B) {
 	here := newLocal()
 	here.fill(200_000, "", "sadd", "set")

@@ -198,7 +198,8 @@ func TestBitFieldLikeRedis(t *testing.T) {
 		bitfield h set u8 0 x`)
 }
 
-// TestBitFieldOnOneRecord: many changes of a long string that has no pages are one change of its record.
+// TestBitFieldOnOneRecord changes many fields of a long string that has no pages. That must count as one
+// change of the record, and so stay within the work limit.
 func TestBitFieldOnOneRecord(t *testing.T) {
 	args := [][]byte{[]byte("bitfield"), []byte("k")}
 	for i := range 200 {
@@ -212,8 +213,8 @@ func TestBitFieldOnOneRecord(t *testing.T) {
 	}
 }
 
-// There is no SET of numbers near the smallest one: OVERFLOW SAT makes them the largest in Redis 7.0, by an
-// overflow of its own.
+// bitGrammar never SETs a number near math.MinInt64. In Redis 7.0 an integer overflow makes OVERFLOW SAT
+// turn such numbers into the maximum.
 var bitGrammar = grammar{
 	"COMMAND": {"setbit K N BIT", "getbit K N", "bitcount K", "bitcount K INDEX INDEX UNIT", "bitpos K BIT", "bitpos K BIT INDEX",
 		"bitpos K BIT INDEX INDEX UNIT", "bitpos K BIT INDEX INDEX UNIT", "bitop not K K", "bitop OP K K K", "bitop OP K K K K",

@@ -2,15 +2,18 @@ package commands
 
 import "testing"
 
-// TestClock: programs use the time of TIME as the name of a request, so no two calls may return the same.
+// TestClock checks that no two calls return the same time, because applications use the result of TIME as
+// a request ID.
 func TestClock(t *testing.T) {
 	var c Clock
 	for i, step := range []struct{ now, want int64 }{
 		{5_000_000, 5_000_000},
 		{5_000_000, 5_000_001},
-		{4_999_000, 5_000_002}, // another group's time
+		// This time comes from another group, whose clock is slightly behind.
+		{4_999_000, 5_000_002},
 		{5_001_000, 5_001_000},
-		{1_000_000, 1_000_000}, // the clocks were put right
+		// The clocks were corrected by a large step.
+		{1_000_000, 1_000_000},
 		{1_000_000, 1_000_001},
 	} {
 		if got := c.Next(step.now); got != step.want {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// A function without an entry already fails in bind.
+// bind already rejects a function that has no catalog entry, so this test checks the
+// other direction.
 func TestFunctionsMatchTheCatalog(t *testing.T) {
 	bound := make(map[string]int)
 	for _, f := range families() {
@@ -40,7 +41,8 @@ func leaderCommands() []*catalog.Entry {
 	return slices.DeleteFunc(slices.Clone(catalog.All()), func(e *catalog.Entry) bool { return !e.AtLeader || strings.Contains(e.Name, "|") })
 }
 
-// Whatever clients send, no command may panic, run for long, or change keys and fail.
+// No arguments may make a command panic, run for a long time, or fail after changing
+// a key.
 func TestOddArguments(t *testing.T) {
 	odd := strings.Fields(`s h l t z x none s h l t z <empty> 0 1 2 -1 -9223372036854775808 9223372036854775807 4294967296 1e308 -inf nan 0.5
 		f m 1-1 * - + ( [ (1 [f $ > = ~ #1 u8 i64 get set ex px limit count withscores withvalues by nosort store left right min max
@@ -58,12 +60,12 @@ func TestOddArguments(t *testing.T) {
 			for n := max(c.Arity, -c.Arity) + rng.IntN(4); len(args) < n; {
 				args = append(args, words(odd[rng.IntN(len(odd))])...)
 			}
-			calls(t, here, args)
+			checkCall(t, here, args)
 		}
 	}
 }
 
-func calls(t *testing.T, here *local, args []string) {
+func checkCall(t *testing.T, here *localDB, args []string) {
 	defer func() {
 		if p := recover(); p != nil {
 			t.Errorf("%q: %v", args, p)

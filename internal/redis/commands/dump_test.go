@@ -52,7 +52,7 @@ func TestDumpLikeRedis(t *testing.T) {
 		restore t 0`)
 }
 
-// dumpCases are commands that make keys of all kinds and encodings.
+// dumpCases returns commands that create keys of all types and encodings.
 func dumpCases() map[string][]string {
 	long := strings.Repeat("0123456789", 8) + "!"
 	cases := map[string][]string{
@@ -89,7 +89,7 @@ func sequence(n int) []byte {
 	return b
 }
 
-// content reads the whole key k, whatever it is.
+// content reads the whole value of key k, whatever its type is.
 func content(do func(args ...string) string) string {
 	return strings.Join([]string{
 		do("type", "k"), do("get", "k"), do("lrange", "k", "0", "-1"), sortLines(do("smembers", "k")),
@@ -97,7 +97,7 @@ func content(do func(args ...string) string) string {
 	}, "\n")
 }
 
-// TestDumpsAreExchangedWithRedis restores here what Redis has dumped, and at Redis what we have.
+// TestDumpsAreExchangedWithRedis restores Redis's dumps in Flotilla, and Flotilla's dumps in Redis.
 func TestDumpsAreExchangedWithRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
@@ -121,7 +121,7 @@ func TestDumpsAreExchangedWithRedis(t *testing.T) {
 	}
 }
 
-// TestALongStringIsRestored: Redis compresses it.
+// TestALongStringIsRestored restores a long string that Redis has compressed in its dump.
 func TestALongStringIsRestored(t *testing.T) {
 	server, here, long := redistest.Start(t), newLocal(), strings.Repeat("abc", 3<<20)
 	server.Do(t, "set", "k", long)
@@ -131,9 +131,9 @@ func TestALongStringIsRestored(t *testing.T) {
 	}
 }
 
-// damagedDump changes single bytes. With the old checksum, that is an error. With a new one, it must not do any
-// other harm.
-func damagedDump(t *testing.T, name string, here *local, dump string) {
+// damagedDump corrupts single bytes of a dump. With the old checksum RESTORE must fail. With a recomputed
+// checksum it must at least not panic.
+func damagedDump(t *testing.T, name string, here *localDB, dump string) {
 	for i := 0; i < len(dump); i += 1 + i/5 {
 		b := []byte(dump)
 		b[i] ^= byte(1 + i*37%255)
@@ -151,7 +151,7 @@ func signedDump(value []byte) string {
 	return string(binary.LittleEndian.AppendUint64(value, crc))
 }
 
-// TestRestoreLikeRedis restores values that only older servers write, and wrong ones.
+// TestRestoreLikeRedis restores encodings that only older servers write, and malformed values.
 func TestRestoreLikeRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
@@ -194,7 +194,7 @@ func TestRestoreLikeRedis(t *testing.T) {
 			t.Errorf("%s:\n got %q\nwant %q", name, got, want)
 		}
 	}
-	// Redis takes these, and has a damaged value then.
+	// Redis accepts these values and ends up with a corrupt key. Flotilla must refuse them.
 	for _, value := range []string{"\x04\x02\x01a\x01b\x01a\x01b", "\x00\x05abc"} {
 		if got := here.do("restore", "k", "0", signedDump([]byte(value)), "replace"); got != "-ERR Bad data format\r\n" {
 			t.Errorf("%q: %s", value, got)
@@ -202,10 +202,11 @@ func TestRestoreLikeRedis(t *testing.T) {
 	}
 }
 
-// TestRestoreIsLimited restores a small payload that would become large.
+// TestRestoreIsLimited restores a small payload that would decompress to a huge value.
 func TestRestoreIsLimited(t *testing.T) {
 	here := newLocal()
-	packed := "\x00a" + strings.Repeat("\xe0\xff\x00", 300_000) // 79 MB
+	// This decompresses to 79 MB.
+	packed := "\x00a" + strings.Repeat("\xe0\xff\x00", 300_000)
 	size := binary.BigEndian.AppendUint32([]byte{0x80}, uint32(1+300_000*264))
 	value := slices.Concat([]byte{0, 0xc3, 0x80}, binary.BigEndian.AppendUint32(nil, uint32(len(packed))), size, []byte(packed))
 	if got := here.do("restore", "k", "0", signedDump(value)); !strings.Contains(got, "too large") {
@@ -229,7 +230,7 @@ func TestRestoredKeysExpire(t *testing.T) {
 	}
 }
 
-// CI has Redis 7.0, which writes none of these payloads.
+// The payloads are recorded, because CI runs Redis 7.0, which writes none of them.
 func TestPayloadsOfLaterServers(t *testing.T) {
 	script := recorded(t, "payloads.txt")
 	here := stoppedClock()

@@ -117,7 +117,8 @@ func TestGeoSearchLikeRedis(t *testing.T) {
 		georadiusbymember_ro g Palermo 200 km store to`)
 }
 
-// All over the world, in areas of all sizes, the same members are found in the same order.
+// Searches of all sizes, anywhere in the world, must find the same members as Redis in the
+// same order.
 func TestRandomGeoLikeRedis(t *testing.T) {
 	g := grammar{
 		"COMMAND": {
@@ -137,7 +138,9 @@ func TestRandomGeoLikeRedis(t *testing.T) {
 		"SIZE":  {"0", "1", "1e9"},
 	}
 	rng := rand.New(rand.NewPCG(1, 0))
-	for range 3000 { // so many that no two members are at the same place: Redis sorts those at random
+	// Use enough coordinates that no two members share a position, because Redis orders such
+	// members arbitrarily.
+	for range 3000 {
 		g["LON"] = append(g["LON"], fmt.Sprint(rng.Float64()*360-180))
 		g["LAT"] = append(g["LAT"], fmt.Sprint(rng.Float64()*170-85))
 		g["SIZE"] = append(g["SIZE"], fmt.Sprint(math.Pow(10, rng.Float64()*5)))

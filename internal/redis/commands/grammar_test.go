@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// grammar makes random commands. Words in capitals are replaced by one of their choices, which may contain
-// such words again. It begins with COMMAND.
+// grammar generates random commands, starting from the symbol COMMAND. Each uppercase word is replaced by one of
+// its alternatives, which may contain further uppercase words.
 type grammar map[string][]string
 
 var capitals = regexp.MustCompile("[A-Z]+")
@@ -27,14 +27,16 @@ func (g grammar) line(rng *rand.Rand) string {
 	return line
 }
 
-// randomLikeRedis runs first and then steps random commands here and at a real Redis, with an odd seed in RESP 3.
-// unordered are commands whose replies may have another order.
+// randomLikeRedis runs the command first and then the given number of random commands, both locally and on a real
+// Redis, and compares the replies. Odd seeds use RESP3. unordered lists the commands whose replies may differ in
+// order.
 func randomLikeRedis(t *testing.T, seed uint64, g grammar, first string, steps int, unordered ...string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	here, began := newLocal(), time.Now()
-	if here.resp3 = seed%2 == 1; here.resp3 {
+	here.resp3 = seed%2 == 1
+	if here.resp3 {
 		redis.Do(t, "hello", "3")
 	}
 	run := func(line string) {

@@ -192,7 +192,8 @@ func TestRandomHashesLikeRedis(t *testing.T) {
 	}
 }
 
-// TestScanOfChangingHash reads a hash page by page while fields come and go.
+// TestScanOfChangingHash scans a hash page by page while fields are added and
+// deleted.
 func TestScanOfChangingHash(t *testing.T) {
 	const fields = 4000
 	here := newLocal()
@@ -211,7 +212,8 @@ func TestScanOfChangingHash(t *testing.T) {
 			}
 			seen[lines[i]] = true
 		}
-		here.do("hdel", "h", "f"+strconv.Itoa(pages)) // it may be seen or not
+		// The scan may or may not return a deleted field.
+		here.do("hdel", "h", "f"+strconv.Itoa(pages))
 		here.do("hset", "h", "f"+strconv.Itoa(fields+pages), strconv.Itoa(fields+pages))
 	}
 	for i := pages; i < fields; i++ {

@@ -17,15 +17,16 @@ import (
 
 const someTime = 1_800_000_000_000
 
-// stoppedClock is a database whose time passes only if the test says so.
-func stoppedClock() *local {
+// stoppedClock returns a database whose clock moves only when the test sets it.
+func stoppedClock() *localDB {
 	l := newLocal()
 	l.now = someTime
 	return l
 }
 
-// replay runs lines of the form "command => reply". Line ends in replies are spaces. What begins with 0x is hex.
-func (l *local) replay(t *testing.T, script string) {
+// replay runs lines of the form "command => reply". In the reply, spaces stand for line ends. Words that begin
+// with 0x are hexadecimal.
+func (l *localDB) replay(t *testing.T, script string) {
 	t.Helper()
 	for line := range strings.Lines(script) {
 		command, want, is := strings.Cut(line, " => ")
@@ -36,7 +37,8 @@ func (l *local) replay(t *testing.T, script string) {
 		for i := range args {
 			args[i] = unhex(args[i])
 		}
-		if want = strings.TrimSpace(want); strings.HasPrefix(want, "0x") {
+		want = strings.TrimSpace(want)
+		if strings.HasPrefix(want, "0x") {
 			want = fmt.Sprintf("$%d %s", len(unhex(want)), unhex(want))
 		}
 		if got := strings.TrimRight(strings.ReplaceAll(l.do(args...), "\r\n", " "), " "); got != want {
@@ -61,7 +63,7 @@ func recorded(t *testing.T, name string) string {
 	return string(script)
 }
 
-// CI has Redis 7.0, which lacks these commands.
+// The replies are recorded, because CI runs Redis 7.0, which lacks these commands.
 func TestHashExpiryAsRecorded(t *testing.T) {
 	stoppedClock().replay(t, recorded(t, "hashexpiry.txt"))
 	inPages(t)
@@ -88,7 +90,7 @@ func TestDamagedDumpsOfFieldsThatExpire(t *testing.T) {
 	}
 }
 
-// A hash ends with its last field, also if no sweep has come yet.
+// A hash disappears when its last field expires, even before a sweep has run.
 func TestAHashWithOnlyExpiredFieldsIsAbsent(t *testing.T) {
 	for _, script := range []string{
 		"exists h => :0\n type h => +none\n ttl h => :-2\n dump h => $-1\n object encoding h => $-1\n keys * => *0",
@@ -128,7 +130,7 @@ func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
 		"restore r 0 0x"+hex.EncodeToString([]byte(dump))+refusal+"httl h fields 1 a => *1 :-1\n hgetdel h fields 1 b => *1 $1 2")
 }
 
-// A sweep that exceeded the limits of a program would fail each time.
+// A sweep must stay within the limits of a program, or every retry of it would fail too.
 func TestSweepsAreBounded(t *testing.T) {
 	for _, test := range []struct{ fields, bytes, sweeps int }{{2*sweptMax + 1, 1, 3}, {60, 100 << 10, 2}} {
 		here := stoppedClock()

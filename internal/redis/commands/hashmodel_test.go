@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// plainHashes is a model of hashes in which all that expires is removed at once. The keys are stored names.
+// plainHashes is a model of hashes that removes expired data immediately. Its keys are the names as they are stored.
 type plainHashes map[string]plainHash
 
 type plainHash struct {
@@ -26,7 +26,7 @@ type plainHash struct {
 
 type plainField struct{ value, expires int64 }
 
-// at returns a copy without what has expired by a time.
+// at returns a copy without the data that has expired by now.
 func (m plainHashes) at(now int64) plainHashes {
 	left := make(plainHashes)
 	for name, h := range m {
@@ -39,11 +39,11 @@ func (m plainHashes) at(now int64) plainHashes {
 	return left
 }
 
-// change does a command of hashGrammar. It returns the reply as flat shows it.
+// change applies a command of hashGrammar to the model. It returns the expected reply in the format of flat.
 func (m plainHashes) change(args []string, now int64) (want string) {
 	key, number := args[1], func(i int) int64 { n, _ := strconv.ParseInt(args[i], 10, 64); return n }
-	h, there := m[key]
-	if !there {
+	h, exists := m[key]
+	if !exists {
 		h.fields = make(map[string]plainField)
 	}
 	count := func(b bool) string { return map[bool]string{false: "0", true: "1"}[b] }
@@ -64,7 +64,7 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 			f := plainField{number(i + 1), h.fields[args[i]].expires}
 			if args[2] == "px" {
 				f.expires = now + number(3)
-			} else if args[2] == "xx" && !there {
+			} else if args[2] == "xx" && !exists {
 				return "0"
 			}
 			h.fields[args[i]], want = f, "1"
@@ -80,13 +80,15 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		case args[0] == "hpersist":
 			f.expires, want = 0, "1"
 		default:
-			f.expires, want = now+number(2), map[bool]string{false: "1", true: "2"}[number(2) == 0]
+			f.expires = now + number(2)
+			want = map[bool]string{false: "1", true: "2"}[number(2) == 0]
 		}
 		h.fields[name] = f
 	case "pexpire":
-		h.expires, want = now+number(2), count(there)
+		h.expires = now + number(2)
+		want = count(exists)
 	case "del":
-		h, want = plainHash{}, count(there)
+		h, want = plainHash{}, count(exists)
 	case "copy", "renamenx", "move":
 		to := args[2]
 		if args[0] == "move" {
@@ -94,9 +96,9 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		}
 		_, taken := m[to]
 		switch {
-		case !there && args[0] == "renamenx":
+		case !exists && args[0] == "renamenx":
 			return errNoSuchKey
-		case !there || taken && args[0] != "copy":
+		case !exists || taken && args[0] != "copy":
 			return "0"
 		}
 		m[to], want = h, "1"
@@ -121,7 +123,7 @@ var hashGrammar = grammar{
 	"MS":    {"0", "1", "5", "9", "20", "21", "50"},
 }
 
-// flat shows the strings and numbers of a reply.
+// flat flattens a reply into a list of its strings and numbers.
 func flat(r reply.Reply) (all []string) {
 	for _, e := range r.Elems {
 		all = append(all, flat(e)...)
@@ -138,7 +140,7 @@ func flat(r reply.Reply) (all []string) {
 	return all
 }
 
-// hashProgram runs commands in a space, and notes replies that differ from the model's.
+// hashProgram runs commands in a Space, and records the replies that differ from the model's.
 type hashProgram struct {
 	env    *Env
 	faults []string
@@ -168,18 +170,19 @@ func sortedPairs(list []string) (pairs []string) {
 	return pairs
 }
 
-// read reads a hash in all ways.
+// read reads a hash with every read command, and compares the replies with h.
 func (p *hashProgram) read(key string, h plainHash, names []string) {
 	var list, expiries, scanned []string
 	for _, name := range names {
-		f, there := h.fields[name]
+		f, exists := h.fields[name]
 		switch {
-		case !there:
+		case !exists:
 			f.expires = fieldAbsent
 		case f.expires == 0:
 			f.expires = fieldPermanent
 		}
-		if expiries = append(expiries, fmt.Sprint(f.expires)); there {
+		expiries = append(expiries, fmt.Sprint(f.expires))
+		if exists {
 			list = append(list, name, fmt.Sprint(f.value))
 		}
 	}
@@ -189,7 +192,8 @@ func (p *hashProgram) read(key string, h plainHash, names []string) {
 	p.want(fmt.Sprint("hpexpiretime ", key, " fields ", len(names), " ", strings.Join(names, " ")), expiries...)
 	p.same("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
 	for page := p.do("hscan", key, "0"); ; page = p.do("hscan", key, page[0]) {
-		if scanned = append(scanned, page[1:]...); page[0] == "0" || p.env.Space.Guesses() {
+		scanned = append(scanned, page[1:]...)
+		if page[0] == "0" || p.env.Space.Guesses() {
 			break
 		}
 	}
@@ -204,7 +208,7 @@ func (p *hashProgram) read(key string, h plainHash, names []string) {
 	}
 }
 
-// run runs commands, and then reads what they have left. It returns the model after them.
+// run runs the commands and then checks the resulting hashes. It returns the updated model.
 func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
 	now := p.env.Space.Now()
 	for _, line := range lines {
@@ -227,32 +231,34 @@ func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
 	return m
 }
 
-// forgetful is a source that has only the keys that were fetched, unless that is nil.
-type forgetful struct {
-	*local
+// lazySource returns only the keys in fetched. If fetched is nil, it returns all keys.
+type lazySource struct {
+	*localDB
 	fetched map[string]bool
 }
 
-func (f forgetful) Load(name []byte) (keyspace.Stored, bool, error) {
+func (f lazySource) Load(name []byte) (keyspace.Stored, bool, error) {
 	if f.fetched != nil && !f.fetched[string(name)] {
 		return keyspace.Stored{}, false, nil
 	}
-	return f.local.Load(name)
+	return f.localDB.Load(name)
 }
 
-// TestFieldsExpireAsInAModel runs batches of programs while time passes. Some lack pages at first, and some are undone.
+// TestFieldsExpireAsInAModel runs batches of programs while time passes. Some programs have to fetch pages and rerun,
+// and some are undone.
 func TestFieldsExpireAsInAModel(t *testing.T) {
 	inPages(t)
 	for seed, fields := range []int{2, 2, 4, 4, 12, 12, 60, 60} {
 		rng := rand.New(rand.NewPCG(uint64(seed), 0))
 		g, here, m := maps.Clone(hashGrammar), stoppedClock(), make(plainHashes)
 		for i := range fields {
-			g["FIELD"] = append(g["FIELD"], fmt.Sprint("f", i, strings.Repeat("x", 25*(i%5/3)))) // some have pages of their own
+			// Some names are long enough to need their own pages.
+			g["FIELD"] = append(g["FIELD"], fmt.Sprint("f", i, strings.Repeat("x", 25*(i%5/3))))
 		}
 		here.replay(t, "rpush listg g => :1\n rpush listh h => :1")
 		for range 200 {
 			here.now += rng.Int64N(int64(2 + 80/fields))
-			source := forgetful{local: here}
+			source := lazySource{localDB: here}
 			if seed%2 == 1 {
 				source.fetched = make(map[string]bool)
 			}
@@ -292,9 +298,9 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 	}
 }
 
-// checkSwept checks that a sweep would leave just what the state machine has to know: the key if it has fields, and when the
-// first one expires.
-func checkSwept(t *testing.T, here *local, key string, m plainHashes) {
+// checkSwept checks the record that a sweep would leave. The key must exist only if it has fields, and its trailer must
+// hold the earliest expiry.
+func checkSwept(t *testing.T, here *localDB, key string, m plainHashes) {
 	t.Helper()
 	after := stoppedClock()
 	after.now, after.stored = here.now, maps.Clone(here.stored)
@@ -309,7 +315,7 @@ func checkSwept(t *testing.T, here *local, key string, m plainHashes) {
 			want = at
 		}
 	}
-	if _, there := m[key]; got != want || there != (stored.Version != 0) {
+	if _, exists := m[key]; got != want || exists != (stored.Version != 0) {
 		t.Fatalf("at %d, a sweep of %s leaves version %d and the expiry %q, want %q: %v", here.now, key, stored.Version, got, want, m[key])
 	}
 }

@@ -71,7 +71,8 @@ func TestHyperLogLogsLikeRedis(t *testing.T) {
 		pfcount bad`)
 }
 
-// The value must have the same bytes as in Redis whatever its size, so that it can move between them.
+// At every size the value must be byte for byte the same as in Redis, so that it can be copied
+// between the two.
 func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 	redis := redistest.Start(t)
 	here := newLocal()
@@ -102,7 +103,8 @@ func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 		same("pfmerge", "h0", "large")
 		same("get", "h0")
 	}
-	same("pfcount", "large") // Redis now stores the count
+	// This makes Redis cache the count in the value.
+	same("pfcount", "large")
 	here.do("set", "large", bulk(redis.Do(t, "get", "large")))
 	same("get", "large")
 	same("pfcount", "large")
@@ -110,7 +112,7 @@ func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 	same("pfcount", "large")
 }
 
-// bulk returns the bulk string that a reply is.
+// bulk extracts the string from a bulk reply.
 func bulk(reply string) string {
 	var n int
 	fmt.Sscanf(reply, "$%d", &n)

@@ -142,7 +142,8 @@ func TestExpiryLikeRedis(t *testing.T) {
 		ttl h`)
 }
 
-// TestTTLRounds stops the clock. A comparison with Redis cannot, so it allows for a second.
+// TestTTLRounds checks rounding with a stopped clock. The comparisons with Redis cannot
+// check it, because they tolerate a difference of one second.
 func TestTTLRounds(t *testing.T) {
 	here := newLocal()
 	here.now = 1_800_000_000_000

@@ -225,7 +225,7 @@ func TestListMovesLikeRedis(t *testing.T) {
 		lmpop 1 x left count 9223372036854775807`)
 }
 
-// There is always an element, or an error, so that Redis does not wait.
+// Each command finds an element or fails, so Redis never blocks.
 func TestBlockingListCommandsLikeRedis(t *testing.T) {
 	likeRedis(t, `
 		hset s f x
@@ -277,7 +277,8 @@ func TestBlockingListCommandsLikeRedis(t *testing.T) {
 		blmpop 0 1 a`)
 }
 
-// Inside MULTI, Redis does not wait either.
+// Run never blocks, so compare it with Redis inside MULTI, where Redis does not
+// block either.
 func TestBlockingListCommandsDoNotWait(t *testing.T) {
 	redis, here := redistest.Start(t), newLocal()
 	for _, line := range []string{
@@ -313,7 +314,8 @@ func TestKeysForWhichClientsWait(t *testing.T) {
 	}
 }
 
-// Commands that wait are missing: Redis would take 100 ms for each.
+// listGrammar leaves out blocking commands, because Redis would take 100 ms for
+// each.
 var listGrammar = grammar{
 	"COMMAND": {
 		"PUSH ANY ITEM ITEM ITEM", "PUSH KEY ITEM ITEM ITEM ITEM", "POP ANY", "POP ANY NUMBER", "llen ANY",

@@ -8,7 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// TestMemoryBesideElementsCounts, but only while the command runs: a script may repeat it.
+// TestMemoryBesideElementsCounts checks that a command's temporary memory counts against
+// the limit. It must be released when the command ends, because a script may repeat the
+// command.
 func TestMemoryBesideElementsCounts(t *testing.T) {
 	const builtMax = 512 << 20
 	here := newLocal()

@@ -12,14 +12,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// Collections in pages behave as others do. These tests have small ones use pages too.
+// Paged collections must behave like inline ones. These tests lower the page size, so that
+// even small collections are paged.
 
 func inPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
 
 func pageSteps(t *testing.T) int { return size.Of(t, 500, 2500) }
 
 func TestStringsInPages(t *testing.T) {
-	t.Cleanup(keyspace.SmallPages(6, 24)) // pages of 3 bytes
+	// This gives strings pages of 3 bytes.
+	t.Cleanup(keyspace.SmallPages(6, 24))
 	for seed := range uint64(4) {
 		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", pageSteps(t))
 		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", pageSteps(t))
@@ -82,14 +84,16 @@ func TestStreamsInPages(t *testing.T) {
 				both.do(t, "copy", g.key(), "copy", "replace")
 				both.do(t, "xinfo", "stream", g.pick("copy", "s", "t"), "full", "count", g.number())
 			}
-			if step%80 == 0 { // so that Redis trims as exactly with ~
+			// Keep the streams short, so that approximate trimming gives the same result in Redis.
+			if step%80 == 0 {
 				both.do(t, "del", g.key())
 			}
 		}
 	}
 }
 
-// Groups get many pending entries and lose them again, in pages as they are and in small ones.
+// Consumer groups gain and lose many pending entries, first with the normal page size and then
+// with a small one.
 func TestManyPendingEntries(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range uint64(4) {
@@ -110,7 +114,7 @@ func TestManyPendingEntries(t *testing.T) {
 	}
 }
 
-// pendingIDs is how many entries the stream of pendingWords has.
+// pendingIDs is the number of entries in the stream that pendingWords uses.
 const pendingIDs = 1200
 
 type pendingWords struct{ streamWords }

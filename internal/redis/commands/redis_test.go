@@ -17,28 +17,32 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// local is a database in memory, on which commands run one after another.
-type local struct {
+// localDB is an in-memory database that runs commands one after another.
+type localDB struct {
 	stored map[string]keyspace.Stored
 	writes uint64
 	random *rand.Rand
 	db     int
 	resp3  bool
-	used   []string // keys that the last command has read
-	listed bool     // it has asked for the names of all keys
+	// used lists the keys that the last command read.
+	used []string
+	// listed is true if the last command listed the names of keys.
+	listed bool
 
-	shortStrings bool  // as below feature level 3
-	now          int64 // unix ms; 0: the clock
+	// shortStrings disables large strings, as feature levels below 3 do.
+	shortStrings bool
+	// now is the time in Unix milliseconds, or 0 to use the real clock.
+	now int64
 }
 
-func newLocal() *local {
-	return &local{stored: make(map[string]keyspace.Stored), random: rand.New(rand.NewPCG(1, 2))}
+func newLocal() *localDB {
+	return &localDB{stored: make(map[string]keyspace.Stored), random: rand.New(rand.NewPCG(1, 2))}
 }
 
-func (l *local) time() int64 { return cmp.Or(l.now, time.Now().UnixMilli()) }
+func (l *localDB) time() int64 { return cmp.Or(l.now, time.Now().UnixMilli()) }
 
 // Load implements keyspace.Source.
-func (l *local) Load(name []byte) (keyspace.Stored, bool, error) {
+func (l *localDB) Load(name []byte) (keyspace.Stored, bool, error) {
 	if !keyname.Hidden(name) {
 		l.used = append(l.used, string(name))
 	}
@@ -50,7 +54,7 @@ func (l *local) Load(name []byte) (keyspace.Stored, bool, error) {
 }
 
 // List implements keyspace.Lister.
-func (l *local) List(prefix []byte) (names [][]byte, known bool) {
+func (l *localDB) List(prefix []byte) (names [][]byte, known bool) {
 	l.listed = true
 	for name := range l.stored {
 		if strings.HasPrefix(name, string(prefix)) && keyname.Reserved([]byte(name)) == keyname.Reserved(prefix) {
@@ -61,8 +65,8 @@ func (l *local) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// do runs a command as a program of its own, and stores what it changes.
-func (l *local) do(args ...string) string {
+// do runs a command as a separate program, and stores its changes.
+func (l *localDB) do(args ...string) string {
 	bytes := make([][]byte, len(args))
 	for i, a := range args {
 		bytes[i] = []byte(a)
@@ -85,7 +89,7 @@ func (l *local) do(args ...string) string {
 	return redistest.Written(r, l.resp3)
 }
 
-func (l *local) store(changes []keyspace.Change) {
+func (l *localDB) store(changes []keyspace.Change) {
 	for _, c := range changes {
 		l.writes++
 		old := l.stored[string(c.Key)]
@@ -101,8 +105,9 @@ func (l *local) store(changes []keyspace.Change) {
 	}
 }
 
-// fault says what is wrong with a command that has run, whatever its reply should be.
-func (l *local) fault(args [][]byte, r reply.Reply, changes []keyspace.Change) string {
+// fault checks the invariants that hold for every command, and describes the first violation. It returns "" if
+// there is none.
+func (l *localDB) fault(args [][]byte, r reply.Reply, changes []keyspace.Change) string {
 	c := catalog.FindAtLeader(args)
 	if c == nil {
 		return ""
@@ -116,7 +121,8 @@ func (l *local) fault(args [][]byte, r reply.Reply, changes []keyspace.Change) s
 	case !ok && !r.IsError():
 		return "it succeeds with arguments that are wrong for KeysOf"
 	}
-	if strings.HasPrefix(c.Name, "sort") || l.listed { // the patterns of SORT lead to further keys
+	// SORT patterns and listings use keys that the arguments do not name.
+	if strings.HasPrefix(c.Name, "sort") || l.listed {
 		return ""
 	}
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c keyspace.Change) bool { return c.Page })
@@ -145,8 +151,8 @@ func words(line string) []string {
 	return args
 }
 
-// likeRedis runs the lines of a script here and at a real Redis, in RESP 2 and 3. All replies must be the same;
-// see redistest.Same.
+// likeRedis runs the lines of a script both locally and on a real Redis, in RESP2 and RESP3. All replies must
+// match according to redistest.Same.
 func likeRedis(t *testing.T, script string) {
 	t.Helper()
 	redis := redistest.Start(t)

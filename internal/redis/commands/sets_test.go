@@ -99,7 +99,7 @@ func TestRandomMembersLikeRedis(t *testing.T) {
 		srandmember s x`)
 }
 
-// Small sets of integers have an order in Redis, too.
+// The sets hold a few integers, because Redis returns only such sets in a defined order.
 func TestSetAlgebraLikeRedis(t *testing.T) {
 	likeRedis(t, `
 		sadd a 1 2 3 4
@@ -163,7 +163,7 @@ func TestSetAlgebraLikeRedis(t *testing.T) {
 		sintercard 1`)
 }
 
-// setGrammar has sets of up to n members.
+// setGrammar returns a grammar for sets whose members are drawn from n names and n integers.
 func setGrammar(n int) grammar {
 	g := grammar{
 		"COMMAND": {
@@ -192,7 +192,8 @@ func TestRandomSetsLikeRedis(t *testing.T) {
 	}
 }
 
-// What SPOP and SRANDMEMBER choose must be members, and different ones unless the count is negative.
+// SPOP and SRANDMEMBER must return members of the set, and distinct ones unless the count is
+// negative.
 func TestRandomMembers(t *testing.T) {
 	here := newLocal()
 	members := setGrammar(500)["MEMBER"]

@@ -80,7 +80,8 @@ func TestSortLikeRedis(t *testing.T) {
 		sort z by nosort get # get #`)
 }
 
-// After it, Redis sorts no other numbers, because it does not reset errno. So it is a test of its own.
+// This case needs its own server. Redis does not reset errno, so afterwards it cannot sort any
+// numbers.
 func TestSortOfTooLargeNumberLikeRedis(t *testing.T) {
 	likeRedis(t, `
 		rpush l 1e999 1

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// streamDumpCases are lines that make a stream k.
+// streamDumpCases returns scripts that each create a stream k.
 func streamDumpCases() map[string]string {
 	var long, mixed []string
 	for i := range 450 {
@@ -32,7 +32,7 @@ func streamDumpCases() map[string]string {
 	}
 }
 
-// TestStreamDumpsAreExchangedWithRedis restores here what Redis has dumped, and at Redis what we have.
+// TestStreamDumpsAreExchangedWithRedis restores Redis's stream dumps in Flotilla, and Flotilla's in Redis.
 func TestStreamDumpsAreExchangedWithRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
@@ -63,7 +63,8 @@ func TestStreamDumpsAreExchangedWithRedis(t *testing.T) {
 	}
 }
 
-// Before 7.0, Redis did not know how many entries were added, which were deleted, and how many a group has read.
+// Dumps from before Redis 7.0 lack the count of added entries, the highest deleted ID, and each group's count of
+// read entries.
 func TestOldStreamDumps(t *testing.T) {
 	server := redistest.Start(t)
 	here := newLocal()
@@ -71,8 +72,10 @@ func TestOldStreamDumps(t *testing.T) {
 	server.Do(t, "xadd", "k", "6-1", "a", "2")
 	dump := bulk(server.Do(t, "dump", "k"))
 	value := dump[1 : len(dump)-10]
-	end := len(value) - 6            // first ID, highest deleted one, entries added, no groups
-	group := "\x01g\x05\x01\x00\x00" // its name, 5-1, nothing pending, no consumers
+	// Cut off the first ID, the highest deleted ID, the count of added entries, and the count of groups.
+	end := len(value) - 6
+	// The group is named "g", has the last ID 5-1, and has no pending entries or consumers.
+	group := "\x01g\x05\x01\x00\x00"
 	old := signedDump([]byte("\x0f" + value[:end] + "\x01" + group))
 	for _, args := range [][]string{{"restore", "k", "0", old, "replace"}, {"xinfo", "stream", "k"}, {"xinfo", "groups", "k"}} {
 		if want, got := server.Do(t, args...), here.do(args...); got != want {
@@ -81,11 +84,13 @@ func TestOldStreamDumps(t *testing.T) {
 	}
 }
 
-// A payload that names its fields once must not become larger than a value may be.
+// A dump can name the fields once for many entries. The restored stream repeats them, and must still respect the
+// size limit.
 func TestRestoredStreamsAreLimited(t *testing.T) {
 	server := redistest.Start(t)
 	rng := rand.New(rand.NewPCG(1, 1))
-	name := make([]byte, 3000) // so long that compressing it is no use
+	// The name is long and random, so it does not compress.
+	name := make([]byte, 3000)
 	for i := range name {
 		name[i] = byte(rng.Uint32())
 	}

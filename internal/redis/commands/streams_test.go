@@ -17,11 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// sameStreams runs commands here and at a real Redis. All replies must be equal, except for times that depend
-// on when the commands ran.
+// sameStreams runs commands both locally and on a real Redis. All replies must be equal, except for times that
+// depend on when the commands ran.
 type sameStreams struct {
 	redis *redistest.Server
-	here  *local
+	here  *localDB
 }
 
 func newSameStreams(t *testing.T, redis *redistest.Server, resp3 bool) *sameStreams {
@@ -58,7 +58,8 @@ func sameButTimes(command, a, b string) bool {
 // withoutTimes replaces the current times and the idle times in a reply. It returns the idle times in milliseconds.
 func withoutTimes(command, reply string) (rest string, idleTimes []int) {
 	reply = nowID.ReplaceAllString(reply, "<now>")
-	reply = treeSize.ReplaceAllString(reply, "") // there is no tree here
+	// Flotilla has no radix tree, so ignore its statistics.
+	reply = treeSize.ReplaceAllString(reply, "")
 	idle := idleField
 	if strings.EqualFold(command, "xpending") {
 		idle = idleEntry
@@ -72,7 +73,7 @@ func withoutTimes(command, reply string) (rest string, idleTimes []int) {
 	return rest, idleTimes
 }
 
-// Two idle times are equal if they are close, also around a round number.
+// Two close idle times must count as equal, even if a round number lies between them.
 func TestIdleTimesAreComparedByDistance(t *testing.T) {
 	reply := func(ms int) string { return fmt.Sprintf("$4\r\nidle\r\n:%d\r\n", ms) }
 	if !sameButTimes("xinfo", reply(9_990), reply(10_010)) {
@@ -239,7 +240,7 @@ func TestStreamTrimmingLikeRedis(t *testing.T) {
 		xinfo stream s`)
 }
 
-// Approximate trimming removes whole blocks, and their borders are those of Redis.
+// Approximate trimming removes whole blocks, so the block boundaries must match those of Redis.
 func TestBlocksAreTrimmedLikeRedis(t *testing.T) {
 	redis := redistest.Start(t)
 	for _, trim := range []string{
@@ -249,7 +250,8 @@ func TestBlocksAreTrimmedLikeRedis(t *testing.T) {
 	} {
 		both := newSameStreams(t, redis, false)
 		for i := range 350 {
-			value := strings.Repeat("x", i/300*1000) // at the end, four fill a block
+			// The last entries are so large that four of them fill a block.
+			value := strings.Repeat("x", i/300*1000)
 			both.do(t, "xadd", "s", strconv.Itoa(i+1), "a", value)
 		}
 		both.do(t, append([]string{"xtrim", "s"}, words(trim)...)...)
@@ -512,7 +514,8 @@ func TestPendingLikeRedis(t *testing.T) {
 		xautoclaim text g f 0 -`)
 }
 
-// A client that waits for entries behind the last one must get those that come before it looks again.
+// A blocking XREAD with "$" must pin the last ID when it starts. Otherwise it would miss entries that arrive
+// between two attempts.
 func TestLastIDsStayWhileClientsWait(t *testing.T) {
 	here := newLocal()
 	here.do("xadd", "s", "5-1", "a", "1")
@@ -564,7 +567,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 	}
 }
 
-// TestRandomStreams runs random commands with few keys, IDs and names, so that they meet.
+// TestRandomStreams runs random commands. It uses few keys, IDs and names, so that the commands interact.
 func TestRandomStreams(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range size.Of[uint64](t, 2, 6) {
@@ -575,7 +578,8 @@ func TestRandomStreams(t *testing.T) {
 			if step%10 == 0 {
 				both.do(t, "xinfo", "stream", g.key(), "full", "count", "0")
 			}
-			if step%80 == 0 { // so that no stream has more than one block
+			// Keep each stream within one block.
+			if step%80 == 0 {
 				both.do(t, "del", g.key())
 			}
 		}
@@ -622,7 +626,8 @@ func (g streamWords) command() []string {
 	return strings.Fields(line)
 }
 
-// CI has Redis 7.0, which lacks SET IFEQ, MSETEX, XDELEX, XACKDEL, and their options of XTRIM.
+// The replies are recorded, because CI runs Redis 7.0. It lacks SET IFEQ, MSETEX, XDELEX, XACKDEL and the related
+// options of XTRIM.
 func TestConditionsAsRecorded(t *testing.T) {
 	stoppedClock().replay(t, recorded(t, "conditions.txt"))
 	inPages(t)

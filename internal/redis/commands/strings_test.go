@@ -326,7 +326,7 @@ func TestRandomStringsLikeRedis(t *testing.T) {
 	}
 }
 
-// Writes that do not depend on the value before must not be repeated when another client changes it.
+// A blind write must not read the old value, or it would be retried whenever another client changes the key.
 func TestBlindWritesReadNothing(t *testing.T) {
 	for _, line := range []string{"set k v", "set k v ex 10", "setex k 10 v", "psetex k 10 v", "mset k v l w", "bitop not k l"} {
 		here := newLocal()
@@ -349,20 +349,20 @@ func fields(line string) [][]byte {
 	return args
 }
 
-// Redis refuses the same strings if its limit is the same. With its usual limit it takes them, so our error must be one
-// that no client swallows.
+// Redis refuses the same strings if it is given the same limit. With its default limit it accepts them, so Flotilla's
+// error must be one that no client library swallows.
 func TestStringsOfManyBytesLikeRedis(t *testing.T) {
 	t.Run("short", func(t *testing.T) { testLongStrings(t, limits.ValueBytesMax) })
 	t.Run("large", func(t *testing.T) { testLongStrings(t, limits.StringBytesMax) })
 }
 
-func testLongStrings(t *testing.T, most int) {
-	redis := redistest.Start(t, "--proto-max-bulk-len", strconv.Itoa(most))
+func testLongStrings(t *testing.T, maxBytes int) {
+	redis := redistest.Start(t, "--proto-max-bulk-len", strconv.Itoa(maxBytes))
 	here := newLocal()
-	here.shortStrings = most == limits.ValueBytesMax
-	full := strings.Repeat("x", most)
-	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(most>>20) + " MiB\r\n"
-	end, last, bits, lastBit := strconv.Itoa(most), strconv.Itoa(most-1), strconv.Itoa(8*most), strconv.Itoa(8*most-1)
+	here.shortStrings = maxBytes == limits.ValueBytesMax
+	full := strings.Repeat("x", maxBytes)
+	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
+	end, last, bits, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)
 	for _, args := range [][]string{
 		{"set", "k", full},
 		{"append", "k", "y"},

@@ -463,7 +463,7 @@ func TestRandomZSetsLikeRedis(t *testing.T) {
 	}
 }
 
-// Redis reads and writes the same numbers.
+// Scores must be parsed and formatted exactly as Redis does it.
 func TestRandomScoresLikeRedis(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	var script strings.Builder

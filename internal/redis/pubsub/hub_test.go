@@ -76,7 +76,7 @@ func TestMessagesReachAllNodes(t *testing.T) {
 	})
 }
 
-// TestScriptsOfOtherNodes: a node finds the scripts that others have.
+// TestScriptsOfOtherNodes checks that a node can fetch a script from another node.
 func TestScriptsOfOtherNodes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
@@ -98,7 +98,8 @@ func TestScriptsOfOtherNodes(t *testing.T) {
 	})
 }
 
-// TestOrder: a publisher that does not wait for results loses nothing, and all nodes get its messages in order.
+// TestOrder checks that a publisher that does not wait for results loses no message, and that all nodes receive
+// its messages in order.
 func TestOrder(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
@@ -106,7 +107,8 @@ func TestOrder(t *testing.T) {
 		for i, n := range w.nodes {
 			n.Subscribe(Channels, "c", &boxes[i])
 		}
-		const messages = 100_000 // more than a queue may have
+		// This is more than a queue can hold.
+		const messages = 100_000
 		var answered, receivers atomic.Int64
 		for i := range messages {
 			w.nodes[0].Publish(Channels, []byte("c"), fmt.Append(nil, i), func(n int) { receivers.Add(int64(n)); answered.Add(1) })
@@ -129,7 +131,8 @@ func TestOrder(t *testing.T) {
 	})
 }
 
-// TestANodeThatReturns gets what is published after it serves again, even if others have long given it up.
+// TestANodeThatReturns checks that a restarted node receives messages as soon as it serves again, even after a
+// long outage.
 func TestANodeThatReturns(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
@@ -144,9 +147,11 @@ func TestANodeThatReturns(t *testing.T) {
 			there.stop()
 			here.publish(Channels, "c", "lost")
 			for range 100 {
-				here.publish(Channels, "c", "lost") // no publisher waits
+				// These calls must not wait for the stopped node.
+				here.publish(Channels, "c", "lost")
 			}
-			time.Sleep(time.Duration(round) * 300 * time.Millisecond) // with each pause between attempts to connect
+			// Vary the outage, to hit different phases of the reconnect backoff.
+			time.Sleep(time.Duration(round) * 300 * time.Millisecond)
 			w.start(there, nil)
 			first := new(mailbox)
 			there.Subscribe(Channels, "first", first)
@@ -156,7 +161,7 @@ func TestANodeThatReturns(t *testing.T) {
 	})
 }
 
-// silentService takes messages and never answers.
+// silentService accepts messages but never acknowledges them.
 type silentService struct {
 	flotillav1.UnimplementedPubSubServer
 }
@@ -168,7 +173,8 @@ func (silentService) Publish(stream flotillav1.PubSub_PublishServer) error {
 	return nil
 }
 
-// TestANodeThatDoesNotAnswer delays publishers once, and takes limited memory.
+// TestANodeThatDoesNotAnswer checks that a silent node delays a publisher only once, and that its queue stays
+// bounded.
 func TestANodeThatDoesNotAnswer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
@@ -194,26 +200,26 @@ func TestANodeThatDoesNotAnswer(t *testing.T) {
 	})
 }
 
-// deafService gets questions and never answers.
-type deafService struct {
+// hangingService never responds to GetScript.
+type hangingService struct {
 	flotillav1.UnimplementedPubSubServer
 	asked *atomic.Int32
 }
 
-func (s deafService) GetScript(ctx context.Context, _ *flotillav1.GetScriptRequest) (*flotillav1.GetScriptResponse, error) {
+func (s hangingService) GetScript(ctx context.Context, _ *flotillav1.GetScriptRequest) (*flotillav1.GetScriptResponse, error) {
 	s.asked.Add(1)
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
 
-// TestADeafNode: a node that has not answered a question is not asked the next one.
+// TestADeafNode checks that a node that failed to respond to a query is skipped by the next one.
 func TestADeafNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		here, there := w.nodes[0], w.nodes[1]
 		there.stop()
 		var asked atomic.Int32
-		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, deafService{asked: &asked}) })
+		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, hangingService{asked: &asked}) })
 		wait.For(t, "the node is asked", func() bool { here.Script("a"); return asked.Load() > 0 })
 		for range 3 {
 			here.Script("b")
@@ -224,7 +230,7 @@ func TestADeafNode(t *testing.T) {
 	})
 }
 
-// TestAnOldRelease is skipped until it is replaced.
+// TestAnOldRelease checks that a node without the PubSub service is skipped until it is upgraded.
 func TestAnOldRelease(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
@@ -250,7 +256,7 @@ func TestAnOldRelease(t *testing.T) {
 	})
 }
 
-// TestPrograms: messages of programs arrive in the order of the commits, before the programs are answered.
+// TestPrograms checks that the messages of programs arrive in commit order, and before the programs complete.
 func TestPrograms(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
@@ -308,7 +314,8 @@ func TestBroadcast(t *testing.T) {
 	})
 }
 
-// TestTheMapChanges: nodes that are new get messages, and publishers do not wait for those that are gone.
+// TestTheMapChanges checks that messages reach nodes that join the map, and that publishers do not wait for
+// removed ones.
 func TestTheMapChanges(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
@@ -340,7 +347,8 @@ func TestTheMapChanges(t *testing.T) {
 	})
 }
 
-// TestAnOlderStreamEnds: what it still has must not overtake the messages of the one that has replaced it.
+// TestAnOlderStreamEnds checks that a replaced stream is closed. Otherwise its remaining messages could
+// interleave with those of the new stream.
 func TestAnOlderStreamEnds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 1)
@@ -360,12 +368,13 @@ func TestAnOlderStreamEnds(t *testing.T) {
 	})
 }
 
-// A publisher that waits for a slow node would wait for ever if its message were dropped.
+// A publisher that waits for a slow node would wait forever if its message were dropped.
 func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 	p := newPeer(new(Hub), 2, func() {})
 	message, long := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*keepTime)
 	p.queue = []entry{{message: message, at: long}, {message: message, at: long, tally: new(tally)}}
-	if p.expire(time.Now()); len(p.queue) != 1 || p.queue[0].tally == nil {
+	p.expire(time.Now())
+	if len(p.queue) != 1 || p.queue[0].tally == nil {
 		t.Errorf("the queue is %+v", p.queue)
 	}
 }

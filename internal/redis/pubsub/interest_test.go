@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// TestBitsAreThoseOfTheProtocol: nodes of different releases must agree on them.
+// TestBitsAreThoseOfTheProtocol pins the interest bits, because nodes of different releases must agree on them.
 func TestBitsAreThoseOfTheProtocol(t *testing.T) {
 	got := []uint32{bitOf(Channels, []byte("news")), bitOf(ShardChannels, []byte("news")), bitOf(Patterns, []byte("news*"))}
 	if want := []uint32{15967, 4557, 66638}; !slices.Equal(got, want) {
@@ -44,12 +44,15 @@ func TestAPatternWantsWhatItMatches(t *testing.T) {
 	}
 }
 
-// tap stands between the streams to a node and its service.
+// tap intercepts the Publish streams to a node.
 type tap struct {
 	service
-	old               bool          // both sides see the other as one of release 0.3.0
-	delay             time.Duration // of each reply
-	cut               atomic.Bool   // replies are lost
+	// old makes each side treat the other as release 0.3.0.
+	old bool
+	// delay is added to each reply.
+	delay time.Duration
+	// cut drops all replies.
+	cut               atomic.Bool
 	batches, messages atomic.Int64
 }
 
@@ -80,7 +83,7 @@ func (s tappedStream) Send(r *flotillav1.PublishReply) error {
 	return s.PubSub_PublishServer.Send(r)
 }
 
-// tap restarts a node with a tap, and waits until leases of its earlier process are over.
+// tap restarts a node with a tap, and waits until the leases of its previous process have expired.
 func (w *world) tap(n *testNode, t *tap) *tap {
 	n.stop()
 	w.start(n, func(s *grpc.Server) {
@@ -132,7 +135,8 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 			t.Errorf("%d batches in three seconds", n)
 		}
 		before = seen.batches.Load()
-		if time.Sleep(time.Minute); seen.batches.Load() > before+1 {
+		time.Sleep(time.Minute)
+		if seen.batches.Load() > before+1 {
 			t.Error("an idle node renews its lease")
 		}
 		if got := old.messages.Load(); got != published || here.Stats().Dropped != 0 {
@@ -141,7 +145,8 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 	})
 }
 
-// TestNoMessageAfterASubscriptionIsLost: at any moment of a lease, while news of subscriptions take their time.
+// TestNoMessageAfterASubscriptionIsLost subscribes at random points of a lease, while updates of subscriptions
+// reach the publishers with a delay.
 func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const delay = 20 * time.Millisecond
@@ -172,7 +177,9 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 	})
 }
 
-// TestASubscriptionOutwaitsLeases: of a node that hears nothing, whose stream has ended, or from before a restart.
+// TestASubscriptionOutwaitsLeases checks that Subscribe waits for a lease to expire if it cannot notify the
+// holder. The holder may be unreachable, may have ended its stream, or may have got the lease before this node
+// restarted.
 func TestASubscriptionOutwaitsLeases(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
@@ -193,7 +200,8 @@ func TestASubscriptionOutwaitsLeases(t *testing.T) {
 		if len(here.interested([]keyspace.Message{{Channel: []byte("deaf")}})) == 0 {
 			t.Error("a message is left out after the lease")
 		}
-		here.publish(Channels, "deaf", "x") // asks again
+		// Publishing requests a new lease.
+		here.publish(Channels, "deaf", "x")
 		here.stop()
 		subscribe("ended", grantTime-answerTime)
 		subscribe("long ended", 0)
@@ -203,7 +211,8 @@ func TestASubscriptionOutwaitsLeases(t *testing.T) {
 	})
 }
 
-// TestProgramsAskOnlyNodesWithSubscribers for the number of receivers.
+// TestProgramsAskOnlyNodesWithSubscribers checks that only interested nodes are asked for their number of
+// receivers.
 func TestProgramsAskOnlyNodesWithSubscribers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)

@@ -21,16 +21,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// call is a call of Subscribe. Like gRPC, it takes one response more than its client reads.
+// call is a fake Subscribe stream. Like gRPC, it buffers one response even if the client
+// does not read.
 type call struct {
 	flotillav1.Channels_SubscribeServer
 	access.OnBehalfOf
-	ctx     context.Context
-	users   *access.Users // nil: nothing is checked
+	ctx context.Context
+	// users is nil if permissions are not checked.
+	users   *access.Users
 	owner   *admit.Owner
 	stalled bool
-	got     int // bytes
-	err     error
+	// got counts the bytes received.
+	got int
+	err error
 }
 
 func (c *call) Context() context.Context { return c.ctx }
@@ -96,7 +99,8 @@ func TestListenersShareAMessage(t *testing.T) {
 	})
 }
 
-// TestStalledListenersMakeRoom, the oldest first. What is being sent counts.
+// TestStalledListenersMakeRoom checks that the oldest stalled listeners are dropped first
+// when memory runs out. Messages that are being sent count towards the limit.
 func TestStalledListenersMakeRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		h, payload := loneHub(t), make([]byte, 30<<20)
@@ -172,7 +176,8 @@ func TestAStalledListenerEnds(t *testing.T) {
 			}
 			c.cause(h, users)
 			time.Sleep(listenerHeartbeat)
-			if synctest.Wait(); status.Code(l.err) != c.want {
+			synctest.Wait()
+			if status.Code(l.err) != c.want {
 				t.Errorf("%s: got %v, want %v", name, l.err, c.want)
 			}
 		})

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// world is a few nodes with a hub each.
+// world is a small cluster in which each node has a Hub.
 type world struct {
 	t       *testing.T
 	current atomic.Pointer[shardmap.Map]
@@ -28,9 +28,11 @@ type testNode struct {
 	id     raft.NodeID
 	addr   string
 	server *grpc.Server
-	served chan struct{} // closed when the server has ended
+	// served is closed when the server has stopped.
+	served chan struct{}
 	conns  map[string]*grpc.ClientConn
-	mu     sync.Mutex // guards conns
+	// mu guards conns.
+	mu sync.Mutex
 }
 
 func newWorld(t *testing.T, nodes int) *world {
@@ -54,7 +56,8 @@ func newWorld(t *testing.T, nodes int) *world {
 	return w
 }
 
-// start starts a node, at its old address if it had one, with the service that register adds.
+// start starts a node, at its previous address if it had one. If register is not nil, it
+// replaces the registration of the node's service.
 func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	w.t.Helper()
 	at := n.addr
@@ -104,14 +107,14 @@ func (n *testNode) Subscribe(space Space, name string, who Subscriber) {
 	n.Announce(nil)
 }
 
-// publish publishes and returns the number of receivers.
+// publish publishes a message and waits for the number of receivers.
 func (n *testNode) publish(space Space, channel, payload string) int {
 	got := make(chan int, 1)
 	n.Publish(space, []byte(channel), []byte(payload), func(receivers int) { got <- receivers })
 	return <-got
 }
 
-// mailbox is a subscriber that keeps what it gets.
+// mailbox is a subscriber that stores the messages it receives.
 type mailbox struct {
 	mu  sync.Mutex
 	got []string

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// The files are replies to DUMP after XADD s 1 probe VALUE, where VALUE is BacklenProbe.
+// Each file holds a server's reply to DUMP after "XADD s 1 probe VALUE", where VALUE is
+// BacklenProbe.
 func TestBacklensOfRealServers(t *testing.T) {
 	servers := map[string]Backlen{"redis-7.0": PaddedBacklen, "redis-8.8": ShortBacklen, "valkey-9.1": ShortBacklen}
 	for name, want := range servers {
@@ -49,7 +50,8 @@ func TestBacklensAtEachBoundary(t *testing.T) {
 				t.Errorf("size %d, form %d: wrote %x, want %x", size, form, got, want)
 			}
 			d := decoder{rest: []byte(want + "\x00")}
-			if d.skipBacklen(size); len(d.rest) != 1 {
+			d.skipBacklen(size)
+			if len(d.rest) != 1 {
 				t.Errorf("size %d, form %d: %d bytes are left, want 1", size, form, len(d.rest))
 			}
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// serverFiles returns the files that real servers have saved after testdata/commands.txt.
+// serverFiles returns the RDB files that real servers saved after running testdata/commands.txt.
 func serverFiles(t testing.TB) map[string][]byte {
 	t.Helper()
 	files := make(map[string][]byte)
@@ -29,10 +29,10 @@ func serverFiles(t testing.TB) map[string][]byte {
 	return files
 }
 
-// unsummed returns a file as a server writes it without checksums.
-func unsummed(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
+// withoutChecksum appends the zero checksum that a server writes if checksums are disabled.
+func withoutChecksum(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
 
-// read describes the keys of a file, in the order of their names.
+// read returns a description of each key in a file, sorted by name.
 func read(data []byte) (keys []string, x rdb.Extras, err error) {
 	f, err := rdb.OpenFile(data)
 	if err != nil {
@@ -64,7 +64,8 @@ func TestFilesOfRealServers(t *testing.T) {
 		if err != nil || !slices.Equal(x.Libraries, []string{"#!lua name=library"}) {
 			t.Fatalf("%s: %+v, %v", name, x, err)
 		}
-		const hash = 1 // the order of its fields differs
+		// The hash is checked separately, because the order of its fields differs between servers.
+		const hash = 1
 		if name != "redis-7.0" && !strings.Contains(keys[hash], "4102444800000") {
 			t.Errorf("%s: the field does not expire: %s", name, keys[hash])
 		}
@@ -86,7 +87,7 @@ func TestNoDamageGoesUnnoticed(t *testing.T) {
 		for at := range data {
 			flipped := slices.Clone(data)
 			flipped[at] ^= 0x10
-			ended := unsummed(string(data[:min(at, len(data)-9)]))
+			ended := withoutChecksum(string(data[:min(at, len(data)-9)]))
 			for way, damaged := range map[string][]byte{"cut": data[:at], "flipped": flipped,
 				"cut without a sum": ended} {
 				if _, _, err := read(damaged); err == nil || at > 6 && !errors.Is(err, rdb.ErrDamaged) {
@@ -97,7 +98,8 @@ func TestNoDamageGoesUnnoticed(t *testing.T) {
 	}
 }
 
-// moduleID is that of the type ReJSON-RL, as a length of 64 bits. moduleData has a value of each kind.
+// moduleID is the ID of the module type ReJSON-RL, encoded as a 64-bit length. moduleData has one value of
+// each kind.
 const (
 	moduleID   = "\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03"
 	moduleData = "\x01\x05\x02\x05\x03abcd\x04abcdefgh\x05\x02ab\x00"
@@ -105,10 +107,11 @@ const (
 
 func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 	const id = "\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01"
-	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" + // a stream without entries
-		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id + // its group
+	// nacked is an empty stream, followed by a group that has a pending entry without a consumer.
+	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" +
+		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id +
 		"\x00\x00\x00\x00\x00"
-	keys, x, err := read(unsummed("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
+	keys, x, err := read(withoutChecksum("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
 		"\x07\x01m" + moduleID + moduleData + nacked + "\x01\x05empty\x00\xfd\x01\x00\x00\x00\x00\x01z\x01v\xff"))
 	want := []string{
 		"m: it has the type ReJSON-RL of a module",
@@ -126,16 +129,17 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 		"REDIS0009\xff\xff":      "damaged",
 		"*3\r\n$3\r\nSET\r\n":    "not an RDB file",
 	} {
-		if _, _, err := read(unsummed(body)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := read(withoutChecksum(body)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", body, err)
 		}
 	}
 }
 
-// TestTheDatabaseOfTheStream: with a wrong one, writes would go to other keys.
+// TestTheDatabaseOfTheStream checks the parsing of repl-stream-db. A wrong value would send replicated writes
+// to the wrong database.
 func TestTheDatabaseOfTheStream(t *testing.T) {
 	database := func(text string) (uint64, error) {
-		_, x, err := read(unsummed(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
+		_, x, err := read(withoutChecksum(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
 		return x.Database, err
 	}
 	for text, want := range map[string]uint64{"-1": 0, "0": 0, "15": 15, "2147483647": 1<<31 - 1} {
@@ -150,7 +154,7 @@ func TestTheDatabaseOfTheStream(t *testing.T) {
 	}
 }
 
-// FuzzFile reads files without a checksum. Each value that it accepts must become records, and survive Encode.
+// FuzzFile reads files that have no checksum. Each accepted value must convert to records and survive Encode.
 func FuzzFile(f *testing.F) {
 	for _, data := range serverFiles(f) {
 		f.Add(data[:len(data)-8])
@@ -158,7 +162,7 @@ func FuzzFile(f *testing.F) {
 	f.Add([]byte("REDIS0012\xf4\x01\x01\x01\xf7" + moduleID + moduleData +
 		"\x07\x01m" + moduleID + moduleData + "\xff"))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		file, err := rdb.OpenFile(unsummed(string(body)))
+		file, err := rdb.OpenFile(withoutChecksum(string(body)))
 		if err != nil {
 			return
 		}
@@ -167,7 +171,8 @@ func FuzzFile(f *testing.F) {
 			if k.End <= end || k.End > int64(len(body)) {
 				t.Fatalf("a key ends at byte %d, after one at %d", k.End, end)
 			}
-			if end = k.End; k.Refusal != "" {
+			end = k.End
+			if k.Refusal != "" {
 				return nil
 			}
 			if _, fault := rdb.Decode(rdb.Encode(k.Value), rdb.Limits{Bytes: 1 << 30}); fault != "" {

@@ -14,8 +14,8 @@ func signedValue(value []byte) []byte {
 	return binary.LittleEndian.AppendUint64(b, checksum(b))
 }
 
-// FuzzDecode decodes damaged values with the right checksum. What it accepts must be a value that survives
-// Encode.
+// FuzzDecode decodes arbitrary bytes with a valid checksum. Each accepted value must survive a round trip
+// through Encode.
 func FuzzDecode(f *testing.F) {
 	for _, value := range []string{
 		"\x00\x01a", "\x00\xc0\x05", "\x00\xc3\x00\x00", "\x00\xc3\x03\x08\x00a\xa0\x00", "\x01\x02\x01a\x01b", "\x04\x01\x01a\x01b", "\x05\x01\x01a\x00\x00\x00\x00\x00\x00\xf0\x3f",

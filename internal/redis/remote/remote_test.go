@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// scripted returns a connection to a server that sends these pieces, whatever it gets, and then hangs up.
+// scripted returns a connection to a fake server that ignores its input, sends the given pieces, and then
+// hangs up.
 func scripted(t *testing.T, pieces ...string) *Conn {
 	t.Helper()
 	c, err := Server{Addr: "redis:1", Connect: func(context.Context, string, string) (net.Conn, error) {
@@ -48,7 +49,8 @@ func TestMalformedReplies(t *testing.T) {
 	}
 }
 
-// TestBothKindsOfCopy cuts what a master sends at every byte, and also ends it there.
+// TestBothKindsOfCopy splits a master's full sync at every byte, and also truncates it there. It covers
+// copies with a length prefix and with an EOF mark.
 func TestBothKindsOfCopy(t *testing.T) {
 	id, mark := strings.Repeat("a", idBytes), strings.Repeat("m", idBytes)
 	data, stream := "REDIS"+mark[1:]+"x", "*1\r\n$4\r\nPING\r\n"
@@ -81,7 +83,8 @@ func TestBothKindsOfCopy(t *testing.T) {
 	}
 }
 
-// FuzzParseCommand checks that a command is found only when all of it is there, and is what was sent.
+// FuzzParseCommand checks that a command is returned only once it is complete, and that it survives a
+// round trip.
 func FuzzParseCommand(f *testing.F) {
 	for _, seed := range []string{"*2\r\n$3\r\nDEL\r\n$0\r\n\r\n*1", "*0\r\n", "*1\r\n$1\r\nabc", "*1\r\n$-1\r\n", "\n"} {
 		f.Add([]byte(seed))
@@ -115,7 +118,8 @@ func (s *script) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(p, s.pieces[0])
-	if s.pieces[0] = s.pieces[0][n:]; s.pieces[0] == "" {
+	s.pieces[0] = s.pieces[0][n:]
+	if s.pieces[0] == "" {
 		s.pieces = s.pieces[1:]
 	}
 	return n, nil

@@ -2,7 +2,7 @@ package script
 
 import "testing"
 
-// Scripts can use all keys, and see what they have changed before.
+// Scripts can list all keys, and the lists include their own earlier changes.
 func TestAllKeysLikeRedis(t *testing.T) {
 	likeRedis(t, lines(`
 		redis.call('mset', 'page:1', 1, 'page:2', 2, 'pale', 3, 'k', 4) redis.call('hset', 'pages', 'f', 1) return redis.call('dbsize')
@@ -26,7 +26,7 @@ func TestAllKeysLikeRedis(t *testing.T) {
 	`)...)
 }
 
-// Scripts cannot wait for streams.
+// Scripts cannot block on streams.
 func TestScriptsDoNotBlockLikeRedis(t *testing.T) {
 	likeRedis(t, lines(`
 		redis.call('xadd', 's', '1-1', 'f', 'v') redis.call('xgroup', 'create', 's', 'g', '0') return redis.call('xread', 'streams', 's', '0')
@@ -40,7 +40,8 @@ func TestScriptsDoNotBlockLikeRedis(t *testing.T) {
 	`)...)
 }
 
-// Scripts can ask how much memory a key takes. What Redis answers depends on its allocator.
+// Scripts can call MEMORY USAGE. The exact result is not compared, because in Redis it
+// depends on the allocator.
 func TestMemoryUsageLikeRedis(t *testing.T) {
 	likeRedis(t, lines(`
 		return redis.call('memory', 'usage', 'none')

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
 
-// fuzz runs a script on arbitrary input. Whatever that is, the script must end without a panic, and must not
-// report what it calls wrong.
+// fuzz runs a script on arbitrary input. The script must end without a panic. It returns "wrong" if one of
+// its own checks fails.
 func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	for _, s := range seeds {
 		f.Add(s[0], s[1])
@@ -25,7 +25,7 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	})
 }
 
-// same compares values that may be tables.
+// same is a Lua function that compares two values, including nested tables.
 const same = `
 	local function same(a, b)
 		if type(a) ~= 'table' or type(b) ~= 'table' then return a == b or a ~= a end

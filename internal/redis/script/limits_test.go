@@ -15,9 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// hungry are scripts that want more than they may have. Each must end soon with an error, and take little
-// memory.
-var hungry = lines(`
+// runawayScripts exceed the limits on time or memory. Each must end quickly and use little memory.
+var runawayScripts = lines(`
 	while true do end
 	while true do pcall(function() while true do end end) end
 	repeat local ok = pcall(error) until false
@@ -109,7 +108,7 @@ var hungry = lines(`
 func TestHungryScriptsEnd(t *testing.T) {
 	here := newDatabase()
 	var before, after runtime.MemStats
-	for _, s := range hungry {
+	for _, s := range runawayScripts {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		var text string
@@ -156,18 +155,21 @@ func TestLimitsUndoChanges(t *testing.T) {
 	if len(here.stored) > 0 {
 		t.Error("changes of a script that was ended are stored")
 	}
-	if r = here.eval(Options{}, `redis.call('hset', 'h', 'a', '1') error('x')`, nil, nil); !r.IsError() || len(here.stored) != 1 {
+	r = here.eval(Options{}, `redis.call('hset', 'h', 'a', '1') error('x')`, nil, nil)
+	if !r.IsError() || len(here.stored) != 1 {
 		t.Errorf("after an ordinary error changes must stay; the reply is %q", r.Text)
 	}
 }
 
-// away is a source that does not have its keys yet.
-type away struct{}
+// unloadedSource is a Source that has not fetched any key yet.
+type unloadedSource struct{}
 
-func (away) Load([]byte) (keyspace.Stored, bool, error) { return keyspace.Stored{}, false, nil }
+func (unloadedSource) Load([]byte) (keyspace.Stored, bool, error) {
+	return keyspace.Stored{}, false, nil
+}
 
 func TestMissingKeysEndAScript(t *testing.T) {
-	space := keyspace.New(away{}, 1)
+	space := keyspace.New(unloadedSource{}, 1)
 	s, _ := Compile("pcall(redis.call, 'get', 'a') while true do pcall(redis.call, 'get', 'b') end")
 	begun := time.Now()
 	_, undo := s.Run(&commands.Env{Space: space, Random: newDatabase().random}, nil, nil, Options{})
@@ -177,7 +179,7 @@ func TestMissingKeysEndAScript(t *testing.T) {
 }
 
 func TestMissingKeysSeemAbsent(t *testing.T) {
-	space := keyspace.New(away{}, 1)
+	space := keyspace.New(unloadedSource{}, 1)
 	s, _ := Compile("if redis.call('get', 'a') then return 1 end redis.call('set', 'b', 1) redis.call('incr', 'c') return redis.call('get', 'd')")
 	s.Run(&commands.Env{Space: space, Random: newDatabase().random}, nil, nil, Options{})
 	if missing := space.Missing(); string(bytes.Join(missing, nil)) != "acd" {
@@ -198,7 +200,8 @@ func BenchmarkScript(b *testing.B) {
 	}
 }
 
-// Redis runs these scripts, so their errors must not look like its own, which some clients swallow.
+// Redis would run these scripts successfully. So the errors must not look like Redis errors, which some
+// clients swallow.
 func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 	for _, s := range lines(`
 		return ('x'):rep(2e7)

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// Scripts as client libraries send them. Arguments follow the number of keys, as in EVAL.
+// These scripts are typical of those that client libraries send.
 const (
 	unlockScript = `if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end`
 
@@ -101,6 +101,7 @@ const (
 )
 
 func TestProgramsLikeRedis(t *testing.T) {
+	// Each call has the arguments of EVAL: the script, the number of keys, the keys, and the other arguments.
 	calls := [][]string{
 		{"return redis.call('set', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2])", "1", "lock", "me", "100000"},
 		{"return redis.call('set', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2])", "1", "lock", "you", "100000"},

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
-// database is a database in memory, on which scripts and commands run one after another.
+// database is an in-memory database that runs scripts and commands one after another.
 type database struct {
 	stored map[string]keyspace.Stored
 	writes uint64
@@ -62,7 +62,7 @@ func (d *database) run(program func(env *commands.Env) (reply.Reply, bool)) repl
 	return r
 }
 
-// eval is EVAL and EVAL_RO.
+// eval runs a script as EVAL or EVAL_RO does.
 func (d *database) eval(o Options, source string, keys, args []string) reply.Reply {
 	return d.run(func(env *commands.Env) (reply.Reply, bool) {
 		s, fault := Compile(source)
@@ -81,8 +81,8 @@ func bytesOf(list []string) [][]byte {
 	return b
 }
 
-// likeRedis runs scripts here and at a real Redis, in RESP 2 and 3, each on one key "k" and with the arguments
-// "a" and "7". All replies must be equal, byte for byte.
+// likeRedis runs scripts both locally and on a real Redis, in RESP2 and RESP3. Each gets the key "k" and the
+// arguments "a" and "7". All replies must be equal, byte for byte.
 func likeRedis(t *testing.T, scripts ...string) {
 	t.Helper()
 	redis := redistest.Start(t)
@@ -102,11 +102,12 @@ func likeRedis(t *testing.T, scripts ...string) {
 	}
 }
 
-// lines are scripts of one line each.
+// lines splits s into one-line scripts.
 func lines(s string) []string {
 	var list []string
 	for line := range strings.Lines(s) {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			list = append(list, line)
 		}
 	}

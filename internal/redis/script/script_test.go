@@ -17,14 +17,16 @@ func TestCache(t *testing.T) {
 	}
 	source := func(i int) []byte { return fmt.Appendf(nil, "return %d", i) }
 	c := NewCache(4 * one.cacheBytes())
-	if c.Load(source(9)); c.Find(SHA1(source(9))) == nil {
+	c.Load(source(9))
+	if c.Find(SHA1(source(9))) == nil {
 		t.Fatal("a loaded script is not there")
 	}
 	for i := range 5 {
 		if _, fault := c.Get(source(i)); fault != "" {
 			t.Fatal(fault)
 		}
-		c.Find(SHA1(source(0))) // is used, so it stays
+		// Keep using script 0, so that it is not evicted.
+		c.Find(SHA1(source(0)))
 	}
 	for i, want := range map[int]bool{0: true, 1: false, 2: false, 3: true, 4: true, 9: true} {
 		if got := c.Find(strings.ToUpper(SHA1(source(i)))) != nil; got != want {
@@ -32,20 +34,23 @@ func TestCache(t *testing.T) {
 		}
 	}
 	for i := range 4 {
-		c.Load(source(i)) // 0 and 3 were run before
+		// Scripts 0 and 3 are already cached, because they were run.
+		c.Load(source(i))
 	}
 	if c.Find(SHA1(source(9))) != nil || c.Find(SHA1(source(0))) == nil || c.Find(SHA1(source(4))) != nil {
-		t.Error("of loaded scripts, the last ones must stay")
+		t.Error("the most recently loaded scripts were not kept")
 	}
 	if _, fault := c.Get([]byte("return }")); !strings.HasPrefix(fault, "ERR Error compiling script") || c.Find(SHA1([]byte("return }"))) != nil {
 		t.Errorf("a script that does not compile: %q", fault)
 	}
-	if c.Flush(); c.Find(SHA1(source(0))) != nil || c.bytes != 0 {
+	c.Flush()
+	if c.Find(SHA1(source(0))) != nil || c.bytes != 0 {
 		t.Error("a script is there after Flush")
 	}
 }
 
-// Scripts must not see anything of others, whatever they try to leave behind.
+// A script must not be able to leave any state behind that another script can
+// see.
 func TestScriptsLeaveNoTrace(t *testing.T) {
 	here := newDatabase()
 	const look = `

@@ -9,7 +9,8 @@ import (
 
 func liveHeap() int {
 	runtime.GC()
-	runtime.GC() // The second one empties the pools.
+	// The second collection empties the sync.Pools.
+	runtime.GC()
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int(stats.HeapAlloc)

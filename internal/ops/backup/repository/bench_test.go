@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// BenchmarkStore, BenchmarkStoreAgain and BenchmarkRead report the seconds of CPU for a GB of streams
-// in a directory.
+// BenchmarkStore, BenchmarkStoreAgain and BenchmarkRead report CPU seconds per GB of stream data, for
+// a repository in a directory.
 func BenchmarkStore(b *testing.B) {
 	benchmark(b, func(r *Repository, data []byte) func() {
 		return func() { write(b, r, data) }

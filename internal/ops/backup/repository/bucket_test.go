@@ -20,16 +20,19 @@ import (
 	"time"
 )
 
-// s3Server is an S3 server in memory with one bucket, safe. Tests have it behave as other servers do.
+// s3Server is an in-memory S3 server with one bucket, named "safe". Tests configure it to imitate various real
+// servers.
 type s3Server struct {
 	*httptest.Server
-	lifecycle string // the rules of the bucket, XML
-	// refuse returns what is wrong with a request; "" if nothing
+	// lifecycle holds the bucket's lifecycle rules as XML.
+	lifecycle string
+	// refuse returns the error for a request, or an empty code to accept it.
 	refuse func(r *http.Request) (status int, code string)
 
-	mu      sync.Mutex // guards what follows
-	objects map[string]s3Object
-	asked   int // requests so far
+	// mu guards the fields below.
+	mu       sync.Mutex
+	objects  map[string]s3Object
+	requests int
 }
 
 type s3Object struct {
@@ -50,7 +53,8 @@ func startS3(t *testing.T) *s3Server {
 	return s
 }
 
-// open opens the repository s3://safe/flotilla. Whatever the host is, the connection goes to the server of the test.
+// open opens the repository s3://safe/flotilla. All connections go to the test's server, regardless of the host
+// name.
 func (s *s3Server) open(t *testing.T, options string) (*Repository, error) {
 	t.Helper()
 	files, dest, err := openBucket("s3://safe/flotilla?endpoint=https://s3.test&region=here" + options)
@@ -74,7 +78,7 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.asked++
+	s.requests++
 	if status, code := s.refuse(r); code != "" {
 		refuseS3(w, status, code)
 		return
@@ -83,10 +87,10 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !strings.HasPrefix(r.Host, "safe.") {
 		key = strings.TrimPrefix(key, "safe/")
 	}
-	found, there := s.objects[key]
+	found, exists := s.objects[key]
 	switch {
 	case r.Method == http.MethodPut:
-		if there && r.Header.Get("If-None-Match") == "*" {
+		if exists && r.Header.Get("If-None-Match") == "*" {
 			refuseS3(w, http.StatusPreconditionFailed, "PreconditionFailed")
 			return
 		}
@@ -100,7 +104,7 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "<LifecycleConfiguration>%s</LifecycleConfiguration>", s.lifecycle)
 	case r.URL.Query().Has("list-type"):
 		s.list(w, r.URL.Query().Get("prefix"), r.URL.Query().Get("start-after"))
-	case !there:
+	case !exists:
 		refuseS3(w, http.StatusNotFound, "NoSuchKey")
 	default:
 		w.Header().Set("Last-Modified", found.LastModified.Format(http.TimeFormat))
@@ -138,7 +142,8 @@ func backUp(t *testing.T, r *Repository, name string) {
 	save(t, r, name, write(t, r, content(1, 1000)))
 }
 
-// TestObjectLock: buckets with Object Lock want a checksum for each file. Some older servers know only that of 1995.
+// TestObjectLock checks that uploads carry Content-MD5 and no newer checksum. Buckets with Object Lock require a
+// checksum, and some older servers support only MD5.
 func TestObjectLock(t *testing.T) {
 	s := startS3(t)
 	s.refuse = func(r *http.Request) (int, string) {
@@ -159,7 +164,7 @@ func TestObjectLock(t *testing.T) {
 	backUp(t, r, "monday")
 }
 
-// TestWhoMayNotDelete can make one backup after the other.
+// TestWhoMayNotDelete checks that a user without permission to delete can still make repeated backups.
 func TestWhoMayNotDelete(t *testing.T) {
 	s := startS3(t)
 	s.refuse = func(r *http.Request) (int, string) {
@@ -177,7 +182,8 @@ func TestWhoMayNotDelete(t *testing.T) {
 	}
 }
 
-// TestFoldersOfAConsole are empty objects whose names end in a slash.
+// TestFoldersOfAConsole checks that folders created in a web console are ignored. They are empty objects whose names
+// end in a slash.
 func TestFoldersOfAConsole(t *testing.T) {
 	s := startS3(t)
 	for _, folder := range []string{"flotilla/", "flotilla/records/", "flotilla/mine/"} {
@@ -198,7 +204,8 @@ func TestFoldersOfAConsole(t *testing.T) {
 	}
 }
 
-// TestAWrongRegion is named at once, however the server says it.
+// TestAWrongRegion checks that the error names the right region without a retry, for both ways in which servers
+// report it.
 func TestAWrongRegion(t *testing.T) {
 	for code, status := range map[string]int{
 		"PermanentRedirect":            http.StatusMovedPermanently,
@@ -214,13 +221,14 @@ func TestAWrongRegion(t *testing.T) {
 		if _, err := s.open(t, ""); err == nil || !strings.Contains(err.Error(), "region=eu-7") {
 			t.Errorf("%s: %v, want an error that names the region", code, err)
 		}
-		if s.asked != 1 {
-			t.Errorf("%s: asked %d times", code, s.asked)
+		if s.requests != 1 {
+			t.Errorf("%s: asked %d times", code, s.requests)
 		}
 	}
 }
 
-// TestBucketInTheHostName: some servers want it there, and some of them say so.
+// TestBucketInTheHostName covers servers that require virtual-hosted-style requests. Some say so in an error, and
+// others need the option style=virtual.
 func TestBucketInTheHostName(t *testing.T) {
 	for options, code := range map[string]string{"": "SecondLevelDomainForbidden", "&style=virtual": "NoSuchBucket"} {
 		s := startS3(t)
@@ -238,7 +246,7 @@ func TestBucketInTheHostName(t *testing.T) {
 	}
 }
 
-// TestRisks: rules that delete files which backups need are found, and no others.
+// TestRisks checks that Risks reports exactly the lifecycle rules that would remove files that backups need.
 func TestRisks(t *testing.T) {
 	rule := func(status, filter, does string) string {
 		return "<Rule><ID>old</ID><Status>" + status + "</Status>" + filter + does + "</Rule>"
@@ -272,7 +280,7 @@ func TestRisks(t *testing.T) {
 	}
 }
 
-// TestRootsIfNone: a container with nothing but this program can use https.
+// TestRootsIfNone checks that HTTPS works in a container that has no system certificates.
 func TestRootsIfNone(t *testing.T) {
 	for _, none := range []*x509.CertPool{nil, x509.NewCertPool()} {
 		if roots := rootsIfNone(none); roots.Equal(x509.NewCertPool()) {

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// aBackup stores two streams and a record of them.
-func aBackup(t testing.TB, m *memory, key []byte) (*Repository, backup, [2][]byte) {
+// storeBackup stores two streams and a record that refers to them.
+func storeBackup(t testing.TB, m *memory, key []byte) (*Repository, backup, [2][]byte) {
 	r := openMemory(t, m, key)
 	data := [2][]byte{content(1, 3000), content(2, 5000)}
 	b := backup{Streams: map[string]Stream{"a": write(t, r, data[0]), "b": write(t, r, data[1])}}
@@ -19,7 +19,8 @@ func aBackup(t testing.TB, m *memory, key []byte) (*Repository, backup, [2][]byt
 	return r, b, data
 }
 
-// check reads everything that aBackup has stored. It fails if something is wrong without an error.
+// check reads everything that storeBackup has stored, and returns the errors. It fails the test if wrong data
+// is returned without an error.
 func check(t testing.TB, r *Repository, want backup, data [2][]byte) error {
 	t.Helper()
 	var one, two backup
@@ -40,7 +41,7 @@ func check(t testing.TB, r *Repository, want backup, data [2][]byte) error {
 func TestEachDamageIsFound(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
-		r, b, data := aBackup(t, m, key)
+		r, b, data := storeBackup(t, m, key)
 		if err := check(t, r, b, data); err != nil {
 			t.Fatal(err)
 		}
@@ -152,15 +153,15 @@ func TestAStreamIsAsLongAsItsRecordSays(t *testing.T) {
 	}
 }
 
-// FuzzDamage replaces a file. What is read is what was stored, or an error.
+// FuzzDamage overwrites the end of a file. Each read must return either the stored data or an error.
 func FuzzDamage(f *testing.F) {
 	f.Add(uint8(0), uint16(3), []byte("x"))
 	f.Add(uint8(1), uint16(0), []byte("{}\n"))
 	f.Add(uint8(2), uint16(9), []byte("\x28\xb5\x2f\xfd\x00\x00\x01\x00\x00"))
 	m := newMemory()
-	r, b, data := aBackup(f, m, nil)
+	r, b, data := storeBackup(f, m, nil)
 	sealed := newMemory()
-	secret, bs, _ := aBackup(f, sealed, testKey)
+	secret, bs, _ := storeBackup(f, sealed, testKey)
 	paths, sealedPaths := m.paths(), sealed.paths()
 	f.Fuzz(func(t *testing.T, which uint8, at uint16, with []byte) {
 		replace := func(m *memory, paths []string, r *Repository, b backup) {
@@ -178,7 +179,8 @@ func FuzzDamage(f *testing.F) {
 	})
 }
 
-// TestADamagedPieceIsNotReused: the next backup stores the piece again, which repairs the earlier backup too.
+// TestADamagedPieceIsNotReused checks that the next backup stores a damaged piece again, which also repairs
+// the earlier backup.
 func TestADamagedPieceIsNotReused(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m, data := newMemory(), content(1, 1000)

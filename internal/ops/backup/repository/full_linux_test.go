@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestAFullDisk needs root to mount a small one.
+// TestAFullDisk needs root, because it mounts a small tmpfs.
 func TestAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=8m"); err != nil {

@@ -48,12 +48,13 @@ func TestTheLockOfAKilledProcessEnds(t *testing.T) {
 		m := newMemory()
 		killed, next := openMemory(t, m, nil), openMemory(t, m, nil)
 		lockFor(t, killed)
-		killed.locks[backups].stop() // it is not refreshed from now on
-		m.pass(lockLife - time.Second)
+		// Stop refreshing the lock, as if the process had been killed.
+		killed.locks[backups].stop()
+		m.advance(lockLife - time.Second)
 		if _, err := next.Lock(t.Context()); !errors.Is(err, ErrInUse) {
 			t.Errorf("error %v", err)
 		}
-		m.pass(2 * time.Second)
+		m.advance(2 * time.Second)
 		lockFor(t, next)
 	})
 }
@@ -64,7 +65,7 @@ func TestALockIsRefreshed(t *testing.T) {
 		r := openMemory(t, m, nil)
 		lockFor(t, r)
 		for range 100 {
-			m.pass(lockLife / refreshesPerLife)
+			m.advance(lockLife / refreshesPerLife)
 			time.Sleep(lockLife / refreshesPerLife)
 			synctest.Wait()
 		}
@@ -75,8 +76,8 @@ func TestALockIsRefreshed(t *testing.T) {
 	})
 }
 
-// TestALostLock: a process that slept or could not reach the server must not save a record, because
-// its pieces may have been removed.
+// TestALostLock checks that a process that could not refresh its lock saves no record, because a sweep may
+// have removed its pieces.
 func TestALostLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
@@ -103,7 +104,8 @@ func TestALostLock(t *testing.T) {
 	})
 }
 
-// TestTwoThatBeginAtOnce: one of them gets the lock, although both see the other's file at first.
+// TestTwoThatBeginAtOnce checks that exactly one of two simultaneous callers gets the lock, although each sees
+// the other's lock file at first.
 func TestTwoThatBeginAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
@@ -130,27 +132,28 @@ func TestTwoThatBeginAtOnce(t *testing.T) {
 	})
 }
 
-// overtaken is a place in which something happens before it is listed.
-type overtaken struct {
+// hookedStore calls a function before each listing.
+type hookedStore struct {
 	*memory
 	before func()
 }
 
-func (o overtaken) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
+func (o hookedStore) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
 	o.before()
 	return o.memory.list(ctx, folder, after)
 }
 
-// TestThePlaceIsBegunMeanwhile: an archive and the first backup start together, and both find no repository.
+// TestThePlaceIsBegunMeanwhile starts an archive and the first backup together, so that both try to create the
+// repository.
 func TestThePlaceIsBegunMeanwhile(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
-		place := overtaken{m, func() {
+		store := hookedStore{m, func() {
 			if err := openMemory(t, m, key).Save(t.Context(), "one", "first"); err != nil {
 				t.Fatal(err)
 			}
 		}}
-		second, err := openIn(t.Context(), place, "memory", Options{Key: key}, true)
+		second, err := openIn(t.Context(), store, "memory", Options{Key: key}, true)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +164,8 @@ func TestThePlaceIsBegunMeanwhile(t *testing.T) {
 	})
 }
 
-// TestANewArchiveTakesOver: it waits to see whether the old one lives. If that was killed, its lock soon ends.
+// TestANewArchiveTakesOver checks that a new archive waits to see whether the old one is alive. If the old one
+// was killed, its lock expires soon.
 func TestANewArchiveTakesOver(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
@@ -178,7 +182,8 @@ func TestANewArchiveTakesOver(t *testing.T) {
 			t.Errorf("%v, after %v, and %v: want to be refused soon, because the other one lives", err, time.Since(began), waits)
 		}
 		began = time.Now()
-		old.locks["archive"].stop() // it is killed
+		// Simulate a kill of the old archive.
+		old.locks["archive"].stop()
 		unlock, err := next.LockAs(t.Context(), "archive", note)
 		if took := time.Since(began); err != nil || took > lockLifeOther+2*lockPause || took < old.locks["archive"].safePeriod() {
 			t.Fatalf("%v, after %v, want the lock when it has ended", err, took)
@@ -190,7 +195,8 @@ func TestANewArchiveTakesOver(t *testing.T) {
 	})
 }
 
-// TestNothingIsStoredWithoutTheLock: the server answers a request only after another process has got the lock.
+// TestNothingIsStoredWithoutTheLock checks that a hanging request is abandoned before another process could
+// acquire the lock.
 func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
@@ -210,7 +216,8 @@ func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 	})
 }
 
-// TestTheLockOfADeadProcess ends at once if it ran on this machine.
+// TestTheLockOfADeadProcess checks that a dead process's lock is released at once if the process ran on this
+// machine.
 func TestTheLockOfADeadProcess(t *testing.T) {
 	own := processName()
 	if own == "" {
@@ -226,7 +233,8 @@ func TestTheLockOfADeadProcess(t *testing.T) {
 		gone    bool
 	}{
 		{own, false},
-		{own + "0", true}, // another one had the same id
+		// This is a different process that had the same PID.
+		{own + "0", true},
 		{machine + " " + strconv.Itoa(child.Process.Pid) + " 1", true},
 		{"another-machine " + strconv.Itoa(child.Process.Pid) + " 1", false},
 		{"", false},

@@ -11,16 +11,18 @@ import (
 	"testing"
 )
 
-// namesOnDisk knows which names in a directory survive a power failure: those that were there when their
-// folder was last synced.
+// namesOnDisk tracks which directory entries would survive a power failure. An entry survives if it
+// existed at the last sync of its directory.
 type namesOnDisk struct {
-	mu     sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu     sync.Mutex
 	synced map[string]bool
-	fails  func(name string) bool // the next sync of such a file or folder fails
+	// fails selects the file or directory whose next sync fails.
+	fails  func(name string) bool
 	failed bool
 }
 
-// use makes a repository in a directory sync its files here.
+// use routes a repository's syncs through n.
 func (n *namesOnDisk) use(r *Repository) {
 	d := r.files.(dir)
 	d.fsync = n.fsync
@@ -37,7 +39,8 @@ func (n *namesOnDisk) fsync(f *os.File) error {
 	}
 	entries, err := os.ReadDir(folder)
 	if err != nil {
-		return nil // a file. It gets its name after this
+		// f is a regular file. Syncing it makes no directory entry durable.
+		return nil
 	}
 	for _, e := range entries {
 		n.synced[filepath.Join(folder, e.Name())] = true
@@ -45,7 +48,7 @@ func (n *namesOnDisk) fsync(f *os.File) error {
 	return nil
 }
 
-// cutPower removes what the disk does not have.
+// cutPower removes all entries that were never synced.
 func (n *namesOnDisk) cutPower(t *testing.T, root string) {
 	t.Helper()
 	err := filepath.WalkDir(root, func(name string, e fs.DirEntry, err error) error {
@@ -62,8 +65,9 @@ func (n *namesOnDisk) cutPower(t *testing.T, root string) {
 	}
 }
 
-// TestAFailedSyncIsNotABackup: a backup fails because the name of a piece, a record or a folder cannot be
-// synced. The next backup finds these files. When it is stored, a power failure must not take any of them.
+// TestAFailedSyncIsNotABackup makes a backup fail because a piece, a record or a directory cannot be
+// synced. The next backup finds these files and may reuse them. Once it has succeeded, a power failure
+// must not lose any of them.
 func TestAFailedSyncIsNotABackup(t *testing.T) {
 	failures := 0
 	for n := range 16 {

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 )
 
-// backup is a record as a caller may have it.
+// backup is an example of a caller's record type.
 type backup struct {
 	Note    string            `json:"note"`
 	Streams map[string]Stream `json:"streams"`
@@ -111,7 +111,7 @@ func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 	wantContent(t, r, s, want)
 	save(t, r, "long", s)
 	r = openMemory(t, m, nil)
-	m.pass(2 * sweepAfter)
+	m.advance(2 * sweepAfter)
 	if _, err := r.Sweep(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,8 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestKeyFilesSavedInOtherWays: a user types the key again, or saves the file again, perhaps on another machine.
+// TestKeyFilesSavedInOtherWays checks that a key still works after a user has retyped it or saved it with another
+// editor.
 func TestKeyFilesSavedInOtherWays(t *testing.T) {
 	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
 	for made, key := range ways {
@@ -154,8 +155,8 @@ func TestKeyFilesSavedInOtherWays(t *testing.T) {
 	}
 }
 
-// TestKeysOfRelease0_2 opens repositories as release 0.2.0 made them: it used the bytes of the key file, without the
-// newlines at its end.
+// TestKeysOfRelease0_2 opens repositories of release 0.2.0, which used the raw bytes of the key file without
+// trailing newlines.
 func TestKeysOfRelease0_2(t *testing.T) {
 	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
 	ways["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
@@ -173,7 +174,8 @@ func TestKeysOfRelease0_2(t *testing.T) {
 		opens(way, way)
 	}
 	for _, way := range []string{"Windows", "Notepad", "PowerShell", "with a blank at the end"} {
-		opens(way, "plain") // the file was corrected
+		// The user has since saved the file as plain text.
+		opens(way, "plain")
 	}
 }
 
@@ -240,7 +242,8 @@ func TestOtherFilesAreLeftAlone(t *testing.T) {
 		}
 		before = tree(t, dir)
 	}
-	r, err := Create(t.Context(), dir, Options{}) // only what a killed process left
+	// The only remaining file is a leftover of a killed process.
+	r, err := Create(t.Context(), dir, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,7 +285,7 @@ func tree(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-// TestID: repositories have different names, which they keep.
+// TestID checks that each repository has its own ID, which does not change with the owner.
 func TestID(t *testing.T) {
 	ids := make(map[string]bool)
 	for range 2 {
@@ -292,8 +295,8 @@ func TestID(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		if place, err := Place("file://" + dir); err != nil || place != r.String() {
-			t.Errorf("its place is %q, %v, want %v", place, err, r)
+		if location, err := Place("file://" + dir); err != nil || location != r.String() {
+			t.Errorf("its place is %q, %v, want %v", location, err, r)
 		}
 		for i, owner := range []string{"", "a", "b"} {
 			if err := r.Claim(t.Context(), owner, []string{"", "", "a"}[i]); err != nil {
@@ -306,7 +309,8 @@ func TestID(t *testing.T) {
 			ids[id] = true
 		}
 	}
-	if len(ids) != 3 { // with ""
+	// The third ID is the empty one of an unclaimed repository.
+	if len(ids) != 3 {
 		t.Errorf("the IDs are %v", ids)
 	}
 }

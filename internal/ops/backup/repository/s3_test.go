@@ -7,7 +7,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// The servers are in tests/s3.
+// Tests against real servers are in tests/s3.
 
 func TestPlacesOfBuckets(t *testing.T) {
 	for _, name := range []string{"AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"} {
@@ -32,7 +32,9 @@ func TestPlacesOfBuckets(t *testing.T) {
 	}
 }
 
-// TestTheCloudIsAskedOnRequest: its address may belong to a stranger elsewhere.
+// TestTheCloudIsAskedOnRequest checks that the instance metadata service is
+// only a source of credentials if the user asks for it. Outside a cloud, its
+// address may belong to somebody else.
 func TestTheCloudIsAskedOnRequest(t *testing.T) {
 	for _, instance := range []bool{false, true} {
 		asks := false

@@ -6,16 +6,19 @@ import (
 	"testing"
 )
 
-// splitAll returns the pieces of data that is written in parts of up to max bytes.
+// splitAll feeds data to a splitter in random parts of up to max bytes, and
+// returns the pieces.
 func splitAll(data []byte, max int) (pieces [][]byte) {
 	s := splitter{gear: keys{}.gear()}
 	start, has := 0, 0
 	for start+has < len(data) {
 		next := data[start+has:]
 		n, ends := s.cut(has, next[:min(len(next), 1+rand.N(max))])
-		if has += n; ends {
+		has += n
+		if ends {
 			pieces = append(pieces, data[start:start+has])
-			start, has = start+has, 0
+			start = start + has
+			has = 0
 		}
 	}
 	return append(pieces, data[start:])

@@ -36,7 +36,8 @@ func TestSweepRemovesWhatNoRecordHas(t *testing.T) {
 			t.Errorf("freed %d bytes, %v", freed, err)
 		}
 		removed := slices.DeleteFunc(before, func(path string) bool { return slices.Contains(m.paths(), path) })
-		if len(removed) != 4 { // a record, two pieces, and what was incomplete
+		// Expect one record, two pieces and the incomplete file.
+		if len(removed) != 4 {
 			t.Errorf("removed %q", removed)
 		}
 		var left []Stream
@@ -63,8 +64,8 @@ func TestSweepStopsIfItDoesNotKnowWhatIsUsed(t *testing.T) {
 	}
 }
 
-// TestAnyOrder compares a repository with a list of what was saved, whatever backups, archives,
-// deletions, sweeps and killed processes do.
+// TestAnyOrder runs a random sequence of backups, archives, deletions, sweeps and killed
+// processes. Everything that was saved and not deleted must stay readable.
 func TestAnyOrder(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := newMemory()
@@ -117,7 +118,7 @@ func TestAnyOrder(t *testing.T) {
 				data := some.Draw(rt, "data")
 				s := store(archive, data)
 				if rapid.Bool().Draw(rt, "sweep meanwhile") {
-					m.pass(unlockedMax)
+					m.advance(unlockedMax)
 					if _, err := openMemory(t, m, nil).Sweep(t.Context()); err != nil {
 						rt.Fatal(err)
 					}
@@ -135,7 +136,7 @@ func TestAnyOrder(t *testing.T) {
 				}
 			},
 			"sweep": func(rt *rapid.T) {
-				m.pass(2 * sweepAfter)
+				m.advance(2 * sweepAfter)
 				if _, err := openMemory(t, m, nil).Sweep(t.Context()); err != nil {
 					rt.Fatal(err)
 				}

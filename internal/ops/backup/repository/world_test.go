@@ -15,14 +15,18 @@ import (
 	"time"
 )
 
-// memory keeps files in memory. Tests change them, and the clock.
+// memory is an in-memory file store. Tests modify its files and its clock
+// directly.
 type memory struct {
 	mu    sync.Mutex
 	files map[string]memoryFile
 	now   time.Time
-	clock func() time.Time        // instead of now, if not nil
-	fail  func(path string) error // before a file is stored; nil: never
-	stuck bool                    // files are stored only when the caller has given up
+	// clock, if set, replaces now.
+	clock func() time.Time
+	// fail, if set, is called before a file is stored, and can return an error.
+	fail func(path string) error
+	// stuck delays each put until its caller has given up.
+	stuck bool
 }
 
 type memoryFile struct {
@@ -101,8 +105,8 @@ func (m *memory) paths() []string {
 	return slices.Sorted(maps.Keys(m.files))
 }
 
-// pass lets time pass for the files.
-func (m *memory) pass(d time.Duration) {
+// advance moves the store's clock forward.
+func (m *memory) advance(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now = m.now.Add(d)
