@@ -29,12 +29,16 @@ import (
 type release struct {
 	name      string
 	namespace string
-	revision  int    // 0: 1
-	running   int32  // replicas of the StatefulSet in the Kubernetes cluster; 0: there is none
-	values    string // YAML
+	// revision defaults to 1.
+	revision int
+	// running is the current number of replicas of the StatefulSet, or 0 if it does not
+	// exist.
+	running int32
+	// values is in YAML.
+	values string
 }
 
-// objects are what the chart makes of a release.
+// objects are the Kubernetes objects that the chart renders for a release.
 type objects struct {
 	nodes   appsv1.StatefulSet
 	clients corev1.Service
@@ -45,8 +49,8 @@ type objects struct {
 	notes   string
 }
 
-// render makes the objects as Helm does, with the values checked. It refuses fields that
-// Kubernetes does not know.
+// render validates the values and renders the chart, as Helm does. It rejects fields
+// that Kubernetes does not know.
 func (r release) render() (*objects, error) {
 	chart, err := loader.LoadDir("..")
 	if err != nil {
@@ -102,7 +106,8 @@ func (o *objects) add(file string) error {
 		var to any
 		switch {
 		case head.Kind == "":
-			continue // only comments
+			// The document has only comments.
+			continue
 		case head.Kind == "StatefulSet":
 			to = &o.nodes
 		case head.Kind == "Service" && strings.HasSuffix(head.Name, "-peers"):
@@ -124,7 +129,7 @@ func (o *objects) add(file string) error {
 	}
 }
 
-// running answers Helm's function lookup.
+// running implements Helm's lookup function for the existing StatefulSet.
 type running struct {
 	dynamic.NamespaceableResourceInterface
 	replicas int64

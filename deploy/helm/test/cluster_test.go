@@ -15,8 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestCluster takes a release through its life, with real nodes at other addresses after each
-// restart, and names of almost 200 bytes. While clients write and read, no request may fail.
+// TestCluster installs, upgrades and scales a release with real nodes. The nodes get new addresses
+// at each restart, and have host names of almost 200 bytes. Clients read and write meanwhile, and no
+// request may fail.
 func TestCluster(t *testing.T) {
 	k := newKubernetes(t, strings.Repeat("release-", 6)+"long", strings.Repeat("n", 63))
 	helm := func(what, values string) {
@@ -26,7 +27,7 @@ func TestCluster(t *testing.T) {
 			t.Fatalf("%s: %v", what, err)
 		}
 		t.Logf("%s: %v", what, time.Since(began).Round(100*time.Millisecond))
-		k.expectWhole(what)
+		k.expectHealthy(what)
 	}
 	const before, changed = "\nextraArgs: [--stop-delay=500ms]", "\nextraArgs: [--stop-delay=500ms, --pprof]"
 	helm("install", "replicas: 3"+before)
@@ -42,10 +43,11 @@ func TestCluster(t *testing.T) {
 	if err := k.helm(quick + "replicas: 1\ncopies: 1" + changed); err == nil || !strings.Contains(err.Error(), "a group needs 3") {
 		t.Errorf("scaling to fewer nodes than copies: %v", err)
 	}
-	k.expectWhole("the refusal")
+	k.expectHealthy("the refusal")
 	helm("scale down and change the nodes", "replicas: 3"+before)
 	helm("scale up to a volume of a removed node", "replicas: 4"+before)
-	k.deletePod(3) // kubectl scale
+	// Scale down with kubectl, which bypasses the chart's drain job.
+	k.deletePod(3)
 	helm("repair what kubectl has scaled down", "replicas: 3"+before)
 	load.stop()
 
@@ -62,13 +64,13 @@ func TestCluster(t *testing.T) {
 		k.waitReady(i)
 	}
 	t.Logf("power loss: %v", time.Since(began).Round(100*time.Millisecond))
-	k.expectWhole("the power loss")
+	k.expectHealthy("the power loss")
 	if got := k.flotilla("get", "key"); got != "value" {
 		t.Errorf("the key has the value %q", got)
 	}
 }
 
-// TestClusterWithTLS: nodes that others know by their names find each other, and serve, when all
+// TestClusterWithTLS checks that nodes that use TLS find each other by name after all their
 // addresses have changed.
 func TestClusterWithTLS(t *testing.T) {
 	k := newKubernetes(t, "flotilla", "default")
@@ -81,15 +83,16 @@ func TestClusterWithTLS(t *testing.T) {
 	if err := k.helm(quick + "secrets: [tls, gossip]\nextraArgs: [--stop-delay=500ms, --pprof]"); err != nil {
 		t.Fatal(err)
 	}
-	k.expectWhole("the restart of all nodes")
+	k.expectHealthy("the restart of all nodes")
 	load.stop()
 	if got := k.flotilla("get", "key"); got != "value" {
 		t.Errorf("the key has the value %q", got)
 	}
 }
 
-// TestArgoCD: Argo CD makes the objects without a look at the Kubernetes cluster, always as those of
-// the first revision, and runs the drain before it applies them, also at the first installation.
+// TestArgoCD imitates Argo CD. It renders the chart without looking at the Kubernetes cluster, and
+// always as revision 1. It runs the drain job before it applies the objects, even at the first
+// installation.
 func TestArgoCD(t *testing.T) {
 	k := newKubernetes(t, "flotilla", "data")
 	drain := func(values string) error {
@@ -98,9 +101,9 @@ func TestArgoCD(t *testing.T) {
 		if hook := o.drain.Annotations["argocd.argoproj.io/hook"]; hook != "PreSync" {
 			t.Fatalf("the drain runs at %q", hook)
 		}
-		within, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		return k.runJob(within, o.drain)
+		return k.runJob(ctx, o.drain)
 	}
 	if err := drain("replicas: 4"); err != nil {
 		t.Fatalf("before the first installation: %v", err)
@@ -108,7 +111,7 @@ func TestArgoCD(t *testing.T) {
 	if err := k.helm(quick + "replicas: 4"); err != nil {
 		t.Fatal(err)
 	}
-	k.expectWhole("the installation")
+	k.expectHealthy("the installation")
 	if err := drain("replicas: 4"); err != nil {
 		t.Errorf("a sync that removes no node: %v", err)
 	}
@@ -118,7 +121,8 @@ func TestArgoCD(t *testing.T) {
 	if nodes := k.flotilla("node", "list", "-o", "json"); !strings.Contains(nodes, `"draining"`) {
 		t.Errorf("the node to be removed is not drained: %s", nodes)
 	}
-	for _, p := range k.all() { // the cluster no longer answers
+	// Kill all nodes, so that the cluster does not respond.
+	for _, p := range k.all() {
 		p.end()
 		p.cmd.Process.Kill()
 		<-p.exited
@@ -131,10 +135,10 @@ func TestArgoCD(t *testing.T) {
 	}
 }
 
-// quick are values that make the test take less time.
+// quick holds values that speed up the tests.
 const quick = "shards: 64\n"
 
-// flotilla runs a command for the cluster and returns what it prints.
+// flotilla runs a command against the cluster and returns its output.
 func (k *kubernetes) flotilla(args ...string) string {
 	k.t.Helper()
 	ctx, cancel := context.WithTimeout(k.t.Context(), wait.Deadline)
@@ -148,20 +152,21 @@ func (k *kubernetes) flotilla(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// expectWhole waits until the cluster has the nodes of the StatefulSet and no problems.
-func (k *kubernetes) expectWhole(after string) {
+// expectHealthy waits until the cluster reports no problems and its nodes match the pods of the
+// StatefulSet.
+func (k *kubernetes) expectHealthy(after string) {
 	k.t.Helper()
 	wait.NoError(k.t, func() error {
 		k.flotilla("status", "--check", "--wait", "100s")
-		if why := k.differs(); why != "" {
+		if why := k.nodeMismatch(); why != "" {
 			return fmt.Errorf("%s: %s", after, why)
 		}
 		return nil
 	})
 }
 
-// differs says how the nodes of the cluster differ from the pods; "" if they do not.
-func (k *kubernetes) differs() string {
+// nodeMismatch describes how the cluster's nodes differ from the pods, or returns "".
+func (k *kubernetes) nodeMismatch() string {
 	var nodes []struct {
 		Name, State, Zone string
 		Replicas          int
@@ -179,13 +184,14 @@ func (k *kubernetes) differs() string {
 	for _, p := range k.all() {
 		want = append(want, fmt.Sprintf("%s up zone-%s replicas: true", p.name, p.name[len(p.name)-1:]))
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		return fmt.Sprintf("the cluster has the nodes %q, want %q", got, want)
 	}
 	return ""
 }
 
-// load is flotilla bench.
+// load is a running "flotilla bench".
 type load struct {
 	t      *testing.T
 	cmd    *exec.Cmd
@@ -197,7 +203,9 @@ func (k *kubernetes) startLoad() *load {
 	l := &load{t: k.t}
 	l.cmd = exec.Command(k.kubelet.program, "bench", "--duration", "10m", "--rate", "100", "--clients", "8", "--keys", "1000", "-o", "json",
 		"--server", k.objects.clients.Name+":7000")
-	l.cmd.Env, l.cmd.Stdout, l.cmd.Stderr = k.clientEnv(), &l.out, &l.errors
+	l.cmd.Env = k.clientEnv()
+	l.cmd.Stdout = &l.out
+	l.cmd.Stderr = &l.errors
 	if err := l.cmd.Start(); err != nil {
 		k.t.Fatal(err)
 	}

@@ -19,18 +19,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// kubernetes is a namespace with one release of the chart.
+// kubernetes simulates a namespace with one release of the chart.
 type kubernetes struct {
 	t       *testing.T
 	kubelet *kubelet
 	release release
 	objects *objects
-	volumes string // directory with the volume of each pod; they are never deleted
+	// volumes is the directory that holds each pod's volume. Volumes are never deleted.
+	volumes string
 
-	stopSetup context.CancelFunc // of the setup job of the last revision
-	setup     chan error         // its result
+	// stopSetup cancels the setup job of the latest revision, and setup receives that job's
+	// result.
+	stopSetup context.CancelFunc
+	setup     chan error
 
-	mu   sync.Mutex // guards pods
+	// mu guards pods.
+	mu   sync.Mutex
 	pods map[int]*pod
 }
 
@@ -38,7 +42,8 @@ func newKubernetes(t *testing.T, name, namespace string) *kubernetes {
 	k := &kubernetes{t: t, kubelet: newKubelet(t, namespace), release: release{name: name, namespace: namespace}, volumes: t.TempDir(), pods: make(map[int]*pod)}
 	t.Cleanup(func() {
 		for _, p := range k.all() {
-			if p.end(); t.Failed() {
+			p.end()
+			if t.Failed() {
 				t.Logf("last lines of %s:\n%s", p.name, p.tail(15))
 			}
 		}
@@ -73,7 +78,8 @@ func (k *kubernetes) helm(values string) error {
 	}
 	k.objects = o
 	if k.stopSetup != nil {
-		k.stopSetup() // Helm deletes the job, which is not in the new revision
+		// Helm deletes the old job, because it is not part of the new revision.
+		k.stopSetup()
 		<-k.setup
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -86,9 +92,9 @@ func (k *kubernetes) helm(values string) error {
 	return err
 }
 
-// reconcile does what the controller of StatefulSets does: with the policy Parallel it makes
-// and deletes pods at once, and then replaces those with another template, the last first.
-// It goes on when a pod is ready.
+// reconcile imitates the StatefulSet controller with the policy Parallel. It creates and
+// deletes pods concurrently. Then it replaces outdated pods from the highest ordinal down,
+// and waits for each to become ready.
 func (k *kubernetes) reconcile() {
 	want := int(*k.objects.nodes.Spec.Replicas)
 	var changes sync.WaitGroup
@@ -156,12 +162,13 @@ func (k *kubernetes) deletePod(i int) {
 	k.kubelet.network.set(p.name + "." + k.objects.peers.Name)
 }
 
-// publish sets the addresses of the services.
+// publish updates the DNS records of the services.
 func (k *kubernetes) publish() {
 	var ready, all []net.IP
 	for _, p := range k.all() {
 		k.kubelet.network.set(p.name+"."+k.objects.peers.Name, p.ip)
-		if all = append(all, p.ip); p.isReady() {
+		all = append(all, p.ip)
+		if p.isReady() {
 			ready = append(ready, p.ip)
 		}
 	}
@@ -179,7 +186,8 @@ func (k *kubernetes) waitReady(i int) {
 	k.publish()
 }
 
-// runJob runs the containers of a job one after the other, and retries as the job says.
+// runJob runs the containers of a job in order, and retries them up to the job's backoff
+// limit.
 func (k *kubernetes) runJob(ctx context.Context, job batchv1.Job) error {
 	spec := job.Spec.Template.Spec
 	for _, c := range append(spec.InitContainers, spec.Containers...) {
@@ -188,10 +196,12 @@ func (k *kubernetes) runJob(ctx context.Context, job batchv1.Job) error {
 			if err == nil {
 				break
 			}
-			if failures++; failures > *job.Spec.BackoffLimit || ctx.Err() != nil {
+			failures++
+			if failures > *job.Spec.BackoffLimit || ctx.Err() != nil {
 				return fmt.Errorf("job %s: %w: %s", job.Name, err, text)
 			}
-			time.Sleep(time.Second) // Kubernetes waits 10 s and more
+			// Kubernetes would wait at least 10 seconds.
+			time.Sleep(time.Second)
 		}
 	}
 	return nil

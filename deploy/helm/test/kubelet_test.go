@@ -21,13 +21,15 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// kubelet runs containers as processes. Each has its own network and mounts, and the user of
-// the pod's security context.
+// kubelet runs containers as processes. Each has its own network and mount namespaces, and runs as
+// the user in the pod's security context.
 type kubelet struct {
 	t       *testing.T
 	network *network
-	program string // what the image has at /usr/bin/flotilla
-	secrets string // directory with the files of all Secrets
+	// program is the binary that stands in for the image's /usr/bin/flotilla.
+	program string
+	// secrets is the directory that holds the files of all Secrets.
+	secrets string
 }
 
 func newKubelet(t *testing.T, namespace string) *kubelet {
@@ -51,21 +53,23 @@ func newKubelet(t *testing.T, namespace string) *kubelet {
 
 // container is a running container.
 type container struct {
-	name   string
-	ip     net.IP
-	env    []string
-	user   string
-	cmd    *exec.Cmd
-	exited chan struct{} // closed when it has ended
+	name string
+	ip   net.IP
+	env  []string
+	user string
+	cmd  *exec.Cmd
+	// exited is closed when the process has exited.
+	exited chan struct{}
 
-	mu    sync.Mutex // guards lines
+	// mu guards lines.
+	mu    sync.Mutex
 	lines []string
 }
 
-// boxScript prepares the file system of a container and waits for its network. The arguments
-// are the volume, the program, the Secrets, the user, an empty directory to mount or "", and the
-// container's arguments.
-const boxScript = `set -e
+// containerScript prepares a container's file system and waits for its network. Its arguments are
+// the volume, the program, the Secrets directory, the user, a path for an empty directory (or ""),
+// and then the container's own arguments.
+const containerScript = `set -e
 mount -t tmpfs none /var/lib
 mkdir /var/lib/flotilla
 mount --bind "$0" /var/lib/flotilla
@@ -86,8 +90,8 @@ exec setpriv --reuid="$user" --regid="$user" --clear-groups --no-new-privs --bou
 
 // start starts a container of a pod with a new address.
 func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Container) (*container, error) {
-	made := &container{name: pod, ip: k.network.address(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
-	made.env = []string{"PATH=" + os.Getenv("PATH")}
+	started := &container{name: pod, ip: k.network.address(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
+	started.env = []string{"PATH=" + os.Getenv("PATH")}
 	variables := make(map[string]string)
 	expand := func(text string) string {
 		return reference.ReplaceAllStringFunc(text, func(ref string) string {
@@ -104,7 +108,7 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			case "metadata.name":
 				value = pod
 			case "status.podIP":
-				value = made.ip.String()
+				value = started.ip.String()
 			case "metadata.labels['topology.kubernetes.io/zone']":
 				value = "zone-" + pod[len(pod)-1:]
 			default:
@@ -112,7 +116,7 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			}
 		}
 		variables[v.Name] = value
-		made.env = append(made.env, v.Name+"="+value)
+		started.env = append(started.env, v.Name+"="+value)
 	}
 	empty := ""
 	for _, m := range c.VolumeMounts {
@@ -120,52 +124,53 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			empty = m.MountPath
 		}
 	}
-	args := []string{"--net", "--mount", "sh", "-c", boxScript, volume, k.program, k.secrets, made.user, empty}
+	args := []string{"--net", "--mount", "sh", "-c", containerScript, volume, k.program, k.secrets, started.user, empty}
 	for _, arg := range c.Args {
 		args = append(args, expand(arg))
 	}
-	made.cmd = exec.Command("unshare", args...)
-	made.cmd.Env = made.env
-	stdin, err := made.cmd.StdinPipe()
+	started.cmd = exec.Command("unshare", args...)
+	started.cmd.Env = started.env
+	stdin, err := started.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	output, err := made.cmd.StdoutPipe()
+	output, err := started.cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	made.cmd.Stderr = made.cmd.Stdout
-	if err := made.cmd.Start(); err != nil {
+	started.cmd.Stderr = started.cmd.Stdout
+	if err := started.cmd.Start(); err != nil {
 		return nil, err
 	}
 	k.t.Cleanup(func() {
-		made.cmd.Process.Kill()
-		<-made.exited
+		started.cmd.Process.Kill()
+		<-started.exited
 	})
 	lines := bufio.NewScanner(output)
 	lines.Buffer(nil, 1<<20)
 	isUp := lines.Scan() && lines.Text() == "box"
 	if !isUp {
 		err = fmt.Errorf("the box of %s: %s", pod, lines.Text())
-	} else if err = k.network.attach(made.cmd.Process.Pid, made.ip); err == nil {
+	} else if err = k.network.attach(started.cmd.Process.Pid, started.ip); err == nil {
 		_, err = fmt.Fprintln(stdin)
 	}
 	if err != nil {
-		made.cmd.Process.Kill()
+		started.cmd.Process.Kill()
 	}
 	go func() {
 		for lines.Scan() {
-			made.mu.Lock()
-			made.lines = append(made.lines, lines.Text())
-			made.mu.Unlock()
+			started.mu.Lock()
+			started.lines = append(started.lines, lines.Text())
+			started.mu.Unlock()
 		}
-		made.cmd.Wait() // the result is in ProcessState
-		close(made.exited)
+		// The exit status is available in ProcessState.
+		started.cmd.Wait()
+		close(started.exited)
 	}()
-	return made, err
+	return started, err
 }
 
-// reference is a variable in the arguments or the environment of a container.
+// reference matches a $(VARIABLE) in the arguments or the environment of a container.
 var reference = regexp.MustCompile(`\$\([A-Za-z_]+\)`)
 
 func (c *container) tail(n int) string {
@@ -192,10 +197,12 @@ type pod struct {
 	*container
 	kubelet *kubelet
 	spec    corev1.PodSpec
-	ctx     context.Context // done when the pod is being deleted
-	end     context.CancelFunc
+	// ctx is canceled when the deletion of the pod begins.
+	ctx context.Context
+	end context.CancelFunc
 
-	mu    sync.Mutex // guards ready
+	// mu guards ready.
+	mu    sync.Mutex
 	ready bool
 }
 
@@ -211,8 +218,9 @@ func (k *kubelet) runPod(name, volume string, spec corev1.PodSpec) (*pod, error)
 	return p, nil
 }
 
-// probe runs the probes as the kubelet does: until the first success of the startup probe no
-// other runs, and a container whose liveness probe fails is killed.
+// probe runs the probes as the kubelet does. The other probes start only after the startup probe
+// has succeeded. A failing startup or liveness probe would kill the container, so it fails the
+// test.
 func (p *pod) probe() {
 	c := p.spec.Containers[0]
 	lethal := func(probe *corev1.Probe, done bool) func(ok bool, failures int32) bool {
@@ -224,11 +232,11 @@ func (p *pod) probe() {
 			return ok && done
 		}
 	}
-	if !p.until(c.StartupProbe, lethal(c.StartupProbe, true)) {
+	if !p.probeUntil(c.StartupProbe, lethal(c.StartupProbe, true)) {
 		return
 	}
-	go p.until(c.LivenessProbe, lethal(c.LivenessProbe, false))
-	p.until(c.ReadinessProbe, func(ok bool, failures int32) bool {
+	go p.probeUntil(c.LivenessProbe, lethal(c.LivenessProbe, false))
+	p.probeUntil(c.ReadinessProbe, func(ok bool, failures int32) bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.ready = ok || p.ready && failures < c.ReadinessProbe.FailureThreshold
@@ -236,30 +244,33 @@ func (p *pod) probe() {
 	})
 }
 
-// until probes until done returns true, which is the result, or the pod is deleted. failures counts
-// those since the last success.
-func (p *pod) until(probe *corev1.Probe, done func(ok bool, failures int32) bool) bool {
+// probeUntil repeats a probe until done returns true. It returns false if the pod is deleted first.
+// failures counts the failures since the last success.
+func (p *pod) probeUntil(probe *corev1.Probe, done func(ok bool, failures int32) bool) bool {
+	// Probing more often than configured shortens the test.
+	const speedUp = 4
 	failures := int32(0)
 	for {
-		ok := p.answers(probe)
+		ok := p.probeOnce(probe)
 		if p.ctx.Err() != nil {
 			return false
 		}
-		if failures++; ok {
+		failures++
+		if ok {
 			failures = 0
 		}
 		if done(ok, failures) {
 			return true
 		}
 		select {
-		case <-time.After(time.Duration(probe.PeriodSeconds) * time.Second / 4): // so that the test takes less time
+		case <-time.After(time.Duration(probe.PeriodSeconds) * time.Second / speedUp):
 		case <-p.ctx.Done():
 			return false
 		}
 	}
 }
 
-func (p *pod) answers(probe *corev1.Probe) bool {
+func (p *pod) probeOnce(probe *corev1.Probe) bool {
 	port := 0
 	for _, named := range p.spec.Containers[0].Ports {
 		if named.Name == probe.HTTPGet.Port.StrVal {
@@ -267,20 +278,21 @@ func (p *pod) answers(probe *corev1.Probe) bool {
 		}
 	}
 	client := http.Client{
-		Timeout:   max(time.Duration(probe.TimeoutSeconds)*time.Second, time.Second),
-		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}, // as the kubelet
+		Timeout: max(time.Duration(probe.TimeoutSeconds)*time.Second, time.Second),
+		// The kubelet does not verify certificates either.
+		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
 	}
 	url := strings.ToLower(string(probe.HTTPGet.Scheme)) + "://" + net.JoinHostPort(p.ip.String(), strconv.Itoa(port)) + probe.HTTPGet.Path
 	request, err := http.NewRequestWithContext(p.ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return false
 	}
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return false
 	}
-	answer.Body.Close()
-	return answer.StatusCode >= 200 && answer.StatusCode < 400
+	response.Body.Close()
+	return response.StatusCode >= 200 && response.StatusCode < 400
 }
 
 func (p *pod) isReady() bool {
@@ -289,13 +301,13 @@ func (p *pod) isReady() bool {
 	return p.ready
 }
 
-// delete ends the pod as Kubernetes does: preStop, SIGTERM, and SIGKILL after the grace
-// period, which must not be needed.
+// delete stops the pod as Kubernetes does, with preStop and SIGTERM. The test fails if SIGKILL is
+// needed after the grace period.
 func (p *pod) delete() {
 	p.end()
-	within, cancel := context.WithTimeout(context.Background(), time.Duration(*p.spec.TerminationGracePeriodSeconds)*time.Second)
+	graceCtx, cancel := context.WithTimeout(context.Background(), time.Duration(*p.spec.TerminationGracePeriodSeconds)*time.Second)
 	defer cancel()
-	if out, err := p.exec(within, p.spec.Containers[0].Lifecycle.PreStop.Exec.Command...); err != nil {
+	if out, err := p.exec(graceCtx, p.spec.Containers[0].Lifecycle.PreStop.Exec.Command...); err != nil {
 		p.kubelet.t.Errorf("preStop of %s: %v: %s", p.name, err, out)
 	}
 	p.cmd.Process.Signal(syscall.SIGTERM)
@@ -304,7 +316,7 @@ func (p *pod) delete() {
 		if code := p.cmd.ProcessState.ExitCode(); code != 0 {
 			p.kubelet.t.Errorf("%s ends with %d:\n%s", p.name, code, p.tail(5))
 		}
-	case <-within.Done():
+	case <-graceCtx.Done():
 		p.cmd.Process.Kill()
 		p.kubelet.t.Errorf("%s did not end within its grace period", p.name)
 	}

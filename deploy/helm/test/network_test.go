@@ -20,13 +20,14 @@ import (
 // insideEnv is set in the process that has its own namespaces.
 const insideEnv = "FLOTILLA_HELM_TEST_INSIDE"
 
-// TestMain runs the tests again in new namespaces for the network, mounts and processes. So
-// the pods' network is joined to nothing, and all that the tests have started ends with them.
+// TestMain reruns the tests in new network, mount and process namespaces. This isolates the
+// pods' network, and ensures that all child processes end with the tests.
 func TestMain(m *testing.M) {
 	if os.Getenv(insideEnv) != "" || missingTool() != "" {
 		os.Exit(m.Run())
 	}
-	runtime.LockOSThread() // the child is killed when this thread ends
+	// Pdeathsig kills the child when this thread exits, so keep the thread alive.
+	runtime.LockOSThread()
 	inside := exec.Command("unshare", slices.Concat(namespaces, os.Args)...)
 	inside.Env = append(os.Environ(), insideEnv+"=1")
 	inside.Stdout, inside.Stderr = os.Stdout, os.Stderr
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 // namespaces are the arguments of unshare for the tests.
 var namespaces = []string{"--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"}
 
-// missingTool says why pods cannot run here; "" if they can.
+// missingTool returns the reason why pods cannot run on this machine, or "".
 func missingTool() string {
 	if os.Getuid() != 0 {
 		return "only root may make namespaces"
@@ -64,13 +65,16 @@ func run(args ...string) error {
 	return nil
 }
 
-// network connects the pods of a namespace of Kubernetes, and resolves their names.
+// network connects the pods of a Kubernetes namespace, and resolves their names.
 type network struct {
-	domain string // of the services
+	// domain is the DNS suffix of the services.
+	domain string
 
-	mu    sync.Mutex // guards what follows
-	given int        // addresses
-	hosts map[string][]net.IP
+	// mu guards the fields below.
+	mu sync.Mutex
+	// allocated counts the addresses that were handed out.
+	allocated int
+	hosts     map[string][]net.IP
 }
 
 func newNetwork(t *testing.T, namespace string) *network {
@@ -83,7 +87,9 @@ func newNetwork(t *testing.T, namespace string) *network {
 	}
 	for _, line := range []string{
 		"ip link set lo up",
-		"ip link add pods address 02:00:00:00:00:01 type bridge", // otherwise it changes with the ports, and pods lose their DNS server
+		// Fix the bridge's MAC address. Otherwise it changes as ports come and go, and pods lose
+		// their DNS server.
+		"ip link add pods address 02:00:00:00:00:01 type bridge",
 		"ip addr add 10.244.0.1/16 dev pods",
 		"ip link set pods up",
 		"mount --bind " + resolver + " /etc/resolv.conf",
@@ -104,7 +110,7 @@ func newNetwork(t *testing.T, namespace string) *network {
 			}
 		}
 	})
-	go n.answer(conn)
+	go n.serveDNS(conn)
 	return n
 }
 
@@ -112,14 +118,15 @@ func newNetwork(t *testing.T, namespace string) *network {
 func (n *network) address() net.IP {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.given++
-	return net.IPv4(10, 244, byte(1+n.given/250), byte(1+n.given%250)).To4()
+	n.allocated++
+	return net.IPv4(10, 244, byte(1+n.allocated/250), byte(1+n.allocated%250)).To4()
 }
 
-// ports counts those of all tests: the kernel may still remove one after the end of its test.
+// ports numbers the bridge ports across all tests, because the kernel may still be removing a
+// port after its test has ended.
 var ports atomic.Int64
 
-// attach connects the network namespace of a process.
+// attach connects the network namespace of a process to the bridge.
 func (n *network) attach(pid int, ip net.IP) error {
 	port, inside := fmt.Sprintf("pod%d", ports.Add(1)), fmt.Sprintf("nsenter --target %d --net ", pid)
 	for _, line := range []string{
@@ -137,7 +144,7 @@ func (n *network) attach(pid int, ip net.IP) error {
 	return nil
 }
 
-// set changes the addresses of a name in the namespace; none: the name does not exist.
+// set replaces the addresses of a name. Without addresses, it deletes the name.
 func (n *network) set(name string, ips ...net.IP) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,8 +155,8 @@ func (n *network) set(name string, ips ...net.IP) {
 	}
 }
 
-// answer is the DNS server. It ends when conn is closed.
-func (n *network) answer(conn net.PacketConn) {
+// serveDNS responds to DNS queries until conn is closed.
+func (n *network) serveDNS(conn net.PacketConn) {
 	buffer := make([]byte, 1500)
 	for {
 		size, from, err := conn.ReadFrom(buffer)
@@ -157,7 +164,8 @@ func (n *network) answer(conn net.PacketConn) {
 			return
 		}
 		if reply, err := n.reply(buffer[:size]); err == nil {
-			conn.WriteTo(reply, from) // the client asks again if this fails
+			// The client retries if this write fails.
+			conn.WriteTo(reply, from)
 		}
 	}
 }
@@ -176,7 +184,8 @@ func (n *network) reply(query []byte) ([]byte, error) {
 	service, isPort := strings.CutPrefix(name, "_grpc._tcp.")
 	n.mu.Lock()
 	ips, known := n.hosts[service]
-	var pods []string // of the service
+	// pods lists the targets for an SRV query.
+	var pods []string
 	for host := range n.hosts {
 		if isPort && strings.HasSuffix(host, "."+service) {
 			pods = append(pods, host+".")

@@ -26,7 +26,7 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// The chart installs the release of Flotilla that it belongs to.
+// The chart must install the Flotilla release that it ships with.
 func TestVersion(t *testing.T) {
 	source, err := os.ReadFile("../../../internal/base/version/version.go")
 	if err != nil {
@@ -42,7 +42,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// The chart knows where the image has the program, and its user.
+// The chart and the Containerfile must agree on the program's path, the user and the volume.
 func TestImage(t *testing.T) {
 	image, err := os.ReadFile("../../Containerfile")
 	if err != nil {
@@ -61,8 +61,8 @@ func TestImage(t *testing.T) {
 	}
 }
 
-// Whatever the release is called, Kubernetes accepts the names, and the nodes of two releases
-// do not mix.
+// For every release name, Kubernetes must accept the object names, and the selectors must match only that
+// release's nodes.
 func TestNames(t *testing.T) {
 	for _, name := range []string{"flotilla", "prod", "my-flotilla-2", "a.b", strings.Repeat("r", 53), strings.Repeat("r", 51) + "-r", "x-" + strings.Repeat("flotilla", 6)} {
 		o := mustRender(t, release{name: name, namespace: strings.Repeat("n", 63), revision: 12345, values: "replicas: 40"})
@@ -98,7 +98,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// Values that cannot work are refused with a message that names them.
+// Invalid values must be refused with a message that names them.
 func TestRefusedValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"replicas: 2":                      "replicas 2: want at least 3 nodes, one for each copy",
@@ -180,7 +180,7 @@ extraArgs: ["--pprof", "--resp-password-file=/etc/flotilla/it's \"x\": #1"]
 	}
 }
 
-// The notes of an upgrade say how to complete it, those of an installation do not.
+// Only the notes of an upgrade explain how to finish it.
 func TestNotes(t *testing.T) {
 	for revision, want := range map[int]bool{1: false, 2: true} {
 		o := mustRender(t, release{name: "prod", namespace: "data", revision: revision})
@@ -198,9 +198,9 @@ func TestScalingKeepsThePods(t *testing.T) {
 	}
 }
 
-// The drain runs before an upgrade only if it removes nodes: an upgrade has to be able to
-// repair a cluster that does not answer. A rollback always runs the hook that was rendered
-// with the revision to which it returns.
+// The drain job runs before an upgrade only if the upgrade removes nodes, because an upgrade must be able
+// to repair an unresponsive cluster. A rollback always runs the hook that was rendered for its target
+// revision.
 func TestWhenTheDrainRuns(t *testing.T) {
 	for _, test := range []struct {
 		running int32
@@ -213,12 +213,14 @@ func TestWhenTheDrainRuns(t *testing.T) {
 	}
 }
 
-// TestOnePodOnAMachine: however many machines are being drained, no two pods come to one machine.
+// TestOnePodOnAMachine checks that two pods never share a machine, no matter how many machines are
+// drained.
 func TestOnePodOnAMachine(t *testing.T) {
 	for _, replicas := range []int{3, 5} {
 		o := mustRender(t, release{name: "flotilla", values: fmt.Sprintf("replicas: %d", replicas)})
 		for drained := range replicas {
-			pods := make([]int, replicas-drained) // on each machine that takes pods
+			// pods counts the pods on each schedulable machine.
+			pods := make([]int, replicas-drained)
 			for range replicas {
 				for machine := range pods {
 					if fits(o.nodes.Spec.Template.Spec.TopologySpreadConstraints, pods, machine) {
@@ -241,7 +243,7 @@ func TestOnePodOnAMachine(t *testing.T) {
 	}
 }
 
-// fits decides as the scheduler of Kubernetes does whether a machine may take one more pod.
+// fits reports whether the Kubernetes scheduler would put one more pod on a machine.
 func fits(constraints []corev1.TopologySpreadConstraint, pods []int, machine int) bool {
 	for _, c := range constraints {
 		if c.TopologyKey != corev1.LabelHostname || c.WhenUnsatisfiable != corev1.DoNotSchedule {
@@ -256,7 +258,7 @@ func fits(constraints []corev1.TopologySpreadConstraint, pods []int, machine int
 	return true
 }
 
-// TestBrokenPodsAreUnready: the disruption budget sees a broken node within a minute.
+// TestBrokenPodsAreUnready checks that the disruption budget notices a broken node within a minute.
 func TestBrokenPodsAreUnready(t *testing.T) {
 	probe := mustRender(t, release{name: "flotilla"}).nodes.Spec.Template.Spec.Containers[0].ReadinessProbe
 	if seconds := probe.PeriodSeconds * probe.FailureThreshold; seconds < 10 || seconds > 60 {
@@ -264,7 +266,8 @@ func TestBrokenPodsAreUnready(t *testing.T) {
 	}
 }
 
-// TestArgoJobs: a job of Argo CD always has the same name, and cannot be changed, so the old one must go.
+// TestArgoJobs checks that Argo CD deletes an old job before it creates the new one. Under Argo CD a
+// job's name never changes, and jobs are immutable.
 func TestArgoJobs(t *testing.T) {
 	o := mustRender(t, release{name: "flotilla"})
 	for name, annotations := range map[string]map[string]string{o.setup.Name: o.setup.Annotations, o.drain.Name: o.drain.Annotations} {
@@ -272,7 +275,7 @@ func TestArgoJobs(t *testing.T) {
 			t.Errorf("job %s: %v", name, annotations)
 		}
 	}
-	// A PostSync hook would wait for pods that are ready only when it has run.
+	// A PostSync hook would deadlock, because the pods become ready only after the setup job has run.
 	if hook := o.setup.Annotations["argocd.argoproj.io/hook"]; hook != "Sync" {
 		t.Errorf("the job that creates the cluster runs at %q", hook)
 	}

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// writeSecrets makes the files that the chart's README asks for.
+// writeSecrets creates the files that the chart's README asks for.
 func (k *kubernetes) writeSecrets() {
 	k.t.Helper()
 	write := func(name, kind string, bytes []byte) {
@@ -32,11 +32,12 @@ func (k *kubernetes) writeSecrets() {
 	}
 	service := k.release.name
 	certificate := &x509.Certificate{
-		SerialNumber:          big.NewInt(1),
-		Subject:               pkix.Name{CommonName: "flotilla"},
-		NotBefore:             time.Now().Add(-time.Hour),
-		NotAfter:              time.Now().Add(time.Hour),
-		IsCA:                  true, // signs itself
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{CommonName: "flotilla"},
+		NotBefore:    time.Now().Add(-time.Hour),
+		NotAfter:     time.Now().Add(time.Hour),
+		// The certificate is self-signed.
+		IsCA:                  true,
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -56,7 +57,8 @@ func (k *kubernetes) writeSecrets() {
 	write("gossip.key", "", []byte(strings.Repeat("k", 32)))
 }
 
-// clientEnv has the certificates for clients, if the chart uses TLS.
+// clientEnv returns the environment for clients. It names the certificates if
+// the chart uses TLS.
 func (k *kubernetes) clientEnv() []string {
 	env := os.Environ()
 	if k.objects.nodes.Spec.Template.Spec.Volumes[0].Projected == nil {
