@@ -5,25 +5,25 @@ import (
 	"strconv"
 )
 
-// axis maps values to places between 0 and 1.
+// axis maps values to positions between 0 and 1.
 type axis struct {
 	from, to float64
 	log      bool
 	ticks    []float64
 }
 
-// ticksMax is how many steps an axis has at most, so that their numbers do not
-// run into each other.
+// ticksMax limits the number of steps on an axis, so that the labels do not
+// overlap.
 const ticksMax = 5
 
-// linearAxis goes from 0 to the first tick that is no less than most.
+// linearAxis returns an axis from 0 to the first tick at or above most.
 func linearAxis(most float64) axis {
 	if most <= 0 {
 		most = 1
 	}
 	step := roundUp(most / ticksMax)
 	a := axis{ticks: []float64{0}}
-	// Counting steps keeps errors of rounding out of the ticks.
+	// Multiply instead of adding, so that rounding errors do not accumulate.
 	for n := 1.0; a.to < most; n++ {
 		a.to = n * step
 		a.ticks = append(a.ticks, a.to)
@@ -31,9 +31,9 @@ func linearAxis(most float64) axis {
 	return a
 }
 
-// logAxis goes from a round number no greater than least to one no less than
-// most. Its ticks are the round numbers, or only the powers of ten where those
-// would be too many. Both must be positive.
+// logAxis returns a logarithmic axis that covers least and most, which must be
+// positive. Its ticks are the round numbers, or only the powers of ten if there
+// would be too many.
 func logAxis(least, most float64) axis {
 	a := axis{from: roundDown(least), to: roundUp(most), log: true}
 	if a.to <= a.from {
@@ -52,7 +52,7 @@ func logAxis(least, most float64) axis {
 	return a
 }
 
-// at is the place of a value.
+// at returns the position of a value.
 func (a axis) at(value float64) float64 {
 	if a.log {
 		return math.Log(value/a.from) / math.Log(a.to/a.from)
@@ -60,16 +60,16 @@ func (a axis) at(value float64) float64 {
 	return (value - a.from) / (a.to - a.from)
 }
 
-// split10 is the value as leading * power, the leading number being at least 1
-// and less than 10, and the power one of ten.
+// split10 splits a value into leading * power, where leading is in [1, 10) and
+// power is a power of ten.
 func split10(value float64) (leading, power float64) {
 	exponent := math.Floor(math.Log10(value) + 1e-9)
 	power = math.Pow(10, exponent)
 	return value / power, power
 }
 
-// roundUp is the least of 1, 2, 5, 10, 20 ... that is not below the value; tiny
-// errors of rounding do not count.
+// roundUp rounds up to a number in the series 1, 2, 5, 10, 20 and so on. It
+// ignores tiny rounding errors.
 func roundUp(value float64) float64 {
 	leading, power := split10(value)
 	for _, round := range []float64{1, 2, 5} {
@@ -80,7 +80,7 @@ func roundUp(value float64) float64 {
 	return 10 * power
 }
 
-// roundDown is the greatest of them that is not above the value.
+// roundDown is like roundUp, but rounds down.
 func roundDown(value float64) float64 {
 	leading, power := split10(value)
 	for _, round := range []float64{5, 2} {
@@ -91,7 +91,7 @@ func roundDown(value float64) float64 {
 	return power
 }
 
-// short prints a value with three digits: 53.2k.
+// short formats a value with three significant digits, such as 53.2k.
 func short(value float64) string {
 	unit := ""
 	switch {

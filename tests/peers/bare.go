@@ -17,17 +17,17 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// A bare member does what a replicated, durable map over gRPC cannot do without,
-// and nothing else: no terms, no elections, no groups, no retries, one record for
-// all that waits. It is no database but the limit of the machine for any that is
-// built so.
+// A bare member does only the minimum that a replicated, durable map over gRPC
+// needs. It has no terms, elections, groups or retries, and writes one log record
+// for all waiting commands. It is not a database, but an upper bound on what such
+// a database can achieve on the machine.
 //
-// Messages are commands one after the other, and their answers likewise:
+// A message is a sequence of commands, or a sequence of their responses:
 //
-//	command  2 bytes, the length of the key; 4 bytes, that of the value; the key; the value
-//	answer   4 bytes, the length of the value; the value
+//	command   key length (2 bytes), value length (4 bytes), key, value
+//	response  value length (4 bytes), value
 //
-// A command without a value reads. Integers are little-endian.
+// A command without a value is a read. Integers are little-endian.
 const (
 	commandHead = 6
 	answerHead  = 4
@@ -39,14 +39,14 @@ func appendCommand(to []byte, key string, value []byte) []byte {
 	return append(append(to, key...), value...)
 }
 
-// cutCommand takes the first command off a message.
+// cutCommand splits the first command off a message.
 func cutCommand(m []byte) (command, key, value, rest []byte) {
 	keyEnd := commandHead + int(binary.LittleEndian.Uint16(m))
 	end := keyEnd + int(binary.LittleEndian.Uint32(m[2:]))
 	return m[:end], m[commandHead:keyEnd], m[keyEnd:end], m[end:]
 }
 
-// bareCodec sends bytes as they are; they belong to gRPC from then on.
+// bareCodec sends bytes unchanged. gRPC owns them afterwards.
 type bareCodec struct{}
 
 func (bareCodec) Name() string { return "bare" }
@@ -60,7 +60,7 @@ func (bareCodec) Unmarshal(data mem.BufferSlice, m any) error {
 	return nil
 }
 
-// The two streams that a member takes: a client's, and the leader's.
+// A member accepts two kinds of streams: from a client, and from the leader.
 const (
 	bareClient = "/bare/Client"
 	bareFollow = "/bare/Follow"
@@ -80,14 +80,15 @@ func openBare(ctx context.Context, address, method string) (grpc.ClientStream, e
 
 const bareWindow = 8 << 20
 
-// bareMember is one of three; the one that has followers leads.
+// bareMember is one of three members. The one that is given followers is the leader.
 type bareMember struct {
 	log       *os.File
 	at        int64
 	values    map[string][]byte
 	followers []grpc.ClientStream
 	requests  chan bareRequest
-	acks      chan int // rounds that a follower has stored
+	// acks receives the number of each round that a follower has stored.
+	acks chan int
 }
 
 type bareRequest struct {
@@ -95,7 +96,7 @@ type bareRequest struct {
 	commands []byte
 }
 
-// runBareMember is one member until ctx ends.
+// runBareMember runs one member until ctx is canceled.
 func runBareMember(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("bare-member", flag.ContinueOnError)
 	dir := flags.String("dir", "", "")
@@ -135,8 +136,8 @@ func runBareMember(ctx context.Context, args []string) error {
 	return m.lead(ctx)
 }
 
-// bareLogSize is that of the log, which is written over and over: a file that
-// grows costs more to sync.
+// bareLogSize is the fixed size of the log. The log wraps around, because a growing file
+// is more expensive to sync.
 const bareLogSize = 64 << 20
 
 func (m *bareMember) openLog(dir string) error {
@@ -169,7 +170,7 @@ func (m *bareMember) store(record []byte) error {
 	return syscall.Fdatasync(int(m.log.Fd()))
 }
 
-// apply does what a message says.
+// apply executes the commands of a message, and returns the encoded responses.
 func (m *bareMember) apply(commands []byte) (answers []byte) {
 	for len(commands) > 0 {
 		_, key, value, rest := cutCommand(commands)
@@ -185,7 +186,7 @@ func (m *bareMember) apply(commands []byte) (answers []byte) {
 	return answers
 }
 
-// serve takes a stream.
+// serve handles an incoming stream.
 func (m *bareMember) serve(_ any, from grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(from)
 	for {
@@ -213,8 +214,8 @@ func (m *bareMember) awaitAcks(follower grpc.ClientStream) {
 	}
 }
 
-// lead does round after round for all that waits. A round without writes asks a
-// majority too, so that reads are linearizable.
+// lead replicates all waiting requests in one round, and repeats. Even a round without
+// writes waits for a majority, so that reads are linearizable.
 func (m *bareMember) lead(ctx context.Context) error {
 	var batch []bareRequest
 	for round, stored := 1, 0; ; round++ {
@@ -251,7 +252,8 @@ func (m *bareMember) lead(ctx context.Context) error {
 		}
 		for _, r := range batch {
 			answers := m.apply(r.commands)
-			_ = r.from.SendMsg(&answers) // a client that is gone misses nothing
+			// An error only means that the client is gone.
+			_ = r.from.SendMsg(&answers)
 		}
 	}
 }
@@ -285,16 +287,19 @@ func startBare(ctx context.Context, _ options, dir string, s *system) error {
 	})
 }
 
-// bareConn is a client's stream. What callers ask while a message is sent goes
-// into the next.
+// bareConn is a client's stream. Commands that arrive while one message is being sent are
+// batched into the next.
 type bareConn struct {
 	stream grpc.ClientStream
-	more   chan struct{} // there are commands to send
+	// more signals that there are commands to send.
+	more chan struct{}
 
-	mu       sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu       sync.Mutex
 	commands []byte
-	waiting  []chan error // in the order of the commands
-	broken   error
+	// waiting has one channel for each pending command, in order.
+	waiting []chan error
+	broken  error
 }
 
 func (c *bareConn) do(ctx context.Context, key string, value []byte) error {
@@ -309,7 +314,8 @@ func (c *bareConn) do(ctx context.Context, key string, value []byte) error {
 	}
 	select {
 	case c.more <- struct{}{}:
-	default: // it will look anyway
+	default:
+		// A signal is already pending.
 	}
 	select {
 	case err := <-answer:
@@ -326,7 +332,8 @@ func (c *bareConn) send() {
 		c.commands = nil
 		c.mu.Unlock()
 		if len(commands) > 0 && c.stream.SendMsg(&commands) != nil {
-			return // receive tells the callers
+			// receive reports the failure to the callers.
+			return
 		}
 	}
 }

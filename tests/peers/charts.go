@@ -11,18 +11,19 @@ import (
 	"strings"
 )
 
-// chart says what a file shows: a panel for each workload, in it a bar for each
-// system.
+// chart describes one SVG file. It has a panel for each workload, with a bar
+// for each system.
 type chart struct {
-	file      string
-	title     string
-	unit      string
-	workloads string // patterns
+	file  string
+	title string
+	unit  string
+	// workloads is a comma-separated list of name patterns.
+	workloads string
 	log       bool
 	bar       func(n numbers) bar
 }
 
-// bar goes from one value to another; a linear one begins at 0.
+// bar spans a range of values. On a linear axis it starts at 0.
 type bar struct {
 	from, to float64
 	label    string
@@ -76,13 +77,14 @@ func runCharts(args []string) error {
 	return nil
 }
 
-// origin says where the numbers come from.
+// origin describes the machine and the settings of the measurement.
 func (r *report) origin() string {
 	return fmt.Sprintf("%s, %d cores, Linux %s. Values of %s bytes, medians of %s rounds, %s.", r.Host.CPU, r.Host.Cores, r.Host.Kernel,
 		r.Flags["value-size"], r.Flags["rounds"], r.Date.Format("2006-01-02"))
 }
 
-// panels are those of the workloads that the chart shows and the report has.
+// panels returns a panel for each workload that is in both the chart and the
+// report.
 func (c chart) panels(r *report) []panel {
 	var all []panel
 	for _, w := range r.Workloads {
@@ -115,8 +117,8 @@ func (c chart) axis(rows []row) axis {
 	return linearAxis(most)
 }
 
-// class is how a bar is painted: ours stands out, and one with a caveat is an
-// outline.
+// class returns the CSS class of a bar. Flotilla's bar is highlighted, and a
+// bar with a caveat is only outlined.
 func (m median) class() string {
 	switch {
 	case m.System == ours:

@@ -43,7 +43,7 @@ func TestShortNumbers(t *testing.T) {
 	}
 }
 
-// TestChartsAreWellFormed draws names that XML must not take for its own.
+// TestChartsAreWellFormed draws charts with text that must be escaped in XML.
 func TestChartsAreWellFormed(t *testing.T) {
 	r := sample()
 	for _, c := range charts {

@@ -9,8 +9,8 @@ import (
 	"slices"
 )
 
-// compare measures all systems in turn, round by round. What fails is recorded,
-// and the others go on.
+// compare measures all systems in turn, for each round. It records a failure
+// and continues with the next measurement.
 func compare(ctx context.Context, o options) error {
 	systems, err := pickPeers(o.systems)
 	if err != nil {
@@ -48,22 +48,25 @@ type trial struct {
 	round   int
 	report  *report
 	system  system
-	most    float64 // requests a second with basis; 0: not known
+	// most is the throughput that the workload basis reached in requests per
+	// second, or 0 if it is unknown.
+	most float64
 }
 
-// run starts the system, measures it with what it can do, and ends it.
+// run starts the system, measures the workloads that it supports, and stops it.
 func (t *trial) run(ctx context.Context, all []workload, dir string) {
 	todo := t.peer.todo(all)
 	if len(todo) == 0 {
 		return
 	}
-	// With the folder goes what the kernel would still write for this system while
-	// the next is measured.
+	// Removing the directory also drops dirty pages, which the kernel would
+	// otherwise write during the next measurement.
 	defer os.RemoveAll(dir)
 	defer t.system.stop()
 	if err := t.peer.start(ctx, t.options, dir, &t.system); err != nil {
 		t.fail("start", err)
-		t.system.harness.Errorf("%s does not start", t.peer.name) // so that it prints what the servers have said
+		// Reporting an error makes the harness print the servers' logs.
+		t.system.harness.Errorf("%s does not start", t.peer.name)
 		return
 	}
 	t.report.introduce(t.peer, t.system.version)

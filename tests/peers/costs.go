@@ -11,15 +11,18 @@ import (
 	"time"
 )
 
-// spent is what a system and its client have used until now.
+// spent holds the resources that a system and its client have used so far.
 type spent struct {
-	servers time.Duration // CPU time
-	client  time.Duration // likewise, of this process
-	memory  int64         // the servers' largest since spent was last asked, in bytes
+	// servers is the CPU time of all servers.
+	servers time.Duration
+	// client is the CPU time of this process.
+	client time.Duration
+	// memory is the servers' peak memory since the previous sample, in bytes.
+	memory int64
 }
 
-// spent reads it and lets the kernel look for a new peak of memory. The peaks of
-// the servers may lie apart in time: their sum is what they need at most.
+// spent takes a sample, and resets the kernel's record of peak memory. The servers may peak at different
+// times, so the sum of their peaks is an upper bound.
 func (p servers) spent() (spent, error) {
 	s := spent{client: ownCPU()}
 	for _, server := range p {
@@ -42,7 +45,8 @@ func (p servers) spent() (spent, error) {
 		}
 		s.servers += cpu
 		s.memory += memory
-		const forgetPeak = "5" // proc(5), clear_refs
+		// See clear_refs in proc(5).
+		const forgetPeak = "5"
 		if err := os.WriteFile(dir+"clear_refs", []byte(forgetPeak), 0); err != nil {
 			return s, err
 		}
@@ -68,13 +72,13 @@ func (p servers) awaitRest(ctx context.Context) (stillBusy bool) {
 	return true
 }
 
-// tick is the unit of times in /proc/PID/stat. It has been 10 ms on every Linux
-// that Go runs on, whatever the kernel's own.
+// tick is the unit of times in /proc/PID/stat. It is 10 ms on every Linux that Go supports, regardless of the
+// kernel's internal tick.
 const tick = 10 * time.Millisecond
 
-// cpuOf is the user and system time in the text of /proc/PID/stat.
+// cpuOf returns the sum of user and system time from the text of /proc/PID/stat.
 func cpuOf(stat []byte) (time.Duration, error) {
-	// The program's name, in parentheses, may hold anything.
+	// Skip the program's name in parentheses, which may contain any character.
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 13 {
 		return 0, fmt.Errorf("/proc/PID/stat says %q", stat)
@@ -84,7 +88,7 @@ func cpuOf(stat []byte) (time.Duration, error) {
 	return time.Duration(user+system) * tick, errors.Join(err1, err2)
 }
 
-// peakOf is the largest resident memory in the text of /proc/PID/status.
+// peakOf returns the peak resident memory from the text of /proc/PID/status.
 func peakOf(status []byte) (int64, error) {
 	_, rest, found := bytes.Cut(status, []byte("VmHWM:"))
 	var kilobytes int64
@@ -94,16 +98,17 @@ func peakOf(status []byte) (int64, error) {
 	return kilobytes * 1024, nil
 }
 
-// ownCPU is the CPU time of this process.
+// ownCPU returns the CPU time of this process.
 func ownCPU() time.Duration {
 	var r syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &r); err != nil {
-		panic(err) // it fails only for a bad argument
+		// Getrusage fails only if an argument is invalid.
+		panic(err)
 	}
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// charge adds what was spent between two samples.
+// charge records the resources that were used between two samples.
 func (n *numbers) charge(before, after spent, took time.Duration) {
 	each := func(cpu time.Duration) (us, percent float64) {
 		return float64(cpu.Microseconds()) / float64(n.Ops), 100 * cpu.Seconds() / took.Seconds()

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// runEtcdMember is one etcd server until ctx ends.
+// runEtcdMember runs one etcd server until ctx is canceled.
 func runEtcdMember(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("etcd-member", flag.ContinueOnError)
 	name := flags.String("name", "", "")
@@ -31,13 +31,15 @@ func runEtcdMember(ctx context.Context, args []string) error {
 	config := embed.NewConfig()
 	config.Name = *name
 	config.Dir = *dir
-	config.LogLevel = "panic" // its shutdown is an error to it
+	// etcd logs errors even during a normal shutdown.
+	config.LogLevel = "panic"
 	config.ListenClientUrls = []url.URL{{Scheme: "http", Host: *client}}
 	config.AdvertiseClientUrls = config.ListenClientUrls
 	config.ListenPeerUrls = []url.URL{{Scheme: "http", Host: *peer}}
 	config.AdvertisePeerUrls = config.ListenPeerUrls
 	config.InitialCluster = *cluster
-	config.QuotaBackendBytes = 8 << 30 // The default of 2 GiB is too small for YCSB.
+	// The default of 2 GiB is too small for YCSB.
+	config.QuotaBackendBytes = 8 << 30
 	etcd, err := embed.StartEtcd(config)
 	if err != nil {
 		return err
@@ -96,7 +98,7 @@ func startVirtualEtcd(ctx context.Context, o options, dir string, s *system) err
 	})
 }
 
-// useEtcd makes the system's calls with a client of etcd.
+// useEtcd implements the system's operations with an etcd client.
 func (s *system) useEtcd(client *clientv3.Client) {
 	s.close = func() { client.Close() }
 	s.put = func(ctx context.Context, key string, value []byte) error {
@@ -116,8 +118,7 @@ func (s *system) useEtcd(client *clientv3.Client) {
 	}
 }
 
-// etcdLeader finds the leader and is a client of it alone: what is fastest for
-// etcd.
+// etcdLeader returns a client that is connected only to the leader, which is the fastest setup for etcd.
 func etcdLeader(ctx context.Context, endpoints []string) (*clientv3.Client, error) {
 	errs := []error{errors.New("no member leads")}
 	for _, endpoint := range endpoints {

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// startNodes starts a cluster of three nodes, with more flags for each. If that fails, the program ends.
+// startNodes starts a cluster of three nodes, each with the given extra flags. The program exits if that
+// fails.
 func startNodes(o options, dir string, s *system, flags func(c *processes.Cluster, node int) []string) *processes.Cluster {
 	s.version = moduleVersion(o.binary, "github.com/flotilla-kv/flotilla")
 	c := processes.New(&s.harness, 3)
@@ -25,8 +26,8 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	}
 	c.Found(3, cluster.Shape{})
 	c.Settle()
-	// After half a minute, the planner would move some shards once, in the middle of a random workload.
-	// Below level 4 it does not.
+	// From level 4 on, the planner would move some shards after half a minute, in the middle of whichever
+	// workload is running.
 	if c.Map().GetLevel() >= protocol.Level4 {
 		c.Set("balancing", "off")
 	}
@@ -36,15 +37,16 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	return c
 }
 
-// startFlotilla starts three nodes and one client of theirs.
+// startFlotilla starts three nodes and one client.
 func startFlotilla(ctx context.Context, o options, dir string, s *system) error {
 	_, err := connect(ctx, startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil }), s)
 	return err
 }
 
-// connect makes the client of a system.
+// connect creates the system's client.
 func connect(ctx context.Context, nodes *processes.Cluster, s *system) (*client.Client, error) {
-	c, err := client.New(client.Options{Servers: nodes.Servers()}) // with the defaults, unlike the harness's
+	// Use the default options, which the harness's own client does not.
+	c, err := client.New(client.Options{Servers: nodes.Servers()})
 	if err != nil {
 		return nil, err
 	}

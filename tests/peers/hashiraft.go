@@ -40,15 +40,17 @@ func startHashicorp(ctx context.Context, o options, dir string, s *system) error
 	})
 }
 
-// wiresMax is how many connections the callers share. Two keep a write under way
-// while the next is collected, and each more makes the writes smaller.
+// wiresMax is the number of connections that the callers share. With two, one
+// batch is in flight while the next is collected. More connections only make the
+// batches smaller.
 const wiresMax = 2
 
-// wires are the connections to the leader. What goes over them is drawn in
-// hashiraft/door.go.
+// wires are the connections to the leader. hashiraft/door.go describes the
+// protocol.
 type wires []*wire
 
-// turn spreads the requests of all callers over the wires.
+// turn distributes the requests of all callers over the connections,
+// round-robin.
 var turn atomic.Uint32
 
 func wiresToLeader(ctx context.Context, addresses []string) (wires, error) {
@@ -83,14 +85,17 @@ func (w wires) close() {
 	}
 }
 
-// wire is one connection. Frames that come while others are written go out
-// together, and the answers come in the order of the frames.
+// wire is one connection. Frames that arrive during a write are batched into the
+// next one. Responses arrive in the order of the frames.
 type wire struct {
 	connection net.Conn
-	more       chan struct{} // there are frames to write
+	// more signals that there are frames to write.
+	more chan struct{}
 
-	mu      sync.Mutex // guards what follows
-	frames  []byte     // not yet written
+	// mu guards the fields below.
+	mu sync.Mutex
+	// frames holds the bytes that are not written yet.
+	frames  []byte
 	waiting []chan error
 	broken  error
 }
@@ -141,7 +146,8 @@ func (w *wire) add(key string, value []byte, answer chan error) error {
 func (w *wire) wake() {
 	select {
 	case w.more <- struct{}{}:
-	default: // it will look anyway
+	default:
+		// A signal is already pending.
 	}
 }
 
@@ -155,7 +161,7 @@ func (w *wire) write() {
 		if broken != nil {
 			return
 		}
-		// What fails here is seen by read, which tells all who wait.
+		// If this write fails, read fails too and notifies all waiting callers.
 		_, _ = w.connection.Write(batch)
 	}
 }
@@ -185,7 +191,8 @@ func (w *wire) read() {
 			}
 		}
 		if err != nil {
-			w.wake() // so that write ends too
+			// Wake the writer, so that it exits too.
+			w.wake()
 			return
 		}
 	}

@@ -7,13 +7,16 @@ import (
 	"strings"
 )
 
-// host is what the numbers depend on. It does not name the machine.
+// host describes the hardware and software that the results depend on. It does
+// not identify the machine.
 type host struct {
-	CPU        string `json:"cpu"`
-	Cores      int    `json:"cores"`
-	Kernel     string `json:"kernel"`
-	Go         string `json:"go"`
-	GOMAXPROCS int    `json:"gomaxprocs"` // of the client, and of servers that do not set their own
+	CPU    string `json:"cpu"`
+	Cores  int    `json:"cores"`
+	Kernel string `json:"kernel"`
+	Go     string `json:"go"`
+	// GOMAXPROCS applies to the client, and to servers that do not set their own
+	// value.
+	GOMAXPROCS int `json:"gomaxprocs"`
 }
 
 func thisHost() host {
@@ -28,7 +31,7 @@ func thisHost() host {
 	}
 }
 
-// cpuModel is the first in the text of /proc/cpuinfo.
+// cpuModel returns the first model name in the text of /proc/cpuinfo.
 func cpuModel(cpus []byte) string {
 	for line := range bytes.Lines(cpus) {
 		if name, value, ok := bytes.Cut(line, []byte(":")); ok && string(bytes.TrimSpace(name)) == "model name" {

@@ -14,14 +14,14 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// filledMax is how many keys are written before anything is measured. Reads keep
-// to them.
+// filledMax limits the keys that are written before the measurements. Reads use
+// only these keys.
 const filledMax = 10_000
 
-// listedKeys is how many of them a list has.
+// listedKeys is the number of keys that a list request returns.
 const listedKeys = 500
 
-// fill writes them, which also warms the system up.
+// fill writes the initial keys, which also warms the system up.
 func fill(ctx context.Context, o options, s *system) error {
 	const callers = 64
 	var group sync.WaitGroup
@@ -35,12 +35,13 @@ func fill(ctx context.Context, o options, s *system) error {
 		})
 	}
 	group.Wait()
-	return cmp.Or(errs...) // one says enough
+	// One error is enough.
+	return cmp.Or(errs...)
 }
 
 func keyName(i int) string { return fmt.Sprintf("key-%08d", i) }
 
-// values are slices of one random buffer, which does not compress.
+// values produces slices of one random, incompressible buffer.
 type values struct {
 	buffer []byte
 	size   int
@@ -50,7 +51,8 @@ type values struct {
 }
 
 func newValues(size int) *values {
-	const spread = 4096 // values begin at as many places
+	// spread is the number of possible start offsets.
+	const spread = 4096
 	v := &values{buffer: make([]byte, size+spread), size: size, step: 61}
 	rand.NewChaCha8([32]byte{}).Read(v.buffer)
 	return v
@@ -61,23 +63,26 @@ func (v *values) next() []byte {
 	return v.buffer[v.at : v.at+v.size : v.at+v.size]
 }
 
-// schedule says when requests are due. All callers take from it, so that one
-// slow answer makes late only what no other caller is free for.
+// schedule says when requests are due. All callers share it, so a slow response
+// delays later requests only if no other caller is free.
 type schedule struct {
 	begin time.Time
 	end   time.Time
-	rate  float64 // a second; 0: each caller sends when it is answered
+	// rate is in requests per second. If it is 0, each caller sends as soon as it
+	// has its previous response.
+	rate  float64
 	taken atomic.Int64
 }
 
 // wakeMax is how late Go may wake a sleeper, since epoll counts in milliseconds.
 const wakeMax = time.Millisecond
 
-// next waits for the time of the next request; from is when its latency begins,
-// and ok is false when there is none any more. A system that stalls delays no due
-// time: what it held up is sent late, and counted from when it was due
-// (coordinated omission). Where a caller was free and only woke late, that is not
-// the system's doing, and up to wakeMax of it does not count.
+// next waits until the next request is due. from is the time from which its
+// latency counts, and ok is false once the schedule has ended.
+//
+// To avoid coordinated omission, a stall never shifts due times: a delayed
+// request counts from when it was due. But if a free caller merely woke up late,
+// the system is not at fault, and up to wakeMax of the delay is not counted.
 func (s *schedule) next() (from time.Time, ok bool) {
 	if s.rate == 0 {
 		from = time.Now()
@@ -102,12 +107,13 @@ func (s *schedule) next() (from time.Time, ok bool) {
 // overtime is how much longer than planned a measurement may take.
 const overtime = 30 * time.Second
 
-// measure runs the callers for the duration. All of them share the system's one
-// client. Without a rate they go as fast as they are answered.
+// measure runs the callers for the configured duration. They share the system's
+// one client. With a rate of 0 they send as fast as they can.
 func measure(ctx context.Context, o options, s *system, w workload, rate float64) (numbers, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.duration+overtime)
 	defer cancel()
-	runtime.GC() // what the last measurement left is not this one's cost
+	// Do not charge this measurement for the garbage of the previous one.
+	runtime.GC()
 	before, err := s.servers.spent()
 	if err != nil {
 		return numbers{}, err
@@ -136,14 +142,18 @@ func measure(ctx context.Context, o options, s *system, w workload, rate float64
 	return n, nil
 }
 
-// caller is one of those who send. It keeps a list of latencies: a histogram for
-// each of 256 callers is 50 MB that the load generator would drag through the
-// caches the servers want.
+// caller is one goroutine that sends requests. It keeps a plain list of
+// latencies. Histograms for 256 callers would take 50 MB, and evict the servers'
+// data from the CPU caches.
 type caller struct {
-	latencies []time.Duration // of requests that succeeded
-	seconds   []int32         // of the measurement, in which they were due
-	failed    int
-	err       error // the last
+	// latencies has an entry for each successful request.
+	latencies []time.Duration
+	// seconds holds the second of the measurement in which each of these requests
+	// was due.
+	seconds []int32
+	failed  int
+	// err is the last error.
+	err error
 }
 
 func (c *caller) run(ctx context.Context, o options, s *system, w workload, due *schedule, seed uint64) {
@@ -174,7 +184,7 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, due 
 	}
 }
 
-// worstSecond is the highest p99 among the requests that were due in one second.
+// worstSecond returns the highest p99 latency of any one second.
 func worstSecond(callers []caller) (worst time.Duration) {
 	bySecond := make(map[int32][]time.Duration)
 	for _, c := range callers {
@@ -189,7 +199,7 @@ func worstSecond(callers []caller) (worst time.Duration) {
 	return worst
 }
 
-// summarise is rate and latencies of what the callers did.
+// summarise computes the throughput and the latency percentiles of all callers.
 func summarise(callers []caller, took time.Duration) (numbers, error) {
 	const longest = int64(time.Minute / time.Microsecond)
 	all := hdrhistogram.New(1, longest, 3)

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// inBubble measures a system in virtual time; delay is what its request n takes.
+// inBubble measures a fake system in virtual time. delay returns the duration of
+// request n.
 func inBubble(t *testing.T, callers int, rate float64, delay func(n int64) time.Duration) (n numbers) {
 	synctest.Test(t, func(t *testing.T) {
 		var count atomic.Int64
@@ -35,14 +36,16 @@ func TestWithoutARateCallersSendWhenTheyAreAnswered(t *testing.T) {
 
 func TestAStallCountsForAllThatWasDueMeanwhile(t *testing.T) {
 	for _, callers := range []int{1, 20} {
-		var until atomic.Int64 // unix nanoseconds
+		// until is the end of the stall in Unix nanoseconds.
+		var until atomic.Int64
 		n := inBubble(t, callers, 1000, func(n int64) time.Duration {
 			if n == 100 {
 				until.Store(time.Now().Add(300 * time.Millisecond).UnixNano())
 			}
 			return time.Until(time.Unix(0, until.Load()))
 		})
-		// Three hundred of the thousand were due meanwhile, and all were sent.
+		// Of the 1,000 requests, 300 were due during the stall. All must have been
+		// sent.
 		if n.Ops != 1000 || n.P50ms > 1 || n.P99ms < 270 || n.MaxMs < 299 {
 			t.Errorf("%d callers: 1,000 requests a second, of which 300 were held up: %+v", callers, n)
 		}

@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// mixedCommands stands for pipelines with SET and GET in turn, which redis-benchmark cannot send.
+// mixedCommands selects pipelines that alternate SET and GET, which redis-benchmark cannot send.
 const mixedCommands = "SET and GET"
 
-// measureMixed sends them as redis-benchmark would, and to its keys.
+// measureMixed sends such pipelines with the same settings and keys as redis-benchmark.
 func measureMixed(ctx context.Context, o options, s *system, before spent) (numbers, error) {
 	const connections, pipelined = 64, 16
 	callers := make([]caller, connections)
@@ -39,7 +39,7 @@ func measureMixed(ctx context.Context, o options, s *system, before spent) (numb
 	return n, err
 }
 
-// mix sends pipelines on one connection, each after the replies to the last.
+// mix sends pipelines on one connection. It reads all replies of one before it sends the next.
 func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pipelined int) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {

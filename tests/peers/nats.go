@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// runNATSMember is one NATS server until ctx ends.
+// runNATSMember runs one NATS server until ctx is canceled.
 func runNATSMember(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("nats-member", flag.ContinueOnError)
 	name := flags.String("name", "", "")
@@ -55,7 +55,8 @@ func startNATS(syncAlways bool) func(context.Context, options, string, *system) 
 		s.version = ownVersion("github.com/nats-io/nats-server/v2")
 		at := s.addresses(6)
 		routes := make([]string, 3)
-		clients := make(map[string]string) // by the server's name
+		// clients maps each server's name to its client URL.
+		clients := make(map[string]string)
 		for i := range routes {
 			routes[i] = "nats://" + at[3+i]
 			clients[fmt.Sprintf("s%d", i)] = "nats://" + at[i]
@@ -73,7 +74,7 @@ func startNATS(syncAlways bool) func(context.Context, options, string, *system) 
 
 const bucket = "bench"
 
-// openBucket makes the bucket, unless it is there, and becomes its client.
+// openBucket creates the bucket if necessary, and connects to its leader.
 func (s *system) openBucket(ctx context.Context, clients map[string]string) error {
 	leader, err := makeBucket(ctx, clients["s0"])
 	if err != nil {
@@ -110,7 +111,8 @@ func bucketOf(ctx context.Context, c *nats.Conn) (jetstream.KeyValue, error) {
 	return js.KeyValue(ctx, bucket)
 }
 
-// makeBucket returns the name of the server that leads the bucket.
+// makeBucket creates the bucket if necessary, and returns the name of the server
+// that leads it.
 func makeBucket(ctx context.Context, url string) (leader string, err error) {
 	connection, err := nats.Connect(url)
 	if err != nil {
@@ -130,7 +132,8 @@ func makeBucket(ctx context.Context, url string) (leader string, err error) {
 	if err != nil {
 		return "", err
 	}
-	// A direct read is answered by any replica, however far behind.
+	// Disable direct reads, because any replica may serve them, however stale it
+	// is.
 	config := stream.CachedInfo().Config
 	config.AllowDirect = false
 	stream, err = js.UpdateStream(ctx, config)

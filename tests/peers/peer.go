@@ -14,16 +14,22 @@ const ours = "flotilla"
 
 // peer is a system that can be measured.
 type peer struct {
-	name    string
-	does    []kind
-	start   starter
-	earlier bool            // it needs -before
-	needs   string          // a program that must be installed
-	caveats map[kind]string // what it promises less than the others, in a few words
-	note    string          // how it is set up
+	name  string
+	does  []kind
+	start starter
+	// earlier is true if the peer uses the binary of -before.
+	earlier bool
+	// needs names a program that must be installed.
+	needs string
+	// caveats says briefly where the peer's guarantees are weaker than those of the
+	// others.
+	caveats map[kind]string
+	// note describes the peer's setup.
+	note string
 }
 
-// starter fills in a system. What it has started by then is there after an error too.
+// starter starts a system and fills in s. After an error, s still holds everything
+// that must be stopped.
 type starter func(ctx context.Context, o options, dir string, s *system) error
 
 var allKinds = []kind{put, get, respSet, respGet, respOther}
@@ -57,7 +63,7 @@ var peers = []peer{
 		note: "as flotilla-used, with -before"},
 }
 
-// todo is those of the workloads that the peer can do.
+// todo returns the workloads that the peer supports.
 func (p peer) todo(all []workload) []workload {
 	var can []workload
 	for _, w := range all {
@@ -68,16 +74,21 @@ func (p peer) todo(all []workload) []workload {
 	return can
 }
 
-// system is a peer while it runs. What its peer does not do is nil or empty.
+// system is a running peer. Operations that the peer does not support are nil or
+// empty.
 type system struct {
 	version string
-	harness cluster.Standalone // owns its processes and ports
+	// harness owns the system's processes and ports.
+	harness cluster.Standalone
 	servers servers
 	put     func(ctx context.Context, key string, value []byte) error
-	get     func(ctx context.Context, key string) error // linearizable; an absent key is no error
-	list    func(ctx context.Context, from, to string) error
-	resp    string // host:port of one node
-	close   func() // ends the client
+	// get is linearizable. A missing key is not an error.
+	get  func(ctx context.Context, key string) error
+	list func(ctx context.Context, from, to string) error
+	// resp is the host and port of one node's Redis listener.
+	resp string
+	// close closes the client.
+	close func()
 }
 
 func (s *system) stop() {
@@ -87,7 +98,7 @@ func (s *system) stop() {
 	s.harness.Close()
 }
 
-// moduleVersion is that of a module which was built into a program.
+// moduleVersion returns the version of a module that was built into a program.
 func moduleVersion(program, module string) string {
 	info, err := buildinfo.ReadFile(program)
 	if err != nil {
@@ -101,7 +112,7 @@ func moduleVersion(program, module string) string {
 	return "unknown"
 }
 
-// ownVersion is that of a module which was built into this program.
+// ownVersion returns the version of a module that was built into this program.
 func ownVersion(module string) string {
 	self, err := os.Executable()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // servers are the processes of one system.
 type servers []*processes.Process
 
-// start starts a server, which ends with the system.
+// start starts a server, which is stopped together with the system.
 func (s *system) start(program string, args ...string) {
 	s.servers = append(s.servers, processes.Launch(&s.harness, program, filepath.Base(program), args...))
 }
@@ -56,7 +56,7 @@ func (s *system) addresses(n int) (all []string) {
 	return all
 }
 
-// split is the host and port of one of these addresses.
+// split returns the host and port of an address.
 func split(address string) (host string, port int) {
 	host, text, _ := net.SplitHostPort(address)
 	port, _ = strconv.Atoi(text)

@@ -11,16 +11,16 @@ import (
 	"time"
 )
 
-// recordKey returns the key of a record. As in YCSB, the order of keys has nothing to do with that of the records.
+// recordKey returns the key of a record. As in YCSB, the order of keys is unrelated to the order of records.
 func recordKey(record int) string { return fmt.Sprintf("user%020d", scramble(record)) }
 
-// scramble maps different numbers to different ones that look random.
+// scramble maps distinct numbers to distinct numbers that look random.
 func scramble(n int) uint64 {
 	x := uint64(n+1) * 0x9e3779b97f4a7c15
 	return x ^ x>>29
 }
 
-// randomBytes is so large that neighbouring records share no bytes, which a server could compress.
+// randomBytes is large enough that neighbouring records share no bytes. A server could compress shared bytes.
 var randomBytes = sync.OnceValue(func() []byte { return newValues(64 << 20).buffer })
 
 func newRecordValues(size int) *values {
@@ -58,7 +58,7 @@ func (s *single) load(ctx context.Context, records, valueBytes int) (took time.D
 	return time.Since(begin), context.Cause(ctx)
 }
 
-// repeatCalls lets some callers repeat a call for a while, each as fast as it is answered.
+// repeatCalls runs count callers for the given duration. Each repeats the call as fast as it can.
 func repeatCalls(ctx context.Context, count int, duration time.Duration, call func() error) (numbers, error) {
 	callers := make([]caller, count)
 	var group sync.WaitGroup
@@ -80,7 +80,8 @@ func repeatCalls(ctx context.Context, count int, duration time.Duration, call fu
 	return summarise(callers, time.Since(begin))
 }
 
-// zipfian has the cumulative weights of the ranks in YCSB's skewed distribution. rand.Zipf cannot have its exponent.
+// zipfian holds the cumulative weights of the ranks in YCSB's skewed distribution. rand.Zipf does not support YCSB's
+// exponent, which is below 1.
 type zipfian []float64
 
 func newZipfian(ranks int) zipfian {

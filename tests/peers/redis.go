@@ -11,7 +11,7 @@ import (
 	"strconv"
 )
 
-// startRedis starts a master and its replicas. Each fsyncs before it answers a write.
+// startRedis starts a master and its replicas. Each syncs a write before it responds.
 func startRedis(replicas int) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = redisVersion()
@@ -35,7 +35,8 @@ func startRedis(replicas int) func(context.Context, options, string, *system) er
 	}
 }
 
-// replicasOnline returns an error unless a master answers, and has so many replicas.
+// replicasOnline returns an error unless the master responds and has the wanted
+// number of online replicas.
 func replicasOnline(ctx context.Context, master string, want int) error {
 	host, port := split(master)
 	out, err := exec.CommandContext(ctx, "redis-cli", "-h", host, "-p", strconv.Itoa(port), "info", "replication").Output()

@@ -11,18 +11,20 @@ import (
 	"time"
 )
 
-// benchmarkProgram speaks to whatever speaks the Redis protocol.
+// benchmarkProgram generates the load for all systems that speak the Redis
+// protocol.
 const benchmarkProgram = "redis-benchmark"
 
-// fillRESP writes the keys that a GET will ask for, nearly all of them.
+// fillRESP writes random keys until nearly every key that a GET may ask for
+// exists.
 func fillRESP(ctx context.Context, o options, s *system) error {
 	o.requests = min(o.requests, 3*o.keys)
 	_, err := benchmarkCommand(ctx, o, s, workload{kind: respSet}).Output()
 	return explainExit(err)
 }
 
-// measureRESP runs redis-benchmark for one command. Each has a run,
-// so that the costs of one are not those of another.
+// measureRESP runs redis-benchmark for one command. Each command has a separate
+// run, so that its costs can be measured separately.
 func measureRESP(ctx context.Context, o options, s *system, w workload, _ float64) (numbers, error) {
 	before, err := s.servers.spent()
 	if err != nil {
@@ -69,7 +71,7 @@ func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *ex
 	return exec.CommandContext(ctx, benchmarkProgram, args...)
 }
 
-// explainExit adds what a program said to that it failed.
+// explainExit adds a program's standard error output to its exit error.
 func explainExit(err error) error {
 	if exit, ok := err.(*exec.ExitError); ok {
 		return fmt.Errorf("%s: %w: %s", benchmarkProgram, err, exit.Stderr)
@@ -77,7 +79,7 @@ func explainExit(err error) error {
 	return err
 }
 
-// parseBenchmark reads a header and one line. There is no p99.9 in it.
+// parseBenchmark parses a CSV header and one row. The output has no p99.9.
 func parseBenchmark(out []byte) (numbers, error) {
 	var n numbers
 	rows, err := csv.NewReader(bytes.NewReader(out)).ReadAll()

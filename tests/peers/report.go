@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// report is all that a run found out. The names in its JSON are what others read.
+// report holds all results of a run. Other programs depend on its JSON field
+// names.
 type report struct {
 	Date      time.Time         `json:"date"`
 	Host      host              `json:"host"`
@@ -21,7 +22,8 @@ type report struct {
 	Medians   []median          `json:"medians"`
 	Rounds    []measurement     `json:"rounds"`
 	Failures  []failure         `json:"failures,omitempty"`
-	Skipped   []string          `json:"skipped,omitempty"` // and why
+	// Skipped names each skipped system or workload, with the reason.
+	Skipped []string `json:"skipped,omitempty"`
 }
 
 type systemInfo struct {
@@ -35,25 +37,28 @@ type workloadInfo struct {
 	Title string `json:"title"`
 }
 
-// numbers are what a workload measured of a system, or medians of that. Latencies
-// are those of requests that succeeded.
+// numbers holds the results of one workload on one system, or their medians.
+// Latencies cover only successful requests.
 type numbers struct {
-	Ops     int     `json:"ops"` // that succeeded
+	// Ops counts the successful requests.
+	Ops     int     `json:"ops"`
 	Failed  int     `json:"failed"`
 	OpsPerS float64 `json:"ops_per_s"`
 	P50ms   float64 `json:"p50_ms"`
 	P99ms   float64 `json:"p99_ms"`
-	P999ms  float64 `json:"p999_ms,omitempty"` // 0: not measured
-	MaxMs   float64 `json:"max_ms"`
-	// The p99 of the worst second. 0: not measured
+	// P999ms is 0 if it was not measured.
+	P999ms float64 `json:"p999_ms,omitempty"`
+	MaxMs  float64 `json:"max_ms"`
+	// WorstP99ms is the p99 of the worst second, or 0 if it was not measured.
 	WorstP99ms float64 `json:"worst_second_p99_ms,omitempty"`
-	// CPU time for each operation, and in percent of one core, of all servers
-	// together and of the process with the client.
+	// These fields give the CPU time per operation and in percent of one core, for
+	// all servers together and for the client's process.
 	ServerCPUus      float64 `json:"server_cpu_us_per_op"`
 	ServerCPUPercent float64 `json:"server_cpu_percent"`
 	ClientCPUus      float64 `json:"client_cpu_us_per_op"`
 	ClientCPUPercent float64 `json:"client_cpu_percent"`
-	ServerMemoryMB   float64 `json:"server_memory_mb"` // the largest resident memory, in sum
+	// ServerMemoryMB is the sum of the servers' peak resident memory.
+	ServerMemoryMB float64 `json:"server_memory_mb"`
 }
 
 type measurement struct {
@@ -63,14 +68,16 @@ type measurement struct {
 	numbers
 }
 
-// median is that of each number by itself over the rounds.
+// median holds the median of each number over all rounds.
 type median struct {
 	System   string `json:"system"`
 	Workload string `json:"workload"`
-	// Caveat is what the system promises less than the others with this workload.
+	// Caveat says where the system's guarantees for this workload are weaker than
+	// those of the others.
 	Caveat string `json:"caveat,omitempty"`
 	numbers
-	OursToTheirs *ratios `json:"ours_to_theirs,omitempty"` // nil: ours, or ours was not measured
+	// OursToTheirs is nil for Flotilla itself, and if Flotilla was not measured.
+	OursToTheirs *ratios `json:"ours_to_theirs,omitempty"`
 }
 
 // label is the system's name, with the caveat if there is one.
@@ -81,7 +88,7 @@ func (m median) label() string {
 	return m.System + " (" + m.Caveat + ")"
 }
 
-// ratios are Flotilla's number divided by the other system's.
+// ratios holds Flotilla's numbers divided by those of another system.
 type ratios struct {
 	OpsPerS     float64 `json:"ops_per_s"`
 	P50ms       float64 `json:"p50_ms"`
@@ -100,8 +107,8 @@ func newReport() *report {
 	return &report{Date: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Flags: flagsOf(flag.CommandLine)}
 }
 
-// installed says whether the program that something needs is there, and notes it
-// if not.
+// installed reports whether a required program is installed. If it is not,
+// it records the skip in the report.
 func (r *report) installed(what, program string) bool {
 	if program == "" {
 		return true
@@ -132,7 +139,8 @@ func (r *report) fail(f failure) {
 	r.Failures = append(r.Failures, f)
 }
 
-// finish draws the conclusions, prints them and writes the file, if one is named.
+// finish computes the medians, prints them, and writes the report to file unless
+// that is empty.
 func (r *report) finish(file string) error {
 	r.conclude()
 	if err := r.print(os.Stdout); err != nil {
@@ -152,8 +160,8 @@ func (r *report) finish(file string) error {
 	return nil
 }
 
-// conclude fills in the workloads that were measured and the medians, both in the
-// order of their tables.
+// conclude fills in Workloads and Medians, in the order of the tables workloads
+// and peers.
 func (r *report) conclude() {
 	for _, w := range workloads {
 		var those []median
@@ -200,8 +208,8 @@ func compareWithOurs(those []median) {
 	}
 }
 
-// ratio is 0 where there is none, which JSON could not say: a short run may have
-// used less CPU time than the kernel counts.
+// ratio returns 0 if theirs is 0, because JSON cannot represent infinity. That
+// happens if a short run uses less CPU time than the kernel can measure.
 func ratio(ours, theirs float64) float64 {
 	if theirs == 0 {
 		return 0
@@ -209,8 +217,9 @@ func ratio(ours, theirs float64) float64 {
 	return ours / theirs
 }
 
-// medianOf takes each number's median by itself: at a fixed rate no round stands
-// for all of them. Of failures it is the sum, so that none goes unseen.
+// medianOf takes the median of each number separately, because at a fixed rate no
+// single round is representative. Failures are summed instead, so that none is
+// hidden.
 func medianOf(rounds []numbers) numbers {
 	of := func(number func(numbers) float64) float64 {
 		all := make([]float64, len(rounds))
@@ -239,7 +248,8 @@ func medianOf(rounds []numbers) numbers {
 	return m
 }
 
-// middle is the median; of an even count it is the mean of the two in the middle.
+// middle returns the median. For an even count, that is the mean of the two
+// middle values.
 func middle(all []float64) float64 {
 	if len(all) == 0 {
 		return 0

@@ -19,7 +19,7 @@ import (
 const (
 	// cacheMiB is the size of the caches of a single server. It is fixed in Flotilla 0.4.0.
 	cacheMiB = 256
-	// memoryMiB is the --memory that gives later releases such caches.
+	// memoryMiB is the value of --memory that gives later releases caches of that size.
 	memoryMiB = cacheMiB * 16 / 3
 	// singleCallers is the number of callers, and of Redis connections.
 	singleCallers = 64
@@ -34,7 +34,7 @@ type single struct {
 	read func(ctx context.Context, key string) error
 	// scan reads keys in order, with their values. It is nil if the server cannot do that.
 	scan func(ctx context.Context, from string, limit int) error
-	// redis is nil for etcd, and nodes for all but Flotilla.
+	// redis is nil for etcd. nodes is set only for Flotilla.
 	redis *redis.Client
 	nodes *processes.Cluster
 }
@@ -58,13 +58,14 @@ func (p singlePeer) use(ctx context.Context, f func(*single) error) error {
 		err = f(s)
 	}
 	if err != nil {
-		s.harness.Errorf("%s has failed", p.name) // This prints the server's log.
+		// Reporting an error makes the harness print the server's log.
+		s.harness.Errorf("%s has failed", p.name)
 		return fmt.Errorf("%s: %w", p.name, err)
 	}
 	return nil
 }
 
-// singleNodes returns the present build, and an earlier one unless its path is empty.
+// singleNodes returns the current build, and also an earlier one if before is not empty.
 func singleNodes(binary, before string) []singlePeer {
 	all := []singlePeer{singleNode(ours, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
 	if before != "" {

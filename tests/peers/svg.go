@@ -6,7 +6,7 @@ import (
 	"html"
 )
 
-// panel is a small chart: one bar below the other, and an axis under them.
+// panel is a small chart with horizontal bars above an axis.
 type panel struct {
 	title string
 	unit  string
@@ -15,19 +15,23 @@ type panel struct {
 }
 
 type row struct {
-	name  string
-	class string // one of those in style
+	name string
+	// class is one of the CSS classes in style.
+	class string
 	bar
 }
 
-// Sizes in pixels. This program cannot measure text, so it leaves ample room.
+// These sizes are in pixels. This program cannot measure text, so it leaves
+// ample room.
 const (
-	margin      = 20
-	headHeight  = 64
-	panelWidth  = 480
-	panelGap    = 24
-	nameWidth   = 168 // of the systems' names, left of the bars
-	labelWidth  = 84  // of the numbers, right of the longest bar
+	margin     = 20
+	headHeight = 64
+	panelWidth = 480
+	panelGap   = 24
+	// nameWidth is the space for the systems' names, to the left of the bars.
+	nameWidth = 168
+	// labelWidth is the space for the numbers, to the right of the longest bar.
+	labelWidth  = 84
 	titleHeight = 30
 	rowHeight   = 24
 	barHeight   = 14
@@ -35,8 +39,8 @@ const (
 	columns     = 2
 )
 
-// style gives the chart a ground of its own, so that it is legible on any page,
-// and a dark one where the reader prefers that.
+// style gives the chart its own background, so that it is legible on any page.
+// It also supports dark mode.
 const style = `
 text { font: 12px system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-serif; fill: #1f2328 }
 .head { font-size: 17px; font-weight: 600 }
@@ -61,7 +65,7 @@ text { font: 12px system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-seri
 }
 `
 
-// draw is an SVG file with the panels in two columns.
+// draw returns an SVG file with the panels in two columns.
 func draw(title, origin string, panels []panel) []byte {
 	cols := min(columns, len(panels))
 	width := 2*margin + cols*panelWidth + (cols-1)*panelGap
@@ -90,7 +94,7 @@ func draw(title, origin string, panels []panel) []byte {
 
 func (p panel) height() int { return titleHeight + len(p.rows)*rowHeight + axisHeight }
 
-// x is the place of a value.
+// x returns the horizontal position of a value.
 func (p panel) x(value float64) float64 {
 	return nameWidth + p.axis.at(value)*(panelWidth-nameWidth-labelWidth)
 }
@@ -109,7 +113,8 @@ func (p panel) draw(out *bytes.Buffer) {
 }
 
 func (r row) draw(out *bytes.Buffer, top int, from, to float64) {
-	const widthMin = 2 // what is measured is seen
+	// widthMin keeps even the smallest bar visible.
+	const widthMin = 2
 	middle := top + rowHeight/2 + 4
 	class := ""
 	if r.class == "ours" {
@@ -121,7 +126,7 @@ func (r row) draw(out *bytes.Buffer, top int, from, to float64) {
 	text(out, max(to, from+widthMin)+6, middle, "value "+class, "start", r.label)
 }
 
-// text writes a line; the anchor is the end of it that stands at x.
+// text writes a line of text. anchor says which part of it is at x.
 func text[T int | float64](out *bytes.Buffer, x T, y int, class, anchor, line string) {
 	fmt.Fprintf(out, "<text class=\"%s\" x=\"%.1f\" y=\"%d\" text-anchor=\"%s\">%s</text>\n", class, float64(x), y, anchor, html.EscapeString(line))
 }

@@ -6,8 +6,8 @@ import (
 	"text/tabwriter"
 )
 
-// print writes the medians, a block for each workload, and what a reader must
-// know about them.
+// print writes the medians with a block for each workload, followed by notes on
+// the systems.
 func (r *report) print(out io.Writer) error {
 	fmt.Fprintf(out, "%s, %d cores, Linux %s, %s, GOMAXPROCS %d, %s\n", r.Host.CPU, r.Host.Cores, r.Host.Kernel, r.Host.Go, r.Host.GOMAXPROCS,
 		r.Date.Format("2006-01-02"))
@@ -47,7 +47,7 @@ func (m median) print(out io.Writer) {
 	}
 }
 
-// known prints a number that is 0 where there is none.
+// known formats a number, or returns "-" for 0, which means not measured.
 func known(format string, number float64) string {
 	if number == 0 {
 		return "-"
@@ -55,7 +55,7 @@ func known(format string, number float64) string {
 	return fmt.Sprintf(format, number)
 }
 
-// printMissing names what the table does not show.
+// printMissing lists the failures and the skipped measurements.
 func (r *report) printMissing(out io.Writer) {
 	for _, m := range r.Rounds {
 		if m.Failed > 0 {

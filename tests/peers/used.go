@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// startUsed starts Flotilla, and gives it what a cluster has after some months. An empty one hides what that costs.
+// startUsed starts Flotilla and fills it with the data that a cluster accumulates over some months. An empty
+// cluster would hide the cost of that data.
 func startUsed(ctx context.Context, o options, dir string, s *system) error {
 	nodes := startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil })
 	s.resp = nodes.RESP(0)
@@ -39,11 +40,12 @@ func startUsed(ctx context.Context, o options, dir string, s *system) error {
 	if err != nil {
 		return err
 	}
-	_, err = c.WatchPrefix(ctx, "watched:") // it ends with the client
+	// The watch ends when the client is closed.
+	_, err = c.WatchPrefix(ctx, "watched:")
 	return err
 }
 
-// withEarlier makes a start of Flotilla use the binary of -before.
+// withEarlier wraps a starter so that it uses the binary of -before.
 func withEarlier(start starter) starter {
 	return func(ctx context.Context, o options, dir string, s *system) error {
 		o.binary = o.before

@@ -3,7 +3,7 @@
 //	go run -C tests/peers/bank/flotilla . -groups 64
 //	go run -C tests/peers/bank/others . -groups 64
 //
-// The callers run in the process that leads their group, because hashicorp/raft passes no proposals on.
+// The callers run in the process that leads their group, because hashicorp/raft does not forward proposals.
 // All libraries sync their logs. Flotilla keeps the balances on disk and applies each command at most
 // once; the others keep them in memory, and do not.
 //
@@ -43,7 +43,7 @@ const Accounts = 1000
 // Transfer is a command.
 type Transfer struct{ From, To, Amount uint16 }
 
-// Decode returns the transfer of a command.
+// Decode parses a command.
 func Decode(b []byte) Transfer {
 	return Transfer{binary.BigEndian.Uint16(b), binary.BigEndian.Uint16(b[2:]), binary.BigEndian.Uint16(b[4:])}
 }
@@ -55,7 +55,7 @@ func randomCommand() (b []byte) {
 	return b
 }
 
-// Place says where a process runs. Nodes and groups are numbered from 0.
+// Place describes one process's position in the cluster. Nodes and groups are numbered from 0.
 type Place struct {
 	Dir          string
 	Self, Groups int
@@ -71,7 +71,7 @@ type Group struct {
 	Propose func(ctx context.Context, command []byte) error
 }
 
-// Open starts the replicas of a process. They end with it.
+// Open starts the replicas of a process. They run until the process exits.
 type Open func(Place) ([]Group, error)
 
 type options struct {
@@ -93,7 +93,8 @@ func Main(libraries map[string]Open) {
 	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
 		log.Fatal("want at least one group, a caller for each, and a duration")
 	}
-	if args := flag.Args(); len(args) > 4 { // one of the processes that measure starts
+	// With these arguments, this is a child process that measure has started.
+	if args := flag.Args(); len(args) > 4 {
 		self, _ := strconv.Atoi(args[2])
 		from, _ := strconv.ParseInt(args[3], 10, 64)
 		groups, err := libraries[args[0]](Place{Dir: args[1], Self: self, Groups: o.groups, addrs: args[4:]})
@@ -187,10 +188,11 @@ func freeAddrs(n int) (addrs []string, err error) {
 	return addrs, nil
 }
 
-// counts are those of one process.
+// counts holds the results of one process.
 type counts struct {
 	done, failed int64
-	cpu          int64 // nanoseconds
+	// cpu is in nanoseconds.
+	cpu int64
 }
 
 func cpuTime() int64 {
@@ -201,7 +203,8 @@ func cpuTime() int64 {
 	return usage.Utime.Nano() + usage.Stime.Nano()
 }
 
-// load proposes to the groups that this process leads, and counts the outcomes of the measurement.
+// load proposes commands to the groups that this process leads, and counts the outcomes during the
+// measured interval.
 func load(groups []Group, o options, from time.Time) counts {
 	const lookEvery = 200 * time.Millisecond
 	var dones, failures atomic.Int64
@@ -233,6 +236,7 @@ func load(groups []Group, o options, from time.Time) counts {
 	before := counts{dones.Load(), failures.Load(), cpuTime()}
 	time.Sleep(time.Until(from.Add(o.duration)))
 	during := counts{dones.Load() - before.done, failures.Load() - before.failed, cpuTime() - before.cpu}
-	<-ctx.Done() // the other processes may still need this one
+	// Keep running, because the other processes may still need this one for a quorum.
+	<-ctx.Done()
 	return during
 }

@@ -9,19 +9,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// What goes over a client's connection, integers being big-endian:
+// The client protocol uses big-endian integers, and has these messages:
 //
 //	node    1 byte: 1 if it leads, otherwise 0, and the connection ends
-//	client  frames: 4 bytes, the length of the command; the command
+//	client  frames, each with a command's length (4 bytes) and the command
 //	node    1 byte for each frame, in their order: 0 if it was applied, else 1
 //
-// A command is 2 bytes, the length of the key; the key; the value. It enters the
-// log as it comes.
+// A command consists of the key's length (2 bytes), the key and the value. It is
+// appended to the log unchanged.
 
 const (
 	commandMax = 8 << 20
-	// underWayMax is how many commands of a connection may wait for their answer.
-	// At it the node stops reading.
+	// underWayMax limits the pending commands of a connection. At the limit, the
+	// node stops reading.
 	underWayMax = 4096
 )
 
@@ -68,12 +68,13 @@ func readCommand(in io.Reader) ([]byte, error) {
 	if size < 2 || size > commandMax {
 		return nil, io.ErrUnexpectedEOF
 	}
-	command := make([]byte, size) // it stays in the log's cache
+	// The buffer cannot be reused, because the log's cache keeps it.
+	command := make([]byte, size)
 	_, err := io.ReadFull(in, command)
 	return command, err
 }
 
-// await turns futures into answers, in their order.
+// await waits for the futures in order, and emits a response for each.
 func await(futures <-chan raft.ApplyFuture, answers chan<- byte) {
 	defer close(answers)
 	for future := range futures {
@@ -85,7 +86,7 @@ func await(futures <-chan raft.ApplyFuture, answers chan<- byte) {
 	}
 }
 
-// answer writes what is there together, and waits for nothing more.
+// answer writes all available responses in one batch, without waiting for more.
 func answer(connection net.Conn, answers <-chan byte) {
 	batch := make([]byte, 0, underWayMax)
 	for first := range answers {
@@ -93,7 +94,7 @@ func answer(connection net.Conn, answers <-chan byte) {
 		for n := len(answers); n > 0 && len(batch) < cap(batch); n-- {
 			batch = append(batch, <-answers)
 		}
-		// A client that is gone is noticed by the reader.
+		// The reading goroutine notices if the client is gone.
 		_, _ = connection.Write(batch)
 	}
 }

@@ -1,7 +1,7 @@
-// Hashiraft is one node of a replicated map on hashicorp/raft, which the folder
-// above measures. It is a module of its own: hashicorp/raft 1.7 and the
-// memberlist that Flotilla uses want versions of go-metrics that exclude each
-// other.
+// Hashiraft is one node of a replicated map on hashicorp/raft, for the
+// benchmark in the parent directory. It is a separate module, because
+// hashicorp/raft 1.7 and Flotilla's memberlist need incompatible versions of
+// go-metrics.
 package main
 
 import (
@@ -52,13 +52,13 @@ func run(ctx context.Context, dir, client, node string, nodes []string) error {
 	return r.Shutdown().Error()
 }
 
-// startRaft starts a node with the library's defaults, except that what is
-// proposed meanwhile goes into the log together: without that it is slower.
+// startRaft starts a node with the library's defaults, except that concurrent
+// proposals are batched. It would be slower without that.
 func startRaft(dir, node string, nodes []string) (*raft.Raft, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	// The zero options fsync each write.
+	// The default options sync each write.
 	log, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db")})
 	if err != nil {
 		return nil, err
@@ -87,14 +87,14 @@ func startRaft(dir, node string, nodes []string) (*raft.Raft, error) {
 	for _, other := range nodes {
 		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(other), Address: raft.ServerAddress(other)})
 	}
-	// All nodes are given the same members, so one may have them from another
-	// before it comes to this.
+	// All nodes bootstrap with the same members, so this node may already have
+	// received them from another.
 	if err := r.BootstrapCluster(all).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return nil, err
 	}
 	return r, nil
 }
 
-// logCacheMax is how many entries the leader can send without reading its disk:
-// some more than the harness has under way.
+// logCacheMax is how many entries the leader can send without reading its disk.
+// It exceeds the number of requests that the benchmark has in flight.
 const logCacheMax = 1024

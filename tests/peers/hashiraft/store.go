@@ -14,7 +14,7 @@ type store struct{ values map[string][]byte }
 
 func newStore() *store { return &store{values: make(map[string][]byte)} }
 
-// Apply stores a value. The command is as door.go draws it.
+// Apply stores a value. door.go describes the command's format.
 func (s *store) Apply(entry *raft.Log) any {
 	key := 2 + int(binary.BigEndian.Uint16(entry.Data))
 	s.values[string(entry.Data[2:key])] = entry.Data[key:]
@@ -33,7 +33,7 @@ func (s *store) Restore(from io.ReadCloser) error {
 
 type snapshot map[string][]byte
 
-// Persist writes the values and ends the sink either way.
+// Persist writes the values, and closes or cancels the sink.
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if err := gob.NewEncoder(sink).Encode(map[string][]byte(s)); err != nil {
 		sink.Cancel()

@@ -30,7 +30,7 @@ func (b *dragonBank) RecoverFromSnapshot(r io.Reader, _ []sm.SnapshotFile, _ <-c
 	return binary.Read(r, binary.BigEndian, b.balances[:])
 }
 
-// openDragonboat uses the library's default log store, and Flotilla's times for elections.
+// openDragonboat uses the library's default log store, and Flotilla's election timeouts.
 func openDragonboat(p bank.Place) (groups []bank.Group, err error) {
 	self := uint64(p.Self + 1)
 	members := map[uint64]string{1: p.Addr(0, 0), 2: p.Addr(1, 0), 3: p.Addr(2, 0)}

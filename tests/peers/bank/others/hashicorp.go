@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/peers/bank"
 )
 
-// hashiBank is the state machine, and a copy of it is a snapshot.
+// hashiBank is the state machine. A copy of it serves as a snapshot.
 type hashiBank struct{ balances }
 
 func (b *hashiBank) Apply(l *raft.Log) any {
@@ -52,14 +52,15 @@ func openHashicorp(p bank.Place) (groups []bank.Group, err error) {
 	return groups, nil
 }
 
-// startHashicorp starts a replica with a log and a port of its own. Its batches are as large as the
+// startHashicorp starts a replica with its own log and port. It uses the largest batches that the
 // library allows.
 func startHashicorp(p bank.Place, group int) (*raft.Raft, error) {
 	dir := filepath.Join(p.Dir, strconv.Itoa(group))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	log, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db")}) // syncs each write
+	// The default options sync each write.
+	log, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db")})
 	if err != nil {
 		return nil, err
 	}

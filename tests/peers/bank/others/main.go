@@ -7,7 +7,7 @@ func main() {
 	bank.Main(map[string]bank.Open{"dragonboat": openDragonboat, "hashicorp/raft": openHashicorp})
 }
 
-// balances are the state of one group.
+// balances is the state of one group.
 type balances [bank.Accounts]int64
 
 func (b *balances) transfer(command []byte) {
