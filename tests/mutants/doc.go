@@ -18,16 +18,16 @@
 // # Builds
 //
 // Mutants that only change bodies of functions share one build, in which an
-// environment variable activates one of them; see shared.go. Each other mutant gets
-// a build of its own. So does one that the shared build does not kill.
+// environment variable activates one of them; see shared.go. Every other mutant gets
+// its own build, and so does a mutant that survives in the shared build.
 //
 // # Results
 //
-// The named tests must first pass in the same build without the bug. There is a row
-// for each mutant. It names the tests that have failed, as they should: the
-// mutant is killed. Otherwise it says:
+// The named tests must first pass in the same build without the bug. The output has
+// a row for each mutant. If the mutant was killed, the row names the tests that
+// failed. Otherwise it says:
 //
-//	SURVIVED    a test passed although the bug was there. The test does not check
+//	SURVIVED    a test passed despite the bug. The test does not check
 //	            the rule: improve the test.
 //	ERROR       the row does not fit the code: its text was changed or moved, the
 //	            mutant does not compile, or a test was renamed. Adapt the row.

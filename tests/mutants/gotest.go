@@ -14,26 +14,37 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
-// outcome is the outcome of a test.
+// outcome says how a test ended.
 type outcome int
 
 const (
-	passed          outcome = iota
-	failed                  // failed or crashed
-	failedOtherwise         // but not as killer.says requires
-	hung                    // exceeded its time-out
-	notBuilt                // its package, or one that it imports, does not compile
-	notRun                  // it does not exist, or was skipped
+	passed outcome = iota
+	// failed means that the test failed or crashed.
+	failed
+	// failedOtherwise means that the test failed without printing killer.says.
+	failedOtherwise
+	// hung means that the test timed out.
+	hung
+	// notBuilt means that the test's package or one of its imports does not
+	// compile.
+	notBuilt
+	// notRun means that the test does not exist or was skipped.
+	notRun
 )
 
 // run is one go test command.
 type run struct {
-	root    string
-	overlay string // "" means none
-	mutant  string // the active one of a shared build
-	binary  string // where to keep the test binary, so that the next run need not link it; "" means nowhere
-	pkg     string
-	pattern string // -run
+	root string
+	// overlay is the file for go's -overlay flag, if any.
+	overlay string
+	// mutant names the mutant to activate in a shared build.
+	mutant string
+	// binary, if set, is the path at which to keep the test binary, so that the
+	// next run need not link it again.
+	binary string
+	pkg    string
+	// pattern is the value of -run.
+	pattern string
 	args    []string
 	timeout time.Duration
 }
@@ -52,7 +63,7 @@ type result struct {
 	output string
 }
 
-// buildTimeout is how much longer a run may take than its tests.
+// buildTimeout is the extra time that a run gets for compiling.
 const buildTimeout = 10 * time.Minute
 
 // do runs the command. A failing test is not an error; a command that cannot run
@@ -70,9 +81,11 @@ func (r run) do(ctx context.Context) (result, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = r.root
-	// Nobody reads the case that has failed, so package rapid need not spend half a minute on making it small.
+	// Nobody reads the failing case, so package rapid need not spend half a minute
+	// on shrinking it.
 	cmd.Env = append(cmd.Environ(), overlay.Environment+"="+r.overlay, switchVariable+"="+r.mutant, "RAPID_SHRINKTIME=0s")
-	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // go passes the signal on to the test
+	// The go command forwards the signal to the test.
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

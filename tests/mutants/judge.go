@@ -11,8 +11,10 @@ import (
 
 // verdict is the result for a mutant.
 type verdict struct {
-	survived []string // tests that passed
-	err      error    // an error in the table
+	// survived lists the tests that passed despite the bug.
+	survived []string
+	// err reports an error in the mutant's table row.
+	err error
 }
 
 // errTable returns an error about a row of the table.
@@ -59,7 +61,7 @@ func judge(ctx context.Context, root string, m *mutant, timeout time.Duration) (
 	return v, nil
 }
 
-// kills reports whether all tests of m fail in the shared build. If not, only judge can tell why.
+// kills reports whether all tests of m fail in the shared build. If they do not, judge has to find out why.
 func (b *sharedBuild) kills(ctx context.Context, root string, m *mutant, timeout time.Duration) (bool, error) {
 	if !slices.Contains(b.mutants, m) {
 		return false, nil
@@ -79,7 +81,7 @@ func (k killer) run(root string, timeout time.Duration) run {
 	return run{root: root, pkg: k.pkg, pattern: exactly(k.test), args: args, timeout: timeout}
 }
 
-// outcome returns what the test has made of a bug.
+// outcome returns how the test ended, taking k.says into account.
 func (k killer) outcome(r result) outcome {
 	got := r.of(k.test)
 	if got == failed && !strings.Contains(r.output, k.says) {
@@ -99,8 +101,8 @@ func (s *trial) try(ctx context.Context, shared *sharedBuild, m *mutant) (verdic
 	return judge(ctx, s.root, m, s.timeout)
 }
 
-// baseline runs the tests of a mutant on the unchanged source, unless they have run there. They must pass, otherwise
-// their failure would prove nothing.
+// baseline runs a mutant's tests on the unchanged source, unless they have already run. They must pass, or their
+// failure with the bug would prove nothing.
 func (s *trial) baseline(ctx context.Context, m *mutant) error {
 	for _, k := range m.killers {
 		if slices.ContainsFunc(s.passed, k.equal) {
@@ -118,8 +120,8 @@ func (s *trial) baseline(ctx context.Context, m *mutant) error {
 	return nil
 }
 
-// sharedBaseline runs the tests of the shared build with no mutant active. If one does not pass, its mutants leave
-// that build. For example, the branches can change what a function allocates.
+// sharedBaseline runs the tests of the shared build with no mutant active. If a test fails, its mutants are removed
+// from that build. This can happen because the inserted branches change what a function allocates.
 func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
 	for _, tests := range byCommand(b.mutants) {
 		var names []string
@@ -143,7 +145,7 @@ func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
 	return nil
 }
 
-// byCommand returns each test of the mutants once. Those that one go test can run are together.
+// byCommand returns the distinct tests of the mutants, grouped so that one go test command can run each group.
 func byCommand(mutants []*mutant) (commands [][]killer) {
 	for _, m := range mutants {
 		for _, k := range m.killers {

@@ -16,7 +16,7 @@ import (
 
 func TestLongEveryMutantFits(t *testing.T) { TestEveryMutantFits(t) }
 
-// toy is a module whose tests find some bugs in it.
+// toy is a tiny module whose tests catch only some bugs.
 var toy = map[string]string{
 	"go.mod": "module toy\n\ngo 1.26\n",
 	"toy.go": `package toy
@@ -104,12 +104,12 @@ func TestLongVerdicts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		said := ""
+		gotErr := ""
 		if v.err != nil {
-			said = v.err.Error()
+			gotErr = v.err.Error()
 		}
-		if (said == "") != (c.failed == "") || !strings.Contains(said, c.failed) {
-			t.Errorf("%s: error %q, want one that has %q", c.m.name, said, c.failed)
+		if (gotErr == "") != (c.failed == "") || !strings.Contains(gotErr, c.failed) {
+			t.Errorf("%s: error %q, want one that has %q", c.m.name, gotErr, c.failed)
 		}
 		if survived := strings.Join(v.survived, " "); (survived == "") != (c.survived == "") || !strings.Contains(survived, c.survived) {
 			t.Errorf("%s: survived %q, want %q", c.m.name, survived, c.survived)
@@ -145,7 +145,8 @@ func TestLongASession(t *testing.T) {
 	}
 }
 
-// TestLongSharedBuild: only the named mutant is active, and a test that always fails kills nothing.
+// TestLongSharedBuild checks that only the named mutant is active, and that a test that always
+// fails kills no mutant.
 func TestLongSharedBuild(t *testing.T) {
 	sum := func(name, old, new, test string) *mutant {
 		return &mutant{name: name, changes: in("toy.go", old, new), killers: by(".", test)}

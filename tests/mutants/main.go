@@ -83,14 +83,16 @@ func moduleRoot() (string, error) {
 	return filepath.Dir(mod), nil
 }
 
-// trial is a run with some mutants.
+// trial is one run of the program over a selection of mutants.
 type trial struct {
 	root    string
 	mutants []*mutant
-	seeds   int // seeds per simulation; 0 means no simulations
+	// seeds is the number of seeds per simulation, or 0 to skip the simulations.
+	seeds   int
 	timeout time.Duration
 	out     io.Writer
-	passed  []killer // on the unchanged source
+	// passed lists the tests that have passed on the unchanged source.
+	passed []killer
 }
 
 func (s *trial) note(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
@@ -133,7 +135,7 @@ func (s *trial) run(ctx context.Context) error {
 			cells[1] = "SURVIVED: " + strings.Join(v.survived, ", ") + " passes"
 		}
 		for i := range sims {
-			needed, err := sims[i].throw(ctx, s.root, m, s.seeds)
+			needed, err := sims[i].seedsToKill(ctx, s.root, m, s.seeds)
 			if err != nil {
 				return err
 			}

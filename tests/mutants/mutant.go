@@ -12,31 +12,40 @@ import (
 
 // mutant is a bug to plant.
 type mutant struct {
-	name    string
-	breaks  string // the broken rule, in one sentence
+	name string
+	// breaks states the rule that the bug violates.
+	breaks  string
 	changes []change
-	killers []killer // tests that must fail
-	// hangs: the bug may also make a test run into its time-out.
+	// killers lists the tests that must fail.
+	killers []killer
+	// hangs is true if a timeout also counts as a failure of a test.
 	hangs bool
 }
 
 // change replaces a piece of text in a file.
 type change struct {
-	file string // path from the module's root, with slashes
-	old  string // must occur exactly once in the file
-	new  string
+	// file is a slash-separated path relative to the module's root.
+	file string
+	// old must occur exactly once in the file.
+	old string
+	new string
 }
 
 // killer is a test that must find a bug.
 type killer struct {
-	pkg  string   // as an argument of go test
-	test string   // name of a top-level test
-	args []string // arguments after the package, for seeded tests
-	says string   // if set, a failure counts only if the output has this text
+	// pkg is the package argument of go test.
+	pkg string
+	// test is the name of a top-level test.
+	test string
+	// args holds extra arguments for the test, such as seeds.
+	args []string
+	// says, if set, is a text that the output must contain for a failure to count.
+	says string
 }
 
-// killerTimeout is how long one test may run, without building. A test that waits
-// in vain fails only after wait.Deadline, and must not count as hanging before that.
+// killerTimeout is how long one test may run, not counting the build. A test that
+// waits for a condition fails only after wait.Deadline, and must not count as
+// hanging before that.
 const killerTimeout = 2 * wait.Deadline
 
 // apply returns the changed files by path. Several changes of one file are

@@ -52,7 +52,8 @@ func TestEveryMutantFits(t *testing.T) {
 				t.Errorf("%s: %s: %v", m.name, path, err)
 			}
 			if !size.Of(t, false, true) {
-				continue // checking the types of whole packages is slow
+				// Type-checking whole packages is too slow for the quick variant.
+				continue
 			}
 			for _, unused := range leftUnused(t, path, text) {
 				t.Errorf("%s: it does not compile: %v", m.name, unused)
@@ -69,9 +70,9 @@ func TestEveryMutantFits(t *testing.T) {
 	}
 }
 
-// leftUnused returns the variables and imports that a file does not use any more
-// with the given text. This is why most mutants do not compile. Other reasons
-// would need a build of each mutant.
+// leftUnused returns the variables and imports that become unused if a file has
+// the given text. That is the most common reason why a mutant does not compile.
+// Finding the other reasons would need a build of each mutant.
 func leftUnused(t *testing.T, path, text string) (unused []error) {
 	t.Helper()
 	set := token.NewFileSet()
@@ -81,20 +82,22 @@ func leftUnused(t *testing.T, path, text string) (unused []error) {
 	}
 	files := make([]*ast.File, 0, len(others))
 	for _, other := range others {
-		var source any // nil means the file on disk
+		// With a nil source, the parser reads the file from disk.
+		var source any
 		if other == path {
 			source = text
 		}
 		parsed, err := parser.ParseFile(set, other, source, parser.SkipObjectResolution)
 		if err != nil {
-			return nil // reported already
+			// The caller has already reported the syntax error.
+			return nil
 		}
 		if !strings.HasSuffix(other, "_test.go") {
 			files = append(files, parsed)
 		}
 	}
-	// Without imports there are many errors. Those about unused names are the
-	// soft ones.
+	// Type-checking without an importer yields many errors. Those about unused
+	// names are marked as soft.
 	check := types.Config{Error: func(err error) {
 		if found, is := errors.AsType[types.Error](err); is && found.Soft && set.Position(found.Pos).Filename == path {
 			unused = append(unused, err)
@@ -150,7 +153,7 @@ func TestSimulationColumn(t *testing.T) {
 	}
 	core := mutant{changes: in("raft/log.go", "", "")}
 	if !simulations[0].reachesAny(core.packages()) || simulations[0].reachesAny([]string{"raft/multiraft"}) {
-		t.Error("the simulation of one group is thrown at the wrong packages")
+		t.Error("the simulation of one group covers the wrong packages")
 	}
 }
 

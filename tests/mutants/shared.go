@@ -31,7 +31,8 @@ const switchFile = "package %s\n\nimport \"os\"\n\nvar plantedBug = os.Getenv(%q
 
 // sharedBuild has many mutants, of which at most one is active.
 type sharedBuild struct {
-	dir     string // for the changed files and the test binaries
+	// dir holds the changed files and the test binaries.
+	dir     string
 	overlay string
 	mutants []*mutant
 }
@@ -74,8 +75,8 @@ func (b *sharedBuild) use(r run, mutant string) run {
 	return r
 }
 
-// branches returns the mutant's branches by path. It returns false if they cannot express the mutant, or if its row
-// has an error, which judge reports.
+// branches returns the mutant's branches by file path. It returns false if branches cannot express the mutant, or if
+// its row has an error. judge reports such errors.
 func (m *mutant) branches(root string) (map[string][]branch, bool) {
 	texts, err := m.apply(root)
 	if err != nil {
@@ -100,7 +101,7 @@ func (m *mutant) branches(root string) (map[string][]branch, bool) {
 			if !ok {
 				return nil, false
 			}
-			// With the line directives, errors of the compiler name the mutant.
+			// The line directives make compiler errors name the mutant.
 			text := fmt.Sprintf("/*line %s:1*/ if plantedBug == %[1]q { %s }; /*line %s:%d*/",
 				m.name, call, filepath.Base(path), original.file.Line(body.Lbrace))
 			branches[path] = append(branches[path], branch{original.file.Offset(body.Lbrace) + 1, text})
@@ -111,10 +112,11 @@ func (m *mutant) branches(root string) (map[string][]branch, bool) {
 
 // source is a parsed file.
 type source struct {
-	text      string
-	pkg       string
-	file      *token.File
-	functions []*ast.FuncDecl // those with a body
+	text string
+	pkg  string
+	file *token.File
+	// functions lists the declarations that have a body.
+	functions []*ast.FuncDecl
 }
 
 func readSource(path string) (*source, error) {
@@ -153,8 +155,8 @@ func (s *source) outsideBodies() (texts []string) {
 	return append(texts, s.text[from:])
 }
 
-// asCall returns statements that run the body of f as a function literal, and return. It returns false if the literal
-// might differ from f: recover depends on the depth of the call, and a parameter may hide the name of a type.
+// asCall returns statements that run the body of f as a function literal and then return. It returns false if the
+// literal might behave differently from f: recover depends on the call depth, and a parameter may shadow a type name.
 func (s *source) asCall(f *ast.FuncDecl) (string, bool) {
 	if strings.Contains(s.of(f.Body), "recover()") || hidesType(f) {
 		return "", false
@@ -205,7 +207,7 @@ func fieldsOf(lists ...*ast.FieldList) (fields []*ast.Field) {
 	return fields
 }
 
-// with returns the text with branches inserted. It sorts them.
+// with returns the text with the branches inserted. It sorts branches in place.
 func (s *source) with(branches []branch) string {
 	slices.SortStableFunc(branches, func(a, b branch) int { return b.offset - a.offset })
 	text := s.text

@@ -14,11 +14,13 @@ import (
 // simulation is a test that tries seeds in ascending order and prints which one
 // failed.
 type simulation struct {
-	column  string
-	pkg     string
-	test    string
-	reaches []string // packages whose bugs it can find
-	first   int      // the first seed
+	column string
+	pkg    string
+	test   string
+	// reaches lists the packages whose bugs the simulation can find.
+	reaches []string
+	// first is the first seed.
+	first int
 	// args returns the arguments for n seeds. With one processor the seeds run in
 	// order.
 	args func(n int) []string
@@ -39,8 +41,9 @@ var simulations = []simulation{
 	{
 		column: "many groups", pkg: "./raft/multiraft", test: "TestLongSeeds", first: 0,
 		reaches: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore"},
-		args:    func(int) []string { return nil }, // it has a fixed set of seeds
-		seed:    regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
+		// This test has a fixed set of seeds.
+		args: func(int) []string { return nil },
+		seed: regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
 	},
 	{
 		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", first: 1,
@@ -68,8 +71,9 @@ func (s *simulation) reachesAny(packages []string) bool {
 	return false
 }
 
-// throw runs n seeds with the bug and returns how many were needed to find it.
-func (s *simulation) throw(ctx context.Context, root string, m *mutant, n int) (string, error) {
+// seedsToKill runs up to n seeds with the bug, and returns how many were needed
+// to find it.
+func (s *simulation) seedsToKill(ctx context.Context, root string, m *mutant, n int) (string, error) {
 	if !s.reachesAny(m.packages()) {
 		return "", nil
 	}
@@ -89,7 +93,7 @@ func (s *simulation) throw(ctx context.Context, root string, m *mutant, n int) (
 	return s.read(r)
 }
 
-// read returns from a result how many seeds were needed.
+// read extracts the number of needed seeds from a result.
 func (s *simulation) read(r result) (string, error) {
 	switch r.of(s.test) {
 	case passed:
@@ -102,7 +106,8 @@ func (s *simulation) read(r result) (string, error) {
 	found := s.seed.FindStringSubmatch(r.output)
 	if found == nil {
 		if strings.Contains(r.output, "panic: ") {
-			return "crash", nil // the output does not name the seed
+			// The output of a crash does not name the seed.
+			return "crash", nil
 		}
 		return "fails", nil
 	}

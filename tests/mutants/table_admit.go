@@ -5,7 +5,7 @@ func admitMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "admit-drops-write-of-gone",
-			breaks:  "a large Redis write runs even if its client has gone",
+			breaks:  "a large Redis write runs even if its client has disconnected",
 			changes: in("resp/admission.go", "owner.TakeEvenIfGone", "owner.Take"),
 			killers: by("./resp", "TestALargeWriteRunsAfterItsClientHasGone"),
 		},
@@ -17,7 +17,7 @@ func admitMutants() []*mutant {
 		},
 		{
 			name:    "admit-passes-queue",
-			breaks:  "large work does not pass those who wait",
+			breaks:  "a large request does not overtake waiting ones",
 			changes: in("internal/base/admit/memory.go", "g.memory.queue.length == 0 && bytes <= g.free()", "bytes <= g.free()"),
 			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
 		},
@@ -47,7 +47,7 @@ func admitMutants() []*mutant {
 		},
 		{
 			name:    "admit-watches-take-all",
-			breaks:  "one connection cannot have all memory for watches",
+			breaks:  "one connection cannot take all the memory for watches",
 			changes: in("internal/base/admit/standing.go", "o.reserved+bytes <= left && ", ""),
 			killers: by("./internal/base/admit", "TestWatchesLeaveRoomForOthers"),
 		},

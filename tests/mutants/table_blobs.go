@@ -6,19 +6,19 @@ func blobMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "blob-empty-value",
-			breaks:  "a move to a key whose value is unreadable fails",
+			breaks:  "an iterator reports an error when it moves to a key whose value is unreadable",
 			changes: in("raft/statestore/iter.go", " && (i.value != nil || i.raw.Error() == nil)", ""),
 			killers: by(statestore, "TestAReadFindsDamageInABlobFile"),
 		},
 		{
 			name:    "blob-exchanged",
-			breaks:  "a blob file with the content of another one is damaged",
+			breaks:  "a blob file with the content of another one counts as damaged",
 			changes: in("raft/statestore/blob_read.go", "number != f.number {", "false {"),
 			killers: by(statestore, "TestABlobFileWithTheContentOfAnother"),
 		},
 		{
 			name:    "blob-half-written",
-			breaks:  "a blob file that found no room is removed",
+			breaks:  "a blob file that was cut short by a full disk is removed",
 			changes: in("raft/statestore/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
 			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
 		},

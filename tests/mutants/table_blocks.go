@@ -5,13 +5,13 @@ func blockMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "block-hole-not-found",
-			breaks:  "a key that is missing in a hole is an error",
+			breaks:  "reading a key that may have been in a hole returns an error",
 			changes: in("raft/statestore/pebble_read.go", "if ss.contains(key) {", "if false {"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
 		{
 			name:    "block-hole-scanned",
-			breaks:  "a scan does not pass a hole",
+			breaks:  "a scan does not skip over a hole",
 			changes: in("raft/statestore/pebble_read.go", "g.err = errHole", "g.err = nil"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
@@ -23,7 +23,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-hole-list-ignored",
-			breaks:  "a damaged list of holes is not taken for an empty one",
+			breaks:  "a damaged list of holes is not mistaken for an empty one",
 			changes: in("raft/statestore/pebble_damagemap.go", "m.holes.with(spanOf(id))", "m.holes.without(spanOf(id))"),
 			killers: by("./raft/statestore", "TestHolesSurviveTheDamageOfTheirList"),
 		},
@@ -71,7 +71,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-patch-clears-different",
-			breaks:  "a patch leaves the mark of a different replica",
+			breaks:  "a patch does not clear a replica's mark as different",
 			changes: in("raft/statestore/pebble_damage.go", "e.different().has(id) || e.unreadable()", "e.unreadable()"),
 			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
 		},
@@ -101,7 +101,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-members-not-recalled",
-			breaks:  "a repair tells a replica the members that it has forgotten",
+			breaks:  "a repair restores the membership that a replica has lost",
 			changes: in("raft/snapshot.go", "r.memberships.initFromSnapshot(s)", ""),
 			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},

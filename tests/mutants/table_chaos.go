@@ -1,6 +1,6 @@
 package main
 
-// chaosMutants returns bugs that show that the checks of tests/chaos can fail. Each builds the
+// chaosMutants returns bugs that prove that the checks of tests/chaos can fail. Each builds the
 // product, and runs a cluster for up to two minutes.
 func chaosMutants() []*mutant {
 	chaos := func(test string) []killer {
@@ -9,13 +9,13 @@ func chaosMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "reads-without-a-quorum",
-			breaks:  "a replica answers a read only when it has applied all that was committed before",
+			breaks:  "a replica serves a read only after it has applied everything that was committed earlier",
 			changes: in("raft/multiraft/rightreads.go", "const wrongReads = false", "const wrongReads = true"),
 			killers: chaos("TestChaos"),
 		},
 		{
 			name:    "leader-commits-alone",
-			breaks:  "a leader commits what a majority has, not what its own log has",
+			breaks:  "a leader commits only entries that a majority has stored",
 			changes: in("raft/commit.go", "return uint64(r.matchOf(id))", "return uint64(r.log.durable)"),
 			killers: chaos("TestChaos"),
 		},
@@ -51,7 +51,7 @@ func chaosMutants() []*mutant {
 		},
 		{
 			name:    "archive-begins-anew",
-			breaks:  "an archive that is started again continues where the last one ended",
+			breaks:  "a restarted archive continues where the previous one ended",
 			changes: in("internal/ops/backup/create.go", "continued(Of(m.ClusterID, records))", "continued(Of(m.ClusterID, records)[:0])"),
 			killers: chaos("TestArchive"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// clientMutants returns bugs in what lets Redis clients find nodes, repeat commands and cache values.
+// clientMutants returns bugs in how Redis clients find nodes, retry commands and cache values.
 func clientMutants() []*mutant {
 	const resp, node = "./resp", "./node"
 	return []*mutant{
@@ -18,25 +18,25 @@ func clientMutants() []*mutant {
 		},
 		{
 			name:    "cut-off-node-keeps-clients",
-			breaks:  "a node that is cut off sends its clients to the others",
+			breaks:  "a partitioned node redirects its clients to the others",
 			changes: in("resp/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
 			killers: by(resp, "TestWhoTakesClients"),
 		},
 		{
 			name:    "invalidation-overtakes-value",
-			breaks:  "an invalidation follows the value that it is for",
+			breaks:  "an invalidation never overtakes the value that it invalidates",
 			changes: in("resp/tracking.go", "if notes || writes || reads && t.bcast {", "if writes {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{
 			name:    "interrupted-watch-keeps-caches",
-			breaks:  "caches hear of it if changes may be late",
+			breaks:  "clients with caches are notified if invalidations may be late",
 			changes: in("client/watchstream.go", "if s.watcher.spec.names && !stopped {", "if false {"),
 			killers: append(by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{
 			name:    "hidden-names-are-told",
-			breaks:  "no client hears of pages and receipts",
+			breaks:  "clients get no notifications about pages and receipts",
 			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key) && (", "return ("),
 			killers: by(node, "TestNotificationsAtAnyNode"),
 		},
@@ -54,13 +54,13 @@ func clientMutants() []*mutant {
 		},
 		{
 			name:    "timeout-has-no-receipt",
-			breaks:  "a command that has waited in vain gets the same reply again",
+			breaks:  "a retry of a blocking command that timed out gets the same reply",
 			changes: in("resp/blocking.go", "!keptNull && !r.IsNull() ||", "!keptNull ||"),
 			killers: by(node, "TestOnce"),
 		},
 		{
 			name:    "flushdb-clears-other-receipts",
-			breaks:  "clearing a database leaves the receipts of others",
+			breaks:  "clearing a database keeps the receipts of other databases",
 			changes: in("shardkv/internal/machine/effects.go", "if x.fromLevel3 {", "if false {"),
 			killers: by(node, "TestOnce"),
 		},

@@ -11,7 +11,7 @@ func collectionMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "pages-stay",
-			breaks:  "the pages of a collection go when its key is deleted or overwritten",
+			breaks:  "a collection's pages are removed when its key is deleted or overwritten",
 			changes: in(file, "case id == next.collection():", "case true:"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
@@ -35,13 +35,13 @@ func collectionMutants() []*mutant {
 		},
 		{
 			name:    "a-large-element-stays",
-			breaks:  "the pages of a large element go when it is removed",
+			breaks:  "a large element's pages are removed together with it",
 			changes: in("internal/keys/keyspace/tree.go", "	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "pages-of-a-group-stay",
-			breaks:  "the pages with the pending entries of a group go when the group is destroyed",
+			breaks:  "the pages with a consumer group's pending entries are removed when the group is destroyed",
 			changes: in("internal/keys/keyspace/streamgroup.go", "		s.groups[i].open().pending.clear()\n", ""),
 			killers: by(keyspace, "TestStreamsWithPagesAreStored"),
 		},

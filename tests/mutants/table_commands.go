@@ -1,7 +1,7 @@
 package main
 
-// commandMutants are bugs of what users get to read: from commands, the health service and
-// a stand-alone peer.
+// commandMutants returns bugs in the output of commands, of the health service and of a
+// stand-alone peer.
 func commandMutants() []*mutant {
 	const commands = "./cmd/flotilla"
 	return []*mutant{
@@ -49,7 +49,7 @@ func commandMutants() []*mutant {
 		},
 		{
 			name:    "waits-of-former-leaders",
-			breaks:  "status shows the transactions that wait at the present leaders",
+			breaks:  "status shows only the transactions that wait at the current leaders",
 			changes: in("shardctrler/status.go", "if leads(r.node, groups, w.Group) {", "if true {"),
 			killers: by("./shardctrler", "TestTxnWaitsComeFromPresentLeaders"),
 		},

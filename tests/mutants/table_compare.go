@@ -30,13 +30,13 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "compare-half-decides",
-			breaks:  "only a majority says who is wrong",
+			breaks:  "only a majority decides which replica is wrong",
 			changes: in("raft/multiraft/compare.go", "equal > voters/2", "equal >= voters/2"),
 			killers: append(by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"), sim),
 		},
 		{
 			name:    "compare-learners-vote",
-			breaks:  "learners do not count for the majority of a comparison",
+			breaks:  "learners do not count towards the majority of a comparison",
 			changes: in("raft/multiraft/compare.go", "b.voter && a.equals(b)", "a.equals(b)"),
 			killers: by("./raft/multiraft", "TestLearnersDoNotOutvoteVoters"),
 		},
@@ -96,13 +96,13 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "patch-ends-early",
-			breaks:  "a piece that damage has ended is not the end of its range",
+			breaks:  "a piece that stops at damage does not end its range",
 			changes: in("raft/multiraft/patchranges.go", "bytes.Equal(piece.Next, keys.Hi)", "piece.Status == transport.PieceUnreadable"),
 			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
 		},
 		{
 			name:    "lost-while-down",
-			breaks:  "a range is lost only if all replicas have answered",
+			breaks:  "a range counts as lost only if all replicas have responded",
 			changes: in("raft/multiraft/patchranges.go", "case errors.Is(err, errHalted):", "case errors.Is(err, errHalted), errors.Is(err, errNodeDown):"),
 			killers: by("./raft/multiraft", "TestNothingIsLostWhileAReplicaIsDown"),
 		},

@@ -12,7 +12,7 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "unanswered-prepares-not-released",
-			breaks:  "giving an attempt up also closes numbers whose Prepare has no answer",
+			breaks:  "abandoning an attempt also closes the numbers whose Prepare got no response",
 			changes: in("client/routing/commit.go", "p.touched || p.step != nil && p.step.uncertain()", "p.touched"),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
@@ -24,7 +24,7 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "prepares-not-repeated",
-			breaks:  "participants hear from a client that waits",
+			breaks:  "a waiting client repeats its Prepare to the participants",
 			changes: in("client/routing/commit.go", "at := now.Add(keepAliveEvery)", "at := t.call.Deadline"),
 			killers: by(routing, "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
@@ -36,13 +36,13 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "locked-while-a-group-is-down",
-			breaks:  "a group that does not answer does not keep keys of other groups locked",
+			breaks:  "an unresponsive group does not keep the keys of other groups locked",
 			changes: in("client/routing/retry.go", "if c.holdsUp(rule) {", "if false {"),
 			killers: by(routing, "TestAGroupThatFailsDoesNotKeepOthersLocked"),
 		},
 		{
 			name:    "moved-decide-taken-for-aborted",
-			breaks:  "only the home's log tells that a Decide which may have had an effect had none",
+			breaks:  "only the home's log can prove that a Decide with an unknown outcome had no effect",
 			changes: in("client/routing/transaction.go", "\tcase !t.doubt:\n", "\tcase flotillav1.Code(f.Last) == flotillav1.Code_MOVED, !t.doubt:\n"),
 			killers: by(routing, "TestADecideThatMovedIsCleared"),
 		},
@@ -54,19 +54,19 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "participants-forget-too-early",
-			breaks:  "lowest passes a participant's number only when its results are there",
+			breaks:  "a client acknowledges a participant's number only after it has the results",
 			changes: in("client/routing/commit.go", "int(answer.GetResultBytes())\n", "int(answer.GetResultBytes())\n\tp.number.finish()\n"),
 			killers: by(routing, "TestAnswersOfParticipantsAreKeptUntilTheyAreThere"),
 		},
 		{
 			name:    "values-of-different-moments",
-			breaks:  "values that are read together were there together",
+			breaks:  "values that are read together come from the same point in time",
 			changes: in("client/routing/multiread.go", "len(t.parties) == 1, s.checking && !s.changed:", "true:"),
 			killers: by(routing, "TestAReadOfSeveralGroupsIsChecked"),
 		},
 		{
 			name:    "transaction-starts-with-one-place",
-			breaks:  "a transaction starts when it is the first in all its shards",
+			breaks:  "a transaction starts only when it is first in line in all its shards",
 			changes: in("client/routing/lane.go", "case c.firstIn < len(c.laneShards):", "case c.firstIn != 1:"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
 		},

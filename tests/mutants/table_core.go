@@ -43,7 +43,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "acknowledgement-of-a-replaced-entry",
-			breaks:  "a durable write does not make entries durable that have replaced its own",
+			breaks:  "a completed write does not mark the entries that have since replaced it as durable",
 			changes: in("raft/append_entries.go", "\tr.disk.replaced(last)\n", ""),
 			killers: by(raft, "TestAReplacedWriteVouchesForNothing"),
 		},
@@ -115,7 +115,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "lease-counts-from-the-answer",
-			breaks:  "a reply confirms the round that it echoes, not the latest",
+			breaks:  "a reply confirms the round that it echoes, not the latest one",
 			changes: in("raft/replication.go", "r.confirmRound(p, b.ReadRound)", "r.confirmRound(p, l.reads.round)"),
 			killers: []killer{{pkg: raft, test: "TestLeaseEnds"}, {pkg: raft, test: "TestReadNeedsARoundOfItsOwn"}},
 		},

@@ -17,7 +17,7 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-rpc-parts-free",
-			breaks:  "the parts of a request count",
+			breaks:  "the parts of a request count towards its memory",
 			changes: in("internal/base/admit/admitrpc/receive.go", "parts > body.Len() &&", "false &&"),
 			killers: by("./internal/base/admit/admitrpc", "TestARequestCountsAsWhatItBecomes"),
 		},
@@ -47,7 +47,7 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-etcd-all-scout",
-			breaks:  "a crowd that lists one range learns its size once",
+			breaks:  "many clients that list the same range learn its size only once",
 			changes: in("internal/etcd/door/sizes.go", "} else if size.get() == 0 {", "} else if false {"),
 			killers: by("./internal/etcd/door", "TestOnlyOneOfACrowdReadsToLearnTheSize"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// redisCrowdMutants returns bugs with which Redis clients could exhaust a node, or starve each other.
+// redisCrowdMutants returns bugs that let Redis clients exhaust a node or starve each other.
 func redisCrowdMutants() []*mutant {
 	const resp = "./resp"
 	return []*mutant{
@@ -24,7 +24,7 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "redis-reply-always-kept",
-			breaks:  "an answer that does not fit is dropped, even if its leader ignores the limit",
+			breaks:  "a response that does not fit is dropped, even if the leader ignores the limit",
 			changes: in("resp/reread.go", " && p.replies.owner.Fits(size)", ""),
 			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
 		},
@@ -36,7 +36,7 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "redis-reads-without-a-limit",
-			breaks:  "a crowd of reads does not bring in all values at once",
+			breaks:  "many concurrent reads do not load all their values at once",
 			changes: in("resp/pipe.go", "p.offerRoom(r)", ""),
 			killers: by(resp, "TestACrowdOfReadsAsksBeforeItGetsTheValues"),
 		},
@@ -54,13 +54,13 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "blocked-redis-command-keeps-its-promise",
-			breaks:  "a promise does not last as long as a client wants",
+			breaks:  "a client cannot hold a memory promise indefinitely",
 			changes: in("resp/blocking.go", "j.c.pipe.endGrants()", ""),
 			killers: by(resp, "TestABlockedCommandHoldsNoPromise"),
 		},
 		{
 			name:    "gone-redis-client-unnoticed",
-			breaks:  "reads stop when their client has gone",
+			breaks:  "reads stop when their client has disconnected",
 			changes: in("resp/input.go", "s.readFailed(err)", ""),
 			killers: by(resp, "TestReadsOfClientsThatGaveUpAreDropped"),
 		},

@@ -35,7 +35,7 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-repaired-by-older-state",
-			breaks:  "a repair never takes a state back",
+			breaks:  "a repair never moves a state backwards",
 			changes: in("raft/damage.go", "index == r.delivery.handedOut && r.damage", "r.damage"),
 			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
 		},
@@ -47,13 +47,13 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-outruns-snapshots",
-			breaks:  "a damaged follower waits for the snapshot that is on offer",
+			breaks:  "a damaged follower waits for the snapshot that it was offered",
 			changes: in("raft/multiraft/snapshots.go", "r.holdForRepair()", ""),
 			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
 		},
 		{
 			name:    "damage-keeps-leading",
-			breaks:  "a damaged leader hands over",
+			breaks:  "a damaged leader transfers its leadership",
 			changes: in("raft/multiraft/damage.go", "_ = r.transfer(to)", "_ = to"),
 			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
@@ -65,13 +65,13 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-halts-for-ever",
-			breaks:  "a repaired replica applies again",
+			breaks:  "a repaired replica resumes applying entries",
 			changes: in("raft/multiraft/applyqueue.go", "q.halted = false", ""),
 			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
 			name:    "damage-last-whole-removed",
-			breaks:  "the last whole voter stays in its group",
+			breaks:  "the last undamaged voter stays in its group",
 			changes: in("raft/multiraft/damage.go", "len(voters) > 0 &&", "false &&"),
 			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
 		},
@@ -83,7 +83,7 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-unrestored-answers",
-			breaks:  "a replica whose state machine could not be restored answers nothing",
+			breaks:  "a replica whose state machine could not be restored serves nothing",
 			changes: in("shardkv/machine.go", "m.unrestored.Store(true)", ""),
 			killers: by("./shardkv", "TestAReplicaThatCannotBeRestoredIsHidden"),
 		},

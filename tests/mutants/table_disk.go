@@ -14,11 +14,11 @@ func diskMutants() []*mutant {
 			breaks:  "a flush or compaction on a full disk is retried, and the node keeps running",
 			changes: in("internal/base/disk/stop.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
 			killers: by("./raft/statestore", "TestAFullDiskIsWaitedFor"),
-			hangs:   true, // the stopped store keeps its callers waiting
+			hangs:   true, // The stopped store keeps its callers waiting.
 		},
 		{
 			name:    "found-names-trusted",
-			breaks:  "a store that starts relies only on names that are on the disk",
+			breaks:  "a starting store relies only on directory entries that are durable",
 			changes: in("internal/base/disk/claim.go", "err = SyncDir(fs, dir) // an earlier", "// an earlier"),
 			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),
 		},

@@ -12,7 +12,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-deletion-ignores-new-keys",
-			breaks:  "an etcd that has just got a key is not deleted as empty",
+			breaks:  "an etcd that has just received a key is not deleted as empty",
 			changes: in("internal/etcd/store/manage.go", " || info.HasData() && !q.AcceptLoss", ""),
 			killers: by(store, "TestDeletionChecksItsConditions"),
 		},
@@ -42,13 +42,13 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-key-stays-with-old-lease",
-			breaks:  "a key that is put without its lease does not end with it",
+			breaks:  "a key that is put again without its lease does not expire with that lease",
 			changes: in("internal/etcd/store/change.go", "if old.lease != c.lease && old.lease != 0 {", "if !c.exists() && old.lease != 0 {"),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
 			name:    "etcd-sweep-keeps-deletions",
-			breaks:  "a compaction frees all that no revision needs",
+			breaks:  "a compaction frees everything that no revision needs",
 			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.at)\n", ""),
 			killers: by(store, "TestAsInAModel"),
 		},
@@ -66,7 +66,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-leases-get-no-grace",
-			breaks:  "a new leader gives each lease its time again",
+			breaks:  "a new leader gives each lease a grace period",
 			changes: in("internal/etcd/store/lease.go", "grace > e.now &&", "grace < 0 &&"),
 			killers: append(by(store, "TestManyLeasesEndAtOnce"), by("./tests/virtual", "TestEtcdWatchesAndLeases")...),
 		},
@@ -90,7 +90,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-turn-is-lost",
-			breaks:  "a caller that leaves when it is admitted gives its turn back",
+			breaks:  "a caller that gives up just as it is admitted returns its turn",
 			changes: in("internal/etcd/virtual/turns.go", "all.end(t, false)", "_ = t"),
 			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
 		},
@@ -108,13 +108,13 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-overload-ends-watches",
-			breaks:  "an open watch stream outlasts an overload",
+			breaks:  "an open watch stream survives an overload",
 			changes: in("internal/etcd/door/history.go", "f.etcd.Retrying().Events(", "f.etcd.Events("),
 			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
 		},
 		{
 			name:   "etcd-progress-overtakes-events",
-			breaks: "progress follows all events up to its revision",
+			breaks: "a progress notification comes after all events up to its revision",
 			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.next == now.revision+1",
 				"allCurrent = allCurrent && x.next > 0"),
 			killers: by("./node", "TestEtcdWatches"),
@@ -127,7 +127,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-watch-outlives-its-right",
-			breaks:  "a watch ends when its user loses the right",
+			breaks:  "a watch ends when its user loses the permission",
 			changes: in("internal/etcd/door/watch.go", "\t\tcase <-users.Replaced():\n", ""),
 			killers: by("./node", "TestEtcdRightsWithTLS"),
 		},
@@ -159,7 +159,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-stop-fails-calls",
-			breaks:  "a node that stops answers the calls in progress",
+			breaks:  "a stopping node completes the calls in progress",
 			changes: in("internal/etcd/door/server.go", "\ts.drain(ctx)\n", "\tclose(s.stopping)\n"),
 			killers: by("./node", "TestEtcdClientsOfSeveralNodes"),
 		},
@@ -189,7 +189,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-tenants-share-default",
-			breaks:  "a client that names no etcd gets the only one of its user",
+			breaks:  "a client that names no etcd gets its user's only one",
 			changes: in("internal/etcd/door/default.go", "\t\tc.etcd = name\n", "\t\t_ = name\n"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},

@@ -9,7 +9,7 @@ func fieldMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "fields-swept-once",
-			breaks:  "a sweep that has failed is asked for again",
+			breaks:  "a failed sweep is retried",
 			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, again, key), nil)\n", ""),
 			killers: by(machine, "TestSweepsAreAskedForUntilOneIsDone"),
 		},
@@ -21,7 +21,7 @@ func fieldMutants() []*mutant {
 		},
 		{
 			name:    "fields-leave-an-empty-hash",
-			breaks:  "a hash ends with its last field, also before a sweep",
+			breaks:  "a hash disappears with its last field, even before a sweep",
 			changes: in("internal/keys/keyspace/key.go", "	k.hideLapsed()\n", ""),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},

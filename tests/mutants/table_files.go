@@ -1,6 +1,6 @@
 package main
 
-// fileMutants are bugs in the repair of files, and in what the cluster does about damaged replicas and bad nodes.
+// fileMutants returns bugs in the repair of files, and in the handling of damaged replicas and bad nodes.
 func fileMutants() []*mutant {
 	const topology = "shardctrler/internal/topology"
 	return []*mutant{
@@ -30,7 +30,7 @@ func fileMutants() []*mutant {
 		},
 		{
 			name:    "log-alarm-ignored",
-			breaks:  "a damaged entry that a read has met is repaired at once",
+			breaks:  "a damaged entry that a read has found is repaired at once",
 			changes: in("internal/base/filecheck/background.go", "!f.Suspect && ", ""),
 			killers: by("./node", "TestALeaderMeetsDamageInItsLog"),
 		},
@@ -42,7 +42,7 @@ func fileMutants() []*mutant {
 		},
 		{
 			name:    "planner-removes-a-needed-replica",
-			breaks:  "no replica leaves a damaged group unless a whole one stays",
+			breaks:  "no replica leaves a damaged group unless an undamaged one stays",
 			changes: in(topology+"/plan_replicas.go", "p.risksData(seen, slices.Concat(still, promoted))", "false"),
 			killers: by("./"+topology, "TestNoReplicaLeavesUnlessAWholeOneStays"),
 		},
@@ -54,13 +54,13 @@ func fileMutants() []*mutant {
 		},
 		{
 			name:    "planner-moves-without-a-whole-replica",
-			breaks:  "no shard begins to move from or to a group without a whole replica",
+			breaks:  "no shard begins to move from or to a group without an undamaged replica",
 			changes: in(topology+"/plan_moves.go", "p.lacksWhole(r.from) || p.lacksWhole(r.to)", "false"),
 			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{
 			name:    "silent-voter-counts-as-whole",
-			breaks:  "a new leader does not take a voter for whole that has not answered",
+			breaks:  "a new leader does not assume that a silent voter is undamaged",
 			changes: in("raft/multiraft/damage.go", " && p.Match > 0 && r.worker.h.alive(p.Member.Node)", ""),
 			killers: by("./raft/multiraft", "TestANewLeaderDoesNotTakeASilentVoterForWhole"),
 		},

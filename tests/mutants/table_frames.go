@@ -16,13 +16,13 @@ func frameMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "local-read-confirms-the-leader",
-			breaks:  "an answer that a follower may have given says nothing about the leader",
+			breaks:  "a response that may have come from a follower says nothing about the leader",
 			changes: in("client/routing/router.go", " && !asked.selfLeads", ""),
 			killers: by(routing, "TestAReadThatStaysConfirmsNoLeader"),
 		},
 		{
 			name:    "frames-compare-at-each-replica",
-			breaks:  "an undisturbed HSET in a frame needs no look-up",
+			breaks:  "an HSET in a frame needs no lookup if there is no conflict",
 			changes: in(machine+"frame_programs.go", "c.Parts[i:i+1], c.Basis)", "c.Parts[i:i+1], Basis{})"),
 			killers: by("./shardkv/internal/machine", "TestUndisturbedFramesReadNothing"),
 		},
@@ -42,14 +42,14 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:   "reused-call-is-still-sent",
-			breaks: "a request that a connection may have is not overwritten",
+			breaks: "a request is not overwritten while a connection may still use it",
 			changes: in("client/routing/call.go",
 				"c.framing.answered && ", ""),
 			killers: by("./client/routing", "TestOnlyACallThatAFrameHasAnsweredIsReusable"),
 		},
 		{
 			name:   "reused-answers-are-still-needed",
-			breaks: "the memory of answers is reused only after all replies are written",
+			breaks: "the memory of responses is reused only after all replies are written",
 			changes: in("resp/replies.go",
 				"\t\tr.answers = r.answers[:0]\n\t}", "\t}\n\tr.answers = r.answers[:0]"),
 			killers: by("./resp", "TestAnswersStayUntilTheirRepliesAreWritten"),
@@ -92,7 +92,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-answers-a-large-string-by-its-head",
-			breaks:  "a read of a large string has its pages",
+			breaks:  "a read of a large string includes its pages",
 			changes: in(machine+"frame_read.go", "(hasPages || ", "(hasPages && false || "),
 			killers: by(server, "TestLargeValuesStayOutOfFrames"),
 		},
@@ -104,7 +104,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-program-reads-an-expired-key",
-			breaks:  "the same for programs",
+			breaks:  "no program finds a key after its expiry",
 			changes: in("shardkv/read_frame.go", "if x.soonest != 0 && x.soonest <= x.clock {", "if false {"),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
@@ -123,7 +123,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-answers-programs-without-effect",
-			breaks:  "a command is answered only if it has taken effect",
+			breaks:  "a command gets its result only if it has taken effect",
 			changes: in("shardkv/internal/leader/batch.go", "b.Done[i].Answer.Results[0] = a.Results[i]", "_ = a"),
 			killers: append(by(server, "TestAConflictConcernsOneShard"), lostUpdates...),
 		},
@@ -147,7 +147,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-passes-a-fence",
-			breaks:  "no program fails for ever because of plain writes",
+			breaks:  "plain writes cannot make a program fail forever",
 			changes: in("shardkv/internal/leader/commit.go", "\t\tg.skipWrites(r)\n", ""),
 			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
 		},
@@ -159,7 +159,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-program-ignores-rights",
-			breaks:  "the same for programs",
+			breaks:  "no program reaches a key that its user may not touch",
 			changes: in("shardkv/internal/requests/frame.go", " || permitRun(u, &run) == nil)", " || true)"),
 			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
 		},
@@ -183,7 +183,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-queues-behind-a-slow-script",
-			breaks:  "a slow command holds up no other of a frame",
+			breaks:  "a slow command delays no other command of its frame",
 			changes: in("shardkv/internal/leader/batch.go", "lengthyMayWait = p.isLengthy()", "lengthyMayWait = false"),
 			killers: by(server, "TestAFrameQueuesBehindNoSlowProgram"),
 		},
@@ -195,7 +195,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-forgotten-while-in-doubt",
-			breaks:  "the outcome of a write can be asked for",
+			breaks:  "the outcome of a write can be queried",
 			changes: in("client/routing/router.go", " || c.isFrame() && c.frameState.inDoubt {", " {"),
 			killers: by(routing, keepsPlace),
 		},
@@ -219,7 +219,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "chain-sends-its-refused-calls-at-once",
-			breaks:  "the same after the group has refused them",
+			breaks:  "the calls of a lane take effect in order, even after the group has refused them",
 			changes: in(parts, "case c.Lane != nil:", "case false:"),
 			killers: by(routing, "TestTheRefusedCallsOfAChainGoOnInOrder"),
 		},
@@ -231,7 +231,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "refused-command-boards-again",
-			breaks:  "a Redis command that was refused in a frame travels by itself",
+			breaks:  "a Redis command that was refused in a frame is resent on its own",
 			changes: in(frames, "c.Lane != nil && c.Lane.Serial\n", "false\n"),
 			killers: by(routing, "TestASerialLaneSendsOperationsWithoutAFrame"),
 		},

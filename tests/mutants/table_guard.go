@@ -1,18 +1,18 @@
 package main
 
-// guardMutants returns bugs in what decides who may call a node.
+// guardMutants returns bugs in the authorization of calls to a node.
 func guardMutants() []*mutant {
 	const guard, node = "./node/internal/guard", "./node"
 	return []*mutant{
 		{
 			name:    "guard-client-certificate-is-a-node",
-			breaks:  "only a certificate for servers can be that of a node",
+			breaks:  "only a server certificate can identify a node",
 			changes: in("node/internal/guard/caller.go", "if m == nil || !c.isServer() {", "if m == nil {"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-certificate-without-hosts-joins",
-			breaks:  "a certificate for servers names a host",
+			breaks:  "a server certificate must name a host",
 			changes: in("node/internal/guard/caller.go", " || len(c.certificate.DNSNames)+len(c.certificate.IPAddresses) == 0", ""),
 			killers: by(guard, "TestWhoIsWho"),
 		},
@@ -24,19 +24,19 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-moved-node-is-none",
-			breaks:  "nodes that all have new addresses can meet",
+			breaks:  "nodes can reconnect even if all of them have new addresses",
 			changes: in("node/internal/guard/caller.go", " || slices.ContainsFunc(c.guard.options.Moved(m), c.certMatchesHost)", ""),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-saying-node-suffices",
-			breaks:  "with TLS, only the certificate makes a node",
+			breaks:  "with TLS, only the certificate identifies a caller as a node",
 			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "c.claimsNode"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-everybody-is-a-node",
-			breaks:  "without TLS, a caller that does not say that it is a node is default",
+			breaks:  "without TLS, a caller that does not claim to be a node is the user default",
 			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "!c.guard.options.TLS"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
@@ -60,7 +60,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-user-that-is-off",
-			breaks:  "a user that is off has no rights",
+			breaks:  "a disabled user has no rights",
 			changes: in("node/internal/guard/caller.go", "case s.unknownCert || !u.On:", "case s.unknownCert:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
@@ -126,7 +126,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-unknown-method-passes",
-			breaks:  "a method that the table does not have is refused",
+			breaks:  "a method that is not in the table is refused",
 			changes: in("node/internal/guard/guard.go", "\t\treturn r, \"nobody may call \" + c.method", "\t\treturn nil, \"\""),
 			killers: by(guard, "TestUnknownMethodsAreRefused"),
 		},
@@ -138,19 +138,19 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-node-registers-any-host",
-			breaks:  "a node registers another host only if it passes the call on",
+			breaks:  "a node may register another host only when it forwards that host's call",
 			changes: in("node/internal/guard/guard.go", "s.node && len(c.author) == 0 || ", ""),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-registration-is-not-passed-on",
-			breaks:  "a node may pass on the registration of another",
+			breaks:  "a node may forward the registration of another",
 			changes: in("node/internal/guard/guard.go", "s.node && len(c.author) == 0 ||", "s.node ||"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-client-registers",
-			breaks:  "only a certificate for servers may register a node",
+			breaks:  "only a server certificate may register a node",
 			changes: in("node/internal/guard/guard.go", "|| s.unknownCert && c.isServer()):", "|| s.unknownCert):"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
@@ -162,19 +162,19 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-admin-acts-as-a-node",
-			breaks:  "with TLS, no user may make the calls of nodes",
+			breaks:  "with TLS, no user may call node-only methods",
 			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && s.user.Unrestricted():", "case s.user.Unrestricted():"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-default-acts-as-a-node",
-			breaks:  "without TLS, the rules of default count",
+			breaks:  "without TLS, the rules of the user default apply",
 			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && s.user.Unrestricted():", "case c.certificate == nil:"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
 		{
 			name:    "guard-user-calls-what-nodes-call",
-			breaks:  "no rule allows the calls of nodes",
+			breaks:  "no rule allows node-only methods",
 			changes: in("node/internal/guard/guard.go", "return access.ForNodes(u.Name, what)", "return nil"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
@@ -186,13 +186,13 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-slow-keys-are-told",
-			breaks:  "only who may read all keys sees the names of slow ones",
+			breaks:  "only users who may read all keys see the names of slow keys",
 			changes: in("node/internal/guard/guard.go", "slow.Key = nil", "_ = slow"),
 			killers: by(guard, "TestNamesOfKeysAreWithheld"),
 		},
 		{
 			name:    "guard-hot-keys-are-told",
-			breaks:  "only who may read all keys sees the names of hot ones",
+			breaks:  "only users who may read all keys see the names of hot keys",
 			changes: in("node/internal/guard/guard.go", "shard.HotKeys = nil", "_ = shard"),
 			killers: by(guard, "TestNamesOfKeysAreWithheld"),
 		},
@@ -204,19 +204,19 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-call-waits-for-the-map",
-			breaks:  "a node without a map passes no call on",
+			breaks:  "a node without a map forwards no call",
 			changes: in("node/internal/guard/guard.go", "if needsUsers(info.FullMethod, request) {", "if false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{
 			name:    "guard-registration-waits-for-the-map",
-			breaks:  "a node without a map passes no registration on",
+			breaks:  "a node without a map forwards no registration",
 			changes: in("node/internal/guard/methods.go", "return method == v1.Cluster_Register_FullMethodName", "return false"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{
 			name:    "guard-setuser-waits-for-the-map",
-			breaks:  "a node without a map passes no ACL SETUSER on",
+			breaks:  "a node without a map forwards no ACL SETUSER",
 			changes: in("node/internal/guard/service.go", "g.knowsUsers(ctx); err != nil {", "g.knowsUsers(ctx); false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
@@ -234,7 +234,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-viewer-changes-the-cluster",
-			breaks:  "only a dry run needs no right to change",
+			breaks:  "only a dry run works without the right to make changes",
 			changes: in("node/internal/guard/methods.go", "if r.DryRun {", "if true {"),
 			killers: by(guard, "TestRequestsThatNeedSomethingElse"),
 		},
@@ -258,7 +258,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-enforce-locks-out",
-			breaks:  "who enforces rights has a user",
+			breaks:  "the caller that enforces rights must have a user",
 			changes: in("node/internal/guard/service.go", "c != nil && c.identity().unknownCert:", "c != nil && false:"),
 			killers: by(guard, "TestEnforceLocksNobodyOut"),
 		},
@@ -282,7 +282,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-page-for-user-that-is-off",
-			breaks:  "a user that is off does not see the page",
+			breaks:  "a disabled user does not see the page",
 			changes: in("node/internal/guard/page.go", "u == nil || !u.On ||", "u == nil ||"),
 			killers: by(guard, "TestWhoSeesThePage"),
 		},
@@ -294,7 +294,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-page-tells-keys",
-			breaks:  "the page shows names of keys only to who may read all",
+			breaks:  "the page shows key names only to users who may read all keys",
 			changes: in("node/internal/guard/page.go", "return Restricted, nil", "return Reader, nil"),
 			killers: by(guard, "TestWhoSeesThePage"),
 		},
@@ -348,7 +348,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-trusts-open-gossip",
-			breaks:  "an address in gossip without a key makes no node",
+			breaks:  "an address from unauthenticated gossip does not identify a node",
 			changes: in("node/access.go", "if len(n.options.GossipKey) == 0 {", "if false {"),
 			killers: by(node, "TestGossipWithoutAKeyMakesNoNode"),
 		},

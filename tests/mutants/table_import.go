@@ -17,7 +17,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "import-clock-not-held",
-			breaks:  "an importer that starts again does not let keys expire that the source has renewed",
+			breaks:  "a restarted importer does not let keys expire that the source has renewed",
 			changes: in(files+"importer.go", "if im.target == nil && err == nil {", "if err == nil {"),
 			killers: by(virtual, "TestAnImportKeepsRenewedKeys"),
 		},
@@ -35,8 +35,8 @@ func importMutants() []*mutant {
 		},
 		{
 			name:   "import-copies-a-stranger",
-			breaks: "a source that has lost its data does not replace what the cluster has",
-			changes: []change{ // either check is enough
+			breaks: "a source that has lost its data does not replace the cluster's data",
+			changes: []change{ // Either check is enough, so the mutant removes both.
 				{files + "stream.go", "case !m.knows(p.ID):", "case false:"},
 				{files + "stream.go", "|| m.knows(p.ID) && ", "|| "},
 			},
@@ -63,7 +63,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "import-copies-an-old-file",
-			breaks:  "a source that has started from an old file does not replace what the cluster has",
+			breaks:  "a source that has started from an old file does not replace the cluster's data",
 			changes: in(files+"stream.go", " && started < p.Time", " && started != 0"),
 			killers: by(virtual, "TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile"),
 		},
@@ -147,7 +147,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "import-copies-lagging-replica",
-			breaks:  "a new master that lacks writes does not replace what the cluster has",
+			breaks:  "a new master that lacks writes does not replace the cluster's data",
 			changes: in(files+"fork.go", "err != nil && im.o.AcceptLoss", "err != nil"),
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},

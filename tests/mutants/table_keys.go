@@ -12,7 +12,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "session-evicted-silently",
-			breaks:  "if the table of answers is full, new writes are refused as busy; no answer of a live session is dropped",
+			breaks:  "if the table of responses is full, new writes are refused as busy; no response of a live session is dropped",
 			changes: in("shardkv/internal/machine/exactly_once.go", "\t\treturn nil, Refuse(CodeBusy, why), nil\n", "\t\tif s != nil {\n\t\t\ttable.raise(s, s.answers()[0].seq+1)\n\t\t}\n"),
 			killers: by(machine, "TestAFullTableSaysBusy"),
 		},
@@ -24,7 +24,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "refused-condition-not-recorded",
-			breaks:  "every answer that depends on the state is recorded, including failed conditions",
+			breaks:  "every response that depends on the state is recorded, including failed conditions",
 			changes: in("shardkv/internal/machine/apply_write.go", "\treturn a, m.record(b, s, n, kept)\n", "\tif len(a.Results) == 0 || a.Results[0].Status != StatusConditionFailed {\n\t\treturn a, m.record(b, s, n, kept)\n\t}\n\treturn a, nil\n"),
 			killers: by(machine, "TestARefusalThatDependsOnTheStateIsRecorded"),
 		},
@@ -36,7 +36,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "session-table-lost-in-a-snapshot",
-			breaks:  "a snapshot includes the recorded answers",
+			breaks:  "a snapshot includes the recorded responses",
 			changes: in("shardkv/internal/machine/restore.go", "if sh == nil || sh.Incarnation != p.inc {", "if sh == nil || sh.Incarnation != p.inc || p.slot >= 0 {"),
 			killers: by(machine, "TestARetryAfterASnapshotIsAnswered"),
 		},
@@ -120,19 +120,19 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "reads-at-a-silent-node",
-			breaks:  "no read waits for a node in the zone that has fallen silent",
+			breaks:  "no read waits for an unresponsive node in the client's zone",
 			changes: in("client/routing/localreads.go", " && !l.missed", ""),
 			killers: by(routing, "TestNoReadWaitsForASilentNodeInTheZone"),
 		},
 		{
 			name:    "all-reads-are-trials",
-			breaks:  "a replica that has failed gets one read, until it has answered that",
+			breaks:  "a replica that has failed gets only one trial read until it responds",
 			changes: in("client/routing/localreads.go", "\tp.until = now.Add(localTimeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
 			name:    "owner-of-a-later-state",
-			breaks:  "the same, for readers of an earlier state",
+			breaks:  "published ownership does not apply to readers of an earlier state",
 			changes: in("shardkv/machine.go", "applied < s.since", "false"),
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
@@ -150,13 +150,13 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "the-lowest-finds-no-room",
-			breaks:  "there is always room for the oldest write that a session waits for, however many later ones are answered",
+			breaks:  "there is always room for a session's oldest pending write, however many later ones have completed",
 			changes: in("shardkv/internal/machine/session.go", "case seq != lowest && (", "case ("),
 			killers: by(machine, "TestTheLowestNumberFindsRoom"),
 		},
 		{
 			name:    "large-answers-kept",
-			breaks:  "a client acknowledges large answers at once",
+			breaks:  "a client acknowledges large responses at once",
 			changes: in("client/routing/acknowledge.go", "if window.unacked < unackedMax ||", "if true ||"),
 			killers: by(routing, "TestLargeAnswersAreAcknowledged"),
 		},
@@ -174,13 +174,13 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "sent-to-the-silent-for-ever",
-			breaks:  "a client that was sent to a group without an answer returns to the owner in the map",
+			breaks:  "a client that was sent to an unresponsive group returns to the owner in the map",
 			changes: in("client/routing/retry.go", "if rule.next == stepOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
 			killers: by(routing, "TestMovedToAGroupThatDoesNotAnswer"),
 		},
 		{
 			name:    "last-answers-unheard",
-			breaks:  "an answer from a shard that is moving away also tells the client the new group",
+			breaks:  "a response from a shard that is moving away also tells the client the new group",
 			changes: in("client/routing/router.go", "to != 0 && r.routes.moved(", "to != 0 && to == asked.group && r.routes.moved("),
 			killers: by(routing, "TestAnAnswerTellsWhereTheShardGoes"),
 		},
@@ -192,7 +192,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "told-time-ignored",
-			breaks:  "after a refusal the next session is born by the group's time",
+			breaks:  "after a refusal, the next session uses the group's time as its birth time",
 			changes: in("client/routing/births.go", "l.clock = clock{ms: groupMS, at: now}", "l.clock = clock{}"),
 			killers: by(routing, "TestAClientWithAWrongClockWrites"),
 		},
@@ -216,7 +216,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "lost-events-not-compacted",
-			breaks:  "a watcher that needs older changes than the history has is told so",
+			breaks:  "a watcher is notified if it needs changes that the history no longer has",
 			changes: in("shardkv/internal/machine/history.go", "\tif lost {\n\t\th.findBegins()\n\t}\n", ""),
 			killers: by(shardkv, "TestASlowWatchIsCompacted"),
 		},

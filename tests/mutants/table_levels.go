@@ -17,7 +17,7 @@ func levelMutants() []*mutant {
 		},
 		{
 			name:    "first-release-calls-data-foreign",
-			breaks:  "release 0.1.0 says that data of level 2 is newer",
+			breaks:  "release 0.1.0 reports data of level 2 as too new",
 			changes: in("internal/base/disk/format.go", `%d\n(%s)\n", kind`, `%d (%s)\n", kind`),
 			killers: by("./internal/base/disk", "TestFormatOfEachLevel"),
 		},

@@ -11,7 +11,7 @@ func libraryMutants() []*mutant {
 		},
 		{
 			name:    "update-repeats-applied-writes",
-			breaks:  "an Update whose answer is lost takes effect once",
+			breaks:  "an Update whose response is lost takes effect once",
 			changes: in("client/update.go", "return outcome == Applied, nil", "return false, nil"),
 			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},
@@ -29,7 +29,7 @@ func libraryMutants() []*mutant {
 		},
 		{
 			name:    "unlock-hides-a-loss",
-			breaks:  "Unlock tells that the lock was lost",
+			breaks:  "Unlock reports that the lock was lost",
 			changes: in("client/lock.go", "l.vanished.Store(true)", "l.vanished.Store(false)"),
 			killers: by("./tests/virtual", "TestUnlockTellsOfALoss"),
 		},
@@ -47,7 +47,7 @@ func libraryMutants() []*mutant {
 		},
 		{
 			name:    "subscription-outlives-its-rights",
-			breaks:  "a change of a user counts for open subscriptions",
+			breaks:  "a change to a user applies to open subscriptions",
 			changes: in("internal/redis/pubsub/listener.go", "u == l.permitted", "l.permitted != nil"),
 			killers: by("./node", "TestALoginEndsWithItsPassword"),
 		},
@@ -59,7 +59,7 @@ func libraryMutants() []*mutant {
 		},
 		{
 			name:    "stalled-listener-stays",
-			breaks:  "a listener that does not read is ended",
+			breaks:  "a listener that does not read is disconnected",
 			changes: in("internal/redis/pubsub/listener.go", ">= sendTimeMax", ">= 100*sendTimeMax"),
 			killers: by("./internal/redis/pubsub", "TestAStalledListenerEnds"),
 		},
@@ -71,7 +71,7 @@ func libraryMutants() []*mutant {
 		},
 		{
 			name:    "login-takes-any-password",
-			breaks:  "only its password opens a user at the gRPC port",
+			breaks:  "logging in at the gRPC port needs the user's password",
 			changes: in("node/internal/guard/login.go", "!given.Accepts(t, u, l.password)", "u == nil"),
 			killers: by("./node", "TestALoginDecides"),
 		},

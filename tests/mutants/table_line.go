@@ -1,7 +1,7 @@
 package main
 
-// lineMutants returns bugs in how leaders carry out transactions on several shards, and in who waits for
-// them.
+// lineMutants returns bugs in how leaders execute transactions on several shards, and in the wait
+// queues for their locks.
 func lineMutants() []*mutant {
 	const shardkv, locks = "./shardkv", "./shardkv/internal/locks"
 	return []*mutant{
@@ -13,7 +13,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "running-program-is-refused",
-			breaks:  "a program that has begun is not refused as having had no effect",
+			breaks:  "a program that has started is never reported as having had no effect",
 			changes: in("shardkv/internal/leader/program.go", "return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)", "return true"),
 			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
 		},
@@ -37,7 +37,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "refused-lock-loses-its-position",
-			breaks:  "a request that found its key locked after all keeps its position in the wait queue",
+			breaks:  "a request whose key turns out to be locked keeps its position in the wait queue",
 			changes: in("shardkv/internal/locks/table.go", "\tt.enqueue(w)\n\tready = t.Abandon(w)", "\tw.arrival = 0\n\tready = t.Abandon(w)"),
 			killers: by(locks, "TestNoRequestStarves"),
 		},
@@ -79,7 +79,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "hand-off-does-not-wait",
-			breaks:  "new locks queue behind a hand-off, so that it waits only for those that are there",
+			breaks:  "new locks queue behind a handoff, so that it waits only for existing ones",
 			changes: in("shardkv/move_source.go", "if !p.group.busy.Load() {", "if true {"),
 			killers: by(shardkv, "TestAHandOffWaitsForLocks"),
 		},

@@ -1,9 +1,9 @@
 package main
 
-// lookupMutants returns bugs in what spares a replica its look-ups.
+// lookupMutants returns bugs in the optimizations that let a replica skip lookups.
 func lookupMutants() []*mutant {
 	const statestore, machine = "./raft/statestore", "./shardkv/internal/machine"
-	// The simulator stops at the first seed that finds the bug. The rarest one takes about 30.
+	// The simulator stops at the first seed that finds the bug. The rarest bug needs about 30 seeds.
 	races := []killer{{pkg: "./tests/sim", test: "TestRaces", args: []string{"-seeds", "200"}}}
 	basis := append(drawn(machine, "TestABasisChangesNoOutcome"), races...)
 	return []*mutant{
@@ -16,7 +16,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "compactions-rest-while-behind",
-			breaks: "compactions rest only for a part of the time that they were idle",
+			breaks: "compactions pause for only a fraction of the time that they were idle",
 			changes: in("raft/statestore/pace.go",
 				"0, p.spare-rest", "0, p.spare"),
 			killers: by(statestore, "TestCompactionsRestOnlyAfterTheyWereIdle"),
@@ -35,32 +35,32 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:    "commit-waits-for-a-resting-drain",
-			breaks:  "a flush does not rest while anybody waits for it",
+			breaks:  "a flush does not pause while a caller waits for it",
 			changes: in("raft/statestore/buffer.go", "\tdefer b.set.urge()()\n", ""),
 			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
 		},
 		{
 			name:    "next-log-file-comes-late",
-			breaks:  "the log's next file is made without rests once it is needed soon",
+			breaks:  "the log's next file is prepared without pauses once it is needed soon",
 			changes: in("raft/logstore/writer.go", "\ts.files.written()\n", ""),
 			killers: by("./raft/logstore", "TestTheNextFileIsMadeSlowlyUntilItIsNeeded"),
 		},
 		{
 			name:    "flush-rests-only-between-buffers",
-			breaks:  "a flush takes no core for long",
+			breaks:  "a flush does not occupy a core for long",
 			changes: in("raft/statestore/pace.go", "s.drainAll(pace.rest, b)", "s.drainAll(hurry, b)"),
 			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
 		},
 		{
 			name:   "flush-rests-while-behind",
-			breaks: "a flush hurries if commits pile up",
+			breaks: "a flush speeds up if commits pile up",
 			changes: in("raft/statestore/pace.go",
 				" || s.unflushed.Load() >= int64(s.budget/hurryPart)", ""),
 			killers: by(statestore, "TestAFlushRestsUnlessCommitsPileUp"),
 		},
 		{
 			name:    "bulk-leaves-a-hot-value",
-			breaks:  "a value that stays out of the hot table ends the earlier one there",
+			breaks:  "a value that bypasses the hot table removes the earlier value from it",
 			changes: in("raft/statestore/hot.go", "b.set.hot.forget(next, t.keyOf(e))", ""),
 			killers: by(statestore, "TestBulkDataIsHotOnlyAfterARead"),
 		},
@@ -126,7 +126,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:    "key-without-pages-leaves-a-rest",
-			breaks:  "replicas store the same, whether or not they read a large value that has no page",
+			breaks:  "replicas store the same data, whether or not they read a large value that has no page",
 			changes: in("shardkv/internal/machine/collection.go", "err != nil || !found {", "err != nil && !found {"),
 			killers: by(machine, "TestAScanFindsAllKeysWithPages"),
 		},
@@ -138,7 +138,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "batch-always-reads",
-			breaks: "an undisturbed batch needs no look-up",
+			breaks: "a batch needs no lookup if there is no conflict",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"known && !m.ReadsAll", "false"),
 			killers: by(machine, "TestAnUndisturbedBatchReadsNothing"),

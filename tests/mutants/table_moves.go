@@ -18,13 +18,13 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "another-cluster's-node-answers",
-			breaks:  "a node of another cluster that now uses an old address is ignored; its answers could make us delete replicas",
+			breaks:  "a node of another cluster that now uses an old address is ignored, because its responses could cause the deletion of replicas",
 			changes: in("shardctrler/caller.go", "len(meant) > 0 && meant[0] != own", "len(meant) > 0 && meant[0] == \"\" && own != \"\""),
 			killers: by(controller, "TestAnotherClusterIsNoAnswer"),
 		},
 		{
 			name:    "forgotten-replicas-count-as-removed",
-			breaks:  "a config group that was restored to an earlier state does not treat replicas as removed that it may have forgotten",
+			breaks:  "a config group that was restored to an earlier state does not treat forgotten replicas as removed",
 			changes: in("shardctrler/internal/topology/queries.go", "case u.Members && !isMember, !ok", "case u.Members && key.Replica == 0, !ok"),
 			killers: by(topology, "TestAConfigGroupThatWentBack"),
 		},
@@ -60,7 +60,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "watermarks-stay-behind",
-			breaks:  "a write of a folded session is not applied again after its shard has moved",
+			breaks:  "a write of a compacted session is not applied again after its shard has moved",
 			changes: in("shardkv/internal/machine/watermark.go", "== nil && id.Birth >= sh.Ended {", "== nil && false {"),
 			killers: by(machine, "TestAFoldedSessionIsOneRecord"),
 		},
@@ -72,7 +72,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "entry-of-a-move-not-understood",
-			breaks:  "every proposed entry can be decoded; otherwise all replicas would stop for good",
+			breaks:  "every proposed entry can be decoded; otherwise all replicas would stop permanently",
 			changes: in("shardkv/internal/machine/command.go", "MoveKind(kind) >= moveKindsEnd", "MoveKind(kind) > MoveDiffers"),
 			killers: by(machine, "TestEveryEntryOfAMoveIsUnderstood"),
 		},
@@ -84,7 +84,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "session-table-left-behind",
-			breaks:  "recorded answers that clients may still need move with the shard",
+			breaks:  "recorded responses that clients may still need move with the shard",
 			changes: in("shardkv/internal/machine/copy_pages.go", "if head.seq >= x.lowest {", "if false {"),
 			killers: drawn(machine, "TestAMoveDoesNotShow"),
 		},
@@ -300,21 +300,21 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:   "silent-learner-given-up",
-			breaks: "a copy outlasts a silence of its node",
+			breaks: "a copy survives a period in which its node is silent",
 			changes: in("shardctrler/internal/topology/plan_replicas.go",
 				"p.keeps(m.Node) && canStall", "false && canStall"),
 			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
 		},
 		{
 			name:   "leader-moves-during-a-copy",
-			breaks: "the leader that keeps the log for a copy stays",
+			breaks: "a leader that keeps the log for a copy keeps its leadership",
 			changes: in("shardctrler/internal/topology/plan_leaders.go",
 				"return m.Learner && !m.caughtUp()", "return false && !m.caughtUp()"),
 			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
 		},
 		{
 			name:   "config-group-keeps-five-voters",
-			breaks: "the config group survives any zone if three voters can",
+			breaks: "the config group survives the loss of any zone if it could with three voters",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
 				"else if fewerSurvive &&", "else if false && fewerSurvive &&"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),

@@ -5,7 +5,7 @@ func nameMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "two-founders",
-			breaks:  "a node that has given way to another does not create a cluster in that round",
+			breaks:  "a node that has deferred to another does not create a cluster in that round",
 			changes: in("shardctrler/founding.go", "if c.state == candidacyYielded {", "if false {"),
 			killers: by("./shardctrler", "TestOneFounder"),
 		},

@@ -36,13 +36,13 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "healing-breaks-calls",
-			breaks:  "calls that nobody repeats survive the return to the direct link",
+			breaks:  "calls that are not retried survive the return to the direct link",
 			changes: in("node/internal/relay/route.go", "if resends && direct >= directTime ||", "if direct >= directTime ||"),
 			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
 		},
 		{
 			name:    "relayed-bytes-pile-up",
-			breaks:  "a relayed connection whose end does not read keeps a limited number of bytes",
+			breaks:  "a relayed connection whose receiver does not read buffers a limited number of bytes",
 			changes: in("node/internal/relay/carry.go", "w.free -= n", "w.free -= 0"),
 			killers: by(relay, "TestBytesInFlightAreLimited"),
 		},
@@ -135,7 +135,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "answered-for-another-term",
-			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the answer says so",
+			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
 			changes: in("raft/multiraft/apply.go", "if w.term != an.term {", "if false {"),
 			killers: by(multiraft, "TestReplacedIsNoEffectAndUndecidedIsUnknown"),
 		},
@@ -177,7 +177,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "change-of-the-map-keeps-old-users",
-			breaks:  "a change leads to the same map as the sender has",
+			breaks:  "applying a change gives the same map as the sender has",
 			changes: in("internal/keys/mapcodec/history.go", "all.users = all.users || s.users", "all.users = s.users"),
 			killers: by("./internal/keys/mapcodec", "TestChangesLeadToTheSameMap"),
 		},
@@ -225,7 +225,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "log-cut-before-the-flush",
-			breaks:  "the log is compacted only through what is durable in the state store",
+			breaks:  "the log is compacted only up to the index that is durable in the state store",
 			changes: in("raft/multiraft/trimplan.go", "through := min(u.durable, u.needed-1, u.pinned-1)", "through := min(u.needed-1, u.pinned-1)"),
 			killers: drawn(multiraft, "TestNoCutGoesBehindWhatIsDurableOrPinned"),
 		},

@@ -1,42 +1,42 @@
 package main
 
-// pingMutants returns bugs in whom nodes ping, and in how long they wait for slow ones.
+// pingMutants returns bugs in the choice of peers to ping, and in the timeouts for slow peers.
 func pingMutants() []*mutant {
 	const transport = "./raft/transport"
 	return []*mutant{
 		{
 			name:    "pings-go-one-way",
-			breaks:  "a node pings a peer that wants it",
+			breaks:  "a node pings every peer that asks for pings",
 			changes: in("raft/transport/pace.go", "next := max(requested, l.peerRequested)", "next := requested"),
 			killers: by(transport, "TestTheHigherWishSetsThePace"),
 		},
 		{
 			name:    "earlier-version-gets-no-pings",
-			breaks:  "beside an earlier version all nodes ping each other",
+			breaks:  "while the cluster has nodes of an earlier version, all nodes ping each other",
 			changes: in("raft/transport/partners.go", " || c.legacy:", ":"),
 			killers: by(transport, "TestBesideAnEarlierVersionAllArePartners"),
 		},
 		{
 			name:    "watcher-ignores-reports",
-			breaks:  "the watcher pings a node quickly that another finds silent",
+			breaks:  "the watcher quickly pings a node that another node reports as silent",
 			changes: in("raft/transport/server.go", "if p.silent != nil {", "if false {"),
 			killers: by(transport, "TestTheWatcherTellsWhoServes"),
 		},
 		{
 			name:    "one-late-peer-slows-all",
-			breaks:  "only different peers that are late give all more time",
+			breaks:  "timeouts grow for all peers only if several different peers are late",
 			changes: in("raft/transport/watch.go", "peer == w.latePeer || ", ""),
 			killers: by(transport, "TestPeersThatAreLateInTurnGiveAllMoreTime"),
 		},
 		{
 			name:    "busy-node-looks-dead",
-			breaks:  "the report of a node is waited for while the node is heard",
+			breaks:  "the controller keeps waiting for a node's report while it still hears from the node",
 			changes: in("shardctrler/status.go", "ctx.Err() == nil && heard()", "ctx.Err() != nil && heard()"),
 			killers: by("./shardctrler", "TestAReportIsAwaitedWhileItsNodeIsHeard"),
 		},
 		{
 			name:    "gossip-ends-the-stream-of-maps",
-			breaks:  "a stream that has brought the map that was wanted goes on",
+			breaks:  "a stream of maps stays open after it has delivered the wanted map",
 			changes: in("shardctrler/mapsource.go", "s.Current() == known && s.isBehind()", "s.Current() == known"),
 			killers: by("./shardctrler", "TestNodesGetChanges"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// probationMutants are bugs in the treatment of nodes that keep failing.
+// probationMutants returns bugs in the treatment of nodes that keep failing.
 func probationMutants() []*mutant {
 	const topology = "shardctrler/internal/topology"
 	return []*mutant{

@@ -11,7 +11,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-slow-look-up",
-			breaks:  "a client connects although each look-up takes longer than a call waits",
+			breaks:  "a client connects even if each DNS lookup takes longer than a call waits",
 			changes: in("internal/base/reach/connector.go", "c.leave(key, own)", "own.cancel()"),
 			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
 		},
@@ -29,7 +29,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-batch-ignores-its-size",
-			breaks:  "a large batch passes a slow link",
+			breaks:  "a large batch gets through a slow link",
 			changes: in("client/batch.go", "c.start(p, bytes, end)", "c.start(p, 0, c.deadlineOf(ctx, 0))"),
 			killers: by("./tests/virtual", "TestLargeWritesPassASlowLink"),
 		},
@@ -89,7 +89,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-mirror-changes-silently",
-			breaks:  "Changed tells of each change",
+			breaks:  "Changed signals each change",
 			changes: in("client/mirror.go", "\t\treturn !loading\n", "\t\treturn false\n"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
@@ -101,7 +101,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-token-skips-events",
-			breaks:  "a watch that resumes leaves no change out",
+			breaks:  "a resumed watch skips no change",
 			changes: in("client/watch.go", "at := delivered{e.Version,", "at := delivered{w.batch.through,"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
@@ -149,7 +149,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-waiters-read-the-queue",
-			breaks:  "the bytes of a waiter do not grow with the queue",
+			breaks:  "the bytes that a waiter reads do not grow with the queue",
 			changes: in("shardkv/read.go", "\tr.places.Apply(w)\n", ""),
 			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
 		},

@@ -103,7 +103,7 @@ func respMutants() []*mutant {
 		},
 		{
 			name:    "newcomer-takes-the-element",
-			breaks:  "a client that has just come gets nothing before those that wait",
+			breaks:  "a new client does not overtake those that are already waiting",
 			changes: in("resp/waitcall.go", "!due[rivals], reads && !p.isDue()", "!due[rivals], !p.isDue()"),
 			killers: by(resp, "TestNewcomersComeLast"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// rightMutants returns bugs in the checks of what a user's programs, requests and watches do with keys.
+// rightMutants returns bugs in the key permissions of a user's programs, requests and watches.
 func rightMutants() []*mutant {
 	const (
 		program = "internal/keys/access/checker.go"
@@ -30,13 +30,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-listing-shows-all",
-			breaks:  "a listing in a program has only readable keys",
+			breaks:  "a listing in a program includes only readable keys",
 			changes: in("internal/keys/keyspace/names.go", "s.guard == nil || s.guard.Shows", "true || s.guard.Shows"),
 			killers: programs,
 		},
 		{
 			name:    "rights-denial-not-final",
-			breaks:  "nothing stays of a program that the guard has stopped",
+			breaks:  "a program that the guard has stopped has no effect",
 			changes: in("shardkv/internal/batches/program.go", "if err := env.Space.Denied(); err != nil {", "if err := env.Space.Denied(); false {"),
 			killers: programs,
 		},
@@ -60,7 +60,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-pages-need-rights",
-			breaks:  "a page changes with the right to its key",
+			breaks:  "changing a page needs only the right to its key",
 			changes: in(guard, " && !keyname.IsPage(k.name)", " && !keyname.IsPage(nil)"),
 			killers: programs,
 		},
@@ -144,13 +144,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-receipt-without-right",
-			breaks:  "a kept reply needs the rights of its command",
+			breaks:  "a recorded reply needs the rights of its command",
 			changes: in(batch, "if c.Once != nil || c.isScript() {", "if c.isScript() {"),
 			killers: inBatches("TestAReceiptNeedsTheRightsOfItsCommand"),
 		},
 		{
 			name:    "rights-receipt-of-other-user",
-			breaks:  "a kept reply is only for the same user",
+			breaks:  "a recorded reply is returned only to the same user",
 			changes: in(batch, "slices.Concat(c.Once.Digest, []byte(c.User))", "slices.Concat(c.Once.Digest)"),
 			killers: inBatches("TestAReceiptNeedsTheRightsOfItsCommand"),
 		},
@@ -210,13 +210,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-programs-of-users",
-			breaks:  "only nodes record answers of programs",
+			breaks:  "only nodes record the responses of programs",
 			changes: in(permit, "case len(q.Programs) > 0, ", "case "),
 			killers: rules,
 		},
 		{
 			name:    "rights-programs-in-parts",
-			breaks:  "only nodes record answers in a transaction",
+			breaks:  "only nodes record responses in a transaction",
 			changes: in(permit, "if len(p.GetPrograms()) > 0 {", "if false {"),
 			killers: rules,
 		},
@@ -306,7 +306,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-failed-put-tells",
-			breaks:  "a put that tells the value if it fails needs the right to read",
+			breaks:  "a put that returns the value when it fails needs the right to read",
 			changes: in(permit, ">= flotillav1.Put_IF_VERSION", "> flotillav1.Put_IF_VERSION"),
 			killers: rules,
 		},
@@ -324,7 +324,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-failed-delete-tells",
-			breaks:  "a delete that tells the value if it fails needs the right to read",
+			breaks:  "a delete that returns the value when it fails needs the right to read",
 			changes: in(permit, " || o.Delete.GetVersion() != 0", ""),
 			killers: rules,
 		},
@@ -348,19 +348,19 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-unknown-operation-allowed",
-			breaks:  "what Permit does not know is refused",
+			breaks:  "Permit refuses operations that it does not know",
 			changes: in(permit, "o.Run)\n\t}\n\treturn access.ForNodes(u.Name, \"this operation\")", "o.Run)\n\t}\n\treturn nil"),
 			killers: rules,
 		},
 		{
 			name:    "rights-reserved-start",
-			breaks:  "a range that starts among reserved names is not one of database 0",
+			breaks:  "a range that starts among reserved names does not belong to database 0",
 			changes: in(permit, " || db == 0 && keyname.Reserved(start)", ""),
 			killers: rules,
 		},
 		{
 			name:    "rights-reserved-prefix",
-			breaks:  "a reserved prefix is not one of database 0",
+			breaks:  "a reserved prefix does not belong to database 0",
 			changes: in(permit, "if keyname.Hidden(stored) || ", "if "),
 			killers: rules,
 		},
@@ -420,13 +420,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-watch-of-user-off",
-			breaks:  "a user that is off has no watch",
+			breaks:  "a disabled user cannot watch",
 			changes: in(permit, "case !u.On:", "case false:"),
 			killers: revoked,
 		},
 		{
 			name:    "rights-scan-skips-readable",
-			breaks:  "a scan goes on at the first prefix that may be read",
+			breaks:  "a scan continues at the first prefix that the user may read",
 			changes: in(keys, "(!found || bytes.Compare(p.prefix, next) < 0)", "true"),
 			killers: by("./shardkv", "TestAScanPassesManyUnreadableKeys"),
 		},
@@ -438,7 +438,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-request-of-user-off",
-			breaks:  "a user that is off makes no requests",
+			breaks:  "a disabled user cannot make requests",
 			changes: in(server, "if !u.On {", "if false {"),
 			killers: named,
 		},
@@ -492,13 +492,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-clear-tells-start",
-			breaks:  "the start of a cleared range is no name that the user may not know",
+			breaks:  "the start of a cleared range reveals no name that the user may not see",
 			changes: in(server, "\t\te.Key = start\n", "\t\t_ = start\n"),
 			killers: watches,
 		},
 		{
 			name:    "rights-clear-tells-end",
-			breaks:  "the end of a cleared range is no name that the user may not know",
+			breaks:  "the end of a cleared range reveals no name that the user may not see",
 			changes: in(server, "e.End, _ = firstReadable", "_, _ = firstReadable"),
 			killers: watches,
 		},

@@ -30,7 +30,7 @@ func rsmMutants() []*mutant {
 		},
 		{
 			name:    "rsm-keeps-serials-after-a-snapshot",
-			breaks:  "a proposal takes effect at most once, also at a replica that has got a snapshot",
+			breaks:  "a proposal takes effect at most once, even at a replica that has received a snapshot",
 			changes: in("raft/rsm/machine.go", "\tm.serials = nil\n", ""),
 			killers: by(rsm, "TestASnapshotReplacesTheSerials"),
 		},
@@ -48,7 +48,7 @@ func rsmMutants() []*mutant {
 		},
 		{
 			name:    "rsm-forgets-its-boot",
-			breaks:  "a proposal is not taken for one of an earlier process",
+			breaks:  "a proposal is not mistaken for one of an earlier process",
 			changes: in("raft/rsm/group.go", "boot: g.host.stores.boot}", "boot: 1}"),
 			killers: by(rsm, "TestAllSurviveALossOfPower"),
 		},

@@ -48,7 +48,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-sends-to-anybody",
-			breaks:  "only greeted processes get messages",
+			breaks:  "only processes that have completed the handshake get messages",
 			changes: in("raft/rsm/admission.go", "(to); s.trusted {", "(to); s.trusted || true {"),
 			killers: by(rsm, "TestNothingIsSentToAnAddressThatWasNotGreeted"),
 		},
@@ -66,7 +66,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-founds-alone",
-			breaks:  "an only founder asks the other nodes first",
+			breaks:  "a sole founder asks the other nodes first",
 			changes: in("raft/rsm/replica.go", "g.needsConfirmation(replica)", "false"),
 			killers: by(rsm, "TestWrongFoundersAreExplainedAndCorrected"),
 		},
@@ -108,7 +108,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-waits-for-its-log",
-			breaks:  "a log that nobody reads stops nothing",
+			breaks:  "a blocked logger does not block the host",
 			changes: in("raft/rsm/logging.go", "time.After(logWait)", "time.After(time.Hour)"),
 			killers: by(rsm, "TestALogThatBlocksStopsNothing"),
 		},

@@ -74,7 +74,7 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-any-answer-confirms",
-			breaks:  "only yes confirms",
+			breaks:  "only the input yes confirms",
 			changes: in("cmd/flotilla/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
 			killers: by(tool, "TestQuestionsOnATerminal"),
 		},

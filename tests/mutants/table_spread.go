@@ -48,7 +48,7 @@ func spreadMutants() []*mutant {
 		},
 		{
 			name:    "unframed-chain-has-conditions",
-			breaks:  "the outcome of a write says whether its own condition has held",
+			breaks:  "the result of a write says whether its own condition held",
 			changes: in("client/routing/belowlevel4.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
 			killers: by(routing, "TestWhatAnUnframedChainLeavesOut"),
 		},

@@ -43,14 +43,14 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:   "cleared-keys-stay",
-			breaks: "keys that are cleared at the primary go at the standby",
+			breaks: "keys that are cleared at the primary are also cleared at the standby",
 			changes: in("shardkv/rebuild/changes.go", "if isRange || t.bytes > changedBytesMax {",
 				"if t.bytes > changedBytesMax {"),
 			killers: by(virtual, "TestAPlannedSwitchLosesNothing"),
 		},
 		{
 			name:    "old-freeze-counts",
-			breaks:  "a take-over waits for a freeze that still lasts",
+			breaks:  "a takeover waits for a freeze that is still in effect",
 			changes: in(backup+"takeover.go", "if !f.takeOver.AcceptLoss {", "if !f.takeOver.AcceptLoss && !last.Frozen {"),
 			killers: by(virtual, "TestATakeOverWaitsForTheFreeze"),
 		},
@@ -92,7 +92,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "delayed-freeze-counts",
-			breaks:  "a record that was on its way proves no freeze",
+			breaks:  "a record that was already in flight does not prove a freeze",
 			changes: in(backup+"takeover.go", "if found > 1 &&", "if found > 0 &&"),
 			killers: by(virtual, "TestADelayedRecordProvesNoFreeze"),
 		},
@@ -104,7 +104,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "loss-not-reported",
-			breaks:  "a take-over says how far it has gone back",
+			breaks:  "a takeover reports how far it has gone back",
 			changes: in(backup+"takeover.go", "case claim.LostAfter != 0:", "case false:"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
@@ -129,7 +129,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "take-over-loses-unasked",
-			breaks:  "a take-over goes back before damaged files only if it may lose writes",
+			breaks:  "a takeover goes back to before damaged files only if it is allowed to lose writes",
 			changes: in(backup+"follow.go", "if f.takeOver.AcceptLoss && f.intact == nil", "if f.intact == nil"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
@@ -154,7 +154,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "undo-trusts-silent-archive",
-			breaks:  "a freeze that the location has shown is not undone unchecked",
+			breaks:  "a freeze that is visible at the location is not undone without a check",
 			changes: in(backup+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
 			killers: by(virtual, "TestAFreezeIsNotUndoneAfterATakeOver"),
 		},
@@ -190,7 +190,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "take-over-discards-only-copy",
-			breaks:  "a take-over does not go far back unasked",
+			breaks:  "a takeover does not go far back without confirmation",
 			changes: in(backup+"follow.go", "&& !f.takeOver.GoBack {", "&& false {"),
 			killers: by(virtual, "TestAStandbyKeepsWhatTheArchiveHasLost"),
 		},
@@ -208,7 +208,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "frozen-cluster-keeps-waiters",
-			breaks:  "a freeze dismisses subscribers and blocked clients",
+			breaks:  "a freeze disconnects subscribers and blocked clients",
 			changes: in("resp/closure.go", "s.dismissIfClosed()", ""),
 			killers: by(virtual, "TestAFrozenClusterLetsNobodyWait"),
 		},

@@ -12,7 +12,7 @@ func storeMutants() []*mutant {
 		},
 		{
 			name:    "page-cache-trusted",
-			breaks:  "a store that starts relies only on what it knows to be on the disk",
+			breaks:  "a starting store relies only on data that it knows to be durable",
 			changes: in("raft/logstore/segments.go", "if err := disk.Renew(g.file, from, frames.at); err != nil {", "if err := g.sync(); err != nil {"),
 			killers: by(logstore, "TestAFailedSyncAndARestart"),
 		},
@@ -58,7 +58,7 @@ func storeMutants() []*mutant {
 		},
 		{
 			name:    "reads-compact-late",
-			breaks:  "files that many reads pass are compacted",
+			breaks:  "files that many reads have to check are compacted",
 			changes: in("raft/statestore/pebble.go", "ReadCompactionRate = 1, 64_000", "ReadCompactionRate = 16, 16_000"),
 			killers: by(statestore, "TestReadsFlattenTheFirstLevel"),
 		},
@@ -76,7 +76,7 @@ func storeMutants() []*mutant {
 		},
 		{
 			name:    "bulk-dropped-on-a-full-disk",
-			breaks:  "bulk data that finds no room goes to the memtable",
+			breaks:  "bulk data that does not fit on the disk goes to the memtable",
 			changes: in("raft/statestore/bulk.go", "return false, e.giveUp(files, err)", "return true, e.giveUp(files, err)"),
 			killers: by(statestore, "TestBulkDataOnAFullDisk"),
 		},

@@ -10,7 +10,7 @@ func stringMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "string-loses-what-follows-a-write",
-			breaks:  "a write to a part of a string leaves the rest of the page alone",
+			breaks:  "a write to a part of a string leaves the rest of the page unchanged",
 			changes: in("internal/keys/largestring/largestring.go", "	copy(b, page)\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
@@ -34,7 +34,7 @@ func stringMutants() []*mutant {
 		},
 		{
 			name:    "append-overwrites-the-last-page",
-			breaks:  "an append keeps what the last page has",
+			breaks:  "an append keeps the contents of the last page",
 			changes: in(strings, "if err == nil && s.From > 0 {", "if false {"),
 			killers: by(machine, "TestAppendsKeepTheString"),
 		},
@@ -46,13 +46,13 @@ func stringMutants() []*mutant {
 		},
 		{
 			name:    "restore-makes-pages",
-			breaks:  "what a restore has stored is compared with the backup",
+			breaks:  "restored data is compared with the backup",
 			changes: in("shardkv/internal/machine/effects.go", "x.fromLevel3 && !x.asIs &&", "x.fromLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{
 			name:    "watch-shows-the-head-of-a-large-string",
-			breaks:  "a watch tells the string that was written",
+			breaks:  "a watch reports the string that was written",
 			changes: in("shardkv/internal/watches/events.go", "machine.ReadString(", "machine.ReadKey("),
 			killers: by("./shardkv", "TestLargeStringsAreWatched"),
 		},

@@ -6,19 +6,19 @@ func txnMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "home-forgets-its-answer",
-			breaks:  "the home answers a question from the session's answer if the decision is forgotten",
+			breaks:  "if the home has forgotten a decision, it finds it in the session's recorded response",
 			changes: in("shardkv/internal/machine/txn.go", "		a.Verdict = verdictOf(a.Compared)\n", "		a.Verdict = VerdictAborted\n"),
 			killers: by(machine, "TestTheHomeRemembersWhatItDecided"),
 		},
 		{
 			name:    "home-forgets-its-decision",
-			breaks:  "the home keeps a decision until all participants have confirmed, even if the client has acknowledged the answer",
+			breaks:  "the home keeps a decision until all participants have confirmed it, even if the client has acknowledged the response",
 			changes: in("shardkv/internal/machine/txn.go", "if d := m.txns.decisions[home]; d != nil {", "if d := m.txns.decisions[home]; d != nil && false {"),
 			killers: by(machine, "TestADecisionOutlivesItsAnswer"),
 		},
 		{
 			name:    "aborted-number-not-closed",
-			breaks:  "a number that the home has called aborted is closed",
+			breaks:  "a number that the home has reported as aborted is closed",
 			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closed(abandoned))", "	return &Answer{Verdict: VerdictAborted}, nil"),
 			killers: by(machine, "TestAnAbortedNumberStaysClosed"),
 		},
@@ -78,7 +78,7 @@ func txnMutants() []*mutant {
 		},
 		{
 			name:    "participant-keeps-all-answers",
-			breaks:  "a Prepare acknowledges the answers to earlier steps",
+			breaks:  "a Prepare acknowledges the responses to earlier steps",
 			changes: in("shardkv/internal/machine/txn.go", "seq: in.Number.Seq, lowest: in.lowest}", "seq: in.Number.Seq}"),
 			killers: by(machine, "TestAParticipantForgetsAnswers"),
 		},

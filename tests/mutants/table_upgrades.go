@@ -1,7 +1,7 @@
 package main
 
-// upgradeMutants returns bugs in upgrades and in what clocks do to a group. Simulated clusters find
-// them.
+// upgradeMutants returns bugs in upgrades and in the handling of wrong clocks. The cluster
+// simulation finds them.
 func upgradeMutants() []*mutant {
 	const sim = "./tests/sim"
 	return []*mutant{

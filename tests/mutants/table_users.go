@@ -1,6 +1,6 @@
 package main
 
-// userMutants break the rights of Redis clients.
+// userMutants returns bugs in the permissions of Redis clients.
 func userMutants() []*mutant {
 	return []*mutant{
 		{
@@ -29,19 +29,19 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "waiter-names-no-user",
-			breaks:  "so does the command of a client that has waited",
+			breaks:  "the command of a client that has waited also names its user",
 			changes: in("resp/waitcall.go", "p.conn.mailbox.login.sign(op)", ""),
 			killers: by("./resp", "TestCommandsForLeadersNameTheUser"),
 		},
 		{
 			name:    "scan-tells-all",
-			breaks:  "listings have only keys that the user may read",
+			breaks:  "listings include only keys that the user may read",
 			changes: in("resp/keyspace.go", "j.c.mailbox.login.sees(db, name)", "db >= 0"),
 			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
 		},
 		{
 			name:    "dbsize-counts-all",
-			breaks:  "DBSIZE counts only those",
+			breaks:  "DBSIZE counts only keys that the user may read",
 			changes: in("resp/keyspace.go", "named := u != nil &&", "named := false &&"),
 			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
 		},
@@ -53,13 +53,13 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "notifications-tell-all",
-			breaks:  "so does a subscriber to notifications",
+			breaks:  "a subscriber to notifications hears only of keys that it may read",
 			changes: in("resp/notifications.go", "s.login.sees(c.Database, []byte(c.Key))", "s != nil"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
 		{
 			name:    "monitor-tells-all",
-			breaks:  "so does a monitor",
+			breaks:  "a monitor sees only keys that it may read",
 			changes: in("resp/monitor.go", "&& !showsTo(u, c, cmd, args)", "&& false"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
@@ -83,7 +83,7 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "any-password-for-default",
-			breaks:  "the node's password stands for nopass of default",
+			breaks:  "if the user default has nopass, it needs the node's password",
 			changes: in("internal/keys/access/table.go", "return p.Among(g)", "return true"),
 			killers: by("./resp", "TestThePasswordOfDefault"),
 		},
@@ -114,7 +114,7 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "clients-speak-for-sentinel",
-			breaks:  "only nodes speak on Sentinel's channels",
+			breaks:  "only nodes may publish on Sentinel's channels",
 			changes: in("resp/subscriber.go", "if !s.hears(m) {", "if false {"),
 			killers: by("./resp", "TestOnlyNodesSpeakOnSentinelsChannels"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// verifyMutants break the checks for damage, and what operators are told about them.
+// verifyMutants returns bugs in the checks for damage and in their reports.
 func verifyMutants() []*mutant {
 	return []*mutant{
 		{
