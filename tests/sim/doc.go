@@ -12,7 +12,7 @@
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
 //	make soak LIMITS=tight            the same with very low limits in the code
-//	go test ./tests/sim               100 seeds and some scenarios
+//	go test ./tests/sim               10 seeds and some scenarios
 //
 // # Reading a failure
 //
