@@ -321,10 +321,22 @@ func TestInboxesShareTheirMemory(t *testing.T) {
 	})
 }
 
+// giveUpOnOneRead shows the server that clients disconnect without waiting for their replies.
+func (n *crowded) giveUpOnOneRead() {
+	release, c := n.holdAnswers(), n.dial()
+	c.send(array("GET", "n"))
+	time.Sleep(500 * time.Millisecond)
+	c.nc.Close()
+	time.Sleep(500 * time.Millisecond)
+	release()
+	time.Sleep(500 * time.Millisecond)
+}
+
 func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 	for _, read := range []string{array("GET", "n"), array("WATCH", "n")} {
 		runCrowded(t, func(t *testing.T, n *crowded) {
 			const clients = 3 * doubtfulMax
+			n.giveUpOnOneRead()
 			release := n.holdAnswers()
 			for range clients {
 				c := n.dial()
@@ -372,9 +384,19 @@ func TestAPausedWriteHoldsNoPromise(t *testing.T) {
 func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 	runCrowded(t, func(t *testing.T, n *crowded) {
 		for _, test := range []struct {
-			clients     int
-			pause, took time.Duration
-		}{{doubtfulMax, time.Second, time.Minute}, {doubtfulMax, 0, time.Minute}, {3 * doubtfulMax, 0, 2 * time.Second}} {
+			clients      int
+			pause, took  time.Duration
+			othersGiveUp bool
+		}{
+			{clients: doubtfulMax, pause: time.Second, took: time.Minute, othersGiveUp: true},
+			{clients: 3 * doubtfulMax, took: 2 * time.Second, othersGiveUp: true},
+			{clients: 5 * doubtfulMax, pause: time.Second, took: time.Minute},
+			{clients: 5 * doubtfulMax, took: time.Minute},
+		} {
+			time.Sleep(evidenceTime)
+			if test.othersGiveUp {
+				n.giveUpOnOneRead()
+			}
 			release := n.holdAnswers()
 			var clients []*rawClient
 			for range test.clients {

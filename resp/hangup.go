@@ -3,19 +3,23 @@ package resp
 import (
 	"errors"
 	"io"
+	"net"
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
 // EOF may mean that the client has disconnected, or that it has only half-closed the connection, as nc does. Only
-// writing to the socket can tell the two apart, but there is no reply to write until the command has run. So the server
-// uses a heuristic. A client that closes right after sending, or that is reading replies, is probably still there. All
-// other connections are "doubtful". The server serves a few of those at a time and treats the rest as disconnected:
-// their reads fail, but their writes still run.
+// writing to the socket can tell the two apart, but there is no reply to write until the command has run.
+//
+// A client that closes right after sending, or that is reading replies, is probably still there. All other connections
+// are "doubtful". The server serves them, and checks whether their replies are accepted. While it finds that clients
+// really disconnect, it serves only a few doubtful connections at a time and treats the rest as disconnected: their
+// reads fail, but their writes still run.
 const (
 	// halfCloseTime is how soon after its last input a client such as nc closes its sending direction.
 	halfCloseTime = 100 * time.Millisecond
@@ -23,15 +27,36 @@ const (
 	verdictDelay = 10 * time.Millisecond
 	// doubtfulMax is the number of connections that are served although their clients have probably gone.
 	doubtfulMax = 4
+	// resetTime is how long the server waits for the TCP reset with which a closed socket responds to a reply.
+	resetTime = 50 * time.Millisecond
+	// evidenceTime is how long a reset counts as evidence that other doubtful clients have gone too.
+	evidenceTime = 10 * time.Second
+	// recheckTime is how often a doubtful connection is judged again while there is no such evidence.
+	recheckTime = 100 * time.Millisecond
 )
+
+// hangups is what a server knows about all connections whose input has ended.
+type hangups struct {
+	// doubtful is a semaphore for the doubtful connections that are served in any case.
+	doubtful chan struct{}
+	// lastReset is when a reply was last refused after EOF, or nil.
+	lastReset atomic.Pointer[time.Time]
+}
+
+func newHangups() *hangups { return &hangups{doubtful: make(chan struct{}, doubtfulMax)} }
+
+// clientsDisconnect reports whether a client has recently disconnected without waiting for its reply.
+func (h *hangups) clientsDisconnect() bool {
+	last := h.lastReset.Load()
+	return last != nil && time.Since(*last) < evidenceTime
+}
 
 // hangup detects that a client has disconnected, and then closes the connection's admit.Owner.
 type hangup struct {
 	owner *admit.Owner
 	// patience is how long a client that has probably only half closed may wait for its next reply.
 	patience time.Duration
-	// doubtful is a server-wide semaphore that limits the doubtful connections.
-	doubtful chan struct{}
+	all      *hangups
 	// isWriting reports whether a write to the client is in progress.
 	isWriting func() bool
 	// lastInput and lastOutput are in Unix nanoseconds.
@@ -76,10 +101,46 @@ func (h *hangup) judge() {
 		return
 	}
 	select {
-	case h.doubtful <- struct{}{}:
+	case h.all.doubtful <- struct{}{}:
 		h.isDoubtful = true
 	default:
-		h.owner.Close()
+		if h.all.clientsDisconnect() {
+			h.owner.Close()
+			return
+		}
+		h.timer.Reset(recheckTime)
+	}
+}
+
+// writeFailed is called with each error of a write to the client.
+func (h *hangup) writeFailed(err error) {
+	h.owner.Close()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.timer != nil && (errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)) {
+		h.all.lastReset.Store(new(time.Now()))
+	}
+}
+
+// probe finds out whether the client of a doubtful connection has accepted its last reply. Writing a short reply
+// succeeds even if the client has gone. The next write then fails, even if it is empty.
+func (h *hangup) probe(nc net.Conn) {
+	h.mu.Lock()
+	isDoubtful := h.isDoubtful
+	h.mu.Unlock()
+	if !isDoubtful {
+		return
+	}
+	if secure, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		nc = secure.NetConn()
+	}
+	if _, err := nc.Write(nil); err != nil {
+		h.writeFailed(err)
+		return
+	}
+	time.Sleep(resetTime)
+	if _, err := nc.Write(nil); err != nil {
+		h.writeFailed(err)
 	}
 }
 
@@ -92,6 +153,6 @@ func (h *hangup) stop() {
 		h.timer.Stop()
 	}
 	if h.isDoubtful {
-		<-h.doubtful
+		<-h.all.doubtful
 	}
 }

@@ -301,7 +301,7 @@ func (s *socket) send(b []byte) (int, error) {
 	s.owner.CountSent(n)
 	s.lastOutput.Store(now.UnixNano())
 	if err != nil {
-		s.owner.Close()
+		s.writeFailed(err)
 	}
 	return n, err
 }

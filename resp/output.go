@@ -42,7 +42,7 @@ type output struct {
 func newOutput(nc net.Conn, p *pipe, s *Server) *output {
 	o := &output{pipe: p, buffers: &s.buffers, ended: make(chan struct{})}
 	o.socket = socket{nc: nc, limit: s.options.WriteTimeout, count: &s.stats.traffic}
-	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, doubtful: s.doubtful}
+	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, all: s.hangups}
 	o.isWriting = func() bool { return o.state.Load() != writeNone }
 	o.standInTimer = time.AfterFunc(time.Hour, o.standIn)
 	o.standInTimer.Stop()

@@ -39,6 +39,7 @@ func (c *conn) serve() {
 	c.endTracking()
 	c.pipe.finish()
 	<-c.output.ended
+	c.input.hangup.probe(c.nc)
 	if c.quits {
 		c.linger()
 	}

@@ -1,0 +1,53 @@
+package resp
+
+import (
+	"errors"
+	"io"
+	"net"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestProbeTellsClosedFromHalfClosed uses real sockets, because the probe depends on the kernel.
+func TestProbeTellsClosedFromHalfClosed(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	// replyAfter sends a reply to a client that has ended its input with end.
+	replyAfter := func(end func(*net.TCPConn) error) net.Conn {
+		client, err := net.Dial("tcp", listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { client.Close() })
+		server, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { server.Close() })
+		endErr := end(client.(*net.TCPConn))
+		_, readErr := io.ReadAll(server)
+		_, writeErr := io.WriteString(server, "+OK\r\n")
+		if err := errors.Join(endErr, readErr, writeErr); err != nil {
+			t.Fatal(err)
+		}
+		return server
+	}
+	h := &hangup{all: newHangups(), isWriting: func() bool { return false }}
+	defer h.stop()
+	h.readFailed(io.EOF)
+	wait.For(t, "the connection to be doubtful", func() bool { return len(h.all.doubtful) == 1 })
+
+	h.probe(replyAfter((*net.TCPConn).CloseWrite))
+	if h.all.lastReset.Load() != nil {
+		t.Error("a half-closed client counts as disconnected")
+	}
+	closed := replyAfter((*net.TCPConn).Close)
+	wait.For(t, "the probe to notice the closed client", func() bool {
+		h.probe(closed)
+		return h.all.lastReset.Load() != nil
+	})
+}
