@@ -140,8 +140,8 @@ func releasedClients(value []byte) crowd {
 			return nil
 		},
 		member: func(m *member) error {
-			// Without nice, so many processes would leave the nodes almost no processor time.
-			put := exec.CommandContext(m.t.Context(), "nice", binary, "put", m.key, "-", "--server", m.GRPC(0), "--timeout", "10m")
+			// Hundreds of threads would leave the nodes almost no processor time, even with the default of nice.
+			put := exec.CommandContext(m.t.Context(), "nice", "-n", "19", binary, "put", m.key, "-", "--server", m.GRPC(0), "--timeout", "10m")
 			put.Stdin = bytes.NewReader(value)
 			if output, err := put.CombinedOutput(); err != nil {
 				return fmt.Errorf("%w: %s", err, output)
