@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -55,7 +56,11 @@ func explain(f *routing.Failure) error {
 		if strings.HasPrefix(f.Message, protocol.Damaged) {
 			return interrupted(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
 		}
-		return interrupted(context.DeadlineExceeded, detail, causeErrors(f.Last)...)
+		causes := causeErrors(f.Last)
+		if f.Delayed && !f.Possible && !slices.Contains(causes, ErrBusy) {
+			return interrupted(context.DeadlineExceeded, "the node or the link is overloaded: "+detail, append(causes, ErrBusy)...)
+		}
+		return interrupted(context.DeadlineExceeded, detail, causes...)
 	case routing.ReasonCancelled:
 		return context.Canceled
 	case routing.ReasonClosed:

@@ -111,3 +111,48 @@ type fixedMap struct{ m *shardmap.Map }
 func (f fixedMap) Current() *shardmap.Map   { return f.m }
 func (f fixedMap) Changed() <-chan struct{} { return nil }
 func (f fixedMap) Refresh(uint64)           {}
+
+// delayingDialer makes connections that never respond. Each request is followed by a sign of life while signs is
+// positive.
+type delayingDialer struct {
+	signs   atomic.Int32
+	deliver func([]*flotillav1.Response, error)
+}
+
+func (d *delayingDialer) Dial(_ context.Context, _ Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
+	d.deliver = deliver
+	return d, nil
+}
+
+func (d *delayingDialer) Send([]*flotillav1.Request) error {
+	if d.signs.Add(-1) >= 0 {
+		time.Sleep(100 * time.Millisecond)
+		d.deliver(nil, nil)
+	}
+	return nil
+}
+
+func (d *delayingDialer) Close() error { return nil }
+
+// TestADelayedReadTimesOutAsBusy covers a client that is too slow to see the node's refusal before its deadline.
+func TestADelayedReadTimesOutAsBusy(t *testing.T) {
+	for _, test := range []struct {
+		name    string
+		signs   int32
+		timeout time.Duration
+	}{{"silent node", 0, time.Second}, {"during the attempt", 1, time.Second}, {"after a retry", 1, 3 * time.Second}} {
+		loopback.Virtual(t, func(t *testing.T) {
+			f := newFakeCluster(t, 1)
+			m, err := mapcodec.Decode(f.wireMap())
+			if err != nil {
+				t.Fatal(err)
+			}
+			d := new(delayingDialer)
+			d.signs.Store(test.signs)
+			_, err = f.client(Options{Dialer: d, Maps: fixedMap{m}}).Get(within(t, test.timeout), "k")
+			if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrBusy) != (test.signs > 0) {
+				t.Errorf("%s: got %v", test.name, err)
+			}
+		})
+	}
+}

@@ -72,6 +72,9 @@ func (r *Router) SignOfLife(now time.Time, addr string) {
 	}
 }
 
+// wasDelayed reports whether the node has sent a sign of life during the attempt.
+func (a *attempt) wasDelayed() bool { return a.link.signOfLife.After(a.sent) }
+
 // tooLateToRetry reports whether a large write that was refused has too little time left for another attempt. That
 // attempt would probably be in flight at the deadline, which would turn a definite failure into an unknown outcome.
 //

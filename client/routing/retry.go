@@ -63,10 +63,15 @@ type history struct {
 	busies int
 	// silences counts the attempts that timed out.
 	silences int
+	// delayed is true if a node has sent a sign of life during a failed attempt.
+	delayed bool
 }
 
 // failed decides what follows a failed attempt.
 func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
+	if c.state == stateInFlight && c.attempt.wasDelayed() {
+		c.history.delayed = true
+	}
 	r.untrack(c)
 	c.state = stateWaiting
 	rule := ruleFor(cause)

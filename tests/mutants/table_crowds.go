@@ -64,6 +64,18 @@ func crowdMutants() []*mutant {
 			killers: by("./shardkv", "TestAClientThatWaitsRepeatsNothing"),
 		},
 		{
+			name:    "crowd-kv-retry-forgets-overload",
+			breaks:  "a read that an overloaded node has delayed fails with ErrBusy",
+			changes: in("client/routing/retry.go", "c.history.delayed = true", ""),
+			killers: by("./client", "TestADelayedReadTimesOutAsBusy"),
+		},
+		{
+			name:    "crowd-redis-half-closed-is-gone",
+			breaks:  "half-closed clients are served while no client disconnects",
+			changes: in("resp/hangup.go", "if h.all.clientsDisconnect() {", "if true {"),
+			killers: by("./resp", "TestHalfClosedClientsGetTheirReplies"),
+		},
+		{
 			name:    "crowd-kv-renewal-waits",
 			breaks:  "a lock's renewal overtakes the other calls of its client",
 			changes: in("client/link.go", "if s.Urgent &&", "if false &&"),
