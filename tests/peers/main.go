@@ -10,6 +10,7 @@
 //	go run . charts -json run.json -out charts     # draws what was measured
 //	go run . ycsb -kvrocks PATH                    # YCSB A to F, with more data than the caches
 //	go run . storage -before OLD_BINARY            # large values, short scans and FLUSHALL
+//	go run . slow-disk -before-source OLD_CHECKOUT # GET on a disk that takes 0.5 ms
 //
 // The systems stand in peer.go, the workloads in workload.go. GOMAXPROCS in the
 // environment holds for all servers written in Go, and for the client.
@@ -59,6 +60,8 @@ func main() {
 		exit(runYCSB(ctx, os.Args[2:]))
 	case "storage":
 		exit(runStorage(ctx, os.Args[2:]))
+	case "slow-disk":
+		exit(runSlowDisk(ctx, os.Args[2:]))
 	case "charts":
 		exit(runCharts(os.Args[2:]))
 	}

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
+)
+
+// slowDiskSource makes each random read of a node take half a millisecond.
+//
+//go:embed testdata/slowdisk.go
+var slowDiskSource string
+
+// slowDiskRecords fill the caches four times.
+const slowDiskRecords = 4 * cacheMiB << 20 / ycsbRecordBytes
+
+// runSlowDisk measures reads of a single node on a simulated disk. It builds the nodes itself, because a delaying file
+// system such as FUSE would take more CPU than the node.
+func runSlowDisk(ctx context.Context, args []string) error {
+	flags := flag.NewFlagSet("slow-disk", flag.ContinueOnError)
+	source := flags.String("source", "../..", "the checkout to measure")
+	beforeSource := flags.String("before-source", "", "a checkout of 0.4.0 to measure too")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "peers")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	binary, before := filepath.Join(dir, ours), ""
+	err = buildWithSlowDisk(ctx, *source, binary)
+	if err == nil && *beforeSource != "" {
+		before = filepath.Join(dir, "before")
+		err = buildWithSlowDisk(ctx, *beforeSource, before)
+	}
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, p := range singleNodes(binary, before) {
+		fmt.Println(p.name)
+		errs = append(errs, p.use(ctx, func(s *single) error { return s.measureRandomReads(ctx) }))
+	}
+	return errors.Join(errs...)
+}
+
+func buildWithSlowDisk(ctx context.Context, source, binary string) error {
+	source, err := filepath.Abs(source)
+	if err != nil {
+		return err
+	}
+	added, err := overlay.Write(filepath.Dir(binary), map[string]string{filepath.Join(source, "cmd/flotilla/slowdisk.go"): slowDiskSource})
+	if err != nil {
+		return err
+	}
+	build := exec.CommandContext(ctx, "go", "build", "-overlay", added, "-o", binary, "./cmd/flotilla")
+	build.Dir = source
+	build.Env = append(build.Environ(), "CGO_ENABLED=0")
+	if output, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("build %s: %w\n%s", source, err, output)
+	}
+	return nil
+}
+
+func (s *single) measureRandomReads(ctx context.Context) error {
+	const callers, pipelined = 16, 16
+	if _, err := s.load(ctx, slowDiskRecords, ycsbRecordBytes); err != nil {
+		return err
+	}
+	s.awaitCompactions(ctx)
+	readSome := func() error {
+		pipeline := s.redis.Pipeline()
+		for range pipelined {
+			pipeline.Get(ctx, recordKey(rand.N(slowDiskRecords)))
+		}
+		_, err := pipeline.Exec(ctx)
+		return err
+	}
+	// The first reads fill the caches, and make Pebble compact the files that they pass.
+	if _, err := repeatCalls(ctx, callers, 10*time.Second, readSome); err != nil {
+		return err
+	}
+	s.awaitCompactions(ctx)
+	reads, err := repeatCalls(ctx, callers, 10*time.Second, readSome)
+	if err == nil {
+		fmt.Printf("  %.0f GET/s, %d pipelines failed\n", reads.OpsPerS*pipelined, reads.Failed)
+	}
+	return err
+}
