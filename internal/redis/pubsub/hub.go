@@ -34,7 +34,7 @@ type Options struct {
 	// Refusal, if set, returns the reason why clients should use another cluster, or "" if they may use this one. It
 	// must not block.
 	Refusal func() string
-	// Admission determines how much memory the listeners' queues may use. It may be nil.
+	// Admission determines how much memory the queues for listeners and for other nodes may use. It may be nil.
 	Admission *admit.Gate
 }
 

@@ -378,3 +378,25 @@ func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 		t.Errorf("the queue is %+v", p.queue)
 	}
 }
+
+func TestTheQueuesOfAllPeersShareALimit(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		w := newWorld(t, 17)
+		for _, there := range w.nodes[1:] {
+			there.stop()
+		}
+		here, payload := w.nodes[0], make([]byte, 1<<20)
+		for range 2 * queueBytesMax / len(payload) {
+			here.Publish(Channels, []byte("c"), payload, func(int) {})
+		}
+		queued := 0
+		for _, p := range here.peers() {
+			p.mu.Lock()
+			queued += p.bytes
+			p.mu.Unlock()
+		}
+		if limit := here.options.Admission.Share(8); queued > limit || queued < limit/2 {
+			t.Errorf("%d bytes are queued, want nearly %d", queued, limit)
+		}
+	})
+}

@@ -111,7 +111,13 @@ func (p *peer) push(e entry) {
 }
 
 func (p *peer) full(size int) bool {
-	return len(p.queue) > 0 && (len(p.queue) >= queueMax || p.bytes+size > queueBytesMax)
+	return len(p.queue) > 0 && (len(p.queue) >= queueMax || p.bytes+size > p.hub.queueBytes())
+}
+
+// queueBytes returns the limit for the queue of each peer. All queues together get an eighth of the node's memory.
+func (h *Hub) queueBytes() int {
+	peers := max(len(h.nodes.current.Load().list()), 1)
+	return min(h.options.Admission.Share(8)/peers, queueBytesMax)
 }
 
 func (p *peer) wake() {
