@@ -47,7 +47,7 @@ func Refusal(err error) error {
 
 type refusal struct{ cause error }
 
-func (r refusal) Error() string { return r.cause.Error() + "; the request had no effect" }
+func (r refusal) Error() string { return r.cause.Error() + "; this attempt had no effect" }
 
 func (r refusal) Unwrap() error { return r.cause }
 
