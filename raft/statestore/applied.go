@@ -11,7 +11,7 @@ import (
 // appliedRecord says which entries a replica's state contains.
 type appliedRecord struct {
 	raft.SnapshotMark
-	// installed: the state comes from a snapshot, and nothing has been applied
+	// installed is true if the state comes from a snapshot and nothing has been applied
 	// since.
 	installed bool
 }
@@ -19,7 +19,7 @@ type appliedRecord struct {
 const installedFlag = 1
 
 func encodeApplied(a appliedRecord) []byte {
-	value := make([]byte, 17, 64) // room for a small membership
+	value := make([]byte, 17, 64) // The spare capacity fits a small membership.
 	binary.BigEndian.PutUint64(value, uint64(a.Index))
 	binary.BigEndian.PutUint64(value[8:], uint64(a.Term))
 	if a.installed {

@@ -96,7 +96,10 @@ func BenchmarkViewGet(b *testing.B) {
 func BenchmarkGetFromFiles(b *testing.B) {
 	const keys, keysOfView = 100_000, 4
 	o := testOptions(b, vfs.Default)
-	o.Dir, o.MemTableBytes, o.HotBytes, o.Cache = b.TempDir(), 16<<20, 4<<20, pebble.NewCache(16<<20)
+	o.Dir = b.TempDir()
+	o.MemTableBytes = 16 << 20
+	o.HotBytes = 4 << 20
+	o.Cache = pebble.NewCache(16 << 20)
 	defer o.Cache.Unref()
 	s := openTest(b, o)
 	defer closeTest(b, s)

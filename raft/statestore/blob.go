@@ -15,8 +15,8 @@ const (
 	// separatedBytesMin is the size from which a value goes to a blob file. Scans of smaller ones would be three times
 	// slower there.
 	separatedBytesMin = 4 << 10
-	// referenceDepthMax is how many blob files may have values of one table. Beyond that, a compaction copies the
-	// values. Each reference takes about 60 bytes of memory.
+	// referenceDepthMax limits the number of blob files that one table refers to. Above the
+	// limit, a compaction copies the values. Each reference takes about 60 bytes of memory.
 	referenceDepthMax = 1000
 	// garbageMax is the share of dead values in all blob files above which Pebble rewrites the emptiest file.
 	garbageMax = 0.2
@@ -24,7 +24,8 @@ const (
 	garbageMaxReclaiming = 0.02
 )
 
-// separation decides how Pebble uses blob files. Pebble asks under its lock, so nothing here may block.
+// separation is the state behind the value separation policy. Pebble reads the policy under
+// its lock, so nothing here may block.
 type separation struct {
 	// bytesMin is separatedBytesMin, except in tests.
 	bytesMin int
@@ -38,7 +39,7 @@ type separation struct {
 	rewriting atomic.Uint64
 	// due wakes garbageLoop.
 	due chan struct{}
-	// deleted has the ranges that garbageLoop has not looked at since their deletion.
+	// deleted holds the deleted ranges that garbageLoop has not examined yet.
 	deleted deletedSpans
 }
 
@@ -59,9 +60,11 @@ func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {
 	return policy
 }
 
-// compressBlobsOnly is for all levels except the last. Their tables are soon merged into others, but their blob files stay.
+// compressBlobsOnly is the compression profile for all levels except the last. Tables of
+// those levels are soon merged into others, so only their long-lived blob files are worth
+// compressing.
 func compressBlobsOnly() *sstable.CompressionProfile {
-	profile := *sstable.NoCompression // It keeps its name, because Pebble refuses unknown ones.
+	profile := *sstable.NoCompression // The copy keeps the name, because Pebble refuses unknown names.
 	profile.ValueBlocks = sstable.SnappyCompression.ValueBlocks
 	profile.MinReductionPercent = sstable.SnappyCompression.MinReductionPercent
 	return &profile
@@ -69,9 +72,9 @@ func compressBlobsOnly() *sstable.CompressionProfile {
 
 // blobFile is a live blob file.
 type blobFile struct {
-	// id is how tables refer to the file. A rewrite keeps it, and changes the number.
+	// id identifies the file in tables. A rewrite keeps the id and changes the number.
 	id uint64
-	// number is in the name of the file. No table file has the same one.
+	// number is part of the file name. It is unique among blob files and table files.
 	number uint64
 	bytes  int64
 }
@@ -85,8 +88,9 @@ func blobNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
 	return numberBefore(".blob", fs, path)
 }
 
-// pinVersion returns Pebble's list of files, which stays valid until release is called. Nothing else says which blob
-// files are live. current must be db.DebugCurrentVersion, whose result has a type that cannot be named here.
+// pinVersion returns Pebble's list of files, which stays valid until release is called.
+// That list is the only record of the live blob files. current must be
+// db.DebugCurrentVersion. It is a parameter because its result type is internal to Pebble.
 func pinVersion[V comparable](db *pebble.DB, current func() V) (version V, release func()) {
 	for {
 		version = current()
@@ -109,7 +113,8 @@ func (e *pebbleEngine) blobFiles() (files []blobFile) {
 	return files
 }
 
-// liveBlob returns the blob file with a number. ok is false for a table file, and for a file that is no longer used.
+// liveBlob returns the blob file with the given number. ok is false for a table file, and
+// for a file that is no longer used.
 func (e *pebbleEngine) liveBlob(number uint64) (_ blobFile, ok bool) {
 	for _, f := range e.blobFiles() {
 		if f.number == number {
@@ -119,7 +124,7 @@ func (e *pebbleEngine) liveBlob(number uint64) (_ blobFile, ok bool) {
 	return blobFile{}, false
 }
 
-// blobsOf lists the live blob files that have values of some tables.
+// blobsOf lists the live blob files that the given tables refer to.
 func (e *pebbleEngine) blobsOf(tables []pebble.SSTableInfo) []blobFile {
 	used := make(map[uint64]bool)
 	for _, t := range tables {
@@ -140,7 +145,7 @@ func (f blobFile) referenceIn(t pebble.SSTableInfo) int {
 	return -1
 }
 
-// usersAmong returns the tables that have values in the file. It changes its argument.
+// usersAmong returns the tables that refer to the file. It modifies the slice in place.
 func (f blobFile) usersAmong(tables []pebble.SSTableInfo) []pebble.SSTableInfo {
 	return slices.DeleteFunc(tables, func(t pebble.SSTableInfo) bool { return f.referenceIn(t) < 0 })
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// locateInBlob finds the keys whose values a blob file has lost. The file has no keys, so it reads the tables that refer
-// to it. Damage to which no table refers does not count.
+// locateInBlob finds the keys whose values are unreadable in a blob file. A blob file
+// contains no keys, so it reads the tables that refer to the file. It ignores damage that
+// no table refers to.
 func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 	l := &locator{lastRead: -1}
 	err := e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
@@ -47,7 +48,8 @@ func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 	return l.found, cmp.Or(e.closedErr(), err, l.err)
 }
 
-// lostKeys returns the keys of a table whose values are in lost blocks of a blob file. Neighbors in one replica share a span.
+// lostKeys returns the keys of a table whose values are in lost blocks of a blob file.
+// Adjacent keys of one replica share a span.
 func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (keys []span, err error) {
 	reference, lastLost := f.referenceIn(t), false
 	visit := func(key []byte, value blob.Handle, follows bool) {
@@ -104,8 +106,8 @@ func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found fi
 	return e.handleUnreadable(number, cause, found), nil
 }
 
-// rewriteValues removes damage from a blob file if Pebble can still read all live keys in its spans, because their
-// values are cached or were overwritten.
+// rewriteValues repairs a damaged blob file if Pebble can still read all live keys in the
+// damaged spans. That is the case if their values are cached or were overwritten.
 func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
 	for _, s := range damaged {
 		keys := [][]byte{s.lo}
@@ -114,7 +116,7 @@ func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
 			return len(keys) <= rangeKeysMax
 		})
 		for _, key := range slices.CompactFunc(keys, bytes.Equal) {
-			err := e.damage.inTurn(func() error {
+			err := e.damage.withRepairLock(func() error {
 				if !e.damage.known.Load().files[file].spans.contains(key) {
 					return nil // The key's replica may have been destroyed.
 				}
@@ -130,5 +132,5 @@ func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
 			return err
 		}
 	}
-	return e.damage.inTurn(func() error { return e.examine(file) })
+	return e.damage.withRepairLock(func() error { return e.examine(file) })
 }

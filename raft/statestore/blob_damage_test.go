@@ -30,7 +30,7 @@ func TestAReadFindsDamageInABlobFile(t *testing.T) {
 		b.SetApplied(1000, 1, membership())
 		w.expect(IsDamage(it.Close()) && IsDamage(b.Commit()), "the batch has not noticed the damage")
 		time.Sleep(time.Second)
-		w.restartOn(power(w.fs))
+		w.restartOn(afterPowerCut(w.fs))
 		ranges := w.store.Replica(id).Unreadable()
 		w.expect(len(ranges) == 1 && slices.Equal(w.store.Damaged(), []raft.ReplicaKey{id}), "%q of %v are unreadable", ranges, w.store.Damaged())
 		for _, row := range w.readable(id) {
@@ -55,7 +55,7 @@ func TestARewriteWaitsForTheRepair(t *testing.T) {
 		_, err := w.fs.Stat(b.path)
 		w.expect(isNotExist(err) && !r.Damaged(), "the damaged file is still there")
 
-		// The new file has another number than the tables use for it.
+		// The rewritten file has a new number, while the tables still use the old one.
 		w.flipCold(w.nth("values", 2))
 		w.scrub()
 		w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
@@ -77,7 +77,7 @@ func TestDamagedValuesThatAreCachedOrOverwrittenNeedNoRepair(t *testing.T) {
 				w.writeRows(1)
 			}
 			time.Sleep(2 * recheckFirst)
-			w.restartOn(power(w.fs))
+			w.restartOn(afterPowerCut(w.fs))
 			w.scrub()
 			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
 			w.check(true)

@@ -2,25 +2,27 @@ package statestore
 
 import "sync"
 
-// Pebble weighs a range deletion by the tables below it, without their separated values. So it may leave gigabytes of
-// them on the disk for long, and the store compacts such ranges itself.
+// Pebble estimates the benefit of compacting a range deletion from the tables below it, and
+// ignores their separated values. It may therefore leave gigabytes of dead values on the
+// disk for a long time, so the store compacts such ranges itself.
 
 const (
-	// deletedSpansMax limits the ranges that wait for that. Further ones are left to Pebble.
+	// deletedSpansMax limits the number of ranges that wait for a compaction. Further ranges
+	// are left to Pebble.
 	deletedSpansMax = 1 << 14
-	// deletedKeyBytesMax limits the size of their bounds.
+	// deletedKeyBytesMax limits the combined size of the bounds of such a range.
 	deletedKeyBytesMax = 256
 	// deletedBytesMin is the size from which a range is worth a compaction.
 	deletedBytesMin = 1 << 20
 )
 
 type deletedSpans struct {
-	// mu guards all.
+	// mu guards the field below.
 	mu  sync.Mutex
 	all []span
 }
 
-// noteDeleted keeps a span for compactDeleted.
+// noteDeleted queues a span for compactDeleted.
 func (s *separation) noteDeleted(deleted span) {
 	if !s.enabled.Load() || deleted.isEmpty() || len(deleted.lo)+len(deleted.hi) > deletedKeyBytesMax {
 		return

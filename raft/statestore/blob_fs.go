@@ -11,21 +11,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// blobFS keeps the failures of blob files away from the places where Pebble mishandles them:
+// blobFS handles the failures of blob files that Pebble would mishandle:
 //
 //	failure                          Pebble alone                       with blobFS
 //	a missing file or a bad footer   panics                             the read fails, and is reported
-//	a bad block in a read            sends no event                     likewise
+//	a bad block in a read            sends no event                     the read fails, and is reported
 //	a bad block in a rewrite         panics                             the rewrite does not begin
-//	no room for a write              leaves the file until a restart    the file is removed
-//	no room for the last write       panics                             the write waits
+//	no space for a write             leaves the file until a restart    the file is removed
+//	no space for the last write      panics                             the write waits
 //	a failed sync or close           panics                             the store stops
 type blobFS struct {
 	vfs.FS
 	engine *pebbleEngine
 }
 
-// rewriteWrites is Pebble's category for the result of a rewrite.
+// rewriteWrites is Pebble's write category for the output file of a rewrite.
 const rewriteWrites vfs.DiskWriteCategory = "pebble-blob-file-rewrite"
 
 // lastWriteRetry is the pause before the last write to a blob file is tried again on a full disk.
@@ -82,14 +82,15 @@ func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
 	}
 	e.reportDamage(file, e.blobPath(file), err)
 	if calledBy("(*DB).compactAndWrite") {
-		e.rest(retryPause)
+		e.sleep(retryPause)
 	}
 	return blobDamage{e.blobPath(file), err}
 }
 
-// reportDamage passes damage on to locateLoop, or stops a store that does not contain it.
+// reportDamage reports damage to locateLoop. If the store cannot survive damage, it stops
+// the store instead.
 func (e *pebbleEngine) reportDamage(file uint64, path string, cause error) {
-	if e.contains() {
+	if e.survivesDamage() {
 		e.damage.reports.add(file, cause, false)
 	} else {
 		e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w", path, cause))
@@ -121,7 +122,7 @@ type createdBlob struct {
 	vfs.File
 	fs   blobFS
 	name string
-	// abandoned is true after a write has failed for lack of room.
+	// abandoned is true after a write has failed for lack of disk space.
 	abandoned bool
 }
 
@@ -137,7 +138,7 @@ func (f *createdBlob) Write(p []byte) (written int, err error) {
 			return written, err
 		}
 		f.fs.engine.stop.NoteFull()
-		if !f.fs.engine.rest(lastWriteRetry) { // Close would otherwise wait until somebody makes room.
+		if !f.fs.engine.sleep(lastWriteRetry) { // Otherwise Close would block until disk space is freed.
 			return written, f.haltOn(err)
 		}
 	}
@@ -159,7 +160,7 @@ func (f *createdBlob) Close() error {
 	return f.haltOn(err)
 }
 
-// haltOn returns only if err is nil or the file is no longer needed.
+// haltOn halts the store and blocks forever, unless err is nil or the file is abandoned.
 func (f *createdBlob) haltOn(err error) error {
 	if err != nil && !f.abandoned {
 		f.fs.engine.halt(fmt.Errorf("write %s: %w", f.name, err))

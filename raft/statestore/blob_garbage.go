@@ -14,16 +14,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble frees the room of dead values by rewriting a blob file without them. Each table file lists the values that it
-// needs. After a range was cut out of a table, that list is too long: a rewrite would free nothing, and be repeated for
-// ever. So the store first compacts such tables.
+// Pebble frees the space of dead values by rewriting a blob file without them. Each table
+// file lists the values that it needs. After a range is cut out of a table, that list still
+// includes the removed values. A rewrite would then free nothing and be repeated forever,
+// so the store compacts such tables first.
 
 const (
 	// garbagePause is the time from an excise or a failed rewrite to the next attempt.
 	garbagePause = 10 * time.Second
-	// reclaimPoll is how often Reclaim looks whether the rewrites have ended.
+	// reclaimPoll is how often Reclaim checks whether the rewrites have ended.
 	reclaimPoll = 50 * time.Millisecond
-	// reclaimWaitMax is how long Reclaim waits for them. They may be stuck behind a compaction that finds no room.
+	// reclaimWaitMax limits how long Reclaim waits for rewrites. They may be stuck behind a
+	// compaction that lacks disk space.
 	reclaimWaitMax = 10 * time.Second
 )
 
@@ -49,7 +51,8 @@ func (e *pebbleEngine) listenForRewrites(l *pebble.EventListener) {
 	}
 }
 
-// checkRewrite makes the reads of the rewrite that is about to begin, because Pebble cannot give up in the middle.
+// checkRewrite reads in advance the blocks that the next rewrite needs, because Pebble
+// cannot abort a rewrite midway.
 func (e *pebbleEngine) checkRewrite() error {
 	if err := e.beginScrub(); err != nil {
 		return err
@@ -75,7 +78,7 @@ func (e *pebbleEngine) checkRewrite() error {
 	})
 }
 
-// neededBlocks returns the blocks of a blob file that some tables need.
+// neededBlocks returns the blocks of a blob file that the given tables need.
 func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (needed []blob.BlockID, err error) {
 	for _, t := range tables {
 		if t.Virtual {
@@ -128,10 +131,10 @@ func (e *pebbleEngine) checkBlocks(f blobFile, blocks []blob.BlockID) error {
 	return nil
 }
 
-// garbageLoop removes what keeps Pebble from rewriting blob files, until the store closes.
+// garbageLoop removes obstacles to the rewriting of blob files, until the store closes.
 func (e *pebbleEngine) garbageLoop() {
 	e.onEach(e.separation.due, func() {
-		if !e.separation.enabled.Load() || !e.rest(garbagePause) || e.stop.Err() != nil {
+		if !e.separation.enabled.Load() || !e.sleep(garbagePause) || e.stop.Err() != nil {
 			return
 		}
 		_ = e.stop.Try(e.compactDeleted) // Later compactions or Reclaim free what is left.
@@ -171,7 +174,8 @@ func garbageShare(m *pebble.Metrics) float64 {
 	return max(all-live, 0) / max(all, 1)
 }
 
-// reclaimBlobs has blob files rewritten until few dead values are left, a rewrite fails, or done returns true.
+// reclaimBlobs makes Pebble rewrite blob files until few dead values are left, a rewrite
+// fails, or done returns true.
 func (e *pebbleEngine) reclaimBlobs(done func() bool) {
 	if done() {
 		return
@@ -182,7 +186,7 @@ func (e *pebbleEngine) reclaimBlobs(done func() bool) {
 	_ = e.stop.Try(func() error {
 		_ = e.resumeRewrites(done) // garbageLoop repeats what has failed.
 		for range int(reclaimWaitMax / reclaimPoll) {
-			if !s.rewrites.Load() || done() || !e.hasGarbage() || !e.rest(reclaimPoll) {
+			if !s.rewrites.Load() || done() || !e.hasGarbage() || !e.sleep(reclaimPoll) {
 				break
 			}
 		}

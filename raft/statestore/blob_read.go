@@ -144,9 +144,9 @@ func (r *blobReader) checkAll() error {
 	return err
 }
 
-// eachSeparated calls visit for each record in a span of a table whose value is in a blob file. In the handle,
-// BlobFileID is the position of that file among the table's references. follows is true if the record before was
-// visited too.
+// eachSeparated calls visit for each record in a span of a table whose value is in a blob
+// file. In the handle, BlobFileID is the position of that file among the table's
+// references. follows is true if the preceding record was visited too.
 func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, follows bool)) error {
 	s = s.within(boundsOf(t))
 	if s.isEmpty() {
@@ -198,7 +198,8 @@ func (byPosition[ID]) IDByBlobFileID(id ID) (blob.ReferenceID, bool) {
 	return blob.ReferenceID(id - 1), true
 }
 
-// handlesOnly is for an iterator over a table that does not read separated values.
+// handlesOnly returns the blob context for a table iterator that does not read separated
+// values.
 func handlesOnly() sstable.TableBlobContext {
 	return sstable.TableBlobContext{References: newByPosition(blob.Handle{}.BlobFileID)}
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// loadRig is a store of level 5 on a disk that counts bytes.
+// loadRig is a store at feature level 5 on a disk that counts bytes.
 type loadRig struct {
 	*testing.T
 	*Store
@@ -76,7 +76,7 @@ func (l *loadRig) compact() {
 
 func numbered(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
 
-// noise returns values of a size that cannot be compressed.
+// noise returns a generator of incompressible values of the given size.
 func noise(size int) func(int) []byte {
 	return func(n int) []byte {
 		value := make([]byte, size)
@@ -93,14 +93,14 @@ func (l *loadRig) commit(group uint64, change func(*Batch)) {
 	l.must(b.Commit())
 }
 
-// load writes the first keys in random order.
+// load writes the keys 0 to keys-1 in random order.
 func (l *loadRig) load(group uint64, keys int, value func(int) []byte) {
 	for _, n := range rand.New(rand.NewPCG(1, uint64(l.index))).Perm(keys) {
 		l.commit(group, func(b *Batch) { b.Set(numbered(n), value(n)) })
 	}
 }
 
-// deleteEach deletes each nth of the first keys.
+// deleteEach deletes every nth of the keys 0 to keys-1.
 func (l *loadRig) deleteEach(nth, keys int) {
 	l.commit(2, func(b *Batch) {
 		for n := 0; n < keys; n += nth {
@@ -204,7 +204,7 @@ func TestDeadValuesAreFreed(t *testing.T) {
 	})
 }
 
-// Virtual time stands still if the store rewrites a file again and again.
+// If the store rewrites a file endlessly, virtual time stands still and the test hangs.
 func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2, 10, noise(separatedBytesMin))
@@ -223,7 +223,7 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 
 func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.pebble().rangeFew = 0
+		l.pebble().pointDeletesMax = 0
 		l.load(2, 30, noise(100_000))
 		l.compact()
 		l.commit(2, func(b *Batch) { b.DeleteRange(numbered(5), nil) })
@@ -248,7 +248,8 @@ func TestEstimatesOfSeparatedValues(t *testing.T) {
 	})
 }
 
-// churn makes the store write a blob file and rewrite it. Afterwards it has the odd ones of 12 keys.
+// churn makes the store write a blob file and rewrite it. It writes 12 keys, of which the
+// odd ones remain.
 func (l *loadRig) churn() error {
 	l.load(2, 12, noise(10_000))
 	if err := l.Flush(); err != nil {
@@ -268,7 +269,7 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			if armed.Load() && op.Kind != errorfs.OpFileWrite {
-				cuts = append(cuts, power(mem))
+				cuts = append(cuts, afterPowerCut(mem))
 			}
 			return nil
 		})))
@@ -290,14 +291,14 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 	})
 }
 
-// The disk is full for some seconds from the nth operation on.
+// The disk is full for some seconds, starting at the nth operation.
 func TestAFullDiskWithBlobFiles(t *testing.T) {
 	for n, full := int64(1), true; full && !t.Failed(); n++ {
 		bubble.Test(t, func(t *testing.T) {
 			var left atomic.Int64
 			var since atomic.Pointer[time.Time]
 			fs := errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
-				if !needsRoom(op) || path.Ext(op.Path) != ".blob" {
+				if !needsSpace(op) || path.Ext(op.Path) != ".blob" {
 					return nil
 				}
 				if left.Add(-1) == 0 {

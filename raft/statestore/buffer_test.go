@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestTableSortsAsBytesDo sorts keys that have long common parts, different
-// lengths, and zero bytes.
+// TestTableSortsAsBytesDo sorts keys that have long common prefixes, different lengths, and
+// zero bytes.
 func TestTableSortsAsBytesDo(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 300 {
@@ -56,16 +56,16 @@ func TestValuesThatGrowTakeWhatTheyNeed(t *testing.T) {
 		table.set(hashKey(key), key, value[:n/2], value[n/2:], batchCommit, batchSeen)
 	}
 	if got, _, _ := table.get(hashKey(key), key, nil, batchCommit); !bytes.Equal(got, value) {
-		t.Fatal("the value is another")
+		t.Fatal("the value differs from what was written")
 	}
 	if most := 8 * len(value); table.arena.capacity() > most {
 		t.Fatalf("a value of %d bytes takes %d", len(value), table.arena.capacity())
 	}
 }
 
-// TestViewsUnderCommitsAndDrains reads views while batches are committed, each of
-// which writes one number to all keys, and while buffers are drained. No view may
-// show two different numbers, whichever method reads it.
+// TestViewsUnderCommitsAndDrains reads views while batches are committed and buffers are
+// drained. Each batch writes the same number to all keys. No view may show two different
+// numbers, whichever method reads it.
 func TestViewsUnderCommitsAndDrains(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -146,9 +146,9 @@ func lookForOneNumber(t *testing.T, r *Replica, keys []string) {
 	}
 }
 
-// TestWritingOverFlushes overwrites one key until MemTableBytes have been
-// committed. This must cause a flush although the buffer is nearly empty, because
-// the log has all of it.
+// TestWritingOverFlushes overwrites one key until MemTableBytes have been committed. This
+// must cause a flush although the buffer is nearly empty, because the Raft log still holds
+// all those writes.
 func TestWritingOverFlushes(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	flushed := make(chan struct{}, 1)
@@ -201,13 +201,13 @@ func TestBuffersStayWithinTheirBudget(t *testing.T) {
 		// A later replica reduces the share of the others, but does not empty
 		// their buffers.
 		if most := 2*buffers.budget*13/10 + 20*bufferBytesMin; held > most {
-			t.Fatalf("%d bytes wait, at most %d should", held, most)
+			t.Fatalf("%d bytes are buffered, want at most %d", held, most)
 		}
 	}
 }
 
-// TestCloseReturnsWhenTheDiskFailsUnderADrain: the buffers hold more than
-// Pebble's memtables can take, and the disk fails.
+// TestCloseReturnsWhenTheDiskFailsUnderADrain lets the disk fail while the buffers hold
+// more than Pebble's memtables can take.
 func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 	for range 5 {
 		var fails atomic.Bool
@@ -217,7 +217,8 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 			}
 			return nil
 		})))
-		o.OnFatal, o.MemTableBytes = func(error) {}, 256<<10
+		o.OnFatal = func(error) {}
+		o.MemTableBytes = 256 << 10
 		s := openTest(t, o)
 		for g := range uint64(64) {
 			put(t, s.Replica(key(10+g, 1)), 1, "k="+strings.Repeat("v", 40_000))
@@ -236,7 +237,7 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 	}
 }
 
-// TestABatchWithARangeLandsOnTop: a batch that deletes a range also affects what
+// TestABatchWithARangeLandsOnTop checks that a batch that deletes a range also affects what
 // was committed while it was open.
 func TestABatchWithARangeLandsOnTop(t *testing.T) {
 	engines(t, func(t *testing.T, s *Store) {
@@ -280,7 +281,7 @@ func TestACommitAfterCloseIsRefused(t *testing.T) {
 	}
 }
 
-// TestOnlyAFlushResetsTheCount: a drain without a flush does not reset the count
+// TestOnlyAFlushResetsTheCount checks that a drain without a flush does not reset the count
 // of unflushed bytes, because it frees nothing in the Raft log.
 func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
@@ -298,8 +299,8 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	}
 }
 
-// TestATableThatWasLargeIsEmptiedForWhatItHolds: emptying a reused table takes
-// time for what it holds, not for the size that it once had.
+// TestATableThatWasLargeIsEmptiedForWhatItHolds checks that the cost of resetting a reused
+// table depends on its current content, not on its largest size.
 func TestATableThatWasLargeIsEmptiedForWhatItHolds(t *testing.T) {
 	var table table
 	for _, n := range []int{20_000, 10} {
@@ -317,69 +318,73 @@ func TestATableThatWasLargeIsEmptiedForWhatItHolds(t *testing.T) {
 	}
 }
 
-// TestCommitsGoOnDuringAFlush blocks the drain of a flush at its end. Commits
-// continue, reads see them, and they are not part of what becomes durable.
+// TestCommitsGoOnDuringAFlush blocks the drain of a flush at its end. Commits continue and
+// reads see them, but the flush does not make them durable.
 func TestCommitsGoOnDuringAFlush(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=1")
-	turns := make(chan struct{}) // unbuffered: a drain waits for the test at its start and its end
+	// The channel is unbuffered, so a drain waits for the test at its start and at its end.
+	slots := make(chan struct{})
 	buffers := s.engine.(*pebbleEngine).buffers
-	buffers.slots = turns
+	buffers.slots = slots
 	flushed := make(chan error, 1)
 	go func() { flushed <- s.Flush() }()
 	select {
-	case <-turns:
+	case <-slots:
 	case err := <-flushed:
-		t.Fatalf("flushed without a drain that takes its turn: %v", err)
+		t.Fatalf("flushed without a drain that takes a slot: %v", err)
 	}
 	put(t, r, 2, "a=2")
 	want(t, r, "a=2")
 	select {
 	case err := <-flushed:
-		turns <- struct{}{} // so that Close does not wait for the drain
+		// Release the drain, so that Close does not wait for it.
+		slots <- struct{}{}
 		t.Fatalf("flushed before the drain has ended: %v", err)
-	case turns <- struct{}{}:
+	case slots <- struct{}{}:
 	}
 	if err := <-flushed; err != nil {
 		t.Fatal(err)
 	}
 	buffers.slots = make(chan struct{}, 1)
 	if index, err := r.DurableApplied(); err != nil || index != 1 {
-		t.Fatalf("durable is %d, %v: what was committed during the flush is not of it", index, err)
+		t.Fatalf("the durable index is %d (%v), want 1: the flush must exclude later commits", index, err)
 	}
 	want(t, r, "a=2")
 }
 
-// TestCommitsGoOnWhileAFlushWaits: commits continue while a flush waits for the
+// TestCommitsGoOnWhileAFlushWaits checks that commits continue while a flush waits for the
 // drain of the previous one.
 func TestCommitsGoOnWhileAFlushWaits(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=1")
-	turns := make(chan struct{}) // as above
-	s.engine.(*pebbleEngine).buffers.slots = turns
+	// The channel is unbuffered, so a drain waits for the test at its start and at its end.
+	slots := make(chan struct{})
+	s.engine.(*pebbleEngine).buffers.slots = slots
 	flushed := make(chan error, 2)
 	go func() { flushed <- s.Flush() }()
-	<-turns
+	<-slots
 	go func() { flushed <- s.Flush() }()
 	committed := make(chan struct{})
 	go func() {
 		defer close(committed)
-		for i := range 10_000 { // the second flush is waiting long before the last
+		// The second flush begins to wait long before the last of these commits.
+		for i := range 10_000 {
 			put(t, r, raft.Index(i+2), "a=2")
 		}
 	}()
 	select {
 	case <-committed:
 	case <-time.After(testDeadline):
-		t.Error("commits wait with the flush")
+		t.Error("commits are blocked by the waiting flush")
 	}
-	turns <- struct{}{}
-	<-turns
-	turns <- struct{}{}
+	slots <- struct{}{}
+	<-slots
+	slots <- struct{}{}
 	for range 2 {
 		if err := <-flushed; err != nil {
 			t.Fatal(err)

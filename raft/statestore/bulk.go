@@ -17,25 +17,24 @@ import (
 // sync, so shorter runs share one with their neighbors.
 const runBytesMin = 256 << 10
 
-// ingest writes the sorted content of a table as finished files, and adds them to
-// Pebble atomically and durably. It returns false, and changes nothing, if the
-// table has no long run or the disk has no room for the files.
-// The same holds near damage, because an ingest reads tables and a memtable does not.
+// ingest writes the sorted content of a table as finished files, and adds them to Pebble
+// atomically and durably. It returns false and changes nothing if the table has no long run
+// or the disk has no space for the files. It also returns false near damage, because an
+// ingest has to read existing tables, whereas a write to the memtable does not.
 //
 // A run is a series of keys with no stored key among them. Pebble puts a file with
 // just one run into its last level, where nothing has to be merged with it. A
 // flushed memtable cannot go there: it also has the applied record and other keys
 // that every commit changes, so it overlaps all earlier files of its replica.
 //
-// Earlier commits cannot be lost in a crash that these files survive. Each of them
-// has written the applied record, and Pebble flushes a memtable before it ingests
-// a file that overlaps it.
+// If these files survive a crash, so do all earlier commits. Each commit has written the
+// applied record, and Pebble flushes a memtable before it ingests a file that overlaps it.
 func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool, err error) {
 	if e.damage.marks.has(splitPrefix(prefix)) {
 		return false, nil
 	}
 	parts, err := e.splitAtRuns(prefix, t, sorted)
-	if IsDamage(err) && e.contains() {
+	if IsDamage(err) && e.survivesDamage() {
 		return false, nil
 	}
 	if err != nil || parts == nil {
@@ -46,13 +45,13 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 		name := e.fs.PathJoin(e.installs, fmt.Sprintf("bulk-%d.sst", e.installed.Add(1)))
 		files = append(files, name)
 		if err := e.writeFile(name, prefix, t, part); err != nil {
-			return false, e.giveUp(files, err)
+			return false, e.abortIngest(files, err)
 		}
 	}
 	e.buffers.writes.RLock()
 	defer e.buffers.writes.RUnlock()
 	err = e.stop.Try(func() error { return e.db.Ingest(context.Background(), files) })
-	if IsDamage(err) && e.contains() {
+	if IsDamage(err) && e.survivesDamage() {
 		e.removeAll(files)
 		return false, nil
 	}
@@ -71,11 +70,11 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, stored.Close()) }()
-	whole := bytes.Clone(prefix)
-	rest := 0 // the first key that is in no part yet
+	fullKey := bytes.Clone(prefix)
+	rest := 0 // rest is the position of the first key that is not in a part yet.
 	for from, to := 0, 0; from < len(sorted); from = max(to, from+1) {
-		whole = append(whole[:prefixBytes], t.refKey(sorted[from])...)
-		bounded := stored.SeekGE(whole) && bytes.HasPrefix(stored.Key(), prefix)
+		fullKey = append(fullKey[:prefixBytes], t.refKey(sorted[from])...)
+		bounded := stored.SeekGE(fullKey) && bytes.HasPrefix(stored.Key(), prefix)
 		if err := stored.Error(); err != nil {
 			return nil, err
 		}
@@ -93,15 +92,16 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 		if rest < from {
 			parts = append(parts, sorted[rest:from])
 		}
-		parts, rest = append(parts, sorted[from:to]), to
+		parts = append(parts, sorted[from:to])
+		rest = to
 	}
 	if parts != nil && rest < len(sorted) {
 		parts = append(parts, sorted[rest:])
 	}
 	for _, part := range parts {
 		// To fill a gap, Pebble splits a table, and needs the block before the gap; see widen.
-		whole = append(whole[:prefixBytes], t.refKey(part[0])...)
-		stored.SeekLTWithLimit(whole, whole)
+		fullKey = append(fullKey[:prefixBytes], t.refKey(part[0])...)
+		stored.SeekLTWithLimit(fullKey, fullKey)
 		if err := stored.Error(); err != nil {
 			return nil, err
 		}
@@ -117,16 +117,16 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 	}
 	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: e.options.BytesPerSync})
 	options := e.options.MakeWriterOptions(len(e.options.Levels)-1, e.db.TableFormat())
-	options.WritingToLowestLevel = false // otherwise readers skip deletions, and find the old values below them
+	options.WritingToLowestLevel = false // Otherwise readers would skip deletions and find the old values.
 	writer := sstable.NewWriter(objstorageprovider.NewFileWritable(file), options)
-	whole := bytes.Clone(prefix)
+	fullKey := bytes.Clone(prefix)
 	for _, r := range sorted {
 		entry := t.entry(r.entry)
-		whole = append(whole[:prefixBytes], t.keyOf(entry)...)
+		fullKey = append(fullKey[:prefixBytes], t.keyOf(entry)...)
 		if entry.deleted {
-			err = writer.Delete(whole)
+			err = writer.Delete(fullKey)
 		} else {
-			err = writer.Set(whole, t.valueOf(entry))
+			err = writer.Set(fullKey, t.valueOf(entry))
 		}
 		if err != nil {
 			break
@@ -135,9 +135,9 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 	return errors.Join(err, writer.Close())
 }
 
-// giveUp handles a failed write. If the disk is only full, it removes the files
-// and returns nil: a memtable can wait for room. Other errors stop the store.
-func (e *pebbleEngine) giveUp(files []string, err error) error {
+// abortIngest handles a failed write. If the disk is only full, it removes the files and
+// returns nil, because a memtable can wait for disk space. Other errors stop the store.
+func (e *pebbleEngine) abortIngest(files []string, err error) error {
 	var full *disk.FullError
 	if !errors.As(err, &full) {
 		return e.failed(fmt.Errorf("write bulk data: %w", err))
@@ -148,6 +148,6 @@ func (e *pebbleEngine) giveUp(files []string, err error) error {
 
 func (e *pebbleEngine) removeAll(files []string) {
 	for _, name := range files {
-		_ = e.fs.Remove(name) // the last one may not exist, and Open removes what is left
+		_ = e.fs.Remove(name) // The last file may not exist. Open removes any leftovers.
 	}
 }

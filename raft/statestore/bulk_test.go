@@ -20,21 +20,22 @@ import (
 )
 
 const (
-	bulkKeys       = 80 // of a part, which is then a long run
+	// bulkKeys is the number of keys in a part. It is enough to form a long run.
+	bulkKeys       = 80
 	bulkValueBytes = 4 << 10
 )
 
 func bulkKey(part, i int) []byte { return fmt.Appendf(nil, "k%04d-%04d", part, i) }
 
-// bulkValue cannot be compressed.
+// bulkValue returns an incompressible value.
 func bulkValue(part, i int) []byte {
 	value := make([]byte, bulkValueBytes)
 	_, _ = rand.NewChaCha8([32]byte{byte(part), byte(i)}).Read(value)
 	return value
 }
 
-// load commits a part of the keys as entry index. Like a state machine, it also
-// changes a key before and a key after them.
+// load commits one part of the keys as entry index. Like a state machine, it also changes
+// one key that sorts before them and one that sorts after them.
 func load(r *Replica, index raft.Index, part int) error {
 	b := r.NewBatch()
 	b.Bulk()
@@ -83,8 +84,8 @@ func mustDrain(t *testing.T, s *Store) {
 	}
 }
 
-// TestBulkDataIsWrittenOnce loads parts that overtake each other, as concurrent
-// requests do. All of them must go straight to Pebble's last level.
+// TestBulkDataIsWrittenOnce loads parts out of order, as concurrent requests do. All of
+// them must go straight to Pebble's last level.
 func TestBulkDataIsWrittenOnce(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	o.MemTableBytes = memTableBytesDefault
@@ -105,8 +106,8 @@ func TestBulkDataIsWrittenOnce(t *testing.T) {
 	}
 }
 
-// TestOnlyLongRunsOfBulkDataGetFiles: files cost syncs, and would slow down other
-// writes. The hint must not stick to a table that is reused either.
+// TestOnlyLongRunsOfBulkDataGetFiles checks that other writes are not ingested, because
+// each ingested file costs a sync. A reused table must not keep the bulk hint either.
 func TestOnlyLongRunsOfBulkDataGetFiles(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	o.MemTableBytes = memTableBytesDefault
@@ -128,7 +129,7 @@ func TestOnlyLongRunsOfBulkDataGetFiles(t *testing.T) {
 	wantOneIngest("a batch without the hint")
 }
 
-// TestBulkDataCanDeleteKeys: keys expire while a backup is restored.
+// TestBulkDataCanDeleteKeys covers keys that expire while a backup is restored.
 func TestBulkDataCanDeleteKeys(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -143,7 +144,8 @@ func TestBulkDataCanDeleteKeys(t *testing.T) {
 	}
 }
 
-// TestBulkDataIsReportedAsFlushed: the Raft log is trimmed only after OnFlushed.
+// TestBulkDataIsReportedAsFlushed checks that an ingest calls OnFlushed. The Raft log is
+// trimmed only after that call.
 func TestBulkDataIsReportedAsFlushed(t *testing.T) {
 	flushed := make(chan struct{}, 16)
 	o := testOptions(t, vfs.NewMem())
@@ -173,10 +175,11 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 	var mu sync.Mutex
 	var clones []*vfs.MemFS
 	s := openTest(t, testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
-		if recording.Load() && op.Kind != errorfs.OpFileWrite { // it changes nothing durable before a sync
+		// A write changes nothing durable until the next sync.
+		if recording.Load() && op.Kind != errorfs.OpFileWrite {
 			mu.Lock()
 			defer mu.Unlock()
-			clones = append(clones, power(mem))
+			clones = append(clones, afterPowerCut(mem))
 		}
 		return nil
 	}))))
@@ -189,7 +192,7 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 		mustDrain(t, s)
 	}
 	recording.Store(false)
-	last := power(mem)
+	last := afterPowerCut(mem)
 	closeTest(t, s)
 	found := make(map[raft.Index]bool)
 	for _, clone := range append(clones, last) {
@@ -199,8 +202,8 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 		if err != nil || clone == last && index != 1+parts {
 			t.Fatalf("index %d (%v), want %d after the last drain", index, err, 1+parts)
 		}
-		if _, there, err := r.Get([]byte("a")); there != (index > 0) || err != nil {
-			t.Fatalf("at index %d the key of entry 1 exists: %v (%v)", index, there, err)
+		if _, exists, err := r.Get([]byte("a")); exists != (index > 0) || err != nil {
+			t.Fatalf("at index %d the key of entry 1 exists: %v (%v)", index, exists, err)
 		}
 		wantLoaded(t, r, index, max(0, int(index)-1))
 		found[index] = true
@@ -218,7 +221,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 	n := int64(1)
 	for full := true; full && !t.Failed(); n += 1 + n/16 {
 		bubble.Test(t, func(t *testing.T) {
-			fs, armed, met := fillingDisk(n)
+			fs, armed, wasFull := fillingDisk(n)
 			space := disk.NewSpace(fs, "state", quiet())
 			s := openTest(t, testOptions(t, space.FS(fs)))
 			space.Opened()
@@ -235,7 +238,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 				t.Fatalf("full at operation %d: %v", n, err)
 			}
 			armed.Store(false)
-			full = met.Load()
+			full = wasFull.Load()
 			if files, err := fs.List("state/install"); len(files) > 0 || err != nil {
 				t.Errorf("full at operation %d: %v are left (%v)", n, files, err)
 			}
@@ -244,12 +247,12 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 		})
 	}
 	if n < 20 {
-		t.Errorf("the disk was full at none but the first %d operations", n)
+		t.Errorf("the test has covered only %d operations", n)
 	}
 }
 
-// TestAFailedSyncOfBulkDataStopsTheStore: the store must not continue with the
-// memtable, as it does if the disk is only full.
+// TestAFailedSyncOfBulkDataStopsTheStore checks that the store does not fall back to the
+// memtable, as it does on a full disk.
 func TestAFailedSyncOfBulkDataStopsTheStore(t *testing.T) {
 	o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
 		if path.Dir(op.Path) == "state/install" && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {

@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// flipCold damages blocks that no cache has. Block 0 has all of group 2 and the beginning of group 3, in the last level.
+// flipCold damages blocks and empties the caches. Block 0 is in the last level, and holds
+// all of group 2 and the beginning of group 3.
 func (w *sweepRig) flipCold(blocks ...tableBlock) {
 	w.close()
 	for _, b := range blocks {
@@ -39,7 +40,7 @@ func TestUnreadableRangesAreNarrow(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		w.flipCold(w.nth("data", 1), w.nth("data", 4))
 		w.scrub()
-		w.restartOn(power(w.fs))
+		w.restartOn(afterPowerCut(w.fs))
 		ranges := w.store.Replica(key(3, 1)).Unreadable()
 		w.expect(len(ranges) == 2 && len(w.store.Damaged()) == 1, "%q are unreadable, and %v are marked", ranges, w.store.Damaged())
 		for _, x := range ranges {
@@ -60,7 +61,7 @@ func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 			w.flipCold(b)
 			before := w.readable(key(3, 1))
 			w.destroy(key(2, 1))
-			w.restartOn(power(w.fs))
+			w.restartOn(afterPowerCut(w.fs))
 			w.expect(slices.Equal(before, w.readable(key(3, 1))), "of the rows %v, only %v are left", before, w.readable(key(3, 1)))
 			w.compact()
 			w.expect(fileText(w.t, w.fs, "state/kept/"+w.fs.PathBase(b.path)) != nil, "the damaged file is gone")
@@ -91,7 +92,8 @@ func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 			if _, err := w.fs.Stat("state/" + keptDir); err != nil {
 				return
 			}
-			once.Do(func() { // The records have been copied, and the excise comes next.
+			// The records have been copied, and the excise comes next.
+			once.Do(func() {
 				w.commit(key(3, 1), func(b *Batch) { b.Set(rowKey(1), []byte("late")) })
 				drained.Go(func() { _ = e.drain() })
 				if e.buffers.writes.TryRLock() {
@@ -123,7 +125,7 @@ func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		w.flipCold(w.nth("data", 0))
 		w.destroy(key(2, 1))
-		w.engine().rangeFew = 0
+		w.engine().pointDeletesMax = 0
 		b := w.store.Replica(key(3, 1)).NewBatch()
 		defer b.Close()
 		b.DeleteRange(rowKey(50), nil)
@@ -182,7 +184,7 @@ func TestAMarkGoesWithItsDamage(t *testing.T) {
 		"one read has failed": func(w *sweepRig, _ tableBlock) { w.store.Replica(key(3, 1)).Contain(errHole) },
 		"one read has failed before a restart": func(w *sweepRig, _ tableBlock) {
 			w.store.Replica(key(3, 1)).Contain(errHole)
-			w.restartOn(power(w.fs))
+			w.restartOn(afterPowerCut(w.fs))
 		},
 	} {
 		sweepTest(t, 0, func(w *sweepRig) {
@@ -191,7 +193,7 @@ func TestAMarkGoesWithItsDamage(t *testing.T) {
 			w.expect(len(w.store.Damaged()) > 0, "nothing is marked")
 			time.Sleep(4 * recheckFirst)
 			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
-			w.restartOn(power(w.fs))
+			w.restartOn(afterPowerCut(w.fs))
 			w.check(true)
 		})
 	}
@@ -202,7 +204,7 @@ func TestAppliedRecordsAreRescuedFromMemory(t *testing.T) {
 		w.flip(w.nth("footer", 2), 0)
 		w.scrub()
 		synctest.Wait()
-		w.restartOn(power(w.fs))
+		w.restartOn(afterPowerCut(w.fs))
 		listed := 0
 		w.must(w.store.EachDurable(func(raft.ReplicaKey, raft.Index) { listed++ }))
 		w.expect(listed == len(w.ids.list()), "only %d records are readable", listed)
@@ -235,13 +237,13 @@ func TestOpenRefusesTablesThatDoNotMatchTheManifest(t *testing.T) {
 	}
 }
 
-// A store that does not contain damage checks nothing before an excise. Pebble would drop the part of the table before
-// the damaged block.
+// A store without damage containment checks nothing before an excise. Pebble would then
+// drop the part of the table before the damaged block.
 func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 	d := newDamageRig(t, protocol.Level4)
 	d.flip(2, 99)
 	s := openTest(t, d.options)
-	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseBlind) {
+	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseUnreadable) {
 		t.Fatalf("Destroy has returned %v", err)
 	}
 }
@@ -257,7 +259,8 @@ func TestBulkDataBesideDamage(t *testing.T) {
 		})
 		w.must(w.store.Flush())
 		w.compact()
-		w.flipCold(w.nth("data", 6)) // This is b1. Pebble would step over it if it were near the applied record.
+		// This block holds b1. Pebble would skip it if it were near the applied record.
+		w.flipCold(w.nth("data", 6))
 		w.engine().runBytes = 1000
 		w.commit(id, func(b *Batch) {
 			b.Bulk()
@@ -268,7 +271,7 @@ func TestBulkDataBesideDamage(t *testing.T) {
 	})
 }
 
-// The footer has the version of the format, which decides whether the footer has a checksum.
+// The footer contains the format version, which decides whether the footer has a checksum.
 func TestEachBitOfAFooter(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		synctest.Wait()
@@ -283,7 +286,8 @@ func TestEachBitOfAFooter(t *testing.T) {
 	})
 }
 
-// Each read of an empty file looks like new damage. Virtual time stands still if the store never comes to rest.
+// Each read of an empty file looks like new damage. If the store never becomes idle,
+// virtual time stands still and the test hangs.
 func TestAStoreWithAMissingTableComesToRest(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		b := w.nth("missing", 2)

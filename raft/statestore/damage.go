@@ -38,7 +38,7 @@ func (r *Replica) Contain(err error) bool { return IsDamage(err) && r.engine.con
 
 // marks is the set of damaged replicas.
 type marks struct {
-	mu  sync.Mutex // guards ids
+	mu  sync.Mutex // mu guards ids.
 	ids map[raft.ReplicaKey]bool
 }
 

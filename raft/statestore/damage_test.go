@@ -72,8 +72,8 @@ func (d *damageRig) flip(g uint64, row int) {
 	d.flipByteOf(d.table, int64(bytes.Index(text, []byte(rowValue(g, row)))))
 }
 
-// meet reads a row that must be unreadable.
-func (d *damageRig) meet(s *Store, g uint64, row int) {
+// readDamagedRow reads a row that must be unreadable.
+func (d *damageRig) readDamagedRow(s *Store, g uint64, row int) {
 	d.t.Helper()
 	if _, found, err := s.Replica(key(g, 1)).Get(rowKey(row)); !IsDamage(err) {
 		d.t.Fatalf("a damaged row: found %v, %v", found, err)
@@ -87,11 +87,11 @@ func (d *damageRig) waitMarked(s *Store, want ...raft.ReplicaKey) {
 		d.t.Fatal(<-d.fatal)
 	}
 	if got := s.Damaged(); !slices.Equal(got, want) {
-		d.t.Fatalf("marked are %v, want %v", got, want)
+		d.t.Fatalf("the marked replicas are %v, want %v", got, want)
 	}
 }
 
-// receive returns an install that has received a whole copy of a replica.
+// receive returns an install that has received a complete copy of a replica.
 func (d *damageRig) receive(r *Replica) *Install {
 	whole := OpenModel(NewModel(), nil).Replica(r.id)
 	putRows(d.t, whole)
@@ -122,14 +122,14 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	d.flip(2, 50)
 	d.flip(4, 50)
 	s := openTest(t, d.options)
-	d.meet(s, 2, 50)
+	d.readDamagedRow(s, 2, 50)
 	d.waitMarked(s, key(2, 1), key(4, 1))
 	d.must(d.receive(s.Replica(key(2, 1))).Abort())
 	closeTest(t, s)
 
 	s = openTest(t, d.options)
 	if len(s.Damaged()) != 2 {
-		t.Fatalf("after a restart, marked are %v", s.Damaged())
+		t.Fatalf("after a restart, the marked replicas are %v", s.Damaged())
 	}
 	old, err := s.Replica(key(2, 1)).View()
 	d.must(err)
@@ -186,7 +186,7 @@ func TestDamageThatStopsTheStore(t *testing.T) {
 			}
 			d.flip(3, c.row)
 			s := openTest(t, d.options)
-			d.meet(s, 3, c.row)
+			d.readDamagedRow(s, 3, c.row)
 			wait.For(t, "a verdict", func() bool { return len(d.fatal)+len(s.Damaged()) > 0 })
 			if len(d.fatal) == 0 || !IsDamage(<-d.fatal) {
 				t.Error("the store does not stop because of damage")

@@ -12,15 +12,17 @@ var ErrDifferent = errors.New("the replica differs from the majority of its grou
 
 var errNoMarks = errors.New("this store cannot mark replicas")
 
-// differentName is the name of the file that marks a replica as different, with its group and its replica id.
+// differentName is the format of the name of the file that marks a replica as different.
+// Its arguments are the group ID and the replica ID.
 const differentName = "DIFFERENT-%d-%d"
 
-// MarkDifferent durably records that the replica has wrong data with right checksums. It then counts as damaged too.
-// Only an Install, Destroy or AcceptDifference removes the mark. MarkDifferent needs Options.OnDamage.
+// MarkDifferent durably records that the replica holds wrong data although its checksums
+// are valid. It then counts as damaged too. Only an Install, Destroy or AcceptDifference
+// removes the mark. MarkDifferent needs Options.OnDamage.
 func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
 
 // CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
-func (r *Replica) CanBeMarked() bool { return r.engine.contains() }
+func (r *Replica) CanBeMarked() bool { return r.engine.survivesDamage() }
 
 // AcceptDifference removes the mark of MarkDifferent, and keeps the data. It is for the last replica of a group.
 func (r *Replica) AcceptDifference() error {
@@ -40,10 +42,10 @@ func (e *pebbleEngine) differentPath(id raft.ReplicaKey) string {
 }
 
 func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
-	if !e.contains() {
+	if !e.survivesDamage() {
 		return errNoMarks
 	}
-	return e.damage.inTurn(func() error {
+	return e.damage.withRepairLock(func() error {
 		if e.different().has(id) {
 			return nil
 		}
@@ -58,15 +60,15 @@ func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
 }
 
 func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
-	return e.damage.inTurn(func() error {
+	return e.damage.withRepairLock(func() error {
 		if err := e.unmarkDifferent(id); err != nil {
 			return err
 		}
-		return e.unmarkIfWhole(id)
+		return e.unmarkIfRepaired(id)
 	})
 }
 
-// unmarkDifferent removes the mark after the whole state was replaced. The caller has the turn, and syncs the directory.
+// unmarkDifferent removes the mark after the whole state was replaced. The caller holds repairLock, and syncs the directory.
 func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
 	if !e.different().has(id) {
 		return nil

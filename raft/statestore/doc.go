@@ -44,15 +44,15 @@
 // is flushed, because until then the Raft log must keep these entries. Reads look
 // into the buffer first. See docs/decisions/0007.
 //
-// Compactions and flushes in the background are spread over up to four more seconds,
-// unless they are behind. Store.Flush is not.
+// Background compactions and flushes pause between steps, for up to four seconds in total,
+// unless they are behind. Store.Flush never pauses.
 //
 // # The hot table
 //
-// What a read finds in Pebble, and what a drain writes to it, stays in a hash table
-// that all replicas share, up to Options.HotBytes. Entries that are neither read nor
-// written are dropped when others need the room. Large values stay out of it, and so
-// does bulk data until it is read.
+// The hot table is a cache that all replicas share, limited to Options.HotBytes. It holds
+// the values that reads find in Pebble and that drains write to Pebble. Entries that are
+// neither read nor written are evicted when space is needed. Large values are not cached,
+// and bulk data is cached only when it is read.
 //
 // # Bulk data
 //
@@ -64,9 +64,10 @@
 //
 // # Large values and slow disks
 //
-// From feature level 5 on, values of 4 KiB and more are in blob files, and tables only refer to them. While reads wait
-// for the disk, a Prefetcher reads its keys side by side. Store.WriteRate tells the owner to slow down if compactions
-// are behind. See docs/decisions/0035.
+// From feature level 5 on, values of 4 KiB and more are in blob files, and tables only
+// refer to them. While reads wait for the disk, a Prefetcher reads its keys concurrently.
+// Store.WriteRate tells the owner to slow down if compactions are behind. See
+// docs/decisions/0035.
 //
 // # Damage
 //
@@ -88,18 +89,22 @@
 // block. An Install or patches remove the damage, and then the mark. They give up with ErrNoRoom before they fill the
 // disk. The store reads damaged files again from time to time, and removes a mark whose damage has gone away.
 //
-// Pebble can cut a range out of a table only between readable blocks, and cuts it out of all levels. So if a replica
-// is replaced or destroyed, a damaged block that it shares with others goes as a whole. The same happens if failing
-// compactions threaten to block all writes. The store first copies the records that can still be read, and records the
-// range as a hole. A key that is found in a hole is right, but a missing one is an error, and so is a scan. Hard links
-// keep the old files until all holes are repaired.
+// Pebble can cut a range out of a table only between readable blocks, and it cuts the range
+// out of all levels. So if a replica is replaced or destroyed, a damaged block that it
+// shares with other replicas is removed entirely. The same happens if failing compactions
+// threaten to block all writes. The store first copies the records that are still readable,
+// and then records the range as a hole. A key that is found in a hole has the correct
+// value, but a lookup of a missing key fails, and so does a scan. Hard links keep the old
+// files until all holes are repaired.
 //
-// The store still stops if the disk has no room for these copies until all writes are blocked, or if a block fails
-// between the check that precedes a cut and the cut itself. Open refuses a missing table if there are newer ones that
-// the manifest does not name, because the manifest itself may be outdated.
+// The store still stops in two cases: if the disk lacks space for these copies until all
+// writes are blocked, and if a block fails between the check before a cut and the cut
+// itself. Open refuses a missing table if there are newer tables that the manifest does not
+// list, because the manifest itself may be outdated.
 //
-// A damaged block stays in its file while other replicas use the rest. So checks keep to the bounds of the live tables,
-// and ignore what old views report.
+// A damaged block stays in its file while other replicas use the rest of the file. So
+// checks read only within the bounds of the live tables, and ignore damage that old views
+// report.
 //
 // # Upgrading Pebble
 //

@@ -8,21 +8,23 @@ import "github.com/flotilla-kv/flotilla/raft"
 type engine interface {
 	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of into.
 	get(key, into []byte) (value []byte, ok bool, err error)
-	// prefetch is the hint of a Prefetcher. It gets the hashes of keys without the prefix, and may change them.
+	// prefetch implements the hint of a Prefetcher. It receives the hashes of keys without
+	// the prefix, and may modify the slice.
 	prefetch(prefix []byte, hashes []uint32)
-	// waitsForDisk is Replica.WaitsForDisk.
+	// waitsForDisk implements Replica.WaitsForDisk.
 	waitsForDisk() bool
-	// lookAhead reads keys into the caches until their values exceed bytesMax, and returns their size. It may change keys.
+	// lookAhead reads keys into the caches until their values exceed bytesMax, and returns
+	// their size. It may modify the slice.
 	lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes int)
 	newIter(lo, hi []byte) (rawIter, error)
-	// newDurableIter shows what would be left after a crash now.
+	// newDurableIter iterates over the data that would survive a crash now.
 	newDurableIter(lo, hi []byte) (rawIter, error)
 	// durableApplied returns the applied record that would be left after a crash now.
 	durableApplied(prefix []byte) (value []byte, ok bool, err error)
 	// newBatch starts a batch for a replica.
 	newBatch(r *Replica) rawBatch
-	// newView shows the current state of lo..hi. It is for one goroutine and for
-	// a short time.
+	// newView returns a short-lived view of the current state of [lo, hi), for use by one
+	// goroutine.
 	newView(lo, hi []byte) (rawView, error)
 	// newReader is like newView, but its get may also show later commits.
 	newReader(lo, hi []byte) (rawView, error)
@@ -31,32 +33,35 @@ type engine interface {
 	newInstall(lo, hi []byte) rawInstall
 	// newPatch is like newInstall for a part of a replica. It keeps the applied record.
 	newPatch(target span) rawInstall
-	// estimateBytes is about how much room lo..hi takes in files.
+	// estimateBytes estimates the disk space that [lo, hi) takes.
 	estimateBytes(lo, hi []byte) (int64, error)
-	// bufferedBytes is the size of the latest commits to a replica, which are only in memory.
+	// bufferedBytes returns the size of the latest commits to a replica, which are only in
+	// memory.
 	bufferedBytes(prefix []byte) int
-	// excise durably removes lo..hi.
+	// excise durably removes [lo, hi).
 	excise(lo, hi []byte) error
 
-	// damaged has the marked replicas. An install or an excise removes a mark.
+	// damaged returns the replicas that are marked as damaged. An install or an excise
+	// removes a mark.
 	damaged() *marks
 	// unreadable returns the damage that has been located.
 	unreadable() spans
 	// owners lists the replicas that may have data, without reading any.
 	owners() []raft.ReplicaKey
-	// contains reports whether the store continues after damage.
-	contains() bool
+	// survivesDamage reports whether the store continues after damage.
+	survivesDamage() bool
 	// contain durably marks a replica. It returns false if damage stops the store.
 	contain(id raft.ReplicaKey, cause error) bool
-	// different has the replicas that markDifferent has marked.
+	// different returns the replicas that markDifferent has marked.
 	different() *marks
 	markDifferent(id raft.ReplicaKey) error
-	// unconfirmed has the replicas that setUnconfirmed has marked.
+	// unconfirmed returns the replicas that setUnconfirmed has marked.
 	unconfirmed() *marks
 	setUnconfirmed(id raft.ReplicaKey, marked bool) error
 	acceptDifference(id raft.ReplicaKey) error
 
-	// level is the feature level that the store is prepared for. prepare raises it durably.
+	// level returns the feature level that the store is prepared for. prepare raises it
+	// durably.
 	level() uint32
 	prepare(level uint32) error
 
@@ -81,8 +86,8 @@ type rawIter interface {
 	Close() error
 }
 
-// rawBatch collects changes to one replica. Reads include them. Single keys are
-// without the replica's prefix, bounds are with it.
+// rawBatch collects changes to one replica. Reads include them. Range bounds include the
+// replica's prefix, but single keys do not.
 type rawBatch interface {
 	// set sets the value of key to head followed by tail.
 	set(key, head, tail []byte)

@@ -7,12 +7,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
 )
 
-// Pebble estimates a range by the blocks that it touches, and adds a proportional part of each table's separated values.
-// But one block may stand for hundreds of megabytes, which would count for each shard with a key in it. So if a table is
-// small beside its separated values, the store reads its records, which have the lengths of the values.
+// Pebble estimates a range by the blocks that it touches, and adds a proportional share of
+// each table's separated values. But one block may refer to hundreds of megabytes, which
+// would be charged to every shard with a key in that block. So if a table is small compared
+// to its separated values, the store reads its records and adds up the value lengths.
 
-// countedFrom is how many times as large as a table its separated values must be for that.
-const countedFrom = 4
+// countRatioMin is the ratio of separated bytes to table bytes above which the store reads
+// the records.
+const countRatioMin = 4
 
 // separatedSize is the size of a table's separated values.
 type separatedSize struct{ stored, uncompressed float64 }
@@ -26,7 +28,7 @@ func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
 		return e.estimateByBlocks(s)
 	}
 	var bytes int64
-	err := e.stop.Try(func() (err error) { // It needs Pebble's lock, which a failed store keeps.
+	err := e.stop.Try(func() (err error) { // The estimate needs Pebble's lock, which a failed store never releases.
 		bytes, err = e.estimateWithBlobs(s)
 		return err
 	})
@@ -42,7 +44,8 @@ func (e *pebbleEngine) estimateByBlocks(s span) (int64, error) {
 	return int64(n), err
 }
 
-// estimateTriesMax limits how often an estimate begins again because a compaction has replaced its tables.
+// estimateTriesMax limits how often an estimate restarts because a compaction has replaced
+// its tables.
 const estimateTriesMax = 3
 
 func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
@@ -58,14 +61,16 @@ func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 	return e.estimateByBlocks(s)
 }
 
-// separatedSizes has an entry for each table that overlaps a span. byBlocks is true if Pebble's estimate is good enough.
+// separatedSizes returns an entry for each table that overlaps a span. byBlocks is true if
+// Pebble's estimate is good enough.
 func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, byBlocks bool) {
 	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
 	defer release()
 	if version.BlobFiles.Count() == 0 {
 		return nil, true
 	}
-	sizes, byBlocks = make(map[pebble.TableNum]separatedSize), true
+	sizes = make(map[pebble.TableNum]separatedSize)
+	byBlocks = true
 	keys := pebble.KeyRange{Start: s.lo, End: s.hi}
 	for level := range version.Levels {
 		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
@@ -90,7 +95,7 @@ func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separat
 // mustCount reports whether the records of a table have to be read to estimate a span.
 func (size separatedSize) mustCount(t pebble.SSTableInfo, s span) bool {
 	bounds := boundsOf(t)
-	return size.stored > countedFrom*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
+	return size.stored > countRatioMin*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
 }
 
 // estimateByRecords returns false if a table is newer than sizes, or cannot be read.

@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func power(fs *vfs.MemFS) *vfs.MemFS {
+func afterPowerCut(fs *vfs.MemFS) *vfs.MemFS {
 	return fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 }
 
@@ -36,7 +36,7 @@ func (o observer) MaybeError(op errorfs.Op) error {
 	return o(op)
 }
 
-// source is the snapshot stream of a replica with some keys. It is created once.
+// source returns the snapshot stream of a replica with some keys.
 func source(t *testing.T) (mark raft.SnapshotMark, chunks [][]byte, content string) {
 	t.Helper()
 	s := OpenModel(NewModel(), nil)
@@ -72,9 +72,9 @@ func install(r *Replica, mark raft.SnapshotMark, chunks [][]byte) error {
 	return in.Finish()
 }
 
-// TestPowerCutDuringInstall simulates a power failure before each write operation
-// of an install. Afterwards the store must have the old state as of its last
-// flush, or the complete new state; and the new state if Finish has returned.
+// TestPowerCutDuringInstall simulates a power failure before each write operation of an
+// install. Afterwards the store must have either the old state as of its last flush or the
+// complete new state. If Finish has returned, it must have the new state.
 func TestPowerCutDuringInstall(t *testing.T) {
 	mark, chunks, content := source(t)
 	mem := vfs.NewCrashableMem()
@@ -85,8 +85,8 @@ func TestPowerCutDuringInstall(t *testing.T) {
 	o := testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
 		if recording.Load() {
 			if op.Kind == errorfs.OpCreate && path.Dir(op.Path) == "state/pebble" && path.Ext(op.Path) == ".sst" {
-				// A flush. Finish must wait for it. If it does not, the test only
-				// notices that if the flush takes longer than Finish.
+				// This is a flush, which Finish must wait for. Delay it, so that the test
+				// notices if Finish does not wait.
 				select {
 				case <-finished:
 				case <-time.After(200 * time.Millisecond):
@@ -94,7 +94,7 @@ func TestPowerCutDuringInstall(t *testing.T) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			clones = append(clones, power(mem))
+			clones = append(clones, afterPowerCut(mem))
 		}
 		return nil
 	})))
@@ -111,7 +111,7 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		t.Fatal(err)
 	}
 	recording.Store(false)
-	after := power(mem)
+	after := afterPowerCut(mem)
 	close(finished)
 	closeTest(t, s)
 	old, installed := 0, 0
@@ -145,7 +145,7 @@ func TestPowerCutDuringInstall(t *testing.T) {
 	}
 	check(len(clones), after, true)
 	if old == 0 || installed == 0 {
-		t.Errorf("%d cuts left the old state and %d the new one: the test tests nothing", old, installed)
+		t.Errorf("%d cuts left the old state and %d the new one, want some of each", old, installed)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestDestroyIsDurable(t *testing.T) {
 		if err := r.Destroy(); err != nil {
 			t.Fatal(err)
 		}
-		after := power(mem)
+		after := afterPowerCut(mem)
 		closeTest(t, s)
 		s = openTest(t, testOptions(t, after))
 		want(t, s.Replica(key(2, 1)), "")
@@ -222,10 +222,10 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 			select {
 			case <-fatal:
 			case <-time.After(testDeadline):
-				t.Fatalf("%s at %d: the node was not told", broken.name, n)
+				t.Fatalf("%s at %d: OnFatal was not called", broken.name, n)
 			}
 			promised := durable.Load()
-			clone := power(mem)
+			clone := afterPowerCut(mem)
 			if err := s.Close(); err == nil {
 				t.Errorf("%s at %d: closes without an error", broken.name, n)
 			}
@@ -240,14 +240,13 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 			}
 			closeTest(t, s)
 			if calls.Load() != 1 {
-				t.Errorf("%s at %d: the node was told %d times", broken.name, n, calls.Load())
+				t.Errorf("%s at %d: OnFatal was called %d times", broken.name, n, calls.Load())
 			}
 		}
 	}
 }
 
-// churn uses a store until its disk fails. It may stay blocked in the store for
-// good.
+// churn uses a store until its disk fails. It may stay blocked in the store forever.
 func churn(s *Store, mark raft.SnapshotMark, chunks [][]byte, durable *atomic.Int64, stop <-chan struct{}) {
 	r := s.Replica(key(2, 7))
 	for index := mark.Index; ; index += 10 {
@@ -281,7 +280,7 @@ func TestInstallTablesAreRemovedByAbort(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left, _ := fs.List("state/install"); len(left) == 0 {
-		t.Fatal("nothing is written yet: the test tests nothing")
+		t.Fatal("the install has not written a file yet")
 	}
 	if err := in.Abort(); err != nil {
 		t.Fatal(err)

@@ -2,12 +2,14 @@ package statestore
 
 import "iter"
 
-// A search in a large table waits for memory three times, one after the other: for the slot, the entry and the key. The
-// CPU overlaps loads that do not depend on each other. So taking each step for many keys at once hardly takes longer
-// than for one, and the real searches then find everything in the CPU's caches. Nothing here affects a result.
+// A lookup in a large table suffers three consecutive cache misses: for the slot, the entry
+// and the key. The CPU overlaps independent loads, so taking each step for many keys at
+// once costs little more than for one key. The real lookups then find everything in the
+// CPU's caches. Nothing in this file affects results.
 
 const (
-	fetchedAtOnce  = 64 // keys
+	// fetchedAtOnce is the number of keys that are prefetched together.
+	fetchedAtOnce  = 64
 	cacheLineBytes = 64
 )
 
@@ -16,14 +18,16 @@ type fetchDepth uint32
 
 const (
 	fetchKeys   fetchDepth = 0
-	fetchValues fetchDepth = 512 // the CPU reads further ahead by itself
+	fetchValues fetchDepth = 512 // The CPU prefetches further bytes by itself.
 )
 
-// Prefetcher announces keys that will be read soon. That makes many reads of keys that are in memory cheaper. While
-// Replica.WaitsForDisk is true, it reads the other keys from the disk side by side. It is not safe for concurrent use.
+// Prefetcher announces keys that will be read soon. That makes many reads of keys that are
+// in memory cheaper. While Replica.WaitsForDisk is true, it reads the other keys from the
+// disk concurrently. It is not safe for concurrent use.
 type Prefetcher struct {
 	replica *Replica
-	hashes  []uint32 // of the keys since the last Flush
+	// hashes holds the hashes of the keys added since the last Flush.
+	hashes []uint32
 	// diskBytes is how much may still be read ahead from the disk.
 	diskBytes int
 	// keys are the keys since the last Flush, with the prefix. They are kept only while diskBytes is positive.
@@ -38,7 +42,8 @@ func (r *Replica) NewPrefetcher() Prefetcher {
 	return Prefetcher{replica: r}
 }
 
-// Add announces a key, with the next Flush at the latest. It does not keep the key.
+// Add announces a key. The key is loaded no later than the next Flush. Add does not retain
+// the slice.
 func (p *Prefetcher) Add(key []byte) {
 	if p.diskBytes > 0 {
 		p.keys = append(p.keys, p.replica.key(key))
@@ -46,7 +51,8 @@ func (p *Prefetcher) Add(key []byte) {
 	if p.hashes == nil {
 		p.hashes = make([]uint32, 0, 2*fetchedAtOnce)
 	}
-	if p.hashes = append(p.hashes, hashKey(key)); len(p.hashes) == cap(p.hashes) {
+	p.hashes = append(p.hashes, hashKey(key))
+	if len(p.hashes) == cap(p.hashes) {
 		p.Flush()
 	}
 }
@@ -65,20 +71,21 @@ func (p *Prefetcher) Flush() {
 
 func (e *pebbleEngine) prefetch(prefix []byte, hashes []uint32) { e.buffers.of(prefix).fetch(hashes) }
 
-// fetch looks for keys in the same order as a read. It changes hashes.
+// fetch looks for keys in the same order as a read. It modifies the slice.
 func (b *buffer) fetch(hashes []uint32) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	b.set.hot.fetch(b.stored.edition, b.older.fetch(b.table.fetch(hashes)))
+	b.set.hot.fetch(b.stored.dataVersion, b.older.fetch(b.table.fetch(hashes)))
 }
 
 // fetch loads the entries of a replica's keys, given by their hashes.
-func (h *hotTable) fetch(e edition, hashes []uint32) {
-	var room [fetchedAtOnce]uint32
+func (h *hotTable) fetch(e dataVersion, hashes []uint32) {
+	var buf [fetchedAtOnce]uint32
 	for i := range h.parts {
-		p, own := &h.parts[i], room[:0]
+		p, own := &h.parts[i], buf[:0]
 		for _, hash := range hashes {
-			if hash = e.hash(hash); h.partOf(hash) == p {
+			hash = e.hash(hash)
+			if h.partOf(hash) == p {
 				own = append(own, hash)
 			}
 		}
@@ -90,17 +97,18 @@ func (h *hotTable) fetch(e edition, hashes []uint32) {
 	}
 }
 
-// fetch loads the entries with some hashes. It returns the hashes that have none, in the same memory. t may be nil.
+// fetch loads the entries with the given hashes. It returns the hashes that have no entry,
+// reusing the slice. t may be nil.
 func (t *table) fetch(hashes []uint32) (missing []uint32) {
 	if t == nil || t.keys == 0 {
 		return hashes
 	}
 	missing = hashes[:0]
-	var room [fetchedAtOnce]ref
-	for i := 0; i < len(hashes); i += fetchedAtOnce { // slices.Chunk would move the caller's hashes to the heap
+	var buf [fetchedAtOnce]ref
+	for i := 0; i < len(hashes); i += fetchedAtOnce { // slices.Chunk would make the caller's hashes escape to the heap.
 		some := hashes[i:min(len(hashes), i+fetchedAtOnce)]
 		t.index.load(some)
-		found := room[:0]
+		found := buf[:0]
 		for _, hash := range some {
 			if n, _ := t.index.next(hash, hash); n != 0 {
 				found = append(found, ref{entry: n})
@@ -113,7 +121,7 @@ func (t *table) fetch(hashes []uint32) (missing []uint32) {
 	return missing
 }
 
-// fetched returns the entries of refs, and loads them ahead.
+// fetched yields the entries of refs, and prefetches them in groups.
 func (t *table) fetched(refs []ref, depth fetchDepth) iter.Seq[*tableEntry] {
 	return func(yield func(*tableEntry) bool) {
 		for i, r := range refs {
@@ -127,7 +135,7 @@ func (t *table) fetched(refs []ref, depth fetchDepth) iter.Seq[*tableEntry] {
 	}
 }
 
-// chunks returns all entries, as many at a time as are fetched together.
+// chunks yields all entries in groups of fetchedAtOnce.
 func (t *table) chunks() iter.Seq[[]tableEntry] {
 	return func(yield func([]tableEntry) bool) {
 		for i := 0; i < t.entries.len; i += fetchedAtOnce {
@@ -164,7 +172,7 @@ func (x *index) load(hashes []uint32) (sum uint32) {
 func (t *table) load(refs []ref, depth fetchDepth) (sum uint32) {
 	for _, r := range refs {
 		e := t.entry(r.entry)
-		sum += uint32(e.commit) + e.valueLen // it may span two lines of the cache
+		sum += uint32(e.commit) + e.valueLen // An entry may span two cache lines.
 	}
 	for _, r := range refs {
 		if key := t.refKey(r); len(key) > 0 {

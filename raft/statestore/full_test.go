@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// needsRoom reports whether an operation can fail on a full disk.
-func needsRoom(op errorfs.Op) bool {
+// needsSpace reports whether an operation can fail on a full disk.
+func needsSpace(op errorfs.Op) bool {
 	switch op.Kind {
 	case errorfs.OpCreate, errorfs.OpLink, errorfs.OpRename, errorfs.OpMkdirAll, errorfs.OpFileWrite, errorfs.OpFileWriteAt:
 		return true
@@ -26,18 +26,19 @@ func needsRoom(op errorfs.Op) bool {
 	return false
 }
 
-// fillingDisk returns a disk that, while armed, is full from the n-th operation
-// that needs space. met says whether an operation has found it full.
-func fillingDisk(n int64) (fs vfs.FS, armed, met *atomic.Bool) {
-	armed, met = new(atomic.Bool), new(atomic.Bool)
+// fillingDisk returns a disk that, while armed, is full from the n-th operation that needs
+// space. wasFull reports whether an operation has failed because of that.
+func fillingDisk(n int64) (fs vfs.FS, armed, wasFull *atomic.Bool) {
+	armed = new(atomic.Bool)
+	wasFull = new(atomic.Bool)
 	var needed atomic.Int64
 	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if armed.Load() && needsRoom(op) && needed.Add(1) >= n {
-			met.Store(true)
+		if armed.Load() && needsSpace(op) && needed.Add(1) >= n {
+			wasFull.Store(true)
 			return syscall.ENOSPC
 		}
 		return nil
-	})), armed, met
+	})), armed, wasFull
 }
 
 // TestAFullDiskIsWaitedFor fills the disk at the n-th operation that needs space,
@@ -47,10 +48,12 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 	mark, chunks, content := source(t)
 	full := true
 	n := int64(1)
-	for ; full; n += 3 { // until the store needs fewer operations; their number depends on compactions
+	// Continue until the store needs fewer than n operations. Their number depends on
+	// compactions.
+	for ; full; n += 3 {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				fs, armed, met := fillingDisk(n)
+				fs, armed, wasFull := fillingDisk(n)
 				space := disk.NewSpace(fs, "state", quiet())
 				o := testOptions(t, space.FS(fs))
 				o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
@@ -65,13 +68,14 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if err := install(r, mark, chunks); err != nil { // given up because of the full disk; it is sent again
+				// The install may fail on the full disk. The snapshot is then sent again.
+				if err := install(r, mark, chunks); err != nil {
 					time.Sleep(20 * time.Second)
 					if err := install(r, mark, chunks); err != nil {
 						t.Fatal(err)
 					}
 				}
-				full = met.Load()
+				full = wasFull.Load()
 				want(t, other, "k0=v k1=v k2=v k3=v k4=v")
 				want(t, r, content)
 				closeTest(t, s)
@@ -86,17 +90,17 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 		}
 	}
 	if n < 20 {
-		t.Errorf("the disk was full at none but the first %d operations", n)
+		t.Errorf("the test has covered only %d operations", n)
 	}
 }
 
-// TestCloseOnAFullDisk: a store closes even if there is no space for its last
+// TestCloseOnAFullDisk checks that a store closes even if there is no space for its last
 // flush. At the next start it has everything that was flushed before.
 func TestCloseOnAFullDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var full atomic.Bool
 		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if full.Load() && needsRoom(op) {
+			if full.Load() && needsSpace(op) {
 				return syscall.ENOSPC
 			}
 			return nil
@@ -122,13 +126,13 @@ func TestCloseOnAFullDisk(t *testing.T) {
 	})
 }
 
-// TestCloseOnAFullDiskWhileDraining: a flush finds no space while the buffers are
-// still being written to Pebble, which must not be closed before that ends.
+// TestCloseOnAFullDiskWhileDraining lets a flush run out of space while the buffers are
+// still being drained. Pebble must not be closed before the drain ends.
 func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var full atomic.Bool
 		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if full.Load() && needsRoom(op) {
+			if full.Load() && needsSpace(op) {
 				return syscall.ENOSPC
 			}
 			return nil
@@ -141,7 +145,8 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 		e := s.engine.(*pebbleEngine)
 		put(t, s.Replica(key(2, 1)), 1, "a=1")
 		full.Store(true)
-		if err := e.asyncFlush(); err != nil { // retries every second
+		// The flush is retried every second.
+		if err := e.asyncFlush(); err != nil {
 			t.Fatal(err)
 		}
 		put(t, s.Replica(key(2, 1)), 2, "b=2")
@@ -161,14 +166,15 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 	})
 }
 
-// TestReclaim: the space of deleted data is freed without further writes.
+// TestReclaim checks that the space of deleted data is freed without further writes.
 func TestReclaim(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	size := func() uint64 { return s.engine.(*pebbleEngine).db.Metrics().DiskSpaceUsage() }
 	r := s.Replica(key(2, 1))
 	const keys = 400
-	value := make([]byte, 8<<10) // random, so that it does not compress
+	// The value is random, so that it cannot be compressed.
+	value := make([]byte, 8<<10)
 	rand.NewChaCha8([32]byte{}).Read(value)
 	for i := range keys {
 		b := r.NewBatch()
@@ -190,9 +196,8 @@ func TestReclaim(t *testing.T) {
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	// Nothing else flushes the deletions: on a full disk there is space for that
-	// only now and then. Pebble counts deletions and deletes files in the
-	// background.
+	// Reclaim must flush the deletions itself, because a full disk rarely has space for a
+	// flush. Pebble counts deletions and deletes files in the background, so the test polls.
 	wait.NoError(t, func() error {
 		if err := s.Reclaim(true, func() bool { return false }); err != nil {
 			return wait.Final(err)

@@ -8,61 +8,74 @@ import (
 
 // Limits of the hot table.
 const (
-	hotParts         = 8        // each has a lock of its own. With more, fetch would have too few keys for each
-	hotEntryBytesMax = 12 << 10 // of a key and its value. For a larger one, finding it in Pebble is the lesser cost
-	hotKeyBytes      = 128      // of a name that is built without an allocation
+	// hotParts is the number of parts, each with its own lock. With more parts, fetch would
+	// have too few keys for each.
+	hotParts = 8
+	// hotEntryBytesMax limits the combined size of a key and its value. A larger entry is
+	// cheaper to look up in Pebble.
+	hotEntryBytesMax = 12 << 10
+	// hotKeyBytes is the size up to which an entry's name is built without an allocation.
+	hotKeyBytes = 128
 )
 
-// hotTable keeps what was last read from Pebble or drained to it, for all replicas of a store. That includes keys that
-// do not exist. It has nothing that Pebble does not have, so it may forget any entry.
+// hotTable caches the keys that were recently read from Pebble or drained to it, for all
+// replicas of a store. It also caches the absence of keys. Pebble has all of its data, so
+// any entry may be evicted.
 //
-// Drained keys are kept because what was written is often read soon, for example the head of a queue.
+// Drained keys are cached because written keys are often read soon, for example the head of
+// a queue.
 type hotTable struct {
 	parts     [hotParts]hotPart
 	partBytes int
-	spaces    atomic.Uint64 // the last one that was given
+	// namespaces is the last namespace that was assigned.
+	namespaces atomic.Uint64
 }
 
 // hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is used in
 // the old one is copied to the young one, and there it hides the original.
 type hotPart struct {
-	mu         sync.Mutex // guards all below
-	young, old *table     // nil until the first entry
+	mu sync.Mutex // mu guards the fields below.
+	// young and old are nil until the first entry is added.
+	young, old *table
 	// hits and misses count the calls of get.
 	hits, misses uint64
 }
 
-// edition names a state of a replica's data in Pebble.
-type edition struct {
-	// space comes before the keys of its entries. It changes if Pebble is changed in a way that entries do not follow,
-	// and is 0 meanwhile. Entries of former spaces are forgotten like any that are not used.
-	space uint64
-	// drains counts the drains of the replica, from 1 on. An entry has the count since which its value is known to hold.
+// dataVersion identifies a state of a replica's data in Pebble.
+type dataVersion struct {
+	// namespace is the prefix of the replica's entries. It changes when a write to Pebble
+	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are
+	// evicted like any unused entry.
+	namespace uint64
+	// drains counts the replica's drains, starting at 1. Each entry records the count since
+	// which its value is known to be valid.
 	drains uint64
 }
 
 func newHotTable(bytes int) *hotTable { return &hotTable{partBytes: bytes / hotParts} }
 
-// find returns the name of a key's entry, its hash, and its part. The name may use the memory of to.
-func (h *hotTable) find(to []byte, e edition, key []byte) ([]byte, uint32, *hotPart) {
-	name := append(binary.BigEndian.AppendUint64(to, e.space), key...)
+// find returns the name of a key's entry, its hash, and its part. The name is appended to
+// the first argument.
+func (h *hotTable) find(to []byte, e dataVersion, key []byte) ([]byte, uint32, *hotPart) {
+	name := append(binary.BigEndian.AppendUint64(to, e.namespace), key...)
 	hash := e.hash(hashKey(key))
 	return name, hash, h.partOf(hash)
 }
 
 // hash turns the hash of a key into that of its entry. The factor is 2^32 divided by the golden ratio.
-func (e edition) hash(ofKey uint32) uint32 { return ofKey + uint32(e.space)*0x9e3779b9 }
+func (e dataVersion) hash(ofKey uint32) uint32 { return ofKey + uint32(e.namespace)*0x9e3779b9 }
 
-// partOf goes by the high bits of an entry's hash, because a table uses the low ones.
+// partOf selects a part by the high bits of an entry's hash, because a table uses the low
+// bits.
 func (h *hotTable) partOf(hash uint32) *hotPart { return &h.parts[uint64(hash)*hotParts>>32] }
 
-// get returns a copy of the value that a key has in an edition. found is false if that is not known.
-func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found bool) {
-	if e.space == 0 {
+// get returns a copy of a key's value in a version. found is false on a cache miss.
+func (h *hotTable) get(e dataVersion, key, into []byte) (value []byte, exists, found bool) {
+	if e.namespace == 0 {
 		return nil, false, false
 	}
-	var room [hotKeyBytes]byte
-	name, hash, p := h.find(room[:0], e, key)
+	var buf [hotKeyBytes]byte
+	name, hash, p := h.find(buf[:0], e, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, entry := p.newest(hash, name)
@@ -71,26 +84,27 @@ func (h *hotTable) get(e edition, key, into []byte) (value []byte, there, found 
 		return nil, false, false
 	}
 	p.hits++
-	if there = !entry.deleted; there {
+	exists = !entry.deleted
+	if exists {
 		value = copyInto(into, t.valueOf(entry))
 	}
 	if t == p.old {
-		p.put(hash, name, value, there, entry.commit, h.partBytes)
+		p.put(hash, name, value, exists, entry.commit, h.partBytes)
 	}
-	return value, there, true
+	return value, exists, true
 }
 
 // has reports whether get would find a key.
-func (h *hotTable) has(e edition, key []byte) bool {
-	var room [hotKeyBytes]byte
-	name, hash, p := h.find(room[:0], e, key)
+func (h *hotTable) has(e dataVersion, key []byte) bool {
+	var buf [hotKeyBytes]byte
+	name, hash, p := h.find(buf[:0], e, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, entry := p.newest(hash, name)
 	return entry != nil && entry.commit <= e.drains
 }
 
-// lookups returns how often get has found a key, and how often not.
+// lookups returns the numbers of hits and misses.
 func (h *hotTable) lookups() (hits, misses uint64) {
 	for i := range h.parts {
 		p := &h.parts[i]
@@ -102,28 +116,28 @@ func (h *hotTable) lookups() (hits, misses uint64) {
 	return hits, misses
 }
 
-// add keeps the value that a key has in an edition, which must be the latest.
-func (h *hotTable) add(e edition, key, value []byte, there bool) {
-	var room [hotKeyBytes]byte
-	name, hash, p := h.find(room[:0], e, key)
+// add caches a key's value in a version, which must be the latest version.
+func (h *hotTable) add(e dataVersion, key, value []byte, exists bool) {
+	var buf [hotKeyBytes]byte
+	name, hash, p := h.find(buf[:0], e, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.put(hash, name, value, there, e.drains, h.partBytes)
+	p.put(hash, name, value, exists, e.drains, h.partBytes)
 }
 
 // forget invalidates the entry of a key, if it has one.
-func (h *hotTable) forget(e edition, key []byte) {
-	var room [hotKeyBytes]byte
-	name, hash, p := h.find(room[:0], e, key)
+func (h *hotTable) forget(e dataVersion, key []byte) {
+	var buf [hotKeyBytes]byte
+	name, hash, p := h.find(buf[:0], e, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, entry := p.newest(hash, name); entry != nil {
-		entry.commit = unknown
+		entry.commit = invalidated
 	}
 }
 
-// unknown marks an entry whose value holds in no edition.
-const unknown = 1<<64 - 1
+// invalidated marks an entry whose value is valid in no version.
+const invalidated = 1<<64 - 1
 
 // newest returns the entry of a name and its table, or nil.
 func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
@@ -139,64 +153,69 @@ func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
 }
 
 // put sets an entry in the young generation. Both generations together have up to limit bytes.
-func (p *hotPart) put(hash uint32, name, value []byte, there bool, since uint64, limit int) {
+func (p *hotPart) put(hash uint32, name, value []byte, exists bool, since uint64, limit int) {
 	if p.young == nil {
-		p.young, p.old = new(table), new(table)
+		p.young = new(table)
+		p.old = new(table)
 	}
 	if p.young.bytes()+len(name)+len(value) > limit/2 {
 		p.young, p.old = p.old, p.young
 		p.young.reset()
 	}
 	const noViews = 0
-	if there {
+	if exists {
 		p.young.set(hash, name, value, nil, since, noViews)
 	} else {
 		p.young.remove(hash, name, since, noViews)
 	}
 }
 
-// stored is how a buffer keeps the hot table true to Pebble. The buffer's mu guards it.
-type stored struct {
-	edition
-	draining *table // nil if no drain is under way
+// storedState is the state with which a buffer keeps the hot table consistent with Pebble.
+// The buffer's mu guards it.
+type storedState struct {
+	dataVersion
+	// draining is the table that is being written to Pebble, or nil.
+	draining *table
 }
 
-// isChanging reports whether a value that a reader has found in Pebble may be outdated before it is added.
-func (s *stored) isChanging(key []byte) bool {
+// isChanging reports whether a drain is writing the key. A value that a reader has just
+// found in Pebble may then be outdated, and must not be cached.
+func (s *storedState) isChanging(key []byte) bool {
 	return s.draining != nil && s.draining.find(hashKey(key), key) != 0
 }
 
-// read returns what Pebble has for a key in an edition. It calls find if the hot table does not know that.
-func (b *buffer) read(e edition, key, into []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
-	if value, there, found := b.set.hot.get(e, key, into); found {
-		return value, there, nil
+// read returns the value that Pebble has for a key in a version. It calls find on a miss in
+// the hot table.
+func (b *buffer) read(e dataVersion, key, into []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
+	if value, exists, found := b.set.hot.get(e, key, into); found {
+		return value, exists, nil
 	}
-	value, there, err := find()
-	if err != nil || e.space == 0 || len(key)+len(value) > hotEntryBytesMax {
-		return value, there, err
+	value, exists, err := find()
+	if err != nil || e.namespace == 0 || len(key)+len(value) > hotEntryBytesMax {
+		return value, exists, err
 	}
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	if e == b.stored.edition && !b.stored.isChanging(key) {
-		b.set.hot.add(e, key, value, there)
+	if e == b.stored.dataVersion && !b.stored.isChanging(key) {
+		b.set.hot.add(e, key, value, exists)
 	}
-	return value, there, nil
+	return value, exists, nil
 }
 
-// write writes a table of the buffer to Pebble and to the hot table. Bulk data stays out of that, because it would
-// displace everything else. Readers find the keys in the table until the caller has removed it, and has called written
-// under the same lock.
-func (b *buffer) write(t *table, rest func()) error {
+// write writes a table of the buffer to Pebble and to the hot table. Bulk data is not
+// cached, because it would evict everything else. Readers keep finding the keys in t until
+// the caller removes t and calls written, both under the same lock.
+func (b *buffer) write(t *table, pause func()) error {
 	b.mu.Lock()
 	b.stored.draining = t
-	next := edition{b.stored.space, b.stored.drains + 1}
+	next := dataVersion{b.stored.namespace, b.stored.drains + 1}
 	b.mu.Unlock()
-	if err := b.apply(t, rest); err != nil {
+	if err := b.apply(t, pause); err != nil {
 		return err
 	}
 	var hashes [fetchedAtOnce]uint32
 	for entries := range t.chunks() {
-		rest()
+		pause()
 		b.set.hot.fetch(next, appendHashes(hashes[:0], entries))
 		for i := range entries {
 			switch e := &entries[i]; {
@@ -211,21 +230,22 @@ func (b *buffer) write(t *table, rest func()) error {
 	return nil
 }
 
-// written begins the edition that write has prepared. The caller holds mu.
+// written switches to the version that write has prepared. The caller holds mu.
 func (b *buffer) written() {
 	b.stored.drains++
 	b.stored.draining = nil
 }
 
-// bypass changes the replica's data in Pebble directly, and makes the hot table forget it. The buffer must be drained,
-// and nothing may be committed meanwhile.
+// bypass changes the replica's data in Pebble directly, and invalidates the replica's
+// entries in the hot table. The buffer must be drained, and nothing may be committed
+// meanwhile.
 func (b *buffer) bypass(change func() error) error {
-	enter := func(space uint64) {
+	enter := func(namespace uint64) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.stored.space = space
+		b.stored.namespace = namespace
 	}
 	enter(0)
-	defer enter(b.set.hot.spaces.Add(1))
+	defer enter(b.set.hot.namespaces.Add(1))
 	return change()
 }

@@ -20,10 +20,10 @@ func flush(t testing.TB, s *Store) {
 	}
 }
 
-// isHot reports whether a read of a key that is in no buffer would leave Pebble alone.
+// isHot reports whether the hot table has a key, so that a read would not reach Pebble.
 func isHot(r *Replica, key string) bool {
 	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
-	_, _, err := b.read(b.stored.edition, []byte(key), nil, func() ([]byte, bool, error) { return nil, false, ErrClosed })
+	_, _, err := b.read(b.stored.dataVersion, []byte(key), nil, func() ([]byte, bool, error) { return nil, false, ErrClosed })
 	return err == nil
 }
 
@@ -76,7 +76,7 @@ func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
 
 func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	const limit = 1 << 20
-	h, e := newHotTable(limit), edition{space: 1, drains: 1}
+	h, e := newHotTable(limit), dataVersion{namespace: 1, drains: 1}
 	h.add(e, []byte("often"), []byte("value"), true)
 	for i := range 50_000 {
 		h.add(e, fmt.Append(nil, i), make([]byte, 100), true)
@@ -93,10 +93,12 @@ func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	}
 }
 
-// TestReadersSeeNoOutdatedValue: each commit gives all keys its number, and is flushed while readers fill the hot table.
+// TestReadersSeeNoOutdatedValue flushes commits while readers fill the hot table. Each
+// commit writes its own number to all keys.
 func TestReadersSeeNoOutdatedValue(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
-	o.HotBytes = hotParts << 9 // so that entries come and go
+	// The table is so small that entries are evicted.
+	o.HotBytes = hotParts << 9
 	s := openTest(t, o)
 	defer closeTest(t, s)
 	const keys, commits = 300, 60
@@ -141,7 +143,8 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 	}
 }
 
-// TestALateReaderAddsNothing: Pebble has got a newer value since the reader has looked.
+// TestALateReaderAddsNothing checks that an old view does not add its value to the hot
+// table after Pebble has got a newer one.
 func TestALateReaderAddsNothing(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -159,7 +162,8 @@ func TestALateReaderAddsNothing(t *testing.T) {
 	wantGet(t, r.Get, "a", "2")
 }
 
-// TestAReaderDuringADrainAddsNothing: the drain has passed the key, but its edition has not begun.
+// TestAReaderDuringADrainAddsNothing checks that a view does not add an old value to the
+// hot table when a drain has written the key, but the next dataVersion has not begun.
 func TestAReaderDuringADrainAddsNothing(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -173,7 +177,7 @@ func TestAReaderDuringADrainAddsNothing(t *testing.T) {
 	defer late.Close()
 	b, drained := r.engine.(*pebbleEngine).buffers.of(r.prefix), new(table)
 	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2, 0)
-	if err := b.write(drained, hurry); err != nil {
+	if err := b.write(drained, noPause); err != nil {
 		t.Fatal(err)
 	}
 	wantGet(t, late.Get, "a", "1")
@@ -188,7 +192,7 @@ func TestALargeBatchEndsWhatIsHot(t *testing.T) {
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=old")
-	put(t, r, 2, "a=new", "large="+strings.Repeat("v", r.engine.(*pebbleEngine).buffers.of(r.prefix).room()))
+	put(t, r, 2, "a=new", "large="+strings.Repeat("v", r.engine.(*pebbleEngine).buffers.of(r.prefix).sizeLimit()))
 	wantGet(t, r.Get, "a", "new")
 }
 
@@ -204,7 +208,8 @@ func TestAnInstallEndsWhatIsHot(t *testing.T) {
 	wantGet(t, to.Get, "a", "new")
 }
 
-// TestDeletingSmallRangesKeepsWhatIsHot: a group does that when several small shards have moved away.
+// TestDeletingSmallRangesKeepsWhatIsHot deletes many small ranges, as a group does after
+// several small shards have moved away.
 func TestDeletingSmallRangesKeepsWhatIsHot(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -218,7 +223,7 @@ func TestDeletingSmallRangesKeepsWhatIsHot(t *testing.T) {
 	}
 	b.SetApplied(2, 1, raft.Membership{})
 	err := b.Commit()
-	if _, there, _ := r.Get([]byte("39a")); err != nil || there || !isHot(r, "read") {
-		t.Errorf("the deleted key is there: %t; the other one is hot: %t; %v", there, isHot(r, "read"), err)
+	if _, exists, _ := r.Get([]byte("39a")); err != nil || exists || !isHot(r, "read") {
+		t.Errorf("the deleted key is there: %t; the other one is hot: %t; %v", exists, isHot(r, "read"), err)
 	}
 }

@@ -2,30 +2,36 @@ package statestore
 
 import "math/bits"
 
-// index finds the entries of a table by the hashes of their keys, with linear probing. A slot has the whole hash. So a
-// search for a key that is not there reads no entry, and neither does growing.
+// index maps key hashes to the entries of a table, using linear probing. A slot stores the
+// full hash, so neither a search for a missing key nor growing the index reads any entry.
 //
-// It has parts that grow one at a time, so that no write waits for a copy of megabytes.
+// The index is split into parts that grow one at a time, so that no write waits for
+// megabytes to be copied.
 type index [indexParts]indexPart
 
 type indexPart struct {
-	slots []indexSlot // none, or a power of two of which at least a quarter is free
+	// The length of slots is zero or a power of two. At least a quarter of the slots are
+	// free.
+	slots []indexSlot
 	keys  int
 }
 
 type indexSlot struct {
-	hash  uint32
-	entry int32 // 0: the slot is free
+	hash uint32
+	// entry is 0 if the slot is free.
+	entry int32
 }
 
 const (
 	indexParts     = 16
 	indexSlotBytes = 8
 	indexSlotsMin  = 4
-	indexSparseMax = 64 // an emptied part keeps up to so many times the slots that it has needed
+	// reset frees a part that has more than indexSparseMax times the slots that it needed.
+	indexSparseMax = 64
 )
 
-// partOf uses bits of the hash that choose neither a slot nor a part of the hot table.
+// partOf selects a part by hash bits that select neither a slot nor a part of the hot
+// table.
 func (x *index) partOf(hash uint32) *indexPart { return &x[hash>>24%indexParts] }
 
 // at returns the slot at a position. A search begins at the hash, and counts up.

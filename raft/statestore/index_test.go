@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestKeysWithEqualHashesStayApart: their searches also begin at the last slot, and so continue at the first.
+// TestKeysWithEqualHashesStayApart uses hashes that map to the last slot, so that probing
+// also wraps around.
 func TestKeysWithEqualHashesStayApart(t *testing.T) {
 	var table table
 	hashOf := func(i int) uint32 { return math.MaxUint32 - uint32(i%3) }

@@ -14,9 +14,11 @@ type Install struct {
 	mark    raft.SnapshotMark
 	raw     rawInstall
 	stream  *streamReader
-	whole   []byte // scratch
-	err     error  // the first failure; later chunks are ignored
-	ended   bool
+	// fullKey is scratch memory for a key with its prefix.
+	fullKey []byte
+	// err is the first failure. Chunks are ignored after it.
+	err   error
+	ended bool
 }
 
 // NewInstall starts to receive the snapshot described by mark.
@@ -36,8 +38,8 @@ func (in *Install) Add(chunk []byte) error {
 }
 
 func (in *Install) record(key, value []byte) error {
-	in.whole = append(append(in.whole[:0], in.replica.prefix...), key...)
-	return in.raw.add(in.whole, value)
+	in.fullKey = append(append(in.fullKey[:0], in.replica.prefix...), key...)
+	return in.raw.add(in.fullKey, value)
 }
 
 // Finish replaces the replica's state, atomically and durably. It verifies this
@@ -66,7 +68,7 @@ func (in *Install) Finish() error {
 func (in *Install) verify() error {
 	a, ok, err := readApplied(in.replica.prefix, in.replica.engine.newDurableIter)
 	if err != nil {
-		return fmt.Errorf("read the installed state: %v", err) // IsDamage would say that nothing has changed.
+		return fmt.Errorf("read the installed state: %v", err) // Do not wrap: IsDamage would imply that nothing has changed.
 	}
 	if !ok || a.Index != in.mark.Index || a.Term != in.mark.Term {
 		return fmt.Errorf("installed the state at index %d, but the disk has that at index %d", in.mark.Index, a.Index)

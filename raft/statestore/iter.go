@@ -11,7 +11,8 @@ import "cmp"
 type Iter struct {
 	replica *Replica
 	raw     rawIter
-	seek    []byte // scratch for whole keys
+	// seek is scratch memory for a key with its prefix.
+	seek []byte
 	// value is the value of the current key.
 	value []byte
 	// err is the first failure. Pebble forgets it with the next seek.
@@ -41,10 +42,10 @@ func (i *Iter) Next() bool { return i.err == nil && i.moved(i.raw.Next()) }
 func (i *Iter) Prev() bool { return i.err == nil && i.moved(i.raw.Prev()) }
 
 // SeekGE moves to the first key greater than or equal to key.
-func (i *Iter) SeekGE(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekGE(i.whole(key))) }
+func (i *Iter) SeekGE(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekGE(i.fullKey(key))) }
 
 // SeekLT moves to the last key less than key.
-func (i *Iter) SeekLT(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekLT(i.whole(key))) }
+func (i *Iter) SeekLT(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekLT(i.fullKey(key))) }
 
 // moved reads the value after a move, and records a failure. It reports whether there is a current key.
 func (i *Iter) moved(found bool) bool {
@@ -57,12 +58,12 @@ func (i *Iter) moved(found bool) bool {
 	}
 	i.err = i.raw.Error()
 	if i.batch != nil {
-		i.batch.note(i.err)
+		i.batch.recordError(i.err)
 	}
 	return false
 }
 
-func (i *Iter) whole(key []byte) []byte {
+func (i *Iter) fullKey(key []byte) []byte {
 	i.seek = append(append(i.seek[:0], i.replica.prefix...), key...)
 	return i.seek
 }

@@ -21,7 +21,8 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 	})
 }
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// These tests draw more cases than their short forms, which the quick targets of the
+// Makefile limit.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
 

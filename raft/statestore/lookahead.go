@@ -6,17 +6,18 @@ import (
 	"sync/atomic"
 )
 
-// While reads wait for the disk, a Prefetcher looks its keys up side by side. That leaves them in the hot table or the
-// block cache, where the real reads find them. Nothing here affects a result.
+// While reads wait for the disk, a Prefetcher looks up its keys concurrently. That leaves
+// them in the hot table or the block cache, where the real reads find them. Nothing in this
+// file affects results.
 
 const (
 	// lookAheadWidth is how many keys of one Prefetcher are looked up at the same time.
 	lookAheadWidth = 32
-	// lookAheadBytesMax is the size of the values after which a Prefetcher looks up no more. Its caller may not get to
-	// further ones, and the caches might not keep them.
+	// lookAheadBytesMax is the total size of values after which a Prefetcher stops. Its
+	// caller may never reach further values, and the caches might not keep them.
 	lookAheadBytesMax = 4 << 20
-	// lookAheadCacheBytes is the size of the block cache for each goroutine that looks ahead. One may hold a value of a
-	// megabyte three times.
+	// lookAheadCacheBytes is how much block cache the store needs for each goroutine that
+	// looks ahead. One goroutine may hold three copies of a 1 MiB value.
 	lookAheadCacheBytes = 4 << 20
 )
 
@@ -27,7 +28,7 @@ func (r *Replica) WaitsForDisk() bool { return r.engine.waitsForDisk() }
 func (e *pebbleEngine) waitsForDisk() bool { return e.reads.Slow() }
 
 func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes int) {
-	keys = slices.DeleteFunc(keys, e.buffers.of(r.prefix).knows)
+	keys = slices.DeleteFunc(keys, e.buffers.of(r.prefix).isCached)
 	if len(keys) < 2 {
 		return 0
 	}
@@ -60,8 +61,9 @@ func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes
 	return int(read.Load())
 }
 
-// knows reports whether a key, which has the replica's prefix, can be read without Pebble.
-func (b *buffer) knows(key []byte) bool {
+// isCached reports whether a key, which has the replica's prefix, can be read without
+// Pebble.
+func (b *buffer) isCached(key []byte) bool {
 	key = key[prefixBytes:]
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -70,5 +72,5 @@ func (b *buffer) knows(key []byte) bool {
 			return true
 		}
 	}
-	return b.set.hot.has(b.stored.edition, key)
+	return b.set.hot.has(b.stored.dataVersion, key)
 }

@@ -23,7 +23,7 @@ func (l *loadRig) slowDown() {
 	l.disk.TakePeak()
 }
 
-// prefetch announces the first keys, and returns how many bytes that has read.
+// prefetch prefetches the keys 0 to keys-1, and returns the number of bytes read.
 func (l *loadRig) prefetch(keys int) int {
 	before, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
 	for n := range keys {
@@ -38,7 +38,9 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 		cache := pebble.NewCache(cacheBytes)
 		defer cache.Unref()
 		loadTest(t, func(l *loadRig) {
-			const keys = 200 // Early look-ups wait for each other to load indexes, so the peak needs several rounds.
+			// Early look-ups wait for each other to load indexes, so the peak needs several
+			// rounds.
+			const keys = 200
 			l.load(2, keys+20, noise(blockBytes))
 			l.slowDown()
 			announced := l.disk.Announced.Load()

@@ -7,18 +7,28 @@ import (
 
 // mergedIter iterates over the items of a table on top of Pebble's content.
 type mergedIter struct {
-	base    rawIter
-	prefix  []byte // the replica's prefix
-	items   []tableItem
-	scan    *bufferScan // delivers more items; nil if items is complete
-	release func()      // releases the table; nil if another owner does
+	base rawIter
+	// prefix is the replica's prefix.
+	prefix []byte
+	items  []tableItem
+	// scan delivers more items. It is nil if items is complete.
+	scan *bufferScan
+	// release releases the table. It is nil if the iterator does not own the table.
+	release func()
 
-	at      int    // position in items: at or after the current key, or at or before it when moving back
-	back    bool   // the last move was backwards
-	onItem  bool   // the current key is items[at]
-	valid   bool   // there is a current key
-	whole   []byte // scratch: the current key with its prefix, if it is an item's
-	seekKey []byte // scratch
+	// at is the position in items. It is at or after the current key when moving forward,
+	// and at or before it when moving backward.
+	at int
+	// back is true if the last move was backward.
+	back bool
+	// onItem is true if the current key is items[at].
+	onItem bool
+	// valid is true if there is a current key.
+	valid bool
+	// fullKey is the current key with its prefix, if onItem is true.
+	fullKey []byte
+	// seekKey is scratch memory.
+	seekKey []byte
 }
 
 // merged returns an iterator over base with items on top. Close calls release.
@@ -37,14 +47,16 @@ func (m *mergedIter) First() bool {
 	if m.scan != nil {
 		m.items = m.scan.begin(m.scan.lo)
 	}
-	m.at, m.back = 0, false
+	m.at = 0
+	m.back = false
 	return m.choose()
 }
 
 func (m *mergedIter) Last() bool {
 	m.base.Last()
 	m.takeAll()
-	m.at, m.back = len(m.items)-1, true
+	m.at = len(m.items) - 1
+	m.back = true
 	return m.choose()
 }
 
@@ -53,23 +65,26 @@ func (m *mergedIter) SeekGE(key []byte) bool {
 	if m.scan != nil && len(key) >= prefixBytes && string(key[:prefixBytes]) == string(m.prefix) {
 		m.items = m.scan.begin(key[prefixBytes:])
 	} else {
-		m.takeAll() // the key is outside of the replica's range, so all items are on one side of it
+		m.takeAll() // The key is outside the replica's range, so all items are on one side of it.
 	}
-	m.at, m.back = m.lowerBound(key), false
+	m.at = m.lowerBound(key)
+	m.back = false
 	return m.choose()
 }
 
 // takeAll loads all items. Moving back needs those before the current one.
 func (m *mergedIter) takeAll() {
 	if m.scan != nil {
-		m.items, m.scan = m.scan.rest(), nil
+		m.items = m.scan.rest()
+		m.scan = nil
 	}
 }
 
 func (m *mergedIter) SeekLT(key []byte) bool {
 	m.base.SeekLT(key)
 	m.takeAll()
-	m.at, m.back = m.lowerBound(key)-1, true
+	m.at = m.lowerBound(key) - 1
+	m.back = true
 	return m.choose()
 }
 
@@ -89,7 +104,7 @@ func (m *mergedIter) lowerBound(key []byte) int {
 func (m *mergedIter) Next() bool {
 	if m.back {
 		if !m.valid {
-			return m.First() // it was before the first key
+			return m.First() // The iterator was before the first key.
 		}
 		m.seekKey = append(append(m.seekKey[:0], m.Key()...), 0)
 		return m.SeekGE(m.seekKey)
@@ -104,7 +119,7 @@ func (m *mergedIter) Next() bool {
 func (m *mergedIter) Prev() bool {
 	if !m.back {
 		if !m.valid {
-			return m.Last() // it was after the last key
+			return m.Last() // The iterator was after the last key.
 		}
 		m.seekKey = append(m.seekKey[:0], m.Key()...)
 		return m.SeekLT(m.seekKey)
@@ -145,7 +160,8 @@ func (m *mergedIter) choose() bool {
 	}
 	for {
 		if !m.back && m.at == len(m.items) && m.scan != nil && m.scan.next != nil {
-			m.items, m.at = m.scan.take(), 0
+			m.items = m.scan.take()
+			m.at = 0
 			continue
 		}
 		inItems := m.at >= 0 && m.at < len(m.items)
@@ -169,7 +185,7 @@ func (m *mergedIter) choose() bool {
 		}
 		m.onItem = true
 		if !item.deleted {
-			m.whole = append(append(m.whole[:0], m.prefix...), item.key...)
+			m.fullKey = append(append(m.fullKey[:0], m.prefix...), item.key...)
 			return true
 		}
 		m.step(by)
@@ -180,7 +196,7 @@ func (m *mergedIter) Valid() bool { return m.valid }
 
 func (m *mergedIter) Key() []byte {
 	if m.onItem {
-		return m.whole
+		return m.fullKey
 	}
 	return m.base.Key()
 }

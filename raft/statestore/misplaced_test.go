@@ -32,8 +32,8 @@ func fileText(t *testing.T, fs vfs.FS, name string) []byte {
 	return text
 }
 
-// withBlock replaces a block of a file by another one.
-func withBlock(t *testing.T, fs vfs.FS, name string, at int, block []byte) {
+// overwriteBlock replaces one block of a file.
+func overwriteBlock(t *testing.T, fs vfs.FS, name string, at int, block []byte) {
 	t.Helper()
 	text := fileText(t, fs, name)
 	copy(text[at*diskBlock:], block)
@@ -49,18 +49,19 @@ func withBlock(t *testing.T, fs vfs.FS, name string, at int, block []byte) {
 	}
 }
 
-// TestMisplacedAndLostBlocks: a block that the disk wrote to the wrong place, or
-// confirmed and did not write, never leads to a wrong answer. The store does not
-// open, or reports that it cannot read, or does not need that block, or has the
-// complete state of an earlier flush. In the last case the log is replayed from
-// there, and if the log does not reach that far back, the replica does not start
-// (raft.New).
+// TestMisplacedAndLostBlocks checks that a misdirected or lost write of a block never leads
+// to a wrong result. These outcomes are allowed:
+//   - The store does not open, or a read fails.
+//   - The store does not need the block.
+//   - The store has the complete state of an earlier flush. The log is then replayed from
+//     there. If the log does not reach that far back, raft.New refuses to start.
 func TestMisplacedAndLostBlocks(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	s := openTest(t, testOptions(t, fs))
 	r := s.Replica(key(2, 1))
 	rng := rand.New(rand.NewPCG(1, 41))
-	states := []string{""} // by applied index
+	// states holds the content for each applied index.
+	states := []string{""}
 	for index := range raft.Index(12) {
 		var pairs []string
 		for range 40 {
@@ -82,26 +83,28 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 	slices.Sort(names)
 	var files []string
 	for _, name := range names {
-		if name = "state/pebble/" + name; len(fileText(t, fs, name)) > 0 {
+		name = "state/pebble/" + name
+		if len(fileText(t, fs, name)) > 0 {
 			files = append(files, name)
 		}
 	}
-	became := map[string]int{}
+	outcomes := map[string]int{}
 	for range 600 {
 		name, other := files[rng.IntN(len(files))], files[rng.IntN(len(files))]
 		before, text := fileText(t, fs, name), fileText(t, fs, other)
 		at, from := rng.IntN((len(before)+diskBlock-1)/diskBlock), rng.IntN((len(text)+diskBlock-1)/diskBlock)
 		what, block := "misplaced", text[from*diskBlock:min((from+1)*diskBlock, len(text))]
 		if rng.IntN(3) == 0 {
-			what, block = "lost", make([]byte, diskBlock)
+			what = "lost"
+			block = make([]byte, diskBlock)
 		}
-		clone := power(fs)
-		withBlock(t, clone, name, at, block)
-		became[what+" "+readDamaged(t, clone, fmt.Sprintf("%s block %d of %s", what, at, name), states)]++
+		clone := afterPowerCut(fs)
+		overwriteBlock(t, clone, name, at, block)
+		outcomes[what+" "+readDamaged(t, clone, fmt.Sprintf("%s block %d of %s", what, at, name), states)]++
 	}
-	t.Logf("what came of it: %v", became)
-	if became["misplaced noticed"] < 100 || became["lost noticed"] < 50 {
-		t.Errorf("what came of it: %v: the test tests little", became)
+	t.Logf("outcomes: %v", outcomes)
+	if outcomes["misplaced noticed"] < 100 || outcomes["lost noticed"] < 50 {
+		t.Errorf("outcomes: %v, want more noticed damage", outcomes)
 	}
 }
 
@@ -131,7 +134,7 @@ func readDamaged(t *testing.T, fs vfs.FS, what string, states []string) string {
 		return "noticed"
 	}
 	if strings.Join(text, " ") != states[index] {
-		t.Errorf("%s: what is read was never there when %d was applied", what, index)
+		t.Errorf("%s: the content differs from the state at index %d", what, index)
 	}
 	if int(index) < len(states)-1 {
 		return "earlier"

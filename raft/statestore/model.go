@@ -20,9 +20,12 @@ type Model struct {
 	// the last one. The trees share common parts.
 	versions    []*modelTree
 	flushWanted bool
-	level       uint32 // 0: never prepared for one
-	generation  uint64 // number of crashes; stores from before the last one have no effect
-	damage      modelDamage
+	// level is 0 until the store is prepared for a feature level.
+	level uint32
+	// generation counts the crashes. Stores that were opened before the last crash have no
+	// effect.
+	generation uint64
+	damage     modelDamage
 }
 
 type modelTree = btree.BTreeG[modelPair]
@@ -107,7 +110,7 @@ func (m *Model) read() *modelTree {
 	return m.newest().Clone()
 }
 
-// readDurable returns a private copy of what a crash would leave.
+// readDurable returns a private copy of the data that would survive a crash.
 func (m *Model) readDurable() *modelTree {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -181,7 +184,8 @@ func treeGet(tree *modelTree, key []byte) ([]byte, bool) {
 type modelEngine struct {
 	model      *Model
 	generation uint64
-	inspects   bool // see Model.Inspect
+	// inspects is true if the engine ignores damage; see Model.Inspect.
+	inspects bool
 }
 
 func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
@@ -285,11 +289,12 @@ func (e modelEngine) prepare(level uint32) error {
 type modelOp func(*modelTree)
 
 type modelBatch struct {
-	engine  modelEngine
-	prefix  []byte
-	ops     []modelOp
-	size    int
-	scratch *modelTree // the state with ops applied; nil until something is read
+	engine modelEngine
+	prefix []byte
+	ops    []modelOp
+	size   int
+	// scratch is the state with ops applied. It is nil until the first read.
+	scratch *modelTree
 }
 
 func (b *modelBatch) do(op modelOp) {

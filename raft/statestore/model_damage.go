@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// modelDamage is the damage of a Model. The model's lock guards all but the marks.
+// modelDamage is the damage of a Model. The model's lock guards all fields except the
+// marks.
 type modelDamage struct {
-	// spans is all damage, and located is the part that a read has met.
+	// spans is all damage, and located is the part that reads have found.
 	spans, located spans
 	// records has the unreadable version of a replica's applied record. Newer ones are readable.
 	records  map[raft.ReplicaKey]string
@@ -20,7 +21,8 @@ type modelDamage struct {
 	different, unconfirmed marks
 }
 
-// patched removes the damage from a span, and the mark if nothing else is known.
+// patched removes the damage from a span. It also removes the replica's mark if no other
+// damage is known.
 func (d *modelDamage) patched(s span) {
 	id := splitPrefix(s.lo)
 	d.spans = d.spans.without(s)
@@ -131,7 +133,7 @@ func (e modelEngine) owners() (ids []raft.ReplicaKey) {
 	return ids
 }
 
-func (e modelEngine) contains() bool {
+func (e modelEngine) survivesDamage() bool {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	return e.model.damage.onDamage != nil

@@ -9,7 +9,9 @@ type modelIter struct {
 	tree   *modelTree
 	lo, hi []byte
 	at     *modelPair
-	before bool // if not valid: it is before the first key, not after the last
+	// before is true if an invalid iterator is before the first key, and false if it is
+	// after the last.
+	before bool
 	// err is the failure of the last move. As in Pebble, the next seek forgets it.
 	err error
 }
@@ -22,7 +24,8 @@ func (i *modelIter) take(p *modelPair, before bool) bool {
 	if i.err != nil {
 		p = nil
 	}
-	i.at, i.before = p, before
+	i.at = p
+	i.before = before
 	return p != nil
 }
 
@@ -45,7 +48,7 @@ func (i *modelIter) backward(hi []byte) (found *modelPair) {
 	}
 	visit := func(p modelPair) bool {
 		if hi != nil && bytes.Compare(p.key, hi) >= 0 {
-			return true // hi itself
+			return true // Skip hi itself.
 		}
 		if bytes.Compare(p.key, i.lo) >= 0 {
 			found = &p

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestNewerVersionsAreNoDamage: an unknown version or flag is that of a newer
-// version.
+// TestNewerVersionsAreNoDamage checks that an unknown version or flag is reported as coming
+// from a newer release, not as damage.
 func TestNewerVersionsAreNoDamage(t *testing.T) {
 	applied := encodeApplied(appliedRecord{SnapshotMark: raft.SnapshotMark{Index: 3, Term: 2, Membership: fuzzMembership()}})
 	applied[16] |= 2 * installedFlag
@@ -29,10 +29,11 @@ func TestNewerVersionsAreNoDamage(t *testing.T) {
 	}
 }
 
-// TestTableFormat: tables have the format that release 0.1.0 reads, at level 1 and 2. A later
-// version of Pebble must not write another one.
+// TestTableFormat checks that tables have the format that release 0.1.0 reads, at feature
+// levels 1 and 2. A later version of Pebble must not change it.
 func TestTableFormat(t *testing.T) {
-	const released = "\x07\x00\x00\x00\xf0\x9f\xaa\xb3\xf0\x9f\xaa\xb3" // version and magic at the end of a table of 0.1.0
+	// A table of release 0.1.0 ends with this version and magic number.
+	const released = "\x07\x00\x00\x00\xf0\x9f\xaa\xb3\xf0\x9f\xaa\xb3"
 	fs := vfs.NewMem()
 	s := openTest(t, testOptions(t, fs))
 	for level := uint32(1); level <= 2; level++ {
@@ -60,7 +61,8 @@ func TestTableFormat(t *testing.T) {
 			t.Fatal(err)
 		}
 		text, err := io.ReadAll(f)
-		if err = errors.Join(err, f.Close()); err != nil {
+		err = errors.Join(err, f.Close())
+		if err != nil {
 			t.Fatal(err)
 		}
 		if end := string(text[max(0, len(text)-len(released)):]); end != released {
@@ -72,11 +74,12 @@ func TestTableFormat(t *testing.T) {
 	}
 }
 
-// TestPebbleFormat: the store writes the format that released versions write and
-// read, even if the library has newer ones. A store with a newer format is
-// refused as newer, not as damaged, and is not changed.
+// TestPebbleFormat checks that the store writes the format that released versions write and
+// read, even if the library has newer ones. A store with a newer format is refused as
+// newer, not as damaged, and is not changed.
 func TestPebbleFormat(t *testing.T) {
-	const released = 24 // written by 334dac6
+	// Commit 334dac6 wrote this format.
+	const released = 24
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	closeTest(t, openTest(t, o))

@@ -6,47 +6,58 @@ import (
 	"sync"
 )
 
-// order holds the entry numbers of a table, sorted by key, for scans. A scan that
-// uses it only adds the keys that were written since the last one. So the cost of
-// frequent scans depends on what they read and not on what was written recently.
+// order holds the entry numbers of a table, sorted by key, for scans. Each scan only has to
+// add the keys that were written since the previous scan. So the cost of frequent scans
+// depends on how much they read, and not on the size of the table.
 type order struct {
-	mu     sync.Mutex // guards all below, because concurrent readers update the order
-	most   []int32    // sorted; never modified, only replaced
-	recent []int32    // the remaining keys, in the same way; a small part
-	seen   int        // number of the table's entries that are in either list
-	sifted int        // what scans have spent since then to do without it; see sifts
+	// mu guards the fields below, because concurrent readers update the order.
+	mu sync.Mutex
+	// most holds the bulk of the entries. It is replaced, never modified.
+	most []int32
+	// recent holds the few remaining entries. It is replaced, never modified.
+	recent []int32
+	// seen is the number of the table's entries that are in either list.
+	seen int
+	// filterCost is the work that scans have spent on filtering since the last sort; see
+	// prefersFiltering.
+	filterCost int
 }
 
-// recentMin and recentPart limit the recent list, which is copied whenever keys
-// are added: to recentMin keys plus one recentPart-th of the others.
+// The recent list is copied whenever keys are added, so it is limited to
+// recentMin+len(most)/recentPart keys.
 const (
 	recentMin  = 256
 	recentPart = 16
 )
 
 const (
-	siftedPerSorted = 128 // about as many keys are tested against a range in the time that sorting takes for one
-	siftedPart      = 16  // a range with more than this part of the unsorted keys is not worth sifting for
+	// filteredPerSorted is roughly how many keys can be tested against a range in the time
+	// that it takes to sort one.
+	filteredPerSorted = 128
+	// Filtering does not pay for a range with more than 1/filteredPart of the unsorted keys.
+	filteredPart = 16
 )
 
-// sifts reports whether a scan should pick the keys in [lo, hi) from all entries instead of using the order. Sorting a
-// full table holds up commits for tens of milliseconds, which is too much for a rare scan of a few keys. So scans sift
-// until they have spent half of what sorting would cost.
-func (t *table) sifts(lo, hi []byte) bool {
+// prefersFiltering reports whether a scan should filter all entries for the keys in [lo,
+// hi) instead of using the order. Sorting a full table blocks commits for tens of
+// milliseconds, which is too much for a rare scan of a few keys. So scans filter until they
+// have spent half of what sorting would cost.
+func (t *table) prefersFiltering(lo, hi []byte) bool {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	unsorted, pass := t.entries.len-o.seen, t.entries.len/siftedPerSorted
-	if o.sifted+pass >= unsorted/2 {
+	unsorted, pass := t.entries.len-o.seen, t.entries.len/filteredPerSorted
+	if o.filterCost+pass >= unsorted/2 {
 		return false
 	}
 	found := 0
 	for range t.candidates(lo, hi) {
-		if found++; found > unsorted/siftedPart {
+		found++
+		if found > unsorted/filteredPart {
 			return false
 		}
 	}
-	o.sifted += pass + found
+	o.filterCost += pass + found
 	return true
 }
 
@@ -64,7 +75,8 @@ func (t *table) sorted() (most, recent []int32) {
 			added = append(added, ref{entry: n})
 		}
 	}
-	o.seen, o.sifted = t.entries.len, 0
+	o.seen = t.entries.len
+	o.filterCost = 0
 	t.sort(added, 0)
 	numbers := make([]int32, len(added))
 	for i, r := range added {
@@ -72,7 +84,8 @@ func (t *table) sorted() (most, recent []int32) {
 	}
 	o.recent = t.mergeOrders(o.recent, numbers)
 	if len(o.recent) > recentMin+len(o.most)/recentPart {
-		o.most, o.recent = t.mergeOrders(o.most, o.recent), nil
+		o.most = t.mergeOrders(o.most, o.recent)
+		o.recent = nil
 	}
 	return o.most, o.recent
 }
@@ -107,7 +120,8 @@ func (t *table) window(from, hi []byte, commit uint64, n int) (items []tableItem
 		return nil, nil
 	}
 	most, recent := t.sorted()
-	most, recent = most[t.search(most, from):], recent[t.search(recent, from):]
+	most = most[t.search(most, from):]
+	recent = recent[t.search(recent, from):]
 	for len(most)+len(recent) > 0 {
 		next := &most
 		if len(most) == 0 || len(recent) > 0 && string(t.numberedKey(recent[0])) < string(t.numberedKey(most[0])) {
@@ -142,13 +156,16 @@ const (
 type bufferScan struct {
 	view   bufferView
 	lo, hi []byte
-	next   []byte // where to continue; nil at the end
-	size   int    // size of the next window
+	// next is the key at which to continue, or nil at the end.
+	next []byte
+	// size is the size of the next window.
+	size int
 }
 
 // begin returns the first window, starting at a key.
 func (a *bufferScan) begin(from []byte) []tableItem {
-	a.next, a.size = from, windowFirst
+	a.next = from
+	a.size = windowFirst
 	if string(from) < string(a.lo) {
 		a.next = a.lo
 	}
@@ -168,14 +185,16 @@ func (a *bufferScan) take() []tableItem {
 		a.next = endAbove
 	}
 	if a.next != nil {
-		below, above = upTo(below, a.next), upTo(above, a.next)
+		below = upTo(below, a.next)
+		above = upTo(above, a.next)
 	}
 	return mergeItems(below, above)
 }
 
-// windowOf returns a table's part of the next window, or all that it has left if sifting is cheaper.
+// windowOf returns a table's part of the next window. If filtering is cheaper, it returns
+// all remaining items of the table.
 func (a *bufferScan) windowOf(t *table) (items []tableItem, end []byte) {
-	if t != nil && t.sifts(a.next, a.hi) {
+	if t != nil && t.prefersFiltering(a.next, a.hi) {
 		return t.collect(a.next, a.hi, a.view.commit), nil
 	}
 	return t.window(a.next, a.hi, a.view.commit, a.size)

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestWindowsAreAll: a scan in windows, with writes in between, returns the
-// content as of its start, like a scan at once. Each window looks at no more keys
-// than requested.
+// TestWindowsAreAll checks that a scan in windows returns the content as of its start,
+// despite writes between the windows. No window has more keys than requested.
 func TestWindowsAreAll(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	table := new(table)
@@ -32,7 +31,8 @@ func TestWindowsAreAll(t *testing.T) {
 		var got []tableItem
 		for next := lo; next != nil; {
 			var items []tableItem
-			if items, next = table.window(next, hi, at, size); len(items) > size {
+			items, next = table.window(next, hi, at, size)
+			if len(items) > size {
 				t.Fatalf("a window of %d has %d", size, len(items))
 			}
 			got = append(got, items...)

@@ -16,26 +16,27 @@ import (
 
 func TestCompactionsRestOnlyAfterTheyWereIdle(t *testing.T) {
 	p, now := new(compactionPace), time.Unix(1000, 0)
-	for _, step := range []struct{ idle, work, rests time.Duration }{
+	for _, step := range []struct{ idle, work, pauses time.Duration }{
 		{time.Hour, 100 * time.Millisecond, 300 * time.Millisecond},
-		{time.Hour, time.Minute, restsMax},
+		{time.Hour, time.Minute, pausesMax},
 		{idleFrom / 2, time.Minute, 0},
 		{time.Second, time.Minute, time.Second / 2},
 	} {
 		now = now.Add(step.idle)
-		rests := p.restAt(now)
+		pauses := p.pauseAt(now)
 		for range step.work / time.Millisecond {
 			now = now.Add(time.Millisecond)
-			rest := p.restAt(now)
-			now, rests = now.Add(rest), rests+rest
+			pause := p.pauseAt(now)
+			now = now.Add(pause)
+			pauses += pause
 		}
-		if rests != step.rests {
-			t.Errorf("idle for %v, then %v of work: it rests for %v, want %v", step.idle, step.work, rests, step.rests)
+		if pauses != step.pauses {
+			t.Errorf("idle for %v, then %v of work: it pauses for %v, want %v", step.idle, step.work, pauses, step.pauses)
 		}
 	}
 }
 
-// TestCompactionsArePaced fails if Pebble renames the category of their files.
+// TestCompactionsArePaced fails if Pebble renames the write category of compaction files.
 func TestCompactionsArePaced(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	e := s.engine.(*pebbleEngine)
@@ -49,7 +50,8 @@ func TestCompactionsArePaced(t *testing.T) {
 	}
 }
 
-// TestOpeningWaitsForNoRest: if a compaction is due, pebble.Open waits for it.
+// TestOpeningWaitsForNoRest checks that compactions are not paced during Open, because
+// pebble.Open waits for one that is due.
 func TestOpeningWaitsForNoRest(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	closeTest(t, openTest(t, o))
@@ -69,7 +71,8 @@ func TestOpeningWaitsForNoRest(t *testing.T) {
 // leaveACompactionDue piles up files in level 0 of a closed store.
 func leaveACompactionDue(t *testing.T, o Options) {
 	po := o.pebbleOptions(nil)
-	po.DisableAutomaticCompactions, po.Logger = true, disk.NewStop(o.Logger, o.OnFatal).Logger()
+	po.DisableAutomaticCompactions = true
+	po.Logger = disk.NewStop(o.Logger, o.OnFatal).Logger()
 	db, err := pebble.Open(path.Join(o.Dir, "pebble"), po)
 	if err != nil {
 		t.Fatal(err)
@@ -84,12 +87,13 @@ func leaveACompactionDue(t *testing.T, o Options) {
 
 func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 	for i, c := range []struct {
-		drain  time.Duration // of the first buffer
+		// drain is how long the drain of the first buffer takes.
+		drain  time.Duration
 		pileUp func(*buffers)
-		rests  time.Duration
+		pauses time.Duration
 	}{
-		{20 * time.Millisecond, func(*buffers) {}, drainRest * 20 * time.Millisecond},
-		{time.Second, func(*buffers) {}, flushRestsMax - time.Second},
+		{20 * time.Millisecond, func(*buffers) {}, drainPauseFactor * 20 * time.Millisecond},
+		{time.Second, func(*buffers) {}, flushPausesMax - time.Second},
 		{time.Second, func(s *buffers) { s.addUnflushed(s.budget / hurryPart) }, 0},
 		{time.Second, (*buffers).askForFlush, 0},
 	} {
@@ -103,19 +107,20 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 			time.AfterFunc(c.drain, func() { close(first.drained) })
 			c.pileUp(s)
 			began := time.Now()
-			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drain+c.rests {
+			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drain+c.pauses {
 				t.Errorf("case %d takes %v: %v", i, time.Since(began), err)
 			}
 		})
 	}
 }
 
-// TestNobodyWaitsForARestingDrain: the first drain of a flush takes a second to begin, so it owes a long rest.
+// TestNobodyWaitsForARestingDrain checks that a drain stops pausing when a caller needs it.
+// The first drain of the flush is delayed by a second, so a long pause is due.
 func TestNobodyWaitsForARestingDrain(t *testing.T) {
-	for name, needsIt := range map[string]func(resting, other *buffer) error{
-		"its replica":   func(resting, _ *buffer) error { return resting.drain() },
-		"the store":     func(resting, other *buffer) error { return errors.Join(other.drain(), resting.set.drain()) },
-		"another drain": func(_, other *buffer) error { return other.set.drainAll(hurry, other) },
+	for name, needsIt := range map[string]func(pausing, other *buffer) error{
+		"its replica":   func(pausing, _ *buffer) error { return pausing.drain() },
+		"the store":     func(pausing, other *buffer) error { return errors.Join(other.drain(), pausing.set.drain()) },
+		"another drain": func(_, other *buffer) error { return other.set.drainAll(noPause, other) },
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			s := openTest(t, testOptions(t, vfs.NewMem()))
@@ -128,9 +133,9 @@ func TestNobodyWaitsForARestingDrain(t *testing.T) {
 			go func() { flushed <- set.drainSlowly() }()
 			time.Sleep(time.Second)
 			<-set.slots
-			time.Sleep(time.Second + restStep/2)
+			time.Sleep(time.Second + pauseStep/2)
 			if a.BufferedBytes() == 0 {
-				t.Error("the drain does not rest")
+				t.Error("the drain does not pause")
 			}
 			began := time.Now()
 			if err := needsIt(set.of(a.prefix), set.of(b.prefix)); err != nil || time.Since(began) > 0 {

@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAFailedSyncAndARestart: each sync of a process fails once, and the page cache then has what the disk
-// does not have. What the next process reports as durable must survive a power failure, because the Raft
-// log keeps nothing of it.
+// TestAFailedSyncAndARestart lets each sync fail in turn, which leaves data in the page
+// cache that is not on disk. Whatever the restarted store reports as durable must survive a
+// power failure, because the Raft log drops those entries.
 func TestAFailedSyncAndARestart(t *testing.T) {
 	failures := 0
 	for seed := range uint64(5) {
@@ -34,7 +34,8 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 			if fs.Failed() {
 				failures++
 			}
-			for range 3 { // as often as systemd starts it
+			// Restart several times, as systemd would.
+			for range 3 {
 				fs = fs.AfterKill(0)
 				durable = checkDurable(t, openFailing(t, fs), seed, n, durable)
 			}

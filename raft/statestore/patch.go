@@ -9,9 +9,9 @@ import (
 // KeyRange is the range [Lo, Hi) of a replica's keys. A nil bound means no bound.
 type KeyRange struct{ Lo, Hi []byte }
 
-// Unreadable returns the sorted, disjoint ranges in which reads may fail. A Patch of each of them makes the replica
-// whole. The result may be empty for a damaged replica, if the damage has not been located or only a snapshot helps.
-// The call does not read the disk.
+// Unreadable returns the sorted, disjoint ranges in which reads may fail. A Patch of each
+// of them repairs the replica. The result may be empty for a damaged replica, if the damage
+// has not been located or only a snapshot helps. The call does not read the disk.
 func (r *Replica) Unreadable() (ranges []KeyRange) {
 	if !r.Damaged() {
 		return nil
@@ -36,8 +36,8 @@ type Patch struct {
 	raw     rawInstall
 	// rest is the part of the range after the last key that was added.
 	rest span
-	// whole is scratch memory for a key with its prefix.
-	whole []byte
+	// fullKey is scratch memory for a key with its prefix.
+	fullKey []byte
 	// err is the first failure. All later calls return it.
 	err   error
 	ended bool
@@ -59,20 +59,21 @@ func (r *Replica) NewPatch(keys KeyRange) *Patch {
 // Add adds a record, and does not keep its memory. The error is ErrBadStream if the keys do not ascend or lie outside
 // the range.
 func (p *Patch) Add(key, value []byte) error {
-	p.whole = append(append(p.whole[:0], p.replica.prefix...), key...)
-	if p.err == nil && !p.rest.contains(p.whole) {
+	p.fullKey = append(append(p.fullKey[:0], p.replica.prefix...), key...)
+	if p.err == nil && !p.rest.contains(p.fullKey) {
 		p.err = fmt.Errorf("%w: key %.100q is out of order or outside the range", ErrBadStream, key)
 	}
 	if p.err == nil {
-		p.rest.lo = append(append(p.rest.lo[:0], p.whole...), 0)
-		p.err = p.raw.add(p.whole, value)
+		p.rest.lo = append(append(p.rest.lo[:0], p.fullKey...), 0)
+		p.err = p.raw.add(p.fullKey, value)
 	}
 	return p.failure()
 }
 
-// Finish makes the applied index durable, and then replaces the range atomically and durably. Nothing may be committed
-// to the replica during the call. Open views are not affected. The mark goes with the last unreadable range, unless the
-// replica is different.
+// Finish makes the applied index durable, and then replaces the range atomically and
+// durably. Nothing may be committed to the replica during the call. Open views are not
+// affected. Patching the last unreadable range removes the replica's mark, unless it is
+// marked as different.
 //
 // Nothing has changed after ErrBadStream, ErrNoRoom, ErrNoState, or an error for which IsDamage is true. The latter is
 // the result if the applied record cannot be read.

@@ -71,7 +71,7 @@ func TestPatchesRepairTheModel(t *testing.T) {
 		m.Crash()
 		r = OpenModel(m, nil).Replica(id)
 		if got := fmt.Sprintf("%s", r.Unreadable()); got != ranges {
-			t.Fatalf("unreadable are %s, want %s", got, ranges)
+			t.Fatalf("the unreadable ranges are %s, want %s", got, ranges)
 		}
 		if err := patchFrom(m.Inspect().Replica(id), r, r.Unreadable()[0]); err != nil {
 			t.Fatal(err)
@@ -93,7 +93,7 @@ func TestPatchKeepsTheMarkOfADifferentReplica(t *testing.T) {
 	})
 }
 
-// smallDisk has some bytes for incoming files beyond its reserve of 4 MiB.
+// smallDisk has spare bytes of free space for incoming files, beyond its reserve of 4 MiB.
 type smallDisk struct {
 	vfs.FS
 	spare uint64

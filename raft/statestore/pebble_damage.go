@@ -14,30 +14,34 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// markName is the name of the file that marks a replica, with its group and its replica id.
+// markName is the format of the name of the file that marks a replica as damaged. Its
+// arguments are the group ID and the replica ID.
 const markName = "DAMAGED-%d-%d"
 
-// containment is what a store needs to continue with damaged tables.
+// containment is the state that lets a store continue with damaged tables.
 type containment struct {
 	dir      string
 	log      *slog.Logger
 	onDamage func(raft.ReplicaKey)
 	onMended func(raft.ReplicaKey)
 	replicas func() []raft.ReplicaKey
-	prepares bool // see Options.PrepareOnDamage
+	// prepares is Options.PrepareOnDamage.
+	prepares bool
 	marks    marks
 	known    atomic.Pointer[damageMap]
 	reports  reports
 	// found wakes mendLoop after new damage was found.
 	found chan struct{}
-	// turn has an element while a replica is being marked or replaced. So damage of an old state never marks a new one.
-	turn chan struct{}
+	// repairLock is a semaphore that is held while a replica is being marked or replaced. It
+	// ensures that damage in an old state never marks the new state.
+	repairLock chan struct{}
 	// different has the replicas that differ from their groups. They are in marks too.
 	different marks
 	// unconfirmed has the marks of SetUnconfirmed, which do not mean damage.
 	unconfirmed marks
-	// recordless has the replicas that Contain has found without an applied record. They run without knowing their state,
-	// so they stay marked until an Install or the next Open, even if the damage goes away.
+	// recordless holds the replicas whose applied record was unreadable when Contain marked
+	// them. They run without knowing their state, so they stay marked until an Install or
+	// the next Open, even if the damage goes away.
 	recordless marks
 	// unlocated has the marked replicas whose damage has not been located, until recheck has read their files.
 	unlocated marks
@@ -47,7 +51,7 @@ type containment struct {
 func openContainment(o Options) (*containment, error) {
 	c := &containment{
 		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas, prepares: o.PrepareOnDamage,
-		reports: reports{added: make(chan struct{}, 1)}, found: make(chan struct{}, 1), turn: make(chan struct{}, 1),
+		reports: reports{added: make(chan struct{}, 1)}, found: make(chan struct{}, 1), repairLock: make(chan struct{}, 1),
 	}
 	names, err := o.FS.List(o.Dir)
 	if err != nil {
@@ -60,7 +64,8 @@ func openContainment(o Options) (*containment, error) {
 	return c, c.loadMap(o.FS)
 }
 
-// load adds the replicas whose group and id stand in a file name of the given format.
+// load adds the replicas whose group ID and replica ID appear in a file name of the given
+// format.
 func (m *marks) load(names []string, format string) {
 	for _, name := range names {
 		var id raft.ReplicaKey
@@ -71,20 +76,22 @@ func (m *marks) load(names []string, format string) {
 	}
 }
 
-// inTurn runs do while no other replica is being marked or replaced.
-func (c *containment) inTurn(do func() error) error {
-	c.turn <- struct{}{}
-	defer func() { <-c.turn }()
+// withRepairLock runs do while no other replica is being marked or replaced.
+func (c *containment) withRepairLock(do func() error) error {
+	c.repairLock <- struct{}{}
+	defer func() { <-c.repairLock }()
 	return do()
 }
 
-// contains reports whether the store tries to continue after damage. Below level 5 it does not, because an older
-// release would ignore the marks, and its leaders would repair nothing.
-func (e *pebbleEngine) contains() bool {
+// survivesDamage reports whether the store tries to continue after damage. Below level 5 it
+// does not, because an older release would ignore the marks, and its leaders would repair
+// nothing.
+func (e *pebbleEngine) survivesDamage() bool {
 	return e.damage.onDamage != nil && (e.damage.prepares || e.level() >= protocol.Level5)
 }
 
-// writeMark durably creates the file of a mark, after it has shut out the releases that would ignore it.
+// writeMark durably creates a mark file. With PrepareOnDamage it first raises the store's
+// level, so that releases that would ignore the mark cannot open the store.
 func (e *pebbleEngine) writeMark(path string) error {
 	if e.damage.prepares {
 		if err := e.prepare(protocol.Level5); err != nil {
@@ -94,8 +101,8 @@ func (e *pebbleEngine) writeMark(path string) error {
 	return disk.WriteFile(e.fs, path, nil)
 }
 
-// rest waits for d. It returns false at once if the store closes.
-func (e *pebbleEngine) rest(d time.Duration) bool {
+// sleep waits for d. It returns false at once if the store closes.
+func (e *pebbleEngine) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 	case <-e.closing:
@@ -120,9 +127,10 @@ func (e *pebbleEngine) closedErr() error {
 	return nil
 }
 
-// resumeContainment locates the damage that was known before Open, and that of some more files.
+// resumeContainment locates the damage that was known before Open, and the damage in the
+// given files.
 func (e *pebbleEngine) resumeContainment(files []uint64) error {
-	if !e.contains() {
+	if !e.survivesDamage() {
 		return nil
 	}
 	defer signal(e.damage.found)
@@ -135,7 +143,7 @@ func (e *pebbleEngine) resumeContainment(files []uint64) error {
 	return e.examine(slices.AppendSeq(files, maps.Keys(e.damage.known.Load().files))...)
 }
 
-// examine reads files, and brings the map and the marks up to date. The caller has the turn.
+// examine reads files, and brings the map and the marks up to date. The caller holds repairLock.
 func (e *pebbleEngine) examine(files ...uint64) error {
 	located := make(map[uint64]fileDamage)
 	for _, file := range files {
@@ -149,7 +157,9 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, located) }); err != nil {
 		return err
 	}
-	var changed spans // A rescue that fails is reported, and must not lead to another one.
+	// Rescue only the spans that have changed. A failed rescue is reported as damage, and
+	// must not trigger another rescue.
+	var changed spans
 	for file, d := range e.damage.known.Load().files {
 		if !slices.EqualFunc(d.spans, before[file].spans, span.equal) {
 			changed = changed.with(d.spans...)
@@ -159,13 +169,13 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 			signal(e.damage.found)
 		}
 	}
-	return errors.Join(e.rescueApplied(changed, e.owners()), e.settleMarks())
+	return errors.Join(e.rescueApplied(changed, e.owners()), e.updateMarks())
 }
 
-// owners returns the sorted replicas that may have data in the store. These are the ones of Options.Replicas, and removed
-// ones that were marked or that touch damage.
+// owners returns the sorted replicas that may have data in the store. It includes those of
+// Options.Replicas, and removed replicas that are marked or border on damage.
 func (e *pebbleEngine) owners() []raft.ReplicaKey {
-	if !e.contains() {
+	if !e.survivesDamage() {
 		return nil
 	}
 	var all marks
@@ -181,9 +191,9 @@ func (e *pebbleEngine) owners() []raft.ReplicaKey {
 	return all.list()
 }
 
-// settleMarks marks the replicas that have unreadable spans, and removes the marks that have lost their reason. The
-// caller has the turn.
-func (e *pebbleEngine) settleMarks() error {
+// updateMarks marks the replicas that have unreadable spans, and removes the marks that no
+// longer apply. The caller holds repairLock.
+func (e *pebbleEngine) updateMarks() error {
 	c, unreadable := e.damage, e.unreadable()
 	if len(unreadable)+len(c.marks.list()) == 0 {
 		return nil
@@ -219,7 +229,7 @@ func (e *pebbleEngine) causeOf(id raft.ReplicaKey) error {
 func (e *pebbleEngine) damaged() *marks { return &e.damage.marks }
 
 func (e *pebbleEngine) contain(id raft.ReplicaKey, cause error) bool {
-	return e.contains() && e.stop.Err() == nil && e.damage.inTurn(func() error {
+	return e.survivesDamage() && e.stop.Err() == nil && e.damage.withRepairLock(func() error {
 		if _, _, err := e.get(spanOf(id).lo, nil); err != nil {
 			e.damage.recordless.add(id)
 		}
@@ -235,7 +245,7 @@ func (e *pebbleEngine) markPath(id raft.ReplicaKey) string {
 	return e.fs.PathJoin(e.damage.dir, fmt.Sprintf(markName, id.Group, id.Replica))
 }
 
-// mark durably marks a replica as damaged. The caller has the turn.
+// mark durably marks a replica as damaged. The caller holds repairLock.
 func (e *pebbleEngine) mark(id raft.ReplicaKey, cause error) error {
 	if e.damage.marks.has(id) {
 		return nil
@@ -249,7 +259,7 @@ func (e *pebbleEngine) mark(id raft.ReplicaKey, cause error) error {
 	return nil
 }
 
-// unmark durably removes the mark of a replica, if it has one. The caller has the turn.
+// unmark durably removes the mark of a replica, if it has one. The caller holds repairLock.
 func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 	if !e.damage.marks.has(id) {
 		return nil
@@ -266,8 +276,8 @@ func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 	return nil
 }
 
-// unmarkIfWhole removes the mark of a replica after a patch, unless it needs further repairs. The caller has the turn.
-func (e *pebbleEngine) unmarkIfWhole(id raft.ReplicaKey) error {
+// unmarkIfRepaired removes the mark of a replica after a patch, unless it needs further repairs. The caller holds repairLock.
+func (e *pebbleEngine) unmarkIfRepaired(id raft.ReplicaKey) error {
 	if e.different().has(id) || e.unreadable().overlaps(spanOf(id)) {
 		return nil
 	}

@@ -17,12 +17,14 @@ import (
 // damageMapName is the file with the durable part of the damageMap. It exists only while there is damage.
 const damageMapName = "UNREADABLE"
 
-// damageMap says what a store cannot read. It is never changed, but replaced by whoever has the turn.
+// damageMap describes the data that a store cannot read. It is immutable. The holder of
+// repairLock may replace it.
 type damageMap struct {
 	// files has the damage that is still in live tables, by file number. Pebble fails the reads that need it.
 	files map[uint64]fileDamage
-	// holes are spans from which damage was cut out. The keys that Pebble has there are right, but others may be
-	// missing. Pebble does not know that, so the store fails those reads.
+	// holes are spans from which damage was cut out. The keys that Pebble has in them are
+	// correct, but others may be missing. Pebble does not know that, so the store itself
+	// fails reads that may have missed a key.
 	holes spans
 }
 
@@ -50,7 +52,8 @@ func (e *pebbleEngine) unreadable() spans {
 	return m.inFiles().with(m.holes...)
 }
 
-// storedDamageMap has no spans of files, because Open locates them again.
+// storedDamageMap is the stored form of a damageMap. It omits the spans of files, because
+// Open locates them again.
 type storedDamageMap struct {
 	Files []uint64
 	Holes [][2][]byte
@@ -73,7 +76,8 @@ func withChecksum(line []byte) []byte {
 	return fmt.Appendf(nil, "%s\n%016x\n", line, xxhash.Sum64(line))
 }
 
-// loadMap reads the map after the marks. If the file is damaged too, any key of a marked replica may be missing.
+// loadMap reads the map. The marks must be loaded first: if the map's file is damaged too,
+// any key of a marked replica may be missing.
 func (c *containment) loadMap(fs vfs.FS) error {
 	m := &damageMap{files: make(map[uint64]fileDamage)}
 	defer c.known.Store(m)
@@ -105,7 +109,7 @@ func (c *containment) loadMap(fs vfs.FS) error {
 }
 
 // changeMap durably replaces the map by a changed copy. It drops the damage that is no longer in a live table. The
-// caller has the turn.
+// caller holds repairLock.
 func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
 	old := e.damage.known.Load()
 	m := &damageMap{files: maps.Clone(old.files), holes: old.holes}

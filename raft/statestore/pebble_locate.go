@@ -21,7 +21,7 @@ import (
 // badBlocksMax is how many damaged blocks of a file are located one by one. Further ones share a span.
 const badBlocksMax = 256
 
-// fileDamage is what cannot be read in a file.
+// fileDamage describes the unreadable parts of a file.
 type fileDamage struct {
 	// spans include the readable key on each side of a damaged block. An iterator reads one key beyond its bounds,
 	// and so does an excise.
@@ -50,8 +50,9 @@ type locator struct {
 	err error
 }
 
-// ReadAt checks each block before Pebble does, which would search it for a flipped bit for a tenth of a second.
-// Once the reader is open, each read is one block with its trailer.
+// ReadAt verifies each block's checksum before Pebble does, because Pebble would spend a
+// tenth of a second searching a bad block for a flipped bit. Once the reader is open, each
+// read is one block with its trailer.
 func (l *locator) ReadAt(p []byte, at int64) (int, error) {
 	l.lastRead = at
 	n, err := l.File.ReadAt(p, at)
@@ -113,7 +114,8 @@ func (e *pebbleEngine) withDeletions(damaged spans) spans {
 			for _, t := range e.tablesOver(s) {
 				_ = e.readTable(t, func(reader *sstable.Reader) error { // If this table is damaged, it gets its own spans.
 					return eachRangeDeletion(reader, func(deleted span) {
-						if deleted = deleted.within(boundsOf(t)); s.contains(deleted.lo) || s.contains(deleted.hi) {
+						deleted = deleted.within(boundsOf(t))
+						if s.contains(deleted.lo) || s.contains(deleted.hi) {
 							wider = wider.with(deleted)
 						}
 					})
@@ -173,7 +175,7 @@ func (l *locator) keyAfterDamage(from, end []byte) []byte {
 			return next
 		}
 	}
-	// Without the help of the index, the damage ends where a scan from the other side fails.
+	// The index cannot tell where the damage ends, so scan backward until a read fails.
 	l.failed(iterate(l.reader, from, nil, func(it sstable.Iterator) {
 		for kv := it.SeekLT(end, 0); kv != nil; kv = it.Prev() {
 			next = bytes.Clone(kv.K.UserKey)
@@ -224,7 +226,7 @@ func readIndexEnds(reader *sstable.Reader, t pebble.SSTableInfo) error {
 	return err
 }
 
-// readRangeDeletions reads a block that each use of a file needs.
+// readRangeDeletions reads the block of range deletions, which every use of a file needs.
 func readRangeDeletions(reader *sstable.Reader) error {
 	return eachRangeDeletion(reader, func(span) {})
 }

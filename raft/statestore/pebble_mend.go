@@ -22,7 +22,8 @@ const (
 // compactWaitMax limits how long the rewrite of a file waits for its compaction.
 const compactWaitMax = time.Minute
 
-// mendLoop removes the damage that needs no other replica. It has no timer while there is no damage.
+// mendLoop repairs the damage that needs no data from another replica. It runs no timer
+// while there is no damage.
 func (e *pebbleEngine) mendLoop() {
 	var due <-chan time.Time
 	pause := recheckFirst
@@ -30,10 +31,10 @@ func (e *pebbleEngine) mendLoop() {
 		select {
 		case <-e.damage.found:
 			pause = recheckFirst
-			e.tend(e.mendFilters)
+			e.tryOrWarn(e.mendFilters)
 		case <-due:
 			pause = min(2*pause, recheckMax)
-			e.tend(e.recheck)
+			e.tryOrWarn(e.recheck)
 		case <-e.closing:
 			return
 		}
@@ -44,8 +45,8 @@ func (e *pebbleEngine) mendLoop() {
 	}
 }
 
-// tend runs background work that will be repeated if it fails.
-func (e *pebbleEngine) tend(work func() error) {
+// tryOrWarn runs background work and logs a failure. The work will be repeated later.
+func (e *pebbleEngine) tryOrWarn(work func() error) {
 	if err := e.stop.Try(work); err != nil && !e.isClosing() && e.stop.Err() == nil {
 		e.damage.log.Warn("could not handle damaged data, and will try again", "err", err.Error())
 	}
@@ -78,7 +79,7 @@ func (e *pebbleEngine) recheck() (err error) {
 	}
 	slices.Sort(files)
 	for _, file := range slices.Compact(files) {
-		if err := e.damage.inTurn(func() error { return e.examine(file) }); err != nil {
+		if err := e.damage.withRepairLock(func() error { return e.examine(file) }); err != nil {
 			return err
 		}
 	}
@@ -95,7 +96,7 @@ func (e *pebbleEngine) recheck() (err error) {
 			err = errors.Join(err, e.rewriteFile(file))
 		}
 	}
-	return errors.Join(err, e.damage.inTurn(e.settleMarks))
+	return errors.Join(err, e.damage.withRepairLock(e.updateMarks))
 }
 
 // rewriteFile compacts the tables of a damaged file.
@@ -105,14 +106,14 @@ func (e *pebbleEngine) rewriteFile(file uint64) error {
 			return err
 		}
 	}
-	return e.damage.inTurn(func() error { return e.examine(file) })
+	return e.damage.withRepairLock(func() error { return e.examine(file) })
 }
 
 // rewriteTable compacts a table, if it is still live. A compaction only moves a table that overlaps no other, so one of its
 // keys is written again first.
 func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
 	key, live := t.Smallest.UserKey, false
-	err := e.damage.inTurn(func() error {
+	err := e.damage.withRepairLock(func() error {
 		live = slices.ContainsFunc(tablesOf(e.db), func(now pebble.SSTableInfo) bool { return now.FileNum == t.FileNum })
 		if !live {
 			return nil // The key's replica may have been destroyed.
@@ -125,14 +126,14 @@ func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
 	return e.compactSoon(span{key, keyAfter(key)})
 }
 
-// compactSoon compacts a span. It does not wait for long, because Pebble's own compactions come first, and one that
-// fails is repeated until its damage is repaired.
+// compactSoon compacts a span. Its wait is limited, because Pebble's own compactions have
+// priority, and Pebble repeats a failing compaction until the damage is repaired.
 func (e *pebbleEngine) compactSoon(s span) error {
 	ctx, cancel := context.WithTimeout(context.Background(), compactWaitMax)
 	defer cancel()
 	go func() {
 		defer cancel()
-		for e.rest(time.Second) {
+		for e.sleep(time.Second) {
 			if ctx.Err() != nil || e.damage.reports.blocked.Load() {
 				return
 			}
@@ -141,11 +142,11 @@ func (e *pebbleEngine) compactSoon(s span) error {
 	return e.db.Compact(ctx, s.lo, s.hi, false)
 }
 
-// rewriteKey writes the current value or the absence of a key to Pebble again. The caller has the turn.
+// rewriteKey writes the current value or the absence of a key to Pebble again. The caller holds repairLock.
 func (e *pebbleEngine) rewriteKey(key []byte) error {
 	b := e.buffers.of(key)
-	b.order.Lock()
-	defer b.order.Unlock()
+	b.commitMu.Lock()
+	defer b.commitMu.Unlock()
 	if err := b.drainLocked(); err != nil {
 		return err
 	}
@@ -160,7 +161,7 @@ func (e *pebbleEngine) rewriteKey(key []byte) error {
 }
 
 // rescueApplied writes the applied records in damaged spans again, if memory still has them. A replica that starts
-// without its record cannot vote. The caller has the turn.
+// without its record cannot vote. The caller holds repairLock.
 func (e *pebbleEngine) rescueApplied(damaged spans, owners []raft.ReplicaKey) error {
 	rescued := false
 	for _, id := range owners {

@@ -13,8 +13,9 @@ import (
 // errHole is the result of a read that may have missed a key.
 var errHole error = damageError{errors.New("this range was damaged, and has not been repaired yet")}
 
-// openWithHoles returns a view of Pebble, and the holes in it. A hole is recorded before it is cut, and forgotten after
-// it is filled. So a map is right if it has been valid for the whole call of open.
+// openWithHoles returns a view of Pebble, and the holes in it. A hole is recorded before it
+// is cut, and forgotten after it is filled. So the damage map matches the view if the map
+// did not change during the call of open.
 func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, spans, error) {
 	for {
 		m := c.known.Load()
@@ -63,7 +64,8 @@ func getUnfiltered(open func(*pebble.IterOptions) (*pebble.Iterator, error), hol
 	return copyAndClose(iter.Value(), iter)
 }
 
-// copyAndClose returns a copy of a value that Pebble has found. If it was unreadable, only Close says so.
+// copyAndClose returns a copy of a value that Pebble has found. Only Close reports whether
+// the value was unreadable.
 func copyAndClose(value []byte, source io.Closer) ([]byte, bool, error) {
 	value = append([]byte{}, value...)
 	if err := source.Close(); err != nil {
@@ -85,7 +87,7 @@ func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 		o.OnlyReadGuaranteedDurable = true
 		return e.db.NewIter(o)
 	}, e.damage.known.Load().holes, prefix)
-	if IsDamage(err) && e.contains() {
+	if IsDamage(err) && e.survivesDamage() {
 		if newest := e.appliedInTables(prefix); len(newest) > 0 {
 			return newest, true, nil
 		}
@@ -143,7 +145,8 @@ func (g *guardedIter) SeekLT(key []byte) bool {
 	return g.moved(key, g.bounds.lo, g.rawIter.SeekLT(key))
 }
 
-// moved checks the keys that a move towards a bound has passed.
+// moved fails the iterator if a move has crossed a hole. A move that found no key has
+// reached bound.
 func (g *guardedIter) moved(from, bound []byte, found bool) bool {
 	to := bound
 	if found {

@@ -16,8 +16,8 @@ import (
 // widenTriesMax limits how often a replacement finds further damage at its ends before it gives up.
 const widenTriesMax = 32
 
-// replace atomically replaces a span of one replica by the content of files. The caller has the turn, and has drained the
-// replica's buffer. It calls replaced afterwards.
+// replace atomically replaces a span of one replica by the content of files. The caller
+// holds repairLock, has drained the replica's buffer, and must call replaced afterwards.
 func (e *pebbleEngine) replace(target span, files []string) error {
 	return e.cutOut(target, target, func(all span, salvaged []string) error {
 		return e.buffers.of(target.lo).bypass(func() error { return e.ingestOver(all, slices.Concat(files, salvaged)) })
@@ -30,8 +30,10 @@ func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	return err
 }
 
-// cutOut calls excise with a span that includes atLeast, and that ends in readable blocks. It also passes files with what
-// can be read in that span outside of replaced. The rest of that part becomes holes. The caller has the turn.
+// cutOut widens atLeast until both ends lie in readable blocks, and calls excise with the
+// result. The widened span may extend beyond replaced. cutOut copies the readable records
+// of that extra part into files, which it passes to excise, and records the remainder as
+// holes. The caller holds repairLock.
 //
 // After ErrNoRoom or damage nothing has changed. Any other failure stops the store.
 func (e *pebbleEngine) cutOut(atLeast, replaced span, excise func(all span, salvaged []string) error) error {
@@ -45,7 +47,7 @@ func (e *pebbleEngine) cutOut(atLeast, replaced span, excise func(all span, salv
 		}
 		return e.salvageAndExcise(all, replaced, excise)
 	})
-	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) || IsDamage(err) && e.contains() {
+	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) || IsDamage(err) && e.survivesDamage() {
 		return err
 	}
 	return e.failed(fmt.Errorf("replace a range: %w", err))
@@ -67,7 +69,7 @@ func (e *pebbleEngine) salvageAndExcise(all, replaced span, excise func(span, []
 	if err := e.changeMap(func(m *damageMap) { m.holes = before.with(s.holes...) }); err != nil {
 		return err
 	}
-	if err := e.settleMarks(); err != nil {
+	if err := e.updateMarks(); err != nil {
 		return err
 	}
 	err := excise(all, s.out.files)
@@ -77,7 +79,7 @@ func (e *pebbleEngine) salvageAndExcise(all, replaced span, excise func(span, []
 	return err
 }
 
-// flushMemTables makes durable what the buffers have written to Pebble.
+// flushMemTables makes the data durable that the buffers have written to Pebble.
 func (e *pebbleEngine) flushMemTables() error {
 	flushed, err := e.db.AsyncFlush()
 	if err != nil {
@@ -94,7 +96,7 @@ func (e *pebbleEngine) flushMemTables() error {
 // widen extends a span until both ends lie in readable blocks of all tables. Pebble reads these blocks when it excises
 // the span, and if that fails, it drops the rest of the table without an error.
 func (e *pebbleEngine) widen(s span) (_ span, err error) {
-	if !e.contains() {
+	if !e.survivesDamage() {
 		return s, nil
 	}
 	for range widenTriesMax {
@@ -115,7 +117,8 @@ func (e *pebbleEngine) widen(s span) (_ span, err error) {
 	return s, err
 }
 
-// damageAtEnds makes the reads that an excise would make. It returns a file in which they meet damage.
+// damageAtEnds performs the reads that an excise would perform. It returns the first file
+// in which a read finds damage.
 func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 	for _, t := range e.tablesOver(s) {
 		left, right := less(t.Smallest.UserKey, s.lo), less(s.hi, endOf(t))
@@ -139,7 +142,7 @@ func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 	return 0, nil
 }
 
-// replaced updates the map and the marks after a span of a replica has been replaced durably. The caller has the turn.
+// replaced updates the map and the marks after a span of a replica has been replaced durably. The caller holds repairLock.
 func (e *pebbleEngine) replaced(target span, unmark func(raft.ReplicaKey) error) error {
 	if err := e.changeMap(func(m *damageMap) { m.holes = m.holes.without(target) }); err != nil {
 		return err
@@ -147,7 +150,7 @@ func (e *pebbleEngine) replaced(target span, unmark func(raft.ReplicaKey) error)
 	if err := unmark(splitPrefix(target.lo)); err != nil {
 		return err
 	}
-	return e.settleMarks()
+	return e.updateMarks()
 }
 
 // pebblePatch is the rawInstall of a Patch.
@@ -158,7 +161,7 @@ type pebblePatch struct {
 
 func (e *pebbleEngine) newPatch(target span) rawInstall {
 	files := e.newFiles()
-	files.sparesRoom = true
+	files.checksSpace = true
 	return pebblePatch{files, target}
 }
 
@@ -176,14 +179,15 @@ func (p pebblePatch) finish() error {
 			return err
 		}
 	}
-	// Otherwise a crash would lead to entries being applied to a range that already has their effects.
+	// Flush first. Otherwise a replay after a crash would apply entries to a range that
+	// already has their effects.
 	if err := errors.Join(e.flush(), e.closedErr()); err != nil {
 		return err
 	}
-	return e.damage.inTurn(func() error {
+	return e.damage.withRepairLock(func() error {
 		if err := e.replace(p.target, p.files); err != nil {
 			return err
 		}
-		return e.replaced(p.target, e.unmarkIfWhole)
+		return e.replaced(p.target, e.unmarkIfRepaired)
 	})
 }

@@ -17,19 +17,21 @@ import (
 const (
 	// retryPause slows down background work that keeps failing, because Pebble repeats it at once.
 	retryPause = 250 * time.Millisecond
-	// For a compaction that pause grows with each failure up to retryPauseMax, because each attempt writes files.
+	// For a compaction, the pause grows with each failure up to retryPauseMax, because each
+	// attempt writes files.
 	retryPauseMax = 8 * time.Second
-	// After reports were handled, locateLoop rests for locateRest times as long as that took, up to locateRestMax.
-	locateRest    = 10
-	locateRestMax = time.Second
+	// After handling reports, locateLoop sleeps for locatePauseFactor times as long as that
+	// took, up to locatePauseMax.
+	locatePauseFactor = 10
+	locatePauseMax    = time.Second
 	// cutDepth is the depth of level 0 at which damage that fails compactions is cut out. Pebble stops all writes
 	// at 200, and reads become slow long before.
 	cutDepth = 32
 )
 
-var errExciseBlind = errors.New("cannot read the block next to a range that is being replaced")
+var errExciseUnreadable = errors.New("cannot read the block next to a range that is being replaced")
 
-// report says how Pebble has met damage in a file.
+// report describes how Pebble has encountered damage in a file.
 type report struct {
 	// isNew is true unless the blocks were known to be damaged.
 	isNew bool
@@ -37,7 +39,7 @@ type report struct {
 	inCompaction bool
 }
 
-// reports wait for locateLoop. There is at most one for each file.
+// reports holds the reports that wait for locateLoop, at most one for each file.
 type reports struct {
 	added chan struct{}
 	// blocked is true while there is damage on which a compaction has failed.
@@ -77,8 +79,9 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// calledBy reports whether a function of Pebble is on the stack. Pebble's events do not say what has met the damage, but
-// that decides which locks are held and what happens next.
+// calledBy reports whether a function of Pebble is on the stack. Pebble's events do not say
+// which operation found the damage, but that decides which locks are held and what happens
+// next.
 func calledBy(function string) bool {
 	var stack [128]uintptr
 	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
@@ -94,9 +97,10 @@ func calledBy(function string) bool {
 // failedFile matches the file in the error of a block.
 var failedFile = regexp.MustCompile(`file (\d{6,})`)
 
-// reportError reports damage for which Pebble has no event, because it has met it while it estimated a size.
+// reportError reports damage that Pebble has found while estimating a size. Pebble sends no
+// event in that case.
 func (e *pebbleEngine) reportError(err error) {
-	if !IsDamage(err) || !e.contains() {
+	if !IsDamage(err) || !e.survivesDamage() {
 		return
 	}
 	if match := failedFile.FindStringSubmatch(err.Error()); match != nil {
@@ -105,16 +109,18 @@ func (e *pebbleEngine) reportError(err error) {
 	}
 }
 
-// listenForDamage changes a listener that stops the store, so that it reports damaged tables to locateLoop.
+// listenForDamage wraps a listener that stops the store, so that it reports damaged tables
+// to locateLoop instead.
 func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 	stopping := *l
 	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
 		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
-			// The excise must not continue; see widen. If the store contains damage, this block was readable a moment ago.
-			e.halt(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseBlind, info.Details))
+			// The excise must not continue; see widen. If the store survives damage, this
+			// block was readable a moment ago.
+			e.halt(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseUnreadable, info.Details))
 		}
 		file, isTable := numberIn(e.fs, info.Path)
-		if !isTable || !e.contains() {
+		if !isTable || !e.survivesDamage() {
 			stopping.DataCorruption(info)
 			return
 		}
@@ -122,15 +128,15 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 		e.damage.reports.add(file, info.Details, inCompaction)
 		if inCompaction {
 			// BackgroundError cannot wait, because a compaction calls it under Pebble's lock.
-			e.rest(min(retryPause*time.Duration(e.damage.reports.failures.Add(1)), retryPauseMax))
+			e.sleep(min(retryPause*time.Duration(e.damage.reports.failures.Add(1)), retryPauseMax))
 		}
 	}
 	l.BackgroundError = func(err error) {
-		if !IsDamage(err) || !e.contains() || e.stop.Err() != nil {
+		if !IsDamage(err) || !e.survivesDamage() || e.stop.Err() != nil {
 			stopping.BackgroundError(err)
 		} else if calledBy("(*DB).collectTableStats") {
 			e.reportError(err)
-			e.rest(retryPause)
+			e.sleep(retryPause)
 		}
 	}
 	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
@@ -143,7 +149,7 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 // locateLoop handles the reports until the store closes.
 func (e *pebbleEngine) locateLoop() {
 	blocking := make(map[uint64]bool) // These files have failed a compaction.
-	inTurn := func(work func() error) { e.tend(func() error { return e.damage.inTurn(work) }) }
+	locked := func(work func() error) { e.tryOrWarn(func() error { return e.damage.withRepairLock(work) }) }
 	e.onEach(e.damage.reports.added, func() {
 		began := time.Now()
 		for file, r := range e.damage.reports.take() {
@@ -151,13 +157,13 @@ func (e *pebbleEngine) locateLoop() {
 				blocking[file] = true
 			}
 			if r.isNew {
-				inTurn(func() error { return e.examine(file) })
+				locked(func() error { return e.examine(file) })
 			} else {
-				inTurn(e.settleMarks) // A new replica may lie within a damaged block.
+				locked(e.updateMarks) // A new replica may lie within a damaged block.
 			}
 		}
 		for file := range blocking {
-			inTurn(func() error { return e.cutIfUrgent(file) })
+			locked(func() error { return e.cutIfUrgent(file) })
 			if len(e.damage.known.Load().files[file].spans) == 0 {
 				delete(blocking, file)
 			}
@@ -166,11 +172,12 @@ func (e *pebbleEngine) locateLoop() {
 		if len(blocking) == 0 {
 			e.damage.reports.failures.Store(0)
 		}
-		e.rest(min(locateRest*time.Since(began), locateRestMax))
+		e.sleep(min(locatePauseFactor*time.Since(began), locatePauseMax))
 	})
 }
 
-// flushEnded makes locateLoop look at level 0. No report may come for minutes, while Pebble avoids a range that failed.
+// flushEnded makes locateLoop check the depth of level 0. Reports alone are not enough:
+// Pebble avoids a failed range for minutes, and sends none meanwhile.
 func (r *reports) flushEnded() {
 	if r.blocked.Load() {
 		signal(r.added)
@@ -184,12 +191,12 @@ func (e *pebbleEngine) cutIfUrgent(file uint64) error {
 	return e.cutFile(file)
 }
 
-// cutFile turns the damage of a file into holes, so that compactions work again. The caller has the turn.
+// cutFile turns the damage of a file into holes, so that compactions work again. The caller holds repairLock.
 func (e *pebbleEngine) cutFile(file uint64) error {
 	for {
 		damaged := e.damage.known.Load().files[file].spans
 		if len(damaged) == 0 {
-			return e.settleMarks()
+			return e.updateMarks()
 		}
 		e.damage.log.Warn("cutting damage out of a file, because it blocks compactions", "file", e.tablePath(file))
 		if err := e.cutOut(damaged[0], span{}, e.ingestOver); err != nil {

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// salvageBytesMax limits a salvage to some seconds, because no buffer is drained meanwhile. It takes the newest
-	// records first. The others remain only in keptDir.
+	// salvageBytesMax limits a salvage to a few seconds, because no buffer can be drained
+	// meanwhile. A salvage copies the newest records first. The others remain only in
+	// keptDir.
 	salvageBytesMax = 128 << 20
 	// salvageKeyCost is what each lookup counts towards that limit.
 	salvageKeyCost = 256
@@ -107,7 +108,7 @@ func (e *pebbleEngine) scanLive(s span, visit func(key, value []byte) bool) bool
 
 // storedKeys lists the keys of a span that occur in readable blocks, in order.
 func (s *salvage) storedKeys(part span, tables []pebble.SSTableInfo) [][]byte {
-	keys := [][]byte{part.lo} // This may be the applied record, which is kept whatever the limit.
+	keys := [][]byte{part.lo} // This may be the applied record, which is copied regardless of the limit.
 	files := s.engine.damage.known.Load().files
 	for _, t := range tables {
 		bounds := part.within(boundsOf(t))

@@ -91,7 +91,8 @@ func (e *pebbleEngine) withTables(s span, use func([]pebble.SSTableInfo) error) 
 	}
 }
 
-// openTable opens a file for reads that bypass the block cache. They go through the result of wrap.
+// openTable opens a file for reads that bypass the block cache. Its reads go through the
+// result of wrap.
 func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*sstable.Reader, error) {
 	file, err := tableFS{FS: e.fs, engine: e, retries: true}.Open(path)
 	if err != nil {
@@ -100,7 +101,7 @@ func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*ss
 	return e.newTableReader(wrap(file))
 }
 
-// newTableReader closes the file if it fails.
+// newTableReader opens a reader on file. On failure it closes the file.
 func (e *pebbleEngine) newTableReader(file vfs.File) (*sstable.Reader, error) {
 	readable, err := sstable.NewSimpleReadable(file)
 	if err != nil {
@@ -138,7 +139,8 @@ func iterate(reader *sstable.Reader, lo, hi []byte, move func(sstable.Iterator))
 	return err
 }
 
-// tableFS makes a bad sector or a short file look like a wrong checksum, if the store contains damage.
+// tableFS makes a bad sector or a short file look like a wrong checksum, if the store
+// survives damage.
 type tableFS struct {
 	vfs.FS
 	engine *pebbleEngine
@@ -169,7 +171,7 @@ func (fs tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 }
 
 func (fs tableFS) asDamage(file uint64, err error) error {
-	if err == nil || !fs.engine.contains() {
+	if err == nil || !fs.engine.survivesDamage() {
 		return err
 	}
 	return damageError{fmt.Errorf("file %06d: %w", file, err)}
@@ -192,21 +194,22 @@ func (f *openedTable) ReadAt(p []byte, at int64) (int, error) {
 // inconsistentFile matches what Pebble's Open says about each file that is missing or has the wrong size.
 var inconsistentFile = regexp.MustCompile(`(?m)^L\d: (\d+): `)
 
-// openDB opens Pebble. If the store contains damage, it accepts files that are truncated or missing, and returns them.
+// openDB opens Pebble. If the store survives damage, it accepts files that are truncated or
+// missing, and returns them.
 func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err error) {
 	blobs, err := e.replaceMissingBlobs(dir)
 	if err != nil {
 		return nil, nil, err
 	}
 	db, refusal := e.stop.Open(dir, e.options)
-	if refusal == nil || !e.contains() {
+	if refusal == nil || !e.survivesDamage() {
 		return db, blobs, refusal
 	}
 	var missing []uint64
 	for _, match := range inconsistentFile.FindAllStringSubmatch(refusal.Error(), -1) {
 		file, _ := strconv.ParseUint(match[1], 10, 64)
 		reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File { return f })
-		if err == nil { // This is some other table, and no checksum would reveal that.
+		if err == nil { // The file holds a different, intact table. No checksum would reveal that.
 			err = reader.Close()
 		}
 		if !IsDamage(err) {
@@ -220,7 +223,9 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 	if len(damaged) == 0 || len(missing) > 0 && !e.manifestIsCurrent(dir, missing) {
 		return nil, nil, refusal
 	}
-	for _, file := range missing { // Pebble treats an empty file as damaged, but not one that it has never seen.
+	// Create the missing files, because Pebble treats an empty file as damaged, but cannot
+	// handle a missing one.
+	for _, file := range missing {
 		if err := disk.WriteFile(e.fs, e.tablePath(file), nil); err != nil {
 			return nil, nil, err
 		}
@@ -230,8 +235,9 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 	return db, append(damaged, blobs...), err
 }
 
-// manifestIsCurrent reports whether the manifest names all files that are newer than a missing one. If not, it may
-// have lost its end. The data would then be in those files, and opening the store would delete them.
+// manifestIsCurrent reports whether the manifest names all files that are newer than a
+// missing one. If not, the manifest may have lost its end. The data would then be in those
+// files, and opening the store would delete them.
 func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
 	tables, blobs, readErr := e.namedFiles(dir)
 	names, err := e.fs.List(dir)
@@ -255,7 +261,8 @@ func (e *pebbleEngine) namedFiles(dir string) (tables, blobs map[uint64]bool, er
 	if err != nil {
 		return nil, nil, err
 	}
-	tables, blobs = make(map[uint64]bool), make(map[uint64]bool)
+	tables = make(map[uint64]bool)
+	blobs = make(map[uint64]bool)
 	version := db.DebugCurrentVersion()
 	for level := range version.Levels {
 		for t := range version.Levels[level].All() {
@@ -283,7 +290,7 @@ func (e *pebbleEngine) replaceMissingBlobs(dir string) (missing []uint64, err er
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	if !e.contains() || !e.manifestIsCurrent(dir, missing) {
+	if !e.survivesDamage() || !e.manifestIsCurrent(dir, missing) {
 		return nil, fmt.Errorf("%s is missing", e.blobPath(slices.Min(missing)))
 	}
 	for _, file := range missing {

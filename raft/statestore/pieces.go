@@ -6,15 +6,18 @@ import "slices"
 // into newly mapped memory, and a commit would wait for up to a tenth of a
 // second. So lists and arenas grow in pieces, and only the first piece is ever copied.
 const (
-	pieceLen   = 1 << 10  // elements of a list's piece
-	arenaPiece = 64 << 10 // bytes of an arena's piece
+	// pieceLen is the number of elements in a piece of a list.
+	pieceLen = 1 << 10
+	// arenaPiece is the number of bytes in a piece of an arena.
+	arenaPiece = 64 << 10
 	arenaLarge = arenaPiece / 4
 )
 
 // list is a list whose elements do not move, except those of the first piece
 // while it grows.
 type list[T any] struct {
-	pieces [][]T // all but the last one in use have pieceLen elements
+	// Every piece in use has pieceLen elements, except the last.
+	pieces [][]T
 	len    int
 }
 
@@ -53,10 +56,15 @@ func (l *list[T]) capacity() (elements int) {
 
 // arena holds the bytes of keys and values.
 type arena struct {
-	pieces  [][]byte // the first grows up to arenaPiece; the others have that size, or hold one large value
-	current int      // the piece from which small values are allocated
-	spares  [][]byte // free pieces of size arenaPiece, from before the last reset
-	used    int      // bytes in use
+	// The first piece grows up to arenaPiece. Each other piece has that size or holds one
+	// large value.
+	pieces [][]byte
+	// current is the piece from which small values are allocated.
+	current int
+	// spares holds free pieces of size arenaPiece from before the last reset.
+	spares [][]byte
+	// used is the number of bytes in use.
+	used int
 }
 
 // take allocates n bytes with arbitrary content and returns their address.
@@ -68,7 +76,7 @@ func (a *arena) take(n int) (at uint32) {
 	if n > arenaLarge {
 		return a.begin(make([]byte, n))
 	}
-	if piece := a.pieces[a.current]; len(piece)+n < arenaPiece { // less, because an address must be within its piece
+	if piece := a.pieces[a.current]; len(piece)+n < arenaPiece { // The comparison is strict, because an address must lie within its piece.
 		a.pieces[a.current] = slices.Grow(piece, n)[:len(piece)+n]
 		return uint32(a.current*arenaPiece + len(piece))
 	}
@@ -108,7 +116,9 @@ func (a *arena) reset() {
 		}
 		a.pieces[i] = nil
 	}
-	a.pieces, a.current, a.used = a.pieces[:min(1, len(a.pieces))], 0, 0
+	a.pieces = a.pieces[:min(1, len(a.pieces))]
+	a.current = 0
+	a.used = 0
 }
 
 func (a *arena) capacity() (bytes int) {

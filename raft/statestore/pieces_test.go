@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestATableGrowsByLittle: the write that makes a table grow waits for one new
-// piece and not for a copy of the whole table.
+// TestATableGrowsByLittle checks that a table grows by one piece at a time, so that no
+// write waits for a copy of the whole table.
 func TestATableGrowsByLittle(t *testing.T) {
 	const most = 2 * (arenaPiece + pieceLen*(tableEntryBytes+4))
 	var table table
@@ -29,8 +29,8 @@ func TestArenaKeepsApart(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	sizes := []int{0, 1, 100, arenaLarge - 1, arenaLarge, arenaLarge + 1, arenaPiece - 1, arenaPiece, arenaPiece + 1, 3 * arenaPiece}
 	type taken struct {
-		at uint32
-		is []byte
+		at      uint32
+		content []byte
 	}
 	var arena arena
 	for range 20 {
@@ -40,13 +40,13 @@ func TestArenaKeepsApart(t *testing.T) {
 			if random.IntN(4) == 0 {
 				n = sizes[random.IntN(len(sizes))]
 			}
-			one := taken{at: arena.take(n), is: bytes.Repeat([]byte{byte(i)}, n)}
-			copy(arena.bytes(one.at, uint32(n)), one.is)
+			one := taken{at: arena.take(n), content: bytes.Repeat([]byte{byte(i)}, n)}
+			copy(arena.bytes(one.at, uint32(n)), one.content)
 			all = append(all, one)
 		}
 		for i, one := range all {
-			if !bytes.Equal(arena.bytes(one.at, uint32(len(one.is))), one.is) {
-				t.Fatalf("the %d bytes of %d are others'", len(one.is), i)
+			if !bytes.Equal(arena.bytes(one.at, uint32(len(one.content))), one.content) {
+				t.Fatalf("the %d bytes of allocation %d were overwritten", len(one.content), i)
 			}
 		}
 		if arena.capacity() < arena.used {

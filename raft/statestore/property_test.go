@@ -20,13 +20,13 @@ import (
 // with one exception: an install or destroy may also flush the data of other
 // replicas.
 type pair struct {
-	t     *rapid.T
-	fs    *vfs.MemFS
-	model *Model
-	real  *Store
-	ms    *Store
-	index raft.Index
-	held  []heldViews
+	t          *rapid.T
+	fs         *vfs.MemFS
+	model      *Model
+	real       *Store
+	modelStore *Store
+	index      raft.Index
+	held       []heldViews
 }
 
 // heldViews are views of both stores from the same moment.
@@ -43,16 +43,17 @@ func (p *pair) open() {
 	if err != nil {
 		p.t.Fatalf("open: %v", err)
 	}
-	real.engine.(*pebbleEngine).rangeFew = rapid.SampledFrom([]int{0, 1, 3, rangeFew}).Draw(p.t, "range is few")
+	real.engine.(*pebbleEngine).pointDeletesMax = rapid.SampledFrom([]int{0, 1, 3, pointDeletesMax}).Draw(p.t, "range is few")
 	real.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "run is long")
 	real.engine.(*pebbleEngine).buffers.hot.partBytes = rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(p.t, "hot bytes")
-	p.real, p.ms = real, OpenModel(p.model, nil)
+	p.real = real
+	p.modelStore = OpenModel(p.model, nil)
 }
 
-// both applies an operation to both and compares the results.
+// both applies an operation to both stores and compares the results.
 func both(p *pair, do func(*Store) string) {
 	p.t.Helper()
-	if real, model := do(p.real), do(p.ms); real != model {
+	if real, model := do(p.real), do(p.modelStore); real != model {
 		p.t.Fatalf("the store has\n%s\nand the model\n%s", real, model)
 	}
 }
@@ -74,7 +75,8 @@ func (p *pair) bound(name string) []byte {
 
 // span draws two bounds in ascending order, because callers must not swap them.
 func (p *pair) span() (lo, hi []byte) {
-	lo, hi = p.bound("lo"), p.bound("hi")
+	lo = p.bound("lo")
+	hi = p.bound("hi")
 	if hi != nil && string(lo) > string(hi) {
 		lo, hi = hi, lo
 	}
@@ -109,14 +111,15 @@ func (p *pair) batch(begin func(*Batch)) {
 		case 3:
 			ops = append(ops, func(b *Batch) string { b.Delete(k); return "" })
 		case 4:
-			if rapid.IntRange(0, 2).Draw(p.t, "range") == 0 { // rarely, because it drains the buffer
+			// Range deletions are rare, because they drain the buffer.
+			if rapid.IntRange(0, 2).Draw(p.t, "range") == 0 {
 				ops = append(ops, func(b *Batch) string { b.DeleteRange(lo, hi); return "" })
 			}
 		case 5:
 			ops = append(ops, func(b *Batch) string { return getText(b.Get(k)) })
 		case 6:
 			moves := p.moves()
-			ops = append(ops, func(b *Batch) string { return walk(b.Iter(lo, hi)) + wander(b.Iter(lo, hi), moves) })
+			ops = append(ops, func(b *Batch) string { return walk(b.Iter(lo, hi)) + applyMoves(b.Iter(lo, hi), moves) })
 		}
 	}
 	fails := rapid.IntRange(0, 9).Draw(p.t, "dropped") == 0
@@ -146,12 +149,12 @@ func (p *pair) drain(*rapid.T) {
 		drain = b.drain
 		if rapid.Bool().Draw(p.t, "in the background") {
 			drain = func() error {
-				b.order.Lock()
-				defer b.order.Unlock()
+				b.commitMu.Lock()
+				defer b.commitMu.Unlock()
 				if b.table == nil {
 					return nil
 				}
-				return b.change(hurry)
+				return b.rotate(noPause)
 			}
 		}
 	}
@@ -167,17 +170,18 @@ func (p *pair) hold(*rapid.T) {
 	for _, v := range []struct {
 		view  **View
 		store *Store
-	}{{&h.real, p.real}, {&h.model, p.ms}} {
+	}{{&h.real, p.real}, {&h.model, p.modelStore}} {
 		var err error
-		if *v.view, err = v.store.Replica(id).View(); err != nil {
+		*v.view, err = v.store.Replica(id).View()
+		if err != nil {
 			p.t.Fatalf("view: %v", err)
 		}
 	}
 	p.held = append(p.held, h)
 }
 
-// look compares a view that is open, and may close it.
-func (p *pair) look(*rapid.T) {
+// compareView compares a pair of open views, and may close it.
+func (p *pair) compareView(*rapid.T) {
 	if len(p.held) == 0 {
 		return
 	}
@@ -186,7 +190,7 @@ func (p *pair) look(*rapid.T) {
 	lo, hi := p.span()
 	moves := p.moves()
 	text := func(v *View) string {
-		return getText(v.Get(k)) + walk(v.NewIter(nil, nil)) + wander(v.NewIter(lo, hi), moves)
+		return getText(v.Get(k)) + walk(v.NewIter(nil, nil)) + applyMoves(v.NewIter(lo, hi), moves)
 	}
 	if real, model := text(h.real), text(h.model); real != model {
 		p.t.Fatalf("the store's view has\n%s\nand the model's\n%s", real, model)
@@ -204,7 +208,7 @@ func (h heldViews) close(p *pair) {
 	}
 }
 
-func (p *pair) letGo() {
+func (p *pair) closeViews() {
 	for _, h := range p.held {
 		h.close(p)
 	}
@@ -224,8 +228,8 @@ func (p *pair) moves() (moves []func(*Iter) bool) {
 	return moves
 }
 
-// wander makes the moves, starting at the first key.
-func wander(iter *Iter, moves []func(*Iter) bool) string {
+// applyMoves moves an iterator, starting at the first key, and describes each position.
+func applyMoves(iter *Iter, moves []func(*Iter) bool) string {
 	text := fmt.Sprint(iter.First())
 	for _, move := range moves {
 		if move(iter) {
@@ -248,7 +252,7 @@ func walk(iter *Iter) string {
 	return strings.Join(text, " ")
 }
 
-// move replaces one replica's state by another's, like a snapshot does.
+// move replaces one replica's state by another's, as a snapshot does.
 func (p *pair) move(*rapid.T) {
 	from, to := p.id(), p.id()
 	both(p, func(s *Store) string {
@@ -266,24 +270,25 @@ func (p *pair) move(*rapid.T) {
 			if err == io.EOF {
 				break
 			}
-			text += fmt.Sprintf(" %x %v", chunk, err) // both must give the same bytes
+			// Both stores must produce the same bytes.
+			text += fmt.Sprintf(" %x %v", chunk, err)
 			if err := install.Add(chunk); err != nil {
 				p.t.Fatalf("add: %v", err)
 			}
 		}
 		return text + fmt.Sprint(install.Finish(), snapshot.Close())
 	})
-	p.settle()
+	p.syncModel()
 }
 
 func (p *pair) destroy(*rapid.T) {
 	id := p.id()
 	both(p, func(s *Store) string { return fmt.Sprint(s.Replica(id).Destroy()) })
-	p.settle()
+	p.syncModel()
 }
 
-// settle flushes the model if Pebble has flushed everything on its own.
-func (p *pair) settle() {
+// syncModel flushes the model if Pebble has flushed everything on its own.
+func (p *pair) syncModel() {
 	if durableText(p, p.real) == appliedText(p, p.real) {
 		p.model.Flush()
 	}
@@ -294,13 +299,13 @@ func (p *pair) flush(*rapid.T) {
 }
 
 func (p *pair) reopen(*rapid.T) {
-	p.letGo()
+	p.closeViews()
 	both(p, func(s *Store) string { return fmt.Sprint(s.Close()) })
 	p.open()
 }
 
 func (p *pair) crash(*rapid.T) {
-	p.letGo()
+	p.closeViews()
 	clone := p.fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 	if err := p.real.Close(); err != nil {
 		p.t.Fatalf("close: %v", err)
@@ -322,7 +327,8 @@ func eachText(p *pair, each func(func(raft.ReplicaKey, raft.Index)) error) strin
 }
 
 func (p *pair) compare(*rapid.T) {
-	if rapid.IntRange(0, 3).Draw(p.t, "list") == 0 { // rarely, because it drains the buffers
+	// Listing is rare, because it drains the buffers.
+	if rapid.IntRange(0, 3).Draw(p.t, "list") == 0 {
 		both(p, func(s *Store) string { return appliedText(p, s) })
 	}
 	both(p, func(s *Store) string { return durableText(p, s) })
@@ -330,7 +336,7 @@ func (p *pair) compare(*rapid.T) {
 	lo, hi := p.span()
 	moves := p.moves()
 	both(p, func(s *Store) string {
-		return p.replicaText(s.Replica(id), k, lo, hi) + wander(s.Replica(id).NewIter(lo, hi), moves)
+		return p.replicaText(s.Replica(id), k, lo, hi) + applyMoves(s.Replica(id).NewIter(lo, hi), moves)
 	})
 }
 
@@ -362,7 +368,7 @@ func TestModelAgreesWithPebble(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newPair(t)
 		defer func() {
-			p.letGo()
+			p.closeViews()
 			if err := p.real.Close(); err != nil {
 				t.Fatalf("close: %v", err)
 			}
@@ -371,7 +377,7 @@ func TestModelAgreesWithPebble(t *testing.T) {
 			"commit": p.commit, "commit2": p.commit, "commit3": p.commit, "bulk": p.bulk,
 			"move": p.move, "destroy": p.destroy, "flush": p.flush,
 			"reopen": p.reopen, "crash": p.crash,
-			"drain": p.drain, "hold": p.hold, "look": p.look, "look2": p.look,
+			"drain": p.drain, "hold": p.hold, "look": p.compareView, "look2": p.compareView,
 			"": p.compare,
 		})
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestReadsFlattenTheFirstLevel writes too few files for a compaction by their number. Reads that have to pass them
-// must cause one.
+// TestReadsFlattenTheFirstLevel writes too few files to trigger a compaction by their
+// count. Reads that have to search those files must trigger one.
 func TestReadsFlattenTheFirstLevel(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
@@ -27,10 +27,13 @@ func TestReadsFlattenTheFirstLevel(t *testing.T) {
 		t.Fatalf("the first level has %d files, want 2", n)
 	}
 	b := s.engine.(*pebbleEngine).buffers.of(r.prefix)
-	b.stored.space = 0 // as if each read had another key
+	// Bypass the hot table, as if each read had a different key.
+	b.stored.namespace = 0
 	reader := r.NewReader()
-	for range 5000 { // three times as many as are needed, and a fifth of what Pebble needs by default
-		if _, there, err := reader.Get([]byte("key")); !there {
+	// This is three times as many reads as are needed, and a fifth of what Pebble needs by
+	// default.
+	for range 5000 {
+		if _, exists, err := reader.Get([]byte("key")); !exists {
 			t.Fatalf("the key is missing: %v", err)
 		}
 	}

@@ -23,14 +23,15 @@ import (
 func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 	e, ok := s.engine.(*pebbleEngine)
 	if !ok {
-		return nil // the model has nothing to reclaim
+		return nil // The model has nothing to reclaim.
 	}
 	ctx, end := e.reclaims.begin()
 	if ctx == nil {
 		return nil
 	}
 	defer end()
-	if err := e.flushUntil(ctx.Done()); err != nil || ctx.Err() != nil { // deletions in memory do not free any space
+	// Flush first, because deletions in memory do not free any space.
+	if err := e.flushUntil(ctx.Done()); err != nil || ctx.Err() != nil {
 		return err
 	}
 	if e.separation.enabled.Load() {
@@ -52,7 +53,7 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 		}
 		lo := appendPrefix(nil, id)
 		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true) })
-		if IsDamage(err) && e.contains() {
+		if IsDamage(err) && e.survivesDamage() {
 			continue // It shares a table with a damaged replica.
 		}
 		var full *disk.FullError
@@ -66,10 +67,12 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 // reclaims makes sure that only one Reclaim runs at a time, and none after the
 // store has closed.
 type reclaims struct {
-	mu     sync.Mutex // guards all below
+	mu     sync.Mutex // mu guards the fields below.
 	closed bool
-	cancel context.CancelFunc // cancels the running one
-	done   chan struct{}      // closed when the running one has ended; nil if none runs
+	// cancel cancels the running Reclaim.
+	cancel context.CancelFunc
+	// done is closed when the running Reclaim ends. It is nil if none is running.
+	done chan struct{}
 }
 
 // begin returns nil if another Reclaim is running or the store is closed.

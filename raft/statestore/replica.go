@@ -13,8 +13,10 @@ import (
 type Replica struct {
 	id     raft.ReplicaKey
 	engine engine
-	prefix []byte // the prefix of all its keys
-	end    []byte // the first key after them
+	// prefix is the prefix of all keys of the replica.
+	prefix []byte
+	// end is the first key after the replica's keys.
+	end []byte
 }
 
 // ID returns the replica's id.
@@ -22,8 +24,8 @@ func (r *Replica) ID() raft.ReplicaKey { return r.id }
 
 // key returns the key with the replica's prefix, in new memory.
 func (r *Replica) key(key []byte) []byte {
-	whole := make([]byte, 0, prefixBytes+len(key))
-	return append(append(whole, r.prefix...), key...)
+	fullKey := make([]byte, 0, prefixBytes+len(key))
+	return append(append(fullKey, r.prefix...), key...)
 }
 
 // bounds adds the replica's prefix to the bounds of a range. A nil bound means
@@ -52,9 +54,9 @@ func (r *Replica) NewIter(lo, hi []byte) *Iter {
 	return newIter(r, lo, hi, r.engine.newIter)
 }
 
-// EstimateBytes returns about how much room the keys in [lo, hi) and their values take on the disk. A nil bound means
-// no bound. It reads indexes, and the keys of some large values. It does not see what is still in memory, and includes
-// what is deleted but not yet compacted.
+// EstimateBytes estimates how much space the keys in [lo, hi) and their values take on the
+// disk. A nil bound means no bound. It reads indexes, and the keys of some large values. It
+// does not see what is still in memory, and includes what is deleted but not yet compacted.
 func (r *Replica) EstimateBytes(lo, hi []byte) (int64, error) {
 	return r.engine.estimateBytes(r.bounds(lo, hi))
 }
@@ -151,7 +153,8 @@ func (r *Replica) Destroy() error {
 type View struct {
 	replica *Replica
 	raw     rawView
-	key     []byte // scratch
+	// key is scratch memory for a key with its prefix.
+	key []byte
 }
 
 // Get returns a copy of the value. ok is false if the key does not exist.

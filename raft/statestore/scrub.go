@@ -58,7 +58,7 @@ func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
 
 // scrubs keeps Pebble open while files are being listed or checked.
 type scrubs struct {
-	// mu orders additions to running with the wait for them.
+	// mu ensures that running.Add does not race with running.Wait.
 	mu      sync.Mutex
 	closed  bool
 	running sync.WaitGroup
@@ -98,8 +98,8 @@ func spansPrefix(t pebble.SSTableInfo, prefix []byte) bool {
 	return bytes.Compare(first[:min(len(first), len(prefix))], prefix) <= 0 && bytes.Compare(prefix, endOf(t)) < 0
 }
 
-// scrubFile checks the live tables in a file. There are several after a part was cut out, which may also happen
-// during the check.
+// scrubFile checks the live tables in a file. A file has several tables after a range was
+// cut out of it, which may also happen during the check.
 func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (found filecheck.Finding, ended error) {
 	if err := e.beginScrub(); err != nil {
 		return found, err
@@ -142,8 +142,8 @@ func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string,
 func (e *pebbleEngine) handleUnreadable(file uint64, cause error, found filecheck.Finding) filecheck.Finding {
 	var damage fileDamage
 	var marked []raft.ReplicaKey
-	if IsDamage(cause) && e.contains() {
-		err := e.damage.inTurn(func() error {
+	if IsDamage(cause) && e.survivesDamage() {
+		err := e.damage.withRepairLock(func() error {
 			err := e.stop.Try(func() error { return e.examine(file) })
 			damage = e.damage.known.Load().files[file]
 			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
@@ -159,7 +159,7 @@ func (e *pebbleEngine) handleUnreadable(file uint64, cause error, found filechec
 	case len(marked) > 0:
 		found.Replicas = marked
 	case damage.filter:
-		e.tend(func() error { return e.rewriteFile(file) })
+		e.tryOrWarn(func() error { return e.rewriteFile(file) })
 		found.Cause = cause
 		found.Repaired = len(e.tablesIn(file)) == 0
 	case len(e.tablesIn(file)) > 0:
@@ -175,7 +175,7 @@ func (e *pebbleEngine) scrubTable(t pebble.SSTableInfo, path string, meter filec
 		return err
 	}
 	defer reader.Close()
-	if t.Virtual { // The rest of the file may have damage that was repaired long ago.
+	if t.Virtual { // The rest of the file may have damage that no live table covers any more.
 		if _, err := readKeys(reader, t.Smallest.UserKey, endOf(t)); err != nil {
 			return err
 		}

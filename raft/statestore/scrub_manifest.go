@@ -69,10 +69,11 @@ type manifestFile struct {
 	// content is what has been written. It only grows, and is replaced under mu.
 	content atomic.Pointer[[]byte]
 
-	mu sync.Mutex // guards all below
+	mu sync.Mutex // mu guards the fields below.
 	vfs.File
 	closed bool
-	// failed is set if a repair has left it unknown which file a crash would keep. Nothing may count as durable then.
+	// failed is set if a repair has failed midway, so that it is unknown which file would
+	// survive a crash. Every later Sync then fails.
 	failed error
 }
 
@@ -117,7 +118,8 @@ func (e *pebbleEngine) startFiles() []filecheck.File {
 	return files
 }
 
-// mirroredFile returns a file that must begin with a known content for as long as it is needed.
+// mirroredFile returns a file whose check verifies that it begins with content. The check
+// ignores a mismatch once needed returns false.
 func (e *pebbleEngine) mirroredFile(path string, content []byte, needed func() bool, rewrite func() error) filecheck.File {
 	check := func(context.Context, filecheck.Meter) (filecheck.Finding, error) {
 		if err := e.beginScrub(); err != nil {
@@ -138,8 +140,9 @@ func (e *pebbleEngine) mirroredFile(path string, content []byte, needed func() b
 	return filecheck.File{Path: path, Bytes: int64(len(content)), Check: check}
 }
 
-// rewriteManifest replaces the file of a manifest. Most of it is written without the lock: on a full disk that write
-// waits for compactions to make room, and those need the manifest.
+// rewriteManifest replaces the file of a manifest. Most of it is written without the lock:
+// on a full disk that write waits for compactions to free space, and those need the
+// manifest.
 func (e *pebbleEngine) rewriteManifest(m *manifestFile) error {
 	content := *m.content.Load()
 	if endOfChunks(content, 0) != len(content) {
@@ -202,7 +205,8 @@ func checkManifest(o Options, dir string) error {
 		if kind := content[at+chunkHeaderBytes-1]; kind != chunkWhole && kind != chunkFirst || inTrailer(at) {
 			continue
 		}
-		if at = endOfChunks(content, at); at == len(content) {
+		at = endOfChunks(content, at)
+		if at == len(content) {
 			return &DamagedError{Dir: o.Dir, Err: fmt.Errorf("%s has a damaged record at offset %d", name, damage)}
 		}
 	}

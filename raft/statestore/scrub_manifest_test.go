@@ -60,7 +60,8 @@ func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 	var starts []int
 	for g := uint64(5); g < 8; g++ {
 		starts = append(starts, len(*m.content.Load()))
-		put(t, s.Replica(key(g, 1)), 1, strings.Repeat("k", 25_000)+"=v") // Such records span blocks.
+		// Such a long key makes the manifest record span blocks.
+		put(t, s.Replica(key(g, 1)), 1, strings.Repeat("k", 25_000)+"=v")
 		d.must(s.Flush())
 	}
 	whole, dir := *m.content.Load(), filepath.Dir(m.path)

@@ -60,7 +60,8 @@ func TestScrubFindsColdDamageOnce(t *testing.T) {
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
 	d.expectScrub(s, 0, 0)
 	e := s.engine.(*pebbleEngine)
-	for _, table := range tablesOf(e.db) { // A failure would cause a second, unpaced read of the file in each pass.
+	// A failure here would cause a second, unpaced read of the file in each pass.
+	for _, table := range tablesOf(e.db) {
 		d.must(e.scrubTable(table, e.tablePath(fileNumber(table)), filecheck.Unmetered))
 	}
 }
@@ -189,7 +190,8 @@ func TestScrubReportsErrorsOfTheSystem(t *testing.T) {
 			}))
 			s := openTest(t, d.options)
 			defer closeTest(t, s)
-			time.Sleep(time.Minute) // Pebble reads the statistics of its tables after it has opened.
+			// Pebble reads the statistics of its tables after it has opened.
+			time.Sleep(time.Minute)
 			failing.Store(true)
 			if errors.Is(failure, syscall.EMFILE) {
 				d.expectScrub(s, 0, 1)

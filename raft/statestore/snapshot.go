@@ -15,16 +15,22 @@ type Snapshot struct {
 	// Mark describes the state.
 	Mark raft.SnapshotMark
 
-	replica   *Replica
-	raw       rawView
-	stream    *streamWriter
-	iter      rawIter // nil between two iterators
-	valid     bool    // it is at a record
-	chunks    int     // that it has read
-	resume    []byte  // where the next one begins, with the prefix
-	chunksMax int     // iterChunks; smaller in tests
+	replica *Replica
+	raw     rawView
+	stream  *streamWriter
+	// iter is nil between the closing of one iterator and the opening of the next.
+	iter rawIter
+	// valid is true if iter is at a record.
+	valid bool
+	// chunks is the number of chunks that iter has read.
+	chunks int
+	// resume is the key, with its prefix, at which the next iterator begins.
+	resume []byte
+	// chunksMax is iterChunks, or less in tests.
+	chunksMax int
 	ended     bool
-	failed    error // another iterator would repeat records
+	// failed is the first failure. It is final, because a new iterator would repeat records.
+	failed error
 }
 
 // Snapshot returns a snapshot of the current state. It must be closed. The error
@@ -66,8 +72,9 @@ func (s *Snapshot) Next() ([]byte, error) {
 	return s.stream.chunk(), nil
 }
 
-// iterChunks is how many chunks one iterator reads. It keeps memtables in use, so it must end soon. But a new one
-// reads a block of each level, which is many times a chunk while compactions are behind.
+// iterChunks is how many chunks one iterator reads. An iterator pins memtables, so it must
+// be closed soon. But a new iterator reads a block of each level, which is many times the
+// size of a chunk while compactions are behind.
 const iterChunks = 64
 
 // fill encodes records until a chunk is full.
@@ -77,7 +84,9 @@ func (s *Snapshot) fill() error {
 		if err != nil {
 			return err
 		}
-		s.iter, s.chunks, s.valid = iter, 0, iter.First()
+		s.iter = iter
+		s.chunks = 0
+		s.valid = iter.First()
 	}
 	for ; s.valid && len(s.stream.pending) < ChunkBytes; s.valid = s.iter.Next() {
 		value := s.iter.Value()
@@ -94,7 +103,8 @@ func (s *Snapshot) fill() error {
 		s.stream.end()
 		return nil
 	}
-	if s.chunks++; s.chunks < s.chunksMax {
+	s.chunks++
+	if s.chunks < s.chunksMax {
 		return nil
 	}
 	s.resume = append(s.resume[:0], s.iter.Key()...)
@@ -103,7 +113,8 @@ func (s *Snapshot) fill() error {
 
 func (s *Snapshot) closeIter() (err error) {
 	if s.iter != nil {
-		err, s.iter = s.iter.Close(), nil
+		err = s.iter.Close()
+		s.iter = nil
 	}
 	return err
 }

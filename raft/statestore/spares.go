@@ -9,17 +9,21 @@ import (
 // sparesKeep is the interval at which unused tables are dropped.
 const sparesKeep = 10 * time.Second
 
-// spares keeps the store's empty tables for reuse, because new memory costs a
-// page fault every 4 KiB. A sync.Pool would not work: the garbage collector
-// empties it long before the next drain.
+// spares keeps the store's empty tables for reuse, because new memory costs a page fault
+// every 4 KiB. A sync.Pool would not work: the garbage collector empties it long before the
+// next drain.
 type spares struct {
-	room int // limit for all tables together
+	// bytesMax limits the total size of the tables.
+	bytesMax int
 
 	mu     sync.Mutex
 	tables []*table
-	bytes  int         // size of the tables' memory
-	least  int         // the smallest number of tables since the last drop
-	drop   *time.Timer // set while there are tables
+	// bytes is the total size of the tables' memory.
+	bytes int
+	// least is the smallest number of tables since the last drop.
+	least int
+	// drop is nil while there are no tables.
+	drop *time.Timer
 }
 
 // take returns an empty table.
@@ -47,7 +51,7 @@ func (s *spares) give(t *table) {
 	t.reset()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.bytes+t.capacity() > s.room {
+	if s.bytes+t.capacity() > s.bytesMax {
 		return
 	}
 	s.tables = append(s.tables, t)
@@ -72,11 +76,13 @@ func (s *spares) dropUnused() {
 	}
 }
 
-// close drops all.
+// close drops all tables.
 func (s *spares) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tables, s.bytes, s.least = nil, 0, 0
+	s.tables = nil
+	s.bytes = 0
+	s.least = 0
 	if s.drop != nil {
 		s.drop.Stop()
 	}

@@ -6,12 +6,13 @@ import (
 )
 
 func TestSparesKeepWhatIsInUse(t *testing.T) {
-	s := spares{room: 1 << 20}
+	s := spares{bytesMax: 1 << 20}
 	defer s.close()
 	for range 4 {
 		s.give(new(table))
 	}
-	s.dropUnused() // the first call drops nothing, because nothing is known yet about the need
+	// The first call drops nothing, because the demand is not known yet.
+	s.dropUnused()
 	if len(s.tables) != 4 {
 		t.Fatalf("%d tables at once, want 4", len(s.tables))
 	}
@@ -22,32 +23,32 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 		t.Fatalf("%d tables, want the one that was in use", len(s.tables))
 	}
 	if s.take() != one {
-		t.Fatal("a spare was there, and a new table made")
+		t.Fatal("a new table was made although a spare existed")
 	}
 	s.give(one)
 	s.dropUnused()
 	s.dropUnused()
 	if len(s.tables) != 0 || s.drop != nil {
-		t.Fatalf("%d tables that nobody takes", len(s.tables))
+		t.Fatalf("%d unused tables are kept", len(s.tables))
 	}
 }
 
 func TestSparesLeaveWhatViewsLookAt(t *testing.T) {
-	s := spares{room: 1 << 20}
+	s := spares{bytesMax: 1 << 20}
 	defer s.close()
 	held := new(table)
 	held.views.Store(1)
 	s.give(held)
 	if s.take() == held {
-		t.Fatal("a table that a view looks at was used again")
+		t.Fatal("a table with an open view was reused")
 	}
 }
 
-// TestSparesAreBounded: the kept memory is limited, however large the returned
+// TestSparesAreBounded checks that the kept memory is limited, however large the returned
 // tables are.
 func TestSparesAreBounded(t *testing.T) {
-	const room = 4 << 20
-	s := spares{room: room}
+	const limit = 4 << 20
+	s := spares{bytesMax: limit}
 	defer s.close()
 	for range 8 {
 		large := new(table)
@@ -61,19 +62,19 @@ func TestSparesAreBounded(t *testing.T) {
 	for _, spare := range s.tables {
 		held += spare.capacity()
 	}
-	if len(s.tables) == 0 || held > room || held != s.bytes {
-		t.Fatalf("%d tables keep %d bytes, counted are %d, want at most %d", len(s.tables), held, s.bytes, room)
+	if len(s.tables) == 0 || held > limit || held != s.bytes {
+		t.Fatalf("%d tables keep %d bytes, %d are counted, want at most %d", len(s.tables), held, s.bytes, limit)
 	}
 	for len(s.tables) > 0 {
 		s.take()
 	}
 	if s.bytes != 0 {
-		t.Fatalf("%d bytes are counted of no tables", s.bytes)
+		t.Fatalf("%d bytes are counted although no table is left", s.bytes)
 	}
 }
 
-// TestATableThatWasHardlyUsedIsNotKept: a replica with few writes must not keep
-// the large table of a busy one for good.
+// TestATableThatWasHardlyUsedIsNotKept checks that a replica with few writes does not keep
+// the large table of a busy one forever.
 func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
 	const keys, keptUnused = 20_000, 256 << 10
 	var table table
@@ -90,6 +91,6 @@ func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
 	}
 	fill(1)
 	if table.capacity() > keptUnused {
-		t.Fatalf("%d bytes are kept for the next byte", table.capacity())
+		t.Fatalf("%d bytes are kept after one key was written", table.capacity())
 	}
 }

@@ -37,7 +37,8 @@ func (s *Store) Stats() Stats {
 	if e.beginScrub() == nil { // The cache may be gone after Close.
 		defer e.scrubs.running.Done()
 		cache := e.options.Cache.Metrics()
-		stats.BlockHits, stats.BlockMisses = uint64(cache.Hits), uint64(cache.Misses)
+		stats.BlockHits = uint64(cache.Hits)
+		stats.BlockMisses = uint64(cache.Misses)
 	}
 	return stats
 }
@@ -53,11 +54,12 @@ func (s *Store) WriteRate() int64 {
 
 // The write rate falls with the depth of level 0. So the depth settles where compactions keep up, whatever the disk.
 const (
-	// pacedDepth is the depth from which there is a limit. All compactions run by then.
+	// pacedDepth is the depth at which the limit begins. At that depth, Pebble runs the
+	// maximum number of compactions.
 	pacedDepth = 20
-	// pacedCoreRate is the limit at that depth for each core.
+	// pacedCoreRate is the limit at pacedDepth, in bytes a second for each core.
 	pacedCoreRate = 64 << 20
-	// halvingDepth is the further depth that halves the limit.
+	// The limit halves each time the depth grows by halvingDepth.
 	halvingDepth = 6
 	writeRateMin = 1 << 20
 )
@@ -69,10 +71,11 @@ func writeRateAt(depth, cores int) int64 {
 	return max(int64(float64(cores)*pacedCoreRate*math.Exp2(float64(pacedDepth-depth)/halvingDepth)), writeRateMin)
 }
 
-// measurePause is the least time between two looks at Pebble's metrics, which take its lock.
+// measurePause is the minimum time between two reads of Pebble's metrics, which take its
+// lock.
 const measurePause = 100 * time.Millisecond
 
-// gauges keep what Pebble has last said about its files.
+// gauges holds Pebble's latest metrics about its files.
 type gauges struct {
 	cores int
 	// changed wakes measureLoop.
@@ -137,7 +140,7 @@ func (g *gauges) update(m *pebble.Metrics) {
 func (e *pebbleEngine) measureLoop() {
 	signal(e.gauges.changed)
 	e.onEach(e.gauges.changed, func() {
-		if !e.rest(measurePause) {
+		if !e.sleep(measurePause) {
 			return
 		}
 		_ = e.stop.Try(func() error { // A store that has failed keeps its last figures.

@@ -74,7 +74,8 @@ func TestStatsCountStallsAndHits(t *testing.T) {
 func TestBackgroundWorkFollowsCoresAndMemory(t *testing.T) {
 	for _, c := range []struct{ cores, cacheMiB, compactions, drains int }{{2, 1024, 2, 1}, {32, 1024, 16, 8}, {32, 64, 2, 8}} {
 		o := testOptions(t, vfs.NewMem())
-		o.Cores, o.Cache = c.cores, pebble.NewCache(int64(c.cacheMiB)<<20)
+		o.Cores = c.cores
+		o.Cache = pebble.NewCache(int64(c.cacheMiB) << 20)
 		s := openTest(t, o)
 		e := s.engine.(*pebbleEngine)
 		if _, compactions := e.options.CompactionConcurrencyRange(); compactions != c.compactions || cap(e.buffers.slots) != c.drains {

@@ -9,23 +9,23 @@ import (
 )
 
 var (
-	// ErrClosed: the store is closed.
+	// ErrClosed means that the store is closed.
 	ErrClosed = errors.New("state store is closed")
-	// ErrNoApplied: the batch has no applied record.
+	// ErrNoApplied means that the batch has no applied record.
 	ErrNoApplied = errors.New("batch has no applied record")
-	// ErrEmptyKey: keys must not be empty.
+	// ErrEmptyKey means that the caller has passed an empty key.
 	ErrEmptyKey = errors.New("empty key")
-	// ErrNoState: the replica has not applied anything, so there is nothing to
+	// ErrNoState means that the replica has not applied anything, so there is nothing to
 	// snapshot.
 	ErrNoState = errors.New("replica has no state")
-	// ErrBadStream: the snapshot stream is incomplete or damaged, or, if the error is
-	// raft.ErrNewerVersion too, of a newer version.
+	// ErrBadStream means that the snapshot stream is incomplete or damaged. If the error
+	// also matches raft.ErrNewerVersion, the stream has a newer version.
 	ErrBadStream = errors.New("bad snapshot stream")
-	// ErrNoRoom: the disk has no room for the snapshot.
+	// ErrNoRoom means that the disk has no space for the snapshot.
 	ErrNoRoom = errors.New("no room on the disk for the snapshot")
 )
 
-// DamagedError: the store is damaged and cannot be opened.
+// DamagedError means that the store is damaged and cannot be opened.
 type DamagedError struct {
 	Dir string
 	Err error
@@ -71,7 +71,7 @@ func (s *Store) each(open func(lo, hi []byte) (rawIter, error), indexOf func(*Re
 		visited = appendPrefix(visited[:0], id)
 		visit(id, index)
 	})
-	if !IsDamage(err) || !s.engine.contains() {
+	if !IsDamage(err) || !s.engine.survivesDamage() {
 		return err
 	}
 	for _, id := range s.engine.owners() {
@@ -127,7 +127,7 @@ func (s *Store) Prepare(level uint32) error { return s.engine.prepare(level) }
 func (s *Store) Flush() error { return s.engine.flush() }
 
 // AsyncFlush makes all previous commits durable in the background, where the flush may
-// rest for four seconds. OnFlushed reports its end, and OnFatal a failure.
+// pause for up to four seconds. OnFlushed reports its end, and OnFatal a failure.
 func (s *Store) AsyncFlush() error { return s.engine.asyncFlush() }
 
 // Close flushes and closes the store. Iterators, views and snapshots must be

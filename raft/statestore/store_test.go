@@ -154,8 +154,10 @@ func TestBatchReadsItsOwnWrites(t *testing.T) {
 		if got := content(t, b.Iter([]byte("b"), nil)); got != "c=3 d=head" {
 			t.Fatalf("batch iterates %q", got)
 		}
-		want(t, r, "a=1 b=1 c=1 d=1")         // not committed yet
-		if n := b.Changes(); n < 4 || n > 5 { // a key that was set twice may count once
+		// The batch is not committed yet.
+		want(t, r, "a=1 b=1 c=1 d=1")
+		// A key that was set twice may count once.
+		if n := b.Changes(); n < 4 || n > 5 {
 			t.Fatalf("the batch has %d changes", n)
 		}
 		b.SetApplied(2, 1, membership())
@@ -383,7 +385,9 @@ func TestSnapshotOutlivesChanges(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		snapshot.chunksMax = 2 // so that changes meet an open iterator, and a new one
+		// With this limit, changes happen both while an iterator is open and between two
+		// iterators.
+		snapshot.chunksMax = 2
 		install := b.NewInstall(snapshot.Mark)
 		for n := 0; ; n++ {
 			chunk, err := snapshot.Next()

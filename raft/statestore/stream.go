@@ -15,20 +15,26 @@ import (
 const (
 	// ChunkBytes is the largest size of a chunk in a snapshot stream.
 	ChunkBytes = 512 << 10
-	// streamFieldBytesMax limits a key or value in a stream, so that a damaged
-	// length does not allocate memory. A record may have all of a command.
+	// streamFieldBytesMax limits a key or value in a stream, so that a damaged length does
+	// not allocate memory. A record may be as large as a command.
 	streamFieldBytesMax = limits.CommandBytesMax + 1<<20
 
 	streamVersion = 1
-	streamEndTail = 16 // number of records and hash, which follow the final zero
+	// streamEndTail is the size of the record count and the hash, which follow the final
+	// zero.
+	streamEndTail = 16
 )
 
 // streamWriter encodes records.
 type streamWriter struct {
-	pending []byte // encoded data; starts with the last chunk until forget
-	given   int    // length of the last chunk
+	// pending is the encoded data. It starts with the last returned chunk until forget is
+	// called.
+	pending []byte
+	// given is the length of the last returned chunk.
+	given   int
 	records uint64
-	hash    *xxhash.Digest // of everything before pending
+	// hash covers all bytes before pending.
+	hash *xxhash.Digest
 }
 
 func newStreamWriter() *streamWriter {
@@ -43,7 +49,7 @@ func (w *streamWriter) record(key, value []byte) {
 
 func (w *streamWriter) end() {
 	w.pending = binary.BigEndian.AppendUint64(append(w.pending, 0), w.records)
-	_, _ = w.hash.Write(w.pending) // never fails
+	_, _ = w.hash.Write(w.pending) // Writing to a hash never fails.
 	w.pending = binary.BigEndian.AppendUint64(w.pending, w.hash.Sum64())
 }
 
@@ -62,12 +68,15 @@ func (w *streamWriter) forget() {
 
 // streamReader decodes records from chunks.
 type streamReader struct {
-	pending []byte // received and not yet decoded
+	// pending is the data that was received and not yet decoded.
+	pending []byte
 	records uint64
-	last    []byte         // the last key
-	hash    *xxhash.Digest // of everything before pending
-	begun   bool
-	ended   bool
+	// last is the last decoded key.
+	last []byte
+	// hash covers all bytes before pending.
+	hash  *xxhash.Digest
+	begun bool
+	ended bool
 }
 
 func newStreamReader() *streamReader { return &streamReader{hash: xxhash.New()} }

@@ -24,7 +24,8 @@ func encodeStream(records int, value []byte, take func(chunk []byte)) {
 	}
 }
 
-// Released nodes read and write the format in doc.go, wherever the chunks end.
+// Released versions read and write the format that doc.go describes, wherever the chunks
+// end.
 func TestStreamHasItsReleasedFormat(t *testing.T) {
 	for _, c := range []struct{ records, valueBytes int }{{0, 0}, {5000, 256}, {3, 2 * ChunkBytes}, {1, ChunkBytes - 20}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {

@@ -30,7 +30,8 @@ import (
 // sweepRows is the number of rows by group. The small replicas share their blocks.
 var sweepRows = map[raft.GroupID]int{2: 4, 3: 60, 4: 3, 5: 3, 6: 24, 7: 3, 8: 4}
 
-// sweepKey is long in group 6, so that its table gets an index with two levels.
+// sweepKey returns the key of a row. Keys of group 6 are long, so that its table gets a
+// two-level index.
 func sweepKey(id raft.ReplicaKey, row int) []byte {
 	if id.Group == 6 {
 		return append([]byte(strings.Repeat("k", 3000)), rowKey(row)...)
@@ -38,7 +39,8 @@ func sweepKey(id raft.ReplicaKey, row int) []byte {
 	return rowKey(row)
 }
 
-// sweepRig is a store with several tables, and a model with what it should hold.
+// sweepRig is a store with several tables, and a model with the content that the store
+// should have.
 type sweepRig struct {
 	t     *testing.T
 	name  string
@@ -47,9 +49,10 @@ type sweepRig struct {
 	store *Store
 	truth *Store
 	ids   marks
-	// separatedFrom is the size from which values are in blob files.
+	// separatedFrom is the smallest size of a value that goes to a blob file.
 	separatedFrom int
-	// lacksFile is true if a file was removed from the open store. Open refuses that if a crash has left a new file too.
+	// lacksFile is true if a file was removed from the open store. Open would fail if a
+	// crash also left a new file behind.
 	lacksFile bool
 	// badSector is a block whose reads fail.
 	badSector atomic.Pointer[tableBlock]
@@ -76,7 +79,7 @@ func newSweepRig(t *testing.T, seed, separatedFrom int) *sweepRig {
 	w.compact()
 	w.destroy(key(7, 1))
 	w.writeRows(2)
-	w.engine().rangeFew = 0
+	w.engine().pointDeletesMax = 0
 	w.commit(key(3, 1), func(b *Batch) { b.DeleteRange(rowKey(20), rowKey(22)) })
 	w.writeRows(9)
 	w.rng = rand.New(rand.NewPCG(uint64(seed), 2))
@@ -125,7 +128,7 @@ func (w *sweepRig) open() {
 
 func (w *sweepRig) close() { w.must(w.store.Close()) }
 
-// restartOn continues with what a loss of power has left.
+// restartOn restarts the store on the disk that a power failure has left.
 func (w *sweepRig) restartOn(left *vfs.MemFS) {
 	w.close()
 	w.fs = left
@@ -216,17 +219,19 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 	return all
 }
 
-// nth returns a block of a kind.
+// nth returns the nth block of a kind.
 func (w *sweepRig) nth(kind string, n int) tableBlock {
 	return slices.DeleteFunc(w.blocks(), func(b tableBlock) bool { return b.kind != kind })[n]
 }
 
-// flip flips a bit. Pebble's search for it is short if it is near the start of the block.
+// flip flips a bit. Pebble searches for flipped bits, which is quick if the bit is near the
+// start of the block.
 func (w *sweepRig) flip(b tableBlock, bit uint64) {
 	f, err := w.fs.OpenReadWrite(b.path, vfs.WriteCategoryUnspecified)
 	w.must(err)
 	one, at := []byte{0}, int64(b.Offset+bit/8%b.Length)
-	if _, err := f.ReadAt(one, at); err == nil { // The file may have been truncated.
+	// The read fails if the file was truncated.
+	if _, err := f.ReadAt(one, at); err == nil {
 		_, err = f.WriteAt([]byte{one[0] ^ 1<<(bit%8)}, at)
 		w.must(err)
 	}
@@ -337,7 +342,8 @@ func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, truth *Replica, x K
 		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
 	} {
 		if direction >= 2 && (!less(x.Lo, k) || x.Hi != nil && !less(k, x.Hi)) {
-			return // A seek out of bounds may follow a range deletion into the damage.
+			// A seek out of bounds may follow a range deletion into the damage.
+			return
 		}
 		got, want := open(x.Lo, x.Hi), truth.NewIter(x.Lo, x.Hi)
 		right := true
@@ -383,7 +389,7 @@ func (w *sweepRig) repair(id raft.ReplicaKey) {
 func (w *sweepRig) crashDuring(do func()) {
 	var changes atomic.Int64
 	at, fs := w.rng.Int64N(60), w.fs
-	left := sync.OnceValue(func() *vfs.MemFS { return power(fs) })
+	left := sync.OnceValue(func() *vfs.MemFS { return afterPowerCut(fs) })
 	observe := func() {
 		if changes.Add(1) == at {
 			left()
@@ -395,7 +401,7 @@ func (w *sweepRig) crashDuring(do func()) {
 	w.restartOn(left())
 }
 
-// step does one random thing to a store with damage.
+// step performs one random action on a damaged store.
 func (w *sweepRig) step(among []raft.ReplicaKey) {
 	id := among[w.rng.IntN(len(among))]
 	switch n := w.rng.IntN(12); {
@@ -421,7 +427,7 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 func (w *sweepRig) cutAll() {
 	e := w.engine()
 	for _, file := range slices.Sorted(maps.Keys(e.damage.known.Load().files)) {
-		w.must(e.damage.inTurn(func() error { return e.cutFile(file) }))
+		w.must(e.damage.withRepairLock(func() error { return e.cutFile(file) }))
 	}
 }
 
@@ -439,7 +445,7 @@ func (w *sweepRig) heal() {
 	}
 	w.writeRows(1)
 	w.compact()
-	w.restartOn(power(w.fs))
+	w.restartOn(afterPowerCut(w.fs))
 	w.check(true)
 	names, err := w.fs.List("state")
 	w.must(err)
@@ -460,8 +466,9 @@ func runSweep(t *testing.T, seed, separatedFrom int, test func(*sweepRig)) {
 	})
 }
 
-// Each block is damaged in turn, in an open or a closed store. From the third round on, other blocks are damaged too.
-// The quick size takes each fifth block, and one of each kind.
+// Each block is damaged in turn, in an open or a closed store. From the third round on,
+// other blocks are damaged too. The short form of the test covers every fifth block, and
+// one of each kind.
 func TestDamageOfEachBlock(t *testing.T) {
 	t.Run("tables", func(t *testing.T) { damageEachBlock(t, sweepTest, "top index") })
 	t.Run("blob files", func(t *testing.T) { damageEachBlock(t, blobSweepTest, "values") })

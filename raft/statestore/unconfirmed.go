@@ -7,11 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// unconfirmedName is the name of the file that marks a replica as unconfirmed, with its group and its replica id.
+// unconfirmedName is the format of the name of the file that marks a replica as
+// unconfirmed. Its arguments are the group ID and the replica ID.
 const unconfirmedName = "UNCONFIRMED-%d-%d"
 
-// SetUnconfirmed durably records whether the replica has exchanged records with another one that no third has
-// confirmed. The store only keeps this mark. If it cannot be written, it lasts until the store is closed.
+// SetUnconfirmed durably records whether the replica has exchanged records with another
+// replica without confirmation by a third. The store only keeps the mark and does not act
+// on it. If the mark cannot be written, it lasts until the store is closed.
 func (r *Replica) SetUnconfirmed(marked bool) error {
 	if marked == r.Unconfirmed() {
 		return nil
@@ -26,7 +28,7 @@ func (e *pebbleEngine) unconfirmed() *marks { return &e.damage.unconfirmed }
 
 func (e *pebbleEngine) setUnconfirmed(id raft.ReplicaKey, marked bool) error {
 	path := e.fs.PathJoin(e.damage.dir, fmt.Sprintf(unconfirmedName, id.Group, id.Replica))
-	return e.damage.inTurn(func() error {
+	return e.damage.withRepairLock(func() error {
 		if marked {
 			e.unconfirmed().add(id)
 			return disk.WriteFile(e.fs, path, nil)
