@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// response is the wire form of what the leader answers.
+// response converts the leader's answer to its wire form.
 func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	if a.Err != nil {
 		return c.group.refusal(a.Err)
@@ -33,14 +33,14 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	case c.spread != nil:
 		c.spread.Restore(r)
 	case ok && (a.Ran || c.program == nil):
-		r.Group = uint64(c.group.goesTo(c.Shard))
+		r.Group = uint64(c.group.nextOwner(c.Shard))
 	}
 	if c.IfHeld == leader.Skip {
 		requests.AsFrame(r)
 	} else if c.command > 0 {
 		requests.OfCommand(r, c.command)
 	}
-	if a.Ran { // it may have used other groups
+	if a.Ran { // The program may have used other groups.
 		r.Moment = c.server.latestMoment.Load()
 	}
 	if c.read != nil {
@@ -49,12 +49,13 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	return r
 }
 
-// responseError is a response that the leader passes on to requests.
+// responseError wraps a response as an error, so that the leader can pass it on to
+// requests.
 type responseError struct{ response *flotillav1.Response }
 
 func (e responseError) Error() string { return e.response.Message }
 
-// refusalCodes are the wire forms of the leader's reasons.
+// refusalCodes maps the leader's reasons for a refusal to wire codes.
 var refusalCodes = [...]flotillav1.Code{
 	leader.Busy:        flotillav1.Code_BUSY,
 	leader.Locked:      flotillav1.Code_BUSY,
@@ -65,7 +66,7 @@ var refusalCodes = [...]flotillav1.Code{
 	leader.Unknown:     flotillav1.Code_UNKNOWN,
 }
 
-// refusal is the response to a request that the leader has ended with an error.
+// refusal returns the response to a request that the leader has ended with an error.
 func (g *group) refusal(err error) *flotillav1.Response {
 	var passed responseError
 	var why *leader.Refusal
@@ -80,7 +81,8 @@ func (g *group) refusal(err error) *flotillav1.Response {
 		return g.leaderOnly()
 	}
 	r := &flotillav1.Response{Code: refusalCodes[why.Reason], Message: why.Text}
-	r.Locked, r.Replayed = why.Reason == leader.Locked, why.Reason == leader.Apart && why.Closed
+	r.Locked = why.Reason == leader.Locked
+	r.Replayed = why.Reason == leader.Apart && why.Closed
 	if why.Reason == leader.Elsewhere {
 		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(why.Home)}}
 	}
@@ -113,7 +115,8 @@ func invalid(format string, args ...any) *flotillav1.Response {
 
 var errCallerGone = errors.New("the connection of the caller has closed")
 
-// notAdmitted is the response to a request whose wait for memory or a processor has failed.
+// notAdmitted returns the response to a request whose wait for memory or a processor has
+// failed.
 func (s *Server) notAdmitted(err error) *flotillav1.Response {
 	switch {
 	case s.ctx.Err() != nil:
@@ -124,10 +127,10 @@ func (s *Server) notAdmitted(err error) *flotillav1.Response {
 	return busy("%v", err)
 }
 
-// failure is Server.failure for this group.
+// failure calls Server.failure for this group.
 func (g *group) failure(err error) *flotillav1.Response { return g.server.failure(g.host(), g.id, err) }
 
-// failure is the response to a request that the host did not carry out.
+// failure returns the response to a request that the host did not carry out.
 func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Response {
 	var notLeader *multiraft.NotLeaderError
 	switch {
@@ -152,10 +155,10 @@ func (s *Server) failure(host Host, id raft.GroupID, err error) *flotillav1.Resp
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}
 }
 
-// notLeader names the leader, or says that there can be none.
+// notLeader returns a response that names the leader, or says that the group has no quorum.
 func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Response {
 	if member.Node == s.options.Self() {
-		member = raft.Member{} // this node was the leader until just now
+		member = raft.Member{} // This node was the leader until just now.
 	}
 	if member.Node == 0 && !s.options.HasQuorum(id) {
 		return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: fmt.Sprintf(leader.NoQuorumText, id)}
@@ -167,8 +170,9 @@ func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Resp
 	return r
 }
 
-// readFailed is the answer if the store cannot be read. If the store is damaged, the client tries again
-// until the replica has handed over or is repaired. The store logs the damage.
+// readFailed returns the response to a failed read of the store. If the store is damaged,
+// the client retries until this replica has transferred its leadership or is repaired. The
+// store logs the damage itself.
 func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
 	if statestore.IsDamage(err) || errors.Is(err, multiraft.ErrDamaged) {
 		return damaged("shard %d cannot be read on node %d", shard, g.server.options.Self())
@@ -177,7 +181,7 @@ func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Respon
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}
 }
 
-// owner is the group of a shard, 0 if not known.
+// owner returns the group that serves a shard, or 0 if that is not known.
 func (s *Server) owner(shard shardmap.ShardID) raft.GroupID {
 	if s.options.Owner == nil {
 		return 0
@@ -185,7 +189,7 @@ func (s *Server) owner(shard shardmap.ShardID) raft.GroupID {
 	return s.options.Owner(shard)
 }
 
-// shardOf is the shard of a key.
+// shardOf returns the shard of a key.
 func (s *Server) shardOf(key []byte) shardmap.ShardID {
 	return shardmap.Shard(key, s.options.Shards())
 }

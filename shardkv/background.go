@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// background runs functions that read the store for long, one after another. A move has at most two of
-// them at a time, a Settle order has one, and so has the size of a group. Each returns soon after the
-// server's context has ended.
+// background runs long reads of the store, one after another. Its queue is bounded: a move
+// has at most two functions in it, and a Settle order or a size estimate has one. Each
+// function returns soon after the server's context has ended.
 type background struct {
 	running sync.WaitGroup
-	queued  atomic.Int64 // by runAndWait
+	// queued counts the unfinished functions of runAndWait.
+	queued atomic.Int64
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // mu guards the fields below.
 	closed bool
 	// last is closed when the latest function has returned. It is nil before the first one.
 	last chan struct{}
@@ -40,8 +41,9 @@ func (b *background) run(f func()) {
 	}
 }
 
-// runAndWait is run, but waits some time for the function, unless that is behind another one.
-func (b *background) runAndWait(most time.Duration, f func()) {
+// runAndWait is like run, but waits for f up to the given time. It does not wait if f is
+// queued behind another function.
+func (b *background) runAndWait(timeout time.Duration, f func()) {
 	first, done := b.queued.Add(1) == 1, make(chan struct{})
 	b.run(func() {
 		f()
@@ -51,7 +53,7 @@ func (b *background) runAndWait(most time.Duration, f func()) {
 	if first {
 		select {
 		case <-done:
-		case <-time.After(most):
+		case <-time.After(timeout):
 		}
 	}
 }

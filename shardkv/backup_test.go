@@ -16,7 +16,7 @@ import (
 // word with the type of its record.
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	for after, fits := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
-		if _, err := loaded(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: after}, 1); (err == nil) != fits {
+		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: after}, 1); (err == nil) != fits {
 			t.Errorf("versions after %d: %v", after, err)
 		}
 	}

@@ -11,20 +11,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A batch whose programs use keys of several groups is a transaction on several shards, which the node's client
-// carries out. This group is its home.
+// A batch whose programs use keys of several groups commits as a multi-shard transaction.
+// The node's client carries it out, and this group is the transaction's home.
 
 // commitAcross commits a batch that has read keys of other groups.
 func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*batches.Program) {
 	changes := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
 	switch {
-	case !changes && !b.Exact && !b.Again: // it may be that nothing needs to be locked
+	case !changes && !b.Exact && !b.Again:
+		// The batch has only read. If it runs again on an exact snapshot, it may need no
+		// locks.
 		for _, p := range done {
 			p.Learn(entry)
 		}
 		b.RestartExactly(b.takeBack(done))
 		b.start()
-	case !changes && !b.Mixed: // all was read at the same time, so only the numbers are left to be recorded
+	case !changes && !b.Mixed:
+		// All keys were read at the same time, so only the request numbers are left to
+		// record.
 		entry.Parts = nil
 		b.commitHere(entry, done)
 	default:
@@ -33,19 +37,21 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*batches.Pro
 			b.remember(err == nil && a.GetCompared())
 			ran := leader.Ran{Entry: entry, Conflict: err == nil && !a.GetCompared()}
 			if err != nil {
-				ran.Err, ran.Permanent = responseError{failed(err)}, isPermanent(err)
+				ran.Err = responseError{clientErrorResponse(err)}
+				ran.Permanent = isPermanent(err)
 			}
 			b.end(done, ran)
 		})
 	}
 }
 
-// remember notes what a batch has left in other groups.
+// remember caches the values that a batch has left in other groups. After a failed commit
+// it also suspends reads from local replicas.
 func (b *batchRun) remember(committed bool) {
 	s := b.group.server
 	now := s.now()
 	if !committed {
-		s.noCopies.Store(now.Add(copyPause).UnixNano())
+		s.copiesPausedUntil.Store(now.Add(copyPause).UnixNano())
 	}
 	elsewhere := func(key []byte) bool {
 		shard := s.shardOf(key)
@@ -54,37 +60,38 @@ func (b *batchRun) remember(committed bool) {
 	s.recent.Note(&b.Batch, committed, elsewhere, now.UnixMilli())
 }
 
-// coded are the errors of the node's client.
-type coded interface {
+// codedError is implemented by the errors of the node's client.
+type codedError interface {
 	error
 	Code() flotillav1.Code
 	NoSpace() bool
 }
 
-// isPermanent reports whether a request is refused however often it is repeated.
+// isPermanent reports whether a retry of the request would be refused too.
 func isPermanent(err error) bool {
-	var c coded
+	var c codedError
 	return errors.As(err, &c) && (c.Code() == flotillav1.Code_INVALID || c.NoSpace())
 }
 
-// failed is the answer to programs if the node's client has failed.
-func failed(err error) *flotillav1.Response {
-	var c coded
+// clientErrorResponse converts an error of the node's client to a response for programs.
+func clientErrorResponse(err error) *flotillav1.Response {
+	var c codedError
 	r := &flotillav1.Response{Code: flotillav1.Code_UNKNOWN, Message: err.Error()}
 	switch {
 	case !errors.As(err, &c):
 	case isPermanent(err):
-		r.Code, r.NoSpace = flotillav1.Code_INVALID, c.NoSpace()
+		r.Code = flotillav1.Code_INVALID
+		r.NoSpace = c.NoSpace()
 	case c.Code() != flotillav1.Code_UNKNOWN && c.Code() != flotillav1.Code_INTERNAL:
 		r.Code = flotillav1.Code_BUSY
 	}
 	return r
 }
 
-// opBytes is about what it costs to carry out an operation or compare, as if it had so many bytes more.
+// opBytes is the fixed cost of an operation or a compare, expressed in bytes.
 const opBytes = 64
 
-// requestOf is a batch as a transaction of the node's client.
+// requestOf converts a batch to a transaction for the node's client.
 func requestOf(cmd *machine.ProgramBatch) *flotillav1.Request {
 	q, bytes := new(flotillav1.Request), 0
 	for _, part := range cmd.Parts {

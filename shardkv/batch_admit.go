@@ -13,7 +13,7 @@ const (
 	batchTurnWaitMax   = 5 * time.Second
 )
 
-// awaitMemory waits for the memory that a program of the batch has lacked in an earlier run.
+// awaitMemory waits for the memory that a program of the batch lacked in an earlier run.
 func (b *batchRun) awaitMemory() error {
 	s := b.group.server
 	b.Memory.Gate = s.options.Gate
@@ -21,7 +21,8 @@ func (b *batchRun) awaitMemory() error {
 	need := 0
 	for _, p := range b.Programs {
 		if p.LacksMemory > need {
-			owner, need = callOf(p.Request).owner, p.LacksMemory
+			owner = callOf(p.Request).owner
+			need = p.LacksMemory
 		}
 	}
 	if need == 0 {
@@ -32,8 +33,9 @@ func (b *batchRun) awaitMemory() error {
 	return b.Memory.Wait(ctx, owner, need)
 }
 
-// awaitTurn waits for a processor if the batch has a script or another command that may take long. The batch holds
-// keys and may serve other clients too. So it also runs if the wait fails.
+// awaitTurn waits for a processor if the batch has a script or another command that may
+// take long. The batch holds keys and may serve other clients too. So it runs even if the
+// wait fails.
 func (b *batchRun) awaitTurn() (end func()) {
 	s := b.group.server
 	for _, p := range b.Programs {

@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// fetch reads the keys that the programs of a batch name and that it does not have yet, and then runs the batch. It
-// returns false if there is nothing to read, so that the batch can run at once.
+// fetch reads the keys that the batch's programs name and that the batch does not have yet,
+// and then runs the batch. It returns false if there is nothing to read, so that the caller
+// can run the batch at once.
 func (b *batchRun) fetch() (later bool) {
 	s := b.group.server
 	if s.options.Send == nil {
@@ -26,21 +27,22 @@ func (b *batchRun) fetch() (later bool) {
 		return false
 	}
 	b.Fetches++
-	most := fetchedTogether
-	if !b.Exact { // then a shard that moves delays only the keys near it
+	most := fetchKeysExactMax
+	if !b.Exact { // With small requests sorted by shard, a moving shard delays only a few keys.
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
-		most = fetchedApart
+		most = fetchKeysMax
 	}
-	f := &fetch{batch: b, later: slices.Collect(slices.Chunk(missing, most))}
-	f.left = len(f.later)
+	f := &fetch{batch: b, unsent: slices.Collect(slices.Chunk(missing, most))}
+	f.left = len(f.unsent)
 	b.Mixed = b.Mixed || f.left > 1
 	for range min(f.left, fetchesAtOnce) {
-		f.ask()
+		f.sendNext()
 	}
 	return true
 }
 
-// missing are the keys that a batch lacks, except those that the node remembers.
+// missing returns the keys that the batch has to fetch. It leaves out those in the node's
+// cache.
 func (b *batchRun) missing() (missing [][]byte) {
 	keys := &batchKeys{server: b.group.server, batch: b, time: b.group.programTime()}
 	for _, p := range b.Programs {
@@ -57,36 +59,42 @@ func (b *batchRun) missing() (missing [][]byte) {
 	return missing
 }
 
-// How many keys a batch reads with one request.
+// These constants limit the keys that a batch reads with one request.
 const (
-	fetchedTogether = 16_384 // as of one time, if that matters
-	fetchedApart    = 1_024  // otherwise
+	// fetchKeysExactMax applies if the keys must be read as of one time.
+	fetchKeysExactMax = 16_384
+	// fetchKeysMax applies otherwise.
+	fetchKeysMax = 1_024
 )
 
-// fetchesAtOnce is how many such requests a batch has at a time. Each answer may have 64 MiB of values.
+// fetchesAtOnce limits the concurrent read requests of a batch. Each response may have 64
+// MiB of values.
 const fetchesAtOnce = 4
 
 // fetch is a read of the keys that a batch lacks.
 type fetch struct {
 	batch *batchRun
 
-	mu     sync.Mutex // guards what follows, and what the batch has fetched
-	later  [][][]byte // the keys of requests that were not sent yet
-	left   int        // requests without an answer, including those
-	bytes  int
-	short  bool // of memory
+	mu sync.Mutex // mu guards the fields below and batch.Fetched.
+	// unsent holds the keys of the requests that were not sent yet.
+	unsent [][][]byte
+	// left is the number of requests without a response, including the unsent ones.
+	left  int
+	bytes int
+	// short is true if there is no memory for the fetched values.
+	short  bool
 	failed *flotillav1.Response
 }
 
-// ask sends the next request, if there is one.
-func (f *fetch) ask() {
+// sendNext sends the next request, if there is one.
+func (f *fetch) sendNext() {
 	f.mu.Lock()
-	if len(f.later) == 0 {
+	if len(f.unsent) == 0 {
 		f.mu.Unlock()
 		return
 	}
-	keys := f.later[0]
-	f.later = f.later[1:]
+	keys := f.unsent[0]
+	f.unsent = f.unsent[1:]
 	f.mu.Unlock()
 	q := &flotillav1.Request{TimeoutMs: batches.AcrossTimeoutMs}
 	for _, key := range keys {
@@ -95,20 +103,21 @@ func (f *fetch) ask() {
 	f.batch.group.server.options.Send(q, func(a *flotillav1.Response, err error) { f.answered(keys, a, err) })
 }
 
-// answered takes the answer to a request, and sends the next one. After the last one, the batch runs.
+// answered handles a response and sends the next request. After the last response, it runs
+// the batch.
 func (f *fetch) answered(keys [][]byte, a *flotillav1.Response, err error) {
 	f.mu.Lock()
 	f.left--
 	f.take(keys, a, err)
 	if f.failed != nil || f.short {
-		f.left -= len(f.later)
-		f.later = nil
+		f.left -= len(f.unsent)
+		f.unsent = nil
 	}
 	left, why := f.left, f.failed
 	f.mu.Unlock()
 	switch {
 	case left > 0:
-		f.ask()
+		f.sendNext()
 	case why == nil && f.short:
 		f.batch.waitForMemory()
 	case why == nil:
@@ -118,7 +127,7 @@ func (f *fetch) answered(keys [][]byte, a *flotillav1.Response, err error) {
 	}
 }
 
-// take keeps the keys that were read. f.mu is held.
+// take stores the keys that were read. The caller holds f.mu.
 func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 	if err == nil && len(a.GetResults()) != len(keys) {
 		err = errors.New("the answer does not fit the request")
@@ -126,14 +135,15 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 	switch {
 	case f.failed != nil || f.short:
 		return
-	case err != nil && isPermanent(err) && len(keys) > 1: // together their values are too large for an answer
-		f.later = append(f.later, keys[:len(keys)/2], keys[len(keys)/2:])
+	case err != nil && isPermanent(err) && len(keys) > 1:
+		// The values are too large for one response, so split the request.
+		f.unsent = append(f.unsent, keys[:len(keys)/2], keys[len(keys)/2:])
 		f.left += 2
 		f.batch.Mixed = true
 		return
 	case err != nil:
-		f.failed = failed(err)
-		if f.failed.Code == flotillav1.Code_UNKNOWN { // a read has no effect
+		f.failed = clientErrorResponse(err)
+		if f.failed.Code == flotillav1.Code_UNKNOWN { // A read has no effect, so it is safe to retry.
 			f.failed.Code = flotillav1.Code_BUSY
 		}
 		return

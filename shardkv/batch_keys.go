@@ -12,14 +12,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// batchKeys reads keys for a batch, as this node knows them.
+// batchKeys reads keys for a batch from this node's replicas and cache.
 type batchKeys struct {
 	server *Server
 	batch  *batchRun
 	time   int64
-	own    statestore.Reader // of the batch's group
-	basis  machine.Basis     // of what it has read there
-	key    []byte            // scratch
+	// own reads the replica of the batch's group.
+	own statestore.Reader
+	// basis describes the state on which the batch's reads depend.
+	basis machine.Basis
+	// key is scratch memory.
+	key []byte
 }
 
 var _ batches.Keys = (*batchKeys)(nil)
@@ -49,8 +52,8 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Orig
 			return stored, batches.Read, nil
 		}
 		_, fetched := x.batch.Fetched[string(keyname.Owner(name))]
-		g, owner = x.copyOf(shard)
-		if g == nil || fetched && keyname.IsPage(name) { // the copy of a page may be older than its key
+		g, owner = x.localCopy(shard)
+		if g == nil || fetched && keyname.IsPage(name) { // The local copy of a page may be older than its fetched key.
 			return keyspace.Stored{}, batches.Unread, nil
 		}
 	}
@@ -62,8 +65,8 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Orig
 		get = g.replica.Get
 	}
 	x.key = machine.AppendValueKey(x.key[:0], shard, owner.incarnation, name)
-	value, there, err := get(x.key)
-	if err != nil || !there {
+	value, exists, err := get(x.key)
+	if err != nil || !exists {
 		return keyspace.Stored{}, batches.Read, err
 	}
 	record, err := machine.DecodeRecord(value)
@@ -78,9 +81,9 @@ func storedOf(r machine.Record) keyspace.Stored {
 	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}
 }
 
-// remembered returns a key of another group as a batch of this node has left it.
+// remembered returns a key of another group from the cache of this node's recent batches.
 func (x *batchKeys) remembered(key []byte) (stored keyspace.Stored, known bool) {
-	if shard := x.Shard(key); x.guessed(shard) == 0 || x.batch.Current[shard] {
+	if shard := x.Shard(key); x.guessableGroup(shard) == 0 || x.batch.Current[shard] {
 		return keyspace.Stored{}, false
 	}
 	stored, known = x.server.recent.Get(string(key), x.time)
@@ -91,24 +94,27 @@ func (x *batchKeys) remembered(key []byte) (stored keyspace.Stored, known bool) 
 	return stored, known
 }
 
-// guessed is the group of a shard if the batch may use what this node knows of its keys, 0 if not. If the group has a
-// higher ID, the program has to go there.
-func (x *batchKeys) guessed(shard shardmap.ShardID) raft.GroupID {
+// guessableGroup returns the group of a shard if the batch may use this node's possibly
+// stale knowledge of its keys, and 0 otherwise. A group with a higher ID does not qualify,
+// because the program has to run there.
+func (x *batchKeys) guessableGroup(shard shardmap.ShardID) raft.GroupID {
 	if owner := x.server.owner(shard); x.batch.Fetched != nil && !x.batch.Exact && owner < x.batch.group.id {
 		return owner
 	}
 	return 0
 }
 
-// copyPause is how long replicas are not asked after a batch has failed. By then they know all that was there.
+// copyPause is how long batches avoid local replicas of other groups after a batch has
+// failed. That gives the replicas time to catch up.
 const copyPause = 50 * time.Millisecond
 
-// copyOf is this node's replica of another group that serves a shard, nil if the batch cannot use it. It may lag by
-// some milliseconds. So it is only asked for keys that a program does not name: its client has rarely written them
-// just before. A replica that has caught up for an import is asked for all keys.
-func (x *batchKeys) copyOf(shard shardmap.ShardID) (*group, ownedShard) {
-	g, current := x.server.group(x.guessed(shard)), x.batch.Current[shard]
-	if g != nil && (current || x.server.now().UnixNano() > x.server.noCopies.Load()) {
+// localCopy returns this node's replica of the other group that serves a shard, or nil if
+// the batch cannot use it. The replica may lag by some milliseconds, so it is used only for
+// keys that a program does not name. The client has rarely written those just before. A
+// replica that has caught up for an import is used for all keys.
+func (x *batchKeys) localCopy(shard shardmap.ShardID) (*group, ownedShard) {
+	g, current := x.server.group(x.guessableGroup(shard)), x.batch.Current[shard]
+	if g != nil && (current || x.server.now().UnixNano() > x.server.copiesPausedUntil.Load()) {
 		owner, locked, _, known := g.machine.owned.now(shard)
 		if known && (current || !locked) && owner.state.Serves() {
 			return g, owner
@@ -117,12 +123,12 @@ func (x *batchKeys) copyOf(shard shardmap.ShardID) (*group, ownedShard) {
 	return nil, ownedShard{}
 }
 
-// programTime is the time at which programs run. No entry that is proposed now has an earlier one, unless
-// the leader changes.
+// programTime returns the time at which programs run. No entry proposed from now on has an
+// earlier time, unless the leader changes.
 func (g *group) programTime() int64 {
 	time, clock := g.machine.owned.groupTime(), g.host().GroupClock(g.id)
 	if clock != 0 && machine.Ahead(g.machine.level.Load(), time, clock) && !g.machine.isAhead(clock) {
-		return clock // the next entry sets the time back
+		return clock // The next entry will set the group's time back.
 	}
 	return max(time, clock)
 }

@@ -12,13 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// A transaction of an import has thousands of commands on keys of all groups. If it fetched them, it would run again
-// for each level of each large collection. But nobody else writes during an import. So this node's replicas of the
-// other groups have the present keys as soon as they have applied the transaction before, and the batch reads from
-// them. That is only a guess: the commit compares the keys, as always.
+// A transaction of an import has thousands of commands on keys of all groups. If it fetched
+// the keys, it would run again for each level of each large collection. But nobody else
+// writes during an import, so this node's replicas of the other groups are current as soon
+// as they have applied the previous transaction. The batch therefore reads from them. That
+// is only an optimization: the commit still compares the keys.
 
 const (
-	catchUpMax  = time.Second // after that, the batch fetches the keys of replicas that are still behind
+	// After catchUpMax, the batch fetches the keys of replicas that are still behind.
+	catchUpMax  = time.Second
 	catchUpPoll = time.Millisecond
 )
 
@@ -43,7 +45,8 @@ func (b *batchRun) catchUp() {
 	}
 }
 
-// shardsWithCopies returns the shards of the batch's keys that other groups serve, by this node's replica of these.
+// shardsWithCopies returns the batch's shards that other groups serve, grouped by this
+// node's replica of each group.
 func (b *batchRun) shardsWithCopies() map[*group][]shardmap.ShardID {
 	s, shards, seen := b.group.server, make(map[*group][]shardmap.ShardID), make(map[shardmap.ShardID]bool)
 	for _, p := range b.Programs {
@@ -61,8 +64,9 @@ func (b *batchRun) shardsWithCopies() map[*group][]shardmap.ShardID {
 	return shards
 }
 
-// readIndexes returns for each replica an index that it has applied, and that has all that its group had committed
-// before the call. It leaves out those that fail, or are too late.
+// readIndexes performs a read index on each replica, and returns the indexes. Each replica
+// has then applied all that its group had committed before the call. Replicas that fail or
+// are too late are left out.
 func readIndexes(ctx context.Context, of map[*group][]shardmap.ShardID) map[*group]raft.Index {
 	type answer struct {
 		group *group
@@ -88,8 +92,9 @@ func readIndexes(ctx context.Context, of map[*group][]shardmap.ShardID) map[*gro
 	return indexes
 }
 
-// wasFreeSince reports whether a shard has been without locks at some time since an index that is applied. Then it has
-// the writes of all transactions that had prepared until that index.
+// wasFreeSince reports whether a shard has been without locks at some point since the given
+// index, which must be applied. If so, the shard has the writes of all transactions that
+// had prepared up to that index.
 func (o *ownedShards) wasFreeSince(shard shardmap.ShardID, index raft.Index) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
@@ -97,8 +102,9 @@ func (o *ownedShards) wasFreeSince(shard shardmap.ShardID, index raft.Index) boo
 	return !l.locked || l.since > index
 }
 
-// isRefusedForGood reports whether all programs of an import's batch are refused, and not because of a wrong guess.
-func (b *batchRun) isRefusedForGood(done []*batches.Program) bool {
+// isPermanentlyRefused reports whether all programs of an import's batch were refused, and
+// stale local reads cannot be the reason.
+func (b *batchRun) isPermanentlyRefused(done []*batches.Program) bool {
 	guessed := b.Fetched != nil && !b.Exact && !b.Again && len(done) > 0
 	return b.Replays && !guessed && !slices.ContainsFunc(done, func(p *batches.Program) bool { return !p.Refused() })
 }

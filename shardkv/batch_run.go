@@ -12,14 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// programOf returns the whole of a program that the leader has handed out.
+// programOf returns the batches.Program that contains a program of the leader.
 func programOf(p *leader.Program) *batches.Program { return callOf(p.Request).program }
 
 // batchRun runs the programs of a batch in memory, and tells the leader what they have changed.
 type batchRun struct {
 	batches.Batch
-	group *group
-	of    *leader.Batch
+	group       *group
+	leaderBatch *leader.Batch
 }
 
 // start runs the batch in a goroutine of its own, because a script may take long.
@@ -38,13 +38,13 @@ func (b *batchRun) takePrograms() {
 	if b.Programs != nil {
 		return
 	}
-	b.Programs = make([]*batches.Program, len(b.of.Programs))
-	for i, p := range b.of.Programs {
+	b.Programs = make([]*batches.Program, len(b.leaderBatch.Programs))
+	for i, p := range b.leaderBatch.Programs {
 		b.Programs[i] = programOf(p)
 	}
 }
 
-// lock gives the batch another key. It returns false if another batch has it.
+// lock adds a key to the batch's locks. It returns false if another batch holds the key.
 func (b *batchRun) lock(key []byte) bool {
 	if b.Frames.Names(key) {
 		return true
@@ -52,7 +52,7 @@ func (b *batchRun) lock(key []byte) bool {
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.leader.Extend(b.of, key)
+	return g.leader.Extend(b.leaderBatch, key)
 }
 
 func (b *batchRun) run() {
@@ -62,7 +62,8 @@ func (b *batchRun) run() {
 		b.fail(g.server.notAdmitted(err))
 		return
 	}
-	if b.Replays = g.machine.closure().Why == machine.ForImport; b.Replays && b.Crosses() && b.Fetched == nil {
+	b.Replays = g.machine.closure().Why == machine.ForImport
+	if b.Replays && b.Crosses() && b.Fetched == nil {
 		b.catchUp()
 	}
 	if b.Crosses() && b.Fetched == nil && b.fetch() {
@@ -82,12 +83,13 @@ func (b *batchRun) run() {
 	endTurn()
 	b.interrupt(r.Unfinished)
 	switch {
-	case r.LacksKeys && b.CanGoOn(&r, b.with(r.Done), keys, b.lock):
-		if b.Programs = b.takeBack(r.Done); !b.fetch() {
+	case r.LacksKeys && b.CanGoOn(&r, b.withRetries(r.Done), keys, b.lock):
+		b.Programs = b.takeBack(r.Done)
+		if !b.fetch() {
 			b.start()
 		}
-	case b.isRefusedForGood(r.Done):
-		b.commitHere(new(machine.ProgramBatch), r.Done) // a closed group takes no entry without a session of the import
+	case b.isPermanentlyRefused(r.Done):
+		b.commitHere(new(machine.ProgramBatch), r.Done) // A closed group refuses entries that have no session of the import.
 	case len(r.Done) > 0 && b.Fetched != nil:
 		b.commitAcross(r.Entry, r.Done)
 	default:
@@ -98,26 +100,26 @@ func (b *batchRun) run() {
 	}
 }
 
-// with returns programs that have run, and behind them those that have to run again.
-func (b *batchRun) with(done []*batches.Program) []*batches.Program {
+// withRetries returns the programs in done, followed by those that have to run again.
+func (b *batchRun) withRetries(done []*batches.Program) []*batches.Program {
 	all := slices.Clone(done)
-	for _, p := range b.of.Again {
+	for _, p := range b.leaderBatch.Again {
 		all = append(all, programOf(p))
 	}
 	return all
 }
 
-// takeBack returns all programs that are still in the batch, for another run of it.
+// takeBack rewinds and returns all programs that are still in the batch, for another run.
 func (b *batchRun) takeBack(done []*batches.Program) []*batches.Program {
-	all := b.with(done)
-	b.of.Again = nil
+	all := b.withRetries(done)
+	b.leaderBatch.Again = nil
 	for _, p := range all {
 		p.Rewind()
 	}
 	return all
 }
 
-// interruptions are the reasons for which the leader takes care of an unfinished program.
+// interruptions maps the reasons why a program is unfinished to the leader's terms.
 var interruptions = map[batches.Reason]leader.Interruption{
 	batches.NextBatch:       leader.NextBatch,
 	batches.UsesOtherGroups: leader.UsesOtherGroups,
@@ -128,12 +130,13 @@ var interruptions = map[batches.Reason]leader.Interruption{
 	batches.ReadFailed:      leader.Suspended,
 }
 
-// interrupt hands back the programs that have not got to their end, and gets what they need.
+// interrupt returns unfinished programs to the leader, and starts to obtain what each of
+// them needs.
 func (b *batchRun) interrupt(all []batches.Unfinished) {
 	if len(all) == 0 {
 		return
 	}
-	g, in := b.group, leader.Interrupted{Batch: b.of}
+	g, in := b.group, leader.Interrupted{Batch: b.leaderBatch}
 	for _, u := range all {
 		in.Programs = append(in.Programs, leader.Unfinished{Program: &u.Program.Program, Why: interruptions[u.Why]})
 	}
@@ -145,7 +148,8 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 		case batches.NeedsReceivers:
 			c.countReceivers(u.Messages)
 		case batches.NeedsRoom:
-			// After conflicts, a program may keep other writes off its keys.
+			// Do not wait after a conflict, because the program may be blocking other writes
+			// to its keys.
 			c.awaitRoom(roomWanted{length: u.AnswerBytes, promise: true, atOnce: u.Tries > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
@@ -157,37 +161,42 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*batches.Program) {
 	ran := leader.Ran{Entry: entry}
 	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
-		ran.Command, ran.Urgent = machine.EncodeCommand(entry), batches.AllTidy(done)
+		ran.Command = machine.EncodeCommand(entry)
+		ran.Urgent = batches.AllTidy(done)
 	}
 	b.end(done, ran)
 }
 
-// fail ends a batch that cannot run. If that is because it is INVALID, one program may have asked for too much.
+// fail ends a batch that cannot run. INVALID is reported as permanent, because one program
+// may have asked for too much.
 func (b *batchRun) fail(why *flotillav1.Response) {
 	b.end(b.Programs, leader.Ran{Err: responseError{why}, Permanent: why.Code == flotillav1.Code_INVALID})
 }
 
-// waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs wait for it.
+// waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs
+// wait for memory and run again.
 func (b *batchRun) waitForMemory() {
 	for _, p := range b.Programs {
 		p.LacksMemory = b.Memory.Lacks()
-		b.of.Again = append(b.of.Again, &p.Program)
+		b.leaderBatch.Again = append(b.leaderBatch.Again, &p.Program)
 	}
 	b.end(nil, leader.Ran{})
 }
 
 // end hands the batch back to the leader.
 func (b *batchRun) end(done []*batches.Program, ran leader.Ran) {
-	ran.Batch, b.of.Done = b.of, b.of.Programs[:0] // nobody needs that list any more
+	ran.Batch = b.leaderBatch
+	b.leaderBatch.Done = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
 	for _, p := range done {
 		p.Publishes = ran.Err == nil && !p.Refused() && len(p.Published) > 0 && b.group.server.options.Publish != nil
-		b.of.Done = append(b.of.Done, &p.Program)
+		b.leaderBatch.Done = append(b.leaderBatch.Done, &p.Program)
 	}
 	b.group.step(ran)
 }
 
-// publish sends the messages of a batch that has taken effect. A program is answered when its messages are delivered,
-// because what its client publishes next must not overtake them.
+// publish sends the messages of a batch that has taken effect. A program is answered only
+// after its messages are delivered, so that its client's next messages cannot overtake
+// them.
 func (g *group) publish(b *leader.Batch) {
 	for _, p := range b.Done {
 		if p := programOf(p); p.Publishes {
@@ -206,7 +215,8 @@ func (c *call) resume() {
 	c.group.step(leader.Resumed{Request: &c.Request})
 }
 
-// countReceivers counts who would get the messages of a program that looks at these numbers, and then resumes it.
+// countReceivers counts the subscribers for the messages of a program that uses those
+// counts, and then resumes the program.
 func (c *call) countReceivers(messages []keyspace.Message) {
 	counted := func(receivers []int) {
 		c.program.Count(messages, receivers)
@@ -244,10 +254,12 @@ func (c *call) listKeys(prefix []byte) {
 	})
 }
 
-// batchRunners are the goroutines of batches and of slow reads. Manual servers have none, and RunOnce runs the batches.
+// batchRunners tracks the goroutines of batches and slow reads. A manual server has no
+// goroutines, and RunOnce runs its batches.
 type batchRunners struct {
-	mu      sync.Mutex  // guards what follows
-	ready   []*batchRun // of a manual server
+	mu sync.Mutex // mu guards the fields below.
+	// ready holds the batches that wait for RunOnce.
+	ready   []*batchRun
 	closed  bool
 	running sync.WaitGroup
 }
@@ -279,7 +291,7 @@ func (q *batchRunners) pop() *batchRun {
 	return b
 }
 
-// close waits for the batches that run.
+// close waits for the running goroutines.
 func (q *batchRunners) close() {
 	q.mu.Lock()
 	q.closed = true

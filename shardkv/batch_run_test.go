@@ -233,7 +233,7 @@ func TestOneLargeScript(t *testing.T) {
 		defer b.server.Close()
 		value := &flotillav1.Result{Version: 1, Value: make([]byte, 1<<20)}
 		var keys []string
-		for n := range 20 * fetchedApart {
+		for n := range 20 * fetchKeysMax {
 			key := fmt.Sprintf("{%s}%d", keyIn(2), n)
 			keys = append(keys, key)
 			others.values[key] = value

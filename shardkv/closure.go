@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// refuseClosed returns the refusal of a request if its group is closed to it, and otherwise nil. The state machine
-// decides again about whatever enters the log, and answerReads about reads.
+// refuseClosed returns a refusal if the group is closed to the request, and otherwise nil.
+// This is only an early check: the state machine checks log entries again, and answerReads
+// checks reads.
 func refuseClosed(closed *machine.Closure, r *requests.Request) *machine.Answer {
 	switch {
 	case closed.For == "":
@@ -29,7 +30,8 @@ func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
 	return nil
 }
 
-// heldHost is a host whose clocks do not pass the time at which a closed group holds its clock.
+// heldHost is a Host that stops the clock of a closed group at the time that its closure
+// specifies.
 type heldHost struct {
 	Host
 	server *Server
@@ -62,8 +64,9 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 	}
 }
 
-// Origin returns the name of the restore, import or standby that has last filled a group, and for a standby the
-// location that it has followed. Both are "" if there was none, or if this node cannot tell.
+// Origin returns the name of the restore, import or standby that last filled a group. For a
+// standby it also returns the location that it followed. Both are "" if there was none, or
+// if this node cannot tell.
 func (s *Server) Origin(id raft.GroupID) (name, location string) {
 	g := s.group(id)
 	if g == nil {

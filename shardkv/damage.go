@@ -56,7 +56,7 @@ func (g *group) view() (*statestore.View, error) {
 	return g.replica.View()
 }
 
-// noReplica is the answer if Server.group has returned nil.
+// noReplica returns the response to a request for which Server.group has returned nil.
 func (s *Server) noReplica(id uint64) *flotillav1.Response {
 	if s.Halted(raft.GroupID(id)) {
 		return s.haltedReplica(raft.GroupID(id))
@@ -98,7 +98,7 @@ func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
 	return nil
 }
 
-// unreadableKeys are the keys that a replica cannot read.
+// unreadableKeys tests whether a replica cannot read a key.
 type unreadableKeys struct {
 	group  *group
 	ranges []statestore.KeyRange

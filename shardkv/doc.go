@@ -1,22 +1,23 @@
 // Package shardkv serves the keys of the replica groups on a node.
 //
-// [Server] is the front of all groups of a node. It checks requests, commits writes,
+// [Server] is the entry point for all groups of a node. It checks requests, commits writes,
 // answers reads, streams changes to watches, and drives the moves of shards. It answers
 // every request exactly once and within the request's time limit.
 //
-// Two pure packages decide. shardkv/internal/leader decides what becomes of a request: whether it waits, and what
-// follows its log entry. shardkv/internal/machine says what a group stores and what each entry does to it. This
-// package has their goroutines, timers, streams and views of the store.
+// Two pure packages make the decisions. shardkv/internal/leader decides whether a request
+// waits, and what happens after its log entry. shardkv/internal/machine defines what a
+// group stores and how each entry changes it. This package provides their goroutines,
+// timers, streams and views of the store.
 //
-// # The way of a request
+// # The path of a request
 //
-//	submit.go      checks it, and describes it to the group's leader.Group
-//	step.go        steps that value, and carries out what it returns
+//	submit.go      checks the request, and describes it to the group's leader.Group
+//	step.go        steps the leader.Group, and performs the effects that it returns
 //	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go if they use other groups
 //	pieces.go      divides a large command into several log entries
 //	read.go        answers a read from the store
-//	answers.go     turns the answer into a response
-//	call.go        delivers it, once; wheel.go has its deadline
+//	answers.go     converts the state machine's result to a response
+//	call.go        delivers the response once; wheel.go tracks the deadline
 //
 // The server refuses a request with INVALID before it reaches the log if
 //   - a key is empty, longer than 65,535 bytes, or belongs to another shard,
@@ -34,18 +35,20 @@
 //	LINEARIZABLE  ReadIndex. Reads of one group that are ready at the same time share a view.
 //	LEASE         the leader's lease, if it has one; otherwise as LINEARIZABLE.
 //	follower      a follower asks the leader for its index, and answers itself.
-//	nearby        likewise, but soon and exactly as the leader would, or not at all; see nearby.go.
+//	nearby        like follower, but the replica refuses unless it can respond soon and
+//	              exactly as the leader would; see nearby.go.
 //	STALE         answered at once, if this replica asked the leader within the allowed
 //	              staleness and has applied the index that it got; otherwise as a follower read.
 //
 // A key can have expired by the leader's clock but not yet by the group's time. The leader
 // then commits the time before it answers. See "Time" in package machine.
 //
-// A read of a key that a transaction has locked may have to wait; package leader decides that. read_frame.go has
-// frames of reads, read_parts.go reads of several shards, and read_further.go scans that go on in further shards.
+// A read of a key that a transaction has locked may have to wait; package leader decides
+// that. read_frame.go has frames of reads, read_parts.go reads of several shards, and
+// read_further.go scans that continue in further shards.
 //
-// If a group does not answer, the keys that its transactions have locked in other groups stay locked.
-// [Server.TxnWaits] says who waits for whom.
+// If a group does not answer, the keys that its transactions have locked in other groups
+// stay locked. [Server.TxnWaits] reports which groups wait for which.
 //
 // # Watches
 //
@@ -69,16 +72,17 @@
 //
 // # Memory and processors
 //
-// The server shares the node with the other ports through Options.Gate. Requests from nodes were admitted at their
-// port, and name the client's connection as their owner.
+// The server shares the node with the other ports through Options.Gate. A request from
+// another node was admitted at the port where its client connected, and names that
+// connection as its owner.
 //
-//	origin.go         who has sent a request, and how long the promise of its message lasts
-//	read_memory.go    what becomes of an answer that does not fit
-//	write_memory.go   the same for the answer to a write
-//	read_apart.go     reads that wait for memory or a processor, and end if their caller has gone
-//	batch_admit.go    the same waits for a batch of programs
-//	stream_signs.go   signs of life for clients that wait
-//	watch_room.go     memory for large events and pages of keys. The watches of nodes never wait
+//	origin.go         identifies the sender of a request, and tracks its memory reservation
+//	read_memory.go    handles a read whose response does not fit in memory
+//	write_memory.go   does the same for a write
+//	read_apart.go     runs reads that wait for memory or a processor, until their caller leaves
+//	batch_admit.go    does the same for a batch of programs
+//	stream_signs.go   sends keepalives to waiting clients
+//	watch_room.go     reserves memory for large events and pages; watches of nodes never wait
 //
 // # Damage
 //
@@ -95,8 +99,8 @@
 //	move_source.go    answers the target's questions
 //	move_compare.go   compares a moving shard among the replicas of its group
 //
-// A move delays few requests. The source proposes HandOff right after other requests of the
-// shard, and their answers already name the new group. Clients that write while HandOff is
-// being decided get the same answer. At the target, writes wait until Activate is proposed, and
-// follow it in the log. Reads wait until Activate is applied.
+// A move delays few requests. The source proposes HandOff right after other requests for
+// the shard, and their responses already name the new group. So do the responses to writes
+// that arrive while HandOff is being committed. At the target, writes wait until Activate
+// is proposed, and follow it in the log. Reads wait until Activate is applied.
 package shardkv

@@ -12,14 +12,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// folds chooses the sessions that the leader of a crowded group folds. A write adds at most one session to a shard. So
-// after every few writes, the leader folds the sessions with the most writes since their last fold.
-type folds struct {
-	underWay atomic.Int32 // commands
+// sessionCompactor chooses which sessions the leader compacts if its group has too many. A
+// write adds at most one session to a shard. So after every few writes, the leader compacts
+// the sessions that have written most since their last compaction.
+type sessionCompactor struct {
+	// inFlight is the number of compaction commands that are not applied yet.
+	inFlight atomic.Int32
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // mu guards the fields below.
 	writers map[machine.SessionID]*writer
-	writes  int // since the last round
+	// writes counts the writes since the last round.
+	writes int
 }
 
 // writer is a session that has written while the group was crowded.
@@ -28,11 +31,12 @@ type writer struct {
 	writes int
 }
 
-// note counts a write, and returns the folds that are due.
+// note counts a write, and returns the compactions that are due.
 //
-// With the usual limit a round follows 1,024 writes. It takes sessions with 16 writes or more, until they have twice
-// as many writes as that. So it catches up after a delay, and has at most 128 commands.
-func (f *folds) note(c machine.Fold, writersMax int) (due []machine.Fold) {
+// With the default limit, a round starts after 1,024 writes. It selects sessions with at
+// least 16 writes each, until they account for 2,048 writes. So it catches up after a
+// delay, and has at most 128 commands.
+func (f *sessionCompactor) note(c machine.Fold, writersMax int) (due []machine.Fold) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	w := f.writers[c.ID]
@@ -43,9 +47,11 @@ func (f *folds) note(c machine.Fold, writersMax int) (due []machine.Fold) {
 		w = &writer{Fold: c}
 		f.writers[c.ID] = w
 	}
-	w.Watermark, w.writes, f.writes = max(w.Watermark, c.Watermark), w.writes+1, f.writes+1
+	w.Watermark = max(w.Watermark, c.Watermark)
+	w.writes++
+	f.writes++
 	round := max(writersMax/16, 2)
-	if f.writes < round || f.underWay.Load() > 0 {
+	if f.writes < round || f.inFlight.Load() > 0 {
 		return nil
 	}
 	left, least := 2*round, max(round/64, 2)
@@ -54,23 +60,25 @@ func (f *folds) note(c machine.Fold, writersMax int) (due []machine.Fold) {
 		if left <= 0 || w.writes < least {
 			break
 		}
-		due, left = append(due, w.Fold), left-w.writes
+		due = append(due, w.Fold)
+		left -= w.writes
 		delete(f.writers, w.ID)
 	}
-	f.underWay.Store(int32(len(due)))
+	f.inFlight.Store(int32(len(due)))
 	return due
 }
 
 func busierFirst(a, b *writer) int { return cmp.Or(b.writes-a.writes, a.ID.Compare(b.ID)) }
 
-// noteWatermark takes the watermark of a request, if the group needs room for sessions. A fold that fails is not
-// repeated: the session's next writes lead to another.
+// noteWatermark uses the watermark of a request to compact sessions, if the group has too
+// many. A failed compaction is not retried, because the session's next writes trigger
+// another.
 func (g *group) noteWatermark(host Host, s *flotillav1.Session) {
 	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.crowded.Load() {
 		return
 	}
 	c := machine.Fold{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
-	for _, due := range g.folds.note(c, g.machine.state.Limits.WatermarksMax()) {
-		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.folds.underWay.Add(-1) })
+	for _, due := range g.compactor.note(c, g.machine.state.Limits.WatermarksMax()) {
+		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.compactor.inFlight.Add(-1) })
 	}
 }

@@ -22,31 +22,39 @@ import (
 
 // group is a replica on this node.
 type group struct {
-	id             raft.GroupID
-	server         *Server
-	machine        *Machine
-	replica        *statestore.Replica
-	committingTime atomic.Bool // an entry that only advances the time is being committed
-	raisingLevel   atomic.Bool // the group's feature level is being raised
-	over           overSessions
-	folds          folds
-	largeWrites    admit.Window
-	counts         counts
-	keyCount       keyCount
-	meter          meter
-	size           measuredSize
-	leaving        sync.Map                   // shardmap.ShardID; those whose HandOff is being decided
-	leaderTerm     atomic.Pointer[leaderTerm] // see leadsSince
+	id      raft.GroupID
+	server  *Server
+	machine *Machine
+	replica *statestore.Replica
+	// committingTime is true while an entry that only advances the time is being committed.
+	committingTime atomic.Bool
+	// raisingLevel is true while the group's feature level is being raised.
+	raisingLevel atomic.Bool
+	over         overSessions
+	compactor    sessionCompactor
+	largeWrites  admit.Window
+	counts       counts
+	keyCount     keyCount
+	meter        meter
+	size         measuredSize
+	// leaving holds the shardmap.ShardID of each shard whose HandOff is being committed.
+	leaving sync.Map
+	// leaderTerm is maintained by leadsSince.
+	leaderTerm atomic.Pointer[leaderTerm]
 
-	mu          sync.Mutex // guards leader; never held while something is proposed, sent or answered
-	leader      *leader.Group
-	busy, slows atomic.Bool // what leader said after its last step
+	// mu guards leader. It is never held while proposing, sending or responding.
+	mu     sync.Mutex
+	leader *leader.Group
+	// busy and slows cache leader.Busy and leader.Slows as of the last step.
+	busy, slows atomic.Bool
 
-	raising  sync.Mutex   // held while a moment is proposed; see raiseMoment
-	proposed atomic.Int64 // the latest one, 0 if that failed
+	// raising is held while a moment is proposed; see raiseMoment.
+	raising sync.Mutex
+	// proposed is the latest proposed moment, or 0 if that proposal has failed.
+	proposed atomic.Int64
 }
 
-// host is that of the server, which must have been attached.
+// host returns the server's host, which must have been attached.
 func (g *group) host() Host { return *g.server.host.Load() }
 
 // leadership returns the group's term, and whether this node leads it.
@@ -60,8 +68,9 @@ func (g *group) leads() bool {
 	return leads
 }
 
-// group returns the replica of a group, or nil. It hides one that has halted, so that nothing is answered from its
-// state. If its state machine could not be restored, it might even report an unverified import as done.
+// group returns the replica of a group, or nil. It also returns nil for a halted replica,
+// so that nothing is served from its state. A replica whose state machine could not be
+// restored might even report an unverified import as done.
 func (s *Server) group(id raft.GroupID) *group {
 	g, ok := s.groups.Load(id)
 	if !ok || g.(*group).machine.halted() {
@@ -70,11 +79,11 @@ func (s *Server) group(id raft.GroupID) *group {
 	return g.(*group)
 }
 
-// now is the time for everything that waits for a time. A server without goroutines gets it from the
-// caller of RunOnce.
+// now returns the server's current time. A manual server gets it from the caller of
+// RunOnce.
 func (s *Server) now() time.Time {
 	if s.options.Manual {
-		return s.turned
+		return s.wheelTime
 	}
 	return time.Now()
 }
@@ -89,7 +98,8 @@ func (s *Server) sortedGroups() []*group {
 	return all
 }
 
-// Born reports whether the group's replica here knows its shards, or did so before it halted.
+// Born reports whether this node's replica of the group knows its shards, or did so before
+// it halted.
 func (s *Server) Born(id raft.GroupID) bool {
 	g, ok := s.groups.Load(id)
 	return ok && g.(*group).machine.Born()
@@ -113,9 +123,9 @@ func (s *Server) GroupLevel(id raft.GroupID) uint32 {
 	return 0
 }
 
-// goesTo is the group that a shard was handed to, or is about to be handed to. It is 0 if the
-// shard stays.
-func (g *group) goesTo(shard shardmap.ShardID) raft.GroupID {
+// nextOwner returns the group that a shard was handed to, or is about to be handed to. It
+// returns 0 if the shard stays.
+func (g *group) nextOwner(shard shardmap.ShardID) raft.GroupID {
 	x, exporting := g.machine.movesNow().Exporting(shard)
 	if exporting && (x.Record.State == machine.ShardHandedOff || g.isLeaving(shard)) {
 		return x.Record.Peer
@@ -123,34 +133,39 @@ func (g *group) goesTo(shard shardmap.ShardID) raft.GroupID {
 	return 0
 }
 
-// isLeaving reports whether a shard's HandOff is being decided.
+// isLeaving reports whether a shard's HandOff is being committed.
 func (g *group) isLeaving(shard shardmap.ShardID) bool {
 	_, leaving := g.leaving.Load(shard)
 	return leaving
 }
 
-// Moments of clients may be far in the future, because the clocks were ahead before, and backups rely on them. So there is
-// only a limit to what a faulty client can send. Cuts of backups can go beyond it, one millisecond after the other.
+// A client's moment may be far in the future, because the clocks were once ahead, and
+// backups rely on it. So clientMomentMax only guards against faulty clients. The cuts of
+// backups can exceed it, one millisecond at a time.
 const (
 	clientMomentMax = math.MaxInt64 / 4
 	cutMax          = math.MaxInt64 / 2
 )
 
-// credible is how much of a client's moment the group believes. If it has passed clientMomentMax itself, that is its next moment: a
-// cut takes all groups one further.
-func (g *group) credible(moment int64) int64 {
+// clampMoment limits a client's moment to clientMomentMax. If the group's own moment has
+// passed that limit, the limit is the group's next moment, because a cut advances all
+// groups by one.
+func (g *group) clampMoment(moment int64) int64 {
 	return min(moment, max(clientMomentMax, g.machine.moment.Load()+1))
 }
 
-// raiseMoment raises the group's moment to one that a client got from another group, before the client's write follows in
-// the log. So no backup has the write without what the client knew. There is something to do only if the clocks of two
+// raiseMoment raises the group's moment to one that a client got from another group, before
+// the client's write enters the log. So a backup that includes the write also includes
+// everything that the client had seen. An entry is needed only if the clocks of the two
 // groups differ.
 func (g *group) raiseMoment(moment int64) {
 	host := g.host()
 	if moment <= g.machine.moment.Load() || moment <= host.GroupClock(g.id) || g.machine.level.Load() < protocol.Level2 {
 		return
 	}
-	g.raising.Lock() // so that whoever finds the moment proposed comes later in the log
+	// Hold the lock while proposing, so that a write that finds the moment already proposed
+	// comes later in the log.
+	g.raising.Lock()
 	defer g.raising.Unlock()
 	if moment <= g.proposed.Load() {
 		return
@@ -170,8 +185,9 @@ func (s *Server) recordMoment(moment int64) {
 	}
 }
 
-// withMoments adds the latest moment that is known here to the requests of the node's client, and records those in the
-// answers. Redis commands may use keys of several groups, and their clients then know what all of these have answered.
+// withMoments wraps the node's client. It adds the latest known moment to requests, and
+// records the moments of responses. A Redis command may use keys of several groups, and its
+// client then depends on the responses of all of them.
 func (s *Server) withMoments(send batches.Send) batches.Send {
 	if send == nil {
 		return nil
@@ -185,7 +201,7 @@ func (s *Server) withMoments(send batches.Send) batches.Send {
 	}
 }
 
-// clusterLevel is the highest feature level that groups may have.
+// clusterLevel returns the highest feature level that groups may have.
 func (s *Server) clusterLevel() uint32 {
 	if s.options.Level == nil {
 		return protocol.Lowest

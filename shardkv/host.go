@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Host is what the server needs of the node's host of groups. *multiraft.Host implements it.
+// Host is the part of *multiraft.Host that the server uses.
 type Host interface {
 	Propose(g raft.GroupID, command []byte, done func(multiraft.Result))
 	ProposeUrgent(g raft.GroupID, command []byte, done func(multiraft.Result))
@@ -17,22 +17,22 @@ type Host interface {
 	GroupClock(g raft.GroupID) int64
 }
 
-// WithRoom returns a host that refuses writes which add data, if full gives a reason. They are
-// refused before they enter the log, because what is in the log must be applied. Deletes, the
-// groups' own entries, and transactions that have locked their keys continue. full is called for
-// each write and must not block.
+// WithRoom returns a host that refuses writes which add data, if full gives a reason. They
+// are refused before they enter the log, because an entry in the log must be applied.
+// Deletes, the groups' own entries, and transactions that have locked their keys continue.
+// full is called for each write and must not block.
 func WithRoom(host Host, full func(raft.GroupID) (why string)) Host {
-	return roomyHost{Host: host, full: full}
+	return spaceCheckingHost{Host: host, full: full}
 }
 
-type roomyHost struct {
+type spaceCheckingHost struct {
 	Host
 	full func(raft.GroupID) string
 }
 
 // Propose implements Host.
-func (h roomyHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
-	if why := h.full(g); why != "" && adds(encoded) {
+func (h spaceCheckingHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
+	if why := h.full(g); why != "" && addsAnyData(encoded) {
 		done(multiraft.Result{Value: noSpace(why)})
 		return
 	}
@@ -45,11 +45,11 @@ func noSpace(why string) *machine.Answer {
 	return &machine.Answer{Refused: machine.CodeInvalid, Message: why, NoSpace: true}
 }
 
-// adds reports whether a command may add data.
-func adds(encoded []byte) bool {
+// addsAnyData reports whether a command may add data.
+func addsAnyData(encoded []byte) bool {
 	c, err := machine.DecodeCommand(encoded, nil)
 	if err != nil {
-		return false // the host will refuse it
+		return false // The host will refuse the command.
 	}
 	addsData := func(o machine.Op) bool { return o.AddsData() }
 	partAdds := func(p machine.TxnPart) bool {

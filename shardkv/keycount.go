@@ -9,27 +9,32 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// How many keys one call of CountKeys reads: of all groups together, but at least some of each.
+// One call of CountKeys reads up to keysReadMax keys of all groups together, but may always
+// read keysReadOfGroup keys of each.
 const (
 	keysReadMax     = 128 << 10
 	keysReadOfGroup = 1 << 10
 )
 
-// keyCountKept is how long a count is reused that took its whole budget. A cheaper one is reused for a shorter time.
-// This bounds the share of CPU time for counts, however many nodes ask for them.
+// keyCountKept is how long a count that used its whole budget is cached. A cheaper count is
+// cached for a shorter time. This bounds the CPU time spent on counts, regardless of how
+// many nodes ask for them.
 const keyCountKept = 10 * time.Second
 
 // keyCount is the last count of a group's keys.
 type keyCount struct {
-	mu      sync.Mutex // guards what follows; held while keys are counted, which delays only other counts
+	// mu guards the fields below. It is held while keys are counted, which delays only other
+	// counts.
+	mu      sync.Mutex
 	applied raft.Index
 	keys    machine.Census
 	// keepUntil is the time until which the count is used even if keys have changed.
 	keepUntil time.Time
 }
 
-// CountKeys returns the numbers of keys in groups: exact if they are few, otherwise estimates. Its time does not
-// grow with the data. It leaves out groups that cannot be read.
+// CountKeys returns the numbers of keys in groups: exact if they are few, otherwise
+// estimates. Its running time does not grow with the data. It leaves out groups that cannot
+// be read.
 func (s *Server) CountKeys(groups []raft.GroupID) (all []*flotillav1.GroupKeys) {
 	for _, id := range groups {
 		g := s.group(id)
@@ -47,7 +52,7 @@ func (s *Server) CountKeys(groups []raft.GroupID) (all []*flotillav1.GroupKeys) 
 	return all
 }
 
-// usedDatabases returns a count without the empty databases at its end.
+// usedDatabases returns the key counts without trailing empty databases.
 func usedDatabases(keys machine.KeyCount) []int64 {
 	used := len(keys)
 	for used > 0 && keys[used-1] == 0 {
@@ -56,7 +61,7 @@ func usedDatabases(keys machine.KeyCount) []int64 {
 	return keys[:used]
 }
 
-// countKeys counts only if something was applied since the last time, and that count is no longer kept.
+// countKeys returns the cached count, unless it has expired and entries were applied since.
 func (g *group) countKeys(budget int) (machine.Census, error) {
 	c := &g.keyCount
 	c.mu.Lock()
@@ -75,7 +80,8 @@ func (g *group) countKeys(budget int) (machine.Census, error) {
 	}
 	keys, err := machine.CountKeys(g.replica, view, budget)
 	if err == nil {
-		c.applied, c.keys = applied, keys
+		c.applied = applied
+		c.keys = keys
 		c.keepUntil = time.Now().Add(keyCountKept * time.Duration(min(keys.Cost, budget)) / time.Duration(budget))
 	}
 	return keys, err

@@ -19,15 +19,22 @@ import (
 
 // Times and limits of load measurement.
 const (
-	meterSmooth  = 10 * time.Second // time constant of the averages
-	meterStep    = 500 * time.Millisecond
-	meterPage    = 256 // shards whose pointers are allocated together
-	hotFrom      = 100 // load from which a shard's keys are counted
-	hotUntil     = 10  // load below which they are not counted any more
-	hotKeysKept  = 16  // of one shard
+	// meterSmooth is the time constant of the averages.
+	meterSmooth = 10 * time.Second
+	meterStep   = 500 * time.Millisecond
+	// meterPage is the number of shards whose pointers are allocated together.
+	meterPage = 256
+	// hotFrom is the load at which a shard starts to count its keys.
+	hotFrom = 100
+	// hotUntil is the load below which a shard stops counting its keys.
+	hotUntil = 10
+	// hotKeysKept is the number of keys that a shard tracks.
+	hotKeysKept  = 16
 	hotKeysShown = 5
-	hotKeyBytes  = 128 // length up to which a key is kept
-	hotSample    = 8   // one operation in so many is counted
+	// hotKeyBytes is the length to which a tracked key is truncated.
+	hotKeyBytes = 128
+	// One in hotSample operations is sampled.
+	hotSample = 8
 )
 
 // meter counts the operations that this node gets for the shards of a group. One request may
@@ -38,11 +45,14 @@ const (
 type meter struct {
 	pages atomic.Pointer[[]atomic.Pointer[meterPages]]
 
-	mu    sync.Mutex // guards what follows, and the averages
-	all   []*shardMeter
-	term  raft.Term // of the leader that counts; 0 at a follower
-	since time.Time // when it began to lead or to follow
-	at    time.Time // when the averages were computed
+	mu  sync.Mutex // mu guards the fields below and the averages.
+	all []*shardMeter
+	// term is the term in which this node leads the group, or 0 if it is a follower.
+	term raft.Term
+	// since is when this node began to lead or to follow.
+	since time.Time
+	// at is when the averages were last computed.
+	at time.Time
 }
 
 type meterPages [meterPage]atomic.Pointer[shardMeter]
@@ -52,13 +62,13 @@ type measure int
 
 const (
 	readOps      measure = iota
-	localReadOps         // not among readOps; see flotillav1.ShardLoad
+	localReadOps         // These reads are not included in readOps; see flotillav1.ShardLoad.
 	writeOps
 	sizeBytes
 	measures
 )
 
-// measureOf says what the operations of a request count as.
+// measureOf returns the measure under which the operations of a request are counted.
 func measureOf(r *requests.Request) measure {
 	switch {
 	case r.Changes():
@@ -73,40 +83,44 @@ func measureOf(r *requests.Request) measure {
 type shardMeter struct {
 	shard  shardmap.ShardID
 	counts [measures]atomic.Uint64
-	keys   atomic.Pointer[hotKeys] // nil if its keys are not counted
+	// keys is nil while the shard's keys are not counted.
+	keys atomic.Pointer[hotKeys]
 
-	averages [measures]average // guarded by meter.mu
+	// meter.mu guards averages.
+	averages [measures]average
 }
 
 // average is an exponentially smoothed rate. It does not include the time before the leader
-// began to count; see meter.part.
+// began to count; see meter.totalWeight.
 type average struct {
-	seen uint64 // the count at the last step
+	// seen is the count at the last step.
+	seen uint64
 	sum  float64
 }
 
-// step adds the count after some seconds, with a weight.
+// step updates the average with the current count, which was taken some seconds after the
+// previous one.
 func (a *average) step(count uint64, seconds, weight float64) {
 	a.sum += weight * (float64(count-a.seen)/seconds - a.sum)
 	a.seen = count
 }
 
-// faded is the remaining weight of an average after some time.
-func faded(d time.Duration) float64 { return math.Exp(-float64(d) / float64(meterSmooth)) }
+// decay returns the weight that an average keeps after the time d.
+func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(meterSmooth)) }
 
-// part is the total weight of all steps since the leader began. Dividing by it makes the
-// averages right from the first step on.
-func (m *meter) part() float64 { return max(1-faded(m.at.Sub(m.since)), 1e-9) }
+// totalWeight returns the total weight of all steps since the leader began. Dividing by it
+// makes the averages correct from the first step on.
+func (m *meter) totalWeight() float64 { return max(1-decay(m.at.Sub(m.since)), 1e-9) }
 
-// count counts a request and the bytes that it brings. answered counts the bytes that it
-// returns.
+// count counts a request and its size. The size of the response is counted by answered.
 func (m *meter) count(r *requests.Request, shards int) {
 	switch as := measureOf(r); {
 	case r.Frame != nil:
 		m.countFrame(r, shards, as)
 	case r.Txn != nil:
 		m.countTxn(r.Txn, shards, as)
-	case r.Program != nil: // each key that it names counts as an operation
+	case r.Program != nil:
+		// Each key that the program names counts as an operation.
 		bytes := r.Bytes
 		for _, key := range r.Program.Keys {
 			m.add(shardmap.Shard(key, shards), shards, as, []machine.Op{{Key: key}}, bytes)
@@ -129,12 +143,12 @@ func (m *meter) add(shard shardmap.ShardID, shards int, as measure, ops []machin
 	if s == nil {
 		return
 	}
-	n := max(len(ops), 1) // for outcomes, and for transactions that only compare
+	n := max(len(ops), 1) // Outcome requests and compare-only transactions count as one operation.
 	before := s.counts[as].Add(uint64(n)) - uint64(n)
 	s.counts[sizeBytes].Add(uint64(bytes))
 	if k := s.keys.Load(); k != nil {
 		for i := range ops {
-			if scattered(before+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
+			if scramble(before+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
 				k.note(ops[i].Key)
 			}
 		}
@@ -181,9 +195,9 @@ func (m *meter) answered(shard shardmap.ShardID, bytes int) {
 	}
 }
 
-// scattered spreads operation numbers evenly, so that sampling is fair if clients take turns
-// with some keys. It is the finaliser of SplitMix64.
-func scattered(n uint64) uint64 {
+// scramble hashes operation numbers, so that sampling is fair even if clients cycle through
+// a few keys. It is the finalizer of SplitMix64.
+func scramble(n uint64) uint64 {
 	n = (n ^ n>>30) * 0xbf58476d1ce4e5b9
 	n = (n ^ n>>27) * 0x94d049bb133111eb
 	return n ^ n>>31
@@ -228,7 +242,8 @@ func withMeter(all []*shardMeter, s *shardMeter) []*shardMeter {
 	return slices.Insert(all, i, s)
 }
 
-// load is the recent load while this node led the group in a term, or followed if that is 0. It is nil if not known yet.
+// load returns the recent load while this node led the group in the given term. Term 0
+// means as a follower. It returns nil if the load is not known yet.
 func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, keys bool) *flotillav1.GroupLoad {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -238,13 +253,13 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, keys boo
 	}
 	if passed := now.Sub(m.at); passed >= meterStep {
 		m.at = now
-		left, part := faded(passed), m.part()
+		left, part := decay(passed), m.totalWeight()
 		for _, s := range m.all {
 			s.step(passed, left, part)
 		}
 	}
 	w := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.at.Sub(m.since).Milliseconds()}
-	part := m.part()
+	part := m.totalWeight()
 	for _, s := range m.all {
 		reads, writes := s.reads()/part, s.averages[writeOps].sum/part
 		if reads+writes < 0.5 {
@@ -266,7 +281,9 @@ func rounded(rate float64) uint64 { return uint64(math.Round(rate)) }
 
 // restart resets the averages, because another node has counted until now.
 func (m *meter) restart(term raft.Term, now time.Time) {
-	m.term, m.since, m.at = term, now, now
+	m.term = term
+	m.since = now
+	m.at = now
 	for _, s := range m.all {
 		for i := range s.counts {
 			s.averages[i] = average{seen: s.counts[i].Load()}
@@ -291,8 +308,8 @@ func (s *shardMeter) step(passed time.Duration, left, part float64) {
 	}
 }
 
-// Load is the recent load of a group while this node led it in a term, nil if not known yet.
-// With keys it names the most requested keys.
+// Load returns the recent load of a group while this node led it in the given term, or nil
+// if that is not known yet. If keys is true, the result names the most requested keys.
 func (s *Server) Load(id raft.GroupID, term raft.Term, keys bool) *flotillav1.GroupLoad {
 	g := s.group(id)
 	if g == nil {
@@ -316,7 +333,7 @@ func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
 		}
 		if load := s.Load(g.id, 0, keys); len(load.GetShards()) > 0 {
 			for _, line := range load.Shards {
-				line.WritesPerS = 0 // They were sent on to the leader, which counts them.
+				line.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
 			}
 			loads = append(loads, load)
 		}
@@ -329,7 +346,7 @@ func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
 // 2005). A new key replaces the rarest one and inherits its count. So no count is too low, and
 // none is too high by more than the lowest count.
 type hotKeys struct {
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // mu guards the fields below.
 	kept  []hotKey
 	total float64
 }
@@ -338,7 +355,8 @@ type hotKeys struct {
 type hotKey struct {
 	key   string
 	count float64
-	over  float64 // how much of count may belong to other keys
+	// over is the part of count that may belong to other keys.
+	over float64
 }
 
 func newHotKeys() *hotKeys { return &hotKeys{kept: make([]hotKey, 0, hotKeysKept)} }
@@ -378,7 +396,8 @@ func (h *hotKeys) fade(left float64) {
 	}
 }
 
-// hottest are the keys that certainly have a share of at least hotShareMin, the hottest first.
+// hottest returns the keys that certainly have a share of at least hotShareMin, the hottest
+// first.
 func (h *hotKeys) hottest() []*flotillav1.HotKey {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -402,16 +421,17 @@ const hotShareMin = 0.01
 // that has the size of a collection, however large the collection is.
 func (g *group) describe(shard shardmap.ShardID, k *flotillav1.HotKey) {
 	owner, _, _, known := g.machine.owned.now(shard)
-	if !known || len(k.Key) == hotKeyBytes { // the rest of the name is not known
+	if !known || len(k.Key) == hotKeyBytes { // The key may be truncated.
 		return
 	}
-	stored, there, err := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, k.Key))
-	if err != nil || !there {
+	stored, exists, err := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, k.Key))
+	if err != nil || !exists {
 		return
 	}
 	if record, err := machine.DecodeRecord(stored); err == nil {
 		key := keyspace.New(oneRecord(record), 0).Stored(k.Key)
-		k.Type, k.Size = key.Kind().String(), uint64(sizeOf(key))
+		k.Type = key.Kind().String()
+		k.Size = uint64(sizeOf(key))
 	}
 }
 

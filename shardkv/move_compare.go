@@ -19,9 +19,9 @@ func (g *group) comparesReplicas() bool {
 	return s.options.Compare != nil && max(s.clusterLevel(), g.machine.level.Load()) >= protocol.Level5
 }
 
-// compareReplicas continues the comparison of a moving shard. It calls done when the whole copy is confirmed, or after a
-// bounded part of a large copy. If no majority has confirmed a part, waitingFor says so. It does not call
-// done if the server closes.
+// compareReplicas continues the comparison of a moving shard. It calls done when the whole
+// copy is confirmed, or after a bounded part of a large copy. If no majority has confirmed
+// a part, waitingFor gives the reason. It does not call done if the server closes.
 func (g *group) compareReplicas(a *moves.Agreement, done func(complete bool, waitingFor string)) {
 	s := g.server
 	keys, more := a.Next()
@@ -79,8 +79,8 @@ var (
 	errTooFewReplicas = errors.New("too few replicas could be read")
 )
 
-// whenConfirmed runs then, which may take long, if a majority of the voters has confirmed this replica's copy of the
-// shard. Otherwise it answers the request.
+// whenConfirmed runs then, which may take long, once a majority of the voters has confirmed
+// this replica's copy of the shard. Otherwise it responds with BUSY.
 func (p *pullRequest) whenConfirmed(then func()) {
 	x, known := p.export()
 	handedOff := x.Record.State == machine.ShardHandedOff
@@ -92,7 +92,8 @@ func (p *pullRequest) whenConfirmed(then func()) {
 	}
 	a, begun := p.group.machine.agreements.For(x.Shard, &x.Record, p.GetRound())
 	if begun && p.GetRound() > 0 {
-		// The digest stays wrong if a client has overwritten a wrong value. The next entry computes it again.
+		// The digest stays wrong if a client has overwritten a wrong value, so make the next
+		// entry compute it again.
 		x.Export.Distrust()
 	}
 	before := a.Spent()
@@ -123,8 +124,8 @@ func (g *group) recheckImport(v *moves.Importer, x *machine.ImportStatus, round 
 	})
 }
 
-// HeldMoves has a line for each move that cannot finish because copies of its shard disagree. It covers the moves into
-// groups that this node leads.
+// HeldMoves returns a line for each move that cannot finish because copies of its shard
+// disagree. It covers the moves into groups that this node leads.
 func (s *Server) HeldMoves() (lines []string) {
 	groups := s.movingGroups()
 	s.drivers.mu.Lock()

@@ -20,7 +20,7 @@ import (
 
 // Pull answers the target of a move; see the Migration service.
 func (s *Server) Pull(ctx context.Context, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
-	next := make(chan func(), 1) // there is at most one step to do at a time
+	next := make(chan func(), 1) // At most one step is pending at a time.
 	var answer *flotillav1.PullResponse
 	s.pull(q, func(f func()) { next <- f }, func(r *flotillav1.PullResponse) { next <- func() { answer = r } })
 	for answer == nil {
@@ -36,20 +36,21 @@ func (s *Server) Pull(ctx context.Context, q *flotillav1.PullRequest) (*flotilla
 	return answer, nil
 }
 
-// PullDirectly is Pull for a server without goroutines: every step runs at once, where it
-// arises. done is called once, or never if the host stops.
+// PullDirectly is Pull for a server without goroutines: every step runs synchronously. done
+// is called once, or never if the host stops.
 func (s *Server) PullDirectly(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	s.pull(q, func(f func()) { f() }, done)
 }
 
-// pullRequest is a request from the target of a move, while it is answered.
+// pullRequest is a request from the target of a move that is being served.
 type pullRequest struct {
 	*flotillav1.PullRequest
 	server *Server
 	host   Host
 	group  *group
-	later  func(func()) // runs something that may take long
-	done   func(*flotillav1.PullResponse)
+	// later runs a function that may take long.
+	later func(func())
+	done  func(*flotillav1.PullResponse)
 	// compared is how long the replicas were compared for this request.
 	compared time.Duration
 }
@@ -97,9 +98,10 @@ func (p *pullRequest) page() {
 	switch {
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
 		p.whenCurrent(read)
-	case !known && p.rests():
+	case !known && p.isCoolingDown():
 		p.busy("the group has just moved another shard, and pauses before the next move")
-	case !known, x.Export.Failed(): // after a failed DigestScan the entry changes nothing, but it starts another
+	case !known, x.Export.Failed():
+		// After a failed DigestScan, the entry changes no state, but starts another scan.
 		p.propose(machine.MoveBeginExport, read)
 	case summed && p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && x.Record.State == machine.ShardExporting:
 		p.whenConfirmed(p.handOff)
@@ -114,7 +116,8 @@ func (p *pullRequest) export() (machine.ExportStatus, bool) {
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
 }
 
-// whenCurrent calls then when this replica has applied all committed entries. A new leader may lack some of the move.
+// whenCurrent calls then when this replica has applied all committed entries. A new leader
+// may not have applied all entries of the move yet.
 func (p *pullRequest) whenCurrent(then func()) {
 	p.host.ReadIndex(p.group.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
 		if err != nil {
@@ -125,7 +128,8 @@ func (p *pullRequest) whenCurrent(then func()) {
 	})
 }
 
-// deleteCopy deletes the copy that was handed off, if a majority of the voters has what the target has begun to serve.
+// deleteCopy deletes the copy that was handed off, if a majority of the voters has the same
+// data that the target has begun to serve.
 func (p *pullRequest) deleteCopy() {
 	if p.GetForced() || !p.group.comparesReplicas() {
 		p.commitDelete()
@@ -155,7 +159,8 @@ func (p *pullRequest) deleteIfServed() {
 	}
 }
 
-// commitDelete commits DeleteCopy, and begins the group's rest. Comparisons do not lengthen the rest.
+// commitDelete commits DeleteCopy, and starts the group's cool-down before its next move.
+// Time spent on comparisons does not lengthen the cool-down.
 func (p *pullRequest) commitDelete() {
 	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
 	begun := g.machine.movesNow().times[shard].begun
@@ -169,8 +174,8 @@ func (p *pullRequest) commitDelete() {
 	})
 }
 
-// rests reports whether the group rests after its last move.
-func (p *pullRequest) rests() bool {
+// isCoolingDown reports whether the group is still pausing after its last move.
+func (p *pullRequest) isCoolingDown() bool {
 	d := p.server.drivers
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -199,7 +204,7 @@ func (p *pullRequest) handOff() {
 		return
 	}
 	p.whenFree(func(waited bool, ended func()) {
-		if waited { // clients may have written much in the meantime
+		if waited { // Clients may have written a lot in the meantime.
 			r, err = p.readPage(p.GetFrom())
 			if err != nil || !r.GetDone() {
 				ended()
@@ -216,13 +221,14 @@ func (p *pullRequest) handOff() {
 			handOff()
 			return
 		}
-		p.server.lastRequests.ProposeAfterRequest(p.group.id, shard, handOff) // clients are writing to the shard
+		// Clients are writing to the shard, so hand it off right after one of their requests.
+		p.server.lastRequests.ProposeAfterRequest(p.group.id, shard, handOff)
 	})
 }
 
-// readRest answers with the page that was read before HandOff, and with what was touched since.
-// If that page is large, everything is read again, because two pages might not fit into one
-// entry.
+// readRest answers with the page that was read before HandOff, plus the keys that have
+// changed since. If that page is large, everything is read again, because two pages might
+// not fit into one entry.
 func (p *pullRequest) readRest(before *flotillav1.PullResponse) {
 	if moves.PageBytes(before) > moves.PageBytesDefault {
 		p.answer(p.readPage(p.GetFrom()))
@@ -274,7 +280,8 @@ func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {
 // readPage reads a page of the copy as it is now.
 func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	shard := shardmap.ShardID(p.GetShard())
-	now := p.group.machine.movesNow() // read before the view, so that the view includes everything that it shows
+	// Read the moves before taking the view, so that the view is at least as new.
+	now := p.group.machine.movesNow()
 	view, err := p.group.view()
 	if err != nil {
 		return nil, err
@@ -282,7 +289,8 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	defer view.Close()
 	source := moves.Source{View: view}
 	if x, exporting := now.Exporting(shard); exporting {
-		source.Export, source.HandedAgo = &x, p.handedAgo(&x, now.times[shard].handed)
+		source.Export = &x
+		source.HandedAgo = p.handedAgo(&x, now.times[shard].handed)
 	}
 	r, touches, err := source.ReadPage(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
@@ -292,8 +300,8 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	return r, err
 }
 
-// handedAgo is how long ago the shard was handed off, 0 if not known. handed is when this replica
-// committed HandOff, zero if not known.
+// handedAgo returns how long ago the shard was handed off, or 0 if that is not known.
+// handed is when this replica committed HandOff, or zero if that is not known.
 func (p *pullRequest) handedAgo(x *machine.ExportStatus, handed time.Time) time.Duration {
 	switch {
 	case !handed.IsZero():
@@ -319,17 +327,18 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 	})
 }
 
-// drainFor is how long new transactions wait for a hand-off that waits for older ones.
+// drainFor limits how long a hand-off blocks new transactions while it waits for older ones
+// to finish.
 const drainFor = 500 * time.Millisecond
 
-// whenFree hands the shard off when no transaction has locked a key of it. waited says whether that
-// took time. handOff must call ended when the hand-off is decided.
+// whenFree calls handOff once no transaction has locked a key of the shard. waited is true
+// if it had to wait. handOff must call ended when the hand-off has committed or failed.
 func (p *pullRequest) whenFree(handOff func(waited bool, ended func())) {
 	if !p.group.busy.Load() {
 		handOff(false, func() {})
 		return
 	}
-	var over atomic.Bool // the request is answered, or the shard is being handed off
+	var over atomic.Bool // over is true once the request is answered or the hand-off has begun.
 	c := &call{server: p.server, group: p.group, stepped: true}
 	c.Request = leader.Request{Caller: c, Kind: leader.Drain, Shard: shardmap.ShardID(p.GetShard())}
 	c.done = func(r *flotillav1.Response) {
@@ -338,7 +347,8 @@ func (p *pullRequest) whenFree(handOff func(waited bool, ended func())) {
 		}
 	}
 	c.drained = func() {
-		// If the target has gone away, what is left for later never runs. Then the call's time ends the drain.
+		// If the target has gone away, the function passed to later never runs. The call's
+		// timeout then ends the drain.
 		if over.CompareAndSwap(false, true) {
 			p.later(func() { handOff(true, func() { c.answer(new(flotillav1.Response)) }) })
 		}

@@ -18,13 +18,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// moveDrivers are the importers of the groups that this node leads.
+// moveDrivers holds the importers of the groups that this node leads.
 type moveDrivers struct {
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // mu guards the fields below.
 	importers *moves.Importers
-	// groups are those with imports, or with requests that wait for one.
+	// groups holds the groups with imports, or with requests that wait for an import.
 	groups map[raft.GroupID]*group
-	wake   chan struct{} // has an element if there may be something to do
+	// wake signals that there may be work.
+	wake chan struct{}
 }
 
 func newMoveDrivers() *moveDrivers {
@@ -39,8 +40,8 @@ func (m *moveDrivers) add(g *group) {
 	signal(m.wake)
 }
 
-// moved is called when a move of a group has made progress. A source has nothing to drive, and each write that it commits
-// during a move counts as progress.
+// moved is called when a move of a group has made progress. It ignores groups that only
+// export: they have nothing to drive, and each of their writes counts as progress.
 func (m *moveDrivers) moved(g *group) {
 	m.mu.Lock()
 	listed := m.groups[g.id] == g
@@ -50,8 +51,8 @@ func (m *moveDrivers) moved(g *group) {
 	}
 }
 
-// movingGroups are the groups with imports or waiting requests, in ascending order. Others are
-// forgotten. If one gets an import or a request later, it is added again.
+// movingGroups returns the groups with imports or waiting requests, in ascending order. It
+// drops all other groups, which are added again if they get an import or a request.
 func (s *Server) movingGroups() []*group {
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
@@ -61,7 +62,7 @@ func (s *Server) movingGroups() []*group {
 	return slices.SortedFunc(maps.Values(s.drivers.groups), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 }
 
-// hasMoves is leader.Group.HasMoves.
+// hasMoves calls leader.Group.HasMoves.
 func (g *group) hasMoves() (has bool) {
 	g.inspect(func(l *leader.Group) { has = l.HasMoves() })
 	return has
@@ -77,7 +78,7 @@ func (s *Server) driveMoves(ctx context.Context) {
 	for {
 		wait := s.driveOnce(time.Now())
 		if wait == 0 {
-			wait = time.Hour // something will wake this loop
+			wait = time.Hour // The loop is woken when there is work.
 		}
 		timer.Reset(wait)
 		select {
@@ -89,8 +90,8 @@ func (s *Server) driveMoves(ctx context.Context) {
 	}
 }
 
-// driveOnce makes each import do what it can do now. It returns when to call again, 0 if only
-// when something happens.
+// driveOnce advances each import as far as it can. It returns the time until the next call,
+// or 0 if no call is needed before the next event.
 func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	host := s.host.Load()
 	if host == nil || s.options.Pull == nil || s.ctx.Err() != nil {
@@ -119,7 +120,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	return wait
 }
 
-// sooner is the shorter of two waits, where 0 means forever.
+// sooner returns the shorter of two waits. A wait of 0 means forever.
 func sooner(a, b time.Duration) time.Duration {
 	if a == 0 || b != 0 && b < a {
 		return b
@@ -127,8 +128,8 @@ func sooner(a, b time.Duration) time.Duration {
 	return a
 }
 
-// driveImport does what the importer wants done next. It returns when to call again, 0 if only
-// when something happens.
+// driveImport carries out the importer's next action. It returns the time until the next
+// call, or 0 if no call is needed before the next event.
 func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.ImportStatus, now time.Time) (wait time.Duration) {
 	target := moves.Target{ImportStatus: x, Level: g.machine.level.Load(), Ahead: g.machine.isAhead(host.GroupClock(g.id))}
 	s.drivers.mu.Lock()
@@ -141,7 +142,9 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.
 			s.updateImporter(func(now time.Time) { v.Applied(now, res.Err == nil) })
 		})
 	case act.Ask != nil:
-		act.Ask.ClusterId, act.Ask.ToGroup, act.Ask.BytesMax = s.options.ClusterID(), uint64(g.id), uint32(s.options.Limits.PageBytes)
+		act.Ask.ClusterId = s.options.ClusterID()
+		act.Ask.ToGroup = uint64(g.id)
+		act.Ask.BytesMax = uint32(s.options.Limits.PageBytes)
 		act.Ask.Moment = g.machine.moment.Load()
 		s.options.Pull(act.Ask, func(r *flotillav1.PullResponse) {
 			s.updateImporter(func(now time.Time) { v.Answered(now, act.Ask, r) })
@@ -174,8 +177,8 @@ func (s *Server) updateImporter(update func(now time.Time)) {
 	signal(s.drivers.wake)
 }
 
-// SetCopyRate limits how fast all moves into the groups that this node leads copy together, also those
-// under way. With 0, each move copies up to 64 MiB a second.
+// SetCopyRate limits the combined copy rate of all moves into the groups that this node
+// leads, including running moves. With 0, each move copies up to 64 MiB a second.
 func (s *Server) SetCopyRate(bytesPerSecond int64) {
 	s.updateImporter(func(time.Time) { s.drivers.importers.SetRate(bytesPerSecond) })
 }
@@ -206,8 +209,8 @@ func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries [
 	}
 }
 
-// compareCopy compares the stored copy with a page of the source's copy, or with the expected digest
-// if page is nil. It returns what differs.
+// compareCopy compares the stored copy with a page of the source's copy, or with the
+// expected digest if page is nil. It returns a description of the difference, or "".
 func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (differs string, err error) {
 	view, err := g.replica.View()
 	if err != nil {
@@ -217,10 +220,10 @@ func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (dif
 	return moves.Compare(s.ctx, view, g.machine.movesNow().Moves, id, page)
 }
 
-// Import makes a group take over a shard, or cancels that if order says so and it is not too
-// late. This node must lead the group. Afterwards any leader of the group continues the move.
-// Repeating an order does no harm: a move that is under way continues, and one that is over
-// stays as it is.
+// Import makes a group take over a shard, or cancels the move if the order asks for that
+// and it is not too late. This node must lead the group. Afterwards any leader of the group
+// continues the move. Repeating an order does no harm: a move that is under way continues,
+// and one that is over stays as it is.
 //
 // number identifies the move and grows with every order, over all groups. done is called once,
 // from any goroutine, with the state of the move.
@@ -245,7 +248,8 @@ func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.Import
 		return
 	}
 	if order.GetCancel() {
-		c.Kind, c.Attempt = machine.MoveCancelImport, max(1, report.GetAttempt())
+		c.Kind = machine.MoveCancelImport
+		c.Attempt = max(1, report.GetAttempt())
 	}
 	(*host).ProposeUrgent(id, machine.EncodeCommand(c), func(res multiraft.Result) {
 		if res.Err != nil {
@@ -312,9 +316,8 @@ func (s *Server) Moving(id raft.GroupID) int {
 // result.
 var errSettling = errors.New("the group is adopting the shard table: ask again")
 
-// Settle makes a group adopt what the shard table says, and reports which shards the group has.
-// This node must lead the group. The group drops copies of shards that others have served
-// since.
+// Settle makes a group adopt the shard table, and reports which shards the group has. This
+// node must lead the group. The group drops copies of shards that others have served since.
 //
 // number is the order's number, which is higher than that of every move that is over. done is
 // called once, from any goroutine.

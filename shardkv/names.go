@@ -9,13 +9,14 @@ import (
 
 // Limits of keys, values and requests, in bytes.
 const (
-	KeyBytesMax     = limits.KeyBytesMax
-	ValueBytesMax   = limits.ValueBytesMax
-	RequestBytesMax = limits.RequestBytesMax // keys and values of one request together
+	KeyBytesMax   = limits.KeyBytesMax
+	ValueBytesMax = limits.ValueBytesMax
+	// RequestBytesMax limits the total size of the keys and values of one request.
+	RequestBytesMax = limits.RequestBytesMax
 )
 
-// ShardDigest says whether two copies of a shard are the same: equal copies have equal
-// digests, whatever group and replica they belong to.
+// ShardDigest is the checksum of a shard's copy. Equal copies have equal digests,
+// regardless of their group and replica.
 type ShardDigest = machine.ShardDigest
 
 // Digest reads a shard's copy and computes its digest. Replicas that have applied the same

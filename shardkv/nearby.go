@@ -5,8 +5,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A nearby read comes to a follower that is closer to the client than the leader. The follower answers it soon and
-// exactly as the leader would, or sends the client to the leader. There are two such refusals:
+// A nearby read comes to a follower that is closer to the client than the leader. The
+// follower either responds promptly with the same result as the leader would, or sends the
+// client to the leader. There are two such refusals:
 //
 //   - askLeader, if the replica knows no leader, gets no read index or lags. The client avoids it for a while.
 //   - leaderOnly, if the cause lies in the read: a key is locked, has just expired or is in another group, or its

@@ -16,10 +16,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Options of a Server.
+// Options configures a Server.
 type Options struct {
-	// The functions are called while requests are served, some from the host's callbacks. They
-	// must not block or call the host. None may be nil, unless it says so.
+	// The functions are called while requests are served, some from the host's callbacks.
+	// They must not block or call the host. None may be nil, unless its comment allows that.
 
 	// ClusterID is the cluster's ID, "" before the node belongs to a cluster.
 	ClusterID func() string
@@ -27,41 +27,46 @@ type Options struct {
 	Self func() raft.NodeID
 	// Shards is the number of shards of the cluster, 0 before it is known.
 	Shards func() int
-	// Level is the feature level of the cluster, as the shard map has it. Groups that this node
-	// leads are raised to it. nil: 1.
+	// Level is the feature level of the cluster, as the shard map has it. Groups that this
+	// node leads are raised to it. If it is nil, the level is 1.
 	Level func() uint32
 	// Address is a node's gRPC address, "" if it is not known.
 	Address func(raft.NodeID) string
-	// HasQuorum reports whether this node gets answers from a majority of the group. It is called when a
-	// request fails, and often by watches.
+	// HasQuorum reports whether this node gets responses from a majority of the group. It is
+	// called when a request fails, and often by watches.
 	HasQuorum func(raft.GroupID) bool
-	// Pull asks the leader of a group, on whatever node it is, for its part of a move. It calls
-	// done once, from any goroutine, with nil if there was no answer. If Pull is nil, the
-	// groups of this node cannot take shards in.
+	// Pull sends a request of a move to the leader of the source group, on any node. It
+	// calls done once, from any goroutine, with nil if there was no response. If Pull is
+	// nil, the groups of this node cannot import shards.
 	Pull func(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse))
-	// Compare is multiraft.Host.CompareRange, so it does block. If it is nil, moves trust the leader's replica.
+	// Compare is multiraft.Host.CompareRange. Unlike the other functions, it blocks. If it
+	// is nil, moves trust the leader's replica.
 	Compare func(context.Context, raft.GroupID, statestore.KeyRange) (multiraft.Comparison, error)
 	// Go starts a task that may block. Only a Manual server with Compare needs it.
 	Go func(task func())
-	// Send lets the node's client carry out a request, on whatever node. It calls done once, from any
-	// goroutine. If Send is nil, transactions on several shards are refused.
+	// Send lets the node's client carry out a request, on any node. It calls done once, from
+	// any goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))
-	// Owner is the group that serves a shard, as the shard map has it, 0 if not known. It is only for
-	// messages and reports. nil: never known.
+	// Owner returns the group that serves a shard according to the shard map, or 0 if that
+	// is not known. It is only for messages and reports. If it is nil, the owner is never
+	// known.
 	Owner func(shardmap.ShardID) raft.GroupID
 	// MovePaused is called with the time that requests for a shard waited while it moved here. It may be
 	// nil.
 	MovePaused func(time.Duration)
-	// Publish delivers what Redis commands have published, after they were committed, in the order of the
-	// calls. It must not block. It calls done from any goroutine when the messages were delivered, with the
-	// number of receivers of each. nil: the messages are dropped.
+	// Publish delivers what Redis commands have published, after they were committed, in the
+	// order of the calls. It must not block. It calls done from any goroutine when the
+	// messages were delivered, with the number of receivers of each. If it is nil, the
+	// messages are dropped.
 	Publish func(messages []keyspace.Message, done func(receivers []int))
-	// Receivers counts the subscribers that would get messages now. It must not block. It calls done from any
-	// goroutine. nil: nobody is subscribed.
+	// Receivers counts the subscribers that would get messages now. It must not block. It
+	// calls done from any goroutine. If it is nil, nobody is subscribed.
 	Receivers func(messages []keyspace.Message, done func(receivers []int))
-	// Scripts has the scripts of Redis clients that the node knows; nil: those that this server has run.
+	// Scripts caches the scripts of Redis clients for the whole node. If it is nil, the
+	// server has its own cache.
 	Scripts *script.Cache
-	// Users has the rights of those for whom Redis commands run; nil: there is only the user default.
+	// Users holds the rights of the users on whose behalf Redis commands run. If it is nil,
+	// only the user "default" exists.
 	Users *access.Users
 	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
 	// must have none.
@@ -78,18 +83,22 @@ type Options struct {
 	Limits Limits
 }
 
-// Limits of what is done at once. 0 means the usual limit. Simulations set them lower, because
-// their shards are too small to reach the usual ones.
+// Limits bounds the work that is done at once. Zero selects the default. Simulations set
+// lower limits, because their shards are too small to reach the defaults.
 type Limits struct {
-	PageBytes     int // size of a page that the target of a move asks for
-	ComparedPages int // pages that are compared before the progress is committed
-	// Limits of the sessions that a group remembers, and the age before which none ends early.
-	// All replicas of a group must have the same.
+	// PageBytes is the size of a page that the target of a move asks for.
+	PageBytes int
+	// ComparedPages is how many pages are compared before the progress is committed.
+	ComparedPages int
+	// Sessions limits the sessions that a group remembers. A session younger than
+	// SessionYoung never ends early. All replicas of a group must have the same values.
 	Sessions     int
 	SessionYoung time.Duration
-	AnswerBytes  int // of all recorded answers together
-	// SessionsOver is how long a group's clock must have said that sessions are over before its
-	// leader ends them.
+	// AnswerBytes limits the total size of all recorded responses.
+	AnswerBytes int
+	// SessionsOver is how long sessions must have been expired by the group's clock before
+	// its leader ends them.
 	SessionsOver time.Duration
-	PieceBytes   int // a larger command enters the log in pieces of this size
+	// A command larger than PieceBytes enters the log in pieces of that size.
+	PieceBytes int
 }

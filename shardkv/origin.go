@@ -14,7 +14,7 @@ type origin struct {
 	ctx context.Context
 	// client is the connection of a client. It is nil if the caller is a node.
 	client *admit.Owner
-	// queued is the size of the answers that a stream has not passed to gRPC yet.
+	// queued is the size of the responses that a stream has not passed to gRPC yet.
 	queued atomic.Int64
 	// waiting is the number of requests that wait for memory or a processor, or run after such a wait.
 	waiting atomic.Int64
@@ -38,19 +38,21 @@ func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
 	return admit.Tag(q.GetOwner())
 }
 
-// fits reports whether a client may have another answer of the given length without waiting.
+// fits reports whether a client may have another response of the given length without
+// waiting.
 func (o *origin) fits(length int) bool {
 	unsent := int(o.queued.Load()) + admitrpc.Unsent(o.ctx)
 	return unsent+length <= o.client.Allowance() || o.client.Fits(length)
 }
 
-// messageMemory keeps the promise of a message until none of its requests needs it.
+// messageMemory keeps the memory reservation of a message until none of its requests needs
+// it.
 type messageMemory struct {
 	requests atomic.Int64
 	end      func()
 }
 
-// keepMessage takes over the promise of the message that was received last.
+// keepMessage takes over the memory reservation of the message that was received last.
 func (o *origin) keepMessage(requests int) *messageMemory {
 	if !o.isClient() || requests == 0 {
 		return nil
@@ -60,20 +62,22 @@ func (o *origin) keepMessage(requests int) *messageMemory {
 	return m
 }
 
-// releaseMessage gives up the call's share in the promise of its message. Further calls do nothing.
+// releaseMessage gives up the call's share in the memory reservation of its message.
+// Further calls do nothing.
 func (c *call) releaseMessage() {
 	if m := c.message; m != nil && !c.released.Swap(true) && m.requests.Add(-1) == 0 {
 		m.end()
 	}
 }
 
-// isShortFor reports whether the node has to refuse bytes for a client's request that it has not admitted itself.
-func (c *call) isShortFor(bytes int) bool {
+// lacksMemoryFor reports whether the node has to refuse the given bytes for lack of memory.
+// That applies only to client requests that were admitted elsewhere.
+func (c *call) lacksMemoryFor(bytes int) bool {
 	return bytes > admit.Small && c.from != nil && c.owner != 0 && c.server.options.Gate.Short()
 }
 
-// refuseShort is the answer if isShortFor is true.
-func (c *call) refuseShort() *flotillav1.Response {
+// refuseForMemory returns the response for a call for which lacksMemoryFor is true.
+func (c *call) refuseForMemory() *flotillav1.Response {
 	s := c.server
 	s.options.Gate.ByTag(c.owner).CountRefusal()
 	return busy("node %d has no free memory (see flotilla top, and start --memory)", s.options.Self())

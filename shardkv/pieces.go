@@ -13,18 +13,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// pieceHost sends commands that are too large for one log entry in pieces; see machine.Piece. A group's pieces go one
-// after another, and its large commands too, so entries of other requests come between them.
+// pieceHost sends commands that are too large for one log entry in pieces; see
+// machine.Piece. Each group has only one piece in flight at a time, so entries of other
+// requests can come between the pieces.
 type pieceHost struct {
 	Host
 	level func(raft.GroupID) uint32
-	piece int // bytes
-	now   func() time.Time
+	// pieceBytes is the size of a piece.
+	pieceBytes int
+	now        func() time.Time
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // mu guards the fields below.
 	queues map[raft.GroupID][]*largeCommand
-	since  map[raft.GroupID]time.Time // since when the queue has not been empty
-	sent   uint64                     // commands
+	// since is when each queue last became non-empty.
+	since map[raft.GroupID]time.Time
+	// sent counts the large commands.
+	sent uint64
 }
 
 // largeCommand is a command that enters the log in pieces.
@@ -33,26 +37,29 @@ type largeCommand struct {
 	number  uint64
 	encoded []byte
 	adds    bool
-	at      int           // where the next piece begins
-	took    time.Duration // by all pieces so far
-	done    func(multiraft.Result)
+	// at is the offset of the next piece.
+	at int
+	// took is the total time of the pieces so far.
+	took time.Duration
+	done func(multiraft.Result)
 }
 
 func newPieceHost(host Host, level func(raft.GroupID) uint32, piece int, now func() time.Time) *pieceHost {
-	return &pieceHost{Host: host, level: level, piece: piece, now: now, queues: make(map[raft.GroupID][]*largeCommand), since: make(map[raft.GroupID]time.Time)}
+	return &pieceHost{Host: host, level: level, pieceBytes: piece, now: now, queues: make(map[raft.GroupID][]*largeCommand), since: make(map[raft.GroupID]time.Time)}
 }
 
 // Propose implements Host.
 func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
-	if len(encoded) <= h.piece || h.level(g) < protocol.Level3 {
+	if len(encoded) <= h.pieceBytes || h.level(g) < protocol.Level3 {
 		h.Host.Propose(g, encoded, done)
 		return
 	}
-	h.enqueue(&largeCommand{group: g, encoded: encoded, adds: adds(encoded), done: done})
+	h.enqueue(&largeCommand{group: g, encoded: encoded, adds: addsAnyData(encoded), done: done})
 }
 
-// ProposeUrgent implements Host. Only what no entry has room for goes in pieces, so that the entries of a move stay in
-// order. That is a page with a very large recorded answer. If Activate overtakes it, the move tries again.
+// ProposeUrgent implements Host. It splits only commands that do not fit into any entry, so
+// that the entries of a move stay in order. Such a command is a page with a very large
+// recorded response. If Activate overtakes it, the move tries again.
 func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {
 		h.Host.ProposeUrgent(g, encoded, done)
@@ -85,11 +92,11 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 // sendPiece proposes the next piece of a command. The last one is proposed when all others are committed. So only its
 // own outcome can be unknown.
 func (h *pieceHost) sendPiece(c *largeCommand) {
-	from, to := c.at, min(c.at+h.piece, len(c.encoded))
+	from, to := c.at, min(c.at+h.pieceBytes, len(c.encoded))
 	last := to == len(c.encoded)
 	piece := machine.EncodeCommand(&machine.Piece{Command: c.number, At: uint64(from), Last: last, Adds: c.adds, Data: c.encoded[from:to]})
 	propose := h.Host.Propose
-	if from > 0 { // the first piece was admitted, and a refusal now would waste it
+	if from > 0 { // The first piece was admitted, and a refusal now would waste it.
 		propose = h.Host.ProposeUrgent
 	}
 	propose(c.group, piece, func(r multiraft.Result) {
@@ -97,12 +104,13 @@ func (h *pieceHost) sendPiece(c *largeCommand) {
 		a, _ := r.Value.(*machine.Answer)
 		if last || r.Err != nil || a.Refused != machine.CodeOK {
 			if !last && errors.Is(r.Err, multiraft.ErrUnknown) {
-				r.Err = multiraft.ErrBusy // without the last piece the command has no effect
+				r.Err = multiraft.ErrBusy // Without the last piece, the command has no effect.
 			}
 			h.finish(c, r)
 			return
 		}
-		c.at, c.took = to, r.Took
+		c.at = to
+		c.took = r.Took
 		h.sendPiece(c)
 	})
 }
@@ -111,7 +119,7 @@ func (h *pieceHost) sendPiece(c *largeCommand) {
 func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 	h.mu.Lock()
 	queue := h.queues[c.group]
-	queue[0] = nil // it is large
+	queue[0] = nil // Release the command's memory.
 	queue = queue[1:]
 	h.queues[c.group] = queue
 	if len(queue) == 0 {
@@ -125,7 +133,7 @@ func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 	}
 }
 
-// largeWait is how long a hand-off waits until a group has no large commands.
+// largeWait limits how long a hand-off waits for a group's large commands.
 const largeWait = 10 * time.Second
 
 // delaysHandOff reports whether a hand-off should wait for a large command. Otherwise no group would serve the shard until

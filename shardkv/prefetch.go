@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// prefetchReads lets the keys of many reads wait for the disk together.
+// prefetchReads reads the keys of many reads from the disk concurrently.
 func (g *group) prefetchReads(batch []*read) {
 	if !g.replica.WaitsForDisk() {
 		return
@@ -31,14 +31,14 @@ func (g *group) prefetchReads(batch []*read) {
 	keys.Flush()
 }
 
-// prefetchFrame tells the store the first key of each command in a frame of operations.
+// prefetchFrame prefetches the first key of each command in a frame of operations.
 func (g *group) prefetchFrame(commands []byte) {
 	keys := g.replica.NewPrefetcher()
 	g.announceFrame(&keys, commands)
 	keys.Flush()
 }
 
-// prefetchProgram does the same for a frame of programs.
+// prefetchProgram prefetches the keys of a program, or of a frame of programs.
 func (g *group) prefetchProgram(p *batches.Program) {
 	keys := g.replica.NewPrefetcher()
 	g.announceProgram(&keys, p)
@@ -75,7 +75,7 @@ func (g *group) announceOps(keys *statestore.Prefetcher, ops []machine.Op) {
 }
 
 func (g *group) announce(keys *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {
-	var room [512]byte // few keys are longer
+	var buf [512]byte // Few keys are longer.
 	owner, _, _, _ := g.machine.owned.now(shard)
-	keys.Add(machine.AppendValueKey(room[:0], shard, owner.incarnation, key))
+	keys.Add(machine.AppendValueKey(buf[:0], shard, owner.incarnation, key))
 }

@@ -51,7 +51,7 @@ func TestProgramsWaitForMemory(t *testing.T) {
 
 func TestSlowReadsTakeTurnsAndEndWithTheirCaller(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
-		b.pushElements(8 * pagesTogether)
+		b.pushElements(8 * inlinePagesMax)
 		endTurn, err := b.connect().Turn(t.Context())
 		b.must(err)
 		forwarded := func(owner uint64) <-chan *flotillav1.Response {

@@ -22,8 +22,8 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 				t.Fatal(err)
 			}
 			b.server.interpreter.KeepScripts(r.Program)
-			if there := r.Program.Commands[0].Script != nil; there != compiled {
-				t.Errorf("the script is compiled: %v, want %v", there, compiled)
+			if exists := r.Program.Commands[0].Script != nil; exists != compiled {
+				t.Errorf("the script is compiled: %v, want %v", exists, compiled)
 			}
 			for _, arg := range run.Args {
 				clear(arg)

@@ -11,32 +11,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 )
 
-// A read that takes long or lacks memory leaves the readers of the server, so that other reads need not wait for it.
-// It gets a goroutine, waits there for memory and then for a processor, and runs on a view of its own.
+// A read that takes long or lacks memory is detached from the server's reader goroutines,
+// so that it does not delay other reads. It gets its own goroutine, waits there for memory
+// and then for a processor, and runs on its own view.
 
-// apart is the state of a read that may leave the readers.
-type apart struct {
+// detachedState is the state that a read needs if it is detached.
+type detachedState struct {
 	// long is true if the read needs a processor. It may then read any number of pages.
 	long bool
 	// claim is the memory for the next run of the program, or nil.
 	claim *admit.Claim
 	// patience is how long the caller waits from the arrival of the read, and grace how much longer for a program.
 	patience, grace time.Duration
-	// goroutines is the number of goroutines that work on the read. One may start the next before it ends.
+	// goroutines is the number of goroutines that work on the read. It can exceed 1, because
+	// a goroutine may start its successor before it ends.
 	goroutines atomic.Int32
 }
 
-// needs are the bytes that a read has lacked for its answer and for its program.
+// needs is the memory, in bytes, that a read lacked for its response and for its program.
 type needs struct{ reply, program int }
 
-// answerSlow takes the reads that may take long out of a batch, and answers them apart.
+// answerSlow detaches the reads of a batch that may take long, and returns the others.
 func answerSlow(batch []*read) (others []*read) {
 	if !slices.ContainsFunc(batch, (*read).isSlow) {
 		return batch
 	}
 	for _, r := range batch {
 		if r.isSlow() {
-			r.answerApart(needs{})
+			r.detach(needs{})
 		} else {
 			others = append(others, r)
 		}
@@ -45,13 +47,14 @@ func answerSlow(batch []*read) (others []*read) {
 }
 
 func (r *read) isSlow() bool {
-	return (r.apart.long || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
+	return (r.detached.long || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
 }
 
 // shortScanKeys is the limit up to which a scan of one shard costs no more than a frame.
 const shortScanKeys = 64
 
-// isLongScan reports whether a read may look at many shards or keys. The scan of a named lock is urgent, and mostly short.
+// isLongScan reports whether a read may look at many shards or keys. The scan of a named
+// lock is urgent, and usually short.
 func (r *read) isLongScan() bool {
 	for i := range r.request.Ops {
 		if o := &r.request.Ops[i]; o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > shortScanKeys) {
@@ -61,20 +64,20 @@ func (r *read) isLongScan() bool {
 	return r.further != nil
 }
 
-// answerApart hands the read to a new goroutine. The caller must not use it any more.
-func (r *read) answerApart(n needs) {
+// detach hands the read to a new goroutine. The caller must not use it any more.
+func (r *read) detach(n needs) {
 	c := r.call
 	if p := r.program; p != nil {
-		p.Answer = nil // It may be large.
-		r.apart.long = r.apart.long || p.Lengthy
+		p.Answer = nil // The result may be large.
+		r.detached.long = r.detached.long || p.Lengthy
 	}
 	if n.reply > 0 {
-		c.releaseMessage() // Nobody may hold a promise while waiting for another one.
+		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 	}
 	if !r.group.server.runners.run(func() {
 		r.countGoroutine(1)
 		defer r.countGoroutine(-1)
-		if err := r.runApart(n); err != nil {
+		if err := r.runDetached(n); err != nil {
 			c.answer(c.server.notAdmitted(err))
 		}
 	}) {
@@ -83,13 +86,13 @@ func (r *read) answerApart(n needs) {
 }
 
 func (r *read) countGoroutine(n int32) {
-	r.apart.goroutines.Add(n)
+	r.detached.goroutines.Add(n)
 	r.call.from.addWaiting(int(n))
 }
 
-// runApart waits for what the read needs, and runs it.
-func (r *read) runApart(n needs) error {
-	if n == (needs{}) && !r.apart.long {
+// runDetached waits for memory and a processor, and then runs the read.
+func (r *read) runDetached(n needs) error {
+	if n == (needs{}) && !r.detached.long {
 		answerFromView([]*read{r})
 		return nil
 	}
@@ -98,8 +101,9 @@ func (r *read) runApart(n needs) error {
 	if owner.Gone() {
 		return errCallerGone
 	}
-	// The wait ends before the wheel ends the call, so that the answer names the reason.
-	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(r.apart.patience+r.apart.grace-2*wheelTick))
+	// Stop waiting before the wheel times out the call, so that the response can give the
+	// reason.
+	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(r.detached.patience+r.detached.grace-2*wheelTick))
 	defer cancel()
 	if n.reply > 0 {
 		promise, err := admitrpc.Take(admit.WithOwner(ctx, owner), n.reply*admit.ReplyCopies)
@@ -114,11 +118,11 @@ func (r *read) runApart(n needs) error {
 	if err := claim.Wait(ctx, c.owner, n.program); err != nil {
 		return err
 	}
-	r.apart.claim = claim
+	r.detached.claim = claim
 	if owner == nil && r.isLongScan() {
 		owner = s.options.Gate.Anonymous()
 	}
-	if r.apart.long {
+	if r.detached.long {
 		end, err := takeTurn(ctx, owner)
 		if err != nil {
 			return err
@@ -131,14 +135,14 @@ func (r *read) runApart(n needs) error {
 
 // patienceLeft returns how much longer than its timeout a read may go on, because it had to wait.
 func (r *read) patienceLeft() time.Duration {
-	if r == nil || r.apart.goroutines.Load() == 0 {
+	if r == nil || r.detached.goroutines.Load() == 0 {
 		return 0
 	}
-	return r.apart.patience - time.Since(r.call.since)
+	return r.detached.patience - time.Since(r.call.since)
 }
 
-// turnMax is how long some work keeps its processor. After that it runs beside the others, so that a few endless
-// scripts cannot hold up all long reads.
+// turnMax limits how long a task holds its processor slot. After that it keeps running
+// without a slot, so that a few endless scripts cannot block all long reads.
 const turnMax = 250 * time.Millisecond
 
 // takeTurn is admit.Owner.Turn with the limit turnMax.
@@ -147,8 +151,8 @@ func takeTurn(ctx context.Context, owner *admit.Owner) (end func(), err error) {
 	if err != nil || owner == nil {
 		return endTurn, err
 	}
-	// Go runs a goroutine that another has just woken ahead of those that the network has woken. So turns that follow
-	// each other could keep small requests from running.
+	// The Go scheduler prefers a goroutine that another has just woken to those that the
+	// network has woken. Without this yield, consecutive turns could starve small requests.
 	runtime.Gosched()
 	limit := time.AfterFunc(turnMax, endTurn)
 	return func() {

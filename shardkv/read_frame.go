@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// answerFrame answers a frame of reads from the view. It never waits: a command that would have to is refused.
+// answerFrame answers a frame of reads from the view. It refuses each command that would
+// have to wait.
 func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	clock := max(state.Time, r.group.host().GroupClock(r.group.id))
 	var answers []byte
@@ -24,9 +25,10 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		shard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
 		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: shard}).Answers(r.frame)
 	}
-	if statestore.IsDamage(err) { // The client sends the commands one by one, so only those on damaged keys fail.
+	if statestore.IsDamage(err) { // The client retries the commands one by one, so only those on damaged keys fail.
 		_, commands := frame.Check(r.frame, r.group.server.options.Shards())
-		answers, err = frame.Refusals(commands), nil
+		answers = frame.Refusals(commands)
+		err = nil
 	}
 	if err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
@@ -47,12 +49,14 @@ func (r *read) runFrame(source *viewSource, clock int64) ([]byte, error) {
 	memory := &admit.Claim{Gate: s.options.Gate}
 	defer memory.Release()
 	frames := s.interpreter.NewFrames(currentSource{source, clock}, s.shardOf, clock, memory)
-	frames.Env.Level, source.space = r.group.machine.level.Load(), frames.Env.Space
+	frames.Env.Level = r.group.machine.level.Load()
+	source.space = frames.Env.Space
 	frames.Run(r.program)
 	return r.program.Answer.Results[0].Value, source.space.Err()
 }
 
-// currentSource does not know keys of which something has expired by the clock, but not yet by the group's time.
+// currentSource reports a key as unknown if the key or one of its fields has expired by the
+// clock, but not yet by the group's time.
 type currentSource struct {
 	*viewSource
 	clock int64

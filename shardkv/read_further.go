@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// finishFurther is finish for a scan that goes on in further shards. a has the result of its first shard.
+// finishFurther is like finish, for a scan that continues in further shards. The argument a
+// has the result of the first shard.
 func (r *read) finishFurther(
 	view *statestore.View, time int64, applied raft.Index, a *machine.Answer, soonest int64,
 ) {
@@ -19,7 +20,7 @@ func (r *read) finishFurther(
 	from, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
 	scan := machine.NewFurtherScan(view, time, r.request.Ops[0].Span, &a.Results[0], r.further.Keys, from, last)
 	w := requests.EncodeAnswer(a, r.call.id)
-	r.meterAnswer(w) // without the keys of other shards, or the first one would look hot
+	r.meterAnswer(w) // Meter before adding other shards, or the first shard would look hot.
 	if err := errors.Join(r.scanFurther(view, applied, scan, w), scan.Close()); err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
@@ -29,8 +30,9 @@ func (r *read) finishFurther(
 	}
 }
 
-// scanFurther adds the further shards to a response. It stops before one that the group does not serve, or in which
-// a transaction has locked a key of the range. The caller's next request begins there, and is redirected or waits.
+// scanFurther adds the further shards to a response. It stops before a shard that the group
+// does not serve, or in which a transaction has locked a key of the range. The caller's
+// next request begins there, and is redirected or waits.
 func (r *read) scanFurther(
 	view *statestore.View, applied raft.Index, scan *machine.FurtherScan, w *flotillav1.Response,
 ) error {

@@ -32,10 +32,10 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		for name, q := range b.largeReads() {
 			t.Log(name)
-			whole := largePart(b.want(b.do(q), flotillav1.Code_OK))
+			whole := responseSize(b.want(b.do(q), flotillav1.Code_OK))
 			wantWhole := func(r *flotillav1.Response) {
 				t.Helper()
-				if got := largePart(b.want(r, flotillav1.Code_OK)); got != whole {
+				if got := responseSize(b.want(r, flotillav1.Code_OK)); got != whole {
 					t.Errorf("the answer has %d bytes, want %d", got, whole)
 				}
 			}

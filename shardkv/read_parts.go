@@ -13,13 +13,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A read of several shards of the group is answered from one view. To read from several groups, the
-// client asks each of them twice. The first answer says how many writes each shard had had. The second
-// says whether one of the keys may have changed after that. If none has, all values were there at the
-// same time: after the first answers and before the second questions.
+// A read of several shards of one group is answered from one view. To read from several
+// groups, the client asks each group twice. The first response has the write count of each
+// shard. The second says whether any of the keys may have changed since that count. If none
+// has, all values existed at the same time: after the first responses and before the second
+// requests.
 
-// countWrites notes how many writes each shard of the read has had. It is called before the view is taken,
-// so the view may have more.
+// countWrites records the write count of each shard of the read. It is called before the
+// view is taken, so the view may include more writes.
 func (r *read) countWrites() {
 	for i := range r.parts {
 		if p := &r.parts[i]; !p.Check {
@@ -39,7 +40,7 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 	for i := range r.parts {
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
 		r.room.earlier = bytes
-		told, expires, refused, err := part.answer()
+		result, expires, refused, err := part.answer()
 		dropped, lacks := errors.AsType[machine.NoRoom](err)
 		switch {
 		case lacks:
@@ -50,17 +51,17 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		case refused != nil:
 			r.call.answer(refused)
 			return
-		case told == nil:
-			return // the read waits
+		case result == nil:
+			return // The read is waiting.
 		}
 		fits = fits && (bytes <= batchBytesMax || r.fits(bytes))
-		if fits { // Otherwise the read goes on only to learn the size.
-			w.Parts = append(w.Parts, told)
+		if fits { // Otherwise the read continues only to learn the size.
+			w.Parts = append(w.Parts, result)
 		}
 		if expires != 0 && (soonest == 0 || expires < soonest) {
 			soonest = expires
 		}
-		size := resultsBytes(told.GetResults())
+		size := resultsBytes(result.GetResults())
 		r.group.meter.answered(part.Shard, size)
 		bytes += size + int(dropped)
 		if bytes > partsBytesMax {
@@ -85,15 +86,15 @@ type partView struct {
 	*requests.PartRead
 }
 
-// answer answers one part. soonest is the earliest expiry of a key in it, 0 if none expires. If
-// there is no answer, no refusal and no error, the read waits.
-func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused *flotillav1.Response, err error) {
+// answer answers one part. soonest is the earliest expiry of a key in it, or 0 if none
+// expires. If there is no result, no refusal and no error, the read is waiting.
+func (p *partView) answer() (result *flotillav1.TxnAnswer, soonest int64, refused *flotillav1.Response, err error) {
 	r := p.read
 	record, free, err := r.ownership(p.View, p.applied, p.Shard)
 	if err != nil {
 		return nil, 0, nil, err
 	}
-	told = &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Writes: p.Writes}
+	result = &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Writes: p.Writes}
 	if !free && record.State.Serves() {
 		name, locked, err := p.Query.LockedKey(p.View, p.Shard, record.Incarnation)
 		if err != nil {
@@ -105,8 +106,8 @@ func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused 
 			case lock != nil && lock.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
 				p.state.Time = lock.Time
 			case p.Check:
-				told.Changed = true
-				return told, 0, nil, nil
+				result.Changed = true
+				return result, 0, nil, nil
 			default:
 				r.foundLocked(lock)
 				return nil, 0, nil, nil
@@ -123,18 +124,18 @@ func (p *partView) answer() (told *flotillav1.TxnAnswer, soonest int64, refused 
 	case a.Refused != machine.CodeOK:
 		refused = requests.EncodeAnswer(a, 0)
 		if a.Refused == machine.CodeMoved {
-			refused.Parts = []*flotillav1.TxnAnswer{told}
+			refused.Parts = []*flotillav1.TxnAnswer{result}
 		}
 	case p.Check:
-		told.Changed, err = p.changed(a, record.Incarnation)
+		result.Changed, err = p.changed(a, record.Incarnation)
 	default:
-		told.Results = requests.EncodeAnswer(a, 0).Results
+		result.Results = requests.EncodeAnswer(a, 0).Results
 	}
-	return told, soonest, refused, err
+	return result, soonest, refused, err
 }
 
-// changed reports whether one of the keys may have changed after so many writes of the shard. a has what
-// they are now.
+// changed reports whether any of the keys may have changed since the shard's write count
+// was p.Since. The argument a has their current state.
 func (p *partView) changed(a *machine.Answer, inc machine.Incarnation) (bool, error) {
 	absent := make(map[string]bool)
 	for i := range p.Query.Ops {
@@ -153,8 +154,8 @@ func (p *partView) changed(a *machine.Answer, inc machine.Incarnation) (bool, er
 	return len(absent) > 0 && p.wrote(absent), nil
 }
 
-// wrote reports whether one of the keys may have been written after so many writes of the shard. Only the
-// history knows that of an absent key.
+// wrote reports whether any of the keys may have been written since the shard's write count
+// was p.Since. The keys are absent, so only the history can tell.
 func (p *partView) wrote(keys map[string]bool) bool {
 	history := &p.read.group.machine.state.History
 	now, published, known := history.Shard(p.Shard)

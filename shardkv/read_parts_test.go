@@ -26,7 +26,7 @@ func readParts(parts ...*flotillav1.TxnPart) *flotillav1.Request {
 // TestAReadIsCheckedAgain reads keys of two shards, causes an event, and then asks the group whether the keys may have
 // changed.
 func TestAReadIsCheckedAgain(t *testing.T) {
-	there, absent, key1 := keyIn(0), neighbour(), keyIn(1)
+	exists, absent, key1 := keyIn(0), neighbour(), keyIn(1)
 	deletes := func(key string) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: []byte(key)}}}
 	}
@@ -37,8 +37,8 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 	}{
 		{"nothing", func(*pair) {}, false},
 		{"another key is written", func(w *pair) { w.want(w.do(shardRequest(0, wirePut(unreadKey(), ""))), flotillav1.Code_OK) }, false},
-		{"the key is written", func(w *pair) { w.do(shardRequest(0, wirePut(there, "w"))) }, true},
-		{"the key is deleted", func(w *pair) { w.do(shardRequest(0, deletes(there))) }, true},
+		{"the key is written", func(w *pair) { w.do(shardRequest(0, wirePut(exists, "w"))) }, true},
+		{"the key is deleted", func(w *pair) { w.do(shardRequest(0, deletes(exists))) }, true},
 		{"the absent key is written and deleted", func(w *pair) { w.do(shardRequest(0, wirePut(absent, ""), deletes(absent))) }, true},
 		{"all keys are cleared", func(w *pair) {
 			w.do(shardRequest(0, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
@@ -49,15 +49,15 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 			w.participant.host.rig.restart(w.T)
 		}, true},
 		{"a transaction has locked a key", func(w *pair) {
-			prepare, _ := w.steps(partOf(0, wireGet(there)), partOf(3, wireGet(keyIn(3))))
+			prepare, _ := w.steps(partOf(0, wireGet(exists)), partOf(3, wireGet(keyIn(3))))
 			w.want(w.do(prepare), flotillav1.Code_OK)
 		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
-				w.want(w.do(shardRequest(0, wirePut(there, "v"))), flotillav1.Code_OK)
+				w.want(w.do(shardRequest(0, wirePut(exists, "v"))), flotillav1.Code_OK)
 				w.want(w.do(shardRequest(1, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key1), Value: []byte("short"), TtlMs: 30_000}}})), flotillav1.Code_OK)
-				parts := []*flotillav1.TxnPart{partOf(0, wireGet(there), wireGet(absent)), partOf(1, wireGet(key1))}
+				parts := []*flotillav1.TxnPart{partOf(0, wireGet(exists), wireGet(absent)), partOf(1, wireGet(key1))}
 				first := w.want(w.do(readParts(parts...)), flotillav1.Code_OK)
 				if len(first.Parts) != 2 || string(first.Parts[0].Results[0].Value) != "v" || first.Parts[0].Results[1].Existed || string(first.Parts[1].Results[0].Value) != "short" {
 					t.Fatalf("read %v", first.Parts)

@@ -9,19 +9,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// readQueue holds reads until a reader takes them, those of one group together. The host's
-// limit on reads bounds it.
+// readQueue holds reads until a reader goroutine takes them, in batches by group. The
+// host's limit on reads bounds it.
 type readQueue struct {
 	// readers is the number of goroutines that take reads.
 	readers int
-	// atDisk has an element for each further goroutine that answers reads, because they wait for the disk.
+	// atDisk is a semaphore for the extra goroutines that answer reads while the disk is
+	// slow.
 	atDisk chan struct{}
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // mu guards the fields below.
 	byGroup map[raft.GroupID][]*read
-	order   []raft.GroupID // groups with reads, the longest waiting first
-	closed  bool
-	arrived chan struct{} // has an element if there are reads
+	// order lists the groups that have reads, the longest waiting first.
+	order  []raft.GroupID
+	closed bool
+	// arrived signals that there are reads.
+	arrived chan struct{}
 }
 
 // readBatchMax limits how many reads are answered from one view.
@@ -31,7 +34,8 @@ const (
 	readersMin = 4
 	// diskReadersOfCore is how many further goroutines may answer reads for each core while reads wait for the disk.
 	diskReadersOfCore = 32
-	// readerBytes is the memory that a goroutine takes before it asks whether its answer fits.
+	// readerBytes is the memory that a goroutine takes before it checks whether its response
+	// fits.
 	readerBytes = 2 << 20
 )
 

@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// A spread request has operations on keys in any shards of a group. It takes the place of a frame at feature level 3.
-// If it meets a lock or a shard that has moved, it is refused, and the caller sends its operations one by one.
+// A spread request has operations on keys in any shards of a group. It replaces a frame at
+// feature level 3. If it meets a lock or a shard that has moved, it is refused, and the
+// caller sends its operations one by one.
 
 // answerSpread answers a spread request from the view.
 func (r *read) answerSpread(view *statestore.View, state machine.GroupRecord, applied raft.Index) {

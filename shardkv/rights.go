@@ -17,8 +17,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// permitted checks the rights of the caller's user, who is nil for a node. If it returns false, it has taken care of
-// the answer. The commands of a frame are checked when it is decoded.
+// permitted checks the rights of the caller's user. u is nil if the caller is a node. If
+// permitted returns false, it has taken over the call and will answer it. The commands of a
+// frame are checked when it is decoded.
 func (c *call) permitted(u *access.User, q *flotillav1.Request) bool {
 	if u == nil {
 		return true
@@ -29,7 +30,9 @@ func (c *call) permitted(u *access.User, q *flotillav1.Request) bool {
 	if u.Unrestricted() {
 		for _, op := range q.Ops {
 			if run := op.GetRun(); run != nil {
-				run.User, run.UserRevision = "", 0 // only nodes may name a user
+				// Only nodes may name a user.
+				run.User = ""
+				run.UserRevision = 0
 			}
 		}
 		return true
@@ -53,28 +56,34 @@ func (c *call) deny(r *access.Refusal) bool {
 	return false
 }
 
-// filteredScan reads a page without the keys that a user may not read. The page also names the key with which the next one begins. So the
-// scan goes on until it finds one that the user may know.
+// filteredScan reads a page of keys and omits those that a user may not read. A page also
+// names the first key of the next page, so the scan continues until it finds a key that the
+// user may read.
 type filteredScan struct {
-	server  *Server
-	call    *call
-	user    *access.User
-	request *flotillav1.Request // of the next step
+	server *Server
+	call   *call
+	user   *access.User
+	// request is the request for the next step.
+	request *flotillav1.Request
 	until   time.Time
 
 	counts bool
 	places requests.PlaceFilter
-	page   *flotillav1.Response // nil until the first step is answered
+	// page is nil until the first step is answered.
+	page *flotillav1.Response
 }
 
 func (f *filteredScan) begin() {
 	scan := f.request.Ops[0].GetScan()
-	f.request.Further = nil // where the scan of further shards stops would tell of keys that the user may not read
+	// The point at which a scan of further shards stops would reveal keys that the user may
+	// not read.
+	f.request.Further = nil
 	f.call.releaseMessage() // A step may wait for memory.
 	f.places = requests.PlaceFilterOf(f.request)
 	scan.PlaceBefore = 0 // Keys that the user may not read must not affect the choice.
 	f.counts = scan.CountOnly
-	scan.KeysOnly, scan.CountOnly = scan.KeysOnly || f.counts, false
+	scan.KeysOnly = scan.KeysOnly || f.counts
+	scan.CountOnly = false
 	f.step()
 }
 
@@ -95,7 +104,8 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 	next := found.Next
 	switch {
 	case f.page == nil:
-		f.page, found.Count = r, uint64(len(found.Pairs))
+		f.page = r
+		found.Count = uint64(len(found.Pairs))
 		if f.counts {
 			found.Pairs = nil
 		}
@@ -104,8 +114,8 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 	}
 	if len(next) > 0 && !f.shows(next) {
 		db, name := keyname.Split(next)
-		if from, any := f.user.NextReadable(db, name); any {
-			f.goOn(keyname.In(db, from))
+		if from, ok := f.user.NextReadable(db, name); ok {
+			f.continueFrom(keyname.In(db, from))
 			return
 		}
 		next = nil
@@ -115,14 +125,16 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 	f.call.answer(f.page)
 }
 
-// goOn looks for the first key from a name on that the user may read.
-func (f *filteredScan) goOn(from []byte) {
+// continueFrom looks for the first readable key at or after from.
+func (f *filteredScan) continueFrom(from []byte) {
 	if f.server.now().After(f.until) {
 		f.call.answer(busy("the range has too many keys that the user may not read: give a longer prefix"))
 		return
 	}
 	scan := f.request.Ops[0].GetScan()
-	scan.Start, scan.KeysOnly, scan.Limit = from, true, 0
+	scan.Start = from
+	scan.KeysOnly = true
+	scan.Limit = 0
 	f.step()
 }
 
@@ -149,15 +161,16 @@ func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flo
 	}
 }
 
-// narrowClear moves the bounds of a cleared range to names that a user may know, because they can be names of keys. The range keeps the same
-// readable keys. narrowClear returns false if it has none in the watch's database.
+// narrowClear moves the bounds of a cleared range to names that the user may read, because
+// the bounds may be the names of keys. The range still covers the same readable keys.
+// narrowClear returns false if it covers none in the watch's database.
 func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.WatchEvent) bool {
-	if len(e.Key)+len(e.End)+len(e.Prefix) == 0 { // so are all clears in a watch of names
+	if len(e.Key)+len(e.End)+len(e.Prefix) == 0 { // The range has no bounds, like every clear in a watch of names.
 		return true
 	}
-	db, _ := keyname.Split(slices.Concat(q.Key, q.Prefix)) // it has only one of them
-	start, any := firstReadable(u, db, slices.MaxFunc([][]byte{e.Key, e.Prefix}, bytes.Compare))
-	if !any || !bytes.HasPrefix(start, e.Prefix) || len(e.End) > 0 && bytes.Compare(start, e.End) >= 0 {
+	db, _ := keyname.Split(slices.Concat(q.Key, q.Prefix)) // Only one of the two is set.
+	start, ok := firstReadable(u, db, slices.MaxFunc([][]byte{e.Key, e.Prefix}, bytes.Compare))
+	if !ok || !bytes.HasPrefix(start, e.Prefix) || len(e.End) > 0 && bytes.Compare(start, e.End) >= 0 {
 		return false
 	}
 	if len(e.Key)+len(e.End) > 0 {
@@ -169,8 +182,9 @@ func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.Watch
 	return true
 }
 
-// firstReadable is User.NextReadable for stored names. from need not be in the database.
-func firstReadable(u *access.User, db int, from []byte) (stored []byte, any bool) {
+// firstReadable is like User.NextReadable, for stored names. from need not be in the
+// database.
+func firstReadable(u *access.User, db int, from []byte) (stored []byte, ok bool) {
 	base := keyname.In(db, nil)
 	name, inside := bytes.CutPrefix(from, base)
 	switch {
@@ -181,13 +195,15 @@ func firstReadable(u *access.User, db int, from []byte) (stored []byte, any bool
 	case !inside:
 		name = nil
 	}
-	if name, any = u.NextReadable(db, name); !any {
+	name, ok = u.NextReadable(db, name)
+	if !ok {
 		return nil, false
 	}
 	return keyname.In(db, name), true
 }
 
-// refuseWatch returns the last message of a watch that a user may not have, otherwise nil. u is nil if nothing has to be checked.
+// refuseWatch returns the final message of a watch if the user may not have it, and
+// otherwise nil. u is nil if no check is needed.
 func refuseWatch(caller access.Caller, u *access.User, q *flotillav1.WatchRequest) *flotillav1.WatchResponse {
 	if u == nil {
 		return nil

@@ -13,33 +13,42 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Limits of what the size of a group costs to measure and to report.
+// These constants limit the cost of measuring and reporting the size of a group.
 const (
 	sizeEvery = 5 * time.Second
-	sizePause = 20                    // times as long as an estimate took until the next one
-	sizeWait  = 20 * time.Millisecond // then a report has the previous estimate
-	// sizeStep: the shards are measured again when the whole has changed by this fraction (1/32), and by
-	// sizeStepBytes.
+	// The interval between two estimates is at least sizePause times the duration of the
+	// first.
+	sizePause = 20
+	// sizeWait is how long a report waits for a new estimate before it uses the previous
+	// one.
+	sizeWait = 20 * time.Millisecond
+	// The shards are measured again when the total has changed by more than 1/sizeStep and
+	// by more than sizeStepBytes.
 	sizeStep      = 32
 	sizeStepBytes = 16 << 10
-	// A shard is unusual if it differs from the median by half of that, and by unusualBytes.
+	// A shard is unusual if it differs from the median by at least half the median and by at
+	// least unusualBytes.
 	unusualBytes = 512 << 10
 	unusualMax   = 256
 )
 
-// measuredSize is the last estimate of a group's size. An estimate takes time for each shard and each file that
-// has a part of it, which is seconds while compactions are behind. So it is made in the background.
+// measuredSize is the last estimate of a group's size. An estimate visits each shard in
+// each file, which takes seconds while compactions are behind. So it runs in the
+// background.
 type measuredSize struct {
-	size   atomic.Pointer[flotillav1.GroupSize]
-	shards atomic.Pointer[[]machine.ShardBytes] // ascending
+	size atomic.Pointer[flotillav1.GroupSize]
+	// shards is sorted by shard ID.
+	shards atomic.Pointer[[]machine.ShardBytes]
 
-	mu        sync.Mutex // guards what follows
-	began     time.Time  // the last estimate
+	mu sync.Mutex // mu guards the fields below.
+	// began is the start of the last estimate.
+	began     time.Time
 	took      time.Duration
 	measuring bool
 
-	// When the shards were last measured. Only the estimate under way uses these.
-	whole int64
+	// total and moves are the group's size and moves when the shards were last measured.
+	// Only the running estimate uses them.
+	total int64
 	moves *movesView
 }
 
@@ -51,17 +60,19 @@ func (m *measuredSize) begin(now time.Time) bool {
 	if m.measuring || m.size.Load() != nil && since >= 0 && since < max(sizeEvery, sizePause*m.took) {
 		return false
 	}
-	m.began, m.measuring = now, true
+	m.began = now
+	m.measuring = true
 	return true
 }
 
 func (m *measuredSize) end(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.took, m.measuring = now.Sub(m.began), false
+	m.took = now.Sub(m.began)
+	m.measuring = false
 }
 
-// ofShard returns the last estimate of a shard's bytes, -1 if there is none.
+// ofShard returns the last estimate of a shard's bytes, or -1 if there is none.
 func (m *measuredSize) ofShard(shard shardmap.ShardID) int64 {
 	if all := m.shards.Load(); all != nil {
 		byShard := func(s machine.ShardBytes, id shardmap.ShardID) int { return cmp.Compare(s.Shard, id) }
@@ -72,8 +83,9 @@ func (m *measuredSize) ofShard(shard shardmap.ShardID) int64 {
 	return -1
 }
 
-// Size estimates what the replica of a group takes on the disk; nil if that is not known. The result must not
-// be modified. It stays the same pointer until the size has changed by some percent.
+// Size estimates the disk space of a group's replica. It returns nil if that is not known.
+// The result must not be modified. Size returns the same pointer until the size has changed
+// by a few percent.
 func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 	g := s.group(id)
 	if g == nil || !g.machine.Born() {
@@ -96,9 +108,9 @@ func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 // measureSize updates g.size.
 func (g *group) measureSize() error {
 	m, moves := &g.size, g.machine.moves.Load()
-	whole, err := g.replica.EstimateBytes(nil, nil)
-	whole += g.replica.BufferedBytes()
-	if err != nil || moves == m.moves && distance(whole, m.whole) <= max(m.whole/sizeStep, sizeStepBytes) {
+	total, err := g.replica.EstimateBytes(nil, nil)
+	total += g.replica.BufferedBytes()
+	if err != nil || moves == m.moves && distance(total, m.total) <= max(m.total/sizeStep, sizeStepBytes) {
 		return err
 	}
 	view, err := g.replica.View()
@@ -110,9 +122,10 @@ func (g *group) measureSize() error {
 	if err != nil {
 		return err
 	}
-	m.whole, m.moves = whole, moves
+	m.total = total
+	m.moves = moves
 	m.shards.Store(&served)
-	bytes := uint64(max(0, whole-others))
+	bytes := uint64(max(0, total-others))
 	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(slices.Clone(served))})
 	return nil
 }

@@ -14,24 +14,39 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
 )
 
-// Stats are counts since the server started, and current numbers.
+// Stats holds counters since the server started, and current values.
 type Stats struct {
-	Watches          int    // open streams
-	WatchEvents      uint64 // sent
-	WatchesCompacted uint64 // watches of a shard that ended because the history no longer had the next change
-	ShardsMoved      uint64 // that arrived in groups which this node led
-	Parked           int    // requests that wait for a shard that moves
+	// Watches is the number of open watch streams.
+	Watches int
+	// WatchEvents counts the events sent.
+	WatchEvents uint64
+	// WatchesCompacted counts the watches of a shard that ended because the history no
+	// longer had the next change.
+	WatchesCompacted uint64
+	// ShardsMoved counts the shards that arrived in groups led by this node.
+	ShardsMoved uint64
+	// Parked is the number of requests that wait for a moving shard.
+	Parked int
 
-	// Of transactions on several shards, in groups that this node led:
-	TxnsCommitted uint64 // decided here, for all groups that take part
-	TxnsAborted   uint64 // that had locked keys here
-	TxnsOpen      int    // that lock keys here, or whose participants have not all confirmed
-	LockWaits     uint64 // requests that had to wait for a locked key
-	LockWaiting   int    // requests that wait for one now
+	// TxnsCommitted counts the multi-shard transactions that committed with their home in a
+	// group led by this node.
+	TxnsCommitted uint64
+	// TxnsAborted counts the aborted multi-shard transactions that had locked keys in such a
+	// group.
+	TxnsAborted uint64
+	// TxnsOpen is the number of transactions that lock keys in such a group, or whose
+	// participants have not all confirmed.
+	TxnsOpen int
+	// LockWaits counts the requests that had to wait for a locked key.
+	LockWaits uint64
+	// LockWaiting is the number of requests that wait for a locked key now.
+	LockWaiting int
 
-	BackedUp int64 // time of the last complete backup, unix ms; 0 if no group on this node has one
-	// SourceLag is how far the groups on this node are behind the source of a follower or an import; 0 if there is
-	// none.
+	// BackedUp is the time of the last complete backup in Unix milliseconds, or 0 if no
+	// group on this node has one.
+	BackedUp int64
+	// SourceLag is how far the groups on this node are behind the source of a standby or an
+	// import, or 0 if there is none.
 	SourceLag time.Duration
 }
 
@@ -55,7 +70,7 @@ func (s *Server) Stats() Stats {
 	}
 	backedUp := int64(math.MaxInt64)
 	s.groups.Range(func(_, g any) bool {
-		if at := g.(*group).machine.backedUp.Load(); at > 0 { // the next backup will have the group, if it is new
+		if at := g.(*group).machine.backedUp.Load(); at > 0 { // Skip a new group, which the next backup will include.
 			backedUp = min(backedUp, at)
 		}
 		if reached := g.(*group).machine.closure().Reached; reached != 0 {
@@ -64,14 +79,14 @@ func (s *Server) Stats() Stats {
 		g.(*group).count(&all)
 		return true
 	})
-	if backedUp != math.MaxInt64 { // otherwise there is no group
+	if backedUp != math.MaxInt64 { // Otherwise no group has a backup.
 		all.BackedUp = backedUp
 	}
 	return all
 }
 
-// movePaused counts a shard that arrived here. pause is how long its requests waited, 0 if not
-// known.
+// movePaused counts a shard that arrived here. pause is how long its requests waited, or 0
+// if not known.
 func (s *Server) movePaused(pause time.Duration) {
 	s.stats.shardsMoved.Add(1)
 	if s.options.MovePaused != nil && pause > 0 {
@@ -83,7 +98,8 @@ func (s *Server) movePaused(pause time.Duration) {
 // milliseconds.
 const txnWaitsFrom = time.Second
 
-// TxnWaits sums up the transactions that wait in a group, which this node leads, for other groups.
+// TxnWaits summarizes the transactions of a group that wait for other groups. This node
+// must lead the group.
 func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	g := s.group(id)
 	if g == nil || !g.busy.Load() {

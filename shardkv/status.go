@@ -12,30 +12,39 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Limits of one listing of a group. Further shards are reported with their last count, or with an estimate.
+// These constants limit the work of one listing of a group. Further shards are reported
+// with their last count, or with an estimate.
 const (
-	countedKeysMax  = 200_000                                // see machine.ReadCost
-	countedBytesMax = countedKeysMax * machine.ReadCostBytes // a larger shard has only an estimate of its bytes
-	estimateCost    = 1_000                                  // keys that can be read in the time of an estimate
+	// countedKeysMax is the budget of a listing, in the unit of machine.ReadCost.
+	countedKeysMax = 200_000
+	// A shard larger than countedBytesMax gets only an estimate of its bytes.
+	countedBytesMax = countedKeysMax * machine.ReadCostBytes
+	// estimateCost is how many keys can be read in the time of one estimate.
+	estimateCost = 1_000
 )
 
-// counts remembers the size of each shard, and how many writes the shard had had then. A
-// listing counts only shards that have changed.
+// counts caches the size of each shard, with the shard's write count at that time. A
+// listing counts only the shards that have changed.
 type counts struct {
-	mu       sync.Mutex // guards what follows; held while keys are counted, which delays only other listings
+	// mu guards the fields below. It is held while keys are counted, which delays only other
+	// listings.
+	mu       sync.Mutex
 	byShard  map[shardmap.ShardID]count
 	listings uint64
 
-	applied raft.Index // the index at which writes was read
+	// applied is the index at which writes was read.
+	applied raft.Index
 	writes  map[shardmap.ShardID]uint64
 }
 
-// count is the size of a shard after so many writes.
+// count is the size of a shard at a given write count.
 type count struct {
-	writes    uint64
-	listing   uint64 // which has counted it
-	size      machine.Size
-	estimated bool // only the bytes are known
+	writes uint64
+	// listing is the number of the listing that made this count.
+	listing uint64
+	size    machine.Size
+	// estimated is true if only the bytes are known.
+	estimated bool
 }
 
 // ShardStatuses lists the shards of a group with their sizes, including expired keys that are
@@ -86,11 +95,12 @@ func (g *group) recount(view *statestore.View, changed []machine.Copy) {
 	slices.SortStableFunc(changed, func(a, b machine.Copy) int {
 		return cmp.Compare(c.byShard[a.Shard].listing, c.byShard[b.Shard].listing)
 	})
-	whole, _ := g.replica.EstimateBytes(nil, nil) // if the store fails, so does counting
-	budget, large := countedKeysMax, whole > countedBytesMax
+	total, _ := g.replica.EstimateBytes(nil, nil) // If the store fails, counting will fail too.
+	budget, large := countedKeysMax, total > countedBytesMax
 	for ; len(changed) > 0 && budget > 0; changed = changed[1:] {
 		if now, err := g.countShard(view, changed[0], large, &budget); err == nil {
-			now.writes, now.listing = c.writes[changed[0].Shard], c.listings
+			now.writes = c.writes[changed[0].Shard]
+			now.listing = c.listings
 			c.byShard[changed[0].Shard] = now
 		}
 	}
@@ -99,7 +109,8 @@ func (g *group) recount(view *statestore.View, changed []machine.Copy) {
 // addSize fills in what is known about the size of a shard.
 func (g *group) addSize(line *flotillav1.ShardStatus) {
 	known, counted := g.counts.byShard[shardmap.ShardID(line.Shard)]
-	line.Keys, line.Bytes = -1, known.size.Bytes
+	line.Keys = -1
+	line.Bytes = known.size.Bytes
 	if !counted {
 		line.Bytes = g.size.ofShard(shardmap.ShardID(line.Shard))
 	}
@@ -115,8 +126,8 @@ func (g *group) addSize(line *flotillav1.ShardStatus) {
 	}
 }
 
-// readWrites reads how many writes each shard has had, unless nothing was applied since the
-// last time.
+// readWrites reads the write count of each shard, unless nothing was applied since the last
+// call.
 func (c *counts) readWrites(view *statestore.View) error {
 	applied, _, _, err := view.Applied()
 	if err != nil || c.writes != nil && applied == c.applied {
@@ -124,13 +135,14 @@ func (c *counts) readWrites(view *statestore.View) error {
 	}
 	writes, err := machine.ShardWrites(view)
 	if err == nil {
-		c.applied, c.writes = applied, writes
+		c.applied = applied
+		c.writes = writes
 	}
 	return err
 }
 
-// countShard counts what a shard has, and subtracts that from the budget. large means that the shard may be too
-// large for this.
+// countShard counts the keys of a shard, and subtracts the cost from the budget. large is
+// true if the shard may be too large to count.
 func (g *group) countShard(view *statestore.View, c machine.Copy, large bool, budget *int) (count, error) {
 	if large {
 		*budget -= estimateCost

@@ -12,12 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// This file connects a group's leader.Group to the world: it steps it, and carries out its output.
+// This file drives a group's leader.Group: it feeds inputs to it, and carries out its
+// outputs.
 
-// outputs keeps the memory of outputs. Steps nest if a proposal fails at once, so each needs its own.
+// outputs pools the outputs of steps. Steps nest if a proposal fails at once, so each step
+// needs its own.
 var outputs = sync.Pool{New: func() any { return new(leader.Output) }}
 
-// step steps the group's leader, and does what it says.
+// step passes an input to the group's leader.Group, and carries out the output.
 func (g *group) step(in leader.Input) { g.stepAt(g.now(), in) }
 
 func (g *group) now() leader.Now {
@@ -37,32 +39,33 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 	outputs.Put(out)
 }
 
-// committed tells the leader what a commit has changed. The state machine calls it, so it must not ask the host.
+// committed tells the leader what a commit has changed. The state machine calls it, so it
+// must not call the host.
 func (g *group) committed(n *machine.TxnChanges) {
 	if n.Anew || len(n.Prepared)+len(n.Resolved)+len(n.Decided)+len(n.Forgotten) > 0 {
 		g.stepAt(leader.Now{}, leader.Committed{Changes: n})
 	}
 }
 
-// close refuses the requests that wait, and those that would later.
+// close refuses the waiting requests, and all later requests that would have to wait.
 func (g *group) close(why *flotillav1.Response) {
 	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{why}})
 }
 
-// inspect lets look read the state of the leader.
+// inspect calls look with the leader's state, under the lock.
 func (g *group) inspect(look func(*leader.Group)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	look(g.leader)
 }
 
-// lockOn is leader.Group.LockOn.
+// lockOn calls leader.Group.LockOn.
 func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
 	g.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
 	return lock
 }
 
-// intents is leader.Group.Intents.
+// intents calls leader.Group.Intents.
 func (g *group) intents(from raft.Index) (intents []*machine.Intent) {
 	g.inspect(func(l *leader.Group) { intents = l.Intents(from) })
 	return intents
@@ -94,7 +97,7 @@ func (g *group) carryOut(out *leader.Output) {
 		b.Caller.(*batchRun).Memory.Release()
 	}
 	for _, b := range out.Runs {
-		run := &batchRun{group: g, of: b}
+		run := &batchRun{group: g, leaderBatch: b}
 		b.Caller = run
 		run.start()
 	}
@@ -112,10 +115,10 @@ func (g *group) propose(p leader.Proposal) {
 	done := func(res multiraft.Result) {
 		switch x := subject.(type) {
 		case *leader.Request:
-			callOf(x).wasLogged(res)
+			callOf(x).recordLogTime(res)
 		case *leader.Batch:
 			for _, p := range x.Done {
-				callOf(p.Request).wasLogged(res)
+				callOf(p.Request).recordLogTime(res)
 			}
 		}
 		a, _ := res.Value.(*machine.Answer)
@@ -128,8 +131,9 @@ func (g *group) propose(p leader.Proposal) {
 	}
 }
 
-// bypass carries out a read or a write without a step, and so without a lock, if the leader would only say so. It
-// returns false if the leader has to decide.
+// bypass is the fast path for a read or a write that the leader would pass through
+// unchanged. It skips the step, and so the lock. It returns false if the leader has to
+// decide.
 func (g *group) bypass(c *call) bool {
 	if g.slows.Load() || g.machine.movesNow().any() {
 		return false
@@ -145,9 +149,9 @@ func (g *group) bypass(c *call) bool {
 	return true
 }
 
-// applied takes the result of a write that has bypassed the leader.
+// applied handles the result of a write that has bypassed the leader.
 func (c *call) applied(res multiraft.Result) {
-	c.wasLogged(res)
+	c.recordLogTime(res)
 	a, _ := res.Value.(*machine.Answer)
 	if res.Err != nil || c.IsSettledBy(a) {
 		c.deliver(c.response(&leader.Answer{Result: a, Err: res.Err}))
@@ -159,7 +163,8 @@ func (c *call) applied(res multiraft.Result) {
 // messageTimeoutMs bounds a message to another group.
 const messageTimeoutMs = 2_000
 
-// send sends a decision to a participant of a transaction, or a question to its home.
+// send sends a decision to a participant of a transaction, or asks the transaction's home
+// for the decision.
 func (g *group) send(m leader.Message) {
 	if g.server.options.Send == nil {
 		g.step(leader.Replied{Message: m})

@@ -10,12 +10,13 @@ import (
 )
 
 const (
-	sweepsMax      = 1024 // under way at a node
+	// sweepsMax limits the sweeps in progress on a node.
+	sweepsMax      = 1024
 	sweepTimeoutMs = 2_000
 )
 
-// sweep removes what has expired in hashes and virtual etcds, if this node leads their group. A sweep may fail or be left out, because the
-// state machine names the key again.
+// sweep removes the expired parts of hashes and virtual etcds, if this node leads their
+// group. A sweep may fail or be skipped, because the state machine reports the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
 	if host == nil || s.options.Send == nil || !g.leads() {
@@ -38,13 +39,15 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 
 // leaderTerm is a term of a group, with the time of its first batch.
 type leaderTerm struct {
-	term   raft.Term
-	since  int64
-	closed *machine.Closure // of the group then
+	term  raft.Term
+	since int64
+	// closed is the group's closure at that time.
+	closed *machine.Closure
 }
 
-// leadsSince returns the time of the first batch that this node has run in the current term. A sweep spares the leases of virtual
-// etcds for a while after it, because nobody could renew them during the election. The same holds after the group was
+// leadsSince returns the time of the first batch that this node has run in the current
+// term. For a while after that time, a sweep does not expire the leases of virtual etcds,
+// because nobody could renew them during the election. The same holds after the group was
 // closed.
 func (g *group) leadsSince(now int64) int64 {
 	term, _ := g.leadership()

@@ -12,20 +12,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
-// ticker has the groups whose leaders need ticks.
+// ticker ticks the groups whose leaders need it.
 type ticker struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // mu guards the fields below.
 	groups map[raft.GroupID]*group
-	urgent map[raft.GroupID]*group // those with something to do at once
-	allAt  time.Time               // when to check all again
-	wake   chan struct{}           // has an element if there is an urgent group
+	// urgent holds the groups that need a tick at once.
+	urgent map[raft.GroupID]*group
+	// allAt is when all groups get their next tick.
+	allAt time.Time
+	// wake signals that there is an urgent group.
+	wake chan struct{}
 }
 
 func newTicker() *ticker {
 	return &ticker{groups: map[raft.GroupID]*group{}, urgent: map[raft.GroupID]*group{}, wake: make(chan struct{}, 1)}
 }
 
-// add gives a group ticks for as long as it is busy, and one at once if that is urgent.
+// add registers a group for ticks for as long as it is busy. If urgent is true, the group
+// gets a tick at once.
 func (d *ticker) add(g *group, urgent bool) {
 	d.mu.Lock()
 	urgent = urgent || d.groups[g.id] != g
@@ -48,8 +52,8 @@ func (d *ticker) forget(g *group) {
 	}
 }
 
-// next are the groups to check now, in ascending order. Those that have become idle are dropped. more
-// means that some are left.
+// next returns the groups to tick now, in ascending order. It drops the groups that have
+// become idle. more is true if any group remains registered.
 func (d *ticker) next(now time.Time) (groups []*group, more bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -16,35 +16,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Times of keepTime.
+// These are the intervals of keepTime.
 const (
-	dueCheck   = 100 * time.Millisecond // how late expired keys may be removed
-	dueLookMax = 10 * time.Second       // the longest time between two checks of a group, because clocks may be adjusted
+	// dueCheck is how late expired keys may be removed.
+	dueCheck = 100 * time.Millisecond
+	// dueCheckMax is the longest time between two checks of a group. There is a limit
+	// because clocks may be adjusted.
+	dueCheckMax = 10 * time.Second
 )
 
-// timings are the groups in which a key will expire or a session will end, with the time of the
-// next check. Other groups are not listed, and groups with a distant due time are checked
-// rarely. So thousands of idle groups cost nothing.
+// timings lists the groups in which a key will expire or a session will end, with the time
+// of the next check. Other groups are not listed, and groups with a distant due time are
+// checked rarely. So thousands of idle groups cost nothing.
 type timings struct {
-	mu   sync.Mutex // guards what follows
-	look map[*group]time.Time
-	next time.Time // no group needs a check before
+	mu        sync.Mutex // mu guards the fields below.
+	nextCheck map[*group]time.Time
+	// next is the earliest time at which any group needs a check.
+	next time.Time
 }
 
 // add makes keepTime check the group at once, because something is due earlier than before.
 func (t *timings) add(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.look == nil {
-		t.look = make(map[*group]time.Time)
+	if t.nextCheck == nil {
+		t.nextCheck = make(map[*group]time.Time)
 	}
-	t.look[g], t.next = time.Time{}, time.Time{}
+	t.nextCheck[g] = time.Time{}
+	t.next = time.Time{}
 }
 
 func (t *timings) forget(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.look, g)
+	delete(t.nextCheck, g)
 }
 
 // due returns the groups to check now, in the order of their IDs. after says when to check each
@@ -55,16 +60,16 @@ func (t *timings) due(now time.Time, after func(*group) time.Duration) (groups [
 	if now.Before(t.next) {
 		return nil
 	}
-	t.next = now.Add(dueLookMax)
-	for g, look := range t.look {
+	t.next = now.Add(dueCheckMax)
+	for g, look := range t.nextCheck {
 		if !now.Before(look) {
 			if g.machine.NextDue() == math.MaxInt64 && g.machine.NextOver() == math.MaxInt64 {
-				delete(t.look, g)
+				delete(t.nextCheck, g)
 				continue
 			}
 			groups = append(groups, g)
 			look = now.Add(after(g))
-			t.look[g] = look
+			t.nextCheck[g] = look
 		}
 		if look.Before(t.next) {
 			t.next = look
@@ -104,13 +109,14 @@ func (s *Server) keepTimeOnce(now time.Time) {
 	s.raiseLevels(*host, now)
 }
 
-// halfWay is when to check a group again whose clock has not reached due. The clocks may
-// differ, but run at about the same speed. A clock of 0 is not known yet.
+// halfWay returns how long to wait before the next check of a group whose clock has not
+// reached due. It waits half the remaining time, because the group's clock and the local
+// one run at only about the same speed. A clock of 0 is not known yet.
 func halfWay(due, clock int64) time.Duration {
 	if clock == 0 {
 		return 0
 	}
-	return min(time.Duration(min(due-clock, math.MaxInt32))*time.Millisecond/2, dueLookMax)
+	return min(time.Duration(min(due-clock, math.MaxInt32))*time.Millisecond/2, dueCheckMax)
 }
 
 // keepGroupTime commits the group's time if something is due. It repeats that until nothing is
@@ -129,19 +135,21 @@ func (s *Server) keepGroupTime(host Host, g *group) {
 	})
 }
 
-// sessionsOverFor is how long a group's clock must have said that sessions are over before its
-// leader ends them. So no session ends because clocks were wrong for a short time.
+// sessionsOverFor is how long sessions must have been expired by the group's clock before
+// its leader ends them. So no session ends because clocks were wrong for a short time.
 const sessionsOverFor = 10 * time.Minute
 
-// overSessions is what the leader of a group knows of sessions that are over. Only keepTimeOnce
-// uses it.
+// overSessions tracks since when a group has had expired sessions. Only keepTimeOnce uses
+// it.
 type overSessions struct {
-	at    int64     // the group's clock at since; it was never lower after that
-	since time.Time // by the monotonic clock; zero if no session is over
+	// at is the group's clock at the time since. The clock has not been lower after that.
+	at int64
+	// since is a monotonic time. It is zero if no session has expired.
+	since time.Time
 }
 
-// endSessions ends the group's sessions that have been over for sessionsOverFor. A new leader
-// begins to count anew.
+// endSessions ends the group's sessions that have been expired for sessionsOverFor. A new
+// leader restarts that wait.
 func (s *Server) endSessions(host Host, g *group, now time.Time) {
 	clock := host.GroupClock(g.id)
 	switch {
@@ -155,8 +163,8 @@ func (s *Server) endSessions(host Host, g *group, now time.Time) {
 	}
 }
 
-// endOver ends the sessions that are over at a time. It repeats that until none is left, because
-// one entry ends only a bounded number.
+// endOver ends the sessions that had expired at the given time. It repeats that until none
+// is left, because one entry ends only a bounded number.
 func (s *Server) endOver(host Host, g *group, at int64) {
 	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Over: at}), func(r multiraft.Result) {
 		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextOver() <= at {
@@ -165,21 +173,27 @@ func (s *Server) endOver(host Host, g *group, at int64) {
 	})
 }
 
-// When the shard map has a higher feature level than a group, all nodes support it, and the
-// group's leader commits it. A new group gets it before its shards. A group that takes a shard
-// in first gets the level of the shard's source.
+// If the shard map has a higher feature level than a group, all nodes support that level,
+// and the group's leader commits it. A new group gets the level before its shards. A group
+// that imports a shard first gets the level of the shard's source.
 
 const (
-	levelRaisesMax = 64          // groups that are raised with each check, so that thousands do not write at once
-	levelLook      = time.Second // between two checks if no group could be raised
+	// levelRaisesMax limits the groups that one check raises, so that thousands do not write
+	// at once.
+	levelRaisesMax = 64
+	// levelCheckPause is the time between two checks if no group could be raised.
+	levelCheckPause = time.Second
 )
 
-// levels has the time when to look for groups below the cluster's level. Only keepTimeOnce uses it,
-// except for added.
+// levels schedules the checks for groups below the cluster's level. Only keepTimeOnce uses
+// it, except for added.
 type levels struct {
-	added  atomic.Bool // a replica was added since the last check
-	raised uint32      // all groups had at least this level at the last check; 0 if some did not
-	next   time.Time   // no check before
+	// added is true if a replica was added since the last check.
+	added atomic.Bool
+	// raised is the level that all groups had at the last check, or 0 if some were behind.
+	raised uint32
+	// next is the earliest time of the next check.
+	next time.Time
 }
 
 // raiseLevels raises groups that this node leads to the level of the cluster. If all groups of
@@ -203,11 +217,11 @@ func (s *Server) raiseLevels(host Host, now time.Time) {
 	}
 	s.levels.raised = level
 	if behind {
-		s.levels.raised = 0 // look again, even if another node leads the group now
+		s.levels.raised = 0 // Check again, even if another node leads the group now.
 	}
 	s.levels.next = now
 	if left == levelRaisesMax {
-		s.levels.next = now.Add(levelLook)
+		s.levels.next = now.Add(levelCheckPause)
 	}
 }
 

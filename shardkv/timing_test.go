@@ -43,7 +43,7 @@ func TestWhatIsFarOffIsRarelyLookedAt(t *testing.T) {
 	if at := served[groups[1]]; at != 300*time.Millisecond {
 		t.Errorf("due after 250 ms, served after %v", at)
 	}
-	if checks[groups[2]] != 0 || len(all.look) != 0 {
-		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(all.look))
+	if checks[groups[2]] != 0 || len(all.nextCheck) != 0 {
+		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(all.nextCheck))
 	}
 }

@@ -14,21 +14,21 @@ import (
 const (
 	// watchLeaderCheck is how late a watch may notice that the node no longer leads its group.
 	watchLeaderCheck = 100 * time.Millisecond
-	// watchRightsChecks is after how many such checks the rights of idle watches are checked too.
+	// The rights of idle watches are checked with every watchRightsChecks-th leader check.
 	watchRightsChecks = 2
 )
 
-// openWatches are the streams of a node.
+// openWatches holds the watch streams of a node.
 type openWatches struct {
 	streams atomic.Int64
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // mu guards the fields below.
 	byGroup map[*group]*groupWatches
 	closed  bool
 	running sync.WaitGroup
 }
 
-// groupWatches are the watches of one replica, with the goroutine that wakes them.
+// groupWatches holds the watches of one replica, with the goroutine that wakes them.
 type groupWatches struct {
 	all   map[*watch]struct{}
 	waker *watches.Waker

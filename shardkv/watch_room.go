@@ -11,9 +11,10 @@ import (
 const (
 	// watchBytes is the memory of an idle watch without its shards: the stream of gRPC, and a goroutine with its stack.
 	watchBytes = 12 << 10
-	// watchUnaskedBytes is the largest message for which a watch does not ask.
-	watchUnaskedBytes = 4 << 10
-	// watchCopies is how many times its length a message takes until it is queued for sending.
+	// watchSmallBytes is the size of the largest message that needs no memory reservation.
+	watchSmallBytes = 4 << 10
+	// watchCopies is the memory that a message takes until it is queued for sending, as a
+	// multiple of its length.
 	watchCopies = 2
 )
 
@@ -31,13 +32,13 @@ type watchRoom struct {
 
 // Has implements watches.Room.
 func (r *watchRoom) Has(bytes int) bool {
-	if r.owner == nil || bytes <= max(r.bytes, watchUnaskedBytes) {
+	if r.owner == nil || bytes <= max(r.bytes, watchSmallBytes) {
 		return true
 	}
 	if r.promise == nil {
 		r.promise, _ = r.owner.TryTake(0)
 	}
-	bytes += min(bytes, watches.PieceBytes) // So the watch need not ask for each event.
+	bytes += min(bytes, watches.PieceBytes) // Reserve extra, so that the watch need not ask for each event.
 	if !r.promise.Grow((bytes - r.bytes) * watchCopies) {
 		return false
 	}
@@ -66,7 +67,7 @@ func (r *watchRoom) Turn(ctx context.Context) error {
 	})
 }
 
-// wait limits a wait, because the watch may hold a view.
+// wait calls take with a timeout, because the watch may hold a view.
 func (r *watchRoom) wait(ctx context.Context, take func(context.Context) error) error {
 	if r.owner == nil {
 		return nil
@@ -84,5 +85,7 @@ func (r *watchRoom) release() {
 	if r.endTurn != nil {
 		r.endTurn()
 	}
-	r.promise, r.bytes, r.endTurn = nil, 0, nil
+	r.promise = nil
+	r.bytes = 0
+	r.endTurn = nil
 }

@@ -13,27 +13,33 @@ const (
 	wheelSlots = 1024
 )
 
-// wheel calls expire for each call whose time is up. A call needs no timer of its own: calls
-// lie in lists, one for each tick, and one goroutine goes through the lists while there are any
-// calls. A call that is answered leaves its list at once.
+// wheel is a timing wheel that calls expire for each call that has timed out. So a call
+// needs no timer of its own. There is one list of calls for each tick, and one goroutine
+// advances through the lists while there are any calls. A call that is answered leaves its
+// list at once.
 type wheel struct {
 	expire func(*call)
 
-	mu      sync.Mutex // guards what follows, and the links of all calls in the wheel
-	slots   [wheelSlots]*call
-	at      int // the next slot to expire
+	mu    sync.Mutex // mu guards the fields below, and the links of all calls in the wheel.
+	slots [wheelSlots]*call
+	// at is the next slot to expire.
+	at      int
 	pending int
-	turns   uint32        // how often the wheel has turned; it does while a call is in it
-	wake    chan struct{} // has an element if the wheel must turn
+	// turns counts the ticks so far. The wheel ticks only while it holds a call.
+	turns uint32
+	// wake signals that the wheel is no longer empty.
+	wake chan struct{}
 }
 
-// links are a call's place in the wheel.
+// links is a call's position in the wheel.
 type links struct {
-	prev, next  *call
-	slot        int
-	revolutions int    // revolutions of the wheel before the call expires
-	turns       uint32 // of the wheel when the call came
-	in          bool
+	prev, next *call
+	slot       int
+	// revolutions is how many full revolutions remain before the call expires.
+	revolutions int
+	// turns is the value of wheel.turns when the call was added.
+	turns uint32
+	in    bool
 }
 
 func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: make(chan struct{}, 1)} }
@@ -117,7 +123,7 @@ func (w *wheel) runUntilEmpty(ctx context.Context) bool {
 	return true
 }
 
-// expireSlot expires the calls in the next slot, and says whether there are other calls.
+// expireSlot expires the calls in the next slot, and reports whether any calls remain.
 func (w *wheel) expireSlot() (left bool) {
 	w.mu.Lock()
 	var expired []*call

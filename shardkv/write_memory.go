@@ -17,23 +17,26 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A short write can have an answer of megabytes, which cannot be dropped once the write has taken effect. So the leader
-// learns the size before the write enters the log: a program has run by then, and for operations it looks up the values.
+// A short write can have a response of megabytes, which cannot be dropped once the write
+// has taken effect. So the leader learns the size before the write enters the log. A
+// program has already run by then, and for operations the leader looks up the values.
 //
-//	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller makes room, and asks again.
-//	a client of this port                  The write waits for a promise, unless other groups keep locks for it.
+//	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller reserves memory, and retries.
+//	a client of this port                  The write waits for a reservation, unless other groups keep locks for it.
 //	operations                             They also wait for the group's window, because Raft does not see their size.
 //
-// The large requests of this port's clients wait for that window too. The other ports have their own.
+// Large requests from this port's clients also wait for that window. The other ports have
+// their own windows.
 
-// writeRoom is what a write knows about the memory for its answer.
+// writeRoom describes the memory that is available for the response to a write.
 type writeRoom struct {
 	replyRoom
-	// timeout is the time for a write that does not wait. patience is how long the caller waits from its arrival.
+	// timeout applies to a write that does not wait. patience is how long the caller waits,
+	// counted from the write's arrival.
 	timeout, patience time.Duration
 	// throttled is true if the write has yet to pass the throttle.
 	throttled bool
-	// end gives back what the write has waited for.
+	// end releases the resources that the write has waited for.
 	end atomic.Pointer[func()]
 }
 
@@ -41,7 +44,7 @@ func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
 	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
 	r.timeout = serverTimeout(q.GetTimeoutMs())
 	r.patience = r.timeout
-	if from.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no signs of life.
+	if from.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no keepalives.
 		r.patience = serverTimeout(q.GetPatienceMs())
 	}
 }
@@ -55,7 +58,8 @@ func (r *writeRoom) release() {
 	}
 }
 
-// largeResults returns the expected size of the answer to a client's operations, or zero if that is small.
+// largeResults returns the expected size of the response to a client's operations, or zero
+// if that is small.
 func (c *call) largeResults(command machine.Command) int {
 	if command == nil || c.owner == 0 && c.room.limit == 0 {
 		return 0
@@ -72,20 +76,22 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 		return nil
 	}
 	owner, _, _, _ := g.machine.owned.now(shard)
-	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, key)) // Applying reports errors.
+	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, key)) // An error will be reported when the write is applied.
 	return record
 }
 
-// startWithLargeResults starts operations once there is room for an answer of the given length.
+// startWithLargeResults starts operations once there is room for a response of the given
+// length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
 	wanted := roomWanted{length: length, window: length, promise: c.from.isClient()}
 	if r.Txn != nil && r.Txn.LocksElsewhere() {
-		if wanted.promise && c.isShortFor(length) {
-			c.answer(c.refuseShort())
+		if wanted.promise && c.lacksMemoryFor(length) {
+			c.answer(c.refuseForMemory())
 			return
 		}
 		wanted.promise = false
-		// Writes in the window may wait for locks. So only a step that keeps the order of the groups may wait for them.
+		// Writes in the window may wait for locks. To avoid a deadlock, only a step that
+		// locks groups in order may wait for the window.
 		_, prepares := r.Txn.Command.(*machine.Prepare)
 		wanted.atOnce = prepares && !r.Txn.Wait
 	}
@@ -116,10 +122,11 @@ func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
 	if rate == nil || rate() == 0 {
 		return false
 	}
-	return r.Changes() && r.Bytes > unaskedBytes && !decidesForOthers(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
+	return r.Changes() && r.Bytes > smallMessageBytes && !decidesForOthers(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
 }
 
-// startLater returns a function that starts the call, even after the sender has reused the memory of r.
+// startLater returns a function that starts the call. It works even after the sender has
+// reused the memory of r.
 func (c *call) startLater(r *requests.Request) func() {
 	others := c.group.otherShards(r)
 	return func() {
@@ -136,11 +143,12 @@ func (c *call) startLater(r *requests.Request) func() {
 	}
 }
 
-// roomWanted is what a write needs before it may go on.
+// roomWanted describes what a write needs before it may proceed.
 type roomWanted struct {
-	// length is the size of the answer, and window is how much the write takes of the group's window.
+	// length is the size of the response, and window is how much the write takes of the
+	// group's window.
 	length, window int
-	// promise is true if the memory for the answer is this node's concern.
+	// promise is true if this node has to reserve the memory for the response.
 	promise bool
 	// atOnce is true if the write must be refused instead of waiting.
 	atOnce bool
@@ -157,7 +165,7 @@ func (c *call) FitsAnswer(length int) bool {
 	return !c.from.isClient() || c.from.fits(length)
 }
 
-// awaitRoom calls then once there is room for the answer, or refuses the write.
+// awaitRoom calls then once there is room for the response, or refuses the write.
 func (c *call) awaitRoom(wanted roomWanted, then func()) {
 	s, length := c.server, wanted.length
 	if c.room.exceedsLimit(length) {
@@ -185,17 +193,18 @@ func (c *call) awaitRoom(wanted roomWanted, then func()) {
 	}
 }
 
-// takeRoom waits for the throttle, the promise and the window. The caller must release the room, even after an error.
+// takeRoom waits for the throttle, the memory reservation and the window. The caller must
+// release the room, even after an error.
 func (c *call) takeRoom(wanted roomWanted) (err error) {
 	s, length := c.server, wanted.length
-	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience/2)) // The rest is for the commit.
+	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience/2)) // The other half is for the commit.
 	defer cancel()
 	if wanted.atOnce {
 		cancel()
 	}
 	var promise *admit.Promise
 	var leave func()
-	c.from.addWaiting(1) // The signs of life go on until the answer, which may take long too.
+	c.from.addWaiting(1) // Keepalives continue until the response, which may take long too.
 	defer c.room.end.Store(new(func() {
 		promise.End()
 		if leave != nil {
@@ -211,7 +220,7 @@ func (c *call) takeRoom(wanted roomWanted) (err error) {
 		}
 	}
 	if wanted.promise {
-		c.releaseMessage() // Nobody may hold a promise while waiting for another one.
+		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
 		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
 		c.room.promised = length + length/4 // The values may grow.

@@ -40,7 +40,7 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 					t.Fatal("the write of a client has run without memory")
 				}
 				free()
-				if got := largePart(b.want(<-direct, flotillav1.Code_OK)); got < len(largeValue) || !b.isMarked() {
+				if got := responseSize(b.want(<-direct, flotillav1.Code_OK)); got < len(largeValue) || !b.isMarked() {
 					t.Errorf("the answer has %d bytes; effect: %v", got, b.isMarked())
 				}
 			})
