@@ -3,7 +3,8 @@ package admit
 import "cmp"
 
 const (
-	// BytesMin is the smallest budget that can be asked for. A smaller one probably lacks its unit.
+	// BytesMin is the smallest budget that is accepted. A smaller number probably lacks its
+	// unit.
 	BytesMin = 128 << 20
 	// BytesTested is the smallest budget with which a node is known to survive crowds of clients.
 	BytesTested = 512 << 20
@@ -13,13 +14,16 @@ const (
 	// allowanceMin is the Allowance on a node with very many connections.
 	allowanceMin = 4 << 10
 
-	// RequestCopies is how many times its length a request takes until it is answered.
+	// RequestCopies is the memory that a request takes until it is answered, as a multiple
+	// of its length.
 	RequestCopies = 6
-	// ReplyCopies is how many times its length a reply takes until it is queued for sending.
+	// ReplyCopies is the memory that a reply takes until it is queued for sending, as a
+	// multiple of its length.
 	ReplyCopies = 3
 )
 
-// Budget is the memory of a process. All caches and queues follow from it.
+// Budget is the memory of a process. The sizes of all caches and queues are derived from
+// it.
 type Budget struct {
 	// Bytes is the memory that the process should stay within.
 	Bytes int
@@ -53,10 +57,11 @@ func (b Budget) RuntimeLimit() int { return b.softLimit() - b.outsideHeap() }
 
 func (b Budget) softLimit() int { return percent(b.Bytes, 75) }
 
-// ceiling is the size of the heap up to which large work is admitted.
+// ceiling returns the size of the heap up to which large work is admitted.
 func (b Budget) ceiling() int { return percent(b.Bytes, 60) }
 
-// reserve is the memory above the ceiling for modest requests, which do not wait behind large ones.
+// reserve returns the memory above the ceiling for modest requests, which do not wait
+// behind large ones.
 func (b Budget) reserve() int { return percent(b.Bytes, 5) }
 
 func (b Budget) peak() int { return max(b.Peak, b.Bytes) }

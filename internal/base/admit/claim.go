@@ -9,27 +9,30 @@ import (
 const (
 	// claimFreeBytes is what a claim may use without asking.
 	claimFreeBytes = 1 << 20
-	// claimGrowth is how many times its last need a claim waits for, because the work has not got to its end.
+	// A claim waits for claimGrowth times its last known need, because the work stopped
+	// before its full need was known.
 	claimGrowth = 4
-	// nobody is the tag for work that has no owner.
-	nobody Tag = 1
+	// anonymousTag is the tag for work that has no owner.
+	anonymousTag Tag = 1
 )
 
-// claims is the part of a gate's memory that claims have or wait for.
+// claims tracks the memory that claims hold or wait for.
 type claims struct {
 	queue queue
 	// promised is included in memory.promised.
 	promised int
-	// moved is when the queue began, or a claim was last granted or released.
-	moved time.Time
+	// progressAt is when the queue became non-empty, or a claim was last granted or
+	// released.
+	progressAt time.Time
 }
 
 // Claim is the memory of work that learns its need only while it runs, such as a script at a leader. If Grant refuses,
 // the work ends without effect, calls Wait, and runs again.
 //
-// The port of such work may hold a promise for it, even on another node. So a claim never waits for promises to end.
-// If nothing is free, claims use the memory between the ceiling and the runtime's limit: one of any size, or several
-// small ones.
+// The port that received such work may already hold a promise for it, even on another node.
+// So a claim never waits for promises to end. If nothing is free, claims use the memory
+// between the ceiling and the runtime's limit. That memory holds either one claim of any
+// size, or several small ones.
 //
 // A claim without a Gate always gets memory. A claim must not be used concurrently.
 type Claim struct {
@@ -84,7 +87,7 @@ func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 	w.least = need
 	g.mu.Lock()
 	if g.claims.queue.length == 0 {
-		g.claims.moved = time.Now()
+		g.claims.progressAt = time.Now()
 	}
 	g.claims.queue.push(w, o.Tag().user(), &o.claimFlow)
 	g.grantClaims()
@@ -115,13 +118,14 @@ func (c *Claim) Release() {
 func (g *Gate) addClaimed(bytes int) {
 	g.claims.promised += bytes
 	g.memory.promised += bytes
-	g.claims.moved = time.Now()
+	g.claims.progressAt = time.Now()
 }
 
-// largestClaim is less than the largest promise, because such work leaves much garbage.
+// largestClaim returns the limit of a claim. It is less than the largest promise, because
+// such work leaves much garbage.
 func (g *Gate) largestClaim() int { return percent(g.options.Budget.peak(), 70) }
 
-// claimFits reports whether a claim that holds own bytes can have more.
+// claimFits reports whether a claim that already holds own bytes can get more bytes.
 func (g *Gate) claimFits(own, more int) bool {
 	if g.memory.queue.length == 0 && more <= g.free() {
 		return true
@@ -150,12 +154,13 @@ func (g *Gate) grantClaim(w *waiter) {
 	w.finishWait(nil)
 }
 
-// grantClaimAlone is grantAlone for claims. The head gets what is left, if that covers its known need.
+// grantClaimAlone is like grantAlone, for claims. The head of the queue gets all remaining
+// memory, if that covers its known need.
 func (g *Gate) grantClaimAlone() {
 	for g.claims.queue.length > 0 && g.claims.promised == 0 {
 		w := g.claims.queue.head()
 		left := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
-		switch idle := time.Since(g.claims.moved); {
+		switch idle := time.Since(g.claims.progressAt); {
 		case idle >= settleTime && w.least <= left:
 			w.cost = min(w.cost, left)
 			g.grantClaim(w)

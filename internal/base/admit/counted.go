@@ -5,9 +5,9 @@ import (
 	"math"
 )
 
-// NewCounted returns a gate for a server that is embedded in another program, where the heap says nothing about its
-// clients. Large work waits while used returns more than limit, and no request is too large to run alone. Share(4)
-// is the limit.
+// NewCounted returns a gate for a server that is embedded in another program, where the
+// heap says nothing about its clients. Large work waits while used returns more than limit,
+// and no request is too large to run alone. Gate.Share(4) returns limit.
 func NewCounted(limit int, used func() int, logger *slog.Logger) *Gate {
 	const peak = min(math.MaxInt, 1<<50)
 	limit = min(limit, peak/4)

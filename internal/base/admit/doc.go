@@ -1,8 +1,10 @@
 // Package admit keeps a node within its memory, and shares memory and processors fairly between clients.
 //
-// It measures the heap instead of counting buffers. Free memory is the ceiling, less the heap, less the open
-// promises. Large work asks once, at its port, for a [Promise], and ends it when the request is answered. What
-// remains after that, such as a reply that a slow client has not read, shows in the heap.
+// It measures the heap instead of counting buffers. The free memory is a ceiling minus the
+// heap minus the open promises. A [Promise] is a reservation of memory. Large work takes
+// one at the port where it arrives, and ends it when the request is answered. Memory that
+// remains in use after that, such as a reply that a slow client has not read, is visible in
+// the heap.
 //
 // Each connection is an [Owner]. Work that does not fit waits in one queue. Users take turns in it, and so do the
 // connections of a user.

@@ -42,7 +42,7 @@ type Gate struct {
 	refusals  atomic.Uint64
 	evictions atomic.Uint64
 
-	// mu guards the following fields, and those of owners and promises that say so.
+	// mu guards the fields below, and the marked fields of owners and promises.
 	mu         sync.Mutex
 	memory     memory
 	claims     claims
@@ -131,7 +131,7 @@ func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
 // Stats describe a gate at one moment. Sizes are in bytes.
 type Stats struct {
 	Limit, Heap, Promised int
-	// Free is what large work can be promised now.
+	// Free is the memory that can be promised to large work now.
 	Free int
 	// Standing is reserved for connections, watches and subscriptions, and cannot exceed StandingLimit.
 	Standing, StandingLimit int

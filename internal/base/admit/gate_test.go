@@ -40,15 +40,15 @@ func (n *testNode) connect(user string) (o *Owner) {
 	return o
 }
 
-// asked is a call of Take in the background.
-type asked struct {
+// pendingTake is a call of Take that runs in the background.
+type pendingTake struct {
 	done    atomic.Bool
 	promise *Promise
 	err     error
 }
 
-func (n *testNode) ask(o *Owner, bytes int) *asked {
-	a := new(asked)
+func (n *testNode) ask(o *Owner, bytes int) *pendingTake {
+	a := new(pendingTake)
 	go func() {
 		a.promise, a.err = o.Take(n.t.Context(), bytes)
 		a.done.Store(true)
@@ -57,7 +57,7 @@ func (n *testNode) ask(o *Owner, bytes int) *asked {
 	return a
 }
 
-func (a *asked) granted() bool {
+func (a *pendingTake) granted() bool {
 	synctest.Wait()
 	return a.done.Load() && a.err == nil
 }
@@ -115,12 +115,12 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 		other, huge := n.ask(n.connect(""), 10*mib), n.ask(o, 700*mib)
 		time.Sleep(time.Minute)
 		if huge.granted() {
-			t.Fatal("it runs beside other large work")
+			t.Fatal("the huge request runs beside other large work")
 		}
 		other.promise.End()
 		time.Sleep(time.Second)
 		if !huge.granted() {
-			t.Fatal("it does not run alone")
+			t.Fatal("the huge request was not granted after the other work ended")
 		}
 		huge.promise.End()
 		n.live.Store(500)
@@ -146,7 +146,7 @@ func TestOnlyAStalledClientIsDisconnected(t *testing.T) {
 		n.live.Store(610)
 		time.Sleep(time.Minute)
 		if stalled.Gone() {
-			t.Fatal("it was disconnected although nobody waited")
+			t.Fatal("the stalled client was disconnected although nobody waited")
 		}
 		a := n.ask(n.connect(""), 10*mib)
 		for range 10 {
@@ -171,7 +171,8 @@ func TestTheQueueIsFair(t *testing.T) {
 		q.push(w, user, f)
 		return w
 	}
-	// ahead serves the queue up to w, and calls each after every other waiter.
+	// ahead serves the queue until w is at its head, and returns how many waiters went
+	// first. It calls each after serving one.
 	ahead := func(w *waiter, each func()) (n int) {
 		for ; q.head() != w && n < 1000; n++ {
 			q.serve(q.head())

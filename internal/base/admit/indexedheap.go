@@ -1,6 +1,6 @@
 package admit
 
-// heapPosition is the place of an element in an indexedHeap.
+// heapPosition is the position of an element in an indexedHeap.
 type heapPosition struct {
 	index  int
 	inHeap bool

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
 )
 
-// machineBytesAssumed stands for the memory of a machine that does not tell it.
+// machineBytesAssumed is the memory that is assumed if the system does not report it.
 const machineBytesAssumed = 4 << 30
 
 // NewBudget returns the budget of this process. If wanted is zero, that is the limit of the container, or else half of
@@ -22,7 +22,8 @@ func NewBudget(wanted int64, nodes int) Budget {
 	return b
 }
 
-// chooseBudget is NewBudget for the given sizes. Zero means that there is no limit, or that it is unknown.
+// chooseBudget implements NewBudget for the given sizes. Zero means that there is no limit,
+// or that it is unknown.
 func chooseBudget(wanted, container, machine int64) Budget {
 	if machine == 0 {
 		machine = max(machineBytesAssumed, wanted, container)
@@ -30,7 +31,8 @@ func chooseBudget(wanted, container, machine int64) Budget {
 	machine = min(machine, math.MaxInt)
 	available, bytes := machine, machine/2
 	if container > 0 && container <= machine {
-		available, bytes = container, container
+		available = container
+		bytes = container
 	}
 	if wanted > 0 {
 		bytes = min(wanted, available)

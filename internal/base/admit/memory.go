@@ -14,7 +14,7 @@ const modestBytes = RequestCopies * Small
 
 var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and start --memory)", ErrBusy)
 
-// memory holds a gate's promises and those who wait for one.
+// memory holds a gate's promises and the waiters for promises.
 type memory struct {
 	queue    queue
 	promised int
@@ -22,11 +22,13 @@ type memory struct {
 	modest int
 	// relieving is true while the goroutine of relieve runs.
 	relieving bool
-	// moved is when the queue began, last granted a promise, or last saw a large one end.
-	moved time.Time
+	// progressAt is when the queue became non-empty, a promise was last granted from it, or
+	// a large promise last ended.
+	progressAt time.Time
 }
 
-// Promise is memory that some work may allocate. Its methods accept a nil receiver.
+// Promise is a reservation of memory that some work may allocate. Its methods accept a nil
+// receiver.
 type Promise struct {
 	owner *Owner
 	// The gate's lock guards the following fields.
@@ -66,7 +68,7 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 		return nil, errNoMemory
 	}
 	if g.memory.queue.length == 0 {
-		g.memory.moved = time.Now()
+		g.memory.progressAt = time.Now()
 	}
 	w := newWaiter(o, bytes)
 	g.memory.queue.push(w, o.Tag().user(), &o.memoryFlow)
@@ -79,7 +81,8 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 	return &Promise{owner: o, bytes: bytes}, nil
 }
 
-// TakeEvenIfGone is Take for a write that must still run if its client disconnects, because later ones do.
+// TakeEvenIfGone is like Take, but keeps waiting if the client disconnects. It is for a
+// write that must still run, because the client's later writes will.
 func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error) {
 	promise, err := o.Take(ctx, bytes)
 	if err != nil && ctx.Err() == nil && o.Gone() {
@@ -124,7 +127,8 @@ func (o *Owner) refuseSize(bytes int) error {
 		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(o.gate.options.Budget.peak()))
 }
 
-// TryTake is Take without waiting. It always grants zero bytes, which can then Grow.
+// TryTake is like Take, but does not wait. It always grants zero bytes, which can then
+// Grow.
 func (o *Owner) TryTake(bytes int) (*Promise, bool) {
 	if o == nil {
 		return nil, true
@@ -147,8 +151,8 @@ func (o *Owner) tryTake(bytes int) *Promise {
 	return &Promise{owner: o, bytes: bytes, modest: modest}
 }
 
-// Fits reports whether a reply of the given length, which exists already, may be kept. If not, the caller should drop
-// it, take ReplyCopies times the length, and run the read again.
+// Fits reports whether an existing reply of the given length may be kept. If not, the
+// caller should drop it, take ReplyCopies times the length, and run the read again.
 func (o *Owner) Fits(length int) bool {
 	if o == nil {
 		return true
@@ -159,7 +163,8 @@ func (o *Owner) Fits(length int) bool {
 	return fits
 }
 
-// fits reports whether the owner can have bytes without waiting, and whether that is only because they are modest.
+// fits reports whether the owner can have bytes without waiting. modest is true if they fit
+// only into the reserve for modest requests.
 func (o *Owner) fits(bytes int) (fits, modest bool) {
 	g := o.gate
 	if g.memory.queue.length == 0 && bytes <= g.free() {
@@ -173,8 +178,9 @@ func (o *Owner) fits(bytes int) (fits, modest bool) {
 	return g.memory.modest+bytes <= spare, true
 }
 
-// Grow adds bytes to a promise if they are free, and reports whether it did. Work that has a large promise already
-// goes before those who wait, because it frees memory by finishing.
+// Grow adds bytes to a promise if they are free, and reports whether it did. Work that
+// already has a large promise has priority over waiters, because it frees memory by
+// finishing.
 func (p *Promise) Grow(bytes int) bool {
 	if p == nil {
 		return true
@@ -184,7 +190,8 @@ func (p *Promise) Grow(bytes int) bool {
 	defer g.mu.Unlock()
 	fits, modest := p.owner.fits(bytes)
 	if !fits && p.bytes > modestBytes {
-		fits, modest = bytes <= g.free(), false
+		fits = bytes <= g.free()
+		modest = false
 	}
 	if !fits || p.ended {
 		return false
@@ -210,7 +217,7 @@ func (p *Promise) End() {
 	p.ended = true
 	p.owner.addPromised(-p.bytes, p.modest)
 	if g.memory.queue.length > 0 && p.bytes > modestBytes {
-		g.memory.moved = time.Now()
+		g.memory.progressAt = time.Now()
 	}
 	g.grantMemory()
 }
@@ -248,7 +255,7 @@ func (g *Gate) grantMemory() {
 
 func (g *Gate) promiseTo(w *waiter) {
 	g.memory.queue.serve(w)
-	g.memory.moved = time.Now()
+	g.memory.progressAt = time.Now()
 	w.owner.addPromised(w.cost, false)
 	w.finishWait(nil)
 }

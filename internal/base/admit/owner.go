@@ -19,8 +19,9 @@ const (
 	Etcd  Port = "etcd"
 )
 
-// Tag identifies an owner in requests that are passed on. Its upper 24 bits are a hash of the user's name, and the
-// rest is a random number for the connection. Zero means that a request has no owner.
+// Tag identifies an owner in requests that are forwarded. Its upper 24 bits are a hash of
+// the user's name, and the rest is a random number for the connection. Zero means that a
+// request has no owner.
 type Tag uint64
 
 type (
@@ -64,10 +65,11 @@ type account struct {
 	memoryFlow, claimFlow, processorFlow flow
 }
 
-// owners are the connections that a gate knows.
+// owners holds the connections that a gate knows.
 type owners struct {
 	connected map[connectionID]*Owner
-	// remote has stand-ins for connections to other nodes. It is cleared when it reaches remoteOwnersMax.
+	// remote holds placeholders for clients that are connected to other nodes. It is cleared
+	// when it reaches remoteOwnersMax.
 	remote  map[Tag]*Owner
 	samples map[*sample]struct{}
 }
@@ -86,9 +88,10 @@ func (g *Gate) newOwner(tag Tag) *Owner {
 	return o
 }
 
-// Connect returns the owner for a new connection from address. The caller must Close it. The gate calls disconnect,
-// which must not block, if the client stalls while it holds memory that others wait for; see AddPending. It calls
-// it again after each StallTime in which that goes on.
+// Connect returns the owner for a new connection from address. The caller must Close it.
+// The gate calls disconnect, which must not block, if the client stalls while it holds
+// memory that others wait for; see AddPending. The gate repeats the call after each further
+// StallTime.
 func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 	if g == nil {
 		return nil
@@ -100,20 +103,23 @@ func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 		id = Tag(rand.Uint64()).connection()
 	}
 	o := g.newOwner(newTag("", id))
-	o.port, o.address, o.disconnect = port, address, disconnect
+	o.port = port
+	o.address = address
+	o.disconnect = disconnect
 	g.owners.connected[id] = o
 	g.updateAllowance()
 	return o
 }
 
-// updateAllowance keeps the work that does not ask within an eighth of the memory.
+// updateAllowance sets the allowance so that all work that needs no promise stays within an
+// eighth of the memory.
 func (g *Gate) updateAllowance() {
 	each := g.Share(8) / RequestCopies / max(len(g.owners.connected), 1)
 	g.allowance.Store(int64(min(max(each, allowanceMin), Small)))
 }
 
-// ByTag returns the owner of a request that was passed on, or nil for the zero tag. For a connection to another node,
-// or one that has closed, it returns a stand-in.
+// ByTag returns the owner of a forwarded request, or nil for the zero tag. It returns a
+// placeholder if the client is connected to another node, or has disconnected.
 func (g *Gate) ByTag(tag Tag) *Owner {
 	if g == nil || tag == 0 {
 		return nil
@@ -130,7 +136,7 @@ func (g *Gate) ByTag(tag Tag) *Owner {
 }
 
 // Anonymous returns the owner of work for several connections, or for one that has closed.
-func (g *Gate) Anonymous() *Owner { return g.ByTag(nobody) }
+func (g *Gate) Anonymous() *Owner { return g.ByTag(anonymousTag) }
 
 func (s *owners) remember(o *Owner) {
 	if len(s.remote) >= remoteOwnersMax {
@@ -139,8 +145,9 @@ func (s *owners) remember(o *Owner) {
 	s.remote[o.Tag()] = o
 }
 
-// Close ends the owner's waits and reservations, but not its promises. For a while, ByTag then returns an owner that is
-// Gone. A stand-in may be closed too. Further calls do nothing.
+// Close ends the owner's waits and reservations, but not its promises. For a while, ByTag
+// then returns an owner that is Gone. A placeholder may be closed too. Further calls do
+// nothing.
 func (o *Owner) Close() {
 	if o == nil {
 		return
@@ -189,8 +196,9 @@ func (o *Owner) SetUser(user string) {
 	o.addReserved(reserved)
 }
 
-// AddPending counts bytes that stay in memory until the client acts: replies that it has not read, and the rest of an
-// admitted request that it has not sent. A negative number takes them back.
+// AddPending counts bytes that stay in memory until the client acts: replies that it has
+// not read, and the rest of an admitted request that it has not sent. A negative number
+// subtracts them.
 func (o *Owner) AddPending(bytes int) {
 	if o != nil {
 		o.pending.Add(int64(bytes))

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// turnCost is what a turn costs in advance. The rest is charged when it ends.
+// turnCost is the time that a turn is charged in advance. The rest is charged when the turn
+// ends.
 const turnCost = time.Millisecond
 
 // processors limits how many long reads run at the same time. Costs in its queue are in microseconds.

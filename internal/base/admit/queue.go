@@ -15,7 +15,8 @@ type queue struct {
 	users map[userID]*userQueue
 	// waiting has the users with waiters.
 	waiting indexedHeap[*userQueue]
-	// clock is the service that the user who went last had received before. An idle user starts from it.
+	// clock is the queue's virtual time: the service that the most recently served user had
+	// received before its turn. A user who was idle starts from it.
 	clock    int64
 	arrivals uint64
 	length   int
@@ -30,7 +31,8 @@ type userQueue struct {
 	queue   *queue
 	waiters indexedHeap[*waiter]
 	served  int64
-	// clock is the service that each waiting connection would have received if all were served at once.
+	// clock is the user's virtual time: the service that each waiting connection would have
+	// received if all were served at once.
 	clock int64
 	// flows is the number of connections with waiters.
 	flows int
@@ -49,7 +51,7 @@ type waiter struct {
 	owner *Owner
 	cost  int
 	since time.Time
-	// least is the part of cost that a claim cannot do without.
+	// least is the minimum that a claim needs, which may be less than cost.
 	least int
 	// result receives nil if the request is granted, and otherwise the reason for its refusal.
 	result chan error
@@ -76,7 +78,9 @@ func (q *queue) push(w *waiter, user userID, f *flow) {
 	f.finish = max(f.finish, f.user.clock) + int64(w.cost)
 	q.arrivals++
 	q.length++
-	w.flow, w.finish, w.arrival = f, f.finish, q.arrivals
+	w.flow = f
+	w.finish = f.finish
+	w.arrival = q.arrivals
 	heap.Push(&f.user.waiters, w)
 	f.user.reorder()
 }
@@ -146,7 +150,8 @@ func (u *userQueue) charge(cost int) {
 	u.reorder()
 }
 
-// reorder gives the user its place in the queue after its service or its waiters have changed.
+// reorder updates the user's position in the queue after its service or its waiters have
+// changed.
 func (u *userQueue) reorder() {
 	switch users, waits := &u.queue.waiting, len(u.waiters) > 0; {
 	case waits && u.inHeap:

@@ -10,8 +10,8 @@ const (
 	// pauseMin and pauseMax bound the time between two forced garbage collections.
 	pauseMin = 20 * time.Millisecond
 	pauseMax = time.Second
-	// settleTime is how long the stores get to release the memory of earlier work, before a request runs that may
-	// need all of it.
+	// settleTime is how long the stores get to release the memory of earlier work, before a
+	// request runs that may need all memory.
 	settleTime = 500 * time.Millisecond
 	// StallTime is how long a client may keep others waiting while it transfers less than Small bytes.
 	StallTime = 5 * time.Second
@@ -25,7 +25,8 @@ func (g *Gate) startRelief() {
 	}
 }
 
-// relieve frees memory until nobody waits. It collects garbage for about a fifth of the time.
+// relieve frees memory until nobody waits. It spends about a fifth of its time collecting
+// garbage.
 func (g *Gate) relieve() {
 	var holders map[*Owner]progress
 	for {
@@ -62,8 +63,9 @@ func (g *Gate) finishRelief() bool {
 	return !g.memory.relieving
 }
 
-// grantAlone decides about a head of the queue that does not fit although no large work runs. It follows a garbage
-// collection. The request may exceed the ceiling, and is refused if waiting cannot make room for it.
+// grantAlone handles a waiter at the head of the queue that does not fit although no large
+// work is running. It must follow a garbage collection. It lets the request exceed the
+// ceiling, or refuses it if waiting cannot free enough memory.
 func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	budget := g.options.Budget
 	pending := 0
@@ -73,7 +75,7 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modest+g.claims.promised {
 		w := g.memory.queue.head()
 		heap := g.options.Heap.Bytes() + g.claims.promised
-		idle := time.Since(g.memory.moved)
+		idle := time.Since(g.memory.progressAt)
 		switch {
 		case heap < budget.ceiling() && w.cost <= budget.softLimit()-heap:
 			g.promiseTo(w)
@@ -141,7 +143,8 @@ func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
 	return stalled
 }
 
-// evict tells the port to give up a stalled client. Only some evictions are logged, because a crowd causes thousands.
+// evict tells the port to drop a stalled client. Only some evictions are logged, because a
+// crowd causes thousands.
 func (o *Owner) evict() {
 	if n := o.gate.evictions.Add(1); n <= 10 || n%100 == 0 {
 		o.gate.options.Logger.Warn("evicting a stalled client that holds memory for which others wait",

@@ -4,11 +4,13 @@ import "fmt"
 
 var errNoStandingRoom = fmt.Errorf("%w: it has no memory for more connections, watches or subscriptions (see flotilla top, and start --memory)", ErrBusy)
 
-// tinyReservation is granted even at a peak of the heap. That passes, but an etcd client never retries a refused watcher.
+// tinyReservation is the size up to which a reservation is granted even while the heap is
+// exhausted. That state is temporary, but an etcd client never retries a refused watcher.
 const tinyReservation = 4 << 10
 
-// standing counts the memory of things that last: connections, watches and subscriptions. It is part of the heap,
-// and is counted only so that it leaves room for requests.
+// standing counts the memory of long-lived objects: connections, watches and subscriptions.
+// That memory is part of the heap. It is counted separately only to ensure that it leaves
+// room for requests.
 type standing struct {
 	total  int
 	byUser map[userID]int
@@ -27,8 +29,8 @@ func (o *Owner) ReserveConnection(bytes int) error {
 
 // Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
 //
-// A connection may hold at most as much as is left, and a user 15 times as much. So those who have most are refused
-// first, and there is still room for new connections then.
+// A connection may hold at most as much as remains free, and a user 15 times as much. So
+// the largest holders are refused first, while there is still room for new connections.
 func (o *Owner) Reserve(bytes int) error {
 	return o.reserve(bytes, func(left int) bool { return o.isWithinShare(bytes, left) })
 }
@@ -37,8 +39,9 @@ func (o *Owner) isWithinShare(bytes, left int) bool {
 	return o.reserved+bytes <= left && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= left
 }
 
-// ReserveForRequest is Reserve for a request that grows over time, such as a queued transaction. One connection at a
-// time may exceed its share, up to the length of the largest reply that could run alone.
+// ReserveForRequest is like Reserve, for a request that grows over time, such as a queued
+// transaction. One connection at a time may exceed its share, up to the length of the
+// largest reply that could run alone.
 func (o *Owner) ReserveForRequest(bytes int) error {
 	if o == nil || o.reserveExcess(bytes) {
 		return nil
@@ -61,7 +64,7 @@ func (o *Owner) reserveExcess(bytes int) bool {
 	return false
 }
 
-// reserve reserves bytes if allowed accepts what would be left then.
+// reserve reserves bytes if allowed returns true for the amount that would remain.
 func (o *Owner) reserve(bytes int, allowed func(left int) bool) error {
 	if o == nil {
 		return nil

@@ -12,13 +12,13 @@ const (
 	throttleDebtMax = time.Second
 )
 
-// Throttle spaces writes out while the node's store is behind. Users take turns, and so do the connections of a user.
-// It must be used with one gate only, whose lock guards it.
+// Throttle paces writes while the node's store is behind. Users take turns, and so do the
+// connections of a user. It must be used with one gate only, whose lock guards it.
 type Throttle struct {
 	// Rate returns the present limit in bytes a second, or zero if there is none. It must not block.
 	Rate func() int64
 
-	// waiting has the queue and its flows. Its size is not used.
+	// waiting is used only for its queue and flows. Its size limit does not apply.
 	waiting Window
 	// next is when the next write may pass.
 	next time.Time
@@ -52,7 +52,7 @@ func (o *Owner) Pass(ctx context.Context, t *Throttle, bytes int) error {
 	return err
 }
 
-// grant lets the writes through whose time has come.
+// grant lets the writes pass that are due.
 func (t *Throttle) grant(g *Gate) {
 	q, rate, now := &t.waiting.queue, t.Rate(), time.Now()
 	if saved := now.Add(-throttleBurst); rate == 0 || t.next.Before(saved) {

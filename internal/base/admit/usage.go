@@ -75,9 +75,10 @@ type Usage struct {
 	// Waited is the sum of the waits that ended during the sample.
 	Waited time.Duration
 
-	// The following fields describe the end of the sample.
+	// Connections and Waiting are the values at the end of the sample.
 	Connections, Waiting int
-	// HeldBytes are promised, reserved or pending.
+	// HeldBytes is the memory that is promised, reserved or pending at the end of the
+	// sample.
 	HeldBytes int64
 }
 

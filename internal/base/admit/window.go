@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// Window limits the bytes of large writes that are on their way through one group. Memory alone would admit more than
-// a group can commit before the writes time out, and small writes would queue behind them.
+// Window limits the bytes of large writes that are in flight in one group. Memory alone
+// would admit more than a group can commit before the writes time out, and small writes
+// would queue behind them.
 //
 // The zero value is an empty window. It must be used with one gate only, whose lock guards it.
 type Window struct {
@@ -19,7 +20,8 @@ type Window struct {
 	used  int
 }
 
-// WindowBytes is the size of a Window. A leader sends as much to a follower without waiting for an answer.
+// WindowBytes is the size of a Window. It equals what a leader may have in flight to a
+// follower.
 const WindowBytes = 4 << 20
 
 // WindowPartMax is the most that a request should take of a window, so that smaller ones can pass a huge one.
@@ -82,9 +84,10 @@ func (w *Window) grant() {
 	}
 }
 
-// marginUsual is the time by which the wait of a small request ends before the deadline of its call. It is at least an
-// eighth and at most a quarter of the time left, because a busy client's deadline arrives late.
-const marginUsual = 2 * time.Second
+// usualMargin is how long before a call's deadline the wait of a small request ends. The
+// actual margin is between an eighth and a quarter of the remaining time, because the
+// deadline of a busy client arrives late.
+const usualMargin = 2 * time.Second
 
 // BeforeDeadline returns a context for a wait that ends earlier than ctx. A client that times out cannot know that its
 // request had no effect, but one that is refused does. The margin leaves time to commit a request of the given length.
@@ -94,6 +97,6 @@ func BeforeDeadline(ctx context.Context, length int) (context.Context, context.C
 		return ctx, func() {}
 	}
 	quarter := time.Until(deadline) / 4
-	margin := max(min(quarter, marginUsual), quarter/2) + min(quarter, limits.ExtraTime(length))
+	margin := max(min(quarter, usualMargin), quarter/2) + min(quarter, limits.ExtraTime(length))
 	return context.WithDeadline(ctx, deadline.Add(-margin))
 }

@@ -8,21 +8,22 @@ import (
 )
 
 const (
-	// ballastBytes is the room that a start needs: a file of the log, the side files, Pebble's
-	// manifest, and the first entries.
+	// ballastBytes is the disk space that a start needs: a segment of the log, its side
+	// files, Pebble's manifest, and the first entries.
 	ballastBytes    = 16 << 20
 	ballastBytesMin = 1 << 20
 )
 
-// Ballast is a file that reserves room on the disk. A node deletes it when the disk is full. So a
-// node can start and serve reads even if something else has filled the disk, and has the room that
-// it needs to reclaim the space of deleted data.
+// Ballast is a file that reserves disk space. A node deletes it when the disk is full. So a
+// node can start and serve reads even if something else has filled the disk, and has the
+// space that it needs to reclaim deleted data.
 type Ballast struct {
 	fs   vfs.FS
 	name string
 
-	mu   sync.Mutex // guards size, and the file
-	size int64      // 0: there is no file, or one from an earlier start
+	mu sync.Mutex // mu guards size and the file.
+	// size is 0 if there is no file, or only one from an earlier start.
+	size int64
 }
 
 // NewBallast returns the ballast with this name in dir. The file may exist from an earlier start.
@@ -36,12 +37,12 @@ func (b *Ballast) Release() {
 	defer b.mu.Unlock()
 	b.size = 0
 	if b.fs.Remove(b.name) == nil {
-		_ = SyncDir(b.fs, b.fs.PathDir(b.name)) // some file systems free the room only then
+		_ = SyncDir(b.fs, b.fs.PathDir(b.name)) // Some file systems free the space only after this sync.
 	}
 }
 
-// Fill reserves the room again, or part of it if the disk is nearly full. On file systems that
-// cannot reserve room there is no ballast.
+// Fill reserves the space again, or part of it if the disk is nearly full. There is no
+// ballast on file systems that cannot preallocate.
 func (b *Ballast) Fill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -60,7 +61,7 @@ func (b *Ballast) Fill() {
 	if err != nil {
 		_ = b.fs.Remove(b.name)
 		if !IsFull(err) {
-			b.size = ballastBytes // so that the next Fill does not try again
+			b.size = ballastBytes // This keeps the next Fill from trying again.
 		}
 		return
 	}

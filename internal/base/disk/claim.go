@@ -15,9 +15,9 @@ import (
 )
 
 var (
-	// ErrInUse: this or another process has the directory open.
+	// ErrInUse means that this or another process has the directory open.
 	ErrInUse = errors.New("in use by a running node: stop that node first")
-	// ErrForeign: the FORMAT file names something else.
+	// ErrForeign means that the FORMAT file names another kind of data.
 	ErrForeign = errors.New("the directory holds something else")
 )
 
@@ -27,13 +27,17 @@ type Claim struct {
 	fs        vfs.FS
 	dir, kind string
 
-	mu    sync.Mutex // guards all below; held while the FORMAT file is written, so that Close waits for it
-	lock  io.Closer  // nil after Close
-	level uint32     // that the FORMAT file has
+	// mu guards the fields below. It is held while the FORMAT file is written, so that Close
+	// waits for the write.
+	mu sync.Mutex
+	// lock is nil after Close.
+	lock io.Closer
+	// level is the feature level in the FORMAT file.
+	level uint32
 }
 
-// Take creates dir if necessary, locks it, and checks its FORMAT file. A new directory gets one of
-// the lowest feature level.
+// Take creates dir if necessary, locks it, and checks its FORMAT file. A new directory gets
+// a FORMAT file with the lowest feature level.
 func Take(fs vfs.FS, dir, kind string) (*Claim, error) {
 	if err := MakeDir(fs, dir); err != nil {
 		return nil, err
@@ -48,7 +52,8 @@ func Take(fs vfs.FS, dir, kind string) (*Claim, error) {
 		err = writeFormat(fs, dir, kind, level)
 	}
 	if err == nil {
-		err = SyncDir(fs, dir) // an earlier process may have failed to, after it had replaced a file
+		// An earlier process may have replaced a file and then failed to sync the directory.
+		err = SyncDir(fs, dir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
@@ -115,9 +120,9 @@ func (c *Claim) Close() error {
 	return lock.Close()
 }
 
-// lockError explains why a directory could not be locked. If another process holds the lock, fcntl
-// fails with EAGAIN or EACCES. If this process may not open the lock file, that is EACCES too, but
-// of a *os.PathError.
+// lockError explains why a directory could not be locked. If another process holds the
+// lock, fcntl fails with EAGAIN or EACCES. If this process may not open the lock file, the
+// error is EACCES too, but wrapped in a *os.PathError.
 func lockError(dir string, err error) error {
 	if errors.Is(err, os.ErrPermission) && errors.As(err, new(*os.PathError)) {
 		return fmt.Errorf("lock %s: %w: run this as the user who owns the data directory", dir, err)
@@ -155,8 +160,8 @@ func WriteFile(fs vfs.FS, name string, bytes []byte) error {
 func MakeDir(fs vfs.FS, dir string) error {
 	parent := fs.PathDir(dir)
 	if _, err := fs.Stat(dir); err == nil {
-		// An earlier process may have created it and then failed to sync its name. Other errors
-		// than that of a bad disk do not matter: the parent may belong to another user.
+		// An earlier process may have created it and then failed to sync its name. Only an
+		// I/O error matters here, because the parent may belong to another user.
 		if err := SyncDir(fs, parent); errors.Is(err, syscall.EIO) {
 			return err
 		}
@@ -168,7 +173,7 @@ func MakeDir(fs vfs.FS, dir string) error {
 		}
 	}
 	if err := fs.MkdirAll(dir, 0o755); err != nil {
-		return err // it names the directory
+		return err // The error already names the directory.
 	}
 	return SyncDir(fs, parent)
 }

@@ -33,8 +33,8 @@ func formatOf(t *testing.T, fs vfs.FS) string {
 	return string(text)
 }
 
-// TestFormatOfEachLevel: release 0.1.0 opens what a new directory has, and refuses it once the
-// directory is prepared for level 2.
+// TestFormatOfEachLevel checks that release 0.1.0 can open a new directory, and refuses it
+// once it is prepared for level 2.
 func TestFormatOfEachLevel(t *testing.T) {
 	fs := vfs.NewMem()
 	c := takeTest(t, fs)
@@ -61,7 +61,8 @@ func TestFormatOfEachLevel(t *testing.T) {
 	if err := c.Prepare(2); err != nil {
 		t.Errorf("a closed claim of this level: %v", err)
 	}
-	if c = takeTest(t, fs); c.Level() != 2 {
+	c = takeTest(t, fs)
+	if c.Level() != 2 {
 		t.Errorf("reopened with level %d", c.Level())
 	}
 	var tooOld *protocol.TooOldError
@@ -71,7 +72,7 @@ func TestFormatOfEachLevel(t *testing.T) {
 	c.Close()
 }
 
-// TestAClosedClaimWritesNothing: another process may have the directory by then.
+// After Close, another process may own the directory.
 func TestAClosedClaimWritesNothing(t *testing.T) {
 	fs := vfs.NewMem()
 	c := takeTest(t, fs)
@@ -84,8 +85,8 @@ func TestAClosedClaimWritesNothing(t *testing.T) {
 	}
 }
 
-// TestPreparedIsDurable: a power failure at any time leaves a FORMAT file of one level or the
-// other, and never loses a level that Prepare has confirmed.
+// TestPreparedIsDurable checks that a power failure at any time leaves a FORMAT file of one
+// level or the other, and never loses a level that Prepare has confirmed.
 func TestPreparedIsDurable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	c := takeTest(t, fs)
@@ -106,7 +107,8 @@ func TestPreparedIsDurable(t *testing.T) {
 	}
 }
 
-// TestFormatOfANewerRelease: the refusal names the release to start, if the file does.
+// TestFormatOfANewerRelease checks that the refusal names the release to start, if the
+// FORMAT file has one.
 func TestFormatOfANewerRelease(t *testing.T) {
 	const intact = " The data is intact: start "
 	for text, want := range map[string]string{
@@ -136,7 +138,7 @@ func TestFormatOfANewerRelease(t *testing.T) {
 	}
 }
 
-// TestWhyALockFails: a directory of another user is not called "in use".
+// TestWhyALockFails checks that a directory of another user is not reported as "in use".
 func TestWhyALockFails(t *testing.T) {
 	for _, test := range []struct {
 		err   error
@@ -147,7 +149,7 @@ func TestWhyALockFails(t *testing.T) {
 		{&os.PathError{Op: "open", Path: "store/LOCK", Err: syscall.EPERM}, false, "operation not permitted: run this as the user who owns"},
 		{&os.PathError{Op: "open", Path: "store/LOCK", Err: syscall.EROFS}, false, "lock store: open store/LOCK: read-only file system"},
 		{syscall.EAGAIN, true, "in use by a running node"},
-		{syscall.EACCES, true, "in use by a running node"}, // fcntl, on some systems
+		{syscall.EACCES, true, "in use by a running node"}, // fcntl returns this on some systems.
 		{syscall.ENOLCK, false, "lock store: no locks available"},
 	} {
 		_, err := Take(unlockable{vfs.NewMem(), test.err}, "store", "teststore")
@@ -157,7 +159,7 @@ func TestWhyALockFails(t *testing.T) {
 	}
 }
 
-// unlockable is a file system that locks nothing.
+// unlockable is a file system whose Lock always fails.
 type unlockable struct {
 	vfs.FS
 	err error

@@ -1,6 +1,6 @@
-// Package disk has what the two stores of a node (logstore and statestore) share below their
-// data: they claim a directory, protect it from other users, and handle disks that are full or
-// fail.
+// Package disk holds the code that the two stores of a node, logstore and statestore,
+// share. It locks a directory, protects it from other users, and handles disks that are
+// full or fail.
 //
 // A store claims its directory with a lock and a FORMAT file:
 //
@@ -15,14 +15,14 @@
 // has written (*FormatError), or that holds something else (ErrForeign). It changes nothing in such
 // a directory. Only the owner can read the files; see Private and Protect.
 //
-// A full disk is not a failure. Space watches how much room is left. Below a reserve the node
-// refuses new data, so that the log, flushes, compactions and deletes can continue. If there is no
-// room at all, a write waits, as on a slow disk (Space.FS). A node that starts on a full disk
-// deletes its Ballast to get some room.
+// A full disk is not a failure. Space watches the free space. Below a reserve, the node
+// refuses new data, so that the log, flushes, compactions and deletes can continue. If
+// there is no space at all, a write waits, as on a slow disk (Space.FS). A node that starts
+// on a full disk deletes its Ballast to gain some space.
 //
-// A failed disk is a failure. The stores never retry an fsync: after one has failed, the success of
-// the next one says nothing about the bytes. The store stops for good and tells the node through a
-// callback; see Stop. The next process may still read these bytes from the page cache. So a store that
-// starts does not count anything as durable of which it does not know that it was synced: it writes such
-// content again (Renew), and syncs the names that it finds.
+// An I/O error is fatal. The stores never retry an fsync, because after a failed one, the
+// success of the next says nothing about the data. The store stops permanently and tells
+// the node through a callback; see Stop. The next process may still read the unsynced data
+// from the page cache. So a starting store treats data as durable only if it knows that the
+// data was synced. It writes all other data again (Renew), and syncs the directories.
 package disk

@@ -16,10 +16,14 @@ import (
 // FormatError means that a newer version of the program has written the data. The data is intact:
 // that version and all later ones can read it.
 type FormatError struct {
-	Dir          string
-	What         string // what is newer; empty: the format of the directory
-	Found, Known int    // the version found, and the latest that this program reads. If Found is 0, What is the whole explanation
-	Release      string // the first release that reads the data; empty: unknown
+	Dir string
+	// What names the part that is newer. Empty means the format of the directory.
+	What string
+	// Found is the version of the data, and Known is the latest version that this program
+	// reads. If Found is 0, What is the whole explanation.
+	Found, Known int
+	// Release is the first release that reads the data, or empty if that is unknown.
+	Release string
 }
 
 func (e *FormatError) Error() string {
@@ -59,8 +63,8 @@ func readFormat(fs vfs.FS, dir, kind string) (level uint32, err error) {
 	return uint32(found), nil
 }
 
-// formatText returns the content of a FORMAT file. Release 0.1.0 writes no release, and calls a
-// directory foreign if anything but a newline follows the number.
+// formatText returns the content of a FORMAT file. Release 0.1.0 writes no release, and
+// rejects a directory as foreign if anything but a newline follows the number.
 func formatText(kind string, level uint32) string {
 	if level == protocol.Level1 {
 		return fmt.Sprintf("flotilla %s 1\n", kind)
@@ -97,8 +101,9 @@ func readSmall(fs vfs.FS, name string) ([]byte, error) {
 	return text, errors.Join(err, f.Close())
 }
 
-// Refused reports whether the operating system refused an operation: no room, no permission, too
-// many open files, or a device that does not answer. Such an error says nothing about the data.
+// Refused reports whether the operating system refused an operation: no space, no
+// permission, too many open files, or a device that does not answer. Such an error says
+// nothing about the data.
 func Refused(err error) bool {
 	for _, refusal := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EACCES, syscall.EPERM, syscall.EROFS,
 		syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EIO} {

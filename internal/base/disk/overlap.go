@@ -20,7 +20,7 @@ const (
 	waitScore = 4
 	// Reads are slow from scoreSlow on. The score stays between zero and twice that.
 	scoreSlow = 4 * waitScore
-	// slowFor is how long reads count as slow after the last one that has waited.
+	// slowFor is how long reads count as slow after the last read that waited.
 	slowFor = time.Second
 )
 
@@ -72,7 +72,8 @@ type overlapFile struct {
 
 func (f overlapFile) ReadAt(p []byte, at int64) (int, error) {
 	switch {
-	case rand.N(timedEvery) == 0: // It must not yield, because that takes long on a busy node.
+	case rand.N(timedEvery) == 0:
+		// A timed read must not yield, because yielding takes long on a busy node.
 		defer f.fs.record(time.Now(), len(p))
 	case f.fs.Slow() && !isCached(f.Fd(), p, at):
 		_ = f.Prefetch(at, int64(len(p))) // It is only a hint.

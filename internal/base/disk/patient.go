@@ -8,15 +8,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// fullRetry is the pause before a write that found no room is retried.
+// fullRetry is the pause before a write is retried on a full disk.
 const fullRetry = 100 * time.Millisecond
 
-// tableRetry is the pause before a new table after one that found no room. Pebble itself would
-// retry at once, and write the whole table again.
+// tableRetry is the pause before a new table is created after the disk was full. Pebble
+// itself would retry at once, and write the whole table again.
 const tableRetry = time.Second
 
-// FullError means that a write to a table found no room. Pebble deletes the table, which frees its
-// room. It still has the data and writes the table again later.
+// FullError means that a write to a table failed because the disk is full. Pebble deletes
+// the table, which frees its space. Pebble still has the data, and writes the table again
+// later.
 type FullError struct{ Err error }
 
 func (e *FullError) Error() string { return e.Err.Error() }
@@ -24,10 +25,10 @@ func (e *FullError) Error() string { return e.Err.Error() }
 // Unwrap returns the cause.
 func (e *FullError) Unwrap() error { return e.Err }
 
-// FS wraps fs for the stores, so that a full disk does not look like a failed one. A write that
-// finds no room waits and is retried, as if the disk were slow. That is safe, because nothing that
-// is not written has been acknowledged. Only writes to tables fail, with a *FullError: half a table
-// would take room that another one needs.
+// FS wraps fs for the stores, so that a full disk does not look like a failed one. A write
+// that finds the disk full waits and is retried, as if the disk were slow. That is safe,
+// because unwritten data has not been acknowledged. Only writes to tables fail, with a
+// *FullError, because half a table would occupy space that another one needs.
 //
 // FS does not change syncs: a failed sync is never retried, whatever the reason.
 func (s *Space) FS(fs vfs.FS) vfs.FS { return patientFS{FS: fs, space: s} }
@@ -45,7 +46,7 @@ func isTable(name string) bool {
 	return ext == ".sst" || ext == ".blob"
 }
 
-// try runs do, and retries it while there is no room.
+// try runs do, and retries it while the disk is full.
 func (s *Space) try(name string, do func() error) error {
 	for {
 		err := do()
@@ -62,7 +63,7 @@ func (s *Space) try(name string, do func() error) error {
 	}
 }
 
-// pause delays a new table if a write has just found no room.
+// pause delays a new table if a write has just failed on a full disk.
 func (s *Space) pause(name string) {
 	if at := s.fullAt.Load(); at != nil && isTable(name) {
 		if left := tableRetry - time.Since(*at); left > 0 {

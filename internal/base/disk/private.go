@@ -73,7 +73,7 @@ func Protect(fs vfs.FS, dir string, stores ...string) error {
 		return nil
 	}
 	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
-		if err := MakeDir(vfs.Default, filepath.Dir(dir)); err != nil { // others may use the parents
+		if err := MakeDir(vfs.Default, filepath.Dir(dir)); err != nil { // The parent directories get the usual permissions.
 			return err
 		}
 		return MakeDir(Private(fs), dir)
@@ -83,7 +83,7 @@ func Protect(fs vfs.FS, dir string, stores ...string) error {
 		errs = append(errs, protectTree(filepath.Join(dir, store)))
 	}
 	if !isShared(dir, stores) {
-		_ = os.Chmod(dir, privateDir) // the data is in the stores, so an error does not matter
+		_ = os.Chmod(dir, privateDir) // The data is inside the stores, so an error here does not matter.
 	}
 	return errors.Join(errs...)
 }

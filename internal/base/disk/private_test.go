@@ -54,7 +54,7 @@ func TestNewDirectoriesAreTheirOwners(t *testing.T) {
 	}
 }
 
-// openDir makes a data dir as earlier versions did.
+// openDir creates a world-readable data dir, as earlier versions did.
 func openDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -80,8 +80,8 @@ func TestOldDirectoriesAreClosed(t *testing.T) {
 	wantMode(t, 0o600, dir, "log", "segments", "1.log")
 }
 
-// TestSharedDirectoriesStayOpen: whoever gives a home or a directory for all as the
-// data dir does not lose it for others.
+// TestSharedDirectoriesStayOpen checks that Protect does not lock other users out if the
+// data dir is a shared directory.
 func TestSharedDirectoriesStayOpen(t *testing.T) {
 	beside := openDir(t)
 	if err := os.Mkdir(filepath.Join(beside, "public"), 0o755); err != nil {

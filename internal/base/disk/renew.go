@@ -9,15 +9,16 @@ import (
 // renewStepBytes is how much Renew writes at once.
 const renewStepBytes = 1 << 20
 
-// Renew makes the bytes from..to of a file durable that an earlier process has written and may have
-// failed to sync. It writes what it reads to the same place, and then syncs. A sync alone would write
-// nothing: after a failed one, the page cache keeps the new content and takes it for written. A crash
-// during Renew does no harm, because nothing changes that the disk has.
+// Renew makes the bytes in [from, to) of a file durable. It is for data that an earlier
+// process has written and may have failed to sync. It reads the bytes, writes them back to
+// the same offset, and syncs. A sync alone would write nothing, because after a failed sync
+// the page cache treats the pages as clean. A crash during Renew does no harm, because it
+// never changes data that is already on the disk.
 func Renew(f vfs.File, from, to int64) error {
 	step := make([]byte, min(renewStepBytes, max(to-from, 0)))
 	for from < to {
 		n, err := f.ReadAt(step[:min(int64(len(step)), to-from)], from)
-		if n == 0 { // otherwise an error comes again in the next step
+		if n == 0 { // After a partial read, the next step reports the error.
 			return fmt.Errorf("read at %d: %w", from, err)
 		}
 		if _, err := f.WriteAt(step[:n], from); err != nil {

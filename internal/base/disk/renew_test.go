@@ -13,11 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// everySync lets the sync of one name fail.
+// everySync returns an argument for FailSync that matches one name.
 func everySync(of string) func(string) bool { return func(name string) bool { return name == of } }
 
-// TestNamesThatWereNotSynced: a process creates a directory and replaces a file, and the last sync fails.
-// The next process finds both. When it relies on them, they must survive a power failure.
+// In TestNamesThatWereNotSynced, a process creates a directory and replaces a file, and the
+// last sync fails. The next process finds both. Once it relies on them, they must survive a
+// power failure.
 func TestNamesThatWereNotSynced(t *testing.T) {
 	fs := disktest.New(1)
 	fs.FailSync(everySync("a"))
@@ -53,7 +54,8 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	}
 }
 
-// TestRenew: after a failed sync, another sync writes nothing. Renew does.
+// TestRenew checks that Renew makes data durable after a failed sync, whereas a second sync
+// does not.
 func TestRenew(t *testing.T) {
 	want := bytes.Repeat([]byte("content"), renewStepBytes/4)
 	for _, renewed := range []bool{false, true} {
@@ -76,7 +78,8 @@ func TestRenew(t *testing.T) {
 		if f, err = fs.OpenReadWrite("file", vfs.WriteCategoryUnspecified); err != nil {
 			t.Fatal(err)
 		}
-		if err = f.Sync(); renewed {
+		err = f.Sync()
+		if renewed {
 			err = Renew(f, 0, int64(len(want)))
 		}
 		if err != nil {

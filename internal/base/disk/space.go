@@ -11,37 +11,45 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Level is how full a disk is. Nodes tell each other this number.
+// Level is how full a disk is. Nodes send this number to each other.
 type Level uint32
 
 const (
-	Roomy Level = iota // there is room for new data
-	Low                // only the reserve is left: it is for the log, flushes, compactions and deletes
-	Out                // the reserve is nearly used up too: the log accepts only small entries
+	// Roomy means that there is space for new data.
+	Roomy Level = iota
+	// Low means that only the reserve is left. It is for the log, flushes, compactions and
+	// deletes.
+	Low
+	// Out means that the reserve is nearly used up too. The log accepts only small entries.
+	Out
 )
 
-// Sizes of the reserve. When the level becomes Low, data still arrives: proposals in progress, the
-// write buffer and its flush, and compactions, which write before they delete.
+// These constants size the reserve. Data still arrives after the level becomes Low:
+// proposals in progress, the flush of the write buffer, and compactions, which write before
+// they delete.
 const (
 	reserveBytes = 512 << 20
-	reservePart  = 4 // the reserve is at most this fraction (1/4) of the disk
-	outPart      = 4 // with less than this fraction (1/4) of the reserve the level is Out
+	// The reserve is at most 1/reservePart of the disk.
+	reservePart = 4
+	// The level is Out if less than 1/outPart of the reserve is free.
+	outPart = 4
 )
 
 // SpaceEvery is how often a node checks the disk. In that time the fastest disks write less than
 // the reserve.
 const SpaceEvery = 250 * time.Millisecond
 
-// fullHold is how long the level stays Out after a write found no room, even if the file system
-// reports free space. There may be a quota, or the file system may have run out of inodes.
+// fullHold is how long the level stays Out after a write failed for lack of space, even if
+// the file system reports free space. There may be a quota, or the file system may have run
+// out of inodes.
 const fullHold = 5 * time.Second
 
 // Reserve returns how many bytes of a disk of this size are reserved, that is, not available for
 // new data.
 func Reserve(total uint64) uint64 { return min(reserveBytes, total/reservePart) }
 
-// levelOf returns the new level of a disk. Leaving a level takes a little more room than entering
-// it, so that the level does not change with each file.
+// levelOf returns the new level of a disk. It applies hysteresis, so that the level does
+// not change with each file.
 func levelOf(before Level, free, total uint64) Level {
 	low := Reserve(total)
 	out := low / outPart
@@ -63,8 +71,8 @@ func levelOf(before Level, free, total uint64) Level {
 // IsFull reports whether err means that the disk is full.
 func IsFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// Space watches how much room is left on the disk of a directory, and handles writes that find
-// none; see FS. It is safe for concurrent use.
+// Space watches the free space on the disk of a directory, and handles writes that find the
+// disk full; see FS. It is safe for concurrent use.
 type Space struct {
 	fs  vfs.FS
 	dir string
@@ -72,13 +80,17 @@ type Space struct {
 
 	level       atomic.Uint32
 	free, total atomic.Uint64
-	refused     atomic.Uint64             // counts writes that found no room
-	fullAt      atomic.Pointer[time.Time] // when the last of them failed; nil: none
+	// refused counts the writes that failed for lack of space.
+	refused atomic.Uint64
+	// fullAt is when the last such write failed, or nil.
+	fullAt atomic.Pointer[time.Time]
 
-	mu      sync.Mutex    // guards closed
-	closed  bool          // see Close
-	closing chan struct{} // closed by Close
-	patient atomic.Bool   // see Opened
+	mu     sync.Mutex // mu guards closed.
+	closed bool
+	// closing is closed by Close.
+	closing chan struct{}
+	// patient is true once writes may wait for space; see Opened.
+	patient atomic.Bool
 }
 
 // NewSpace returns a Space for the disk of dir. The caller has to call Look regularly.
@@ -88,8 +100,8 @@ func NewSpace(fs vfs.FS, dir string, log *slog.Logger) *Space {
 	return s
 }
 
-// Look asks the file system how much room is left, and returns the level. If the file system does
-// not tell, the level is Roomy until a write finds no room.
+// Look reads the free space from the file system, and returns the level. If the file system
+// does not report it, the level is Roomy until a write fails for lack of space.
 func (s *Space) Look(now time.Time) Level {
 	before, level := s.Level(), Roomy
 	if usage, err := s.fs.GetDiskUsage(s.dir); err == nil {
@@ -121,22 +133,22 @@ func (s *Space) logLevel(level Level) {
 // Level returns the level that was last determined.
 func (s *Space) Level() Level { return Level(s.level.Load()) }
 
-// Free returns how many bytes were free at the last Look, and the size of the reserve. Both are 0
-// if the file system does not tell.
+// Free returns how many bytes were free at the last Look, and the size of the reserve. Both
+// are 0 if the file system does not report them.
 func (s *Space) Free() (free, reserve uint64) { return s.free.Load(), Reserve(s.total.Load()) }
 
-// Size returns how many bytes were free at the last Look, and how many the disk has. Both are 0 if
-// the file system does not tell.
+// Size returns how many bytes were free at the last Look, and how many the disk has. Both
+// are 0 if the file system does not report them.
 func (s *Space) Size() (free, total uint64) { return s.free.Load(), s.total.Load() }
 
-// Refused returns how many writes have found no room.
+// Refused returns how many writes have failed for lack of space.
 func (s *Space) Refused() uint64 { return s.refused.Load() }
 
-// Opened must be called when the stores are open. From then on writes wait for room. Before that
-// they fail, so that the start fails too.
+// Opened must be called when the stores are open. From then on writes wait for space.
+// Before that they fail, so that the start fails too.
 func (s *Space) Opened() { s.patient.Store(true) }
 
-// Close ends the waiting: writes that find no room fail from now on.
+// Close ends all waits. From now on, writes fail if the disk is full.
 func (s *Space) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,7 +158,7 @@ func (s *Space) Close() {
 	}
 }
 
-// noteFull counts a write that found no room.
+// noteFull counts a write that failed for lack of space.
 func (s *Space) noteFull(err error) {
 	s.refused.Add(1)
 	now := time.Now()
@@ -156,7 +168,7 @@ func (s *Space) noteFull(err error) {
 	}
 }
 
-// wait waits for d. It returns false if writes must not wait for room.
+// wait waits for d. It returns false if writes must not wait for space.
 func (s *Space) wait(d time.Duration) bool {
 	if !s.patient.Load() {
 		return false

@@ -43,8 +43,8 @@ func TestLevels(t *testing.T) {
 	}
 }
 
-// smallDisk is a file system that tells what it is told to, and finds no room when it
-// has none.
+// smallDisk is a file system with a configurable amount of free space. Writes fail if that
+// is zero.
 type smallDisk struct {
 	vfs.FS
 	free atomic.Uint64
@@ -82,8 +82,8 @@ func TestSpaceFollowsTheDisk(t *testing.T) {
 	}
 }
 
-// TestWritesWaitForRoom: a write that finds no room is finished when there is some,
-// each byte once.
+// TestWritesWaitForRoom checks that a write on a full disk completes once there is space,
+// and writes each byte once.
 func TestWritesWaitForRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		d := newSmallDisk(10 * gib)
@@ -125,21 +125,22 @@ func TestWritesWaitForRoom(t *testing.T) {
 			t.Errorf("the file holds %q, %v", text, err)
 		}
 		if s.Look(time.Now()) != Out {
-			t.Error("a write has just found no room, and the disk counts as roomy: quotas may say otherwise")
+			t.Error("the level is not Out right after a write has failed")
 		}
 		if s.Look(time.Now().Add(fullHold)) != Roomy {
-			t.Error("the disk has room and is not roomy")
+			t.Error("the level is not Roomy after fullHold")
 		}
 	})
 }
 
-// TestSpaceWithAClockSetBack: a disk that was full counts as full for a moment, not until
-// the clock shows that time again.
+// TestSpaceWithAClockSetBack checks that setting the wall clock back does not prolong
+// fullHold.
 func TestSpaceWithAClockSetBack(t *testing.T) {
 	s := NewSpace(newSmallDisk(10*gib), "data", quiet())
 	s.noteFull(syscall.ENOSPC)
 	later := time.Now().Add(fullHold)
-	const second = 1 << 30 // of the wall clock, which comes first in a time.Time that has both
+	// This is one second in the first word of a time.Time that has a monotonic reading.
+	const second = 1 << 30
 	*(*uint64)(unsafe.Pointer(&later)) -= 3600 * second
 	if by := time.Until(later.Round(0)); by > -time.Minute {
 		t.Fatalf("the clock was not set back: %v", by)
@@ -149,8 +150,8 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 	}
 }
 
-// TestWhatDoesNotWait: tables fail, for Pebble makes them anew; so does everything
-// before the stores are open and after they are to close; and errors of the disk.
+// TestWhatDoesNotWait covers the operations that fail on a full disk instead of waiting:
+// writes to tables, which Pebble repeats, writes before Opened or after Close, and syncs.
 func TestWhatDoesNotWait(t *testing.T) {
 	d := newSmallDisk(0)
 	s := NewSpace(d, "data", quiet())
@@ -186,7 +187,6 @@ func TestWhatDoesNotWait(t *testing.T) {
 	}
 }
 
-// TestAFullTableDoesNotStopTheStore: only a failed disk does.
 func TestAFullTableDoesNotStopTheStore(t *testing.T) {
 	stop := NewStop(quiet(), func(error) {})
 	stop.Listener().BackgroundError(&FullError{syscall.ENOSPC})
@@ -196,8 +196,8 @@ func TestAFullTableDoesNotStopTheStore(t *testing.T) {
 	select {
 	case <-stop.Full():
 	default:
-		t.Error("nobody is told that the table found no room")
+		t.Error("Full was not signaled")
 	}
-	go stop.Listener().BackgroundError(syscall.ENOSPC) // of a sync; it never returns
+	go stop.Listener().BackgroundError(syscall.ENOSPC) // This simulates a failed sync. The call never returns.
 	<-stop.Failed()
 }

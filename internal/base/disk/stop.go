@@ -12,24 +12,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Stop ends a store when its disk fails. After the first failure it logs the error, closes Failed,
-// and calls the node's callback once. The callback has a goroutine of its own, because Pebble
-// reports failures under its locks. Results of the store after the failure are void.
+// Stop ends a store when its disk fails. After the first failure it logs the error, closes
+// Failed, and calls the node's callback once. The callback has a goroutine of its own,
+// because Pebble reports failures under its locks. Results of the store after the failure
+// are invalid.
 //
-// Pebble reports a failed write-ahead log or manifest by calling Logger.Fatalf in the middle of a
-// commit, and relies on it not to return. It reports a failed flush or compaction as a background
-// error, and retries at once, for ever. So the Logger and the Listener of a Stop block the
-// reporting goroutine for good, possibly while it holds Pebble's locks. Calls of Pebble may then
-// never return. That is why a store that has failed does not close Pebble, and why the process must
-// exit.
+// Pebble reports a failed write-ahead log or manifest by calling Logger.Fatalf in the
+// middle of a commit, and relies on it not to return. It reports a failed flush or
+// compaction as a background error, and retries at once, for ever. So the Logger and the
+// Listener of a Stop block the reporting goroutine forever, possibly while it holds
+// Pebble's locks. Calls of Pebble may then never return. That is why a store that has
+// failed does not close Pebble, and why the process must exit.
 type Stop struct {
 	log     *slog.Logger
 	onFatal func(error)
 
 	failed chan struct{}
-	full   chan struct{} // capacity 1; see Full
-	mu     sync.Mutex    // guards err
-	err    error
+	// full has capacity 1; see Full.
+	full chan struct{}
+	mu   sync.Mutex // mu guards err.
+	err  error
 }
 
 // NewStop returns a Stop that calls onFatal after a failure. onFatal must not be nil. It may close
@@ -58,11 +60,11 @@ func (s *Stop) Fail(err error) {
 // Failed is closed when the store has failed.
 func (s *Stop) Failed() <-chan struct{} { return s.failed }
 
-// Full returns a channel that has an element if a flush or compaction has found no room since the
-// last receive.
+// Full returns a channel that is signaled if a flush or compaction has found the disk full
+// since the last receive.
 func (s *Stop) Full() <-chan struct{} { return s.full }
 
-// NoteFull fills the channel of Full. It does not block.
+// NoteFull signals the channel of Full. It does not block.
 func (s *Stop) NoteFull() {
 	select {
 	case s.full <- struct{}{}:
@@ -80,9 +82,9 @@ func (s *Stop) Err() error {
 // Logger returns the logger for Pebble's options.
 func (s *Stop) Logger() pebble.Logger { return pebbleLogger{s} }
 
-// Listener returns an event listener for Pebble's options that handles failures. Background errors
-// (a flush or compaction on a bad disk) and damaged data stop the store. A table that found no room
-// does not, because Pebble writes it again; see Space.FS.
+// Listener returns an event listener for Pebble's options that handles failures. Background
+// errors (a flush or compaction on a bad disk) and damaged data stop the store. A table
+// write that fails on a full disk does not, because Pebble writes it again; see Space.FS.
 func (s *Stop) Listener() pebble.EventListener {
 	return pebble.EventListener{
 		BackgroundError: func(err error) {
@@ -150,11 +152,12 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.stop.log.Warn("pebble: " + fmt.Sprintf(format, args...))
 }
 
-// Fatalf never returns: what follows it in Pebble assumes the process is gone.
+// Fatalf never returns, because the code after it in Pebble assumes that the process has
+// exited.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	err := fmt.Errorf(format, args...)
 	for _, arg := range args {
-		if cause, ok := arg.(error); ok && !errors.Is(err, cause) { // it was given with %v
+		if cause, ok := arg.(error); ok && !errors.Is(err, cause) { // The cause was formatted with %v, not wrapped.
 			err = &fatalError{text: err.Error(), cause: cause}
 		}
 	}

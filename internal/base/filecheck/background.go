@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// firstPause leaves the disk to a node that has just started.
+	// firstPause delays the first pass, so that it does not slow down a starting node.
 	firstPause = time.Minute
 	// passShare is the part of the period over which a pass is spread. The rest is a reserve for restarts and slow disks.
 	passShare = 0.5
@@ -53,7 +53,8 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
-// wait returns when the passes are on, and a pause that depends on their period has passed since from.
+// wait returns once the passes are enabled and a pause has passed since from. The pause is
+// a function of the current period.
 func (c *Checker) wait(ctx context.Context, from time.Time, pause func(period time.Duration) time.Duration) error {
 	for ctx.Err() == nil {
 		var due <-chan time.Time
@@ -84,7 +85,7 @@ func (c *Checker) waitForPass(ctx context.Context) error {
 	}
 }
 
-// pass finishes the current pass, or else waits for the next one and does that.
+// pass finishes the current pass. If there is none, it waits for the next one and runs it.
 func (c *Checker) pass(ctx context.Context) error {
 	at := c.record.Load().Current
 	if at.Began.IsZero() {
@@ -131,13 +132,15 @@ func (c *Checker) pass(ctx context.Context) error {
 	return nil
 }
 
-// timeFor returns how long a pass over total bytes may take for some of them.
+// timeFor returns the share of a pass's duration that is allotted to bytes out of total.
 func timeFor(bytes, total int64, period time.Duration) time.Duration {
 	return time.Duration(passShare * float64(period) * min(1, float64(bytes)/float64(total)))
 }
 
-// slowly returns how long it takes to read bytes at bytesPerSecond.
-func slowly(bytes int64) time.Duration { return time.Duration(bytes) * (time.Second / bytesPerSecond) }
+// readTime returns how long it takes to read bytes at bytesPerSecond.
+func readTime(bytes int64) time.Duration {
+	return time.Duration(bytes) * (time.Second / bytesPerSecond)
+}
 
 // checkSlowly checks a file as part of a pass over total bytes.
 func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding, error) {
@@ -147,7 +150,7 @@ func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding
 		if period <= 0 {
 			return errTurnedOff
 		}
-		return tick.Sleep(ctx, min(slowly(read), timeFor(read, total, period))-time.Since(began))
+		return tick.Sleep(ctx, min(readTime(read), timeFor(read, total, period))-time.Since(began))
 	})
 	if err == nil {
 		c.note(f, found)
@@ -184,7 +187,7 @@ func (c *Checker) retry(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		found, err := c.check(ctx, f, func(read int64) error { return tick.Sleep(ctx, slowly(read)-time.Since(began)) })
+		found, err := c.check(ctx, f, func(read int64) error { return tick.Sleep(ctx, readTime(read)-time.Since(began)) })
 		if err == nil {
 			c.note(f, found)
 		}

@@ -20,7 +20,7 @@ const (
 	callersMax = 16
 	// problemsMax limits each list of problems. Further ones are only logged.
 	problemsMax = 100
-	// stepBytes is how much is read between two reports of progress, or two rests.
+	// stepBytes is how much is read between two reports of progress, or two pauses.
 	stepBytes = 1 << 20
 )
 
@@ -34,7 +34,7 @@ type Pass struct {
 	Bytes int64     `json:"bytes"`
 	// Damaged lists the replicas that were found damaged, sorted by group.
 	Damaged []raft.ReplicaKey `json:"damaged,omitempty"`
-	// Problems lists what no repair of a replica will solve.
+	// Problems lists the problems that no repair of a replica will solve.
 	Problems []Problem `json:"problems,omitempty"`
 }
 
@@ -72,7 +72,8 @@ type Options struct {
 	Logger *slog.Logger
 	// List returns the files with data of a group, or all files for group 0.
 	List func(context.Context, raft.GroupID) ([]File, error)
-	// Alarm gets an element when a file has become suspect. It is then checked at once, even if the passes are off.
+	// Alarm is signaled when a file has become suspect. The file is then checked at once,
+	// even if the passes are off.
 	Alarm <-chan struct{}
 	// OnProblem is called when a problem is first found, and when it is repaired. If both happen at once, there is
 	// one call. newDamage is true for the first call, unless the file may be intact; see IsDamage.
@@ -85,10 +86,12 @@ type Checker struct {
 	period  atomic.Int64
 	// periodChanged and problemFound wake the background work.
 	periodChanged, problemFound chan struct{}
-	// callers has an element for each call of Check, and reading has one for the call that reads.
+	// callers is a semaphore for all calls of Check, and reading is one for the single call
+	// that reads.
 	callers, reading chan struct{}
 
-	// record is replaced under updating, and read without it, so that readers never wait for the disk.
+	// record is replaced while updating is held. It is read without the lock, so that
+	// readers never wait for the disk.
 	updating sync.Mutex
 	record   atomic.Pointer[record]
 }
@@ -110,8 +113,9 @@ func (c *Checker) Last() Pass { return c.record.Load().Last }
 // Problems returns the problems that are not solved yet. The caller must not change them.
 func (c *Checker) Problems() []Problem { return c.record.Load().Open }
 
-// Check reads the files of a group at full speed, or all files for group 0. Unless progress is nil, it is called with
-// numbers of bytes. After an error, the result has what was found until then.
+// Check reads the files of a group at full speed, or all files for group 0. Unless progress
+// is nil, it is called with the bytes done and the total. After an error, the result has
+// what was found until then.
 func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (Pass, error) {
 	select {
 	case c.callers <- struct{}{}:
@@ -168,7 +172,7 @@ func (c *Checker) list(ctx context.Context, group raft.GroupID) ([]File, error) 
 			c.note(File{Path: p.Path}, Finding{})
 		}
 	}
-	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Number-1, b.Number-1) }) // 0 wraps around.
+	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Number-1, b.Number-1) }) // Number 0 wraps around, so it sorts last.
 	return files, nil
 }
 

@@ -28,11 +28,11 @@ type rig struct {
 	bytes int64
 	stop  func()
 
-	mu       sync.Mutex // guards all below
+	mu       sync.Mutex // mu guards the fields below.
 	reads    [4]int
 	findings [4]Finding
 	gone     [4]bool
-	told     []string
+	reports  []string
 }
 
 func withRig(t *testing.T, fileBytes int64, period time.Duration, test func(*testing.T, *rig)) {
@@ -54,7 +54,9 @@ func (r *rig) restart(period time.Duration) {
 	r.stop()
 	r.Checker = New(Options{FS: r.fs, Path: "/checked", Logger: slog.New(slog.DiscardHandler), List: r.files,
 		OnProblem: func(p Problem, newDamage bool) {
-			r.locked(func() { r.told = append(r.told, fmt.Sprintf("%s repaired=%v new=%v", p.Path, p.Repaired, newDamage)) })
+			r.locked(func() {
+				r.reports = append(r.reports, fmt.Sprintf("%s repaired=%v new=%v", p.Path, p.Repaired, newDamage))
+			})
 		}})
 	r.SetPeriod(period)
 	ctx, cancel := context.WithCancel(r.t.Context())
@@ -196,8 +198,8 @@ func TestProblemsStayUntilTheyAreSolved(t *testing.T) {
 		time.Sleep(time.Hour)
 		r.stop()
 		want := []string{"1 repaired=false new=true", "2 repaired=false new=true", "3 repaired=false new=false", "1 repaired=true new=false"}
-		if len(r.Problems()) > 0 || !slices.Equal(r.told, want) {
-			t.Errorf("open are %v, and told was %q", r.Problems(), r.told)
+		if len(r.Problems()) > 0 || !slices.Equal(r.reports, want) {
+			t.Errorf("got open problems %v and reports %q, want none and %q", r.Problems(), r.reports, want)
 		}
 	})
 }

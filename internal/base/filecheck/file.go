@@ -21,7 +21,8 @@ type File struct {
 	// Number is higher for newer files, which lets a pass continue after a restart. It is 0 for the files that each
 	// start reads anyway. A pass reads those last.
 	Number uint64
-	// Suspect is true if the store has met damage in the file, and waits for a check to repair it.
+	// Suspect is true if the store has found damage in the file, and waits for a check to
+	// repair it.
 	Suspect bool
 	// Check reads the file, and repairs it if it can. It finds nothing if the store no longer needs the file.
 	// It returns an error only if ctx, the meter or the store has ended.

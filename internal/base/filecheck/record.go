@@ -19,8 +19,9 @@ type record struct {
 	Open    []Problem `json:"open,omitempty"`
 }
 
-// position is a background pass that has read the numbered files through Done, and ends with Through. Without that
-// limit, new files could keep it from ever ending. It is zero between two passes.
+// position is the progress of a background pass. The pass has read the numbered files up to
+// Done, and ends with the file Through. Without that limit, new files could keep it from
+// ever ending. It is zero between two passes.
 type position struct {
 	Pass
 	Done    uint64 `json:"done"`

@@ -16,7 +16,7 @@ func commandOf(to []byte, h Head, ops ...Op) []byte {
 	return End(to, from)
 }
 
-// TestTheFormatStays has bytes that logs and recorded answers hold.
+// TestTheFormatStays pins the encoding, because logs and recorded responses store it.
 func TestTheFormatStays(t *testing.T) {
 	ops := []Op{
 		{Kind: Put, Flags: Previous, Key: []byte("k"), Value: []byte("v")},
@@ -48,7 +48,8 @@ func TestTheFormatStays(t *testing.T) {
 	}
 }
 
-// TestARefusalConcernsOneCallerAndOneShard: each caller has commands for shards 1, 2 and 1.
+// In TestARefusalConcernsOneCallerAndOneShard, each of two callers has commands for shards
+// 1, 2 and 1.
 func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 	var own []byte
 	for _, shard := range []uint32{1, 2, 1} {
@@ -87,7 +88,8 @@ func TestCheckRefuses(t *testing.T) {
 	}
 }
 
-// FuzzCut: no bytes cause a panic, and what is decoded stays the same if it is encoded again.
+// FuzzCut checks that no input causes a panic, and that a decoded value survives being
+// encoded and decoded again.
 func FuzzCut(f *testing.F) {
 	f.Add((&Op{Kind: Incr, Key: []byte("k"), By: -1}).Append(nil))
 	f.Add((&Result{Value: []byte("v"), Expires: 1}).Append(nil))

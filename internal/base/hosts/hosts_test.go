@@ -30,8 +30,6 @@ func TestResolve(t *testing.T) {
 	}
 }
 
-// TestOwn has a machine at 10.0.0.5, 192.168.0.5 and fd00::5, whose default route, if it
-// has one, leaves by the first.
 func TestNotHostPort(t *testing.T) {
 	for addr, brackets := range map[string]bool{
 		"::1": true, "::1:7000": true, "fe80::1%eth0:7000": true, "1:2:3:4:5:6:7:8:7000": true,
@@ -43,6 +41,8 @@ func TestNotHostPort(t *testing.T) {
 	}
 }
 
+// TestOwn simulates a machine with the addresses 10.0.0.5, 192.168.0.5 and fd00::5. Its default
+// route, if it has one, uses the first.
 func TestOwn(t *testing.T) {
 	routes := func(hasDefault bool) func(netip.AddrPort) (netip.Addr, bool) {
 		return func(to netip.AddrPort) (netip.Addr, bool) {

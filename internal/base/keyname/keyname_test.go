@@ -51,7 +51,8 @@ func TestDatabases(t *testing.T) {
 	}
 }
 
-// TestDamagedNames: clients may send anything.
+// TestDamagedNames checks that truncated names cause no panic, because clients may send
+// anything.
 func TestDamagedNames(t *testing.T) {
 	whole := Page([]byte("a\x00b"), 1, 2)
 	for n := range whole {

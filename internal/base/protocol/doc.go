@@ -1,11 +1,11 @@
-// Package protocol defines feature levels. They let a cluster upgrade to a new release without a
-// stop.
+// Package protocol defines feature levels. They let a cluster upgrade to a new release
+// without downtime.
 //
-// The feature level of a cluster is a number that the config group keeps and that only rises. It
-// freezes what nodes write for each other and for later starts: the kinds of log entries, what
-// applying them does, and the formats of files. A build supports all levels from [Lowest] to
-// [Highest]. So nodes of different releases work together at the level that all of them support.
-// The level rises when an operator finishes the upgrade:
+// The feature level of a cluster is a number that the config group keeps and that only
+// rises. It determines what nodes may write for each other and for later starts: the kinds
+// of log entries, what applying them does, and the formats of files. A build supports all
+// levels from [Lowest] to [Highest]. So nodes of different releases work together at the
+// level that all of them support. The level rises when an operator finishes the upgrade:
 //
 //  1. Every node prepares for the new level; see [Levels]. It marks its files, so that older builds
 //     refuse them, and refuses nodes whose builds do not support the level.

@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 )
 
-// The writes of an import carry its name in the IDs of their sessions: the upper 40 bits are a digest of the name. So
-// the name reaches every group that decides about a write, whichever way the write takes. It guards against mistakes,
-// and grants no rights.
+// The writes of an import carry its name in the IDs of their sessions: the upper 40 bits
+// are a digest of the name. So every group that handles such a write can check the name,
+// however the write arrives. The check guards against mistakes, and grants no rights.
 const importRandomBits = 24
 
 // ImportClient returns a client ID for a session of an import. It keeps the lowest bits of random.
@@ -20,5 +20,6 @@ func ImportClient(name string, random uint64) uint64 {
 // IsImportClient reports whether a client ID belongs to an import.
 func IsImportClient(name string, client uint64) bool { return ImportClient(name, client) == client }
 
-// ReadOnly begins the message with which a group refuses the writes of other clients during an import.
+// ReadOnly is the prefix of the message with which a group refuses the writes of other
+// clients during an import.
 const ReadOnly = "READONLY "

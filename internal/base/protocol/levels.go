@@ -6,17 +6,18 @@ import (
 	"sync/atomic"
 )
 
-// Levels has the feature levels of a node: the highest that its build supports, and the one that
-// its files are prepared for. The node refuses builds that do not support the prepared level. It is
-// safe for concurrent use.
+// Levels holds the feature levels of a node: the highest that its build supports, and the
+// one that its files are prepared for. The node refuses builds that do not support the
+// prepared level. It is safe for concurrent use.
 //
-// A node prepares for a level before anything of that level may reach it, so an older build finds
-// out before it reads what it does not understand.
+// A node prepares for a level before any data of that level may reach it. So an older build
+// stops before it reads data that it does not understand.
 type Levels struct {
 	highest  uint32
 	prepared atomic.Uint32
-	saving   sync.Mutex // held while the files are prepared
-	save     func(level uint32) error
+	// saving is held while the files are being prepared.
+	saving sync.Mutex
+	save   func(level uint32) error
 }
 
 // NewLevels returns the levels of a node whose files are prepared for a level. save durably prepares
@@ -34,11 +35,11 @@ func (l *Levels) Highest() uint32 { return l.highest }
 // needs a higher one.
 func (l *Levels) Prepared() uint32 { return l.prepared.Load() }
 
-// Range returns what the node tells other nodes.
+// Range returns the range that the node sends to other nodes.
 func (l *Levels) Range() Range { return Range{Current: l.highest, Oldest: l.Prepared()} }
 
-// Prepare prepares the node's files for a level. It does nothing if they are. A *TooOldError means
-// that this build does not support the level.
+// Prepare prepares the node's files for a level. It does nothing if they are prepared
+// already. A *TooOldError means that this build does not support the level.
 func (l *Levels) Prepare(level uint32) error {
 	if level <= l.Prepared() {
 		return nil

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// The feature levels. Each has all that the lower ones have.
+// These are the feature levels. Each includes the lower ones.
 const (
 	// Level1 has keys with strings, transactions in one shard, and moves of shards.
 	Level1 = 1
@@ -24,12 +24,12 @@ const (
 	// Level4 brings
 	//   - settings of the cluster, and receipts of orders
 	//   - scans of several shards in one request
-	//   - folded sessions
+	//   - compacted sessions
 	//   - frames, and batches of programs with a basis
 	//   - large values without a stored page, which leave nothing behind
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
-	//   - groups that are closed for a follower, an import or a freeze
+	//   - groups that are closed as a standby, or for an import or a freeze
 	Level4 = 4
 	// Level5 brings
 	//   - frozen groups that remember that their cluster was replaced
@@ -44,16 +44,17 @@ const (
 	Level5 = 5
 )
 
-// What this build supports.
+// Highest and Lowest are the levels that this build supports.
 const (
 	Highest = highest
 	Lowest  = Level1
 )
 
-// releases are the first releases that support each level.
+// releases maps each level to the first release that supports it.
 var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0"}
 
-// Release returns the first release that supports a level; "" if this build does not know the level.
+// Release returns the first release that supports a level, or "" if this build does not
+// know the level.
 func Release(level uint32) string { return releases[level] }
 
 // Range has the highest feature level that a node supports, and the level that it is prepared for.
@@ -109,11 +110,12 @@ func Check(a, b Node) error {
 // names. Beyond it all are forgotten, and each node that still tries is logged once more.
 const refusalsMax = 1024
 
-// Refusals remembers which nodes were refused and why. A refused node tries again each second, but
-// the log should say it once. The zero value is ready to use. It is safe for concurrent use.
+// Refusals remembers which nodes were refused and why. A refused node tries again each
+// second, but should be logged only once. The zero value is ready to use. It is safe for
+// concurrent use.
 type Refusals struct {
-	mu   sync.Mutex
-	said map[refusal]bool
+	mu     sync.Mutex
+	logged map[refusal]bool
 }
 
 type refusal struct{ who, why string }
@@ -122,13 +124,13 @@ type refusal struct{ who, why string }
 func (r *Refusals) Record(who, why string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.said[refusal{who, why}] {
+	if r.logged[refusal{who, why}] {
 		return false
 	}
-	if r.said == nil || len(r.said) >= refusalsMax {
-		r.said = make(map[refusal]bool)
+	if r.logged == nil || len(r.logged) >= refusalsMax {
+		r.logged = make(map[refusal]bool)
 	}
-	r.said[refusal{who, why}] = true
+	r.logged[refusal{who, why}] = true
 	return true
 }
 
@@ -136,8 +138,9 @@ func (r *Refusals) Record(who, why string) bool {
 func (r *Refusals) Forget(who string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.said, func(said refusal, _ bool) bool { return said.who == who })
+	maps.DeleteFunc(r.logged, func(said refusal, _ bool) bool { return said.who == who })
 }
 
-// Damaged begins the message of an answer UNAVAILABLE if the request needs data that the replica has lost.
+// Damaged is the prefix of the message of an UNAVAILABLE response if the request needs data
+// that the replica has lost.
 const Damaged = "data is damaged: "

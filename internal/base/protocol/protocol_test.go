@@ -23,14 +23,13 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// TestSilenceIsProtocolOne: builds from before there were ranges are understood as
-// long as protocol 1 is.
+// TestSilenceIsProtocolOne checks that a node that sends no range counts as level 1.
 func TestSilenceIsProtocolOne(t *testing.T) {
 	if got := Told(0, 0); got != (Range{1, 1}) {
-		t.Errorf("who tells nothing has %+v", got)
+		t.Errorf("Told(0, 0) = %+v, want level 1", got)
 	}
 	if got := Told(3, 2); got != (Range{3, 2}) {
-		t.Errorf("3 and 2 were told, %+v understood", got)
+		t.Errorf("Told(3, 2) = %+v, want {3 2}", got)
 	}
 }
 
@@ -46,12 +45,12 @@ func TestRefusalsAreNewOnce(t *testing.T) {
 	}
 	r.Forget("a")
 	if r.Record("b", "x") || !r.Record("a", "x") || !r.Record("a", "y") {
-		t.Error("what was forgotten is not that of a, or not all of it")
+		t.Error("Forget did not remove exactly the refusals of node a")
 	}
 	for i := range 10 * refusalsMax {
 		r.Record(fmt.Sprint(i), "x")
-		if len(r.said) > refusalsMax {
-			t.Fatalf("%d refusals are remembered", len(r.said))
+		if len(r.logged) > refusalsMax {
+			t.Fatalf("%d refusals are remembered", len(r.logged))
 		}
 	}
 }

@@ -14,33 +14,37 @@ import (
 )
 
 const (
-	// directPeriod is how often a Conn on a detour tries the node's own address.
+	// directPeriod is how often a Conn that goes through a server retries the node's own
+	// address.
 	directPeriod = 30 * time.Second
-	// drainTime is how often a line that has been replaced is checked for calls. It is closed when it has none.
+	// drainTime is how often a replaced link is checked for calls. It is closed once it has
+	// none.
 	drainTime = time.Minute
 )
 
-// Conn is a gRPC connection to one node. It connects whenever a call needs that. If it cannot, the call fails with the
-// code Unavailable, or with FailedPrecondition if the node has been replaced by one of another cluster.
+// Conn is a gRPC connection to one node. It connects on demand. If it cannot, the call
+// fails with the code Unavailable, or with FailedPrecondition if the node has been replaced
+// by one of another cluster.
 type Conn struct {
 	connector *Connector
 	purpose   Purpose
 	received  func(bytes int)
 
-	ctx    context.Context // It ends with Close.
+	// ctx is canceled by Close.
+	ctx    context.Context
 	cancel context.CancelFunc
 
-	mu     sync.Mutex // It guards the following fields.
+	mu     sync.Mutex // mu guards the fields below.
 	target Target
-	line   *line
+	link   *link
 	// dialing is nil unless the Conn is connecting.
 	dialing *dialing
 }
 
-// dialing is a result that calls wait for together.
+// dialing is a connection attempt whose result several calls wait for.
 type dialing struct {
 	done chan struct{}
-	line *line
+	link *link
 	err  error
 }
 
@@ -51,7 +55,8 @@ func (c *Connector) Conn(to Target, purpose Purpose, received func(bytes int)) *
 	return conn
 }
 
-// Expect says which node later calls are for, if the target names one. The address must be the same as before.
+// Expect sets the node that later calls are meant for, if the target names one. The address
+// must be the same as before.
 func (c *Conn) Expect(to Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,25 +94,25 @@ func (c *Conn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string,
 func (c *Conn) Close() error {
 	c.cancel()
 	c.mu.Lock()
-	l := c.line
+	l := c.link
 	c.mu.Unlock()
 	return l.Close()
 }
 
 var errClosed = status.Error(codes.Canceled, "the connection is closed")
 
-// ready waits for a line to the target.
-func (c *Conn) ready(ctx context.Context) (*line, error) {
-	l, d, to := c.lineOrDialing()
+// ready waits for a link to the target.
+func (c *Conn) ready(ctx context.Context) (*link, error) {
+	l, d, to := c.linkOrDialing()
 	if l != nil {
 		return l, nil
 	}
 	select {
 	case <-d.done:
-		if d.err == nil && !d.line.serves(to) { // It has broken, or was dialed before a call of Expect.
+		if d.err == nil && !d.link.serves(to) { // The link has broken, or was dialed before a call of Expect.
 			return nil, status.Error(codes.Unavailable, errLost.Error())
 		}
-		return d.line, d.err
+		return d.link, d.err
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	case <-c.ctx.Done():
@@ -115,12 +120,12 @@ func (c *Conn) ready(ctx context.Context) (*line, error) {
 	}
 }
 
-func (c *Conn) lineOrDialing() (*line, *dialing, Target) {
+func (c *Conn) linkOrDialing() (*link, *dialing, Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	to := c.target
-	if c.line != nil && c.line.serves(to) {
-		return c.line, nil, to
+	if c.link != nil && c.link.serves(to) {
+		return c.link, nil, to
 	}
 	if c.dialing == nil {
 		d := &dialing{done: make(chan struct{})}
@@ -139,46 +144,47 @@ func (c *Conn) dial(d *dialing, to Target) {
 		ctx, cancel = context.WithTimeout(ctx, patience)
 		defer cancel()
 	}
-	d.line, d.err = c.connector.connect(ctx, spareKey{to, c.purpose})
-	var unused *line
+	d.link, d.err = c.connector.connect(ctx, spareKey{to, c.purpose})
+	var unused *link
 	c.mu.Lock()
-	if d.err == nil || !c.line.works() { // A line to another node at this address may still be needed.
-		unused = c.use(d.line)
+	if d.err == nil || !c.link.works() { // A link to another node at this address may still be needed.
+		unused = c.use(d.link)
 	}
 	c.dialing = nil
 	c.mu.Unlock()
 	close(d.done)
-	if d.err == nil && d.line.detour {
-		c.connector.background(func() { c.leaveDetour(d.line) })
+	if d.err == nil && d.link.detour {
+		c.connector.background(func() { c.leaveDetour(d.link) })
 	}
 	c.drain(unused)
 }
 
-// use makes later calls use a line, which may be nil. It returns the line that the caller must close. It needs the lock.
-func (c *Conn) use(l *line) (unused *line) {
+// use makes later calls use a link, which may be nil. It returns the link that the caller
+// must close. The caller holds mu.
+func (c *Conn) use(l *link) (unused *link) {
 	if c.ctx.Err() != nil {
 		return l
 	}
 	if l != nil {
 		l.owner.Store(c)
 	}
-	unused = c.line
-	c.line = l
+	unused = c.link
+	c.link = l
 	return unused
 }
 
-// replace is use, but only if old is still the current line.
-func (c *Conn) replace(old, l *line) (unused *line) {
+// replace is like use, but only if old is still the current link.
+func (c *Conn) replace(old, l *link) (unused *link) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.line != old {
+	if c.link != old {
 		return l
 	}
 	return c.use(l)
 }
 
-// drain closes a line, which may be nil, when its calls have ended or the Conn is closed.
-func (c *Conn) drain(l *line) {
+// drain closes a link, which may be nil, when its calls have ended or the Conn is closed.
+func (c *Conn) drain(l *link) {
 	defer l.Close()
 	for l.works() && l.calls.Load() > 0 {
 		if tick.Sleep(c.ctx, drainTime) != nil {
@@ -187,8 +193,9 @@ func (c *Conn) drain(l *line) {
 	}
 }
 
-// leaveDetour replaces a detour when the node's own address works. Otherwise a short fault would burden a server for good.
-func (c *Conn) leaveDetour(detour *line) {
+// leaveDetour switches from a detour to a direct link once the node's own address works.
+// Otherwise a short fault would burden a server permanently.
+func (c *Conn) leaveDetour(detour *link) {
 	for tick.Sleep(c.ctx, directPeriod) == nil && detour.works() {
 		if direct, err := c.connector.find(c.ctx, detour.target, plan{}); err == nil {
 			unused := c.replace(detour, direct)

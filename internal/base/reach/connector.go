@@ -15,7 +15,8 @@ import (
 const (
 	// attemptTimeout limits an attempt to connect, with its look-ups and handshakes.
 	attemptTimeout = 20 * time.Second
-	// spareTime is how long a connection that came too late for its caller waits for another one.
+	// spareTime is how long a connection that came too late for its caller is kept for
+	// another caller.
 	spareTime = 30 * time.Second
 )
 
@@ -52,15 +53,17 @@ type Connector struct {
 	network network
 	history history
 	pacer   pacer
-	// took is the duration of the last attempt that has succeeded.
+	// took is the duration of the last attempt that succeeded.
 	took atomic.Int64
 
-	ctx     context.Context // It ends with Close.
+	// ctx is canceled by Close.
+	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu sync.Mutex // It guards spares, and orders the start of goroutines with Close.
-	// spares has the oldest attempts whose callers have given up.
+	// mu guards spares, and keeps goroutines from starting after Close.
+	mu sync.Mutex
+	// spares holds, for each key, the oldest attempt whose caller has given up.
 	spares map[spareKey]*attempt
 }
 
@@ -97,17 +100,17 @@ func (c *Connector) background(f func()) {
 	}
 }
 
-// attempt is a goroutine that connects, and then offers its line.
+// attempt is a goroutine that connects, and then offers its link.
 type attempt struct {
 	// ctx ends when the attempt has nothing more to offer.
 	ctx    context.Context
 	cancel context.CancelFunc
-	line   chan *line
+	link   chan *link
 	failed chan error
 }
 
 func (c *Connector) start(key spareKey) *attempt {
-	a := &attempt{line: make(chan *line), failed: make(chan error, 1)}
+	a := &attempt{link: make(chan *link), failed: make(chan error, 1)}
 	a.ctx, a.cancel = context.WithCancel(c.ctx)
 	c.background(func() {
 		defer c.end(key, a)
@@ -119,7 +122,7 @@ func (c *Connector) start(key spareKey) *attempt {
 		}
 		c.took.Store(int64(time.Since(began)))
 		select {
-		case a.line <- l:
+		case a.link <- l:
 		case <-time.After(spareTime):
 			l.Close()
 		case <-a.ctx.Done():
@@ -138,7 +141,7 @@ func (c *Connector) end(key spareKey, a *attempt) {
 	}
 }
 
-// leave lets an attempt go on without its caller, unless an older one does.
+// leave lets an attempt continue without its caller, unless an older attempt already does.
 func (c *Connector) leave(key spareKey, a *attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,18 +152,19 @@ func (c *Connector) leave(key spareKey, a *attempt) {
 	}
 }
 
-// spare returns the channel on which an earlier attempt offers its line, or nil.
-func (c *Connector) spare(key spareKey) <-chan *line {
+// spare returns the channel on which an earlier attempt offers its link, or nil.
+func (c *Connector) spare(key spareKey) <-chan *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if a := c.spares[key]; a != nil {
-		return a.line
+		return a.link
 	}
 	return nil
 }
 
-// patience grows if connections are known to be slow. Otherwise a caller that tries nodes in turn, and closes the
-// connections to the wrong ones, would time out at each of them again and again.
+// patience returns how long a call waits for a connection. It grows if connections are
+// known to be slow. Otherwise a caller that tries nodes in turn, and closes the connections
+// to the wrong ones, would time out at each of them again and again.
 func (c *Connector) patience() time.Duration {
 	usual := c.options.Patience
 	return min(max(usual, 2*time.Duration(c.took.Load())), 3*usual)
@@ -168,14 +172,15 @@ func (c *Connector) patience() time.Duration {
 
 var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
 
-// connect returns the line of a new attempt or of an earlier one. It does not rely on the earlier one, because TCP
-// retries ever more rarely. ctx must end when the Connector is closed.
-func (c *Connector) connect(ctx context.Context, key spareKey) (*line, error) {
+// connect returns the link of a new attempt or of an earlier one. It does not rely on the
+// earlier attempt alone, because TCP backs off its retries. ctx must end when the Connector
+// is closed.
+func (c *Connector) connect(ctx context.Context, key spareKey) (*link, error) {
 	spare := c.spare(key)
 	own := c.start(key)
 	for {
 		select {
-		case l := <-own.line:
+		case l := <-own.link:
 			return l, nil
 		case l := <-spare:
 			if l.serves(key.target) {

@@ -41,7 +41,8 @@ func (c countingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// sealable credentials can keep gRPC from connecting again by itself, which might lead it to another node.
+// sealable wraps credentials. Once it is sealed, it keeps gRPC from reconnecting by itself,
+// which might lead to another node.
 type sealable struct {
 	credentials.TransportCredentials
 	sealed atomic.Bool
@@ -62,5 +63,6 @@ func (s *sealable) ClientHandshake(ctx context.Context, authority string, raw ne
 
 type probeKey struct{}
 
-// IsProbe reports whether a call only finds out who is at an address. Such a call must not carry a password.
+// IsProbe reports whether a call only identifies the node at an address. Such a call must
+// not carry a password.
 func IsProbe(ctx context.Context) bool { return ctx.Value(probeKey{}) != nil }

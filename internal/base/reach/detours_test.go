@@ -102,7 +102,7 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 			conn := connTo(t, in, firstIP, 0, secondIP+":7000")
 			conn.connector.options.Resumable = resumable
 			wasCut := watch(t, conn)
-			detour, _, _ := conn.lineOrDialing()
+			detour, _, _ := conn.linkOrDialing()
 			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
 			if cut := wasCut(); cut != (resumable != nil) {
 				t.Errorf("resumable=%v: cut=%v", resumable, cut)

@@ -13,18 +13,19 @@ import (
 )
 
 // find connects to a node by its own address or through a server, whichever works first.
-func (c *Connector) find(ctx context.Context, to Target, p plan) (*line, error) {
+func (c *Connector) find(ctx context.Context, to Target, p plan) (*link, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	direct, directFailed := context.WithCancel(context.Background())
 	defer directFailed()
 	var detourErr error
-	l, err := race(ctx, 1+min(len(p.servers), 1), p.headStart, func(ctx context.Context, way int) (l *line, err error) {
+	l, err := race(ctx, 1+min(len(p.servers), 1), p.headStart, func(ctx context.Context, way int) (l *link, err error) {
 		if way == 1 {
 			l, detourErr = c.askServers(ctx, direct, to, p.servers)
 			return l, detourErr
 		}
-		if l, err = c.openChecked(ctx, to, nil); err != nil {
+		l, err = c.openChecked(ctx, to, nil)
+		if err != nil {
 			directFailed()
 		}
 		return l, err
@@ -34,7 +35,9 @@ func (c *Connector) find(ctx context.Context, to Target, p plan) (*line, error) 
 		c.history.prefer(to.Addr)
 	case err == nil:
 		c.history.reached(to, l.detour)
-	case detourErr != nil && c.history.isRemote(to): // It does not matter what the node's address leads to on this machine.
+	case detourErr != nil && c.history.isRemote(to):
+		// The error of the direct attempt is irrelevant, because this client needs a detour
+		// anyway.
 		return nil, status.Error(codes.Unavailable, detourErr.Error())
 	default:
 		return nil, err
@@ -44,14 +47,14 @@ func (c *Connector) find(ctx context.Context, to Target, p plan) (*line, error) 
 }
 
 // askServers connects to a node through one of the servers. direct ends when the node's own address has failed.
-func (c *Connector) askServers(ctx, direct context.Context, to Target, servers []string) (*line, error) {
+func (c *Connector) askServers(ctx, direct context.Context, to Target, servers []string) (*link, error) {
 	before, err := c.awaitPause(ctx, direct, to)
 	if err != nil {
 		return nil, err
 	}
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
-	l, err := race(ctx, len(servers), c.pacer.headStart(), func(ctx context.Context, i int) (*line, error) {
+	l, err := race(ctx, len(servers), c.pacer.headStart(), func(ctx context.Context, i int) (*link, error) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
@@ -96,13 +99,13 @@ func (c *Connector) awaitPause(ctx, direct context.Context, to Target) (targetHi
 	}
 }
 
-// openChecked is open, but fails unless the target is at the other end.
-func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel) (*line, error) {
+// openChecked is like open, but fails unless the target is at the other end.
+func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel) (*link, error) {
 	l, err := c.open(ctx, to.Addr, through)
 	if err != nil {
 		return nil, err
 	}
-	if l.identity == nil && slices.Contains(c.options.Servers, to.Addr) { // The user has named this old node.
+	if l.identity == nil && slices.Contains(c.options.Servers, to.Addr) { // The node is too old to identify itself, but the user has named it.
 		return l, nil
 	}
 	err = l.check(ctx, to)
@@ -117,7 +120,7 @@ func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel)
 }
 
 // detour connects to a node through a server. It needs no tunnel if the server is that node.
-func (c *Connector) detour(ctx context.Context, to Target, server string) (*line, error) {
+func (c *Connector) detour(ctx context.Context, to Target, server string) (*link, error) {
 	l, err := c.open(ctx, server, nil)
 	if err == nil && !l.is(to) {
 		l, err = c.tunnelTo(ctx, to, l)
@@ -132,8 +135,8 @@ func (c *Connector) detour(ctx context.Context, to Target, server string) (*line
 
 var errNoTunnels = errors.New("it is not a member of the cluster with release 0.5.0 or later")
 
-// tunnelTo connects to a node through a tunnel. It takes over the line to the server.
-func (c *Connector) tunnelTo(ctx context.Context, to Target, server *line) (*line, error) {
+// tunnelTo connects to a node through a tunnel. It takes over the link to the server.
+func (c *Connector) tunnelTo(ctx context.Context, to Target, server *link) (*link, error) {
 	if server.identity.GetClusterId() != to.ClusterID {
 		server.Close()
 		return nil, errNoTunnels

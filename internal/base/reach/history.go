@@ -24,9 +24,9 @@ const (
 	targetsMax = 4096
 )
 
-// history remembers which ways have worked, and decides which ones to try.
+// history remembers which routes have worked, and decides which ones to try.
 type history struct {
-	mu      sync.Mutex // It guards the following fields.
+	mu      sync.Mutex // mu guards the fields below.
 	targets map[Target]targetHistory
 	// server is the server to ask first, or empty.
 	server string
@@ -45,7 +45,8 @@ type targetHistory struct {
 	pauses int
 	// round grows with each connection and each pause, so that attempts that fail together count once.
 	round int
-	// failures counts the callers that got no connection. It is kept under the target that has only the address.
+	// failures counts the callers that got no connection. It is kept in the entry of the
+	// Target that has only Addr set.
 	failures int
 }
 
@@ -57,7 +58,8 @@ func (t *targetHistory) pause() {
 
 // plan says how an attempt tries to reach a node.
 type plan struct {
-	// servers are asked for a tunnel, after the node's own address has had its headStart.
+	// servers lists the servers to ask for a tunnel, after the node's own address was tried
+	// alone for headStart.
 	servers   []string
 	headStart time.Duration
 }

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// headStart is how long one way to a node is tried alone. RFC 8305, section 5, recommends this value.
+// headStart is how long one route to a node is tried alone. RFC 8305, section 5, recommends
+// this value.
 const headStart = 250 * time.Millisecond
 
 // network resolves names and opens sockets.
@@ -24,7 +25,7 @@ func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	return systemNetwork().dial(ctx, addr, 0)
 }
 
-// dial is DialTCP, but tries the first skip addresses last.
+// dial is like DialTCP, but tries the first skip addresses last.
 func (n network) dial(ctx context.Context, addr string, skip int) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" {

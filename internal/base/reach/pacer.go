@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// unansweredFree is how long an address may leave connections unanswered before the pauses begin. A pause is a
-	// quarter to a half of that time, up to pauseMax. So it adds little to a short restart behind a proxy.
-	unansweredFree = 500 * time.Millisecond
+	// unansweredGrace is how long an address may leave connections unanswered before the
+	// pauses begin. A pause is a quarter to a half of the time without a response, up to
+	// pauseMax. So it adds little to a short restart behind a proxy.
+	unansweredGrace = 500 * time.Millisecond
 	// headStartMax limits how long the address of a slow node is tried alone.
 	headStartMax = 5 * time.Second
 )
@@ -35,7 +36,7 @@ type pacer struct {
 
 // unanswered describes the connections to one address since its last response.
 type unanswered struct {
-	// first and last are the times of the oldest and the newest of them.
+	// first and last are the times of the oldest and the newest connection.
 	first, last time.Time
 	// retryAt is the earliest time for the next connection.
 	retryAt time.Time
@@ -67,7 +68,7 @@ func (p *pacer) accepted(addr string) {
 		p.addrs[addr] = u
 	}
 	u.last = now
-	if silence := now.Sub(u.first); silence > unansweredFree {
+	if silence := now.Sub(u.first); silence > unansweredGrace {
 		u.retryAt = now.Add(backoff.Backoff{First: silence / 2, Most: pauseMax}.Jittered(0, rand.Uint64()))
 	}
 }

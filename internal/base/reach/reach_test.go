@@ -21,7 +21,8 @@ import (
 
 const clientIP, firstIP, secondIP = "10.0.0.9", "10.0.0.1", "10.0.0.2"
 
-// fakeNode is a node of a cluster, by default node 1. Its maps have its IP address in place of a node's name.
+// fakeNode is a node of a cluster, by default node 1. In its maps, the node's name is its
+// IP address.
 type fakeNode struct {
 	flotillav1.UnimplementedTunnelsServer
 	flotillav1.UnimplementedClusterServer
@@ -93,7 +94,8 @@ func connTo(t *testing.T, in *memnet.Network, host string, lookUpTime time.Durat
 	return conn
 }
 
-// call returns the IP address that responds to one of so many calls.
+// call makes up to the given number of calls, and returns the IP address of the first node
+// that responds.
 func call(t *testing.T, conn *Conn, calls int) (ip string, err error) {
 	for range calls {
 		var m *flotillav1.ShardMap

@@ -55,16 +55,16 @@ func ReceiveAll(to io.Writer, from Stream) error {
 
 // tunnel is the client's end of a tunnel. Each has its own connection to the server, so that none waits for another.
 type tunnel struct {
-	server  *line
+	server  *link
 	socket  net.Conn
 	dialed  atomic.Bool
 	copying sync.WaitGroup
 }
 
-// openTunnel asks a server for a tunnel before ctx ends. It takes over the line.
-func openTunnel(ctx context.Context, server *line, to Target) (*tunnel, error) {
+// openTunnel asks a server for a tunnel before ctx ends. It takes over the link.
+func openTunnel(ctx context.Context, server *link, to Target) (*tunnel, error) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
-	stream, err := flotillav1.NewTunnelsClient(server.cc).Open(context.Background()) // It ends with the line.
+	stream, err := flotillav1.NewTunnelsClient(server.cc).Open(context.Background()) // The stream ends with the link.
 	if err == nil {
 		// If Send fails, Recv returns the reason.
 		_ = stream.Send(&flotillav1.TunnelPiece{To: &flotillav1.NodeIdentity{ClusterId: to.ClusterID, Node: to.Node}})

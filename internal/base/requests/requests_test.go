@@ -19,7 +19,8 @@ func TestBuckets(t *testing.T) {
 	}
 }
 
-// TestHistory: samples have what was counted since the one before, for an hour, and stay in order if the clock does not.
+// TestHistory checks that each sample has the counts since the previous one, that samples
+// are kept for an hour, and that they stay in order if the clock is set back.
 func TestHistory(t *testing.T) {
 	var counters [Kinds]Counter
 	h := NewHistory(func() (all Counts) {
@@ -39,12 +40,12 @@ func TestHistory(t *testing.T) {
 		t.Errorf("the first of %d samples is %v", len(all), s)
 	}
 	if s := h.After(10_000); len(s) != 1 || s[0].Writes != 1 || s[0].Reads != 0 {
-		t.Errorf("after the first sample come %v", s)
+		t.Errorf("got %v after the first sample, want one sample with one write", s)
 	}
 	for end := int64(3); end < 500; end++ {
 		h.addSample(end * 10_000)
 	}
-	h.addSample(4_000_000) // the clock was set back
+	h.addSample(4_000_000) // The clock was set back.
 	all = h.After(0)
 	if !slices.IsSortedFunc(all, func(a, b *flotillav1.Requests) int { return int(a.EndMs - b.EndMs) }) || all[len(all)-1].EndMs != 4_000_000 || len(all) > samplesMax {
 		t.Errorf("%d samples end with %v", len(all), all[len(all)-1])

@@ -15,7 +15,7 @@ func TestDecode(t *testing.T) {
 	const text = "zone = Zürich # 本\n\nname = n1\n"
 	for way, content := range saved.Ways(text) {
 		if strings.HasSuffix(way, "without a mark") {
-			continue // only for Latin letters
+			continue // Without a byte-order mark, only Latin text can be recognized.
 		}
 		if got, err := Decode(content); err != nil || strings.TrimSpace(got) != strings.TrimSpace(text) {
 			t.Errorf("%s: %q, %v", way, got, err)
@@ -45,7 +45,7 @@ func TestSecret(t *testing.T) {
 	}
 	random := make([]byte, 32)
 	rand.Read(random)
-	random[0], random[1] = 0xff, 0xff // never UTF-8, and no byte-order mark of UTF-16
+	random[0], random[1] = 0xff, 0xff // These bytes are neither UTF-8 nor a byte-order mark of UTF-16.
 	for _, test := range []struct{ content, typed, oddities string }{
 		{"a b\nc\r\n", "a b\nc", "has 2 lines"},
 		{"\ufeffa \r\n", "a", "begins with a byte-order mark, has blanks around the text"},
@@ -62,7 +62,8 @@ func TestSecret(t *testing.T) {
 	}
 }
 
-// TestForms: of each file, the forms have the exact content of the others that Windows writes.
+// TestForms checks that the forms of a secret include the exact content of each way in
+// which Windows may save it.
 func TestForms(t *testing.T) {
 	ways := saved.Ways("one\ntwo\n")
 	for way, content := range ways {

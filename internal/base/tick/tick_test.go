@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// TestTicksFallTogether: whoever begins in between ticks with the others.
+// TestTicksFallTogether checks that tickers tick at the same moments, regardless of when
+// they were started.
 func TestTicksFallTogether(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const every = 50 * time.Millisecond
@@ -18,7 +19,7 @@ func TestTicksFallTogether(t *testing.T) {
 			for range 2 {
 				<-ticker.C
 				if late := time.Since(began) % every; late != 0 {
-					t.Errorf("a tick %v behind the moment", late)
+					t.Errorf("a tick is %v late", late)
 				}
 				ticker.Again()
 			}

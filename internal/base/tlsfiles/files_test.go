@@ -26,14 +26,14 @@ import (
 
 const host = "127.0.0.1"
 
-// world is a set of files in use, with a clock of the test and the lines that
-// were logged.
+// world is a set of loaded TLS files, with a fake clock and a captured log.
 type world struct {
 	*Files
 	paths tlstest.Files
 	ca    *tlstest.CA
 	log   *logBuffer
-	clock atomic.Int64 // unix nanoseconds
+	// clock is the time in Unix nanoseconds.
+	clock atomic.Int64
 }
 
 func newWorld(t *testing.T) *world {
@@ -64,7 +64,7 @@ func (l *logBuffer) Write(line []byte) (int, error) {
 	return l.text.Write(line)
 }
 
-// lines are the logged lines that contain all words.
+// lines returns the logged lines that contain all the words.
 func (l *logBuffer) lines(words ...string) (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,7 +80,7 @@ next:
 	return found
 }
 
-// People copy certificates and keys on all kinds of machines.
+// Users copy certificates and keys through all kinds of editors and machines.
 func TestFilesSavedInOtherWays(t *testing.T) {
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 	pair := ca.Node(t, host)
@@ -99,8 +99,7 @@ func TestFilesSavedInOtherWays(t *testing.T) {
 	}
 }
 
-// Each mistake with the files is told in one line that names the file and what
-// is wrong with it.
+// Each mistake in the files must give a one-line error that names the file and the problem.
 func TestLoadRefuses(t *testing.T) {
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 	good := ca.Node(t, host)
@@ -147,12 +146,12 @@ func TestLoadRefuses(t *testing.T) {
 			paths := tlstest.FilesIn(t.TempDir())
 			paths.Write(t, good, ca)
 			if _, err := Load(Options{Paths: Paths(paths), Host: host}); err != nil {
-				t.Fatalf("before anything was spoilt: %v", err)
+				t.Fatalf("with intact files: %v", err)
 			}
 			test.spoil(t, paths)
 			_, err := Load(Options{Paths: Paths(paths), Host: host})
 			if err == nil {
-				t.Fatal("the files were taken")
+				t.Fatal("Load accepted the files")
 			}
 			for _, word := range test.want {
 				if !strings.Contains(err.Error(), word) {
@@ -166,7 +165,7 @@ func TestLoadRefuses(t *testing.T) {
 	}
 }
 
-// A part of the three files is refused, and so is a wildcard as a host.
+// Load must refuse an incomplete set of files, and a wildcard address as the host.
 func TestLoadRefusesOptions(t *testing.T) {
 	paths := tlstest.FilesIn(t.TempDir())
 	ca := tlstest.NewCA(t, "ca")
@@ -184,7 +183,7 @@ func TestLoadRefusesOptions(t *testing.T) {
 		{Paths(paths), "0.0.0.0", "--advertise"},
 	} {
 		if _, err := Load(Options{Paths: test.paths, Host: test.host}); err == nil || !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v for %q: %v, want a word about %q", test.paths, test.host, err, test.want)
+			t.Errorf("%+v for %q: got %v, want an error with %q", test.paths, test.host, err, test.want)
 		}
 	}
 	if _, err := Load(Options{Paths: Paths(paths), Host: "n1.example"}); err != nil {
@@ -192,8 +191,8 @@ func TestLoadRefusesOptions(t *testing.T) {
 	}
 }
 
-// A client's certificate need not name a host nor be good for servers, and an
-// intermediate may stand behind the certificate.
+// A client's certificate need not name a host or be valid for servers. An intermediate CA
+// may follow it in the same file.
 func TestLoadForAClient(t *testing.T) {
 	paths := tlstest.FilesIn(t.TempDir())
 	ca := tlstest.NewCA(t, "ca")
@@ -209,7 +208,7 @@ func TestLoadForAClient(t *testing.T) {
 	pair := middle.Client(t)
 	paths.Write(t, pair, ca)
 	if _, err := Load(Options{Paths: Paths(paths)}); err == nil || !strings.Contains(err.Error(), "not signed by a CA") {
-		t.Errorf("an intermediate that is nowhere: %v", err)
+		t.Errorf("with a missing intermediate: %v", err)
 	}
 	pair.Cert = append(pair.Cert, middle.PEM...)
 	paths.Write(t, pair, ca)
@@ -255,24 +254,24 @@ func encryptedKey() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte("x")})
 }
 
-// Files that change are in use from the next look on, whole.
+// Changed files must take effect together, at the next check.
 func TestChangedFilesAreTaken(t *testing.T) {
 	w := newWorld(t)
 	newCA := tlstest.NewCA(t, "new")
 	next := newCA.Node(t, host)
 	w.paths.Write(t, next, newCA)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
-		t.Error("taken before lookInterval had passed: the looks are not bounded")
+		t.Error("the files were reloaded before lookInterval had passed")
 	}
 	w.advance(lookInterval)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
-		t.Error("not taken at the next look")
+		t.Error("the new files are not in use after lookInterval")
 	}
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
 		t.Errorf("logged %q", lines)
 	}
-	// A link that is turned to other files, as a secret mounted into a container
-	// is, and a file in the place of one of the same size and time.
+	// Replace the files with symbolic links, as a secret in a container does. Their targets
+	// have the same size and modification time as the old files.
 	w.advance(lookInterval)
 	info, err := os.Stat(w.paths.Cert)
 	if err != nil {
@@ -291,22 +290,21 @@ func TestChangedFilesAreTaken(t *testing.T) {
 		}
 	}
 	if w.serial().Cmp(turned.Serial(t)) != 0 {
-		t.Error("the links were turned, and what they show is not taken")
+		t.Error("the targets of the new links are not in use")
 	}
 }
 
-// A clock that is set back stops nothing.
+// Files must still be checked after the clock was set back.
 func TestClockSetBack(t *testing.T) {
 	w := newWorld(t)
 	next := w.ca.Node(t, host)
 	w.paths.Write(t, next, w.ca)
 	w.advance(-30 * time.Minute)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
-		t.Error("not looked at after the clock was set back")
+		t.Error("the files were not checked after the clock was set back")
 	}
 }
 
-// While nothing changes the files are not read.
 func TestUnchangedFilesAreNotRead(t *testing.T) {
 	w := newWorld(t)
 	before := w.latest()
@@ -316,7 +314,7 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 			t.Fatal("the files were read again")
 		}
 	}
-	// Files written anew with the same content are no news.
+	// Rewriting the files with the same content must not count as a change.
 	for _, path := range []string{w.paths.CA, w.paths.Cert, w.paths.Key} {
 		content, err := os.ReadFile(path)
 		if err != nil {
@@ -331,8 +329,8 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 	}
 }
 
-// While one looks, which may take as long as a disk takes, others go on with
-// what there is.
+// A check of the files may block on the disk. Other callers must use the current files
+// meanwhile.
 func TestNoCallerWaitsForALook(t *testing.T) {
 	w := newWorld(t)
 	before := w.latest()
@@ -340,12 +338,12 @@ func TestNoCallerWaitsForALook(t *testing.T) {
 	defer w.mu.Unlock()
 	w.advance(time.Hour)
 	if w.latest() != before {
-		t.Error("another set, though nobody could look")
+		t.Error("the files changed although the check was blocked")
 	}
 }
 
-// Broken files keep those before them in use, which is logged once; mended ones
-// are taken.
+// Broken files must be logged once, and the previous files must stay in use until they are
+// repaired.
 func TestBrokenFilesKeepTheOld(t *testing.T) {
 	w := newWorld(t)
 	old := w.serial()
@@ -370,20 +368,20 @@ func TestBrokenFilesKeepTheOld(t *testing.T) {
 			}
 		}
 		if lines := w.log.lines("are invalid"); len(lines) != i+1 || !strings.Contains(lines[i], b.what) {
-			t.Fatalf("%s: logged %q, want one line more, about it", b.what, lines)
+			t.Fatalf("%s: logged %q, want one new line about this problem", b.what, lines)
 		}
 	}
 	w.paths.Write(t, next, w.ca)
 	w.advance(lookInterval)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
-		t.Error("mended files are not taken")
+		t.Error("the repaired files are not in use")
 	}
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
 		t.Errorf("logged %q", lines)
 	}
 }
 
-// A certificate of the future is taken when its time has come, though the file
+// A certificate that is not valid yet must be used once it becomes valid, although the file
 // does not change again.
 func TestCertificateOfTheFuture(t *testing.T) {
 	w := newWorld(t)
@@ -391,15 +389,15 @@ func TestCertificateOfTheFuture(t *testing.T) {
 	w.paths.Write(t, next, w.ca)
 	w.advance(lookInterval)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
-		t.Fatal("taken before its time")
+		t.Fatal("the certificate is in use before it is valid")
 	}
 	w.advance(2 * time.Minute)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
-		t.Error("not taken in its time")
+		t.Error("the certificate is not in use although it is valid")
 	}
 }
 
-// The end of a certificate's life is announced, once for each stage.
+// The expiry of a certificate must be logged once for each stage.
 func TestExpiryIsAnnounced(t *testing.T) {
 	w := newWorld(t)
 	if left := w.Expires().Sub(w.time()); left <= 0 || left > tlstest.Life {
@@ -426,11 +424,11 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	}
 }
 
-// Watch looks by itself and ends with its context.
+// Watch must check the files by itself, and end with its context.
 func TestWatchLooks(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.now = time.Now // the bubble's
+		w.now = time.Now // This is the bubble's virtual time.
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go w.Watch(ctx)
@@ -440,12 +438,12 @@ func TestWatchLooks(t *testing.T) {
 		time.Sleep(watchInterval)
 		synctest.Wait()
 		if w.current.Load().leaf.SerialNumber.Cmp(next.Serial(t)) != 0 {
-			t.Error("Watch has not looked")
+			t.Error("Watch has not loaded the new files")
 		}
 	})
 }
 
-// Failures are logged a line each failuresInterval, with how many there were.
+// Failures must be logged at most once in each failuresInterval, with their count.
 func TestFailuresAreLoggedSparingly(t *testing.T) {
 	w := newWorld(t)
 	for range 100 {

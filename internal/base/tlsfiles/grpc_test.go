@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// serve answers gRPC health checks with credentials until the test ends.
+// serve serves gRPC health checks with the given credentials until the test ends.
 func serve(t *testing.T, creds credentials.TransportCredentials) (addr string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", host+":0")
@@ -64,8 +64,7 @@ func TestNodesCallEachOther(t *testing.T) {
 	}
 }
 
-// Our end refuses a server that is not what it should be: nothing is said to
-// it.
+// The client's handshake must fail if the server's certificate or protocol is wrong.
 func TestCallerRefuses(t *testing.T) {
 	w := newWorld(t)
 	other := tlstest.NewCA(t, "other")
@@ -76,7 +75,8 @@ func TestCallerRefuses(t *testing.T) {
 	}
 	none := func(*tls.Config) {}
 	for name, test := range map[string]struct {
-		server *tls.Config // nil: it answers without TLS
+		// server is nil for a server without TLS.
+		server *tls.Config
 		want   string
 	}{
 		"good":          {server(w.ca.Node(t, host), none), ""},
@@ -111,7 +111,7 @@ func TestCallerRefuses(t *testing.T) {
 					err = tls.Server(raw, test.server).Handshake()
 				}
 				got <- err
-				raw.Read(make([]byte, 1)) // the caller hangs up first
+				raw.Read(make([]byte, 1)) // Wait until the caller hangs up.
 			}()
 			raw, err := net.Dial("tcp", listener.Addr().String())
 			if err != nil {
@@ -131,8 +131,7 @@ func TestCallerRefuses(t *testing.T) {
 	}
 }
 
-// A server that accepts and says nothing holds its caller no longer than the
-// caller's deadline.
+// A handshake with a silent server must end at the caller's deadline.
 func TestCallerLeavesAServerThatStalls(t *testing.T) {
 	w := newWorld(t)
 	listener, err := net.Listen("tcp", host+":0")
@@ -151,9 +150,8 @@ func TestCallerLeavesAServerThatStalls(t *testing.T) {
 	}
 }
 
-// After a rotation through a bundle of both CAs the new certificate is shown
-// and demanded at both ends, and the old CA counts for nothing. Connections
-// that stand go on.
+// After a rotation through a bundle of both CAs, both ends must present and require the new
+// certificates, and reject the old CA. Established connections must keep working.
 func TestRotation(t *testing.T) {
 	server, caller := newWorld(t), newWorld(t)
 	both := []*tlstest.CA{server.ca, caller.ca}
@@ -190,7 +188,7 @@ func TestRotation(t *testing.T) {
 		t.Error("the server still takes a certificate of the CA that is gone")
 	}
 	if err := check(); err != nil {
-		t.Errorf("a connection that stands: %v", err)
+		t.Errorf("on the established connection: %v", err)
 	}
 	caller.paths.Write(t, next.Node(t, host), next)
 	caller.advance(lookInterval)
@@ -199,11 +197,11 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// A caller whose certificate is refused learns why, also if its own words reach
-// a connection that has been closed.
+// A caller whose certificate is refused must learn why, even if it writes to a connection
+// that is already closed.
 func TestRefusedCallerLearnsWhy(t *testing.T) {
 	w, stranger := newWorld(t), newWorld(t)
-	stranger.ca = tlstest.NewCA(t, "strange") // of another name: it is shown all the same
+	stranger.ca = tlstest.NewCA(t, "strange") // The caller presents its certificate although the CA has another name.
 	stranger.paths.Write(t, stranger.ca.Client(t), w.ca, stranger.ca)
 	stranger.options.Host = ""
 	stranger.advance(lookInterval)
@@ -238,6 +236,6 @@ func TestRefusedCallerLearnsWhy(t *testing.T) {
 		_, err = conn.Write([]byte("PRI * HTTP/2.0"))
 	}
 	if err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
-		t.Errorf("what the caller learns: %v", err)
+		t.Errorf("the caller got %v, want an error about the unknown authority", err)
 	}
 }

@@ -12,11 +12,12 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// full sets every field of a message, and every member of its oneofs in turn.
-func full(m protoreflect.Message, member, depth int) { filled(m, member, depth, 3, 100) }
+// fillDefault sets every field of a message. member selects the member of each oneof.
+func fillDefault(m protoreflect.Message, member, depth int) { fillSized(m, member, depth, 3, 100) }
 
-// filled does that with lists of some length, and bytes of twice some length.
-func filled(m protoreflect.Message, member, depth, list, size int) {
+// fillSized is like fillDefault. Lists get the length list, and byte fields twice the length
+// size.
+func fillSized(m protoreflect.Message, member, depth, list, size int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -59,14 +60,14 @@ func value(empty protoreflect.Value, f protoreflect.FieldDescriptor, member, dep
 		if depth == 0 {
 			return protoreflect.Value{}
 		}
-		filled(empty.Message(), member, depth-1, list, size)
+		fillSized(empty.Message(), member, depth-1, list, size)
 		return empty
 	}
 	panic(f.Kind().String())
 }
 
-// TestCodecIsThatOfProtobuf encodes each message with one and decodes it with the
-// other.
+// TestCodecIsThatOfProtobuf encodes each message with our codec and decodes it with the
+// standard one, and vice versa.
 func TestCodecIsThatOfProtobuf(t *testing.T) {
 	ours := newCodec()
 	for _, m := range []proto.Message{
@@ -76,7 +77,7 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 		new(grpc_health_v1.HealthCheckResponse),
 	} {
 		for member := range 9 {
-			full(m.ProtoReflect(), member, 4)
+			fillDefault(m.ProtoReflect(), member, 4)
 			for _, way := range []struct {
 				name     string
 				from, to interface {
@@ -104,8 +105,8 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 	}
 }
 
-// TestValuesOfResponsesAreTheirOwn writes over the memory that a response came
-// in: nothing of it may change.
+// TestValuesOfResponsesAreTheirOwn overwrites the buffer from which a response was decoded.
+// The response must not change.
 func TestValuesOfResponsesAreTheirOwn(t *testing.T) {
 	m := &flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Results: []*flotillav1.Result{{Value: []byte("value")}}}}}
 	encoded, err := proto.Marshal(m)
@@ -118,16 +119,16 @@ func TestValuesOfResponsesAreTheirOwn(t *testing.T) {
 	}
 	clear(encoded)
 	if !proto.Equal(got, m) {
-		t.Errorf("is now %v", got)
+		t.Errorf("the response has changed to %v", got)
 	}
 }
 
-// FuzzUnmarshal decodes what need not be a message: it may be refused, and
-// nothing else.
+// FuzzUnmarshal checks that arbitrary bytes are either refused, or decoded to a message
+// that can be encoded again.
 func FuzzUnmarshal(f *testing.F) {
 	for member := range 9 {
 		for _, m := range []proto.Message{new(flotillav1.BatchRequest), new(flotillav1.RaftBatch), new(flotillav1.BatchResponse)} {
-			filled(m.ProtoReflect(), member, 4, 1, 2) // the fuzzer is slow with large ones
+			fillSized(m.ProtoReflect(), member, 4, 1, 2) // The fuzzer is slow with large messages.
 			encoded, err := proto.Marshal(m)
 			if err != nil {
 				f.Fatal(err)
@@ -149,8 +150,8 @@ func FuzzUnmarshal(f *testing.F) {
 	})
 }
 
-// TestBorrowed receives one message after the other, each out of pieces and out of
-// one, into the same memory.
+// TestBorrowed decodes several messages into the same memory, alternately from one buffer
+// and from two.
 func TestBorrowed(t *testing.T) {
 	b := Borrowed[*flotillav1.RaftBatch]{Message: new(flotillav1.RaftBatch)}
 	defer b.Free()

@@ -29,7 +29,8 @@ func TestAServerRefusesTooManyParts(t *testing.T) {
 	}
 }
 
-// A program compares and writes each of its keys, and has room for twice as many as a request.
+// A program compares and writes each of its keys, and may use twice as many keys as a
+// request.
 func TestTheLargestTransactionPassesTheGuard(t *testing.T) {
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	part := &flotillav1.TxnPart{Compares: []*flotillav1.Compare{{}}, Ops: []*flotillav1.Op{put}}

@@ -13,9 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestConnectionsAreDirect: a proxy in the environment is not asked. The server is
-// called by an address that is this machine's and for which proxies are asked, as they
-// are not for 127.0.0.1.
+// TestConnectionsAreDirect checks that a proxy in the environment is ignored. It dials
+// 0.0.0.0, which is this machine, because gRPC never uses a proxy for 127.0.0.1.
 func TestConnectionsAreDirect(t *testing.T) {
 	var asked atomic.Int64
 	proxy := listen(t)

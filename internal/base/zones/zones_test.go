@@ -5,8 +5,9 @@ import "testing"
 func TestFit(t *testing.T) {
 	for _, c := range []struct {
 		voters int
-		nodes  string // a letter is a node in that zone
-		want   bool
+		// nodes has one letter for each node, which names its zone.
+		nodes string
+		want  bool
 	}{
 		{1, "abc", false}, {3, "abc", true}, {3, "aabb", false}, {4, "aabbcc", false}, {4, "abcd", true},
 		{5, "aaabc", false}, {5, "aabbc", true}, {5, "abcd", false},

@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// unaryLength is added to the length of a call's only request. It stands for the stream and its goroutine.
+	// unaryLength is added to the length of a call's only request. It accounts for the
+	// stream and its goroutine.
 	unaryLength = 1 << 10
 	// urgentBytesMax is the largest request that Options.Urgent applies to.
 	urgentBytesMax = 1 << 10
@@ -38,15 +39,16 @@ type Call struct {
 	ended bool
 }
 
-// grant is the memory of a request: either a part of the connection's allowance, or a promise.
+// grant is the memory of a request. It is either a part of the connection's allowance, or a
+// promise.
 type grant struct {
-	unasked int
-	promise *admit.Promise
+	allowance int
+	promise   *admit.Promise
 }
 
 func (c *Conn) endGrant(g grant) {
-	if g.unasked > 0 {
-		c.unasked.Add(-int64(g.unasked))
+	if g.allowance > 0 {
+		c.allowanceUsed.Add(-int64(g.allowance))
 	}
 	g.promise.End()
 }
@@ -110,8 +112,9 @@ func Waiting(ctx context.Context) bool {
 	return c != nil && c.waiting.Load()
 }
 
-// Admit waits for the memory of a request of the given length that has not been read. It releases what the call has
-// held before. asked is false if the request is within the connection's allowance.
+// Admit waits until there is memory for an unread request of the given length. It first
+// releases the memory of the previous request. asked is false if the request fits into the
+// connection's allowance.
 func (c *Call) Admit(length int) (asked bool, err error) {
 	c.Release()
 	if c.urgent && length <= urgentBytesMax {
@@ -125,17 +128,17 @@ func (c *Call) Admit(length int) (asked bool, err error) {
 		length += unaryLength
 	}
 	if allowance := c.conn.owner.Allowance(); length <= allowance {
-		if c.conn.unasked.Add(int64(length)) <= int64(allowance) {
-			c.hold(grant{unasked: length})
+		if c.conn.allowanceUsed.Add(int64(length)) <= int64(allowance) {
+			c.hold(grant{allowance: length})
 			return false, nil
 		}
-		c.conn.unasked.Add(-int64(length))
+		c.conn.allowanceUsed.Add(-int64(length))
 	}
 	return true, c.ask(length, 0, buffered)
 }
 
-// ask replaces what the call holds by a promise for a request and its parts. buffered is how much of the request may
-// be in memory during the wait.
+// ask replaces the call's memory with a promise for a request and its decoded parts.
+// buffered is how much of the request may be in memory during the wait.
 func (c *Call) ask(length, parts, buffered int) error {
 	c.Release()
 	if err := c.conn.owner.CheckRequest(length); err != nil {
@@ -156,7 +159,8 @@ func (c *Call) ask(length, parts, buffered int) error {
 	return err
 }
 
-// grow adds bytes to the call's promise, if it has one and that takes no wait.
+// grow adds bytes to the call's promise, if it has one and the bytes are available without
+// waiting.
 func (c *Call) grow(bytes int) bool {
 	c.mu.Lock()
 	promise := c.held.promise
@@ -167,7 +171,8 @@ func (c *Call) grow(bytes int) bool {
 // Release gives back the memory of the latest request.
 func (c *Call) Release() { c.hold(grant{}) }
 
-// End releases all that the call holds. Whatever it is granted later is released at once.
+// End releases all that the call holds. Memory that it is granted later is released at
+// once.
 func (c *Call) End() {
 	c.mu.Lock()
 	held := c.held
@@ -178,7 +183,8 @@ func (c *Call) End() {
 	c.ReleaseReply()
 }
 
-// HoldForReply ends a promise when the call has encoded its next reply, or ends. An earlier promise ends at once.
+// HoldForReply keeps a promise until the call has encoded its next reply, or has ended. It
+// ends the promise of an earlier HoldForReply at once.
 func HoldForReply(ctx context.Context, promise *admit.Promise) {
 	if c := callOf(ctx); c != nil {
 		promise = c.swapReply(promise)

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// connBytes is the heap and the stacks of an idle connection, without its read buffer.
+	// connBytes is the heap and stack memory of an idle connection, without its read buffer.
 	connBytes = 24 << 10
-	// tlsBytes is what TLS adds to that.
+	// tlsBytes is the additional memory of a TLS connection.
 	tlsBytes = 16 << 10
 )
 
-// handshake replaces the server's handshake of some credentials.
+// handshake wraps credentials, and replaces their server handshake.
 type handshake struct {
 	credentials.TransportCredentials
 	accept func(net.Conn) (*Conn, error)
@@ -68,8 +68,10 @@ func (s *Server) accept(raw net.Conn) (*Conn, error) {
 // emptySettings is an HTTP/2 SETTINGS frame that changes nothing.
 const emptySettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 
-// greet lets the other end begin its calls before the server is chosen. That saves a round trip on a relayed connection.
-// A node that may soon refuse connections does not greet, so that a refused client knows that it has sent nothing.
+// greet sends the server's preface early, so that the peer can begin its calls before one
+// of the two servers is chosen. That saves a round trip on a relayed connection. A node
+// that may soon refuse connections does not greet, so that a refused client knows that it
+// has sent nothing.
 func (s *Server) greet(c net.Conn) error {
 	if gate := s.options.Gate; gate != nil {
 		if now := gate.Stats(); now.Heap >= now.Limit/10*7 || now.Standing >= now.StandingLimit/8*7 {
@@ -106,8 +108,8 @@ type Conn struct {
 	owner      *admit.Owner
 	refusal    error
 
-	// unasked is the part of the allowance that requests in progress use.
-	unasked atomic.Int64
+	// allowanceUsed is the part of the allowance that requests in progress use.
+	allowanceUsed atomic.Int64
 	// unsent is the size of the replies that the client has not read.
 	unsent  atomic.Int64
 	uploads uploads
@@ -133,8 +135,8 @@ func (c *Conn) register() error {
 	return nil
 }
 
-// evict frees what a stalled client holds. It refuses incomplete requests if that is enough, so that the client learns
-// that they had no effect.
+// evict frees the memory that a stalled client holds. If possible, it refuses incomplete
+// requests instead of disconnecting, so that the client learns that they had no effect.
 func (c *Conn) evict() {
 	if c.unsent.Load() > admit.Small || !c.uploads.abort() {
 		c.disconnect()
@@ -144,7 +146,8 @@ func (c *Conn) evict() {
 // disconnect closes the connection without blocking. Closing a TLS connection may wait for a write.
 func (c *Conn) disconnect() { go c.Close() }
 
-// identify learns from the first call who has opened the connection.
+// identify determines from the first call whether a node or a client has opened the
+// connection.
 func (c *Conn) identify(ctx context.Context) {
 	o := &c.server.options
 	if o.IsNode != nil && o.IsNode(ctx) {
@@ -153,7 +156,8 @@ func (c *Conn) identify(ctx context.Context) {
 		return
 	}
 	if c.registered.Load() == nil {
-		if c.refusal = c.register(); c.refusal != nil {
+		c.refusal = c.register()
+		if c.refusal != nil {
 			c.disconnect()
 			return
 		}
@@ -197,7 +201,8 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// connAddr is a local address that leads back to its connection. gRPC gives calls no other cheap way there.
+// connAddr is a local address with a pointer to its connection. gRPC offers no other cheap
+// way from a call to its connection.
 type connAddr struct {
 	net.Addr
 	conn *Conn

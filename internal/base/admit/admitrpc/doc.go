@@ -1,4 +1,5 @@
-// Package admitrpc is a gRPC server whose clients ask package admit for memory.
+// Package admitrpc is a gRPC server that admits the requests of clients through package
+// admit.
 //
 // Each connection of a client is an [admit.Owner], which [admit.OwnerOf] returns in interceptors and handlers. Calls
 // from nodes have no owner. They never wait, and are never refused.
@@ -15,9 +16,10 @@
 // A handler can change the first two with [Keep]. A refusal has the code Unavailable or ResourceExhausted, and wraps
 // [admit.ErrBusy] or [admit.ErrTooLarge]. A stream can receive nothing after a refusal, but it can still send.
 //
-// A client can fill the window of a stream that waits. So clients get small windows, and a waiting call reserves its
-// window like a watch. Nodes need large windows. gRPC has one size for each server, so there are two servers, and the
-// first frame of a connection selects one; see [wire.ReadPreface].
+// A client can fill the flow-control window of a stream that waits for admission. So
+// clients get small windows, and a waiting call reserves the memory of its window. Nodes
+// need large windows. gRPC has only one window size for each server, so there are two
+// servers, and the first frame of a connection selects one; see [wire.ReadPreface].
 //
 // # Replies
 //

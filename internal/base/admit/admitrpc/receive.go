@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// transportStream has methods of gRPC's stream that gRPC does not promise. TestGRPCLetsUsReadTheLengthFirst fails if
-// they change.
+// transportStream has methods of gRPC's stream that are not part of its stable API.
+// TestGRPCLetsUsReadTheLengthFirst fails if they change.
 type transportStream interface {
 	ReadMessageHeader(header []byte) error
 	// Read opens the window for n bytes, and waits for them.
@@ -53,7 +53,8 @@ func isKnownEncoding(name string) bool {
 	return name == "" || name == encoding.Identity || name == gzipEncoding
 }
 
-// receiveBeforeAsking is the fallback of receive. It bounds the work on requests, but not their arrival.
+// receiveBeforeAsking is the fallback of receive. It reads a request before admitting it,
+// so it bounds only the memory for processing the request.
 func (c *Call) receiveBeforeAsking(m any, standard func(any) error) error {
 	if err := standard(m); err != nil {
 		return err
@@ -77,7 +78,8 @@ func (c *Call) readHeader(from transportStream) (length int, compressed bool, er
 	return int(announced), format == 1, c.checkLength("message", announced)
 }
 
-// checkLength uses the words of gRPC, because clients look for them.
+// checkLength refuses a message that is too large. It uses gRPC's wording, because clients
+// match on it.
 func (c *Call) checkLength(what string, length int64) error {
 	if limit := c.conn.server.options.MessageBytesMax; length > int64(limit) {
 		return status.Errorf(codes.ResourceExhausted, "grpc: received %s larger than max (%d vs. %d)", what, length, limit)
@@ -177,7 +179,8 @@ func gunzip(body mem.BufferSlice, read func(io.Reader) error) error {
 	return nil
 }
 
-// decode decodes a message. The promise for a request covers parts that take no more memory than its length.
+// decode decodes a message. The promise for a request covers decoded parts up to the
+// request's own length.
 func (c *Call) decode(body mem.BufferSlice, m any) error {
 	var refused error
 	err := c.conn.server.codec.UnmarshalIf(body, m, func(parts int) error {
@@ -192,8 +195,9 @@ func (c *Call) decode(body mem.BufferSlice, m any) error {
 	return refused
 }
 
-// askAgain waits for the memory of a request that has turned out to need more. It reserves only a part of a huge body,
-// which could otherwise never wait to run alone.
+// askAgain waits for the memory of a request that has turned out to need more. While it
+// waits, it reserves only a part of a huge body. Otherwise the reservation would fail, and
+// the request could never run.
 func (c *Call) askAgain(length, parts int, body mem.BufferSlice) error {
 	return c.ask(length, parts, min(body.Len(), c.conn.server.options.Gate.Share(16)))
 }

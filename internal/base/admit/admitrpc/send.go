@@ -29,7 +29,8 @@ func (c *Call) encode(reply any) (wire.Encoded, error) {
 	return wire.Encoded(pieces), nil
 }
 
-// endMarker is the pool of an empty buffer at the end of a reply. It learns when gRPC frees that buffer.
+// endMarker detects when gRPC has written a reply. It is the pool of an empty buffer at the
+// end of the reply, so gRPC calls Put when it frees that buffer.
 type endMarker struct {
 	conn    *Conn
 	bytes   int

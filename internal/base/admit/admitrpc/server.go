@@ -16,7 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// Options configure a Server. All but Gate, Urgent, MayBeNode and IsNode are required.
+// Options configure a Server. All fields except Gate, Urgent, MayBeNode and IsNode are
+// required.
 type Options struct {
 	Gate        *admit.Gate
 	Port        admit.Port
@@ -29,11 +30,12 @@ type Options struct {
 	ReadBufferBytes int
 	// User returns the user of a connection, given its first call.
 	User func(context.Context) string
-	// Urgent has the full names of the streaming methods whose small requests never wait.
+	// Urgent lists the full names of the streaming methods whose small requests never wait.
 	Urgent []string
 	// MayBeNode reports whether a connection gets the windows of a node. It is nil if nodes do not use the port.
 	MayBeNode func(wire.Dialer) bool
-	// IsNode reports whether a connection is exempt from the admission, given its first call. It may be nil too.
+	// IsNode reports whether a connection is exempt from admission control, given its first
+	// call. It may be nil too.
 	IsNode func(context.Context) bool
 	Logger *slog.Logger
 }
@@ -94,7 +96,7 @@ func (s *Server) Serve(listener net.Listener) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer s.nodeConns.Close()
-	running.Go(func() { _ = s.nodes.Serve(s.nodeConns) }) // A branch fails only when it is closed.
+	running.Go(func() { _ = s.nodes.Serve(s.nodeConns) }) // Serve on a Branch fails only when the Branch is closed.
 	return s.clients.Serve(listener)
 }
 
@@ -132,8 +134,9 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 	}
 }
 
-// growStack gives the goroutine the stack that a usual call needs. That is cheap while the stack has few frames.
-// Otherwise the runtime copies it deep in the decoder, and again in the handler.
+// growStack grows the goroutine's stack to the size that a typical call needs. That is
+// cheap while the stack has few frames. Otherwise the runtime would copy the stack deep in
+// the decoder, and again in the handler.
 //
 //go:noinline
 func growStack(index int) byte {

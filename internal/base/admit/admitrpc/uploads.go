@@ -14,15 +14,17 @@ const uploadBytesMin = 8 << 10
 
 var errStalled = fmt.Errorf("%w: the request arrived too slowly while others waited for memory", admit.ErrBusy)
 
-// uploads are the large requests of a connection that were admitted, and have not arrived completely.
+// uploads tracks the large requests of a connection that were admitted, and have not
+// arrived completely.
 type uploads struct {
 	// mu guards aborts, which has a channel for each upload. Closing it aborts the upload.
 	mu     sync.Mutex
 	aborts map[chan struct{}]struct{}
 }
 
-// read returns the result of receive, or a Refusal after abort. gRPC cannot interrupt receive, so that then goes on
-// until the stream ends, and its result is left to the garbage collector.
+// read returns the result of receive, or a Refusal after abort. gRPC cannot interrupt
+// receive. After an abort it therefore keeps running until the stream ends, and its result
+// is left to the garbage collector.
 func (u *uploads) read(receive func() (mem.BufferSlice, error)) (mem.BufferSlice, error) {
 	aborted := u.add()
 	defer u.remove(aborted)

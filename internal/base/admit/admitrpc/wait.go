@@ -14,13 +14,14 @@ import (
 // callBytes is the memory of a call that waits: its stream, its headers and the stack of its goroutine.
 const callBytes = 12 << 10
 
-// Take is admit.Owner.Take for the owner of a call. The error is a Refusal. The caller must hold no promise, not even
-// that of its request; see Keep.
+// Take calls admit.Owner.Take for the owner of a call. The error is a Refusal. The caller
+// must hold no promise, not even that of its request; see Keep.
 func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
 	return take(ctx, admit.OwnerOf(ctx), bytes, 0)
 }
 
-// take reserves the memory that the call occupies while it waits, so that waiters cannot fill the heap.
+// take waits for a promise. Meanwhile it reserves the memory that the waiting call
+// occupies, so that waiters cannot fill the heap.
 func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.Promise, error) {
 	if promise, granted := owner.TryTake(bytes); granted {
 		return promise, nil

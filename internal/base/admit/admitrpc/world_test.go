@@ -108,7 +108,7 @@ func withServerOf(t *testing.T, newServer func(*admit.Gate) anyServer, test func
 	})
 }
 
-// settle lets everything happen that needs no timeout.
+// settle lets all goroutines run until they wait for a long timer.
 func settle() {
 	time.Sleep(250 * time.Millisecond)
 	synctest.Wait()
@@ -138,7 +138,7 @@ func batch(bytes int) *flotillav1.BatchRequest {
 	return &flotillav1.BatchRequest{Requests: []*flotillav1.Request{request(bytes)}}
 }
 
-// start runs a function, and lets it get as far as it can.
+// start runs a function in the background, and waits until it has ended or blocks.
 func start(do func() error) <-chan error {
 	ended := make(chan error, 1)
 	go func() { ended <- do() }()

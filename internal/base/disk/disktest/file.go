@@ -10,15 +10,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// blockBytes is the unit in which content reaches the disk. Linux writes larger ones, which would now
-// and then save what a process should have written itself.
+// blockBytes is the unit in which content reaches the disk. Linux writes larger units,
+// which would sometimes hide a missing write.
 const blockBytes = 512
 
 // inode is the content of a file.
 type inode struct {
-	cache []byte       // what processes read
-	disk  []byte       // what is there after a power failure
-	dirty map[int]bool // the blocks that the next sync writes
+	// cache is the content that processes read.
+	cache []byte
+	// disk is the content that survives a power failure.
+	disk []byte
+	// dirty holds the blocks that the next sync writes.
+	dirty map[int]bool
 }
 
 func (i *inode) clone() *inode {
@@ -38,7 +41,8 @@ func (i *inode) writeAt(p []byte, at int) {
 	}
 }
 
-// writeSome writes each dirty block with a chance of percent. All blocks are clean after that.
+// writeSome writes each dirty block with the given probability in percent. All blocks are
+// clean after that.
 func (i *inode) writeSome(rng *rand.Rand, percent int) {
 	for block := range len(i.cache)/blockBytes + 1 {
 		if i.dirty[block] && (percent == 100 || rng.IntN(100) < percent) {
@@ -48,7 +52,7 @@ func (i *inode) writeSome(rng *rand.Rand, percent int) {
 	clear(i.dirty)
 }
 
-// evict drops each clean block from the page cache with a chance of percent.
+// evict drops each clean block from the page cache with the given probability in percent.
 func (i *inode) evict(rng *rand.Rand, percent int) {
 	if percent == 100 && len(i.dirty) == 0 {
 		i.cache = bytes.Clone(i.disk)
@@ -61,7 +65,7 @@ func (i *inode) evict(rng *rand.Rand, percent int) {
 	}
 }
 
-// copyBlock copies a block. What lies behind the end of from is zero.
+// copyBlock copies a block. Bytes beyond the end of the source are zero.
 func copyBlock(to, from []byte, block int) []byte {
 	content := make([]byte, blockBytes)
 	at := block * blockBytes

@@ -12,13 +12,19 @@ import (
 
 // FS is a file system in memory with a page cache. It is safe for concurrent use.
 type FS struct {
-	vfs.FS // the directories, names and locks. Its files are empty
+	// FS provides the directories, names and locks. Its files are empty.
+	vfs.FS
 
-	mu     sync.Mutex // guards all below, and all inodes
-	rng    *rand.Rand
-	files  map[string]*inode            // by their paths
-	synced map[string]map[string]*inode // what each directory had when it was last synced. A nil inode is a directory
-	fails  func(name string) bool       // see FailSync
+	// mu guards the fields below and all inodes.
+	mu  sync.Mutex
+	rng *rand.Rand
+	// files is keyed by path.
+	files map[string]*inode
+	// synced holds the entries of each directory at its last sync. A nil inode is a
+	// directory.
+	synced map[string]map[string]*inode
+	// fails is the argument of FailSync.
+	fails  func(name string) bool
 	failed bool
 }
 
@@ -30,12 +36,13 @@ func New(seed uint64) *FS {
 	}
 }
 
-// FailSync lets the next sync of a file or directory fail whose path matches. A random part of what it
-// should have written reaches the disk.
+// FailSync makes the next sync of a matching file or directory fail. A random part of the
+// unsynced data still reaches the disk.
 func (fs *FS) FailSync(matches func(name string) bool) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	fs.fails, fs.failed = matches, false
+	fs.fails = matches
+	fs.failed = false
 }
 
 // Failed reports whether a sync has failed since the last call of FailSync.
@@ -50,12 +57,13 @@ func (fs *FS) mustFail(name string) bool {
 	if fs.fails == nil || !fs.fails(name) {
 		return false
 	}
-	fs.fails, fs.failed = nil, true
+	fs.fails = nil
+	fs.failed = true
 	return true
 }
 
-// AfterKill returns what the next process finds if all processes end now. The kernel has dropped each
-// clean page with a chance of evicted percent.
+// AfterKill returns the file system that the next process finds if all processes end now.
+// evicted is the probability, in percent, that the kernel has dropped a clean page.
 func (fs *FS) AfterKill(evicted int) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -73,8 +81,8 @@ func (fs *FS) AfterKill(evicted int) *FS {
 	return next
 }
 
-// AfterPowerCut returns what the disk has if the power fails now. Each block that was to be written has
-// reached the disk with a chance of written percent.
+// AfterPowerCut returns the content of the disk if the power fails now. written is the
+// probability, in percent, that an unsynced block has reached the disk.
 func (fs *FS) AfterPowerCut(written int) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -87,7 +95,7 @@ func (fs *FS) AfterPowerCut(written int) *FS {
 	return next
 }
 
-// restore copies what the disk has of a directory.
+// restore copies the durable content of a directory.
 func (fs *FS) restore(next *FS, copies copier, dir string) {
 	next.synced[dir] = copies.entries(fs.synced[dir])
 	for name, i := range next.synced[dir] {
@@ -96,7 +104,7 @@ func (fs *FS) restore(next *FS, copies copier, dir string) {
 			next.adopt(name, i)
 			continue
 		}
-		_ = next.FS.MkdirAll(name, 0o700) // in memory it does not fail
+		_ = next.FS.MkdirAll(name, 0o700) // This cannot fail in memory.
 		fs.restore(next, copies, name)
 	}
 }
@@ -115,7 +123,7 @@ func (fs *FS) copyDirs(next *FS, dir string) {
 // list returns the names in a directory. The parent of "log" is ".", which vfs.MemFS does not know.
 func (fs *FS) list(dir string) ([]string, error) { return fs.FS.List(strings.TrimPrefix(dir, ".")) }
 
-// adopt gives a file of an earlier FS its name.
+// adopt adds a file of an earlier FS under the given name.
 func (fs *FS) adopt(name string, i *inode) {
 	if f, err := fs.FS.Create(name, vfs.WriteCategoryUnspecified); err == nil {
 		_ = f.Close()
@@ -144,7 +152,7 @@ func (c copier) entries(from map[string]*inode) map[string]*inode {
 	return to
 }
 
-// clean returns the form of a path in which it is a key.
+// clean returns the canonical form of a path, for use as a map key.
 func clean(name string) string { return path.Clean(strings.TrimLeft(name, "/")) }
 
 // Create implements vfs.FS.
@@ -184,7 +192,7 @@ func (fs *FS) opened(name string, f vfs.File, err error) (vfs.File, error) {
 		return f, nil
 	}
 	i := fs.files[clean(name)]
-	if i == nil { // a new file, or a lock
+	if i == nil { // This is a new file or a lock.
 		i = &inode{dirty: map[int]bool{}}
 		fs.files[clean(name)] = i
 	}
@@ -281,7 +289,8 @@ func (d *directory) Sync() error {
 			return err
 		} else if info.IsDir() {
 			entries[name] = nil
-		} else if entries[name] = d.fs.files[full]; entries[name] == nil { // a lock
+		} else if entries[name] = d.fs.files[full]; entries[name] == nil {
+			// The entry is a lock file.
 			entries[name] = &inode{dirty: map[int]bool{}}
 		}
 	}

@@ -16,25 +16,26 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// line is one established connection. It never reconnects.
-type line struct {
+// link is one established connection. It never reconnects.
+type link struct {
 	cc *grpc.ClientConn
 	// tunnel carries the connection, or is nil.
 	tunnel *tunnel
 	// identity is what the node has said about itself. It is nil for a node before 0.5.0.
 	identity *flotillav1.NodeIdentity
-	// target is the node for which the line was chosen.
+	// target is the node for which the link was chosen.
 	target Target
-	// detour is true if the line was made through a server, and not through the target's address.
+	// detour is true if the link was made through a server, and not through the target's address.
 	detour bool
 	// calls counts the calls in progress, except for resumable streams.
 	calls atomic.Int64
-	// owner is told about the bytes that arrive.
+	// owner is the Conn that is notified of received bytes.
 	owner atomic.Pointer[Conn]
 }
 
-// open connects to an address, through a tunnel unless that is nil, and asks who is there. It takes over the tunnel.
-func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*line, error) {
+// open connects to an address, through a tunnel unless that is nil, and asks the node to
+// identify itself. It takes over the tunnel.
+func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*link, error) {
 	if through != nil { // Tunnels have their own pauses.
 		return c.identify(ctx, addr, through, func() {})
 	}
@@ -55,11 +56,11 @@ func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*li
 	return l, err
 }
 
-// identify is open without pauses. It calls accepted when the socket is connected.
-func (c *Connector) identify(ctx context.Context, addr string, through *tunnel, accepted func()) (*line, error) {
-	l := &line{tunnel: through}
+// identify is like open, without the pacer. It calls accepted when the socket is connected.
+func (c *Connector) identify(ctx context.Context, addr string, through *tunnel, accepted func()) (*link, error) {
+	l := &link{tunnel: through}
 	creds := &sealable{accepted: accepted, TransportCredentials: Counting(c.options.Credentials, l.received)}
-	skip := c.history.failures(addr) // An address may accept connections and then say nothing.
+	skip := c.history.failures(addr) // An address may accept connections and then never respond.
 	options := slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: attemptTimeout}),
@@ -89,8 +90,8 @@ var (
 	errOtherNode    = status.Error(codes.Unavailable, "the address leads to another node")
 )
 
-// check returns an error unless the line leads to a target. An old node can only name its cluster.
-func (l *line) check(ctx context.Context, to Target) error {
+// check returns an error unless the link leads to a target. An old node can only name its cluster.
+func (l *link) check(ctx context.Context, to Target) error {
 	if l.is(to) {
 		return nil
 	}
@@ -103,7 +104,8 @@ func (l *line) check(ctx context.Context, to Target) error {
 		if err != nil {
 			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
-		if cluster = m.ClusterId; cluster == to.ClusterID {
+		cluster = m.ClusterId
+		if cluster == to.ClusterID {
 			return nil
 		}
 	}
@@ -114,26 +116,26 @@ func (l *line) check(ctx context.Context, to Target) error {
 }
 
 // is reports whether the node has identified itself as a target.
-func (l *line) is(to Target) bool {
+func (l *link) is(to Target) bool {
 	return to.isServer() || l.identity.GetClusterId() == to.ClusterID && (to.Node == 0 || l.identity.GetNode() == to.Node)
 }
 
-func (l *line) works() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
+func (l *link) works() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
 
-// serves reports whether the line still works, and can be used for a target.
-func (l *line) serves(to Target) bool {
+// serves reports whether the link still works, and can be used for a target.
+func (l *link) serves(to Target) bool {
 	oldServer := l.identity == nil && l.target.isServer()
 	return l.works() && (l.target == to || l.is(to) || oldServer)
 }
 
-func (l *line) received(bytes int) {
+func (l *link) received(bytes int) {
 	if c := l.owner.Load(); c != nil && c.received != nil {
 		c.received(bytes)
 	}
 }
 
 // Close ends the connection and its calls. It does nothing if l is nil or closed.
-func (l *line) Close() error {
+func (l *link) Close() error {
 	if l == nil {
 		return nil
 	}
