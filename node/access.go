@@ -17,15 +17,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// clientsFile is where the data dir has the clients of the last days, for flotilla access status. Nothing else depends on it.
+// clientsFile is the file in the data dir that lists the clients of the last few days, for
+// flotilla access status. Nothing else depends on it.
 const clientsFile = "clients.json"
 
-// clientsSaved is how often that file is written while clients call.
-const clientsSaved = time.Minute
+// clientsSaveEvery is how often clientsFile is written while clients are active.
+const clientsSaveEvery = time.Minute
 
-// newGuard returns what checks the callers of the gRPC port and of the page.
+// newGuard returns the guard that authenticates the callers of the gRPC port and of the web
+// page.
 func (n *Node) newGuard() *guard.Guard {
-	g := guard.New(guard.Options{Users: n.users, TLS: n.security.files != nil, Name: n.options.Name, Moved: n.heardAddresses, Cluster: n.ctrl,
+	g := guard.New(guard.Options{Users: n.users, TLS: n.security.files != nil, Name: n.options.Name, Moved: n.gossipedAddresses, Cluster: n.ctrl,
 		RedisPasswords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
 	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, clientsFile))
@@ -44,8 +46,8 @@ func (n *Node) newGuard() *guard.Guard {
 	return g
 }
 
-// heldListener accepts no connection while the node, which has just started, asks for the latest users. Clients wait in
-// the backlog meanwhile.
+// heldListener accepts no connections until a starting node has fetched the latest users.
+// Clients wait in the backlog meanwhile.
 type heldListener struct {
 	net.Listener
 	held, stopped <-chan struct{}
@@ -78,8 +80,9 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// heardAddresses returns the addresses that the nodes of a map tell in gossip. Without a key anybody could tell them, so then there are none.
-func (n *Node) heardAddresses(m *shardmap.Map) (addrs []string) {
+// gossipedAddresses returns the addresses that the nodes of a map announce in gossip. It
+// returns none without a gossip key, because anybody could then forge them.
+func (n *Node) gossipedAddresses(m *shardmap.Map) (addrs []string) {
 	if len(n.options.GossipKey) == 0 {
 		return nil
 	}
@@ -95,7 +98,7 @@ func (n *Node) heardAddresses(m *shardmap.Map) (addrs []string) {
 func (n *Node) saveClients(ctx context.Context) {
 	path := filepath.Join(n.options.DataDir, clientsFile)
 	for last := false; !last; {
-		last = tick.Sleep(ctx, clientsSaved) != nil
+		last = tick.Sleep(ctx, clientsSaveEvery) != nil
 		encoded := n.servers.guard.EncodeClients()
 		if encoded == nil {
 			continue

@@ -39,13 +39,14 @@ func (s *secured) expectEnforced(n testNode, key string) {
 		s.Errorf("a certificate without a user at %s: %v", n.options.Name, err)
 	}
 	for login, want := range map[string]int{"": 401, "viewer:viewer-pw": 200} {
-		if got := s.browse(n, s.showing(), "GET /", login).StatusCode; got != want {
+		if got := s.browse(n, s.withCerts(), "GET /", login).StatusCode; got != want {
 			s.Errorf("the page of %s for %q: %d, want %d", n.options.Name, login, got, want)
 		}
 	}
 }
 
-// TestNodesJoinAnEnforcedCluster: they get replicas, and the users in a snapshot of the config group.
+// TestNodesJoinAnEnforcedCluster checks that new nodes get replicas, and receive the users
+// in a snapshot of the config group.
 func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -69,9 +70,9 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 			}
 		}
 
-		// The node that is asked checks the host, also if it passes the call on.
+		// The node that receives the call checks the host, even if it forwards the call.
 		for _, n := range s.nodes {
-			newcomer := v1.NewClusterClient(s.dial(n, s.showing(s.ca.Node(t, unregisteredHost))))
+			newcomer := v1.NewClusterClient(s.dial(n, s.withCerts(s.ca.Node(t, unregisteredHost))))
 			_, err := newcomer.Register(t.Context(), &v1.RegisterRequest{RandomId: "x", Name: "x", Addr: first.Addresses().GRPC})
 			if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "does not name that host") {
 				t.Errorf("registering another host at %s: %v", n.options.Name, err)
@@ -85,7 +86,8 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 	})
 }
 
-// TestARemovedNodeIsNoNode: it loses its rights, and still learns that it was removed.
+// TestARemovedNodeIsNoNode checks that a removed node loses its rights, but still learns
+// that it was removed.
 func TestARemovedNodeIsNoNode(t *testing.T) {
 	for _, runs := range []bool{true, false} {
 		t.Run(fmt.Sprint("runs=", runs), func(t *testing.T) {
@@ -95,7 +97,7 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 				s.change(enforce(true))
 				first, leaver := s.nodes[0], s.add()
 				cl.Settle()
-				id, asLeaver := uint64(leaver.id()), v1.NewClusterClient(s.dial(first, s.showing(s.ca.Node(t, hostOf(leaver)))))
+				id, asLeaver := uint64(leaver.id()), v1.NewClusterClient(s.dial(first, s.withCerts(s.ca.Node(t, hostOf(leaver)))))
 				if _, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest)); err != nil {
 					t.Fatal(err)
 				}
@@ -130,7 +132,8 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 	}
 }
 
-// TestNodesMoveUnderEnforcement: one node can always come back at another host. All can if gossip has a key.
+// TestNodesMoveUnderEnforcement checks that one node can always restart on another host.
+// All nodes can do so at once if gossip has a key.
 func TestNodesMoveUnderEnforcement(t *testing.T) {
 	for moved, key := range map[int][]byte{1: nil, 3: []byte("0123456789abcdef")} {
 		t.Run(fmt.Sprint("moved=", moved), func(t *testing.T) {
@@ -168,17 +171,18 @@ func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
 		s.found(2, 1, 1)
 		n := s.nodes[0]
 		wait.For(t, "gossip has the other node", func() bool { all := n.gossip.Members(); return len(all) == 1 && all[0].Node != 0 })
-		if addrs := n.heardAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
+		if addrs := n.gossipedAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
 			t.Errorf("the addresses %v count", addrs)
 		}
 	})
 }
 
-// changeMax is how long a change may take to count everywhere, as docs/security.md promises.
+// changeMax is how long a change may take to apply on all nodes, as docs/security.md
+// promises.
 const changeMax = time.Second
 
-// TestAChangeCountsEverywhere takes rights from a user that has something open at each port of each node. One node has no
-// replica of the config group.
+// TestAChangeCountsEverywhere revokes the rights of a user that has something open at each
+// port of each node. One node has no replica of the config group.
 func TestAChangeCountsEverywhere(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -189,10 +193,10 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 		s.change(enforce(true))
 		s.change(setUser("app", "+flotilla|status"))
 		admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
-		ends := make(map[string]func() bool) // each waits until the change counts
+		ends := make(map[string]func() bool) // Each function waits until the change has taken effect.
 		for _, n := range s.nodes {
 			at := fmt.Sprintf(" at %s (config group: %v)", n.options.Name, votes(n, raft.ConfigGroup))
-			line := func() redisLine { return s.redis(n.Addresses().RESP, s.as("app")) }
+			line := func() redisConn { return s.redis(n.Addresses().RESP, s.as("app")) }
 			open, blocked, subscriber, c := line(), line(), line(), s.client(n, "app")
 			s.expect(open, "SET app:1 1", "OK")
 			ends["Redis connection"+at] = func() bool {
@@ -220,7 +224,7 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 					}
 				}
 			}
-			page := s.browse(n, s.showing(), "GET /console/live", "app:app-pw")
+			page := s.browse(n, s.withCerts(), "GET /console/live", "app:app-pw")
 			ends["page"+at] = func() bool { _, err := io.Copy(io.Discard, page.Body); return err == nil && page.StatusCode == 200 }
 		}
 
@@ -241,7 +245,8 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 	})
 }
 
-// TestRightsWithoutTheConfigGroup: a lost majority locks nobody out and lets nobody in, also after a restart.
+// TestRightsWithoutTheConfigGroup checks that rights stay the same if the config group
+// loses its majority, even after a restart.
 func TestRightsWithoutTheConfigGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -280,7 +285,7 @@ func TestRightsWithoutTheConfigGroup(t *testing.T) {
 	})
 }
 
-// TestOrdersNameTheirUser gives orders at each node, so that most are passed on.
+// TestOrdersNameTheirUser gives orders at each node, so that most are forwarded.
 func TestOrdersNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -319,7 +324,8 @@ func TestOrdersNameTheirUser(t *testing.T) {
 	})
 }
 
-// TestTheRecordOfClients: each node keeps its part over a restart. Nodes are not in it. Refusals are counted.
+// TestTheRecordOfClients checks that each node keeps its record across a restart, that the
+// record does not list nodes, and that refusals are counted.
 func TestTheRecordOfClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -334,7 +340,7 @@ func TestTheRecordOfClients(t *testing.T) {
 		s.expect(s.redis(n.Addresses().RESP, s.as("old")), "GET other", "(nil)", "AUTH app wrong", "WRONGPASS")
 		s.expect(s.redis(n.Addresses().RESP, s.as("app")), "GET other", "NOPERM", "GET another", "NOPERM", "PUBLISH other x", "NOPERM")
 
-		metrics, _ := io.ReadAll(s.browse(n, s.showing(), "GET /metrics", "").Body)
+		metrics, _ := io.ReadAll(s.browse(n, s.withCerts(), "GET /metrics", "").Body)
 		for reason, count := range map[string]int{"auth": 1, "channel": 1, "command": 1, "database": 0, "key": 2} {
 			if line := fmt.Sprintf("flotilla_access_refusals_total{reason=%q} %d\n", reason, count); !strings.Contains(string(metrics), line) {
 				t.Errorf("the metrics lack %s", line)
@@ -359,7 +365,8 @@ func TestTheRecordOfClients(t *testing.T) {
 	})
 }
 
-// TestAHeldCommandIsCheckedAgain: CLIENT PAUSE holds a command that was allowed when it arrived.
+// In TestAHeldCommandIsCheckedAgain, CLIENT PAUSE holds a command that was allowed when it
+// arrived.
 func TestAHeldCommandIsCheckedAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)

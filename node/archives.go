@@ -17,14 +17,20 @@ import (
 )
 
 const (
-	archiveWait   = 30 * time.Minute   // how long the log is kept for an archive that says nothing
-	archiveForget = 7 * 24 * time.Hour // afterwards the node forgets the archive
-	archivesMax   = 16                 // that the node remembers
-	archiveNote   = time.Minute        // how often it makes durable when an archive last sent something
+	// archiveWait is how long the log is kept for a silent archive.
+	archiveWait = 30 * time.Minute
+	// archiveForget is the time after which the node forgets a silent archive.
+	archiveForget = 7 * 24 * time.Hour
+	// archivesMax limits the archives that the node remembers.
+	archivesMax = 16
+	// archiveSaveEvery is how often the node persists when it last heard from each archive.
+	archiveSaveEvery = time.Minute
 )
 
-// The log that is kept for archives has at most this part of the disk, and no more than archiveLogMax: a node that starts reads it all, and the log store
-// needs about 40 bytes of memory for each record. Each of its segments is an open file, see openFiles.
+// The log that is kept for archives takes at most 1/archiveLogPart of the disk, and no more
+// than archiveLogMax. The limits exist because a starting node reads the whole log, and the
+// log store needs about 40 bytes of memory for each record. Each segment is also an open
+// file; see openFiles.
 const (
 	archiveLogPart = 20
 	archiveLogMax  = 1 << 30
@@ -33,25 +39,28 @@ const (
 // logSegmentBytes is the size of a segment of the log.
 const logSegmentBytes = 16 << 20
 
-// archives are the archives of the cluster that have sent this node what they have stored. A restart forgets that. Until they send it
-// again, the node keeps all log that there is.
+// archives tracks how much of each log the cluster's archives have stored. A restart loses
+// that progress, so the node then keeps its whole log until the archives report again.
 type archives struct {
 	node *Node
 
-	mu    sync.Mutex // guards what follows; not held while the disk is used
+	// mu guards the fields below. It is not held during I/O.
+	mu    sync.Mutex
 	known map[string]*archive
-	noted time.Time // when known was last made durable
+	// savedAt is when known was last made durable.
+	savedAt time.Time
 }
 
 type archive struct {
 	logstore.Archive
-	cut    int64
-	stored map[raft.GroupID]raft.Index // nil after a restart
-	// frozen and exported are what the archive has said about the record of cut.
+	cut int64
+	// stored is the last archived index of each group. It is nil after a restart.
+	stored map[raft.GroupID]raft.Index
+	// frozen and exported are the flags that the archive has reported for its record at cut.
 	frozen, exported bool
 }
 
-// openArchives remembers the archives that the node knew before it was restarted.
+// openArchives restores the archives that the node knew before its restart.
 func (n *Node) openArchives(identity logstore.Identity) {
 	n.archives = archives{node: n, known: make(map[string]*archive)}
 	for _, a := range identity.Archives {
@@ -59,7 +68,7 @@ func (n *Node) openArchives(identity logstore.Identity) {
 	}
 }
 
-// keeper is what backups use of a node: its replicas, and its memory of archives.
+// keeper gives backups access to the node's replicas and its list of archives.
 type keeper struct {
 	*multiraft.Host
 	archives *archives
@@ -67,36 +76,37 @@ type keeper struct {
 
 // KeepLog implements shardkv.LogKeeper.
 func (k keeper) KeepLog(q *flotillav1.KeepLogRequest) error {
-	note := k.archives.update(q, time.Now())
+	save := k.archives.update(q, time.Now())
 	k.Host.KeepLogs(k.archives.logs(time.Now()))
-	if !note {
+	if !save {
 		return nil
 	}
 	_, err := k.archives.node.identity.change(func(i *logstore.Identity) { i.Archives = k.archives.list() })
 	return err
 }
 
-// update notes what an archive says about itself. It returns true if that is to be made durable.
-func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (note bool) {
+// update records a report of an archive. It returns true if the caller must persist the
+// list of archives.
+func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (save bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return now.Sub(old.Heard) > archiveForget })
-	place := strings.Clone(q.GetArchive())
+	location := strings.Clone(q.GetArchive())
 	if q.GetEnded() {
 		before := len(a.known)
-		maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return placeOf(old.Place) == place })
-		a.noted = now
+		maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return locationOf(old.Place) == location })
+		a.savedAt = now
 		return len(a.known) < before
 	}
-	own := a.known[place]
-	note = own == nil || now.Sub(a.noted) >= archiveNote || now.Before(a.noted)
+	own := a.known[location]
+	save = own == nil || now.Sub(a.savedAt) >= archiveSaveEvery || now.Before(a.savedAt)
 	if own == nil {
 		if len(a.known) >= archivesMax {
 			oldest := slices.MinFunc(slices.Collect(maps.Values(a.known)), func(x, y *archive) int { return x.Heard.Compare(y.Heard) })
 			delete(a.known, oldest.Place)
 		}
-		own = &archive{Archive: logstore.Archive{Place: place, Stored: now}, cut: q.GetCut()}
-		a.known[place] = own
+		own = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
+		a.known[location] = own
 	}
 	if q.GetCut() > own.cut {
 		if own.cut != 0 || own.stored != nil {
@@ -108,26 +118,28 @@ func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (note boo
 		own.frozen = q.GetFrozen()
 		own.exported = q.GetExported()
 	}
-	own.Heard, own.Every = now, time.Duration(q.GetEvery())*time.Millisecond
+	own.Heard = now
+	own.Every = time.Duration(q.GetEvery()) * time.Millisecond
 	own.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
 	for _, log := range q.GetLogs() {
 		own.stored[raft.GroupID(log.GetGroup())] = raft.Index(log.GetLast())
 	}
-	if note {
-		a.noted = now
+	if save {
+		a.savedAt = now
 	}
-	return note
+	return save
 }
 
-// placeOf returns the name that people know for an archive. Several places can have the same: directories of two machines, or buckets of two servers.
-func placeOf(archive string) string {
+// locationOf returns the location of an archive as users know it. Several archives can
+// share one, such as the same directory on two machines, or the same bucket on two servers.
+func locationOf(archive string) string {
 	if i := strings.LastIndexByte(archive, '@'); i >= 0 {
 		return archive[:i]
 	}
 	return archive
 }
 
-// logs is the log that the archives need.
+// logs returns the parts of the logs that the archives need.
 func (a *archives) logs(now time.Time) (logs []multiraft.KeptLog) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -139,17 +151,17 @@ func (a *archives) logs(now time.Time) (logs []multiraft.KeptLog) {
 	return logs
 }
 
-// list returns the archives in the order of their places.
+// list returns the archives, sorted by location.
 func (a *archives) list() (all []logstore.Archive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, place := range slices.Sorted(maps.Keys(a.known)) {
-		all = append(all, a.known[place].Archive)
+	for _, location := range slices.Sorted(maps.Keys(a.known)) {
+		all = append(all, a.known[location].Archive)
 	}
 	return all
 }
 
-// describe returns what the archives have last said about themselves.
+// describe returns the latest report of each archive.
 func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -162,22 +174,25 @@ func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 	return all
 }
 
-// overdue returns how late the archive of each place is; if several places have the same name, the latest of them.
+// overdue returns how late each archive is, by location. If several archives share a
+// location, the most overdue one counts.
 func (a *archives) overdue(now time.Time) map[string]time.Duration {
 	late := make(map[string]time.Duration)
 	for _, own := range a.list() {
 		if now.Sub(own.Heard) <= archiveForget {
-			place := placeOf(own.Place)
-			late[place] = max(late[place], now.Sub(own.Stored)-own.Every)
+			location := locationOf(own.Place)
+			late[location] = max(late[location], now.Sub(own.Stored)-own.Every)
 		}
 	}
 	return late
 }
 
-// archiveRoom is how much log a node may keep for archives in a number of segments. It is never so much that the disk becomes nearly full because of it.
-func archiveRoom(free, total uint64, segments int) int64 {
+// archiveLogLimit returns how many bytes of log a node may keep for archives, in at most
+// the given number of segments. The limit is low enough that this log never makes the disk
+// nearly full.
+func archiveLogLimit(free, total uint64, segments int) int64 {
 	most := min(archiveLogMax, uint64(segments)*logSegmentBytes)
-	if total == 0 { // the file system does not tell
+	if total == 0 { // The file system does not report its size.
 		return int64(most / 4)
 	}
 	spare := max(free, 2*disk.Reserve(total)) - 2*disk.Reserve(total)
@@ -200,7 +215,7 @@ func (c *archiveCollector) Describe(to chan<- *prometheus.Desc) { to <- c.desc }
 
 // Collect implements prometheus.Collector.
 func (c *archiveCollector) Collect(to chan<- prometheus.Metric) {
-	for place, late := range c.node.archives.overdue(time.Now()) {
-		to <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, late.Seconds(), place)
+	for location, late := range c.node.archives.overdue(time.Now()) {
+		to <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, late.Seconds(), location)
 	}
 }

@@ -9,17 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// TestArchivesAreRemembered: a node that was restarted keeps all log for an archive that it knew, until that registers again or the node has waited for
-// too long. It still knows how late the archive is.
+// TestArchivesAreRemembered checks that a restarted node keeps its whole log for a known
+// archive, until the archive reports again or archiveWait has passed. The node must also
+// still know how late the archive is.
 func TestArchivesAreRemembered(t *testing.T) {
 	began := time.Now()
-	says := func(cut int64) *flotillav1.KeepLogRequest {
+	report := func(cut int64) *flotillav1.KeepLogRequest {
 		return &flotillav1.KeepLogRequest{Archive: "a", Cut: cut, Every: 10_000, Logs: []*flotillav1.StoredLog{{Group: 2, Last: uint64(cut)}}}
 	}
 	var n Node
 	n.openArchives(logstore.Identity{})
-	if !n.archives.update(says(1), began) || n.archives.update(says(2), began.Add(time.Second)) {
-		t.Error("a new archive is noted at once, and that it goes on is noted seldom")
+	if !n.archives.update(report(1), began) || n.archives.update(report(2), began.Add(time.Second)) {
+		t.Error("want the first report of an archive to be saved, and not the second")
 	}
 	if logs := n.archives.logs(began); len(logs) != 1 || logs[0].After[2] != 2 {
 		t.Errorf("kept: %v", logs)
@@ -34,32 +35,33 @@ func TestArchivesAreRemembered(t *testing.T) {
 		}
 	}
 	later := began.Add(5 * time.Minute)
-	next.archives.update(says(2), later) // it lives, but has stored nothing
+	next.archives.update(report(2), later) // The archive is alive, but has stored nothing new.
 	if stored := next.archives.list()[0].Stored; !stored.Equal(began.Add(time.Second)) {
-		t.Errorf("it has stored something at %v, %v after the beginning", stored, stored.Sub(began))
+		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
 	}
-	next.archives.update(says(3), later)
+	next.archives.update(report(3), later)
 	if stored := next.archives.list()[0].Stored; !stored.Equal(later) {
-		t.Errorf("it has stored something at %v, %v after the beginning", stored, stored.Sub(began))
+		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
 	}
 	if !next.archives.update(&flotillav1.KeepLogRequest{Archive: "a", Ended: true}, later) || len(next.archives.list()) != 0 {
 		t.Error("an archive that has ended is still known")
 	}
 }
 
-// TestArchivesOfTheSameName: directories of two machines have the same name. Neither archive hides the other.
+// In TestArchivesOfTheSameName, two machines archive to directories with the same name.
+// Neither archive may hide the other.
 func TestArchivesOfTheSameName(t *testing.T) {
 	began := time.Now()
-	says := func(archive string, cut int64) *flotillav1.KeepLogRequest {
+	report := func(archive string, cut int64) *flotillav1.KeepLogRequest {
 		return &flotillav1.KeepLogRequest{Archive: archive, Cut: cut, Every: 10_000, Logs: []*flotillav1.StoredLog{{Group: 2, Last: uint64(cut)}}}
 	}
 	var n Node
 	n.openArchives(logstore.Identity{})
-	n.archives.update(says("/mnt/b@ckups@1", 100), began)
-	n.archives.update(says("/mnt/b@ckups@2", 50), began)
+	n.archives.update(report("/mnt/b@ckups@1", 100), began)
+	n.archives.update(report("/mnt/b@ckups@2", 50), began)
 	later := began.Add(time.Hour)
-	n.archives.update(says("/mnt/b@ckups@2", 60), later)
-	n.archives.update(says("/mnt/other@3", 60), later)
+	n.archives.update(report("/mnt/b@ckups@2", 60), later)
+	n.archives.update(report("/mnt/other@3", 60), later)
 	if logs := n.archives.logs(began); len(logs) != 3 {
 		t.Errorf("kept: %v", logs)
 	}
@@ -71,7 +73,8 @@ func TestArchivesOfTheSameName(t *testing.T) {
 	}
 }
 
-// TestRoomForArchives: the log that is kept for them never makes a disk nearly full.
+// TestRoomForArchives checks that the log that is kept for archives never makes a disk
+// nearly full.
 func TestRoomForArchives(t *testing.T) {
 	const gb = 1 << 30
 	for _, test := range []struct {
@@ -87,15 +90,15 @@ func TestRoomForArchives(t *testing.T) {
 		{gb / 2, 100 * gb, 0},
 		{0, 100 * gb, 0},
 	} {
-		if got := archiveRoom(test.free, test.total, 1000); got != test.want {
+		if got := archiveLogLimit(test.free, test.total, 1000); got != test.want {
 			t.Errorf("%d of %d GB free: %d bytes, want %d", test.free/gb, test.total/gb, got, test.want)
 		}
 	}
-	if got := archiveRoom(50*gb, 100*gb, 12); got != 12*logSegmentBytes {
+	if got := archiveLogLimit(50*gb, 100*gb, 12); got != 12*logSegmentBytes {
 		t.Errorf("%d bytes in 12 segments", got)
 	}
 	for free := uint64(0); free < 20*gb; free += gb / 4 {
-		if room := uint64(archiveRoom(free, 100*gb, 1000)); room > 0 && free-room <= disk.Reserve(100*gb) {
+		if room := uint64(archiveLogLimit(free, 100*gb, 1000)); room > 0 && free-room <= disk.Reserve(100*gb) {
 			t.Errorf("%d bytes of %d", room, free)
 		}
 	}

@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Pebble takes its memtables out of the block cache. What NewCache was asked
-// for has to be there for blocks all the same, when a store is busy: without
-// it each read of a key fetches filters of megabytes anew.
+// Pebble takes its memtables out of the block cache. Even in a busy store, the size that
+// was passed to NewCache must remain available for blocks. Otherwise each read of a key
+// would load megabytes of filters again.
 func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
 	cache := NewCache(64<<20, 1)
 	defer cache.Unref()
@@ -27,7 +27,7 @@ func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
 	}
 	defer store.Close()
 	replica := store.Replica(raft.ReplicaKey{Group: 2, Replica: 1})
-	const rows, rowBytes = 256, 1 << 20 // more than the memtables hold
+	const rows, rowBytes = 256, 1 << 20 // This is more than the memtables hold.
 	random, value := rand.NewChaCha8([32]byte{}), make([]byte, rowBytes)
 	key := func(i int) []byte { return binary.BigEndian.AppendUint64(nil, uint64(i)) }
 	for i := range rows {

@@ -78,8 +78,8 @@ func (n checker) CompareRange(ctx context.Context, r *flotillav1.CompareRangeReq
 
 func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disputed }
 
-// disputedRanges returns the keys in which replicas may differ. If a list of differences is long, it may have been cut,
-// so the rest of the step counts too.
+// disputedRanges returns the key ranges in which replicas may differ. A long list of
+// differences may have been truncated, so the rest of the compared range counts too.
 func disputedRanges(c multiraft.Comparison) (ranges []statestore.KeyRange) {
 	const surelyComplete = 8
 	for _, v := range c.Replicas {
@@ -107,8 +107,9 @@ func verdictKind(f multiraft.Finding) flotillav1.ReplicaVerdict_Kind {
 	return flotillav1.ReplicaVerdict_NOT_CHECKED
 }
 
-// shardsIn returns the shards with keys in some ranges of a replica, in ascending order. It returns none if any shard
-// may be affected, because the ranges have records of the group itself.
+// shardsIn returns the shards with keys in the given ranges of a replica, in ascending
+// order. It returns none if any shard may be affected, because the ranges have records of
+// the group itself.
 func (n checker) shardsIn(group raft.GroupID, ranges []statestore.KeyRange) (all []uint64) {
 	if group == raft.ConfigGroup {
 		return nil
@@ -136,7 +137,8 @@ func (n checker) Checks() *flotillav1.NodeChecks {
 		state := n.stores.states.Replica(key)
 		d := &flotillav1.DamagedReplica{Group: uint64(key.Group), NodeId: uint64(id.Node), Different: state.Different()}
 		ranges := host.Lost(key.Group)
-		if d.Lost = len(ranges) > 0; !d.Lost {
+		d.Lost = len(ranges) > 0
+		if !d.Lost {
 			ranges = state.Unreadable()
 		}
 		d.Shards = n.shardsIn(key.Group, ranges)

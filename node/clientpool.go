@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	// callsMax limits the calls in progress of each of the node's own clients. Beyond it commands wait, and are refused
-	// in the end.
+	// callsMax limits the calls in progress of each of the node's own clients. Above the
+	// limit, commands wait and are eventually refused.
 	callsMax = 1 << 18
-	// coresPerClient is how many cores share a client. A client routes all its calls under one mutex, but only calls of
-	// the same client share frames, and each client has its own connection to every other node.
+	// coresPerClient is how many cores share a client. More clients reduce contention,
+	// because a client routes all its calls under one mutex. But only calls of the same
+	// client share frames, and each client has its own connection to every other node.
 	coresPerClient = 6
 )
 
-// clientPool has the node's own clients. Each Redis connection keeps one of them, which preserves its order.
+// clientPool holds the node's own clients. Each Redis connection keeps one of them, which
+// preserves its order.
 type clientPool struct {
 	clients []*client.Client
 	turn    atomic.Uint64
@@ -46,14 +48,14 @@ func (n *Node) openClients(clock *clusterTime) error {
 	cores := cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)) / max(n.options.SharedBy, 1)
 	for range 1 + (cores-1)/coresPerClient {
 		c, err := client.New(client.Options{
-			Dialer:   &dialer{node: n, far: farDialer{n}},
+			Dialer:   &dialer{node: n, remote: remoteDialer{n}},
 			Maps:     n.ctrl.Maps(),
 			CallsMax: callsMax,
-			BytesMax: math.MaxInt, // The ports have asked for the memory of their requests.
+			BytesMax: math.MaxInt, // The ports have already reserved the memory for their requests.
 			Logger:   n.logger,
 
 			PreferZone:   n.options.Zone,
-			Clock:        n.around.clock,
+			Clock:        n.env.clock,
 			ClusterClock: clock.At,
 		})
 		if err != nil {

@@ -41,7 +41,7 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 
 func TestTheClientsOfANodeShareTheirMoment(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		const ahead = 1 << 62 // No group believes this, so only the clients can pass it on.
+		const ahead = 1 << 62 // No group accepts this moment, so only the clients can pass it on.
 		cl.adjust = func(_ int, o *Options) { o.Cores = 2 * coresPerClient }
 		clients := cl.found(1)[0].servers.pool.clients
 		get := []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("k")}}}}

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// wallClock is the clock by which a node judges data: it stamps log entries and tells other nodes
-// the time. It is the machine's wall clock behind a clockFilter.
+// wallClock is the clock that the node uses for data: it stamps log entries, and is
+// reported to other nodes. It is the machine's wall clock behind a clockFilter.
 type wallClock struct {
 	clock  func() time.Time
 	uptime func() time.Duration
 
-	mu     sync.Mutex // guards filter
+	mu     sync.Mutex // mu guards filter.
 	filter clockFilter
 }
 
-// newWallClock returns the clock of a node. clock is nil, or stands for the clock of a machine that
-// has been up for long.
+// newWallClock returns the clock of a node. If clock is not nil, it replaces the machine's
+// clock, and the machine is assumed to have been up for long.
 func newWallClock(clock func() time.Time) *wallClock {
 	if clock == nil {
 		return &wallClock{clock: time.Now, uptime: new(quickUptime).read}
@@ -26,14 +26,15 @@ func newWallClock(clock func() time.Time) *wallClock {
 	return &wallClock{clock: clock, uptime: func() time.Duration { return clockSettles + clock().Sub(began) }}
 }
 
-// now returns the time, unix ms.
+// now returns the time in Unix milliseconds.
 func (c *wallClock) now() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.read().Milliseconds()
 }
 
-// jump returns how far the machine's clock has jumped ahead of this one, 0 if it has not.
+// jump returns how far the machine's clock has jumped ahead of this one, or 0 if it has
+// not.
 func (c *wallClock) jump() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -42,22 +43,27 @@ func (c *wallClock) jump() time.Duration {
 }
 
 func (c *wallClock) read() time.Duration {
-	uptime := c.uptime() // first: a pause in between looks like a jump ahead, which the next reading corrects
+	// Read the uptime first. A pause between the two readings then looks like a jump ahead,
+	// which the next reading corrects.
+	uptime := c.uptime()
 	wall := min(c.clock().UnixMilli(), math.MaxInt64/int64(time.Millisecond))
 	return c.filter.read(time.Duration(wall)*time.Millisecond, uptime)
 }
 
-// accept goes by the machine's clock, although it has jumped.
+// accept adopts the machine's clock, although it has jumped.
 func (c *wallClock) accept() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.filter.accept()
 }
 
-// quickUptime asks for the machine's uptime once a millisecond at most, because that is a system call. In between it
-// advances with the monotonic clock. Only one goroutine may use it at a time.
+// quickUptime reads the machine's uptime at most once a millisecond, because that is a
+// system call. In between it advances with the monotonic clock. Only one goroutine may use
+// it at a time.
 type quickUptime struct {
-	asked, offset time.Duration // by the monotonic clock; uptime minus that
+	// asked is the monotonic time of the last system call. offset is the uptime minus the
+	// monotonic time.
+	asked, offset time.Duration
 }
 
 func (u *quickUptime) read() time.Duration {
@@ -65,7 +71,9 @@ func (u *quickUptime) read() time.Duration {
 		return now + u.offset
 	}
 	up := uptime()
-	u.asked = monotonic() // afterwards: a pause in between must not make later results too large
+	// Read the monotonic clock second, so that a pause in between cannot make later results
+	// too large.
+	u.asked = monotonic()
 	u.offset = up - u.asked
 	return up
 }
@@ -73,7 +81,7 @@ func (u *quickUptime) read() time.Duration {
 // processBegan is the origin of monotonic.
 var processBegan = time.Now()
 
-// monotonic is the time since the process started.
+// monotonic returns the time since the process started.
 func monotonic() time.Duration { return time.Since(processBegan) }
 
 // clusterTimeKept is how long a reading of the cluster's clocks is reused. Each write asks for the
@@ -83,11 +91,14 @@ const clusterTimeKept = 200 * time.Millisecond
 // clusterTime is the median clock of the nodes that are up. The node's own client uses it, because
 // groups refuse sessions whose start time is far from the clocks of the other nodes.
 type clusterTime struct {
-	clock func(now time.Time) int64 // reads the clocks, unix ms
+	// clock returns the median of the nodes' clocks in Unix milliseconds.
+	clock func(now time.Time) int64
 
-	mu   sync.Mutex // guards what follows
-	read time.Time  // when the clocks were last read; zero: never
-	ms   int64      // their median at that time
+	mu sync.Mutex // mu guards the fields below.
+	// read is when the clocks were last read, or zero.
+	read time.Time
+	// ms is their median at that time.
+	ms int64
 }
 
 // At returns the cluster's time for a time of this node's clock. Between two readings it advances
@@ -96,7 +107,8 @@ func (c *clusterTime) At(now time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.read.IsZero() || now.Sub(c.read) >= clusterTimeKept {
-		c.read, c.ms = now, c.clock(now)
+		c.read = now
+		c.ms = c.clock(now)
 	}
 	return c.ms + now.Sub(c.read).Milliseconds()
 }

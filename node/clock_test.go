@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestClusterTime: it is read now and then, and runs on in between whatever the
-// node's own wall clock does.
+// TestClusterTime checks that the clocks are read only once in each clusterTimeKept, and
+// that the time advances in between.
 func TestClusterTime(t *testing.T) {
 	read, cluster := 0, int64(1_000_000)
 	c := clusterTime{clock: func(time.Time) int64 { read++; return cluster }}

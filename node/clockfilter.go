@@ -4,13 +4,15 @@ import "time"
 
 // Limits of the clock filter.
 const (
-	// clockJump is the smallest step that counts as a jump. The filter reads the clock every
-	// clockEvery at least, and time services that slew a clock change it by less in between.
+	// clockJump is the smallest step that counts as a jump. The filter reads the clock at
+	// least once in each clockEvery, and a time service slews a clock by less than this in
+	// that interval.
 	clockJump = time.Second
-	// clockProbation is how long a time must last after a jump before the node trusts it.
+	// clockProbation is how long the new time must persist after a jump before the node
+	// trusts it.
 	clockProbation = time.Minute
-	// clockSettles is the uptime from which on the filter works. Until then the time service sets the
-	// clock, which may have been behind.
+	// clockSettles is the uptime at which the filter becomes active. Until then the time
+	// service may still be correcting a clock that was behind.
 	clockSettles = 10 * time.Minute
 )
 
@@ -19,45 +21,56 @@ const (
 // clock is still ahead after clockProbation, the filter accepts the new time. If the machine has
 // been up for less than clockSettles, it follows the clock at once.
 //
-// A clock that is set back is followed at once: if it was wrong before, each write until then
-// would get an expiry that is too late. If it returns within clockProbation, this is not a jump.
+// The filter follows a clock that is set back at once. If the clock was wrong before, each
+// further write would get an expiry that is too late. If the clock then returns to its
+// former time within clockProbation, that does not count as a jump.
 //
 // The filter compares the wall clock with the machine's uptime. It trusts the first reading.
 type clockFilter struct {
-	began  bool
-	offset time.Duration // filtered time minus uptime
+	began bool
+	// offset is the filtered time minus the uptime.
+	offset time.Duration
 
-	// After a set-back: the offset to which the clock may return, and until which uptime.
-	before  time.Duration
-	returns time.Duration
+	// After the clock was set back, it may return to the offset formerOffset until the
+	// uptime reaches returnUntil.
+	formerOffset time.Duration
+	returnUntil  time.Duration
 
-	// After a jump ahead:
-	ahead time.Duration // of the filtered time, at the last reading; 0: no jump
-	least time.Duration // smallest value of ahead since the jump
-	since time.Duration // uptime at the jump
+	// ahead is how far the clock was ahead of the filtered time at the last reading. It is 0
+	// unless the clock has jumped.
+	ahead time.Duration
+	// least is the smallest value of ahead since the jump.
+	least time.Duration
+	// since is the uptime at the jump.
+	since time.Duration
 }
 
 // read returns the filtered time. wall is the time since 1970 that the clock shows.
 func (f *clockFilter) read(wall, uptime time.Duration) time.Duration {
 	offset := wall - uptime
 	if !f.began {
-		f.began, f.offset = true, offset
+		f.began = true
+		f.offset = offset
 	}
 	ahead := offset - f.offset
-	if ahead < -clockJump && (uptime >= f.returns || f.offset > f.before) {
-		f.before, f.returns = f.offset, uptime+clockProbation
+	if ahead < -clockJump && (uptime >= f.returnUntil || f.offset > f.formerOffset) {
+		f.formerOffset = f.offset
+		f.returnUntil = uptime + clockProbation
 	}
-	returned := uptime < f.returns && offset <= f.before+clockJump
+	returned := uptime < f.returnUntil && offset <= f.formerOffset+clockJump
 	if ahead <= clockJump || returned || uptime < clockSettles {
-		f.offset, f.ahead = offset, 0
+		f.offset = offset
+		f.ahead = 0
 		return wall
 	}
 	if f.ahead == 0 {
-		f.least, f.since = ahead, uptime
+		f.least = ahead
+		f.since = uptime
 	}
-	f.ahead, f.least = ahead, min(f.least, ahead)
+	f.ahead = ahead
+	f.least = min(f.least, ahead)
 	if uptime-f.since >= clockProbation {
-		f.offset += f.least // what is left, if the clock has jumped again, is a new jump
+		f.offset += f.least // If the clock has jumped again, the remainder counts as a new jump.
 		f.ahead = 0
 	}
 	return uptime + f.offset

@@ -12,13 +12,15 @@ func TestClockFilter(t *testing.T) {
 		long    = clockProbation
 	)
 	type change struct {
-		at    time.Duration
-		ahead time.Duration // of the right time, from then on
+		at time.Duration
+		// ahead is the clock's offset from the correct time, starting at that moment.
+		ahead time.Duration
 	}
 	for _, c := range []struct {
 		name  string
 		clock []change
-		want  []change // of the filtered time
+		// want lists the expected changes of the filtered time.
+		want []change
 	}{
 		{"right", nil, nil},
 		{"ahead for seconds", []change{{m, 2 * h}, {m + 10*s, 0}}, nil},
@@ -42,7 +44,7 @@ func TestClockFilter(t *testing.T) {
 				}
 				return ahead
 			}
-			const boot = 400_000 * h // since 1970
+			const boot = 400_000 * h // This is the time since 1970.
 			var f clockFilter
 			for now := time.Duration(0); now <= 10*m; now += s {
 				if got, want := f.read(boot+now+at(c.clock, now), clockSettles+now)-boot-now, at(c.want, now); got != want {
@@ -53,10 +55,11 @@ func TestClockFilter(t *testing.T) {
 	}
 }
 
-// TestClockOfAMachineThatHasJustStarted: the time service puts a clock right that was behind. A
-// jump is held back only when the machine has been up for longer.
+// In TestClockOfAMachineThatHasJustStarted, the time service corrects a clock that was
+// behind. The filter must suppress a jump only after the machine has been up for
+// clockSettles.
 func TestClockOfAMachineThatHasJustStarted(t *testing.T) {
-	const boot = 400_000 * time.Hour // since 1970
+	const boot = 400_000 * time.Hour // This is the time since 1970.
 	var f clockFilter
 	for _, c := range []struct{ uptime, ahead, want time.Duration }{
 		{20 * time.Second, -2 * time.Hour, -2 * time.Hour},
@@ -71,8 +74,8 @@ func TestClockOfAMachineThatHasJustStarted(t *testing.T) {
 	}
 }
 
-// TestAClockThatIsSlewed: the fastest time service changes a clock by 8 % of the time, and a
-// suspended machine continues with the right time.
+// TestAClockThatIsSlewed checks that neither slewing nor a suspended machine looks like a
+// jump. The fastest time service slews a clock by 8%.
 func TestAClockThatIsSlewed(t *testing.T) {
 	var f clockFilter
 	wall := 400_000 * time.Hour
@@ -82,12 +85,14 @@ func TestAClockThatIsSlewed(t *testing.T) {
 		}
 		wall += clockEvery + clockEvery*8/100
 		if uptime == 30*time.Minute {
-			uptime, wall = uptime+8*time.Hour, wall+8*time.Hour
+			uptime += 8 * time.Hour
+			wall += 8 * time.Hour
 		}
 	}
 }
 
-// TestWallClock: the node's clock is that of the machine, and goes on while it jumps.
+// TestWallClock checks that the node's clock follows the machine's, but ignores a jump
+// until it is accepted.
 func TestWallClock(t *testing.T) {
 	ahead, began := time.Duration(0), time.Now()
 	c := wallClock{
@@ -115,7 +120,7 @@ func TestWallClock(t *testing.T) {
 	}
 }
 
-// TestUptime: it advances as fast as the clock.
+// TestUptime checks that the uptime advances as fast as the clock.
 func TestUptime(t *testing.T) {
 	began := time.Now()
 	before := uptime()
@@ -125,7 +130,8 @@ func TestUptime(t *testing.T) {
 	}
 }
 
-// TestOtherNodesConfirmAJump: a clock that was wrong is followed at once when it is put right.
+// TestOtherNodesConfirmAJump checks that a jump is accepted at once if it makes the clock
+// agree with the other nodes.
 func TestOtherNodesConfirmAJump(t *testing.T) {
 	const h = time.Hour
 	for _, c := range []struct {

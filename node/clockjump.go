@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// followJump handles a jump of this node's clock: it logs when the node stops to go by its clock,
-// and when it goes by it again. before is what the last call returned, readings are those of
-// clockReadings.
+// followJump handles a jump of this node's clock. It logs when the node stops trusting its
+// clock, and when it trusts it again. before is the result of the last call, and readings
+// is the result of clockReadings.
 func (n *Node) followJump(before time.Duration, readings []clockReading) (jump time.Duration) {
 	jump = n.clock.jump()
 	if confirmsJump(jump, readings) {
@@ -24,7 +24,7 @@ func (n *Node) followJump(before time.Duration, readings []clockReading) (jump t
 }
 
 // confirmsJump reports whether the other nodes show the time to which this node's clock has
-// jumped. If so, it was wrong before and is right now.
+// jumped. If so, the clock was wrong before and is right now.
 func confirmsJump(jump time.Duration, readings []clockReading) bool {
 	if jump == 0 || len(readings) < 2 {
 		return false

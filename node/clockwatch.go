@@ -21,20 +21,21 @@ const (
 	clockBound = 500 * time.Millisecond
 	// clockEvery is the time between two comparisons.
 	clockEvery = 2 * time.Second
-	// clockLooks is the number of consecutive comparisons that confirm a change.
-	clockLooks = 2
+	// clockConfirmations is the number of consecutive comparisons that confirm a change.
+	clockConfirmations = 2
 )
 
-// clockReading tells by how much a node's clock is ahead of this node's clock.
+// clockReading is how far a node's clock is ahead of this node's clock.
 type clockReading struct {
 	node  raft.NodeID
 	ahead time.Duration
-	doubt time.Duration // largest possible error of ahead
+	// uncertainty is the largest possible error of ahead.
+	uncertainty time.Duration
 }
 
-// clockVerdict has the nodes whose clocks are wrong, and by how much each is ahead of the others.
-// If only two clocks, or two halves of them, differ, nothing shows which are wrong. The only key is
-// then node 0.
+// clockVerdict maps each node whose clock is wrong to how far it is ahead of the others. If
+// two clocks or two equal halves of the clocks differ, there is no way to tell which are
+// wrong. The only key is then node 0.
 type clockVerdict map[raft.NodeID]time.Duration
 
 // compareClocks compares the clocks of the nodes that are up, including this one.
@@ -45,7 +46,7 @@ func compareClocks(readings []clockReading) clockVerdict {
 	}
 	bound := clockBound
 	for _, r := range readings {
-		bound = max(bound, clockBound+r.doubt)
+		bound = max(bound, clockBound+r.uncertainty)
 	}
 	low, high := medians(readings)
 	if high-low > bound {
@@ -68,40 +69,42 @@ func medians(readings []clockReading) (low, high time.Duration) {
 
 // clockWatch remembers what was logged about each clock, so that it is logged once.
 type clockWatch struct {
-	said    map[raft.NodeID]bool // true: logged as wrong
-	against map[raft.NodeID]int  // number of consecutive verdicts that contradict said
+	// loggedWrong is true for each node whose clock was last logged as wrong.
+	loggedWrong map[raft.NodeID]bool
+	// against counts the consecutive verdicts that contradict loggedWrong.
+	against map[raft.NodeID]int
 }
 
 func newClockWatch() *clockWatch {
-	return &clockWatch{said: make(map[raft.NodeID]bool), against: make(map[raft.NodeID]int)}
+	return &clockWatch{loggedWrong: make(map[raft.NodeID]bool), against: make(map[raft.NodeID]int)}
 }
 
-// look handles a verdict. It returns the nodes for which a change must be logged: their clock has
-// become wrong or right. It ignores nodes that are down.
-func (w *clockWatch) look(readings []clockReading, wrong clockVerdict) (newlyOff []raft.NodeID) {
+// update handles a verdict. It returns the nodes whose clocks have become wrong or right,
+// which must be logged. It ignores nodes that are down.
+func (w *clockWatch) update(readings []clockReading, wrong clockVerdict) (changed []raft.NodeID) {
 	nodes := []raft.NodeID{0}
-	if _, split := wrong[0]; !split && len(readings) > 1 { // otherwise the verdict says nothing about single nodes
+	if _, split := wrong[0]; !split && len(readings) > 1 { // Otherwise the verdict says nothing about single nodes.
 		for _, r := range readings {
 			nodes = append(nodes, r.node)
 		}
 	}
 	for _, node := range nodes {
-		if _, differs := wrong[node]; differs == w.said[node] {
+		if _, differs := wrong[node]; differs == w.loggedWrong[node] {
 			delete(w.against, node)
 			continue
 		}
 		w.against[node]++
-		if w.against[node] == clockLooks {
+		if w.against[node] == clockConfirmations {
 			delete(w.against, node)
-			w.said[node] = !w.said[node]
-			newlyOff = append(newlyOff, node)
+			w.loggedWrong[node] = !w.loggedWrong[node]
+			changed = append(changed, node)
 		}
 	}
-	return newlyOff
+	return changed
 }
 
-// clockWarnings is a source of warnings. Each node warns of its own clock. If nothing shows which
-// clocks are wrong, only the node with the lowest id warns.
+// clockWarnings returns a warning if this node's clock is wrong. If it is unclear which
+// clocks are wrong, only the node with the lowest ID warns.
 func (n *Node) clockWarnings() []string {
 	if jump := n.clock.jump(); jump != 0 {
 		return []string{jumpWarning(jump)}
@@ -174,7 +177,7 @@ func (n *Node) followClocks(ctx context.Context) {
 		self, readings := n.clockReadings()
 		jump = n.followJump(jump, readings)
 		wrong := compareClocks(readings)
-		for _, node := range watch.look(readings, wrong) {
+		for _, node := range watch.update(readings, wrong) {
 			by, differs := wrong[node]
 			n.logClock(node, node == self, differs, by)
 		}
@@ -217,7 +220,7 @@ func (c *clockCollector) Collect(to chan<- prometheus.Metric) {
 		return
 	}
 	low, _ := medians(readings)
-	readings[0].ahead += c.node.clock.jump() // other nodes learn of it only if it lasts
+	readings[0].ahead += c.node.clock.jump() // Other nodes see a jump only if it lasts.
 	for _, r := range readings {
 		to <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, (r.ahead - low).Seconds(), strconv.FormatUint(uint64(r.node), 10))
 	}

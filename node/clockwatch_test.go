@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// clocksAhead are readings of nodes 1, 2, ... by node 1.
+// clocksAhead returns the readings that node 1 has of nodes 1, 2 and so on.
 func clocksAhead(ahead ...time.Duration) (readings []clockReading) {
 	for i, by := range ahead {
 		readings = append(readings, clockReading{node: raft.NodeID(i + 1), ahead: by})
@@ -23,7 +23,8 @@ func TestClocksThatDiffer(t *testing.T) {
 		name     string
 		readings []clockReading
 		want     clockVerdict
-		said     string // by the nodes, one after the other
+		// said lists the warning of each node.
+		said string
 	}{
 		{"alone", clocksAhead(0), clockVerdict{}, `[""]`},
 		{"all agree", clocksAhead(0, s/5, -s/5), clockVerdict{}, `["" "" ""]`},
@@ -56,13 +57,14 @@ func TestClocksThatDiffer(t *testing.T) {
 	}
 }
 
-// TestAClockIsToldOfOnce: when it begins to differ and when it no longer does, each time
-// after two looks. A node that is down, and a disagreement, change nothing of what was said.
+// TestAClockIsToldOfOnce checks that a clock is logged once when it becomes wrong and once
+// when it becomes right, each time after two comparisons. Neither a node that is down nor
+// an even split changes what was logged.
 func TestAClockIsToldOfOnce(t *testing.T) {
 	w := newClockWatch()
 	for i, step := range []struct {
 		readings []clockReading
-		newlyOff []raft.NodeID
+		changed  []raft.NodeID
 	}{
 		{clocksAhead(0, 0, 0), nil},
 		{clocksAhead(0, 0, time.Hour), nil},
@@ -70,7 +72,7 @@ func TestAClockIsToldOfOnce(t *testing.T) {
 		{clocksAhead(0, 0, time.Hour), nil},
 		{clocksAhead(0, 0, time.Hour), []raft.NodeID{3}},
 		{clocksAhead(0, 0, time.Hour), nil},
-		{clocksAhead(0, 0), nil}, // node 3 is down
+		{clocksAhead(0, 0), nil}, // Node 3 is down.
 		{clocksAhead(0), nil},
 		{clocksAhead(0, time.Hour), nil},
 		{clocksAhead(0, time.Hour), []raft.NodeID{0}},
@@ -78,8 +80,8 @@ func TestAClockIsToldOfOnce(t *testing.T) {
 		{clocksAhead(0, 0, 0), []raft.NodeID{0, 3}},
 		{clocksAhead(0, 0, 0), nil},
 	} {
-		if got := w.look(step.readings, compareClocks(step.readings)); !slices.Equal(got, step.newlyOff) {
-			t.Errorf("look %d: newly off: %v, want %v", i, got, step.newlyOff)
+		if got := w.update(step.readings, compareClocks(step.readings)); !slices.Equal(got, step.changed) {
+			t.Errorf("step %d: got changes of %v, want %v", i, got, step.changed)
 		}
 	}
 }

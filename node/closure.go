@@ -19,34 +19,38 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Times of a node without shards, which has to ask other nodes whether the cluster is closed.
+// These times apply to a node without shards, which has to ask other nodes whether the
+// cluster is closed.
 const (
 	closureAskTimeout = 500 * time.Millisecond
 	closureAskPause   = 500 * time.Millisecond
-	// closureAnswerLife is how long the node relies on an answer.
-	closureAnswerLife = 3 * time.Second
+	// closureResponseLife is how long the node relies on a response.
+	closureResponseLife = 3 * time.Second
 )
 
-// closures tells whether the cluster is closed to clients: frozen, a standby, or the target of a restore or an import.
-// The groups refuse requests for keys by themselves. This is for health checks, and for clients that wait for messages.
+// closures reports whether the cluster is closed to clients, because it is frozen, a
+// standby, or the target of a restore or an import. It serves health checks and clients
+// that wait for messages. Requests for keys do not need it, because the groups refuse those
+// themselves.
 type closures struct {
 	flotillav1.UnimplementedClosuresServer
 	node *Node
 
 	local  atomic.Pointer[localGroups]
 	remote atomic.Pointer[remoteClosure]
-	// wanted has an element if follow should refresh remote.
+	// wanted signals that follow should refresh remote.
 	wanted chan struct{}
 }
 
-// localGroups lists the groups of a map that have shards, and a voter on this node. Only such a replica is a witness:
-// a group that was added to a closed cluster is open, and a learner may have no state yet.
+// localGroups lists the groups of a map that have shards and a voter on this node. Only
+// such a replica reliably shows whether the cluster is closed: a group that was added to a
+// closed cluster is open, and a learner may have no state yet.
 type localGroups struct {
 	shardMap *shardmap.Map
 	ids      []raft.GroupID
 }
 
-// remoteClosure is the answer of another node.
+// remoteClosure is the response of another node.
 type remoteClosure struct {
 	closure  *flotillav1.Closure
 	received time.Time
@@ -54,8 +58,8 @@ type remoteClosure struct {
 
 func newClosures(n *Node) *closures { return &closures{node: n, wanted: make(chan struct{}, 1)} }
 
-// witnesses returns the local groups whose replicas have not halted.
-func (c *closures) witnesses() []raft.GroupID {
+// usableGroups returns the local groups whose replicas have not halted.
+func (c *closures) usableGroups() []raft.GroupID {
 	return slices.DeleteFunc(slices.Clone(c.localGroups()), c.node.kv.Halted)
 }
 
@@ -100,7 +104,7 @@ func (c *closures) Describe(ctx context.Context, q *flotillav1.DescribeClosureRe
 	if self, known := n.ctrl.Identity(); !known || self.ClusterID != q.GetClusterId() {
 		return nil, status.Error(codes.FailedPrecondition, "the node does not belong to that cluster")
 	}
-	groups := c.witnesses()
+	groups := c.usableGroups()
 	if len(groups) == 0 && len(c.localGroups()) > 0 {
 		return nil, status.Error(codes.Unavailable, "the node's replicas are damaged")
 	}
@@ -117,7 +121,7 @@ func (c *closures) Describe(ctx context.Context, q *flotillav1.DescribeClosureRe
 
 // checkOpen returns an error unless the cluster is known to take writes from clients.
 func (c *closures) checkOpen(ctx context.Context) (err error) {
-	groups := c.witnesses()
+	groups := c.usableGroups()
 	closure := c.firstClosure(groups)
 	if len(groups) == 0 {
 		closure, err = c.ask(ctx)
@@ -128,8 +132,9 @@ func (c *closures) checkOpen(ctx context.Context) (err error) {
 	return err
 }
 
-// Refusal returns why clients belong at another cluster, or "" if they may stay. It never waits, and is cheap enough
-// for each PUBLISH. A restore or an import is no reason, because this cluster is the one that will serve.
+// Refusal returns why clients should use another cluster, or "" if they may stay. It never
+// waits, and is cheap enough for each PUBLISH. A restore or an import is no reason, because
+// this cluster is the one that will serve.
 func (c *closures) Refusal() string {
 	switch closure := c.lastKnown(); closure.GetReason() {
 	case flotillav1.Closure_FREEZE:
@@ -151,13 +156,14 @@ func (c *closures) lastKnown() *flotillav1.Closure {
 	case c.wanted <- struct{}{}:
 	default:
 	}
-	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureAnswerLife {
+	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureResponseLife {
 		return last.closure
 	}
 	return nil
 }
 
-// follow asks other nodes whenever lastKnown needs that, until ctx ends. So an idle node sends nothing.
+// follow refreshes remote whenever lastKnown asks for it, until ctx ends. So an idle node
+// sends no requests.
 func (c *closures) follow(ctx context.Context) {
 	for tick.Sleep(ctx, closureAskPause) == nil {
 		select {

@@ -10,12 +10,12 @@ import (
 
 // concerns lists what this node knows to be wrong with itself. Each source returns lines without a final full stop.
 func (n *Node) concerns() []*flotillav1.Concern {
-	room := concern.DiskSpaceLow.Warnings
-	if n.stores.room.space.Level() == disk.Out {
-		room = concern.DiskFull.Problems
+	diskConcern := concern.DiskSpaceLow.Warnings
+	if n.stores.diskSpace.space.Level() == disk.Out {
+		diskConcern = concern.DiskFull.Problems
 	}
 	return slices.Concat(
-		room(n.roomWarnings()...),
+		diskConcern(n.diskSpaceWarnings()...),
 		concern.ClockWrong.Warnings(n.clockWarnings()...),
 		concern.CannotRestart.Problems(n.tlsProblems()...),
 		concern.DamageNotRepaired.Problems(n.damageWarnings()...),

@@ -31,11 +31,13 @@ const (
 	connBackoffMax   = time.Second
 	connAliveEvery   = 10 * time.Second
 	connAliveTimeout = 5 * time.Second
-	connIdleTime     = 30 * time.Second // without calls, before a connection ends that may lead through a third node
+	// connIdleTime is the idle timeout of a connection that may lead through a third node.
+	connIdleTime = 30 * time.Second
 )
 
-// handshakeMax limits a handshake over a route, which itself notices a node that does not respond. A busy
-// node needs long, and would need longer if it had to begin again.
+// handshakeMax limits a handshake over a route. It can be generous, because the route
+// itself detects a dead node. A busy node needs a long time, and restarting the handshake
+// would make that worse.
 const handshakeMax = 20 * time.Second
 
 func connectParams(timeout time.Duration) grpc.DialOption {
@@ -49,20 +51,25 @@ func connectParams(timeout time.Duration) grpc.DialOption {
 // connections are established in the background.
 type conns struct {
 	credentials credentials.TransportCredentials
-	options     []grpc.DialOption // in addition to those of get
-	// route returns the way of a connection that may lead through a third node. nil: connections are direct.
+	// options are added to the default dial options.
+	options []grpc.DialOption
+	// route returns a new route, which may lead a connection through a third node. If it is
+	// nil, connections are direct.
 	route func() *relay.Route
 
-	ctx     context.Context // done when close is called
-	cancel  context.CancelFunc
-	closing sync.WaitGroup // goroutines that close connections; see forget and renew
+	// ctx is canceled by close.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// closing tracks the goroutines that close connections; see forget and renew.
+	closing sync.WaitGroup
 
-	mu     sync.Mutex // guards what follows; never held across I/O
+	// mu guards the fields below. It is never held during I/O.
+	mu     sync.Mutex
 	byAddr map[string]pooled
 	closed bool
 }
 
-// pooled is a connection and its way to the node, if it has one.
+// pooled is a connection with its route, which may be nil.
 type pooled struct {
 	*grpc.ClientConn
 	route *relay.Route
@@ -134,9 +141,10 @@ func (c *conns) forget(addr string) {
 	}
 }
 
-// renew makes later calls use a direct connection, if the current one leads through a third node. Calls
-// in progress go on until the relay closes that. Without calls it ends after connIdleTime: if the link fails
-// again and again, each time leaves such a connection, and the third node carries only so many.
+// renew makes later calls use a direct connection, if the current one leads through a third
+// node. Calls in progress continue until the relay closes the old connection. An unused one
+// closes after connIdleTime. Otherwise a flapping link would leave one behind each time,
+// and the third node relays only a limited number.
 func (c *conns) renew(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

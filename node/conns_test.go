@@ -20,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// The leader of the config group asks all nodes at once: the last must not end the
-// calls to the first.
+// The leader of the config group calls all nodes at once. Connecting to the last node must
+// not end the call to the first.
 func TestConnectionsToAllNodesAreKept(t *testing.T) {
 	t.Parallel()
 	c := newConns(insecure.NewCredentials(), nil, nil)
@@ -42,8 +42,8 @@ func TestConnectionsToAllNodesAreKept(t *testing.T) {
 	}
 }
 
-// A connection whose other end is gone is noticed, by the calls that wait for
-// something on it too; and at once if another node knows.
+// A dead connection must be noticed even by calls that only wait on it. If the node learns
+// otherwise that the peer is gone, the calls must end at once.
 func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 	for told, within := range map[bool]time.Duration{true: 0, false: connAliveEvery + connAliveTimeout} {
 		bubble.Test(t, func(t *testing.T) {
@@ -53,7 +53,7 @@ func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 			healthv1.RegisterHealthServer(server, health.NewServer())
 			go server.Serve(succeed(network.Host("10.0.0.1").Listen(t.Context(), "tcp", addr))(t))
 			defer server.Stop()
-			var from atomic.Pointer[memnet.Host] // changes, so that only the first connection is dead
+			var from atomic.Pointer[memnet.Host] // The source host changes, so that only the first connection is dead.
 			from.Store(network.Host(first))
 			c := newConns(insecure.NewCredentials(), []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 				return from.Load().DialContext(ctx, "tcp", addr)
@@ -69,7 +69,7 @@ func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 				c.forget(addr)
 			}
 			if _, err := watch.Recv(); err == nil || err == io.EOF || time.Since(began) > within {
-				t.Fatalf("told %t: what waited has ended after %v with %v", told, time.Since(began), err)
+				t.Fatalf("told %t: the waiting call has ended after %v with %v", told, time.Since(began), err)
 			}
 			if _, err := healthv1.NewHealthClient(succeed(c.get(addr))(t)).Check(patient(t), &healthv1.HealthCheckRequest{}, grpc.WaitForReady(true)); err != nil {
 				t.Errorf("told %t: a new call fails: %v", told, err)

@@ -47,7 +47,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			waiting := n.WaitingFor()
 			if host := n.host.Load(); host != nil && host.SlowDisk() {
 				why := "its slow disk to recover; other nodes lead its groups meanwhile"
-				if n.stores.room.space.Level() != disk.Roomy {
+				if n.stores.diskSpace.space.Level() != disk.Roomy {
 					why = "free space on its disk; other nodes lead its groups meanwhile"
 				}
 				waiting = append(waiting, why)
@@ -61,7 +61,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Vitals:   n.measureVitals,
 		Checker:  checker{n},
 		Failures: n.failures.report,
-		Disk:     n.stores.room.space.Size,
+		Disk:     n.stores.diskSpace.space.Size,
 		Reserve:  disk.Reserve,
 		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),
 		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.After(after) },

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// fillShard writes incompressible values of 100 kB into a shard of 16.
+// fillShard writes incompressible values of 100 kB into the first of 16 shards.
 func (cl *world) fillShard(values int) (key string) {
 	kv, value, random := cl.Client(), make([]byte, 100_000), rand.NewChaCha8([32]byte{})
 	for i := range values {

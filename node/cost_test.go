@@ -16,14 +16,20 @@ import (
 	"time"
 )
 
-// cost is what one operation takes from the socket to the answer, in the three nodes of a cluster and their client
-// together. Unlike time, it hardly depends on the machine. The limits in the tests leave room for what does: how many
-// operations share a message or an entry. Run them with -v to see the counts.
+// cost is the work for one operation from the socket to the response, summed over the three
+// nodes of a cluster and their client. Unlike time, it hardly depends on the machine. The
+// limits in the tests allow for the part that does, which is how many operations share a
+// message or an entry. Run the tests with -v to see the counts.
 type cost struct {
-	objects   float64 // allocated
-	bytes     float64 // allocated; each copy of a value adds its size
-	handOvers float64 // how often a goroutine began to run, after a wait for a channel, a lock or the network
-	commands  float64 // proposed to groups
+	// objects counts the allocated objects.
+	objects float64
+	// bytes counts the allocated bytes. Each copy of a value adds its size.
+	bytes float64
+	// handOvers counts how often a goroutine resumed after waiting for a channel, a lock or
+	// the network.
+	handOvers float64
+	// commands counts the commands proposed to groups.
+	commands float64
 }
 
 func (c cost) String() string {
@@ -108,9 +114,10 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 	}
 }
 
-// TestLongWhatFramesCost has 64 connections, whose pipelines share frames. A GET or SET then needs no objects of its
-// own. What is left is its share of those of the pipeline and the frame. That share grows on an overloaded machine,
-// where frames are smaller and commands reach the slow log.
+// TestLongWhatFramesCost has 64 connections, whose pipelines share frames. A GET or SET
+// then needs no objects of its own. It costs only its share of the objects of the pipeline
+// and the frame. That share grows on an overloaded machine, where frames are smaller and
+// commands reach the slow log.
 func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
 	nodes := onLoopback(t).found(3)
@@ -186,16 +193,16 @@ func skipReply(replies *bufio.Reader) error {
 	return err
 }
 
-// wantCost counts what work costs, which does ops operations. A flush or an election can fall into any run and adds to its
-// counts, so the median of several runs decides.
+// wantCost measures the cost of work, which performs ops operations. A flush or an election
+// can inflate any run, so it uses the median of several runs.
 func wantCost(t *testing.T, nodes []testNode, ops int, most cost, work func()) {
 	t.Helper()
 	const runs = 5
-	work() // fills pools and caches
+	work() // Warm up pools and caches.
 	var objects, bytes, handOvers, commands []float64
 	for range runs {
-		idle, rested := spend(nodes, func() { time.Sleep(200 * time.Millisecond) }) // what the nodes do anyway
-		busy, took := spend(nodes, work)
+		idle, rested := measureCost(nodes, func() { time.Sleep(200 * time.Millisecond) }) // Measure the cost of idle nodes.
+		busy, took := measureCost(nodes, work)
 		each := func(busy, idle float64) float64 { return (busy - idle*float64(took)/float64(rested)) / float64(ops) }
 		objects = append(objects, each(busy.objects, idle.objects))
 		bytes = append(bytes, each(busy.bytes, idle.bytes))
@@ -210,20 +217,20 @@ func wantCost(t *testing.T, nodes []testNode, ops int, most cost, work func()) {
 	}
 }
 
-// spend returns what the process spends while something is done.
-func spend(nodes []testNode, do func()) (cost, time.Duration) {
-	before, begin := spent(nodes), time.Now()
+// measureCost returns the cost and the duration of do.
+func measureCost(nodes []testNode, do func()) (cost, time.Duration) {
+	before, begin := totalCost(nodes), time.Now()
 	do()
-	took, after := time.Since(begin), spent(nodes)
+	took, after := time.Since(begin), totalCost(nodes)
 	return cost{after.objects - before.objects, after.bytes - before.bytes, after.handOvers - before.handOvers, after.commands - before.commands}, took
 }
 
-// spent returns what the process has spent since its start.
-func spent(nodes []testNode) cost {
+// totalCost returns the cost of the process since its start.
+func totalCost(nodes []testNode) cost {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	c := cost{objects: float64(memory.Mallocs), bytes: float64(memory.TotalAlloc)}
-	const sampled = 8 // the runtime measures one wait in so many
+	const sampled = 8 // The runtime samples one in eight waits.
 	waits := []runtimemetrics.Sample{{Name: "/sched/latencies:seconds"}}
 	runtimemetrics.Read(waits)
 	for _, n := range waits[0].Value.Float64Histogram().Counts {

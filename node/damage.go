@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// damageReports is what the node keeps in order to tell operators about damage.
+// damageReports holds the records and counters that tell operators about damage.
 type damageReports struct {
 	findings        *findings
 	differences     *differences
@@ -50,12 +50,14 @@ func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 func (n *Node) noteMark(key raft.ReplicaKey, different bool) {
 	kind, what := shardctrler.FindingDamaged, "has unreadable records"
 	if different {
-		kind, what = shardctrler.FindingDifferent, "differs from the majority"
+		kind = shardctrler.FindingDifferent
+		what = "differs from the majority"
 	}
 	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, what)})
 }
 
-// noteOldMarks adds the marks and repairs that the journal lacks, because the node crashed right after it had made them.
+// noteOldMarks adds the marks and repairs that the journal lacks, because the node crashed
+// right after they happened.
 func (n *Node) noteOldMarks() {
 	open := make(map[raft.GroupID]bool)
 	for _, f := range n.damage.findings.after(0) {
@@ -77,14 +79,14 @@ func (n *Node) noteOldMarks() {
 	}
 }
 
-// noteMendedLog records the damage that the log has skipped while it opened.
+// noteMendedLog records the damage that the log store skipped when it opened.
 func (n *Node) noteMendedLog() {
 	if path := n.stores.log.Mended(); path != "" {
 		n.noteFileProblem(filecheck.Problem{Path: path, Cause: "a part of the log was unreadable at the start", Repaired: true}, true)
 	}
 }
 
-// replicaRepaired is the host's callback when a damaged replica is whole again.
+// replicaRepaired is the host's callback when a damaged replica has been repaired.
 func (n *Node) replicaRepaired(r multiraft.Repair) {
 	text := fmt.Sprintf("its replica of group %d is whole again after %v", r.Key.Group, r.Took.Round(time.Millisecond))
 	if r.Snapshot {

@@ -24,19 +24,22 @@ import (
 const (
 	// differencesFile has one line of JSON for each record in which replicas have differed, the oldest first.
 	differencesFile = "differences"
-	// differencesBytesMax bounds that file. Beyond it, the oldest lines are dropped.
+	// differencesBytesMax limits the size of differencesFile. Beyond it, the oldest lines
+	// are dropped.
 	differencesBytesMax = 4 << 20
 	// differencesAlarm is how long the alarm lasts if nobody removes the file.
 	differencesAlarm = 30 * 24 * time.Hour
-	// differencesLook is the time between two looks for the file during the alarm.
-	differencesLook = 10 * time.Second
+	// differencesCheckEvery is how often the node checks during the alarm whether the file
+	// still exists.
+	differencesCheckEvery = 10 * time.Second
 )
 
-// differences keeps the evidence of replicas that have differed, which their repair destroys. The cause is a bug or bad
-// memory, so the alarm lasts until an operator removes the file.
+// differences keeps the records in which replicas have differed, because the repair
+// destroys that evidence. The cause is a bug or bad memory, so the alarm lasts until an
+// operator removes the file.
 type differences struct {
 	path string
-	// written has an element if watch has to look for the file again.
+	// written signals that watch has to check the file again.
 	written chan struct{}
 
 	// writing guards the file and all changes of latest.
@@ -99,7 +102,8 @@ func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
 	return nil
 }
 
-// watch ends the alarm when the file is gone. Reports and metrics do not look themselves, because the disk may hang.
+// watch ends the alarm when the file is gone. Reports and metrics do not check the file
+// themselves, because the disk may hang.
 func (d *differences) watch(ctx context.Context) {
 	for look := (<-chan time.Time)(nil); ; {
 		select {
@@ -114,12 +118,12 @@ func (d *differences) watch(ctx context.Context) {
 		}
 		d.writing.Unlock()
 		if len(d.warnings()) > 0 {
-			look = time.After(differencesLook)
+			look = time.After(differencesCheckEvery)
 		}
 	}
 }
 
-// warnings has one line during the alarm.
+// warnings returns one line during the alarm.
 func (d *differences) warnings() []string {
 	at := d.latest.Load()
 	if at == nil || time.Since(*at) > differencesAlarm {

@@ -26,7 +26,7 @@ const (
 	causeDamagedLog = "a damaged log"
 )
 
-// storeFailed is the callback of a store that has stopped.
+// storeFailed is called when a store has stopped.
 func (n *Node) storeFailed(err error) {
 	if filecheck.IsDamage(err) {
 		n.markDiskError()
@@ -34,7 +34,8 @@ func (n *Node) storeFailed(err error) {
 	n.fail(err)
 }
 
-// markDiskError tries to leave diskErrorMark. If the disk refuses even that, the next start counts an ordinary crash.
+// markDiskError tries to create diskErrorMark. If the disk refuses even that, the next
+// start counts an ordinary crash.
 func (n *Node) markDiskError() {
 	dir, done := n.options.DataDir, make(chan struct{})
 	go func() {
@@ -49,7 +50,8 @@ func (n *Node) markDiskError() {
 	}
 }
 
-// uncheckedDiskError returns a disk error after which the node has not read all its files yet, or "".
+// uncheckedDiskError returns the cause of a disk error if the node has not read all its
+// files since, and otherwise "".
 func (n *Node) uncheckedDiskError() string {
 	checked := n.lastFileCheck().Began
 	for _, f := range *n.failures.latest.Load() {

@@ -13,6 +13,6 @@
 // Start fails if the data dir is in use, belongs to another node or has a newer format, if a port
 // is taken, if the name is empty or too long, or if other nodes would reject its certificate.
 //
-// If a disk fails, the node cannot continue. [Node.Failed] then delivers the error, and the process
-// must exit.
+// If a disk fails, the node cannot continue. [Node.Failed] then delivers the error, and the
+// process must exit.
 package node

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// etcdTempDir is where the data dir has the snapshots of virtual etcds while they are sent.
+// etcdTempDir is the directory in the data dir that holds the snapshots of virtual etcds
+// while they are sent.
 const etcdTempDir = "etcd-snapshots"
 
 // etcdRosterFile has the addresses of the etcd ports that the node has seen.
@@ -29,7 +30,7 @@ func (n *Node) serveEtcd(clients int, spare *semaphore.Weighted) error {
 		return nil
 	}
 	o := door.Options{
-		Listener: &gate{Listener: n.held(n.listeners.etcd), what: "etcd", max: clients, spare: spare, logger: n.logger,
+		Listener: &gate{Listener: n.held(n.listeners.etcd), portName: "etcd", max: clients, spare: spare, logger: n.logger,
 			refusals: &n.vitals.connectionRefusals},
 		Client:     n.servers.client,
 		Gate:       n.admission,
@@ -47,7 +48,7 @@ func (n *Node) serveEtcd(clients int, spare *semaphore.Weighted) error {
 	if n.security.files != nil {
 		o.TLS = n.security.files.AskingConfig(door.Protocols)
 	}
-	if err := os.RemoveAll(o.TempDir); err != nil { // what a crash has left
+	if err := os.RemoveAll(o.TempDir); err != nil { // Remove what a crash has left behind.
 		return err
 	}
 	if err := os.Mkdir(o.TempDir, 0o700); err != nil {
@@ -84,7 +85,8 @@ func isMostlyDown(m *shardmap.Map, id raft.GroupID) bool {
 	return down > 0 && 2*down >= voters
 }
 
-// etcdAddress is where clients reach the etcd port, "" if it is closed.
+// etcdAddress returns the address at which clients reach the etcd port, or "" if the port
+// is closed.
 func (n *Node) etcdAddress() string {
 	return cmp.Or(n.options.EtcdAdvertise, n.listeners.addresses.Etcd)
 }
@@ -101,7 +103,8 @@ func (n *Node) etcdAddresses() (all []string) {
 	return all
 }
 
-// etcdCallMetrics returns what counts the calls of the etcd port. No label names a virtual etcd, because there may be thousands.
+// etcdCallMetrics returns a function that counts the calls of the etcd port. No label names
+// a virtual etcd, because there may be thousands.
 func (n *Node) etcdCallMetrics() func(method string, took time.Duration, err error) {
 	calls := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "flotilla", Name: "etcd_calls_total", Help: "Calls at the etcd port that have ended, by method and gRPC code.",

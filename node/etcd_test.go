@@ -29,10 +29,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// etcdDomain follows the name of a virtual etcd in a host name. Nobody resolves it.
+// etcdDomain is appended to the name of a virtual etcd to form a host name. That name is
+// never resolved.
 const etcdDomain = ".etcd.test"
 
-// openEtcd makes the nodes open their etcd ports, with further options if more is not nil.
+// openEtcd makes the nodes open their etcd ports. more sets further options, and may be
+// nil.
 func (cl *world) openEtcd(more func(i int, o *Options)) {
 	cl.adjust = func(i int, o *Options) {
 		o.EtcdListen = cl.Etcd(i)
@@ -42,7 +44,7 @@ func (cl *world) openEtcd(more func(i int, o *Options)) {
 	}
 }
 
-// etcdCluster makes a cluster of nodes with the etcd port.
+// etcdCluster starts a cluster whose nodes have the etcd port.
 func (cl *world) etcdCluster(size int, more func(i int, o *Options)) []testNode {
 	cl.openEtcd(more)
 	return cl.foundAs(size, cluster.Shape{Groups: 2})
@@ -69,15 +71,16 @@ type etcdClient struct {
 	pb.KVClient
 	pb.LeaseClient
 	pb.MaintenanceClient
-	t     *testing.T
-	ctx   context.Context
-	node  testNode
-	host  string
-	conn  *grpc.ClientConn
-	inner virtual.Etcd // without the port
+	t    *testing.T
+	ctx  context.Context
+	node testNode
+	host string
+	conn *grpc.ClientConn
+	// inner accesses the same virtual etcd directly, bypassing the port.
+	inner virtual.Etcd
 }
 
-// dialEtcd connects to a node under a host name.
+// dialEtcd connects to a node with the given host name as the authority.
 func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption) *etcdClient {
 	t.Helper()
 	conn := n.cl.ConnAs(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
@@ -95,13 +98,13 @@ func newEtcd(t *testing.T, n testNode, name string, s store.Settings) *etcdClien
 	return c
 }
 
-// put returns the new revision.
+// put writes a key and returns the new revision.
 func (c *etcdClient) put(key, value string) int64 {
 	c.t.Helper()
 	return succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(value)}))(c.t).Header.Revision
 }
 
-// value returns the value of a key, "" if it does not exist.
+// value returns the value of a key, or "" if it does not exist.
 func (c *etcdClient) value(key string) string {
 	c.t.Helper()
 	for _, kv := range succeed(c.Range(c.ctx, &pb.RangeRequest{Key: []byte(key)}))(c.t).Kvs {
@@ -110,7 +113,7 @@ func (c *etcdClient) value(key string) string {
 	return ""
 }
 
-// request sends a request over HTTP/1 without TLS. headers are names and values in turn.
+// request sends a request over HTTP/1 without TLS. headers alternates names and values.
 func (c *etcdClient) request(method, path string, body io.Reader, headers ...string) *http.Response {
 	c.t.Helper()
 	r := succeed(http.NewRequestWithContext(c.ctx, method, "http://"+c.node.Addresses().Etcd+path, body))(c.t)
@@ -143,7 +146,8 @@ func TestEtcdPortIsClosedByDefault(t *testing.T) {
 	})
 }
 
-// TestEtcdPortWaitsForTheUsers: a node without a shard map cannot know who may call.
+// TestEtcdPortWaitsForTheUsers checks that a node refuses calls until it has the shard map,
+// which lists the users.
 func TestEtcdPortWaitsForTheUsers(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.openEtcd(nil)
@@ -166,7 +170,7 @@ func TestEtcdPort(t *testing.T) {
 }
 
 func testEtcdNames(t *testing.T, n testNode) {
-	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // the first write creates it
+	dialEtcd(t, n, n.Addresses().Etcd).put("k", "default") // The first write creates the default etcd.
 	newEtcd(t, n, "one", store.Settings{}).put("k", "one")
 	newEtcd(t, n, "two", store.Settings{}).put("k", "two")
 	for host, want := range map[string]string{"http://127.0.0.1:2379": "default",
@@ -265,18 +269,19 @@ func testEtcdJSONStreams(t *testing.T, n testNode) {
 	}
 }
 
-// meddling is a cluster that calls a function before each request.
-type meddling struct {
+// hookedCluster is a cluster that calls a function before each request.
+type hookedCluster struct {
 	virtual.Cluster
 	before func()
 }
 
-func (m meddling) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (m hookedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	m.before()
 	m.Cluster.Submit(q, done)
 }
 
-// testEtcdLargeRanges: a range of several pages shows one revision, whatever happens between them.
+// testEtcdLargeRanges checks that a range of several pages shows one revision, even if keys
+// change between the pages.
 func testEtcdLargeRanges(t *testing.T, n testNode) {
 	const keys = 6
 	c := newEtcd(t, n, "large", store.Settings{})
@@ -299,8 +304,9 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 	}
 	for _, compact := range []bool{false, true} {
 		requests, e := 0, c.inner
-		e.Cluster = meddling{e.Cluster, func() {
-			if requests++; requests == 2 {
+		e.Cluster = hookedCluster{e.Cluster, func() {
+			requests++
+			if requests == 2 {
 				if revision := c.put(fmt.Sprint(keys-1), "new"); compact {
 					succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: revision}))(t)
 				}
@@ -313,7 +319,8 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdLeases: nobody calls, and a lease ends with its key; not before its time after the last keep-alive.
+// testEtcdLeases checks that a lease and its key expire without further calls, but no
+// sooner than the TTL after the last keep-alive.
 func testEtcdLeases(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "leases", store.Settings{})
 	long := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
@@ -403,7 +410,8 @@ func testEtcdMetrics(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdAndRedis: Redis clients see a key that they can move and delete, but not look into.
+// testEtcdAndRedis checks that Redis clients see a virtual etcd as a key that they can move
+// and delete, but not read.
 func testEtcdAndRedis(t *testing.T, n testNode) {
 	c, r, key := newEtcd(t, n, "redis", store.Settings{}), n.redis(), store.Key("redis")
 	for i := range 20 {
@@ -439,7 +447,8 @@ func testEtcdAndRedis(t *testing.T, n testNode) {
 	w.ends(virtual.ErrReplaced)
 }
 
-// TestEtcdPortStopsAtOnce: neither streams nor silent connections hold up a node that stops.
+// TestEtcdPortStopsAtOnce checks that neither streams nor silent connections delay a node
+// that stops.
 func TestEtcdPortStopsAtOnce(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.etcdCluster(1, nil)[0]
@@ -448,7 +457,7 @@ func TestEtcdPortStopsAtOnce(t *testing.T) {
 		defer silent.Close()
 		w, lines := c.watch(&pb.WatchCreateRequest{Key: []byte("k")}), c.request("POST", "/v3/watch", strings.NewReader(`{"create_request":{}}`)).Body
 		for range 5 {
-			c.put("k", strings.Repeat("x", 100<<10)) // more than the stream takes unread
+			c.put("k", strings.Repeat("x", 100<<10)) // Together, these exceed the window of the unread stream.
 		}
 		began := time.Now()
 		n.stop()

@@ -32,8 +32,8 @@ func (c *etcdClient) urls() (all []string) {
 	return all
 }
 
-// keepLeases grants leases, and renews them over one stream as etcd's Go client does, until some times to live have
-// passed.
+// keepLeases grants leases, and renews them over one stream as etcd's Go client does. It
+// runs for lives times the TTL.
 func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 	c.t.Helper()
 	stream := succeed(c.LeaseKeepAlive(c.ctx))(c.t)
@@ -46,7 +46,7 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 	for first := range granters {
 		clients.Go(func() {
 			for id := int64(1 + first); id <= int64(leases); id += granters {
-				spread := id * 0x5851f42d4c957f2d // as random IDs are
+				spread := id * 0x5851f42d4c957f2d // Spread the IDs like random ones.
 				if _, err := c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: spread, TTL: ttl}); err != nil {
 					c.t.Error(err)
 					return
@@ -58,7 +58,7 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 	clients.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
 			for len(due) > 0 {
-				stream.Send(&pb.LeaseKeepAliveRequest{ID: <-due}) // Recv tells errors
+				stream.Send(&pb.LeaseKeepAliveRequest{ID: <-due}) // Recv reports any error.
 			}
 		}
 	})
@@ -74,7 +74,7 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 	}
 }
 
-// TestEtcdClientsOfSeveralNodes: each message between nodes takes 10 ms.
+// In TestEtcdClientsOfSeveralNodes, each message between nodes takes 10 ms.
 func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, func(i int, o *Options) {
@@ -83,7 +83,7 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 			}
 		})
 		c := newEtcd(t, nodes[0], "a", store.Settings{})
-		want := []string{"http://a.n2.test:2379", "http://a.n3.test:2379"} // no name leads to the first node
+		want := []string{"http://a.n2.test:2379", "http://a.n3.test:2379"} // The first node advertises no host name.
 		if got := dialEtcd(t, nodes[1], "a.n2.test:2379").urls(); !slices.Equal(got, want) {
 			t.Errorf("the members are at %s, want %s", got, want)
 		}
@@ -101,7 +101,8 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 		writers.Go(func() {
 			r := succeed(http.NewRequest("POST", "http://"+cl.Etcd(0)+"/v3/kv/put",
 				strings.NewReader(`{"key":"aw=="}`)))(t)
-			r.Host, r.Close = c.host, true
+			r.Host = c.host
+			r.Close = true
 			if a, err := cl.Browser(nil).Do(r); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusOK {
 				t.Errorf("the same with JSON: %v, %v", a, err)
 			}
@@ -124,7 +125,7 @@ func TestEtcdForItsClients(t *testing.T) {
 	})
 }
 
-// testEtcdWithoutAName: the clients call an IP address.
+// In testEtcdWithoutAName, the clients connect to an IP address.
 func testEtcdWithoutAName(t *testing.T, n testNode) {
 	anybody := dialEtcd(t, n, n.Addresses().Etcd)
 	probe := func() {
@@ -177,7 +178,8 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdOnFullDisks: leases are kept and end, and tenants can make room.
+// testEtcdOnFullDisks checks that leases are still renewed and expire, and that tenants can
+// free space.
 func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "full", store.Settings{})
 	for i, key := range []string{"kept", "lost"} {
@@ -202,7 +204,8 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdMaintenance has fields that clients act on, with the values of etcd 3.7.
+// testEtcdMaintenance checks the response fields that clients act on against the values of
+// etcd 3.7.
 func testEtcdMaintenance(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "a", store.Settings{})
 	c.put("k", strings.Repeat("x", 100<<10))
@@ -212,7 +215,8 @@ func testEtcdMaintenance(t *testing.T, n testNode) {
 	stream := succeed(c.Snapshot(c.ctx, new(pb.SnapshotRequest)))(t)
 	for left := succeed(stream.Recv())(t).RemainingBytes; left > 0; {
 		a := succeed(stream.Recv())(t)
-		if left -= uint64(len(a.Blob)); a.RemainingBytes != left {
+		left -= uint64(len(a.Blob))
+		if a.RemainingBytes != left {
 			t.Fatalf("%d bytes remain, want %d", a.RemainingBytes, left)
 		}
 	}

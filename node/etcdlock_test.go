@@ -22,7 +22,8 @@ func (c *etcdClient) grantAll(n int64) {
 	}
 }
 
-// claim starts a call that may wait, and lets it get as far as it can. It sends "" or the error to the channel.
+// claim starts a call that may block, and gives it time to get there. The channel receives
+// the error message, or "" after success.
 func (c *etcdClient) claim(ctx context.Context, method string, q *lockpb.Claim, a any) <-chan string {
 	ended := make(chan string, 1)
 	go func() { ended <- status.Convert(c.conn.Invoke(ctx, method, q, a)).Message() }()
@@ -76,7 +77,7 @@ func testEtcdElections(t *testing.T, n testNode) {
 		}
 	}
 	observer := succeed(c.conn.NewStream(c.ctx, &grpc.StreamDesc{ServerStreams: true}, service+"Observe"))(t)
-	observer.SendMsg(name) // RecvMsg tells errors
+	observer.SendMsg(name) // RecvMsg reports any error.
 	observe := func(want string) {
 		t.Helper()
 		var seen, asked lockpb.Holder

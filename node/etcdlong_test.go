@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// TestLongEtcdKeepsManyLeases: one client has 25,000 leases of 10 s, and each message between nodes takes 5 ms.
+// In TestLongEtcdKeepsManyLeases, one client has 25,000 leases of 10 s, and each message
+// between nodes takes 5 ms.
 func TestLongEtcdKeepsManyLeases(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, nil)
@@ -23,7 +24,8 @@ func TestLongEtcdKeepsManyLeases(t *testing.T) {
 	})
 }
 
-// TestLongEtcdReadsBeforeALongHistory reads revisions after which the keys have changed by more than a request may read.
+// TestLongEtcdReadsBeforeALongHistory reads old revisions whose later history is larger
+// than a request may read.
 func TestLongEtcdReadsBeforeALongHistory(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.etcdCluster(1, nil)[0]

@@ -81,7 +81,8 @@ func testEtcdDeleteAndPut(t *testing.T, n testNode) {
 	w.expect("DELETE k 3 old", "PUT k 3")
 }
 
-// testEtcdOlderImport checks that a watcher who knows later revisions than an imported snapshot has to start over.
+// testEtcdOlderImport checks that a watcher that is ahead of an imported snapshot has to
+// start over.
 func testEtcdOlderImport(t *testing.T, n testNode) {
 	c := dialEtcd(t, n, "a"+etcdDomain)
 	info := succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Loading: true}))(t)

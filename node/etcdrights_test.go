@@ -31,17 +31,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// etcdRight is what a call needs, or what a caller has.
+// etcdRight is a level of permission that a call needs or a caller has.
 type etcdRight int
 
 const (
 	etcdNothing etcdRight = iota
 	etcdRead
 	etcdWrite
-	etcdNever // the call is not implemented
+	etcdNever // The call is not implemented.
 )
 
-// etcdNeeds has each call of etcd's API. A request is empty unless etcdRequests has one.
+// etcdNeeds lists all calls of etcd's API by the permission that they need. The test sends
+// an empty request unless etcdRequests has one.
 var etcdNeeds = map[etcdRight]string{
 	etcdNothing: "Authenticate AuthStatus",
 	etcdRead:    "Range RangeStream Txn Watch LeaseTimeToLive LeaseLeases MemberList Alarm Status Defragment Hash HashKV Snapshot",
@@ -57,10 +58,11 @@ var etcdRequests = map[etcdRight]map[string]proto.Message{
 	}}}}}},
 }
 
-// etcdCaller is a kind of caller of the virtual etcd a.
+// etcdCaller is one kind of caller of the virtual etcd "a".
 type etcdCaller struct {
-	name  string
-	tls   *tls.Config // nil: plain text
+	name string
+	// tls is nil for plain text.
+	tls   *tls.Config
 	token string
 	has   etcdRight
 }
@@ -77,17 +79,17 @@ func (x etcdCaller) dial(t *testing.T, n testNode) *etcdClient {
 	return c
 }
 
-// overGRPC returns the error of a call, "" if it has a response.
+// overGRPC makes a call, and returns its error message, or "" after success.
 func (c *etcdClient) overGRPC(m protoreflect.MethodDescriptor, q proto.Message) string {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	stream := succeed(c.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, "/"+string(m.Parent().FullName())+"/"+string(m.Name())))(c.t)
-	stream.SendMsg(q) // RecvMsg tells errors
+	stream.SendMsg(q) // RecvMsg reports any error.
 	stream.CloseSend()
 	return status.Convert(stream.RecvMsg(new(emptypb.Empty))).Message()
 }
 
-// overJSON is overGRPC for the gateway.
+// overJSON is like overGRPC, but uses the JSON gateway.
 func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path string, q proto.Message) string {
 	url := "http://"
 	if x.tls != nil {
@@ -108,13 +110,13 @@ func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path stri
 func (x etcdCaller) callAll(t *testing.T, n testNode) {
 	c, transport := x.dial(t, n), &http.Transport{DialContext: n.cl.Dial, TLSClientConfig: x.tls}
 	defer transport.CloseIdleConnections()
-	check := func(call string, needs etcdRight, said string) {
+	check := func(call string, needs etcdRight, message string) {
 		refused := false
 		for _, err := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrInvalidAuthToken} {
-			refused = refused || strings.Contains(said, err.Error())
+			refused = refused || strings.Contains(message, err.Error())
 		}
-		if never := needs == etcdNever; never != strings.Contains(said, "not implemented") || !never && refused != (x.has < needs) {
-			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.has, call, needs, said)
+		if never := needs == etcdNever; never != strings.Contains(message, "not implemented") || !never && refused != (x.has < needs) {
+			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.has, call, needs, message)
 		}
 	}
 	services := new(pb.PutRequest).ProtoReflect().Descriptor().ParentFile().Services()
@@ -127,11 +129,12 @@ func (x etcdCaller) callAll(t *testing.T, n testNode) {
 					continue
 				}
 				q := etcdRequests[needs][name]
-				if listed = true; q == nil {
+				listed = true
+				if q == nil {
 					q = new(emptypb.Empty)
 				}
 				if name == "MemberList" && x.token == "" && (x.tls == nil || len(x.tls.Certificates) == 0) {
-					needs = etcdNothing // before a login, it repeats the address that was called
+					needs = etcdNothing // Before a login, MemberList only echoes the address that was called.
 				}
 				check(name, needs, c.overGRPC(m, q))
 				if path := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule).GetPost(); path != "" {
@@ -145,7 +148,7 @@ func (x etcdCaller) callAll(t *testing.T, n testNode) {
 	}
 }
 
-// setEtcdUser changes a user, and waits until the node knows that.
+// setEtcdUser changes a user, and waits until the node has the change.
 func setEtcdUser(t *testing.T, n testNode, name, rules string) {
 	t.Helper()
 	q := &flotillav1.SetUser{Name: []byte(name)}
@@ -203,7 +206,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 			{"no certificate", with(), "", etcdNothing},
 			{"its own token", with(), alice, etcdWrite},
 			{"the token of another etcd", with(), bob, etcdNothing},
-			{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // "alice "
+			{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // This is "alice " in base64.
 			{"a malformed token", as("owner"), "?", etcdNothing},
 		} {
 			x.callAll(t, n)
@@ -258,7 +261,7 @@ func TestEtcdRightsWithTheRedisPassword(t *testing.T) {
 		n := cl.etcdCluster(1, func(_ int, o *Options) { o.RespPassword = "secret" })[0]
 		c := newEtcd(t, n, "a", store.Settings{})
 		etcdCaller{name: "anybody, if the Redis port has a password"}.callAll(t, n)
-		etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // "default x"
+		etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // This is "default x" in base64.
 		etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
 	})
 }

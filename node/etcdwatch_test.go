@@ -52,7 +52,7 @@ func (w *etcdWatch) create(q *pb.WatchCreateRequest) *pb.WatchResponse {
 }
 
 func (w *etcdWatch) try(q *pb.WatchCreateRequest) (*pb.WatchResponse, error) {
-	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}) // Recv tells errors
+	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}) // Recv reports any error.
 	return w.Recv()
 }
 
@@ -60,7 +60,8 @@ func (w *etcdWatch) askProgress() {
 	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: new(pb.WatchProgressRequest)}})
 }
 
-// expect checks the next responses. An event is its type, key, revision and previous value.
+// expect checks the next responses. An event is written as its type, key, revision and
+// previous value.
 func (w *etcdWatch) expect(want ...string) {
 	w.t.Helper()
 	var got []string
@@ -81,7 +82,8 @@ func (w *etcdWatch) expect(want ...string) {
 	}
 }
 
-// expectOnly is expect, and then checks that nothing else comes up to a revision.
+// expectOnly is like expect, and also checks that there are no other events up to the
+// revision.
 func (w *etcdWatch) expectOnly(revision int64, want ...string) {
 	w.t.Helper()
 	w.askProgress()
@@ -95,27 +97,29 @@ func (w *etcdWatch) ends(want error) {
 	}
 }
 
-// follow reads a watcher of all keys, whose revisions have one event each, and asks for progress all the time. It returns the last
-// revision that it was told when it meets the key "last" or a compaction.
-func (w *etcdWatch) follow(told int64) (last int64, compacted bool) {
+// follow reads a watcher of all keys and keeps requesting progress. Each revision must have
+// one event. It stops at the key "last" or at a compaction, and returns the last revision
+// that it has received.
+func (w *etcdWatch) follow(received int64) (last int64, compacted bool) {
 	w.t.Helper()
 	for w.askProgress(); ; {
 		a := w.next()
 		if a.Canceled {
-			return told, a.CompactRevision > told
+			return received, a.CompactRevision > received
 		}
 		if len(a.Events) == 0 {
-			if a.Header.Revision != told {
-				w.t.Fatalf("progress %d after the event %d", a.Header.Revision, told)
+			if a.Header.Revision != received {
+				w.t.Fatalf("progress %d after the event %d", a.Header.Revision, received)
 			}
 			w.askProgress()
 		}
 		for _, e := range a.Events {
-			if told++; e.Kv.ModRevision != told || e.PrevKv.GetVersion() != e.Kv.Version-1 {
-				w.t.Fatalf("revision %d with the versions %d and %d before, want revision %d", e.Kv.ModRevision, e.Kv.Version, e.PrevKv.GetVersion(), told)
+			received++
+			if e.Kv.ModRevision != received || e.PrevKv.GetVersion() != e.Kv.Version-1 {
+				w.t.Fatalf("revision %d with the versions %d and %d before, want revision %d", e.Kv.ModRevision, e.Kv.Version, e.PrevKv.GetVersion(), received)
 			}
 			if string(e.Kv.Key) == "last" {
-				return told, false
+				return received, false
 			}
 		}
 	}
@@ -156,7 +160,7 @@ func TestEtcdWatchersGetTheirEvents(t *testing.T) {
 		}
 
 		succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 6}))(t)
-		c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // although the feed may still have it
+		c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // The watcher is canceled even if the feed still has the revision.
 		c.watch(allKeysFrom(6)).expectOnly(7, "DELETE a 6", "DELETE aa 6", "DELETE b 6", "PUT a 7")
 
 		w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
@@ -195,12 +199,14 @@ func testEtcdIdleWatchers(t *testing.T, n testNode) {
 	c.watch(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true, WatchId: 5}).expect("5 progress 2", "5 progress 2", "5 progress 2")
 	c.put("k", "")
 	silent.expect("PUT k 3")
-	if a := future.next(); a.Header.Revision != 3 || len(a.Events) > 0 { // progress before that would make its client resume too early
+	// An earlier progress notification would make the client resume too early.
+	if a := future.next(); a.Header.Revision != 3 || len(a.Events) > 0 {
 		t.Errorf("a watcher from revision 4 on gets %v", a)
 	}
 }
 
-// testEtcdFragments: a revision that is larger than one read of the history comes in one response, or in fragments.
+// testEtcdFragments checks that a revision that is larger than one read of the history
+// arrives in one response, or in fragments if the watcher allows them.
 func testEtcdFragments(t *testing.T, n testNode) {
 	const keys = 8
 	c := newEtcd(t, n, "fragments", store.Settings{})
@@ -214,7 +220,8 @@ func testEtcdFragments(t *testing.T, n testNode) {
 		}
 		watchers := map[bool]*etcdWatch{}
 		if !late {
-			watchers[false], watchers[true] = watch(false), watch(true)
+			watchers[false] = watch(false)
+			watchers[true] = watch(true)
 		}
 		q := new(pb.TxnRequest)
 		for i := range keys {
@@ -222,7 +229,8 @@ func testEtcdFragments(t *testing.T, n testNode) {
 		}
 		succeed(c.Txn(c.ctx, q))(t)
 		if late {
-			watchers[false], watchers[true] = watch(false), watch(true)
+			watchers[false] = watch(false)
+			watchers[true] = watch(true)
 		}
 		for fragment, w := range watchers {
 			got, responses := "", 0
@@ -241,7 +249,8 @@ func testEtcdFragments(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdSlowReaders: a client that does not read holds up nobody. Later it gets all events, or learns that they are compacted.
+// testEtcdSlowReaders checks that a client that does not read delays no other client. Later
+// it gets all events, or learns that they are compacted.
 func testEtcdSlowReaders(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "slow", store.Settings{})
 	slow, slower := c.watch(allKeysFrom(0)), c.watch(allKeysFrom(0))
@@ -252,18 +261,19 @@ func testEtcdSlowReaders(t *testing.T, n testNode) {
 	last := c.put("last", "")
 	quick.expect(fmt.Sprint("PUT last ", last))
 	for _, w := range []*etcdWatch{slow, c.watch(allKeysFrom(2))} {
-		if told, _ := w.follow(1); told != last {
-			t.Errorf("a slow reader gets %d of %d revisions", told, last)
+		if received, _ := w.follow(1); received != last {
+			t.Errorf("a slow reader gets %d of %d revisions", received, last)
 		}
 	}
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: last}))(t)
 	wait.For(t, "the history is swept", func() bool { return succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t).DbSize < 150<<10 })
-	if told, compacted := slower.follow(1); !compacted {
-		t.Errorf("a reader behind a compaction is told revision %d of %d, and not that the rest is gone", told, last)
+	if received, compacted := slower.follow(1); !compacted {
+		t.Errorf("a reader behind a compaction is told revision %d of %d, and not that the rest is gone", received, last)
 	}
 }
 
-// testEtcdDeletion: watchers never get the events of another virtual etcd with the same name.
+// testEtcdDeletion checks that watchers never get the events of another virtual etcd with
+// the same name.
 func testEtcdDeletion(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "deleted", store.Settings{})
 	w := c.watch(allKeysFrom(0))
@@ -285,8 +295,9 @@ func testEtcdDeletion(t *testing.T, n testNode) {
 	w.ends(virtual.ErrReplaced)
 }
 
-// TestEtcdOutlivesMovesAndLeaders: clients write while the shard moves and its leader is killed. A watcher at each other node gets each
-// revision once, a long lease stays, and a short one ends after the new leader has given it its whole time.
+// In TestEtcdOutlivesMovesAndLeaders, clients write while the shard moves and while its
+// leader is killed. The watchers at the other nodes must get each revision once. A long
+// lease must survive, and a short one must get its whole TTL again from the new leader.
 func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, nil)
@@ -298,7 +309,8 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 			watchers = append(watchers, clients[len(clients)-1].watch(allKeysFrom(0)))
 		}
 		kept := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
-		// during writes at some nodes until something has happened. A write that has failed may count or not.
+		// during keeps the clients writing while happen runs. A failed write may or may not
+		// have taken effect.
 		acked, unknown := int64(0), int64(0)
 		during := func(clients []*etcdClient, happen func()) {
 			var writers sync.WaitGroup
@@ -329,10 +341,11 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 			}
 		})
 		leader := cl.LeaderOf(store.Key("a"))
-		clients, watchers = slices.Delete(clients, leader, leader+1), slices.Delete(watchers, leader, leader+1)
+		clients = slices.Delete(clients, leader, leader+1)
+		watchers = slices.Delete(watchers, leader, leader+1)
 		c := clients[0]
 		succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t)
-		time.Sleep(time.Second) // which the next leader must give back
+		time.Sleep(time.Second) // The next leader must not count this time against the lease.
 		stopped := time.Now()
 		during(clients, func() { cl.Kill(leader) })
 		last := c.put("last", "")
@@ -340,8 +353,8 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 			t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
 		}
 		for _, w := range watchers {
-			if told, _ := w.follow(1); told != last {
-				t.Errorf("a watcher gets %d of %d revisions", told, last)
+			if received, _ := w.follow(1); received != last {
+				t.Errorf("a watcher gets %d of %d revisions", received, last)
 			}
 		}
 		wait.For(t, "only the short lease ends", func() bool {
@@ -354,8 +367,9 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 	})
 }
 
-// TestEtcdWatchWithoutAMajority: a client that asks for a leader learns that its node has none, so that it can try another node.
-// Other watchers wait, and calls do not pile up in the cluster.
+// TestEtcdWatchWithoutAMajority checks that a client that requires a leader learns that
+// there is none, so that it can try another node. Other watchers must keep waiting, and
+// calls must not pile up in the cluster.
 func TestEtcdWatchWithoutAMajority(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, nil)
@@ -370,7 +384,8 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 		nodes[2].stop()
 		var calls sync.WaitGroup
 		var refused atomic.Int64
-		for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) { // more etcds than both groups have turns; they need not exist
+		// Call more etcds than both groups have slots for. The etcds need not exist.
+		for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) {
 			other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
 			calls.Go(func() {
 				if _, err := other.Put(other.ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, virtual.ErrNoAnswers) {
@@ -379,7 +394,7 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 			})
 		}
 		if calls.Wait(); refused.Load() == 0 {
-			t.Error("the port has passed all calls on")
+			t.Error("the port has forwarded all calls, want some refused")
 		}
 		asks.ends(rpctypes.ErrGRPCNoLeader)
 		waits.stop()

@@ -22,7 +22,8 @@ const (
 	runningMark = "running"
 	// failuresFile has the node's latest failures as JSON, the oldest first.
 	failuresFile = "failures"
-	// failuresKept bounds that file. Several lives may end before the config group has asked for a report.
+	// failuresKept limits the failures in failuresFile. The node may crash several times
+	// before the config group asks for a report.
 	failuresKept = 8
 )
 
@@ -33,7 +34,8 @@ type failures struct {
 	logger *slog.Logger
 
 	adding sync.Mutex
-	// latest is replaced under adding, and read without it, so that a report never waits for the disk.
+	// latest is replaced while adding is held. It is read without the lock, so that a report
+	// never waits for the disk.
 	latest atomic.Pointer[[]failure]
 }
 
@@ -45,8 +47,8 @@ type failure struct {
 	Severe bool `json:"severe,omitempty"`
 }
 
-// openFailures records a failure if the node's last life did not end with an orderly stop, or if its log was cut.
-// The caller must have locked the data dir.
+// openFailures records a failure if the node's last run did not end with an orderly stop,
+// or if its log was cut. The caller must have locked the data dir.
 func openFailures(dir string, logCut bool, logger *slog.Logger) *failures {
 	f := &failures{dir: dir, logger: logger}
 	f.latest.Store(new([]failure))
@@ -94,7 +96,8 @@ func (f *failures) add(next failure) {
 	defer f.adding.Unlock()
 	before, now := *f.latest.Load(), time.Now()
 	// The numbers follow the clock, so that they still rise if the file was lost.
-	next.Number, next.At = uint64(max(1, now.UnixMilli())), now
+	next.Number = uint64(max(1, now.UnixMilli()))
+	next.At = now
 	var kept []failure
 	for _, earlier := range before[max(0, len(before)+1-failuresKept):] {
 		next.Number = max(next.Number, earlier.Number+1)

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// live starts nodes, and lets them run until the config group has seen their reports.
-func (cl *world) live(nodes ...int) {
+// startAndReport starts nodes, and waits until the config group has seen their reports.
+func (cl *world) startAndReport(nodes ...int) {
 	for _, i := range nodes {
 		cl.start(i)
 	}
@@ -47,14 +47,14 @@ func TestProbationOfACrashingNode(t *testing.T) {
 		}
 		for range 3 {
 			cl.Kill(bad)
-			cl.live(bad)
+			cl.startAndReport(bad)
 		}
 		wait.For(t, "the node is on probation and leads nothing", onProbation)
 
 		leader := cl.Leader(uint64(raft.ConfigGroup))
 		cl.Kill(leader)
 		time.Sleep(3 * time.Second)
-		cl.live(leader)
+		cl.startAndReport(leader)
 		wait.For(t, "the same under another leader of the config group", onProbation)
 		if status().Replicas == 0 {
 			t.Fatal("the replicas were replaced before replace-after")
@@ -63,7 +63,7 @@ func TestProbationOfACrashingNode(t *testing.T) {
 		for range 2 {
 			time.Sleep(20 * time.Second)
 			cl.Kill(bad)
-			cl.live(bad)
+			cl.startAndReport(bad)
 		}
 		wait.For(t, "the replicas are replaced, although the node was never down for long", func() bool { return status().Replicas == 0 })
 		if n := cl.countEvents("probation"); n != 1 {
@@ -77,13 +77,13 @@ func TestNoProbationAfterRestartsAndPowerCuts(t *testing.T) {
 		cl.foundAs(3, cluster.Shape{Groups: 1})
 		for range 3 {
 			cl.Stop(1)
-			cl.live(1)
+			cl.startAndReport(1)
 		}
 		for range 3 {
 			for i := range 3 {
 				cl.Kill(i)
 			}
-			cl.live(0, 1, 2)
+			cl.startAndReport(0, 1, 2)
 		}
 		cl.Settle()
 		if failures, probations := cl.countEvents("node-failure"), cl.countEvents("probation"); failures != 9 || probations != 0 {

@@ -44,8 +44,8 @@ func (s *stores) alarmChecker() {
 // setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.
 func (n *Node) setFileCheckPeriod(d time.Duration) { n.stores.checker.SetPeriod(d) }
 
-// checkFiles reads the files of a group now, or all files for group 0. Calls take turns, and fail with
-// filecheck.ErrBusy if too many wait. progress may be nil.
+// checkFiles reads the files of a group now, or all files for group 0. Calls run one at a
+// time, and fail with filecheck.ErrBusy if too many wait. progress may be nil.
 func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (fileCheck, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

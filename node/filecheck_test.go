@@ -42,7 +42,7 @@ func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
 	nodes := cl.foundAs(3, cluster.Shape{Shards: 2, Groups: 1})
 	nodes[2].stop()
 	succeed(nodes[0].client().Put(t.Context(), "k", value))(t)
-	time.Sleep(time.Second) // In virtual time, the follower applies the write.
+	time.Sleep(time.Second) // Let the follower apply the write.
 	return []testNode{nodes[0].restarted(), nodes[1].restarted()}
 }
 
@@ -72,7 +72,7 @@ func TestAMajorityStartsWithDamagedLogs(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		value := []byte("a value in the log")
 		for _, n := range cl.keepValueInLogs(t, value) {
-			time.Sleep(5 * time.Second) // In virtual time, the node applies all that it has.
+			time.Sleep(5 * time.Second) // Let the node apply its whole log.
 			n.stop()
 			n.damageLog(t, value)
 			n = cl.start(n.index)

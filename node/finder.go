@@ -14,15 +14,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// serveFinder opens the finder port as soon as the node knows the ports of the others, and serves it until the Redis port closes.
-// Releases before 0.3.0 do not have this port, so something else may. Then the node goes on without it, and no upgrade fails.
+// serveFinder opens the finder port as soon as the node knows the ports of the other nodes,
+// and serves it until the Redis port closes. Releases before 0.3.0 have no finder port, so
+// another program may be using its number. The node then runs without it, so that no
+// upgrade fails.
 func (n *Node) serveFinder(ctx context.Context) {
 	peers := finderPeers{n}
 	registered := func() bool {
 		m := n.ctrl.Maps().Current()
 		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
 	}
-	if n.listeners.ports[2].Opens.Port() == 0 || until(ctx, registered) != nil { // the port after a chosen one may be anybody's
+	// If the system has chosen the Redis port, the number of the finder port may belong to
+	// another program.
+	if n.listeners.ports[2].Opens.Port() == 0 || until(ctx, registered) != nil {
 		n.servers.finderKnown.Store(true)
 		return
 	}
@@ -38,7 +42,8 @@ func (n *Node) serveFinder(ctx context.Context) {
 	}
 }
 
-// listenFinder opens the finder port, unless a node of the map has that address. It may be down now, and need it again.
+// listenFinder opens the finder port, unless a node of the map has that address. That node
+// may be down now, but need the address later.
 func (l *listeners) listenFinder(ctx context.Context, m *shardmap.Map) (net.Listener, error) {
 	port := l.ports[2]
 	number := int(port.Opens.Port()) + resp.FinderOffset
@@ -70,7 +75,7 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 		return !p.node.life.stopping.Load()
 	}
 	serves, current := p.node.transport.Serves(id)
-	return serves && (current || p.node.gossip.knows(id)) // gossip is slower, but needs no config group
+	return serves && (current || p.node.gossip.knows(id)) // Gossip is slower, but needs no config group.
 }
 
 // Alone implements resp.Peers.

@@ -30,12 +30,13 @@ const (
 	findingRepeat = 24 * time.Hour
 )
 
-// findings is the journal of the damage that this node has found and repaired. A repair may take only milliseconds,
-// so nobody could learn that by polling. No data depends on the journal, so errors of its file are only logged.
+// findings is the journal of the damage that this node has found and repaired. A repair may
+// take only milliseconds, so polling would miss it. No data depends on the journal, so
+// errors of its file are only logged.
 type findings struct {
 	path   string
 	logger *slog.Logger
-	// added has an element if there is something new to save and deliver.
+	// added signals that there is something new to save and deliver.
 	added chan struct{}
 
 	mu     sync.Mutex
@@ -81,7 +82,8 @@ func (j *findings) add(f finding) {
 	}
 }
 
-// addUnlessRecent is add for a lasting condition, which each check finds again. It reports whether it added the finding.
+// addUnlessRecent is like add, for a lasting condition, which each check finds again. It
+// reports whether it added the finding.
 func (j *findings) addUnlessRecent(f finding) bool {
 	recent := slices.ContainsFunc(j.after(0), func(old finding) bool {
 		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeat
@@ -117,8 +119,8 @@ func (j *findings) save() {
 	}
 }
 
-// run saves and delivers new findings until ctx ends. After a restart it delivers all of them again, and the config
-// group skips those that it has.
+// run saves and delivers new findings until ctx ends. After a restart it delivers all of
+// them again, and the config group skips those that it already has.
 func (j *findings) run(ctx context.Context, deliver func(context.Context, []finding) error) {
 	pauses := backoff.Backoff{First: time.Second, Most: 15 * time.Second}
 	for delivered, failures := uint64(0), 0; ; {
@@ -145,7 +147,7 @@ func (j *findings) run(ctx context.Context, deliver func(context.Context, []find
 	}
 }
 
-// deliverFindings has the config group turn findings into events.
+// deliverFindings sends findings to the config group, which turns them into events.
 func (n *Node) deliverFindings(ctx context.Context, all []finding) error {
 	id, _ := n.ctrl.Identity()
 	now := n.clusterClock(time.Now())

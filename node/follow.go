@@ -22,22 +22,29 @@ import (
 // replica or asking whether one was removed.
 const followRetry = 500 * time.Millisecond
 
-// followRest is the pause after applying a map, as a multiple of the time that took. It is
-// at most followRetry.
-const followRest = 4
+// followPauseFactor is the pause after applying a map, as a multiple of the time that
+// applying took. The pause is at most followRetry.
+const followPauseFactor = 4
 
 // assignments carries out what the shard map assigns to this node: it tells the transport
 // the addresses of the nodes, starts the node's replicas, and deletes removed ones.
 type assignments struct {
-	node    *Node
-	changed chan struct{} // has an element if follow may have something to do
+	node *Node
+	// changed signals that follow may have work.
+	changed chan struct{}
 
-	removedMu sync.Mutex        // guards removed
-	removed   []raft.ReplicaKey // removed according to their own logs, not deleted yet
+	removedMu sync.Mutex // removedMu guards removed.
+	// removed lists the replicas that have applied their own removal and are not deleted
+	// yet.
+	removed []raft.ReplicaKey
 
-	correcting  atomic.Bool                // correctAddress runs
-	startErrors map[raft.ReplicaKey]string // logged by started, which only follow calls
-	copyRate    uint64                     // of the last map; likewise
+	// correcting is true while correctAddress runs.
+	correcting atomic.Bool
+	// startErrors holds the last logged error of each replica that failed to start. Only
+	// follow uses it.
+	startErrors map[raft.ReplicaKey]string
+	// copyRate is the copy rate of the last map. Only follow uses it.
+	copyRate uint64
 }
 
 func newAssignments(n *Node) assignments {
@@ -64,7 +71,7 @@ func (a *assignments) follow(ctx context.Context) {
 		}
 		// Applying a map with thousands of groups takes a while, and the map changes all the
 		// time while groups are created.
-		if tick.Sleep(ctx, min(followRest*time.Since(began), followRetry)) != nil {
+		if tick.Sleep(ctx, min(followPauseFactor*time.Since(began), followRetry)) != nil {
 			return
 		}
 		select {
@@ -118,7 +125,7 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
 	}
 	for _, key := range a.present(host) {
 		if _, exists := m.Group(key.Group); !exists && host.Followed(key.Group) {
-			again = true // a backup gets the end of the log first
+			again = true // A backup still has to read the end of the log.
 		} else if !assigned[key] && a.removeUnassigned(ctx, host, key) != nil {
 			again = true
 		}
@@ -138,13 +145,13 @@ func (a *assignments) present(host *multiraft.Host) (keys []raft.ReplicaKey) {
 }
 
 // followAddresses tells the transport the addresses of the other nodes. The address that a
-// node tells in gossip wins over the one in the map: after all nodes have restarted with new
-// addresses, the map has only the old ones, and cannot change before the config group has a
-// leader.
+// node announces in gossip overrides the one in the map: after all nodes have restarted
+// with new addresses, the map has only the old ones, and cannot change before the config
+// group has a leader.
 //
-// An address proves nothing, so the transport checks who answers there. While a node is
-// alive, it keeps its address: another address is that of a copy of the node, or of the
-// next start of a process that is just dying.
+// An address proves nothing, so the transport checks which node responds there. A node
+// keeps its address for as long as it is alive. A different address then belongs to a copy
+// of the node, or to the restart of a process that is still dying.
 func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) (again bool) {
 	n := a.node
 	heard := make(map[raft.NodeID]string)
@@ -182,10 +189,10 @@ func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) 
 	return again
 }
 
-// correctAddress registers this node again, in the background and at most once every
-// followRetry, because the map has a wrong address for it: an earlier one, or that of a copy
-// of its data dir that an operator has started. A node that reaches no other node may itself be
-// such a copy, so it corrects nothing.
+// correctAddress registers this node again, because the map has a wrong address for it.
+// That is an earlier address, or that of a copy of its data dir that an operator has
+// started. It runs in the background, at most once in each followRetry. A node that reaches
+// no other node may itself be such a copy, so it corrects nothing.
 func (a *assignments) correctAddress(wrong string) {
 	n := a.node
 	if len(n.transport.Clocks()) == 1 || !a.correcting.CompareAndSwap(false, true) {

@@ -13,18 +13,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// neighbours are the other nodes as gossip knows them.
+// neighbours tracks the other nodes that gossip knows.
 type neighbours struct {
 	*gossip.Gossip
-	// ctrl is the controller that gossip tells of changes. It opens after gossip, so it is
-	// nil at first.
+	// ctrl is the controller that gossip notifies of changes. It opens after gossip, so it
+	// is nil at first.
 	ctrl atomic.Pointer[shardctrler.Controller]
 
-	changes atomic.Uint64 // of the members
+	// changes counts the changes of the member list.
+	changes atomic.Uint64
 	known   atomic.Pointer[knownNodes]
 }
 
-// knownNodes are the members after so many changes.
+// knownNodes caches the member list as of a value of neighbours.changes.
 type knownNodes struct {
 	changes uint64
 	nodes   map[raft.NodeID]bool
@@ -32,7 +33,7 @@ type knownNodes struct {
 	smallestMemory int
 }
 
-// knows reports whether gossip takes a node for alive.
+// knows reports whether gossip considers a node alive.
 func (g *neighbours) knows(id raft.NodeID) bool { return g.current().nodes[id] }
 
 // current returns what gossip knows now.
@@ -97,7 +98,7 @@ func (g *neighbours) notifyController(notify func(*shardctrler.Controller)) {
 	}
 }
 
-// meta is what gossip sends others about this node.
+// meta returns the metadata that gossip announces for this node.
 func (n *Node) meta(identity logstore.Identity) gossip.Meta {
 	return gossip.Meta{
 		Node:      identity.Node,
@@ -127,7 +128,7 @@ func portOf(addr string) uint16 {
 // peers shows the controller the nodes that gossip knows.
 type peers struct{ gossip *gossip.Gossip }
 
-// Peers lists them; see shardctrler.Peers.
+// Peers implements shardctrler.Peers.
 func (p peers) Peers() []shardctrler.Peer {
 	var all []shardctrler.Peer
 	for _, m := range p.gossip.Members() {

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// clientWindowShare is the part of the memory that a client can send on a stream that waits: 1 MiB of 2 GiB. The
-	// window also limits how many small requests a distant client can send in a round trip.
+	// A client can send 1/clientWindowShare of the node's memory on a stream that is not
+	// being read, which is 1 MiB of 2 GiB. The window also limits how many small requests a
+	// distant client can send in a round trip.
 	clientWindowShare    = 2048
 	clientWindowBytesMin = 256 << 10
 	// clientReadBufferBytes is small, because thousands of connections may be nearly idle.
@@ -46,8 +47,8 @@ func (n *Node) clientWindowBytes() int {
 	return min(max(n.admission.Share(clientWindowShare), clientWindowBytesMin), wire.StreamWindowBytes)
 }
 
-// mayBeNode reports whether a connection gets large windows. Nodes before 0.5.0 dial like Go clients, so those get
-// them too until the upgrade is finished.
+// mayBeNode reports whether a connection gets large windows. Nodes before 0.5.0 dial like
+// Go clients, so Go clients get large windows too until the upgrade is finished.
 func (n *Node) mayBeNode(dialer wire.Dialer) bool {
 	return dialer == wire.NodeDialer || dialer == wire.FlotillaDialer && n.levels.Prepared() < protocol.Level5
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestExpiredFieldsAreSwept: nobody reads the hashes, and their fields go, also if their shard moves or its leader stops first.
+// TestExpiredFieldsAreSwept checks that expired fields are deleted from hashes that nobody
+// reads, even if their shard moves or its leader stops first.
 func TestExpiredFieldsAreSwept(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const shard = 5
@@ -22,7 +23,7 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// stored reads the record of a key, which is not a read of its fields.
+		// stored reads the record of a key without reading its fields.
 		stored := func(key string) *flotillav1.Result {
 			answer := make(chan *flotillav1.Response, 1)
 			get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}}
@@ -40,7 +41,8 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			do(3, "hsetex", whole, "px", ms, "fields", 1, "a", 1)
 			happen()
 			wait.For(t, "fields are swept "+what, func() bool {
-				const largeHash = 0x41 // without the flag for fields that expire
+				// This type lacks the flag for expiring fields.
+				const largeHash = 0x41
 				return stored(part).GetType() == largeHash && stored(whole).GetStatus() == flotillav1.Result_ABSENT &&
 					stored(string(keyname.In(3, []byte(whole)))).GetStatus() == flotillav1.Result_ABSENT
 			})

@@ -11,12 +11,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Watches of the health service learn of a change at the next comparison with the node's
-// readiness. It happens every healthInterval, but takes at most a hundredth of the time on
-// a node with thousands of groups.
+// The health service polls the node's readiness for its watchers, once in each
+// healthInterval. On a node with thousands of groups it polls less often, so that polling
+// takes at most 1% of the time.
 const (
 	healthInterval = 200 * time.Millisecond
-	healthRest     = 100 // the pause is at least this many times as long as the comparison took
+	// The pause is at least healthPauseFactor times as long as the last poll took.
+	healthPauseFactor = 100
 )
 
 // healthService is the gRPC health service. It agrees with /readyz: both determine the
@@ -25,7 +26,8 @@ type healthService struct {
 	*health.Server
 	serves func() bool
 
-	mu sync.Mutex // held while update runs, so that an older result does not replace a newer one
+	// mu is held during update, so that an older result cannot replace a newer one.
+	mu sync.Mutex
 }
 
 // newHealthService makes a service that answers NOT_SERVING until the first update.
@@ -41,7 +43,7 @@ func (h *healthService) Check(ctx context.Context, r *healthv1.HealthCheckReques
 	return h.Server.Check(ctx, r)
 }
 
-// List answers the same for all services. There is one, without a name.
+// List reports the status of all services. There is only one, which has no name.
 func (h *healthService) List(ctx context.Context, r *healthv1.HealthListRequest) (*healthv1.HealthListResponse, error) {
 	h.update()
 	return h.Server.List(ctx, r)
@@ -52,7 +54,7 @@ func (h *healthService) follow(ctx context.Context) {
 	for {
 		began := time.Now()
 		h.update()
-		if tick.Sleep(ctx, max(tick.Until(healthInterval), healthRest*time.Since(began))) != nil {
+		if tick.Sleep(ctx, max(tick.Until(healthInterval), healthPauseFactor*time.Since(began))) != nil {
 			return
 		}
 	}
@@ -77,7 +79,7 @@ func (n *Node) serves() bool {
 	return true
 }
 
-// beginStop makes the node report that it is not ready, for good.
+// beginStop makes the node permanently report that it is not ready.
 func (n *Node) beginStop() {
 	n.life.stopping.Store(true)
 	n.servers.health.Shutdown()

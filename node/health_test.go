@@ -13,9 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// The gRPC health service says what /readyz says, when groups lose their majorities,
-// when they get them back and when the node stops; to those who ask and to those who
-// watch.
+// The gRPC health service agrees with /readyz when groups lose their majorities, when they
+// regain them, and when the node stops. This holds for both Check and Watch.
 func TestHealthAgreesWithReadiness(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -32,11 +31,11 @@ func TestHealthAgreesWithReadiness(t *testing.T) {
 				t.Fatalf("%s: /readyz answers %d and health %v, %v", when, code, answer, err)
 			}
 			for {
-				told, err := watch.Recv()
+				update, err := watch.Recv()
 				if err != nil {
 					t.Fatalf("%s: the watch ends: %v", when, err)
 				}
-				if told.Status == want {
+				if update.Status == want {
 					return
 				}
 			}
@@ -53,8 +52,8 @@ func TestHealthAgreesWithReadiness(t *testing.T) {
 	})
 }
 
-// expectChecks checks what load balancers get that do not ask with GET. HAProxy asks with
-// OPTIONS, and for / if it was told no path.
+// expectChecks checks the responses to load balancers that do not use GET. HAProxy uses
+// OPTIONS, and requests / unless a path is configured.
 func expectChecks(t *testing.T, when string, n testNode, ready int) {
 	t.Helper()
 	for _, check := range []struct {
@@ -82,8 +81,8 @@ func expectChecks(t *testing.T, when string, n testNode, ready int) {
 	}
 }
 
-// TestReadyBesidesQuorums: a load balancer may keep a node whose groups lack a majority because others
-// are down, but not one that is cut off itself.
+// TestReadyBesidesQuorums checks /readyz?exclude=quorum. A node passes if its groups lack a
+// majority because other nodes are down. It fails if the node itself is cut off.
 func TestReadyBesidesQuorums(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.foundAs(5, cluster.Shape{Replicas: 5, Groups: 1})
@@ -108,8 +107,8 @@ func TestReadyBesidesQuorums(t *testing.T) {
 	})
 }
 
-// TestReadyBesidesLeaderlessGroup: one group that no node can lead, although its nodes are up, must not
-// cut clients off from the others.
+// TestReadyBesidesLeaderlessGroup checks that one group without a leader does not cut
+// clients off from the other groups, provided that its nodes are up.
 func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -118,7 +117,9 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 		if !ok || len(members.Members) != len(nodes) {
 			t.Fatalf("group %d has the replicas %v", group, members.Members)
 		}
-		left := nodes[cl.Leader(group)] // a follower that sleeps would not notice anything
+		// The leader's replica remains, because a sleeping follower would not notice
+		// anything.
+		left := nodes[cl.Leader(group)]
 		for _, n := range nodes {
 			for _, m := range members.Members {
 				if m.Node != n.id() || n == left {
@@ -130,7 +131,8 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 			}
 		}
 		wait.For(t, "the node waits for a leader, and clients can use it", func() bool {
-			left.host.Load().Propose(group, nil, func(multiraft.Result) {}) // wakes the group
+			// The proposal wakes the group.
+			left.host.Load().Propose(group, nil, func(multiraft.Result) {})
 			plain, why := left.get("/readyz")
 			besides, _ := left.get("/readyz?exclude=quorum")
 			return plain == http.StatusServiceUnavailable && why == "waiting for a leader of group 3\n" && besides == http.StatusOK
@@ -138,12 +140,14 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 	})
 }
 
-// TestLeaderless: a node that does not follow the leader of its group, as after a restart, is not ready.
+// TestLeaderless checks when a group counts as having no leader at all. A node that merely
+// does not know the leader yet, as after a restart, is not ready.
 func TestLeaderless(t *testing.T) {
 	const leader = 2
 	for name, test := range map[string]struct {
 		leader uint64
-		silent raft.NodeID // does not say what it leads
+		// silent is a node that does not report which groups it leads.
+		silent raft.NodeID
 		down   raft.NodeID
 		want   bool
 	}{
@@ -159,7 +163,8 @@ func TestLeaderless(t *testing.T) {
 			if raft.NodeID(id+1) == test.silent {
 				node.Leaders = -1
 			}
-			if s.Nodes = append(s.Nodes, node); id < 3 {
+			s.Nodes = append(s.Nodes, node)
+			if id < 3 {
 				s.Groups[1].Replicas = append(s.Groups[1].Replicas, &flotillav1.ReplicaStatus{NodeId: id + 1})
 			}
 		}

@@ -19,7 +19,8 @@ import (
 // identity.
 type replicaHost struct {
 	atomic.Pointer[multiraft.Host]
-	opening sync.Mutex // held while the host opens: Found and Adopt may run at the same time
+	// opening is held while the host opens, because Found and Adopt may run concurrently.
+	opening sync.Mutex
 }
 
 // openHost opens the host of the node's replicas and starts the replicas that the log
@@ -37,7 +38,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		Transport:  n.transport,
 		Peers:      n.transport.CheckpointsOf,
 		Logger:     n.logger,
-		Clock:      n.around.clock,
+		Clock:      n.env.clock,
 		Wall:       n.clock.now,
 		OnLeader:   n.leaderChanged,
 		OnRemoved:  n.assigned.replicaRemoved,
@@ -57,10 +58,10 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 	}
 	host.KeepLogs(n.archives.logs(time.Now()))
 	n.host.Store(host)
-	n.kv.Attach(shardkv.WithRoom(host, n.noRoom))
+	n.kv.Attach(shardkv.WithRoom(host, n.noSpaceReason))
 	for _, record := range host.Recorded() {
 		if record.Lost {
-			continue // the log store has logged why; see groupWaitsFor
+			continue // The log store has logged the reason; see also groupWaitsFor.
 		}
 		n.replays.resume(record.ID)
 		if err := host.Start(n.replicaSpec(record.ID, record.First, 0)); err != nil {
@@ -76,7 +77,8 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 	return shardctrler.OverMultiraft(host), nil
 }
 
-// copies is what backups read the node's replicas from, nil before the node has an identity.
+// copies gives backups access to the node's replicas. It returns nil before the node has an
+// identity.
 func (n *Node) copies() shardkv.Copies {
 	if host := n.host.Load(); host != nil {
 		return keeper{host, &n.archives}
@@ -84,10 +86,10 @@ func (n *Node) copies() shardkv.Copies {
 	return nil
 }
 
-// replicaSpec is what the host needs to run a replica. The config group runs the
+// replicaSpec returns what the host needs to run a replica. The config group runs the
 // controller's state machine, all other groups run the one for keys.
 func (n *Node) replicaSpec(key raft.ReplicaKey, first raft.Membership, preferred raft.NodeID) multiraft.ReplicaSpec {
-	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: first, Preferred: preferred, LeaseReads: n.around.leaseReads}
+	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: first, Preferred: preferred, LeaseReads: n.env.leaseReads}
 	if key.Group == raft.ConfigGroup {
 		spec.NewStateMachine = n.ctrl.NewStateMachine
 	} else {
@@ -110,8 +112,8 @@ func (n *Node) leaderChanged(c multiraft.LeaderChange) {
 	}
 }
 
-// hostAndConns is the host as the transport sees it. It adds what concerns the whole node:
-// other connections to a peer, and a disk without room.
+// hostAndConns is the transport's handler. It wraps the host, and adds two concerns of the
+// whole node: the other connections to a peer, and a full disk.
 type hostAndConns struct {
 	*multiraft.Host
 	node *Node
@@ -132,7 +134,7 @@ func (h hostAndConns) PeerDown(id raft.NodeID) {
 // HandleMessages implements transport.Handler. If the disk is full, the node drops large
 // appends of groups that can commit without it.
 func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
-	if h.node.stores.room.space.Level() == disk.Out {
+	if h.node.stores.diskSpace.space.Level() == disk.Out {
 		ms = withoutData(ms, func(id raft.GroupID) bool {
 			level, _ := h.node.levelOfGroup(id)
 			return level == disk.Roomy
@@ -142,11 +144,11 @@ func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 }
 
 // HandleSnapshot implements transport.Handler. If the group can commit without this node,
-// its snapshot does not get the last room on the disk.
+// its snapshot may not use the last free space on the disk.
 func (h hostAndConns) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, next func() ([]byte, error)) error {
 	install := func(next func() ([]byte, error)) error { return h.Host.HandleSnapshot(ctx, from, s, next) }
 	if level, _ := h.node.levelOfGroup(s.Group); level != disk.Roomy {
 		return install(next)
 	}
-	return h.node.stores.room.takeSnapshot(install, next)
+	return h.node.stores.diskSpace.takeSnapshot(install, next)
 }

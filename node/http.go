@@ -20,7 +20,7 @@ import (
 // Limits of the HTTP port.
 const (
 	httpHeaderTimeout = 5 * time.Second
-	httpIdleTimeout   = 2 * time.Minute // longer than the interval between two scrapes
+	httpIdleTimeout   = 2 * time.Minute // This is longer than the interval between two scrapes.
 	httpHeaderBytes   = 16 << 10
 	httpStopTimeout   = 2 * time.Second
 )
@@ -29,21 +29,24 @@ const (
 type httpServer struct {
 	pages  *console.Console
 	server *http.Server
-	done   chan struct{} // closed when the server's goroutine has ended
+	// done is closed when the server's goroutine has ended.
+	done chan struct{}
 }
 
 // readiness is the part of Node that the HTTP port uses.
 type readiness interface {
 	// WaitingFor lists what the node still waits for. It is empty if the node is ready.
 	WaitingFor() []string
-	// WaitingBesidesQuorums is WaitingFor without the groups that no node can lead.
+	// WaitingBesidesQuorums is like WaitingFor, but ignores the groups that no node can
+	// lead.
 	WaitingBesidesQuorums(context.Context) []string
 }
 
 // httpOptions say what an HTTP port serves, besides metrics and health checks.
 type httpOptions struct {
-	pages   *console.Console
-	protect func(http.Handler) http.Handler // asks for a password, for all but metrics and health checks
+	pages *console.Console
+	// protect requires a password. It wraps everything except metrics and health checks.
+	protect func(http.Handler) http.Handler
 	pprof   bool
 	// checkOpen returns an error unless the cluster takes writes from clients.
 	checkOpen func(context.Context) error
@@ -55,10 +58,11 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	healthz := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
 	readyz := func(w http.ResponseWriter, r *http.Request) { answerReady(w, r, ready) }
 	servingz := func(w http.ResponseWriter, r *http.Request) { answerServing(w, r, ready, o.checkOpen) }
-	open.HandleFunc("GET /healthz", healthz) // and HEAD
+	open.HandleFunc("GET /healthz", healthz) // GET also matches HEAD.
 	open.HandleFunc("GET /readyz", readyz)
 	open.HandleFunc("GET /servingz", servingz)
-	// HAProxy's check asks with OPTIONS, and for / unless a path is configured.
+	// HAProxy's health check uses the method OPTIONS, and the path / unless another is
+	// configured.
 	open.HandleFunc("OPTIONS /healthz", healthz)
 	open.HandleFunc("OPTIONS /readyz", readyz)
 	open.HandleFunc("OPTIONS /servingz", servingz)
@@ -68,7 +72,7 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	mux.HandleFunc("GET /{$}", o.pages.Page)
 	o.pages.AddTo(mux)
 	if o.pprof {
-		mux.HandleFunc("GET /debug/pprof/", pprof.Index) // no cmdline, because it may contain a password
+		mux.HandleFunc("GET /debug/pprof/", pprof.Index) // Omit cmdline, because it may contain a password.
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)

@@ -11,10 +11,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// identity is who the node is. The log store keeps it.
+// identity gives access to the node's identity, which the log store keeps.
 type identity struct {
 	log *logstore.Store
-	mu  sync.Mutex // held from reading the identity until its change is durable
+	// mu is held from reading the identity until the change is durable.
+	mu sync.Mutex
 }
 
 // own returns the identity in the data dir. In a new data dir it creates a random id and

@@ -10,10 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// keyCountLife is how long the number of keys in the cluster counts as known.
+// keyCountLife is how long the number of keys in the cluster is cached.
 const keyCountLife = 10 * time.Second
 
-// keyCount is about how many keys the cluster has.
+// keyCount caches the approximate number of keys in the cluster.
 type keyCount struct {
 	mu       sync.Mutex
 	at       time.Time
@@ -22,18 +22,22 @@ type keyCount struct {
 	expiring map[int]int64
 }
 
-// about returns the number of keys, -1 if it is not known, how many of them other databases than 0 have, and how many
-// of each database expire. It asks the other nodes every ten seconds at most.
-func (k *keyCount) about(ctrl *shardctrler.Controller) (keys int64, others, expiring map[int]int64) {
+// estimate returns the total number of keys, or -1 if that is not known. others has the
+// number of keys in each database except 0, and expiring has the number of expiring keys in
+// each database. It asks the other nodes at most every ten seconds.
+func (k *keyCount) estimate(ctrl *shardctrler.Controller) (keys int64, others, expiring map[int]int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.at.IsZero() && time.Since(k.at) < keyCountLife {
 		return k.keys, k.others, k.expiring
 	}
 	databases, timed := ctrl.CountKeyspace(context.Background())
-	k.keys, k.others, k.expiring = -1, nil, maps.Collect(slices.All(timed))
+	k.keys = -1
+	k.others = nil
+	k.expiring = maps.Collect(slices.All(timed))
 	if databases != nil {
-		k.keys, k.others = databases[0], make(map[int]int64)
+		k.keys = databases[0]
+		k.others = make(map[int]int64)
 		for db := 1; db < len(databases); db++ {
 			k.keys += databases[db]
 			k.others[db] = databases[db]

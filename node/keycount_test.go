@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestInfoCountsFewKeysExactly: and does not wait for a node that is known to be down.
+// TestInfoCountsFewKeysExactly checks that INFO counts a small number of keys exactly, and
+// does not wait for a node that is known to be down.
 func TestInfoCountsFewKeysExactly(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -16,7 +17,8 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 			pairs = append(pairs, fmt.Sprint("key", i), "x")
 		}
 		succeed(r.MSet(t.Context(), pairs...).Result())(t)
-		time.Sleep(100 * time.Millisecond) // some groups apply the transaction after its answer, and INFO waits for no lock
+		// Some groups apply the transaction after its response, and INFO waits for no lock.
+		time.Sleep(100 * time.Millisecond)
 		check := func(want string) {
 			t.Helper()
 			began := time.Now()
@@ -25,7 +27,8 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 				t.Errorf("after %v: %q, want %q", took, got, want)
 			}
 		}
-		succeed(r.Info(t.Context(), "server", "replication").Result())(t) // must not count, or the next reply would be old
+		// These sections must not count keys, or the next reply would use a cached count.
+		succeed(r.Info(t.Context(), "server", "replication").Result())(t)
 		for i := range 30 {
 			succeed(r.Expire(t.Context(), fmt.Sprint("key", i), time.Hour).Result())(t)
 		}

@@ -59,7 +59,7 @@ func (n *Node) kvOptions() shardkv.Options {
 	}
 }
 
-// send has the node's client carry out a request of one replica group to another.
+// send sends a request from one replica group to another, through the node's client.
 func (n *Node) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	if c := n.servers.own.Load(); c != nil {
 		c.Submit(q, done)

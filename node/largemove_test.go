@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestLongALargeShardMoves there and back, in more pages than its read-back is
-// committed after.
+// TestLongALargeShardMoves moves a shard to another group and back. The shard has so many
+// pages that its verification takes several commits.
 func TestLongALargeShardMoves(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -29,8 +29,8 @@ func (s *stores) prepare(level uint32) error {
 	return s.states.Prepare(level)
 }
 
-// level returns the feature level to which the groups that this node leads are raised: that of the
-// shard map, as soon as this node is prepared for it.
+// level returns the feature level to which this node raises the groups that it leads. That
+// is the level of the shard map, once this node is prepared for it.
 func (n *Node) level() uint32 {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
@@ -39,9 +39,9 @@ func (n *Node) level() uint32 {
 	return min(max(m.Level, protocol.Lowest), n.levels.Prepared())
 }
 
-// followLevel prepares the node for the feature level of a shard map. If this build is too old for
-// it, the node stops. All members are prepared before the cluster gets a level, so there is
-// something to do only if the node had no part in that.
+// followLevel prepares the node for the feature level of a shard map. If this build is too
+// old for it, the node stops. All members are prepared before the cluster gets a level, so
+// this has an effect only if the node missed that step.
 func (n *Node) followLevel(m *shardmap.Map) error {
 	err := n.levels.Prepare(m.Level)
 	if _, tooOld := errors.AsType[*protocol.TooOldError](err); tooOld {

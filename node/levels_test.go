@@ -72,8 +72,8 @@ func TestPreparedLevels(t *testing.T) {
 	})
 }
 
-// TestANewerDataDirIsRefused: the message names the release to start, and does not say that
-// anything is damaged.
+// TestANewerDataDirIsRefused checks that the error names the release to start, and does not
+// claim that anything is damaged.
 func TestANewerDataDirIsRefused(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		for _, store := range []string{"log", "state"} {
@@ -91,8 +91,8 @@ func TestANewerDataDirIsRefused(t *testing.T) {
 	})
 }
 
-// TestABuildThatIsTooOldStops: the node ends with a sentence that says what to do, and its files stay
-// as they are.
+// TestABuildThatIsTooOldStops checks that the node exits with an error that says what to
+// do, and leaves its files unchanged.
 func TestABuildThatIsTooOldStops(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
@@ -118,10 +118,12 @@ func openTestLevels(t *testing.T, fs vfs.FS) *Node {
 	n := new(Node)
 	n.stores.cache = pebble.NewCache(1 << 20)
 	var err error
-	if n.stores.log, err = logstore.Open(logstore.Options{Dir: "log", FS: fs, Logger: quiet, OnFatal: fatal, SegmentBytes: 64 << 10}); err != nil {
+	n.stores.log, err = logstore.Open(logstore.Options{Dir: "log", FS: fs, Logger: quiet, OnFatal: fatal, SegmentBytes: 64 << 10})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if n.stores.states, err = statestore.Open(statestore.Options{Dir: "state", FS: fs, Logger: quiet, OnFatal: fatal, Cache: n.stores.cache, MemTableBytes: 1}); err != nil {
+	n.stores.states, err = statestore.Open(statestore.Options{Dir: "state", FS: fs, Logger: quiet, OnFatal: fatal, Cache: n.stores.cache, MemTableBytes: 1})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := n.openLevels(); err != nil {
@@ -151,15 +153,17 @@ func (c *crashes) MaybeError(op errorfs.Op) error {
 func (c *crashes) take() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, unsynced := range []int{0, 50, 100} { // percent of what is not synced that survives
+	// unsynced is the percentage of unsynced data that survives.
+	for _, unsynced := range []int{0, 50, 100} {
 		seed := uint64(len(c.images))
 		c.images = append(c.images, c.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsynced, RNG: rand.New(rand.NewPCG(seed, 0))}))
 	}
 }
 
-// TestCrashWhilePreparing crashes a node at each step of preparing for level 2. Afterwards it opens
-// with one level. Release 0.1.0 opens the log first, so it must find level 2 there if anything has
-// it. What Prepare has confirmed is never lost.
+// TestCrashWhilePreparing crashes a node at each step of preparing for level 2. After a
+// restart both stores have the same level. Release 0.1.0 opens the log first, so the log
+// must reach level 2 before the state store does. A level that Prepare has confirmed is
+// never lost.
 func TestCrashWhilePreparing(t *testing.T) {
 	c := &crashes{disk: vfs.NewCrashableMem()}
 	n := openTestLevels(t, errorfs.Wrap(c.disk, c))
@@ -182,7 +186,8 @@ func TestCrashWhilePreparing(t *testing.T) {
 				t.Fatal(err)
 			}
 			text, err := io.ReadAll(f)
-			if err = errors.Join(err, f.Close()); err != nil {
+			err = errors.Join(err, f.Close())
+			if err != nil {
 				t.Fatal(err)
 			}
 			formats[j] = strings.Fields(string(text))[2]

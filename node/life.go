@@ -6,29 +6,38 @@ import (
 	"sync/atomic"
 )
 
-// life is what all goroutines of a node share: the signal to end, and the error that
-// ends the node.
+// life holds the lifecycle state that all goroutines of a node share: the signal to stop,
+// and the fatal error.
 type life struct {
-	ctx     context.Context // done when the node closes its parts
-	end     context.CancelFunc
-	running sync.WaitGroup // goroutines that end before the connections and stores close
+	// ctx is canceled when the node begins to close its parts.
+	ctx context.Context
+	end context.CancelFunc
+	// running tracks the goroutines that must end before the connections and stores close.
+	running sync.WaitGroup
 
-	stopping atomic.Bool // the node no longer serves
-	failing  sync.Once   // only the first fatal error is reported
-	failed   chan error  // delivers it; see Node.Failed
+	// stopping is true once the node no longer serves.
+	stopping atomic.Bool
+	// failing ensures that only the first fatal error is reported.
+	failing sync.Once
+	// failed delivers the fatal error; see Node.Failed.
+	failed chan error
 	// crashed is true after a fatal error. The stop that follows does not count as orderly.
 	crashed atomic.Bool
-	// damaged has an element if damage was found that has not been counted as a failure yet.
+	// damaged signals that damage was found and has not been counted as a failure yet.
 	damaged chan struct{}
 
-	closing  sync.Once     // Stop closes the parts once
-	closed   chan struct{} // closed when that is done
-	closeErr error         // of that; valid after closed
+	// closing ensures that Stop closes the parts only once.
+	closing sync.Once
+	// closed is closed when all parts are closed.
+	closed chan struct{}
+	// closeErr is the result of closing the parts. It is valid once closed is closed.
+	closeErr error
 }
 
-// makeContext makes the node's context.
+// makeContext creates the node's context and channels.
 func (l *life) makeContext() {
 	l.ctx, l.end = context.WithCancel(context.Background())
-	l.failed, l.closed = make(chan error, 1), make(chan struct{})
+	l.failed = make(chan error, 1)
+	l.closed = make(chan struct{})
 	l.damaged = make(chan struct{}, 1)
 }

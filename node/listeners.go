@@ -20,9 +20,12 @@ import (
 
 // Port is one of the ports at which a node listens.
 type Port struct {
-	Name   string         // "gRPC", "gossip", "RESP", "HTTP" or "etcd"
-	Listen string         // the address in Options
-	Opens  netip.AddrPort // Listen with its host resolved
+	// Name is "gRPC", "gossip", "RESP", "HTTP" or "etcd".
+	Name string
+	// Listen is the address as given in Options.
+	Listen string
+	// Opens is Listen with its host resolved.
+	Opens netip.AddrPort
 }
 
 // anyLoopback is the address of the RESP and HTTP ports if Options has none.
@@ -75,7 +78,7 @@ func (p Port) host() string {
 // at returns the address for net.Listen.
 func (p Port) at() string {
 	if p.host() == "" && p.Listen != "" {
-		return ":" + strconv.Itoa(int(p.Opens.Port())) // all addresses, even on a machine without IPv6
+		return ":" + strconv.Itoa(int(p.Opens.Port())) // Listen on all addresses, even on a machine without IPv6.
 	}
 	return p.Opens.String()
 }
@@ -83,12 +86,15 @@ func (p Port) at() string {
 // listeners has the node's open ports, and the addresses at which others reach them.
 type listeners struct {
 	grpc, resp, http net.Listener
-	etcd             net.Listener  // nil if the node has none
-	turned           chan struct{} // closed when turnAway has ended
+	// etcd is nil if the etcd port is disabled.
+	etcd net.Listener
+	// turned is closed when turnAway has ended.
+	turned chan struct{}
 
 	open  func(ctx context.Context, network, address string) (net.Listener, error)
 	ports []Port
-	hosts []string // of each port, as others reach it
+	// hosts has the host at which others reach each port.
+	hosts []string
 
 	addresses Addresses
 }
@@ -96,7 +102,7 @@ type listeners struct {
 // listen opens the ports for gRPC, RESP, HTTP and etcd, or none of them. Gossip opens its own port, with
 // TCP and UDP.
 func listen(o Options) (*listeners, error) {
-	ctx := context.Background() // package hosts limits each lookup
+	ctx := context.Background() // Package hosts sets a timeout for each lookup.
 	l := &listeners{open: new(net.ListenConfig).Listen}
 	if o.Network != nil {
 		l.open = o.Network.Listen
@@ -106,7 +112,7 @@ func listen(o Options) (*listeners, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.hosts, err = othersHosts(ctx, o, l.ports)
+	l.hosts, err = advertisedHosts(ctx, o, l.ports)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +130,7 @@ func listen(o Options) (*listeners, error) {
 		o.Logger.Info("resolved the host name to listen at", "listen", l.ports[0].Listen, "opens", l.ports[0].Opens)
 	}
 	l.setAddresses(o.Name)
-	if host, port, _ := o.respAdvertised(); port != "" { // Options.check has seen the error
+	if host, port, _ := o.respAdvertised(); port != "" { // Options.check has already reported any error.
 		l.addresses.RESP = net.JoinHostPort(host, port)
 	} else if host != "" {
 		l.addresses.RESP = withPortOf(host, l.addresses.RESP)
@@ -156,7 +162,7 @@ func (l *listeners) admit() error {
 	if !ok {
 		return fmt.Errorf("its listener, a %T, has no method SetDeadline", l.grpc)
 	}
-	if err := port.SetDeadline(time.Now()); err != nil { // ends Accept
+	if err := port.SetDeadline(time.Now()); err != nil { // This makes Accept return.
 		return err
 	}
 	<-l.turned
@@ -190,14 +196,14 @@ func (l *listeners) close() error {
 	return errors.Join(errs...)
 }
 
-// hostBytesMax is the longest host.
+// hostBytesMax is the maximum length of a host.
 const hostBytesMax = limits.AddressBytesMax - len(":65535")
 
-// othersHosts returns, for each port, the host at which others reach it. That is the advertised
-// host, if there is one. Otherwise it is the address of the port, not a name in Listen, which may
-// be known only on this machine. For a port that listens at all addresses, it is the machine's own
-// address.
-func othersHosts(ctx context.Context, o Options, ports []Port) ([]string, error) {
+// advertisedHosts returns, for each port, the host at which others reach it. That is the
+// advertised host, if there is one. Otherwise it is the address of the port, not a name in
+// Listen, which may be known only on this machine. For a port that listens at all
+// addresses, it is the machine's own address.
+func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, error) {
 	names := make([]string, len(ports))
 	var own string
 	for i, port := range ports {
@@ -205,7 +211,9 @@ func othersHosts(ctx context.Context, o Options, ports []Port) ([]string, error)
 		case o.advertised() != "":
 			names[i] = o.advertised()
 		case hosts.IsName(host):
-			forNodes := i < 2 // gRPC and gossip; the other ports may be for this machine only
+			// The first two ports are gRPC and gossip. The others may be meant for this
+			// machine only.
+			forNodes := i < 2
 			if forNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.Beyond(ctx, o.Join) {
 				return nil, fmt.Errorf("%s port %s: on this machine %s resolves to %s, which other machines cannot reach: "+
 					"listen at 0.0.0.0 or at an address of the machine, and set --advertise %s", port.Name, port.Listen, host, port.Opens.Addr(), host)
@@ -238,7 +246,7 @@ func (o *Options) advertised() string {
 	return o.Advertise
 }
 
-// respAdvertised returns the parts of RespAdvertise. Those that it lacks are "".
+// respAdvertised returns the host and the port of RespAdvertise. A missing part is "".
 func (o *Options) respAdvertised() (host, port string, err error) {
 	if o.RespAdvertise == "" {
 		return "", "", nil
@@ -265,7 +273,8 @@ func (o *Options) respAdvertised() (host, port string, err error) {
 type Addresses struct {
 	Name                     string
 	GRPC, Gossip, RESP, HTTP string
-	Etcd                     string // "" if the port is closed
+	// Etcd is "" if the etcd port is closed.
+	Etcd string
 }
 
 // setAddresses sets the addresses at which others reach the ports. Gossip's is added when

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// load is clients that increment keys until they are told to stop. No call may fail.
+// load is a set of clients that increment keys until they are stopped. No call may fail.
 type load struct {
 	t       *testing.T
 	client  *client.Client
@@ -22,14 +22,14 @@ type load struct {
 	acked map[string]int
 }
 
-// increment starts a load. Each caller rests after each call.
-func increment(t *testing.T, clients []*client.Client, keys []string, callers int, rest time.Duration) *load {
+// increment starts a load. Each caller pauses after each call.
+func increment(t *testing.T, clients []*client.Client, keys []string, callers int, pause time.Duration) *load {
 	ctx, end := context.WithCancel(t.Context())
 	l := &load{t: t, client: clients[0], end: end, acked: make(map[string]int)}
 	t.Cleanup(l.callers.Wait)
 	for i := range callers {
 		l.callers.Go(func() {
-			for ; ctx.Err() == nil; time.Sleep(rest) {
+			for ; ctx.Err() == nil; time.Sleep(pause) {
 				key := keys[rand.IntN(len(keys))]
 				if _, err := clients[i%len(clients)].Incr(context.WithoutCancel(ctx), key, 1); err != nil {
 					t.Errorf("an increment failed: %v", err)
@@ -44,7 +44,7 @@ func increment(t *testing.T, clients []*client.Client, keys []string, callers in
 	return l
 }
 
-// stop ends the load, and checks that each increment has counted once.
+// stop ends the load, and checks that each increment was applied exactly once.
 func (l *load) stop() {
 	l.t.Helper()
 	l.end()
@@ -59,7 +59,7 @@ func (l *load) stop() {
 	}
 }
 
-// numbered returns so many keys with a prefix.
+// numbered returns count keys that consist of prefix and a number.
 func numbered(prefix string, count int) (keys []string) {
 	for i := range count {
 		keys = append(keys, fmt.Sprint(prefix, i))

@@ -21,9 +21,10 @@ import (
 // dialer connects the node's own client to nodes: to this one with function calls, to others over
 // gRPC.
 type dialer struct {
-	node *Node
-	far  farDialer
-	self atomic.Uint64 // this node's id; 0: not known yet
+	node   *Node
+	remote remoteDialer
+	// self caches this node's ID. It is 0 until the ID is known.
+	self atomic.Uint64
 }
 
 // Self returns the id of this node, whose replicas may answer reads; see client.LocalDialer. It
@@ -49,27 +50,30 @@ func (d *dialer) Dial(ctx context.Context, to client.Target, deliver func([]*flo
 	if id, known := d.node.ctrl.Identity(); known && to.Node == id.Node {
 		return newLocalConn(d.node, deliver), nil
 	}
-	return d.far.Dial(ctx, to, deliver)
+	return d.remote.Dial(ctx, to, deliver)
 }
 
 // DialWatches connects to a node for watches, over gRPC even to this node; see client.WatchDialer.
 func (d *dialer) DialWatches(to client.Target) (client.WatchConn, error) {
-	return d.far.DialWatches(to)
+	return d.remote.DialWatches(to)
 }
 
-// localConn is the connection of a node's client to the node itself. Like a stream, it delivers
-// answers in batches from one goroutine: answers that arrive during a delivery are delivered
-// together.
+// localConn is the connection of a node's client to the node itself. Like a stream, it
+// delivers responses in batches from one goroutine: responses that arrive during a delivery
+// are delivered together.
 type localConn struct {
 	node    *Node
 	deliver func([]*flotillav1.Response, error)
-	ctx     context.Context // done when Close is called
-	stop    context.CancelFunc
-	done    chan struct{} // closed when the goroutine has ended
+	// ctx is canceled by Close.
+	ctx  context.Context
+	stop context.CancelFunc
+	// done is closed when the goroutine has ended.
+	done chan struct{}
 
-	mu      sync.Mutex // guards answers
+	mu      sync.Mutex // mu guards answers.
 	answers []*flotillav1.Response
-	arrived chan struct{} // has an element if there are answers
+	// arrived signals that there are responses to deliver.
+	arrived chan struct{}
 }
 
 func newLocalConn(n *Node, deliver func([]*flotillav1.Response, error)) *localConn {
@@ -79,8 +83,8 @@ func newLocalConn(n *Node, deliver func([]*flotillav1.Response, error)) *localCo
 	return c
 }
 
-// Send passes the requests to the node's groups. The client and the groups limit how many can wait
-// for an answer.
+// Send passes the requests to the node's groups. The client and the groups limit how many
+// can wait for a response.
 func (c *localConn) Send(requests []*flotillav1.Request) error {
 	if c.ctx.Err() != nil {
 		return errLocalClosed
@@ -150,7 +154,7 @@ func (b *backend) Follow(ctx context.Context, key []byte, changed func()) error 
 	return follow.Each(ctx, w, func(client.Event) { changed() })
 }
 
-// changeKinds are the kinds of events, as the Redis port calls them.
+// changeKinds maps the client's kinds of events to those of the Redis port.
 var changeKinds = map[client.EventKind]resp.ChangeKind{
 	client.EventPut: resp.KeyWritten, client.EventDelete: resp.KeyDeleted, client.EventExpired: resp.KeyExpired,
 	client.EventClear: resp.KeysCleared, client.EventReset: resp.NamesInterrupted, client.EventComplete: resp.NamesResumed,
@@ -167,10 +171,10 @@ func (b *backend) FollowNames(ctx context.Context, tell func(resp.Change)) error
 	})
 }
 
-// Info returns what the command INFO tells about the node.
+// Info returns the data for the command INFO.
 func (b *backend) Info() resp.Info {
 	info := b.Identity()
-	info.Keys, info.Others, info.Expiring = b.node.keys.about(b.node.ctrl)
+	info.Keys, info.Others, info.Expiring = b.node.keys.estimate(b.node.ctrl)
 	return info
 }
 
@@ -180,7 +184,7 @@ func (b *backend) Identity() resp.Info {
 	return resp.Info{ClusterID: id.ClusterID, NodeID: uint64(id.Node), NodeName: b.node.options.Name, Keys: -1}
 }
 
-// newHub returns what passes messages between the clients of all nodes.
+// newHub returns the hub that passes published messages between the clients of all nodes.
 func (n *Node) newHub() *pubsub.Hub {
 	return pubsub.New(pubsub.Options{
 		Admission: n.admission,
@@ -194,5 +198,6 @@ func (n *Node) newHub() *pubsub.Hub {
 	})
 }
 
-// release names this build to the other nodes, in the log and to clients.
+// release returns the name of this build, as shown to other nodes, to clients and in the
+// log.
 func release() string { return version.Current().String() }

@@ -52,13 +52,14 @@ func (s *secured) expectRights(who string, c *client.Client, allowed string) {
 	}
 }
 
-// TestALoginDecides, whatever the certificate is, and whether or not rights are enforced.
+// TestALoginDecides checks that a login determines the rights, whatever the certificate is,
+// and whether or not rights are enforced.
 func TestALoginDecides(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.found(1, 1, 1)
 		s.change(setUser("open", "on nopass ~* &* +@all"))
-		asNode := s.showing(s.ca.Node(s, hostOf(s.nodes[0])))
+		asNode := s.withCerts(s.ca.Node(s, hostOf(s.nodes[0])))
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
 			for _, config := range []*tls.Config{s.as("no-user"), s.as("viewer"), asNode} {
@@ -78,7 +79,8 @@ func TestALoginDecides(t *testing.T) {
 	})
 }
 
-// TestEveryRPCWithALogin: a node's certificate adds nothing to it.
+// TestEveryRPCWithALogin checks that a node's certificate adds no rights to those of a
+// login.
 func TestEveryRPCWithALogin(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -95,7 +97,7 @@ func TestEveryRPCWithALogin(t *testing.T) {
 			{"off", []string{user, "admin"}},
 			{"off", []string{user, "admin", user, "viewer", password, "admin-pw"}},
 		} {
-			conn := s.dial(n, s.showing(s.ca.Node(s, hostOf(n))), grpc.WithStreamInterceptor(func(ctx context.Context,
+			conn := s.dial(n, s.withCerts(s.ca.Node(s, hostOf(n))), grpc.WithStreamInterceptor(func(ctx context.Context,
 				d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
 			) (grpc.ClientStream, error) {
 				return open(metadata.AppendToOutgoingContext(ctx, login.pairs...), d, cc, method, options...)
@@ -106,11 +108,13 @@ func TestEveryRPCWithALogin(t *testing.T) {
 	})
 }
 
-// TestALoginEndsWithItsPassword, also on open connections. This cluster has no TLS.
+// TestALoginEndsWithItsPassword checks that revoking a login also affects open connections.
+// This cluster has no TLS.
 func TestALoginEndsWithItsPassword(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.adjust, cl.TLS = func(o *Options) { o.TLS, o.RespPassword = tlsfiles.Paths{}, "redis-pw" }, nil
+		s.adjust = func(o *Options) { o.TLS, o.RespPassword = tlsfiles.Paths{}, "redis-pw" }
+		cl.TLS = nil
 		s.found(1, 1, 1)
 		s.expectRights("default", s.logIn(nil, "", "redis-pw"), "app:1 other")
 		s.expectRights("default with a wrong password", s.logIn(nil, "", "guess"), "")
@@ -140,7 +144,8 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 	})
 }
 
-// TestNotificationsHideKeys from a Go client whose user may not read them.
+// TestNotificationsHideKeys checks that a Go client gets no notifications about keys that
+// its user may not read.
 func TestNotificationsHideKeys(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)

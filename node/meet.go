@@ -47,7 +47,7 @@ func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []st
 // none yet, and nil if no node answers.
 func (n *Node) mapAt(ctx context.Context, addr string) *flotillav1.ShardMap {
 	if n.gossip.ctrl.Load() == nil {
-		return nil // gossip opens before n.conns
+		return nil // Gossip opens before n.conns.
 	}
 	conn, err := n.conns.get(addr)
 	if err != nil {
@@ -64,8 +64,8 @@ func (n *Node) mapAt(ctx context.Context, addr string) *flotillav1.ShardMap {
 	return m
 }
 
-// diagnoseJoin explains why gossip gets no answer from an address to join, if the address is a
-// node's gRPC port.
+// diagnoseJoin explains why gossip gets no response from an address to join, if the address
+// is a node's gRPC port.
 func (n *Node) diagnoseJoin(ctx context.Context, addr string) string {
 	m := n.mapAt(ctx, addr)
 	if m == nil {
@@ -86,7 +86,7 @@ func (n *Node) diagnoseJoin(ctx context.Context, addr string) string {
 func (n *Node) rememberedGossip(identity logstore.Identity) func() []string {
 	last, err := shardctrler.DecodeMap(identity.LastNodes)
 	if err != nil {
-		last = nil // the controller logs the error
+		last = nil // The controller logs the error.
 	}
 	return func() []string {
 		m := last
@@ -115,8 +115,9 @@ func gossipAddr(node shardmap.Node) string {
 	return net.JoinHostPort(host, port)
 }
 
-// joinTrouble explains, for a node that does not belong to a cluster yet, that no node answers at the
-// addresses to join. It returns "" if one answers, or if there are no such addresses.
+// joinTrouble explains, for a node that does not belong to a cluster yet, that no node
+// answers at the addresses to join. It returns "" if one answers, or if there are no such
+// addresses.
 func (n *Node) joinTrouble() string {
 	lonely := n.gossip.Lonely()
 	if len(lonely) == 0 {

@@ -13,7 +13,8 @@ const (
 	hotBytesMax = 4 << 30
 	// memTableBytesMax limits the write buffers, because a start replays the log for what they held.
 	memTableBytesMax = 64 << 20
-	// raftQueueBytesMin lets a queue of Raft hold twice the appends that a leader sends without an answer.
+	// raftQueueBytesMin lets a Raft queue hold twice the appends that a leader may have in
+	// flight.
 	raftQueueBytesMin = 8 << 20
 )
 

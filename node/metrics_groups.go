@@ -14,16 +14,19 @@ import (
 )
 
 const (
-	// leaderlessAfter is longer than an election takes.
+	// leaderlessAfter is how long a group must have no leader before it is counted. It is
+	// longer than an election takes.
 	leaderlessAfter = 5 * time.Second
 	leaderlessEvery = 2 * time.Second
 )
 
-// groupWatch knows which groups have no leader or no majority. A node looks at the groups of which it has replicas. The
-// leader of the config group looks at all, because a group may have lost all its nodes.
+// groupWatch tracks which groups have no leader or no majority. A node checks the groups of
+// which it has replicas. The leader of the config group checks all, because a group may
+// have lost all its nodes.
 type groupWatch struct {
-	node  *Node
-	since map[raft.GroupID]time.Time // when the node noticed; only used by follow
+	node *Node
+	// since is when the node first noticed each group's problem. Only follow uses it.
+	since map[raft.GroupID]time.Time
 
 	leaderless, withoutQuorum atomic.Int64
 }
@@ -66,12 +69,12 @@ func (w *groupWatch) follow(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		w.look(time.Now())
+		w.count(time.Now())
 	}
 }
 
-// look counts the groups.
-func (w *groupWatch) look(now time.Time) {
+// count counts the groups without a leader or a majority.
+func (w *groupWatch) count(now time.Time) {
 	host, m := w.node.host.Load(), w.node.ctrl.Maps().Current()
 	if host == nil || m == nil {
 		return

@@ -20,8 +20,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// grpcCalls measures the requests of clients at the gRPC port. What other nodes send belongs to requests that clients
-// have made there. Answers that send a client to another node do not count, because it asks again there.
+// grpcCalls measures the requests of clients at the gRPC port. Requests from other nodes
+// are not counted, because those nodes have counted them. Redirects are not counted either,
+// because the client repeats the request at another node.
 type grpcCalls struct {
 	byKind [requests.Kinds]requests.Counter
 	slowN  atomic.Uint64
@@ -83,25 +84,30 @@ func (s *measuredStream) SendMsg(m any) error {
 	return err
 }
 
-// clientCalls has a client's requests that are not answered yet. The server limits how many there are.
+// clientCalls tracks a client's unanswered requests. The server limits their number.
 type clientCalls struct {
 	all    *grpcCalls
 	client string
 
-	mu   sync.Mutex
-	open map[uint64]openCall // by request ID
+	mu sync.Mutex
+	// open is keyed by request ID.
+	open map[uint64]openCall
 }
 
-// openCall is what is kept of a request.
+// openCall describes an unanswered request.
 type openCall struct {
-	since   time.Time
-	kind    requests.Kind
-	n       int // 1, or the commands of a frame
+	since time.Time
+	kind  requests.Kind
+	// n is the number of commands in a frame, and otherwise 1.
+	n       int
 	command string
-	key     []byte // its first bytes
-	run     uint32 // the database, if the request is a Redis command; otherwise the key names it
-	shard   uint64
-	group   uint64
+	// key is the beginning of the request's first key.
+	key []byte
+	// database is set if the request is a Redis command. Otherwise the database is part of
+	// the key.
+	database uint32
+	shard    uint64
+	group    uint64
 }
 
 func newClientCalls(all *grpcCalls, ctx context.Context) *clientCalls {
@@ -113,7 +119,8 @@ func newClientCalls(all *grpcCalls, ctx context.Context) *clientCalls {
 }
 
 func (c *clientCalls) arrived(now time.Time, all []*flotillav1.Request) {
-	var keys []byte // one piece of memory for all, because the messages may be large
+	// Copy all keys into one buffer, so that they do not keep large messages in memory.
+	var keys []byte
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, q := range all {
@@ -123,7 +130,7 @@ func (c *clientCalls) arrived(now time.Time, all []*flotillav1.Request) {
 		o.n = n
 		o.kind, o.command, key = describe(asked)
 		if len(q.GetOps()) > 0 {
-			o.run = q.GetOps()[0].GetRun().GetDatabase()
+			o.database = q.GetOps()[0].GetRun().GetDatabase()
 		}
 		from := len(keys)
 		keys = append(keys, key[:min(len(key), requests.KeyBytesMax)]...)
@@ -146,7 +153,7 @@ func (c *clientCalls) answered(now time.Time, all []*flotillav1.Response) {
 			continue
 		}
 		took := now.Sub(o.since)
-		n := o.n - refusedIn(r) // those are sent again
+		n := o.n - refusedIn(r) // The client sends refused commands again.
 		if n <= 0 {
 			continue
 		}
@@ -160,14 +167,14 @@ func (c *clientCalls) answered(now time.Time, all []*flotillav1.Response) {
 
 func (o *openCall) slow(client string, now time.Time, r *flotillav1.Response, failed bool) *flotillav1.SlowRequest {
 	db, key := keyname.Split(o.key)
-	shard := o.shard // so that o itself stays on the stack
+	shard := o.shard // Copy the shard, so that o does not escape to the heap.
 	return &flotillav1.SlowRequest{EndMs: now.UnixMilli(), TookUs: now.Sub(o.since).Microseconds(), Door: "grpc", Client: client,
-		Command: o.command, Key: bytes.Clone(key), Database: max(uint32(db), o.run), Shard: &shard, Group: o.group, Failed: failed,
+		Command: o.command, Key: bytes.Clone(key), Database: max(uint32(db), o.database), Shard: &shard, Group: o.group, Failed: failed,
 		SpentUs: int64(r.GetSpentUs()), LogUs: int64(r.GetLogUs())}
 }
 
-// outcomeOf reports whether something was wrong with a request, or the cluster failed to carry it out, or the client has
-// to ask elsewhere.
+// outcomeOf classifies a response. wrong is 1 if the request was invalid, and failed is 1
+// if the cluster could not carry it out. elsewhere is true for a redirect.
 func outcomeOf(r *flotillav1.Response) (wrong, failed int, elsewhere bool) {
 	switch r.GetCode() {
 	case flotillav1.Code_OK:
@@ -182,11 +189,13 @@ func outcomeOf(r *flotillav1.Response) (wrong, failed int, elsewhere bool) {
 	return 0, 1, false
 }
 
-// firstOf returns the first command of a frame as a request, and how many it has. Any other request stands for itself.
+// firstOf returns the first command of a frame as a request, and the number of commands. It
+// returns any other request unchanged, with a count of 1.
 func firstOf(q *flotillav1.Request) (first *flotillav1.Request, n int) {
 	first = q
 	for i, c := range frame.All(q.GetFrame()) {
-		if n++; i == 0 {
+		n++
+		if i == 0 {
 			ops, _ := wire.AppendOps(nil, c)
 			first = &flotillav1.Request{Ops: ops}
 		}
@@ -237,7 +246,8 @@ func describeOp(op *flotillav1.Op) (kind requests.Kind, command string, key []by
 }
 
 func describeRun(run *flotillav1.Run) (kind requests.Kind, command string, key []byte) {
-	kind, command = requests.Write, "unknown"
+	kind = requests.Write
+	command = "unknown"
 	if run.GetReads() {
 		kind = requests.Read
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// healthCollector exports the judgement of the cluster's health. Only the leader of the config group has the reports
-// of all nodes.
+// healthCollector exports the cluster's health. Only the leader of the config group does
+// so, because only it has the reports of all nodes.
 type healthCollector struct {
 	node                         *Node
 	concerns, problems, warnings *prometheus.Desc

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 )
 
-// requestCollector exports what clients ask at each port. It has no names of keys, because metrics can be read without a password.
+// requestCollector exports the requests of clients at each port. It includes no key names,
+// because metrics can be read without a password.
 type requestCollector struct {
 	node                  *Node
 	seconds, errors, slow *prometheus.Desc

@@ -14,13 +14,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestRequestsCountWhereClientsAsk: what nodes pass on to each other does not count again.
+// TestRequestsCountWhereClientsAsk checks that a request is not counted again when a node
+// forwards it.
 func TestRequestsCountWhereClientsAsk(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
 		counts := func() (redis, grpc requests.Counts) {
 			for _, n := range nodes {
-				redis, grpc = redis.Plus(n.servers.resp.Requests()), grpc.Plus(n.servers.calls.counts())
+				redis = redis.Plus(n.servers.resp.Requests())
+				grpc = grpc.Plus(n.servers.calls.counts())
 			}
 			return redis, grpc
 		}
@@ -30,7 +32,8 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		for i := range each { // the keys are in all groups, so most go to other nodes
+		// The keys cover all groups, so most requests go to other nodes.
+		for i := range each {
 			fmt.Fprintf(conn, "SET redis%d v\r\n", i)
 		}
 		c := nodes[0].client()
@@ -42,7 +45,7 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		wait.For(t, "the writes of both doors count once", func() bool {
+		wait.For(t, "the writes at both ports count once", func() bool {
 			redis, grpc := counts()
 			return redis[requests.Write].All() == each && grpc[requests.Write].All() == each && grpc[requests.Read].All() == each
 		})
@@ -52,7 +55,8 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 	})
 }
 
-// TestStatusHasTheLastHour: any node tells the samples and the slow requests of all nodes.
+// TestStatusHasTheLastHour checks that any node reports the samples and the slow requests
+// of all nodes.
 func TestStatusHasTheLastHour(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -62,7 +66,8 @@ func TestStatusHasTheLastHour(t *testing.T) {
 		}
 		slow := &flotillav1.SlowRequest{Command: "put"}
 		nodes[1].servers.calls.slow.Add(slow)
-		wait.For(t, "a sample has the write", func() bool { // a sample takes ten seconds
+		// A sample takes ten seconds.
+		wait.For(t, "a sample has the write", func() bool {
 			s, err := nodes[2].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{RequestsAfterMs: 1, Slow: true})
 			if err != nil {
 				t.Fatal(err)
@@ -73,14 +78,15 @@ func TestStatusHasTheLastHour(t *testing.T) {
 	})
 }
 
-// BenchmarkClientCalls is what measuring costs for each request at the gRPC port.
+// BenchmarkClientCalls measures the cost of the metrics for one request at the gRPC port.
 func BenchmarkClientCalls(b *testing.B) {
 	const batch = 100
 	c := &clientCalls{all: new(grpcCalls), open: make(map[uint64]openCall)}
 	requests, responses := make([]*flotillav1.Request, batch), make([]*flotillav1.Response, batch)
 	for i := range batch {
 		get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("key:000000000123")}}}
-		requests[i], responses[i] = &flotillav1.Request{Id: uint64(i), Ops: []*flotillav1.Op{get}}, &flotillav1.Response{Id: uint64(i)}
+		requests[i] = &flotillav1.Request{Id: uint64(i), Ops: []*flotillav1.Op{get}}
+		responses[i] = &flotillav1.Response{Id: uint64(i)}
 	}
 	b.ReportAllocs()
 	for i := 0; i < b.N; i += batch {
@@ -106,7 +112,8 @@ func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
 	}
 }
 
-// TestBucketsAreTheSame: package requests has its own, which must fit those of the other metrics.
+// TestBucketsAreTheSame checks that the latency buckets of package requests match those of
+// the other metrics.
 func TestBucketsAreTheSame(t *testing.T) {
 	bounds := latencyBuckets()
 	for i, bound := range bounds {
@@ -121,7 +128,7 @@ func TestBucketsAreTheSame(t *testing.T) {
 	}
 }
 
-// TestDescribe: clients may send anything.
+// TestDescribe checks that describe copes with any request, including malformed ones.
 func TestDescribe(t *testing.T) {
 	run := func(keys []uint32, args ...string) *flotillav1.Op {
 		r := &flotillav1.Run{Keys: keys}
@@ -151,7 +158,8 @@ func TestDescribe(t *testing.T) {
 	}
 }
 
-// TestGroupsWithoutMajority: the nodes that are left count the groups that do not serve.
+// TestGroupsWithoutMajority checks that the remaining nodes count the groups that cannot
+// serve.
 func TestGroupsWithoutMajority(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Clients increment a key while its shard goes round the groups: no call fails,
-// each counts once, and each move says how long its pause was.
+// Clients increment a key while its shard moves from group to group. No call fails, each
+// increment is applied once, and each move reports the length of its pause.
 func TestAShardMovesUnderLoad(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.found(3)
@@ -34,9 +34,9 @@ func TestAShardMovesUnderLoad(t *testing.T) {
 	})
 }
 
-// TestNodesComeAndGo: under load one node joins, one is drained and removed, and
-// one dies for good. Without help all groups are whole again, no call fails, and
-// the removed one says what it is.
+// TestNodesComeAndGo runs under load. One node joins, one is drained and removed, and one
+// dies permanently. All groups regain their replicas automatically, no call fails, and the
+// removed node reports its removal.
 func TestNodesComeAndGo(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		var nodes []testNode
@@ -55,20 +55,20 @@ func TestNodesComeAndGo(t *testing.T) {
 		cl.WaitReady(n5.index)
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: cl.ID(0)}})
-		wait.NoError(t, func() error { return notWhole(nodes[1], nodes[1], nodes[2], nodes[3], n5) })
+		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], nodes[3], n5) })
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: cl.ID(0)}})
 		if err := cl.Failure(0); !errors.Is(err, shardctrler.ErrNodeRemoved) {
 			t.Errorf("the removed node says %v", err)
 		}
 		nodes[3].kill()
-		wait.NoError(t, func() error { return notWhole(nodes[1], nodes[1], nodes[2], n5) })
+		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], n5) })
 		l.stop()
 	})
 }
 
-// notWhole says which group has not three replicas, all on these nodes, or its shards
-// not where they should be; nil: all is well.
-func notWhole(n testNode, on ...testNode) error {
+// checkPlacement returns an error unless every data group has three replicas on the given
+// nodes and no shard is moving.
+func checkPlacement(n testNode, on ...testNode) error {
 	m := n.ctrl.Maps().Current()
 	allowed := make(map[uint64]bool)
 	for _, o := range on {
@@ -88,7 +88,8 @@ func notWhole(n testNode, on ...testNode) error {
 				good++
 			}
 		}
-		if good < 3 { // the config group keeps a member whose node is down and has no substitute
+		// The config group keeps a member whose node is down if there is no substitute.
+		if good < 3 {
 			return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 		}
 	}
@@ -99,8 +100,8 @@ func notWhole(n testNode, on ...testNode) error {
 	return nil
 }
 
-// TestTheSourceOfAMoveIsFoundAgain: a node that led it, and has no replica of it any
-// more, is not asked for ever.
+// TestTheSourceOfAMoveIsFoundAgain checks that the puller stops asking a former leader of
+// the source group that no longer has a replica of it.
 func TestTheSourceOfAMoveIsFoundAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(4)

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// Init at all nodes at the same moment, right after their start: one succeeds, the others
-// name its cluster, and all serve in it.
+// Init is called at all nodes at once, right after their start. One call succeeds, the
+// others name the new cluster, and all nodes serve in it.
 func TestInitAtAllNodesAtOnce(t *testing.T) {
 	for round := range 6 {
 		t.Run(fmt.Sprint(round), func(t *testing.T) { inWorld(t, testInitAtAllNodesAtOnce) })
@@ -50,7 +50,8 @@ func testInitAtAllNodesAtOnce(t *testing.T, cl *world) {
 	}
 }
 
-// A name to listen at is looked up here, and others are told what it means.
+// A node resolves a host name in its listen address, and advertises the resulting IP
+// address.
 func TestListenAtAName(t *testing.T) {
 	cl := onLoopback(t)
 	cl.adjust = func(_ int, o *Options) { o.Listen, o.GossipListen = "localhost:0", "localhost:0" }
@@ -58,7 +59,7 @@ func TestListenAtAName(t *testing.T) {
 	a := n.Addresses()
 	for what, c := range map[string]struct{ addr, host string }{"gRPC": {a.GRPC, "127.0.0.1"}, "gossip": {a.Gossip, "127.0.0.1"}, "RESP": {a.RESP, "127.0.0.1"}} {
 		if host, _, _ := net.SplitHostPort(c.addr); host != c.host {
-			t.Errorf("%s is told to others as %s, want %s", what, c.addr, c.host)
+			t.Errorf("%s is advertised as %s, want %s", what, c.addr, c.host)
 		}
 	}
 	if got := n.listeners.grpc.Addr().(*net.TCPAddr); !got.IP.IsLoopback() {
@@ -70,7 +71,8 @@ func TestOthersHosts(t *testing.T) {
 	long := strings.Repeat("n", 250)
 	for name, test := range map[string]struct {
 		listen, advertise string
-		want              string // or a word of the refusal
+		// want is the advertised host, or a part of the error message.
+		want string
 	}{
 		"address":                {"10.0.0.1:7000", "", "10.0.0.1"},
 		"IPv4 in IPv6":           {"[::ffff:10.0.0.1]:7000", "", "10.0.0.1"},
@@ -93,7 +95,7 @@ func TestOthersHosts(t *testing.T) {
 		}
 		var hosts []string
 		if err == nil {
-			hosts, err = othersHosts(t.Context(), o, ports)
+			hosts, err = advertisedHosts(t.Context(), o, ports)
 		}
 		if err != nil && !strings.Contains(err.Error(), test.want) || err == nil && hosts[0] != test.want {
 			t.Errorf("%s: %v (%v), want %s", name, hosts, err, test.want)
@@ -101,8 +103,8 @@ func TestOthersHosts(t *testing.T) {
 	}
 }
 
-// A name that means loopback on this machine is refused for the ports that other nodes
-// need, and only for these.
+// A name that resolves to loopback is refused for the ports that other nodes need, and only
+// for those.
 func TestAHostThatOthersCannotReach(t *testing.T) {
 	self := Port{Name: "gRPC", Listen: "self:7000", Opens: netip.MustParseAddrPort("127.0.1.1:7000")}
 	away := Port{Name: "gRPC", Listen: "10.0.0.1:7000", Opens: netip.MustParseAddrPort("10.0.0.1:7000")}
@@ -113,7 +115,7 @@ func TestAHostThatOthersCannotReach(t *testing.T) {
 			join   string
 			refuse bool
 		}{{"10.0.0.9:7001", i < 2}, {"127.0.0.1:7011", false}} {
-			names, err := othersHosts(t.Context(), Options{Join: []string{test.join}}, ports)
+			names, err := advertisedHosts(t.Context(), Options{Join: []string{test.join}}, ports)
 			if (err != nil) != test.refuse || err == nil && names[i] != "127.0.1.1" {
 				t.Errorf("port %d, --join %s: %v, %v", i, test.join, names, err)
 			}
@@ -121,7 +123,7 @@ func TestAHostThatOthersCannotReach(t *testing.T) {
 	}
 }
 
-// The certificate has to name the host of --listen, or the address that this means.
+// The certificate must name the host of --listen, or the address that the host resolves to.
 func TestTLSNamesTheHostOfListen(t *testing.T) {
 	ca := tlstest.NewCA(t, "ca")
 	for _, named := range []string{"localhost", "127.0.0.1"} {
@@ -131,7 +133,7 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 		cl.adjust = func(_ int, o *Options) { o.TLS, o.Listen = tlsfiles.Paths(files), "localhost:0" }
 		n := cl.add()
 		if host, _, _ := net.SplitHostPort(n.Addresses().GRPC); host != named {
-			t.Errorf("the certificate names %s, and others are told %s", named, host)
+			t.Errorf("the certificate names %s, but the node advertises %s", named, host)
 		}
 	}
 	files := tlstest.FilesIn(t.TempDir())
@@ -145,7 +147,8 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 	}
 }
 
-// --join with the gRPC port of a node is told as that, and no second cluster is made.
+// If --join names the gRPC port of a node, the joining node reports that mistake, and no
+// second cluster is created.
 func TestJoinWithTheWrongPort(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
@@ -161,9 +164,9 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 	})
 }
 
-// All nodes come back with other gRPC ports, and --join names no node that is there: they
-// find each other where the map that they remember has gossip. One alone says what it
-// lacks.
+// All nodes restart with new gRPC ports, and --join names no existing node. They find each
+// other at the gossip addresses in their saved maps. A node that is still alone reports
+// what is missing.
 func TestFoundWhereTheMapHasThem(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		for _, n := range cl.found(3) {

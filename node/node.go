@@ -31,7 +31,7 @@ type Node struct {
 	recent  *bundle.Log
 	metrics *metrics
 	vitals  vitals
-	around  surroundings
+	env     environment
 	clock   *wallClock
 	life    life
 
@@ -48,19 +48,22 @@ type Node struct {
 	transport *transport.Transport
 	gossip    neighbours
 	reach     reach
-	conns     *conns // for calls between controllers
-	kv        *shardkv.Server
-	ctrl      *shardctrler.Controller
-	pubsub    *pubsub.Hub
-	scripts   *script.Cache // of Redis clients
-	keys      keyCount
-	host      replicaHost
-	assigned  assignments
-	partners  chan struct{} // has an element if followPartners may have something to do
-	replays   replays
-	archives  archives
-	closures  *closures
-	servers   servers
+	// conns holds the connections for calls between controllers.
+	conns  *conns
+	kv     *shardkv.Server
+	ctrl   *shardctrler.Controller
+	pubsub *pubsub.Hub
+	// scripts caches the scripts of Redis clients.
+	scripts  *script.Cache
+	keys     keyCount
+	host     replicaHost
+	assigned assignments
+	// partners signals that followPartners may have work.
+	partners chan struct{}
+	replays  replays
+	archives archives
+	closures *closures
+	servers  servers
 }
 
 // Start opens the node's ports and stores and begins to serve what it can. It
@@ -76,7 +79,8 @@ func Start(options Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{options: options, logger: options.Logger, recent: recent, users: access.NewUsers(), replays: newReplays()}
-	n.assigned, n.partners = newAssignments(n), make(chan struct{}, 1)
+	n.assigned = newAssignments(n)
+	n.partners = make(chan struct{}, 1)
 	n.closures = newClosures(n)
 	n.users.Hold()
 	n.life.makeContext()
@@ -84,7 +88,7 @@ func Start(options Options) (*Node, error) {
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
 		if n.stores.states != nil && statestore.IsDamage(err) {
-			return nil, n.explain(err) // closing reports the same corruption again
+			return nil, n.explain(err) // Closing would only report the same corruption again.
 		}
 		return nil, errors.Join(err, closeErr)
 	}
@@ -97,12 +101,12 @@ func Start(options Options) (*Node, error) {
 // open opens the node's parts. If it fails, closeAll closes those that are open.
 func (n *Node) open() error {
 	var err error
-	n.around, err = lookAround()
+	n.env, err = newEnvironment()
 	if err != nil {
 		return err
 	}
-	n.around = n.around.with(n.options)
-	n.clock = newWallClock(n.around.clock)
+	n.env = n.env.with(n.options)
+	n.clock = newWallClock(n.env.clock)
 	if n.options.OpenFiles == 0 {
 		n.options.OpenFiles = OpenFilesLimit()
 		if n.options.OpenFiles < openFilesMin {
@@ -141,9 +145,9 @@ func (n *Node) open() error {
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.credentials(),
-		Clock:       n.around.clock,
+		Clock:       n.env.clock,
 		Wall:        n.clock.now,
-		Dial:        n.around.dial,
+		Dial:        n.env.dial,
 		Levels:      n.levels,
 		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.budget)},
 		ReuseChunks: true,
@@ -152,12 +156,12 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.transport.SetPartners(nil) // until followPartners knows them
+	n.transport.SetPartners(nil) // followPartners sets them later.
 	if err := n.openGossip(identity); err != nil {
 		return err
 	}
 	n.openReach(files)
-	n.conns = newConns(n.security.credentials(), n.around.dialOptions(), func() *relay.Route { return n.reach.NewRoute(false) })
+	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.reach.NewRoute(false) })
 	n.scripts = script.NewCache(n.admission.Share(script.CacheShare))
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
@@ -191,8 +195,9 @@ func (n *Node) fail(err error) {
 	})
 }
 
-// Failed delivers the error that ends the node, if there is one: a disk has failed, or
-// a replica has met an entry that it must not skip. The owner then has to stop the process.
+// Failed delivers the error that ends the node, if there is one: a disk has failed, or a
+// replica has encountered an entry that it must not skip. The owner then has to stop the
+// process.
 func (n *Node) Failed() <-chan error { return n.life.failed }
 
 // Addresses returns the addresses at which others reach the node.
@@ -203,7 +208,8 @@ func (n *Node) Addresses() Addresses { return n.listeners.addresses }
 func (n *Node) AnnounceStop() { n.beginStop() }
 
 // HandOver transfers the leaderships of this node's replicas to other nodes that are up,
-// until ctx ends or handOverMax has passed. A node that stops afterwards costs no request.
+// until ctx ends or handOverMax has passed. Stopping the node afterwards makes no request
+// fail.
 func (n *Node) HandOver(ctx context.Context) {
 	host := n.host.Load()
 	if host == nil {
@@ -242,8 +248,8 @@ func (n *Node) Stop(ctx context.Context) error {
 	}
 }
 
-// closeAll closes the parts that are open: first those that bring work, then those that
-// do it, and the stores last.
+// closeAll closes the parts that are open: first those that accept requests, then those
+// that process them, and the stores last.
 func (n *Node) closeAll(ctx context.Context) error {
 	n.life.end()
 	n.admission.Close()

@@ -23,8 +23,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// What was written at one node is read at another, also after all have been
-// stopped and started under other addresses, which none of them knows.
+// Data written at one node can be read at another, even after all nodes have restarted at
+// new addresses that none of them knows.
 func TestWriteRestartRead(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -53,8 +53,8 @@ func TestWriteRestartRead(t *testing.T) {
 	})
 }
 
-// A node whose log was cut, with damage in the second copy of its votes, keeps
-// its replicas down and says so; it goes on as a door to the others.
+// A node's log is truncated, and the second copy of its votes is damaged. The node keeps
+// its replicas down and reports why. It still forwards requests to the other nodes.
 func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -72,17 +72,17 @@ func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 		}
 		damage(t, file, func(text []byte) []byte { return text[:len(bytes.TrimRight(text, "\x00"))/2] })
 
-		door := cl.start(2)
+		gateway := cl.start(2)
 		wait.For(t, "it says what it waits for", func() bool {
-			return slices.ContainsFunc(door.WaitingFor(), func(what string) bool { return strings.Contains(what, "to be replaced") })
+			return slices.ContainsFunc(gateway.WaitingFor(), func(what string) bool { return strings.Contains(what, "to be replaced") })
 		})
-		if status, body := door.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "has lost log entries and votes") {
+		if status, body := gateway.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "has lost log entries and votes") {
 			t.Errorf("/readyz: %d %q", status, body)
 		}
-		if running := door.host.Load().Statuses(); len(running) != 0 {
+		if running := gateway.host.Load().Statuses(); len(running) != 0 {
 			t.Errorf("replicas run: %+v", running)
 		}
-		c = door.client()
+		c = gateway.client()
 		if _, err := c.Put(t.Context(), "key-0", []byte("after")); err != nil {
 			t.Error(err)
 		}
@@ -96,8 +96,8 @@ func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 	})
 }
 
-// A map that does not name a replica may be old: what runs here goes on unless
-// the config group, asked, says that it was removed.
+// A map that lacks a replica may be outdated. A node keeps the replica running until the
+// config group confirms its removal.
 func TestAnOldMapRemovesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -105,7 +105,7 @@ func TestAnOldMapRemovesNothing(t *testing.T) {
 		host := n.host.Load()
 		before := len(host.Statuses())
 		if before == 0 {
-			t.Fatal("the node has no replicas: the test tests nothing")
+			t.Fatal("the test needs a node with replicas")
 		}
 		old := *n.ctrl.Maps().Current()
 		old.Groups = nil
@@ -158,7 +158,7 @@ func TestDoorsSayWhetherTheNodeServes(t *testing.T) {
 	})
 }
 
-// A node whose leaderships were handed over goes without a failed request.
+// A node that has handed over its leaderships stops without a failed request.
 func TestHandOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -175,8 +175,8 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
-// TestPortsWithoutAnAddress: a program that gives none for the RESP and HTTP ports gets
-// free ones on loopback.
+// TestPortsWithoutAnAddress checks that the RESP and HTTP ports default to free ports on
+// loopback.
 func TestPortsWithoutAnAddress(t *testing.T) {
 	n, err := Start(Options{Name: "n", DataDir: t.TempDir(), Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0"})
 	if err != nil {
@@ -192,7 +192,8 @@ func TestPortsWithoutAnAddress(t *testing.T) {
 
 func TestCallsThatProgramsMakeInPassing(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.add() // it waits for init
+		// This node waits for init.
+		n := cl.add()
 		brief, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := n.WaitReady(brief, nil); err == nil {
@@ -225,7 +226,7 @@ func TestStartRefuses(t *testing.T) {
 			t.Errorf("%s: the node started", what)
 		}
 	}
-	// Nothing of the refusals is left behind: the same data dir and ports do.
+	// The refused starts have left nothing behind, so the same data dir and ports work.
 	n, err := Start(good)
 	if err != nil {
 		t.Fatal(err)
@@ -238,7 +239,7 @@ func TestStartRefuses(t *testing.T) {
 	}
 }
 
-// Gossip carries how new the newest map is, to every node.
+// Gossip spreads the revision of the newest map to every node.
 func TestGossipTellsOfTheNewestMap(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNotificationsAtAnyNode: subscribers hear of keys in any database, also after their shard has moved, and of nothing hidden.
+// TestNotificationsAtAnyNode checks that subscribers are notified about keys in any
+// database, even after their shard has moved, and never about hidden keys.
 func TestNotificationsAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -21,7 +22,7 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 		if _, err := subscriber.Receive(ctx); err != nil {
 			t.Fatal(err)
 		}
-		said(t, writer, "select 4")
+		replyTo(t, writer, "select 4")
 		heard := func(within time.Duration) string {
 			for {
 				m, err := subscriber.ReceiveTimeout(ctx, within)
@@ -30,11 +31,11 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 				}
 			}
 		}
-		// followed waits until the shard of a key is followed.
+		// followed waits until the subscriber gets the changes of the probe key's shard.
 		followed := func() {
 			wait.For(t, "changes are heard", func() bool {
-				said(t, writer, "set probe v")
-				said(t, writer, "del probe")
+				replyTo(t, writer, "set probe v")
+				replyTo(t, writer, "del probe")
 				return heard(100*time.Millisecond) != "<nil>"
 			})
 		}
@@ -45,7 +46,7 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 				{"lpop {probe}list", "del: {probe}list"},
 				{"set {probe}session v px 1200", "expired: {probe}session"},
 			} {
-				if said(t, writer, step[0]); step[1] == "" {
+				if replyTo(t, writer, step[0]); step[1] == "" {
 					continue
 				}
 				if got, want := heard(20*time.Second), "Message<__keyevent@4__:"+step[1]+">"; got != want {
@@ -58,7 +59,8 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 	})
 }
 
-// TestAWatchOfNamesTellsWhenItIsInterrupted, and goes on without the keys.
+// TestAWatchOfNamesTellsWhenItIsInterrupted checks that a watch of key names reports an
+// interruption, and resumes without listing the existing keys.
 func TestAWatchOfNamesTellsWhenItIsInterrupted(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

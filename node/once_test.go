@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// said returns the reply to a command, or its error. Underscores in a word stand for spaces.
-func said(t *testing.T, c *redis.Conn, command string) string {
+// replyTo returns the reply to a command, or its error. Underscores in a word stand for
+// spaces.
+func replyTo(t *testing.T, c *redis.Conn, command string) string {
 	var args []any
 	for _, word := range strings.Fields(command) {
 		args = append(args, strings.ReplaceAll(word, "_", " "))
@@ -30,20 +31,22 @@ func TestOnce(t *testing.T) {
 		for _, n := range nodes {
 			conns = append(conns, n.redis().Conn())
 		}
-		// everywhere sends the same commands to each node. The last reply must begin as wanted.
+		// everywhere sends the same commands to each node. The last reply must begin with
+		// want.
 		everywhere := func(commands, want string) {
 			t.Helper()
 			for i, c := range conns {
 				got := ""
 				for command := range strings.SplitSeq(commands, ";") {
-					got = said(t, c, command)
+					got = replyTo(t, c, command)
 				}
 				if !strings.HasPrefix(got, want) {
 					t.Errorf("%.100s at node %d: %.200s, want %s", commands, i+1, got, want)
 				}
 			}
 		}
-		var many []string // in all groups
+		// These keys cover all groups.
+		var many []string
 		for i := range 20 {
 			many = append(many, fmt.Sprint("k", i))
 		}
@@ -98,13 +101,13 @@ func TestOnce(t *testing.T) {
 		}
 
 		everywhere("once short 1 incr fresh; del fresh; exists fresh", "0")
-		wait.For(t, "the receipt expires", func() bool { return said(t, conns[0], "once short 1 decr fresh") == "-1" })
+		wait.For(t, "the receipt expires", func() bool { return replyTo(t, conns[0], "once short 1 decr fresh") == "-1" })
 
-		// block sends a command that waits to some nodes, and returns their replies.
+		// block sends a blocking command to some nodes, and returns their replies.
 		block := func(command string, at ...int) chan string {
 			replies := make(chan string, len(at))
 			for _, i := range at {
-				go func() { replies <- said(t, conns[i], command) }()
+				go func() { replies <- replyTo(t, conns[i], command) }()
 				c := nodes[i].redis()
 				wait.For(t, "the client waits", func() bool { return strings.Contains(c.Info(t.Context(), "clients").Val(), "blocked_clients:1") })
 			}
@@ -112,12 +115,12 @@ func TestOnce(t *testing.T) {
 		}
 		for i, jobs := range []string{"1", "1 2 3"} {
 			replies := block(fmt.Sprintf("once w%d 60 blpop first jobs 0", i), 0, 1)
-			said(t, conns[2], "rpush jobs "+jobs)
-			if a, b, left := <-replies, <-replies, said(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || left != fmt.Sprint(2*i) {
+			replyTo(t, conns[2], "rpush jobs "+jobs)
+			if a, b, left := <-replies, <-replies, replyTo(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || left != fmt.Sprint(2*i) {
 				t.Errorf("the same command at two nodes got %s and %s, and %s of the jobs %s are left", a, b, left, jobs)
 			}
 		}
-		id := said(t, conns[0], "client id")
+		id := replyTo(t, conns[0], "client id")
 		replies := block("once x 60 blpop empty 0", 0)
 		other := nodes[0].redis()
 		wait.For(t, "the wait ends", func() bool { return other.Do(t.Context(), "client", "unblock", id).Val() == int64(1) })

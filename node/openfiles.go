@@ -22,13 +22,15 @@ import (
 // node stops, so clients must not use all of them. The rest is for the node's logs and its
 // connections to other nodes.
 type openFiles struct {
-	stores   int
-	archives int // segments of the log that are kept for archives
-	relayed  int // connections carried for other nodes
+	stores int
+	// archives is the number of log segments that may be kept for archives.
+	archives int
+	// relayed is the number of connections that may be relayed for other nodes.
+	relayed int
 	clients
 }
 
-// clients has the number of connections that each port can always have.
+// clients holds the number of connections that is guaranteed to each port.
 type clients struct {
 	grpc, resp, http, etcd int
 	// spare is how many more the gRPC port and the etcd port can have together.
@@ -45,7 +47,7 @@ func (c clients) withEtcd() clients {
 
 // Limits of openFiles.
 const (
-	openFilesMin     = 200 // Pebble needs at least 64
+	openFilesMin     = 200 // Pebble needs at least 64.
 	storeFilesMax    = 4096
 	portClientsMax   = 10_000
 	browserClientMax = 1000
@@ -64,38 +66,50 @@ func shareOpenFiles(limit int) openFiles {
 
 // Limits of a gate.
 const (
-	unprovenMax  = 64          // connections beyond max that may still turn out to come from nodes
-	unprovenTime = time.Second // time for a connection to prove that
-	gateSilence  = time.Minute // between two log lines about closed connections
+	// unprovenMax limits the connections beyond max that may still turn out to come from
+	// nodes.
+	unprovenMax = 64
+	// unprovenTime is how long such a connection has to prove that it comes from a node.
+	unprovenTime = time.Second
+	// gateLogPause is the minimum time between two log lines about closed connections.
+	gateLogPause = time.Minute
 )
 
-// gate is a listener that limits the number of clients. If it is full, it closes new connections,
-// and the clients can use another node. But other nodes need this one. So the gate keeps a
-// connection beyond the limit for a short time, and for good if its first call comes from a node.
+// gate is a listener that limits the number of clients. If it is full, it closes new
+// connections, and the clients can use another node. But other nodes must always be able to
+// connect. So the gate keeps a connection beyond the limit for a short time, and
+// permanently if its first call comes from a node.
 type gate struct {
 	net.Listener
-	what string
-	max  int
-	// spare has the connections beyond max that the gate shares with another one. It may be nil.
-	spare  *semaphore.Weighted
-	nodes  bool // other nodes connect too
+	portName string
+	max      int
+	// spare is a pool of connections beyond max that the gate shares with another gate. It
+	// may be nil.
+	spare *semaphore.Weighted
+	// nodes is true if other nodes connect to this port too.
+	nodes  bool
 	logger *slog.Logger
 	// refusals counts the connections beyond the limit. It may be nil.
 	refusals *atomic.Uint64
 
-	crowded atomic.Bool // unproven is not empty
+	// crowded is true if unproven is not empty.
+	crowded atomic.Bool
 
-	mu       sync.Mutex        // guards what follows
-	open     int               // connections that count against max or spare
-	unproven map[string]*gated // connections beyond max, by remote address
-	told     time.Time         // when closed connections were last logged
+	mu sync.Mutex // mu guards the fields below.
+	// open is the number of connections that count against max or spare.
+	open int
+	// unproven holds the connections beyond max, by remote address.
+	unproven map[string]*gated
+	// loggedAt is when closed connections were last logged.
+	loggedAt time.Time
 }
 
 // gated is a connection accepted by a gate.
 type gated struct {
 	net.Conn
-	gate   *gate
-	placed bool // it counts against max; guarded by the gate's lock
+	gate *gate
+	// counted is true if the connection counts against the limit. The gate's lock guards it.
+	counted bool
 }
 
 // Accept returns the next connection that is not beyond the limit.
@@ -118,15 +132,15 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	defer g.mu.Unlock()
 	in := &gated{Conn: c, gate: g}
 	if g.takeLocked() {
-		in.placed = true
+		in.counted = true
 		return in
 	}
 	if g.refusals != nil {
 		g.refusals.Add(1)
 	}
-	if time.Since(g.told) > gateSilence {
-		g.told = time.Now()
-		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.what, "max", g.open)
+	if time.Since(g.loggedAt) > gateLogPause {
+		g.loggedAt = time.Now()
+		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.portName, "max", g.open)
 	}
 	if !g.nodes || len(g.unproven) >= unprovenMax {
 		return nil
@@ -138,7 +152,7 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	g.crowded.Store(true)
 	time.AfterFunc(unprovenTime, func() {
 		if g.prove(in.RemoteAddr().String(), in) {
-			in.Conn.Close() // no node has called, so it belongs to a client
+			in.Conn.Close() // No node has called, so the connection belongs to a client.
 		}
 	})
 	return in
@@ -159,7 +173,7 @@ func (g *gate) releaseLocked() {
 	}
 }
 
-// takeSocket counts a socket that the node opens for a client like a connection of a client.
+// takeSocket counts a socket that the node opens on behalf of a client against the limit.
 func (g *gate) takeSocket() (release func(), ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -189,25 +203,25 @@ func (g *gate) prove(addr string, c *gated) bool {
 // Close closes the connection, which then no longer counts against the limit.
 func (c *gated) Close() error {
 	c.gate.mu.Lock()
-	if c.placed {
-		c.placed = false
+	if c.counted {
+		c.counted = false
 		c.gate.releaseLocked()
 	}
 	c.gate.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// serverOptions returns interceptors that check each call with called.
+// serverOptions returns interceptors that check each call with checkCall.
 func (g *gate) serverOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-			if err := g.called(ctx); err != nil {
+			if err := g.checkCall(ctx); err != nil {
 				return nil, err
 			}
 			return handle(ctx, q)
 		}),
 		grpc.ChainStreamInterceptor(func(s any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			if err := g.called(stream.Context()); err != nil {
+			if err := g.checkCall(stream.Context()); err != nil {
 				return err
 			}
 			return handle(s, stream)
@@ -215,9 +229,9 @@ func (g *gate) serverOptions() []grpc.ServerOption {
 	}
 }
 
-// called refuses a client's call over a connection beyond the limit. A node's call proves that the
-// connection belongs to a node.
-func (g *gate) called(ctx context.Context) error {
+// checkCall refuses a client's call over a connection beyond the limit. A node's call
+// proves that the connection belongs to a node.
+func (g *gate) checkCall(ctx context.Context) error {
 	if !g.crowded.Load() {
 		return nil
 	}

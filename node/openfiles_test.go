@@ -24,20 +24,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// A door takes as many connections as it has places for, closes the next one, and
-// gives a place that became free to another.
+// A port accepts connections up to its limit and closes further ones. When a connection
+// ends, another one can take its slot.
 func TestTheDoorIsFull(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var said bytes.Buffer
-	door := &gate{Listener: inner, what: "gRPC", max: 1, spare: semaphore.NewWeighted(1), logger: slog.New(slog.NewTextHandler(&said, nil))}
+	var logged bytes.Buffer
+	port := &gate{Listener: inner, portName: "gRPC", max: 1, spare: semaphore.NewWeighted(1), logger: slog.New(slog.NewTextHandler(&logged, nil))}
 	accepted := make(chan net.Conn, 10)
 	ended := make(chan error, 1)
 	go func() {
 		for {
-			c, err := door.Accept()
+			c, err := port.Accept()
 			if err != nil {
 				ended <- err
 				return
@@ -65,29 +65,31 @@ func TestTheDoorIsFull(t *testing.T) {
 		}
 	}
 	first.Close()
-	first.Close() // which gives no second place
+	// Closing twice must not free a second slot.
+	first.Close()
 	dial()
 	defer (<-accepted).Close()
 	dial()
 	inner.Close()
 	<-ended
-	if len(accepted) != 0 || strings.Count(said.String(), "too many connections") != 1 {
-		t.Errorf("%d too many, said %q", len(accepted), said.String())
+	if len(accepted) != 0 || strings.Count(logged.String(), "too many connections") != 1 {
+		t.Errorf("%d too many, said %q", len(accepted), logged.String())
 	}
 }
 
-// Clients that hold all places keep no node out, and no client gets one in passing.
+// Nodes can still connect when clients use all slots, and no client gets a slot that is
+// meant for nodes.
 func TestNodesFindAPlace(t *testing.T) { bubble.Test(t, testNodesFindAPlace) }
 
 func testNodesFindAPlace(t *testing.T) {
 	host := memnet.New().Host("10.0.0.1")
 	listener := succeed(host.Listen(t.Context(), "tcp", ":7000"))(t)
 	dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) })
-	door := &gate{Listener: listener, what: "gRPC", max: 3, nodes: true, logger: slog.New(slog.DiscardHandler)}
-	server := grpc.NewServer(door.serverOptions()...)
+	port := &gate{Listener: listener, portName: "gRPC", max: 3, nodes: true, logger: slog.New(slog.DiscardHandler)}
+	server := grpc.NewServer(port.serverOptions()...)
 	healthv1.RegisterHealthServer(server, health.NewServer())
 	served := make(chan error, 1)
-	go func() { served <- server.Serve(door) }()
+	go func() { served <- server.Serve(port) }()
 	defer func() { server.Stop(); <-served }()
 	ask := func(options ...grpc.DialOption) (again func() error) {
 		conn, err := grpc.NewClient("passthrough:///"+listener.Addr().String(), append(options, dial, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
@@ -114,10 +116,10 @@ func testNodesFindAPlace(t *testing.T) {
 	if err := node(); err != nil {
 		t.Fatalf("a node: %v", err)
 	}
-	if !door.crowded.Load() {
+	if !port.crowded.Load() {
 		t.Error("the client too many is forgotten before its time")
 	}
-	wait.For(t, "its connection is closed", func() bool { return !door.crowded.Load() })
+	wait.For(t, "its connection is closed", func() bool { return !port.crowded.Load() })
 	if err := node(); err != nil {
 		t.Errorf("a node later on: %v", err)
 	}

@@ -16,46 +16,63 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Options of a node. Name, DataDir, Listen and GossipListen are required. Port 0 stands for a free
-// port.
+// Options configures a node. Name, DataDir, Listen and GossipListen are required. Port 0
+// selects a free port.
 type Options struct {
-	Name    string // unique in the cluster; cannot change
+	// Name must be unique in the cluster, and cannot change.
+	Name    string
 	DataDir string
 
-	Listen       string // gRPC, for nodes and clients
+	// Listen is the gRPC address, for nodes and clients.
+	Listen       string
 	GossipListen string
-	RespListen   string // the Redis protocol; "": a free port on loopback
-	HTTPListen   string // metrics, health and status page; "": a free port on loopback
-	EtcdListen   string // the protocol of etcd; "": the port is closed
-	// EtcdAdvertise is the HOST:PORT at which clients reach the etcd port, for lists of members. "": the advertised
-	// host with that port.
+	// RespListen is the address for the Redis protocol. If it is empty, the node uses a free
+	// port on loopback.
+	RespListen string
+	// HTTPListen is the address for metrics, health checks and the status page. If it is
+	// empty, the node uses a free port on loopback.
+	HTTPListen string
+	// EtcdListen is the address for the etcd protocol. If it is empty, that port stays
+	// closed.
+	EtcdListen string
+	// EtcdAdvertise is the HOST:PORT at which clients reach the etcd port, for lists of
+	// members. If it is empty, clients get the advertised host and the port of EtcdListen.
 	EtcdAdvertise string
 
 	// Advertise is the host at which others reach this node. If it is empty, they get the
 	// address of Listen or, if Listen stands for all addresses, the address that this machine has
 	// towards the nodes in Join.
 	Advertise string
-	// RespAdvertise is the host, or host and port, at which Redis clients reach this node. The finder port tells it to
-	// them, and must be 2 above it for them too. If it is empty, they get the host of Advertise and the
-	// port of RespListen.
+	// RespAdvertise is the host, or host and port, at which Redis clients reach this node.
+	// The finder port reports this address, and clients must reach the finder port at the
+	// port number plus 2. If it is empty, they get the host of Advertise and the port of
+	// RespListen.
 	RespAdvertise string
-	// Join has gossip addresses of other nodes. The node retries those that do not answer for ever,
-	// and resolves names each time.
+	// Join lists gossip addresses of other nodes. The node keeps retrying those that do not
+	// respond, and resolves their names each time.
 	Join []string
-	Zone string // failure zone; "": none
+	// Zone is the node's failure zone. It may be empty.
+	Zone string
 
-	// TLS has the paths of the files that protect all ports but gossip; none: plain text. The
-	// certificate must name the host at which others reach this node.
+	// TLS has the paths of the files that protect all ports except gossip. Without files,
+	// connections use plain text. The certificate must name the host at which others reach
+	// this node.
 	TLS tlsfiles.Paths
 
-	GossipKey    []byte // encrypts gossip: 16, 24 or 32 bytes; nil: plain text
-	RespPassword string // for AUTH; "": none
-	HTTPPassword string // for the HTTP port, except metrics and health checks; "": none
-	// RespPasswordTyped and HTTPPasswordTyped are accepted too, because a password file can hold more than was typed;
-	// "": none. See internal/base/textfile.
+	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes, or is nil for plain text.
+	GossipKey []byte
+	// RespPassword is the password for AUTH. It may be empty.
+	RespPassword string
+	// HTTPPassword protects the HTTP port, except for metrics and health checks. It may be
+	// empty.
+	HTTPPassword string
+	// RespPasswordTyped and HTTPPasswordTyped are alternative passwords, and may be empty.
+	// They exist because a password file can hold more bytes than the user typed; see
+	// internal/base/textfile.
 	RespPasswordTyped string
 	HTTPPasswordTyped string
-	Pprof             bool // serve /debug/pprof
+	// Pprof enables /debug/pprof.
+	Pprof bool
 
 	// Memory is how many bytes the process should stay within, including what the rest of the program uses. The node
 	// sizes its caches and queues from it, and makes large requests wait while Go's heap exceeds 60 % of it. The
@@ -66,24 +83,28 @@ type Options struct {
 	// Cache is the block cache of the stores. Nodes in one process can share one. If it is nil, the node makes
 	// its own from Memory.
 	Cache *pebble.Cache
-	// OpenFiles is how many files and connections the node may have open. Nodes in one process
-	// share the limit of the process. 0: the whole limit.
+	// OpenFiles is how many files and connections the node may have open. Nodes in one
+	// process share the limit of the process. Zero means the whole limit.
 	OpenFiles int
-	// Cores is how many cores the node may use. The planner goes by it. 0: GOMAXPROCS.
+	// Cores is how many cores the node may use. The planner takes it into account. Zero
+	// means GOMAXPROCS.
 	Cores int
 	// Millicores limits the cores that the planner counts on, in thousandths of a core. It does not slow the node down.
 	// Zero means no limit.
 	Millicores int
-	Logger     *slog.Logger // nil: no log
+	// Logger may be nil, which disables logging.
+	Logger *slog.Logger
 
-	// Network has all ports and connections of the node. nil: that of the operating system. Its
-	// listeners need the method SetDeadline of [net.TCPListener].
+	// Network provides all ports and connections of the node. Nil means the operating
+	// system's network. Its listeners need the method SetDeadline of [net.TCPListener].
 	Network gossip.Network
-	// Clock is the wall clock. nil: the machine's. A node in virtual time needs time.Now here, because it
-	// would otherwise compare that with the machine's uptime.
+	// Clock is the wall clock. Nil means the machine's clock. A node in virtual time needs
+	// time.Now here, because it would otherwise compare virtual time with the machine's real
+	// uptime.
 	Clock func() time.Time
 
-	ports []Port // the last result of Ports
+	// ports is the last result of Ports.
+	ports []Port
 }
 
 // CacheBytesDefault is a reasonable size for NewCache. If Options.Cache is nil, the caches follow Options.Memory instead.
@@ -131,7 +152,7 @@ func (o *Options) check() error {
 }
 
 func (o *Options) checkEtcdAdvertise() error {
-	host, _, _ := net.SplitHostPort(o.EtcdAdvertise) // "" after an error
+	host, _, _ := net.SplitHostPort(o.EtcdAdvertise) // host is empty after an error.
 	switch {
 	case o.EtcdAdvertise == "":
 	case o.EtcdListen == "":

@@ -30,14 +30,15 @@ func (n *Node) newPages(connections int) *console.Console {
 // Console writes the page that a browser shows at the HTTP port.
 func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.pages.Page(w, r) }
 
-// protectPage passes requests on that have the node's password or that of a user, if any is needed.
+// protectPage requires the node's password or that of a user, if one is set.
 func (n *Node) protectPage(next http.Handler) http.Handler {
 	return n.servers.guard.Page(access.HashGiven(n.options.HTTPPassword, n.options.HTTPPasswordTyped), next)
 }
 
-// isLocal reports whether a request comes from a browser on this machine. A proxy here tells that it is one by its
-// headers, or by the old version of HTTP that nginx uses by default; others look like a browser. Another website that a browser
-// here shows could give its own name an address of this machine, so the name that was asked for counts too.
+// isLocal reports whether a request comes from a browser on this machine. It recognizes a
+// local proxy by its headers, or by HTTP/1.0, which nginx uses by default. Other proxies
+// look like a browser. It also checks the Host header, to prevent DNS rebinding by another
+// website.
 func isLocal(r *http.Request) bool {
 	if !r.ProtoAtLeast(1, 1) {
 		return false

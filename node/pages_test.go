@@ -16,13 +16,16 @@ func TestOnlyCallersOnThisMachineSeeKeys(t *testing.T) {
 		{"[::1]:5000", "[::1]:7003", "", true},
 		{"[::ffff:127.0.0.1]:5000", "LOCALHOST", "", true},
 		{"10.0.0.7:5000", "localhost:7003", "", false},
-		{"127.0.0.1:5000", "n1.example:7003", "", false}, // a name that leads here
+		// This name merely resolves to this machine.
+		{"127.0.0.1:5000", "n1.example:7003", "", false},
 		{"127.0.0.1:5000", "127.0.0.1.example", "", false},
-		{"127.0.0.1:5000", "localhost:7003", "10.0.0.7", false}, // a proxy on this machine
+		// This request comes through a proxy on this machine.
+		{"127.0.0.1:5000", "localhost:7003", "10.0.0.7", false},
 		{"@", "localhost:7003", "", false},
 	} {
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
-		r.RemoteAddr, r.Host = test.remote, test.host
+		r.RemoteAddr = test.remote
+		r.Host = test.host
 		if test.forwarded != "" {
 			r.Header.Set("X-Forwarded-For", test.forwarded)
 		}

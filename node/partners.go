@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// allPartnersMax is the size up to which all nodes of a cluster ping each other.
+	// allPartnersMax is the cluster size up to which all nodes ping each other.
 	allPartnersMax = 5
-	// partnersMin is how many nodes even a node without groups pings. With their clocks it can outvote
-	// its own, and it can tell whether it is cut off.
+	// partnersMin is how many nodes even a node without groups pings. Their clocks can then
+	// outvote its own, and it can tell whether it is cut off.
 	partnersMin = 2
 )
 
@@ -46,8 +46,8 @@ func partnersOf(self raft.NodeID, members []raft.NodeID, m *shardmap.Map) []raft
 	return partners
 }
 
-// followPartners tells the transport whom to ping, until ctx ends. The leader of the config group also
-// watches all other nodes.
+// followPartners tells the transport which nodes to ping, until ctx ends. The leader of the
+// config group also watches all other nodes.
 func (n *Node) followPartners(ctx context.Context) {
 	maps := n.ctrl.Maps()
 	for {

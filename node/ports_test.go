@@ -28,7 +28,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// Who may make a call if rights are enforced, besides nodes. The words are kinds of certificates; see secured.kinds.
+// These constants list who may make a call if rights are enforced, besides nodes. Each word
+// is a kind of certificate; see secured.kinds.
 const (
 	everybody = "server client-with-host no-user default off app viewer operator backup admin"
 	watchers  = "viewer operator backup admin"
@@ -39,19 +40,22 @@ const (
 	onlyNodes = ""
 )
 
-// strangers are the kinds that may do everything until rights are enforced.
+// strangers are the kinds of certificates that may do everything until rights are enforced.
 const strangers = "server client-with-host no-user default"
 
 func among(kinds, kind string) bool { return slices.Contains(strings.Fields(kinds), kind) }
 
 // rpc is a call, and who may make it.
 type rpc struct {
-	method  string        // without the package flotilla.v1
-	request proto.Message // nil: an empty one
+	// method omits the package name flotilla.v1.
+	method string
+	// A nil request stands for an empty one.
+	request proto.Message
 	allowed string
 }
 
-// unregisteredHost is only named, in certificates and in requests that are invalid. Nobody calls it.
+// unregisteredHost appears only in certificates and invalid requests. Nothing connects to
+// it.
 const unregisteredHost = "127.0.0.19"
 
 // rpcs has every method of the gRPC port. It repeats the table of package guard on purpose. None of the requests changes anything.
@@ -101,7 +105,8 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/Execute", nil, operators},
 		{"Cluster/Execute", &v1.ExecuteRequest{OperationId: 1}, onlyNodes},
 		{"Cluster/ReplicaState", nil, onlyNodes},
-		{"Cluster/Register", &v1.RegisterRequest{Addr: unregisteredHost + ":1"}, joiners}, // not nodes; see callAll
+		// Nodes may not make this call once rights are enforced; see TestEveryRPC.
+		{"Cluster/Register", &v1.RegisterRequest{Addr: unregisteredHost + ":1"}, joiners},
 		{"Cluster/Register", &v1.RegisterRequest{Addr: n.Addresses().GRPC}, onlyNodes},
 		{"Founding/MayFound", nil, joiners},
 		{"Settings/GetSettings", nil, watchers},
@@ -153,7 +158,7 @@ func (r rpc) fullMethod() string {
 	return "/flotilla.v1." + r.method
 }
 
-// call sends the request, and returns the first answer as it is encoded.
+// call sends the request, and returns the first response in encoded form.
 func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -165,7 +170,8 @@ func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 	if request == nil {
 		request = new(emptypb.Empty)
 	}
-	stream.SendMsg(request) // RecvMsg tells why it fails
+	// If this fails, RecvMsg returns the reason.
+	stream.SendMsg(request)
 	if r.method != "KV/Batch" {
 		stream.CloseSend()
 	}
@@ -173,7 +179,8 @@ func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 	return answer.ProtoReflect().GetUnknown(), err
 }
 
-// callAll makes every call. allowed says who may make it, and isNode that the caller has the rights of a node.
+// callAll makes every call. allowed says which calls must be accepted. isNode says whether
+// the caller has the rights of a node.
 func (s *secured) callAll(n testNode, who string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
 	s.Helper()
 	hash := []byte(access.Hash([]byte("admin-pw")).String())
@@ -191,12 +198,13 @@ func (s *secured) callAll(n testNode, who string, conn *grpc.ClientConn, isNode 
 	}
 }
 
-// kinds returns a client for each kind of certificate that the cluster's CA has signed. Those of users have their names.
+// kinds returns a client configuration for each kind of certificate that the cluster's CA
+// has signed. A user's certificate is listed under the user's name.
 func (s *secured) kinds(n testNode) map[string]*tls.Config {
 	all := map[string]*tls.Config{
-		"node":             s.showing(s.ca.Node(s, hostOf(n))),
-		"server":           s.showing(s.ca.Node(s, unregisteredHost)),
-		"client-with-host": s.showing(s.ca.Issue(s, func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP(hostOf(n))} })),
+		"node":             s.withCerts(s.ca.Node(s, hostOf(n))),
+		"server":           s.withCerts(s.ca.Node(s, unregisteredHost)),
+		"client-with-host": s.withCerts(s.ca.Issue(s, func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP(hostOf(n))} })),
 		"no-user":          s.as("no-user"),
 		"default":          s.as("default"),
 	}
@@ -209,7 +217,7 @@ func (s *secured) kinds(n testNode) map[string]*tls.Config {
 // outsiders returns clients without a certificate of the cluster's CA.
 func (s *secured) outsiders(n testNode) map[string]*tls.Config {
 	other := tlstest.NewCA(s, "other")
-	return map[string]*tls.Config{"none": s.showing(), "foreign admin": s.showing(other.User(s, "admin")), "foreign node": s.showing(other.Node(s, hostOf(n)))}
+	return map[string]*tls.Config{"none": s.withCerts(), "foreign admin": s.withCerts(other.User(s, "admin")), "foreign node": s.withCerts(other.Node(s, hostOf(n)))}
 }
 
 // TestEveryRPC calls each method with each kind of certificate and with none, before and after rights are enforced.
@@ -231,7 +239,8 @@ func TestEveryRPC(t *testing.T) {
 			s.change(enforce(enforced))
 			for kind, config := range s.kinds(n) {
 				isNode := kind == "node" || !enforced && among(strangers, kind)
-				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent)) // with TLS, saying so gives no rights
+				// With TLS, claiming to be a node gives no rights.
+				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent))
 				s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
 					if register, is := r.request.(*v1.RegisterRequest); is && enforced && isNode {
 						return register.Addr == n.Addresses().GRPC
@@ -251,11 +260,13 @@ func TestEveryRPC(t *testing.T) {
 	})
 }
 
-// TestEveryRPCWithoutTLS: every caller is the user default, unless it says that it is a node.
+// TestEveryRPCWithoutTLS checks that every caller is the user default, unless it claims to
+// be a node.
 func TestEveryRPCWithoutTLS(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.adjust, cl.TLS = func(o *Options) { o.TLS = tlsfiles.Paths{} }, nil
+		s.adjust = func(o *Options) { o.TLS = tlsfiles.Paths{} }
+		cl.TLS = nil
 		s.found(1, 1, 1)
 		n, all := s.nodes[0], func(rpc) bool { return true }
 		caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
@@ -298,7 +309,8 @@ func (s *secured) expectLogins(addr string, config *tls.Config) {
 	}
 }
 
-// TestRedisPortsWithCertificates: without --resp-password-file, the Redis port and the finder port need a certificate.
+// TestRedisPortsWithCertificates checks that the Redis port and the finder port require a
+// certificate if --resp-password-file is not set.
 func TestRedisPortsWithCertificates(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -328,7 +340,8 @@ func TestRedisPortsWithCertificates(t *testing.T) {
 	})
 }
 
-// TestRedisPortsWithAPassword: with --resp-password-file, the ports ask for no certificate, so none counts.
+// TestRedisPortsWithAPassword checks that the ports ignore certificates if
+// --resp-password-file is set.
 func TestRedisPortsWithAPassword(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -341,13 +354,14 @@ func TestRedisPortsWithAPassword(t *testing.T) {
 						s.expect(s.redis(addr, config), "GET app:1", "NOAUTH", "AUTH wrong", "WRONGPASS", "AUTH secret", "OK", "ACL WHOAMI", "default")
 					}
 				}
-				s.expectLogins(addr, s.showing())
+				s.expectLogins(addr, s.withCerts())
 			}
 		}
 	})
 }
 
-// TestEveryHTTPPath: only passwords count at the HTTP port, and metrics and health checks need none.
+// TestEveryHTTPPath checks that the HTTP port accepts only passwords, and that metrics and
+// health checks need none.
 func TestEveryHTTPPath(t *testing.T) {
 	open := []string{"GET /metrics", "GET /healthz", "HEAD /healthz", "OPTIONS /healthz", "GET /readyz", "OPTIONS /readyz", "OPTIONS /"}
 	page := []string{"GET /", "GET /console/page.js", "GET /console/live", "GET /console/why?shard=1", "GET /unknown", "POST /metrics"}
@@ -376,18 +390,20 @@ func TestEveryHTTPPath(t *testing.T) {
 				}
 				for _, enforced := range []bool{false, true} {
 					s.change(enforce(enforced))
-					logins := map[string][2]int{ // for the page and for profiles
+					// Each login has two expected statuses: for the page and for profiles.
+					logins := map[string][2]int{
 						"": {401, 401}, "x:secret": {401, 401}, "default:": {401, 401}, "admin:wrong": {401, 401}, "off:off-pw": {401, 401}, "app:app-pw": {403, 403},
 						"viewer:viewer-pw": {passes, 403}, "operator:operator-pw": {passes, 403}, "backup:backup-pw": {passes, passes}, "admin:admin-pw": {passes, passes},
 					}
 					for login, want := range logins {
 						if password == "" && !enforced || login == "x:"+password {
-							want, logins[login] = [2]int{}, [2]int{}
+							want = [2]int{}
+							logins[login] = [2]int{}
 						}
-						expect(s.showing(), login, page, want[0])
-						expect(s.showing(), login, profiles, want[1])
+						expect(s.withCerts(), login, page, want[0])
+						expect(s.withCerts(), login, profiles, want[1])
 					}
-					expect(s.showing(), "", open, passes)
+					expect(s.withCerts(), "", open, passes)
 					for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
 						for _, config := range configs {
 							expect(config, "", page[:1], logins[""][0])
@@ -399,7 +415,8 @@ func TestEveryHTTPPath(t *testing.T) {
 	}
 }
 
-// TestNamesOfKeysInTheStatus: only users who may read all keys see which are hot or slow.
+// TestNamesOfKeysInTheStatus checks that only users who may read all keys see which are hot
+// or slow.
 func TestNamesOfKeysInTheStatus(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -408,7 +425,8 @@ func TestNamesOfKeysInTheStatus(t *testing.T) {
 		n := s.nodes[0]
 		n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
 		app := s.redis(n.Addresses().RESP, s.as("app"))
-		go func() { // until the test closes the connection
+		// This goroutine runs until the test closes the connection.
+		go func() {
 			for app.do("GET app:hot") == "(nil)" {
 				time.Sleep(5 * time.Millisecond)
 			}
@@ -428,9 +446,10 @@ func TestNamesOfKeysInTheStatus(t *testing.T) {
 			})
 		}
 		for _, name := range []string{"admin", "viewer"} {
-			events := bufio.NewScanner(s.browse(n, s.showing(), "GET /console/live", name+":"+name+"-pw").Body)
+			events := bufio.NewScanner(s.browse(n, s.withCerts(), "GET /console/live", name+":"+name+"-pw").Body)
 			events.Buffer(nil, 1<<24)
-			for events.Scan() && !strings.Contains(events.Text(), `"share":`) { // of a hot key
+			// Wait for an event that lists a hot key.
+			for events.Scan() && !strings.Contains(events.Text(), `"share":`) {
 			}
 			if text := events.Text(); text == "" || strings.Contains(text, "app:hot") != (name == "admin") {
 				t.Errorf("the page of %s gets %s", name, text)

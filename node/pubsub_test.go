@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestPublishAtAnyNode: messages reach the subscribers at all nodes, also at one that was restarted.
+// TestPublishAtAnyNode checks that messages reach the subscribers at all nodes, including a
+// restarted one.
 func TestPublishAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -51,12 +52,14 @@ func TestPublishAtAnyNode(t *testing.T) {
 		for _, i := range []int{0, 2} {
 			for m := new(redis.Message); m.Payload != "lost"; {
 				var err error
-				if m, err = subscribers[i].ReceiveMessage(t.Context()); err != nil {
+				m, err = subscribers[i].ReceiveMessage(t.Context())
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
-		time.Sleep(2 * time.Second) // for which messages wait, as docs/redis.md says
+		// Messages wait this long for an unreachable node; see docs/redis.md.
+		time.Sleep(2 * time.Second)
 		nodes[1] = cl.start(1)
 		cl.WaitReady(1)
 		subscribers[1] = subscribe(nodes[1])
@@ -68,8 +71,8 @@ func TestPublishAtAnyNode(t *testing.T) {
 	})
 }
 
-// TestAMessageAfterSubscribeArrives: although the publisher's node has just learnt that nobody wants the channel, and
-// hears nothing for a moment.
+// TestAMessageAfterSubscribeArrives checks delivery when the publisher's node has just
+// learned that the channel has no subscribers, and the news of the subscription is delayed.
 func TestAMessageAfterSubscribeArrives(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -12,9 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// pullTimeout limits one request from the target of a shard move to its source. A page can have a recorded
-// answer of 132 MiB, and the link may be slow. So a request gets four times as long as the last one took, if
-// that is more. The route notices a source that is dead.
+// pullTimeout limits one request from the target of a shard move to its source. A page can
+// hold a recorded response of 132 MiB, and the link may be slow. So a request gets four
+// times as long as the previous one took, if that is more. The route detects a dead source
+// sooner.
 const (
 	pullTimeout    = 3 * time.Second
 	pullTimeoutMax = time.Hour
@@ -26,17 +27,19 @@ var errUnknownNode = errors.New("the shard map has no such node")
 type puller struct {
 	node *Node
 
-	mu      sync.Mutex                   // guards what follows
-	leaders map[raft.GroupID]raft.NodeID // the last node that has answered as the leader
-	slow    map[uint64]time.Duration     // by move: the limit of its next request, if the last one took long
+	mu sync.Mutex // mu guards the fields below.
+	// leaders holds the node that last responded as the leader of each group.
+	leaders map[raft.GroupID]raft.NodeID
+	// slow holds the timeout for the next request of each move whose last request was slow.
+	slow map[uint64]time.Duration
 }
 
 func newPuller(n *Node) *puller {
 	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID), slow: make(map[uint64]time.Duration)}
 }
 
-// pull sends a request and calls done with the answer, from a goroutine of its own. Each move has
-// at most one request in progress.
+// pull sends a request and calls done with the response, from a goroutine of its own. Each
+// move has at most one request in progress.
 func (p *puller) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	n := p.node
 	n.life.running.Go(func() {
@@ -60,7 +63,8 @@ func (p *puller) takeLimit(move uint64) time.Duration {
 	return max(p.slow[move], pullTimeout)
 }
 
-// slowMax limits the moves that puller.slow has. A move stays there if another node continues it.
+// slowMax limits the size of puller.slow. An entry stays there if another node continues
+// the move.
 const slowMax = 1024
 
 func (p *puller) setLimit(move uint64, limit time.Duration) {
@@ -72,8 +76,9 @@ func (p *puller) setLimit(move uint64, limit time.Duration) {
 	p.slow[move] = limit
 }
 
-// ask tries the nodes that may lead the group, and those that they name as the leader. It returns
-// the leader's answer, otherwise the last answer, or nil if no node has answered.
+// ask tries the nodes that may lead the group, and those that they name as the leader. It
+// returns the leader's response, otherwise the last response, or nil if no node has
+// responded.
 func (p *puller) ask(ctx context.Context, q *flotillav1.PullRequest) *flotillav1.PullResponse {
 	group := raft.GroupID(q.GetGroup())
 	order := p.order(group)

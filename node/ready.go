@@ -42,13 +42,14 @@ const waitsShown = 20
 // A node that is stopping is not ready. New replicas that no client depends on yet do not count.
 func (n *Node) WaitingFor() []string { return n.waiting(func(raft.GroupID) bool { return true }) }
 
-// WaitingBesidesQuorums is WaitingFor without the groups that no node can lead, because other nodes are
-// down or have lost log entries. A node that reaches no other one may be cut off itself, so it lists them.
+// WaitingBesidesQuorums is like WaitingFor, but ignores the groups that no node can lead,
+// because other nodes are down or have lost log entries. A node that reaches no other one
+// may be cut off itself, so it lists them.
 func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 	status := sync.OnceValue(func() *flotillav1.ClusterStatus {
-		ctx, cancel := context.WithTimeout(ctx, time.Second) // probes are impatient
+		ctx, cancel := context.WithTimeout(ctx, time.Second) // Probes have short timeouts.
 		defer cancel()
-		s, _ := n.ctrl.GetStatus(ctx, &flotillav1.GetStatusRequest{}) // after an error every group counts
+		s, _ := n.ctrl.GetStatus(ctx, &flotillav1.GetStatusRequest{}) // After an error, every group counts.
 		return s
 	})
 	return n.waiting(func(group raft.GroupID) bool {
@@ -85,8 +86,8 @@ func (n *Node) isAlone() bool {
 	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self.Node && n.transport.Alive(other.ID) })
 }
 
-// waiting lists what the node waits for, as far as counts says that it counts for a group, or for the
-// whole node, which is group 0.
+// waiting lists what the node waits for, but only for the groups for which counts returns
+// true. Group 0 stands for the whole node.
 func (n *Node) waiting(counts func(raft.GroupID) bool) (waiting []string) {
 	for group, what := range n.waits(0) {
 		if !counts(group) {
@@ -148,15 +149,16 @@ func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
 	}
 }
 
-// isNew reports whether a replica is a learner, or belongs to a group that was added and has no shards yet. The node
-// serves all requests without such a replica. All nodes may get one at the same time, and a copy can take hours, so
-// they would leave a load balancer without any node if they counted for readiness.
+// isNew reports whether a replica is a learner, or belongs to a group that was added and
+// has no shards yet. The node serves all requests without such a replica. It must not count
+// for readiness: all nodes may get one at the same time and a copy can take hours, which
+// would leave a load balancer without any node.
 func (n *Node) isNew(m *shardmap.Map, key raft.ReplicaKey) bool {
 	g, _ := m.Group(key.Group)
 	if slices.ContainsFunc(g.Members, func(member shardmap.Member) bool { return member.Replica == key.Replica && member.Learner }) {
 		return true
 	}
-	return key.Group != raft.ConfigGroup && n.replays.over(key) &&
+	return key.Group != raft.ConfigGroup && n.replays.isReady(key) &&
 		!slices.ContainsFunc(m.Shards, func(a shardmap.Assignment) bool { return a.Group == key.Group })
 }
 
@@ -181,8 +183,8 @@ func (n *Node) newReplicasWaitFor() (waiting []string) {
 // groupWaitsFor returns what a replica assigned to this node waits for, or "" if it is ready.
 func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 	born := key.Group == raft.ConfigGroup || n.kv.Born(key.Group)
-	if _, _, led := host.Leader(key.Group); led && born && n.hasQuorum(key.Group) && n.replays.over(key) {
-		return "" // the usual case, which needs no request to the group's worker
+	if _, _, led := host.Leader(key.Group); led && born && n.hasQuorum(key.Group) && n.replays.isReady(key) {
+		return "" // This is the usual case, which needs no request to the group's worker.
 	}
 	status, running := host.Status(key.Group)
 	switch {
@@ -192,7 +194,7 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 		return fmt.Sprintf("the replica of group %d to start", key.Group)
 	case status.Leader.Node == 0 || status.Asleep && !status.HasQuorum:
 		return fmt.Sprintf("a leader of group %d", key.Group)
-	case !n.replays.done(status):
+	case !n.replays.hasReplayed(status):
 		return fmt.Sprintf("the log of group %d to be replayed", key.Group)
 	case !born:
 		return fmt.Sprintf("the shards of group %d", key.Group)
@@ -202,30 +204,33 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 	return ""
 }
 
-// replays follows the replicas from before the node's start. It remembers the length of each log at the
-// first check. When the replica has applied that much, it has replayed its log. It also has to
-// catch up with what its group has committed meanwhile: when a restarted node is ready, the next
-// one may be stopped. After that a replica stays ready. That it may lag behind a busy leader later
-// does not count.
+// replays tracks the replicas that existed before the node started, until they are ready. A
+// replica has replayed its log once it has applied as many entries as the log had at the
+// first check. It must also catch up with what its group has committed meanwhile, because
+// the next node may be stopped as soon as this one is ready. After that the replica stays
+// ready, even if it later lags behind a busy leader.
 type replays struct {
-	mu     sync.Mutex                     // guards what follows
-	end    map[raft.ReplicaKey]raft.Index // 0: replayed
-	behind map[raft.ReplicaKey]bool       // from before the start, not caught up; true: caughtUp waits for an answer
+	mu sync.Mutex // mu guards the fields below.
+	// end is the index up to which each replica has to replay its log, or 0 once it has.
+	end map[raft.ReplicaKey]raft.Index
+	// behind holds the replicas that have not caught up yet. The value is true while
+	// caughtUp waits for a read index.
+	behind map[raft.ReplicaKey]bool
 }
 
 func newReplays() replays {
 	return replays{end: make(map[raft.ReplicaKey]raft.Index), behind: make(map[raft.ReplicaKey]bool)}
 }
 
-// resume records a replica from before the start.
+// resume records a replica that existed before the start.
 func (r *replays) resume(key raft.ReplicaKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.behind[key] = false
 }
 
-// over reports whether a replica has replayed its log and caught up, or was created after the start.
-func (r *replays) over(key raft.ReplicaKey) bool {
+// isReady reports whether a replica has replayed its log and caught up, or was created after the start.
+func (r *replays) isReady(key raft.ReplicaKey) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	_, behind := r.behind[key]
@@ -260,8 +265,8 @@ func (r *replays) caughtUp(host indexReader, key raft.ReplicaKey) bool {
 	return !behind
 }
 
-// done checks whether a replica has replayed its log, and remembers it.
-func (r *replays) done(s multiraft.GroupStatus) bool {
+// hasReplayed checks whether a replica has replayed its log, and remembers it.
+func (r *replays) hasReplayed(s multiraft.GroupStatus) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if _, behind := r.behind[s.Key]; !behind {
@@ -271,7 +276,7 @@ func (r *replays) done(s multiraft.GroupStatus) bool {
 	if !seen {
 		end = s.Last
 	}
-	if s.Applied >= min(end, s.Last) { // a leader may have replaced the end of the log by fewer entries
+	if s.Applied >= min(end, s.Last) { // A leader may have replaced the end of the log with fewer entries.
 		end = 0
 	}
 	r.end[s.Key] = end
@@ -285,7 +290,7 @@ func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error
 	return until(ctx, func() bool {
 		for {
 			for group, what := range n.waits(at) {
-				at = group // do not check the earlier groups again each time
+				at = group // Do not check the earlier groups again each time.
 				if what != last && report != nil {
 					last = what
 					report(last)
@@ -295,7 +300,7 @@ func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error
 			if at == 0 {
 				return true
 			}
-			at = 0 // check all of them once more
+			at = 0 // Check all groups once more.
 		}
 	})
 }

@@ -34,7 +34,8 @@ func TestReadyMeansCaughtUp(t *testing.T) {
 		if len(committed) != 5 {
 			t.Fatalf("node 1 has replicas of %d groups, want 5", len(committed))
 		}
-		cl.Delay(50 * time.Millisecond) // so that catching up takes many checks
+		// With this delay, catching up spans many readiness checks.
+		cl.Delay(50 * time.Millisecond)
 		again := cl.start(2)
 		cl.WaitReady(2)
 		for group, index := range committed {

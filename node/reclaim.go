@@ -9,17 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Times between two runs of reclaim.
 const (
 	reclaimEvery = 2 * time.Second
-	reclaimRest  = 4 // at least this many times as long as the last run took
+	// The pause between two runs of reclaim is at least reclaimEvery, and at least
+	// reclaimPauseFactor times as long as the last run took.
+	reclaimPauseFactor = 4
 )
 
-// reclaim frees disk space until ctx ends, whenever the disk has no room for new data: it
-// deletes files that the log keeps for reuse, and compacts away deleted and overwritten
-// values. Both operations may block on the disk. So closing the node does not wait for
-// them, and each has a goroutine of its own: the log may block until the compaction has
-// made room.
+// reclaim frees disk space whenever there is too little for new data, until ctx ends. It
+// deletes the files that the log keeps for reuse, and compacts away deleted and overwritten
+// values. Both operations may block on the disk, so closing the node does not wait for
+// them. Each has its own goroutine, because the log may block until the compaction has
+// freed space.
 func (s *stores) reclaim(ctx context.Context, logger *slog.Logger) {
 	go s.reclaimLog(ctx)
 	s.reclaimStates(ctx, logger)
@@ -28,17 +29,17 @@ func (s *stores) reclaim(ctx context.Context, logger *slog.Logger) {
 func (s *stores) reclaimLog(ctx context.Context) {
 	full := false
 	for tick.Sleep(ctx, reclaimEvery) == nil {
-		if is := s.room.space.Level() != disk.Roomy; is != full {
+		if is := s.diskSpace.space.Level() != disk.Roomy; is != full {
 			full = is
 			if s.log.SpareRoom(full) != nil {
-				return // the store logs the reason
+				return // The store logs the reason.
 			}
 		}
 	}
 }
 
 func (s *stores) reclaimStates(ctx context.Context, logger *slog.Logger) {
-	space := s.room.space
+	space := s.diskSpace.space
 	roomy := func() bool { return space.Level() == disk.Roomy || ctx.Err() != nil }
 	merged := false
 	for wait := reclaimEvery; tick.Sleep(ctx, wait) == nil; {
@@ -49,13 +50,13 @@ func (s *stores) reclaimStates(ctx context.Context, logger *slog.Logger) {
 		}
 		began := time.Now()
 		if space.Level() == disk.Out {
-			s.room.spare.Release()
+			s.diskSpace.spare.Release()
 		}
 		if err := s.states.Reclaim(merged, roomy); err != nil {
 			logger.Warn("could not free the disk space of deleted data, will retry", "error", err)
 		}
-		s.room.spare.Fill()
+		s.diskSpace.spare.Fill()
 		merged = true
-		wait = max(wait, reclaimRest*time.Since(began))
+		wait = max(wait, reclaimPauseFactor*time.Since(began))
 	}
 }

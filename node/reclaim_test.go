@@ -20,7 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// nearlyFull is a file system that has as little room left as it says.
+// nearlyFull is a file system that reports the given amount of free space.
 type nearlyFull struct {
 	vfs.FS
 	free uint64
@@ -30,8 +30,8 @@ func (d *nearlyFull) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.free, TotalBytes: 100 << 30}, nil
 }
 
-// TestReclaimWhileTheLogWaits: the room of deleted data is given back though the log
-// stands still, which may wait for just that.
+// TestReclaimWhileTheLogWaits checks that the space of deleted data is reclaimed while the
+// log is blocked. The log may be waiting for that very space.
 func TestReclaimWhileTheLogWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		fs, quiet := &nearlyFull{vfs.NewMem(), 400 << 20}, slog.New(slog.DiscardHandler)
@@ -45,11 +45,12 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &stores{log: log, states: states}
-		s.room = &room{space: disk.NewSpace(fs, "", quiet), spare: disk.NewBallast(fs, "", "spare")}
+		s.diskSpace = &diskSpace{space: disk.NewSpace(fs, "", quiet), spare: disk.NewBallast(fs, "", "spare")}
 		ctx, end := context.WithCancel(t.Context())
 
 		r := states.Replica(raft.ReplicaKey{Group: 2, Replica: 1})
-		value := make([]byte, 1<<20) // that no compression makes smaller
+		// The value is random, so that it cannot be compressed.
+		value := make([]byte, 1<<20)
 		rand.NewChaCha8([32]byte{}).Read(value)
 		for i, change := range []func(*statestore.Batch){
 			func(b *statestore.Batch) { b.Set([]byte("k"), value) },
@@ -67,15 +68,15 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 		}
 		before := tableBytes(t, fs)
 
-		room := make(chan struct{})
-		log.Append(nil, func(error) { <-room })
+		unblock := make(chan struct{})
+		log.Append(nil, func(error) { <-unblock })
 		go s.reclaim(ctx, quiet)
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if after := tableBytes(t, fs); before < 1<<20 || after > before/4 {
-			t.Errorf("tables take %d bytes, before it %d", after, before)
+			t.Errorf("tables take %d bytes, and took %d before", after, before)
 		}
-		close(room)
+		close(unblock)
 		end()
 		for _, store := range []interface{ Close() error }{states, log} {
 			if err := store.Close(); err != nil {
@@ -85,7 +86,7 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 	})
 }
 
-// tableBytes is how large all tables of the state store are.
+// tableBytes returns the total size of the state store's tables and blob files.
 func tableBytes(t *testing.T, fs vfs.FS) (bytes int64) {
 	t.Helper()
 	names, err := fs.List("state/pebble")
@@ -104,12 +105,12 @@ func tableBytes(t *testing.T, fs vfs.FS) (bytes int64) {
 	return bytes
 }
 
-// TestSnapshotsLeaveRoom: a snapshot that is too large for the disk is given up before it
-// is full, and not taken in again at once, unless there is room.
+// TestSnapshotsLeaveRoom checks that a node abandons a snapshot that is too large before
+// the disk is full. It then refuses snapshots for a while, unless space becomes free.
 func TestSnapshotsLeaveRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		fs := &nearlyFull{vfs.NewMem(), 400 << 20}
-		r := &room{space: disk.NewSpace(fs, "", slog.New(slog.DiscardHandler))}
+		r := &diskSpace{space: disk.NewSpace(fs, "", slog.New(slog.DiscardHandler))}
 		attempt := func() (chunks int, err error) {
 			err = r.takeSnapshot(func(next func() ([]byte, error)) error {
 				for {
@@ -118,14 +119,16 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 					}
 				}
 			}, func() ([]byte, error) {
-				if chunks++; chunks > 10 {
+				chunks++
+				if chunks > 10 {
 					return nil, io.EOF
 				}
 				fs.free -= 50 << 20
 				r.space.Look(time.Now())
 				return nil, nil
 			})
-			fs.free = 400 << 20 // what was written is deleted
+			// The partial snapshot is deleted.
+			fs.free = 400 << 20
 			r.space.Look(time.Now())
 			return chunks, err
 		}
@@ -135,9 +138,9 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 		if chunks, err := attempt(); chunks != 0 || !errors.Is(err, statestore.ErrNoRoom) {
 			t.Errorf("the next ended after %d chunks: %v", chunks, err)
 		}
-		time.Sleep(snapshotRest)
+		time.Sleep(snapshotPause)
 		if chunks, _ := attempt(); chunks == 0 {
-			t.Error("none is taken in any more")
+			t.Error("snapshots are still refused after the pause")
 		}
 		fs.free = 10 << 30
 		r.space.Look(time.Now())

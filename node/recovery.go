@@ -22,18 +22,21 @@ import (
 // new cluster id. So if two operators recover it on two sides, there are two clusters, whose nodes
 // never talk to each other.
 
-// Remains describes what a stopped node's data dir has of the config group.
+// Remains describes what is left of the config group in a stopped node's data dir.
 type Remains struct {
 	Name      string
 	Node      raft.NodeID
 	ClusterID string
 	// Replica is the node's replica of the config group. If it is 0, there is none, and the fields
 	// below are not set.
-	Replica  raft.ReplicaID
-	Last     raft.Index // last entry of the replica's log
-	LastTerm raft.Term  // term of that entry
-	Cut      bool       // the log has lost entries
-	Voters   []raft.Member
+	Replica raft.ReplicaID
+	// Last is the index of the last entry in the replica's log.
+	Last raft.Index
+	// LastTerm is the term of that entry.
+	LastTerm raft.Term
+	// Cut is true if the log has lost entries.
+	Cut    bool
+	Voters []raft.Member
 	// State is the replica's state at its last flush. The next start applies the later entries of
 	// the log.
 	State *shardctrler.State
@@ -47,10 +50,11 @@ type Remains struct {
 	// Replayable is true if the log begins with its first entry, so that the state can be computed again.
 	Replayable bool
 
-	memberships raft.Membership // the latest
+	// membership is the latest membership of the config group.
+	membership raft.Membership
 }
 
-// InspectConfig returns what a stopped node's data dir has of the config group.
+// InspectConfig reports what is left of the config group in a stopped node's data dir.
 func InspectConfig(dataDir string) (*Remains, error) {
 	log, err := openStoppedLog(dataDir)
 	if err != nil {
@@ -62,7 +66,7 @@ func InspectConfig(dataDir string) (*Remains, error) {
 
 // openStoppedLog opens the log of a node that is not running.
 func openStoppedLog(dataDir string) (*logstore.Store, error) {
-	around, err := lookAround()
+	env, err := newEnvironment()
 	if err != nil {
 		return nil, err
 	}
@@ -71,8 +75,8 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 		return nil, fmt.Errorf("%s is not the data dir of a node: %w", dataDir, err)
 	}
 	log, err := logstore.Open(logstore.Options{
-		Dir: dir, FS: around.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
-		Applied: datadir.Applied(around.disk(), dataDir),
+		Dir: dir, FS: env.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
+		Applied: datadir.Applied(env.disk(), dataDir),
 	})
 	if err != nil {
 		return nil, datadir.WrapError(dataDir, err)
@@ -82,11 +86,11 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 
 // openStoppedStates opens the state store of a node that is not running.
 func openStoppedStates(dataDir string, log *logstore.Store) (*statestore.Store, error) {
-	around, err := lookAround()
+	env, err := newEnvironment()
 	if err != nil {
 		return nil, err
 	}
-	return datadir.OpenStatesQuietly(around.disk(), dataDir, func() []raft.ReplicaKey { return datadir.Replicas(log) })
+	return datadir.OpenStatesQuietly(env.disk(), dataDir, func() []raft.ReplicaKey { return datadir.Replicas(log) })
 }
 
 func inspect(log *logstore.Store, dataDir string) (*Remains, error) {
@@ -98,15 +102,17 @@ func inspect(log *logstore.Store, dataDir string) (*Remains, error) {
 	if n := len(identity.Before); identity.Recovery != nil && n > 0 {
 		r.Follow = identity.Before[n-1] + followArrow + identity.ClusterID
 	}
-	key, there := configReplica(log)
-	if !there {
+	key, exists := configReplica(log)
+	if !exists {
 		return r, nil
 	}
 	state, err := log.Load(key)
 	if err != nil {
 		return nil, err
 	}
-	r.Replica, r.Last, r.Cut = key.Replica, state.Last, state.Suspect
+	r.Replica = key.Replica
+	r.Last = state.Last
+	r.Cut = state.Suspect
 	r.Replayable = state.First <= 1
 	r.LastTerm, err = log.Reader(key).Term(state.Last)
 	if err != nil {
@@ -137,16 +143,18 @@ func (r *Remains) readState(replica *statestore.Replica, log logstore.State) err
 		err = machine.Restored(replica)
 	}
 	if err != nil && (replica.Different() || replica.Contain(err)) {
-		r.Unreadable, err = true, nil
+		r.Unreadable = true
+		err = nil
 	}
 	r.Damaged = replica.Damaged()
-	r.State, r.memberships = machine.State(), membership
+	r.State = machine.State()
+	r.membership = membership
 	for _, m := range log.Memberships {
-		if m.Membership.Epoch >= r.memberships.Epoch {
-			r.memberships = m.Membership
+		if m.Membership.Epoch >= r.membership.Epoch {
+			r.membership = m.Membership
 		}
 	}
-	r.Voters = r.memberships.Voters
+	r.Voters = r.membership.Voters
 	return err
 }
 
@@ -155,9 +163,10 @@ func (r *Remains) readState(replica *statestore.Replica, log logstore.State) err
 // state is damaged.
 func RecoverConfig(dataDir string) (follow string, err error) { return prepareRecovery(dataDir, false) }
 
-// RecoverDamagedConfig is RecoverConfig for a replica whose state is damaged. It computes the state from the log if
-// that is complete. Otherwise it keeps a state that can be read, although that may be wrong, or rebuilds an unreadable one
-// from the node's shard map.
+// RecoverDamagedConfig is like RecoverConfig, for a replica whose state is damaged. It
+// computes the state from the log if that is complete. Otherwise it keeps a state that can
+// be read, although that may be wrong, or rebuilds an unreadable one from the node's shard
+// map.
 func RecoverDamagedConfig(dataDir string) (follow string, err error) {
 	return prepareRecovery(dataDir, true)
 }
@@ -185,16 +194,16 @@ func prepareRecovery(dataDir string, useDamaged bool) (follow string, err error)
 			return "", fmt.Errorf("cannot replace the damaged state: %w", err)
 		}
 	}
-	if identity.Recovery != nil && r.memberships.Epoch < identity.Recovery.Epoch {
+	if identity.Recovery != nil && r.membership.Epoch < identity.Recovery.Epoch {
 		return r.Follow, nil
 	}
 	highest := r.Replica
-	for _, members := range [][]raft.Member{r.memberships.Voters, r.memberships.Outgoing, r.memberships.Learners} {
+	for _, members := range [][]raft.Member{r.membership.Voters, r.membership.Outgoing, r.membership.Learners} {
 		for _, m := range members {
 			highest = max(highest, m.Replica)
 		}
 	}
-	identity.Recovery = &logstore.Recovery{Epoch: r.memberships.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.memberships.Floor) + shardctrler.LostReplicas}
+	identity.Recovery = &logstore.Recovery{Epoch: r.membership.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.membership.Floor) + shardctrler.LostReplicas}
 	to := shardctrler.NewClusterID()
 	return r.ClusterID + followArrow + to, moveTo(log, identity, to)
 }
@@ -202,12 +211,14 @@ func prepareRecovery(dataDir string, useDamaged bool) (follow string, err error)
 // followArrow separates the old cluster id from the new one in the argument of FollowConfig.
 const followArrow = "/"
 
-// FollowConfig moves a stopped node to the cluster in which the config group was recovered. follow
-// comes from RecoverConfig. The node must belong to the cluster from which that one was recovered.
+// FollowConfig moves a stopped node to the cluster in which the config group was recovered.
+// follow comes from RecoverConfig. The node must belong to the cluster from which the new
+// one was recovered.
 func FollowConfig(dataDir, follow string) error { return followConfig(dataDir, follow, false) }
 
-// FollowConfigInstead is FollowConfig for a node at which RecoverConfig or FollowConfig was called by
-// mistake. It gives up that other recovery, unless the node has taken part in the resulting cluster.
+// FollowConfigInstead is like FollowConfig, for a node at which RecoverConfig or
+// FollowConfig was called by mistake. It gives up that other recovery, unless the node has
+// taken part in the resulting cluster.
 func FollowConfigInstead(dataDir, follow string) error { return followConfig(dataDir, follow, true) }
 
 func followConfig(dataDir, follow string, instead bool) (err error) {
@@ -236,19 +247,20 @@ func followConfig(dataDir, follow string, instead bool) (err error) {
 		identity.ClusterID = from
 		identity.Before = identity.Before[:len(identity.Before)-1]
 	}
-	if key, there := configReplica(log); there {
+	if key, exists := configReplica(log); exists {
 		// This replica may have entries that the recovered one does not have. They must not come
 		// back.
 		if err := log.Remove(key); err != nil {
 			return err
 		}
 	}
-	identity.Recovery = nil // this node may have begun a recovery of its own before
+	identity.Recovery = nil // This node may have begun its own recovery earlier.
 	return moveTo(log, identity, to)
 }
 
-// canLeaveRecovery reports whether a node was moved out of the cluster from, and has not taken part in its
-// new cluster: it has neither received a shard map nor run a replica of the new config group.
+// canLeaveRecovery reports whether a node was moved out of the cluster with the ID from,
+// and has not taken part in its new cluster: it has neither received a shard map nor run a
+// replica of the new config group.
 func canLeaveRecovery(log *logstore.Store, dataDir, from string) bool {
 	identity, _ := log.Identity()
 	if n := len(identity.Before); n == 0 || identity.Before[n-1] != from {
@@ -258,7 +270,7 @@ func canLeaveRecovery(log *logstore.Store, dataDir, from string) bool {
 		return false
 	}
 	r, err := inspect(log, dataDir)
-	return err == nil && (r.Replica == 0 || identity.Recovery != nil && r.memberships.Epoch < identity.Recovery.Epoch)
+	return err == nil && (r.Replica == 0 || identity.Recovery != nil && r.membership.Epoch < identity.Recovery.Epoch)
 }
 
 // moveTo stores an identity with a new cluster id. It keeps the shard map in the identity, because
@@ -267,7 +279,8 @@ func moveTo(log *logstore.Store, identity logstore.Identity, cluster string) err
 	identity.Before = append(slices.Clone(identity.Before), identity.ClusterID)
 	identity.ClusterID = cluster
 	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
-		m.ClusterID, m.Revision = cluster, 0
+		m.ClusterID = cluster
+		m.Revision = 0
 		identity.LastNodes, err = shardctrler.EncodeMap(m)
 		if err != nil {
 			return err

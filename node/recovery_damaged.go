@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// replaceState makes the damaged replica of the config group whole. It builds the new state in memory, and installs it
-// like a snapshot, which is atomic and removes the mark.
+// replaceState repairs the damaged replica of the config group. It builds the new state in
+// memory, and installs it like a snapshot, which is atomic and removes the mark.
 func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) {
 	states, err := openStoppedStates(dataDir, log)
 	if err != nil {
@@ -20,11 +20,11 @@ func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) 
 	}
 	defer func() { err = errors.Join(err, states.Close()) }()
 	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: r.Replica}
-	damaged, whole := states.Replica(key), statestore.OpenModel(statestore.NewModel(), nil).Replica(key)
+	damaged, repaired := states.Replica(key), statestore.OpenModel(statestore.NewModel(), nil).Replica(key)
 	if r.Replayable { // New replicas will replay the log too, so no other state would equal theirs.
 		return damaged.Destroy()
 	}
-	b := whole.NewBatch()
+	b := repaired.NewBatch()
 	defer b.Close()
 	if r.Unreadable {
 		identity, _ := log.Identity()
@@ -38,7 +38,7 @@ func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) 
 	if err := b.Commit(); err != nil {
 		return err
 	}
-	return installState(damaged, whole)
+	return installState(damaged, repaired)
 }
 
 // rebuildState derives a state from the node's shard map. That state replaces all entries of the log.
@@ -47,14 +47,14 @@ func (r *Remains) rebuildState(b *statestore.Batch, identity logstore.Identity) 
 	if err != nil {
 		return fmt.Errorf("the node's shard map: %w", err)
 	}
-	if r.memberships.Epoch == 0 { // It was only in the unreadable state.
+	if r.membership.Epoch == 0 { // The membership was stored only in the unreadable state.
 		g, _ := m.Group(raft.ConfigGroup)
-		r.memberships = raft.Membership{Epoch: g.Epoch}
+		r.membership = raft.Membership{Epoch: g.Epoch}
 		for _, member := range g.Members {
-			r.memberships.Voters = append(r.memberships.Voters, raft.Member{Replica: member.Replica, Node: member.Node})
+			r.membership.Voters = append(r.membership.Voters, raft.Member{Replica: member.Replica, Node: member.Node})
 		}
 	}
-	b.SetApplied(r.Last, r.LastTerm, r.memberships)
+	b.SetApplied(r.Last, r.LastTerm, r.membership)
 	return shardctrler.RebuildState(b, m, r.Last)
 }
 

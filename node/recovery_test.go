@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// TestARecoveryIsOrderedAgain before the node was started: what the others are to
-// follow may not have been read, or not by all. It is the same recovery.
+// TestARecoveryIsOrderedAgain checks that repeating RecoverConfig before the node starts
+// returns the same recovery. The operator may have missed the first result, or given it to
+// only some nodes.
 func TestARecoveryIsOrderedAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -37,14 +38,15 @@ func TestARecoveryIsOrderedAgain(t *testing.T) {
 		} else if r.Follow != first {
 			t.Errorf("the node says that others follow %q, not %q", r.Follow, first)
 		}
-		if next, err := RecoverConfig(one); err != nil || next == first { // all is lost once more
+		// After the node has run, another call starts a new recovery.
+		if next, err := RecoverConfig(one); err != nil || next == first {
 			t.Errorf("then %q, as before: %v", next, err)
 		}
 	})
 }
 
-// TestARecoveryIsOver once the node has another replica of the config group, though
-// nothing has reached that yet.
+// TestARecoveryIsOver checks that a recovery ends once the node has a new replica of the
+// config group, even if that replica is still empty.
 func TestARecoveryIsOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -55,8 +57,8 @@ func TestARecoveryIsOver(t *testing.T) {
 		}
 		identity, _ := log.Identity()
 		identity.Recovery = &logstore.Recovery{Epoch: 1 << 20, Floor: 1 << 20}
-		key, there := configReplica(log)
-		if !there {
+		key, exists := configReplica(log)
+		if !exists {
 			t.Fatal("the node has no replica of the config group")
 		}
 		for _, err := range []error{log.Remove(key), log.Create(raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1<<20 + 1}, raft.Membership{}), log.SetIdentity(identity), log.Close()} {
@@ -68,8 +70,9 @@ func TestARecoveryIsOver(t *testing.T) {
 	})
 }
 
-// TestAMistakenRecoveryIsCorrected: one node was recovered too, and another follows that one. Both can still join the
-// right recovery, but not after they have run in it.
+// TestAMistakenRecoveryIsCorrected recovers a second node by mistake, and lets a third node
+// follow it. Both can still join the right recovery. Once they have run in it, they cannot
+// switch again.
 func TestAMistakenRecoveryIsCorrected(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

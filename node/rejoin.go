@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// deletingMark is a file in the data dir while DeleteData runs. Without it, a node that starts after
-// a crash would take what is left for a damaged node.
+// deletingMark is a file that exists in the data dir while DeleteData runs. Without it, a
+// node that starts after a crash would mistake the remaining files for damaged data.
 const deletingMark = "deleting"
 
 // DeleteData deletes a node's data, so that the next start in this data dir makes a new node. The
@@ -32,8 +32,8 @@ func DeleteData(dataDir string) error {
 	})
 }
 
-// finishDeletion completes an interrupted DeleteData. If it cannot look for the mark, the stores cannot
-// be opened either, and that error says more.
+// finishDeletion completes an interrupted DeleteData. It ignores a failure to check for the
+// mark, because opening the stores will then fail with a better error.
 func finishDeletion(dataDir string) error {
 	if !isMarked(dataDir) {
 		return nil
@@ -59,13 +59,15 @@ func whileUnused(dataDir string, do func() error) error {
 	return errors.Join(do(), claim.Close())
 }
 
-// deleteMarked deletes the stores and then the mark. Without a mark, another process has done so, and the
-// stores are those of a new node. The log's lock file stays, because the caller has locked it.
+// deleteMarked deletes the stores and then the mark. If there is no mark, another process
+// has finished the deletion, and the stores belong to a new node. The log's lock file
+// stays, because the caller has locked it.
 func deleteMarked(dataDir string) error {
 	if !isMarked(dataDir) {
 		return nil
 	}
-	// The mark must survive a power failure before anything is deleted, also if this process has not written it.
+	// The mark must survive a power failure before anything is deleted, even if this process
+	// has not written it.
 	if err := disk.SyncDir(vfs.Default, dataDir); err != nil {
 		return err
 	}
@@ -94,7 +96,7 @@ func deleteMarked(dataDir string) error {
 	if err := os.Remove(filepath.Join(dataDir, deletingMark)); err != nil {
 		return err
 	}
-	return disk.SyncDir(vfs.Default, dataDir) // a mark that comes back would delete the data of the new node
+	return disk.SyncDir(vfs.Default, dataDir) // If the mark reappeared after a crash, the new node's data would be deleted.
 }
 
 // removedMax limits the duration of IsRemoved.

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// DeleteData may be interrupted at any point: the next start completes it and makes a new node.
+// DeleteData may be interrupted at any point. The next start completes the deletion and
+// creates a new node.
 func TestDeleteDataIsCompleted(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
@@ -37,7 +38,8 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 	})
 }
 
-// TestADataDirThatIsAFile: the message does not speak of deleting data, because nothing is deleted.
+// TestADataDirThatIsAFile checks that the error does not mention deleting data, because
+// nothing is deleted.
 func TestADataDirThatIsAFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -49,8 +51,8 @@ func TestADataDirThatIsAFile(t *testing.T) {
 	}
 }
 
-// TestDeleteDataOfARunningNode: nothing is deleted while a node uses the data, also if that node has
-// completed the deletion a moment ago.
+// TestDeleteDataOfARunningNode checks that nothing is deleted while a node uses the data,
+// even if that node has just completed an earlier deletion.
 func TestDeleteDataOfARunningNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()

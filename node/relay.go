@@ -14,19 +14,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// reach is how the node connects to others: directly or through a third node.
+// reach connects the node to other nodes, directly or through a third node.
 type reach struct {
 	*relay.Relay
-	thirds *conns // direct, to the nodes in the middle
+	// relays holds direct connections to the nodes that may act as relays.
+	relays *conns
 }
 
-// thirdsReady is how many connections to nodes in the middle are open before they are needed. They save two
-// round trips when a link breaks.
-const thirdsReady = 4
+// relaysReady is how many connections to relays are opened in advance. They save two round
+// trips when a link breaks.
+const relaysReady = 4
 
-// openReach opens what n.conns and the node's client dial with. The functions run later, when n.ctrl is there.
+// openReach opens the relay through which n.conns and the node's client dial. Its callbacks
+// run only later, when n.ctrl is set.
 func (n *Node) openReach(files openFiles) {
-	n.reach.thirds = newConns(n.security.credentials(), append(n.around.dialOptions(), grpc.WithIdleTimeout(0)), nil)
+	n.reach.relays = newConns(n.security.credentials(), append(n.env.dialOptions(), grpc.WithIdleTimeout(0)), nil)
 	n.reach.Relay = relay.New(relay.Options{
 		Identity: func() (string, raft.NodeID) {
 			id, _ := n.ctrl.Identity()
@@ -34,8 +36,8 @@ func (n *Node) openReach(files openFiles) {
 		},
 		Map:        func() *shardmap.Map { return n.ctrl.Maps().Current() },
 		Pings:      n.transport,
-		Dial:       n.around.connect,
-		Conn:       n.reach.thirds.get,
+		Dial:       n.env.connect,
+		Conn:       n.reach.relays.get,
 		CarriedMax: files.relayed,
 		Logger:     n.logger,
 	})
@@ -44,24 +46,25 @@ func (n *Node) openReach(files openFiles) {
 func (r *reach) close() {
 	if r.Relay != nil {
 		r.Relay.Close()
-		r.thirds.close()
+		r.relays.close()
 	}
 }
 
-// peerUp lets the controllers' calls use a direct connection again, and the node be one in the middle.
+// peerUp switches the controllers' calls to a peer back to a direct connection, and
+// prepares to use the peer as a relay.
 func (n *Node) peerUp(id raft.NodeID) {
 	if addr := n.address(id); addr != "" {
 		n.conns.renew(addr)
-		n.reach.thirds.prepare(addr, thirdsReady)
+		n.reach.relays.prepare(addr, relaysReady)
 	}
 }
 
-// peerDown closes connections to a node that no longer responds. They are as dead as the transport's, but
-// have no heartbeats that would soon show it. Those that nothing waits for stay for a while, because the
-// node may only be slow.
+// peerDown closes connections to a node that no longer responds. They are as dead as the
+// transport's, but have no heartbeats that would soon show it. Connections that no call
+// waits for stay for a while, because the node may only be slow.
 func (n *Node) peerDown(id raft.NodeID) {
 	if !n.transport.Silent(id) {
-		return // it has restarted, or is no longer pinged
+		return // The node has restarted, or is no longer pinged.
 	}
 	n.reach.PeerDown(id)
 	wait := connTimeout + n.transport.Lateness()
@@ -70,16 +73,16 @@ func (n *Node) peerDown(id raft.NodeID) {
 	}
 	time.AfterFunc(wait, func() {
 		if n.transport.Silent(id) {
-			n.reach.thirds.forget(n.address(id))
+			n.reach.relays.forget(n.address(id))
 		}
 	})
 }
 
-// farDialer connects the node's client to other nodes.
-type farDialer struct{ node *Node }
+// remoteDialer connects the node's client to other nodes.
+type remoteDialer struct{ node *Node }
 
 // Dial implements client.Dialer. The client resends requests whose connection breaks.
-func (d farDialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
+func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
 	ctx, cancel := d.prolong(ctx)
 	defer cancel()
 	route := d.node.reach.NewRoute(true)
@@ -95,8 +98,9 @@ func (d farDialer) Dial(ctx context.Context, to client.Target, deliver func([]*f
 	return routedConn{conn, route}, nil
 }
 
-// prolong gives an attempt to connect more time while nodes are late.
-func (d farDialer) prolong(ctx context.Context) (context.Context, context.CancelFunc) {
+// prolong extends the deadline of a connection attempt while nodes are slow for lack of
+// CPU.
+func (d remoteDialer) prolong(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, limited := ctx.Deadline()
 	late := d.node.transport.Lateness()
 	if !limited || late == 0 {
@@ -111,7 +115,7 @@ func (d farDialer) prolong(ctx context.Context) (context.Context, context.Cancel
 	return longer, func() { stop(); cancel() }
 }
 
-// routedConn tells its route which answers are due.
+// routedConn tells its route how many responses are outstanding.
 type routedConn struct {
 	client.Conn
 	route *relay.Route
@@ -124,11 +128,11 @@ func (c routedConn) Send(requests []*flotillav1.Request) error {
 }
 
 // DialWatches implements client.WatchDialer.
-func (d farDialer) DialWatches(to client.Target) (client.WatchConn, error) {
+func (d remoteDialer) DialWatches(to client.Target) (client.WatchConn, error) {
 	return d.over(d.node.reach.NewWatchRoute()).DialWatches(to)
 }
 
-func (d farDialer) over(route *relay.Route) *client.GRPCDialer {
-	options := append(d.node.around.dialOptions(), grpc.WithContextDialer(route.Dial), connectParams(handshakeMax))
+func (d remoteDialer) over(route *relay.Route) *client.GRPCDialer {
+	options := append(d.node.env.dialOptions(), grpc.WithContextDialer(route.Dial), connectParams(handshakeMax))
 	return &client.GRPCDialer{Credentials: d.node.security.credentials(), Options: options}
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestRestoresNameTheirUser: each step has one event, however many nodes take part.
+// TestRestoresNameTheirUser checks that each step of a restore has one event with its user,
+// however many nodes take part.
 func TestRestoresNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
@@ -61,7 +62,8 @@ func TestRestoresNameTheirUser(t *testing.T) {
 	})
 }
 
-// TestAnArchiveLearnsWhetherItMayFreeze without trying it.
+// TestAnArchiveLearnsWhetherItMayFreeze checks that Describe tells a user whether it may
+// freeze the cluster, so that it need not try.
 func TestAnArchiveLearnsWhetherItMayFreeze(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)

@@ -22,24 +22,30 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// room is what the node knows about free space on its own disk and on those of other nodes.
-type room struct {
-	space   *disk.Space
-	ballast *disk.Ballast             // reserved for the next start; a running node never uses it
-	spare   *disk.Ballast             // reserved for reclaim
-	scarce  atomic.Bool               // at least one node has no room for new data
-	refused atomic.Uint64             // counts refused writes
-	handed  time.Time                 // when watchRoom last handed leaderships over
-	gaveUp  atomic.Pointer[time.Time] // when a snapshot was last refused because the disk is full; nil: never
+// diskSpace tracks the free space on this node's disk and on the disks of other nodes.
+type diskSpace struct {
+	space *disk.Space
+	// ballast is reserved for the next start. A running node never uses it.
+	ballast *disk.Ballast
+	// spare is reserved for reclaim.
+	spare *disk.Ballast
+	// scarce is true if at least one node has no space for new data.
+	scarce atomic.Bool
+	// refused counts the writes that were refused for lack of space.
+	refused atomic.Uint64
+	// handedOverAt is when watchDiskSpace last transferred leaderships.
+	handedOverAt time.Time
+	// gaveUp is when a snapshot was last refused because the disk was full, or nil.
+	gaveUp atomic.Pointer[time.Time]
 }
 
-// openRoom checks the disk before the stores open. If the disk is full, it releases the
+// openDiskSpace checks the disk before the stores open. If the disk is full, it releases the
 // ballast, so that the node can start.
-func openRoom(fs vfs.FS, dataDir string, logger *slog.Logger, registry *prometheus.Registry) *room {
+func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *prometheus.Registry) *diskSpace {
 	if err := disk.Protect(fs, dataDir, "log", "state"); err != nil {
 		logger.Warn("could not restrict access to the data dir", "error", err)
 	}
-	r := &room{
+	r := &diskSpace{
 		space:   disk.NewSpace(fs, dataDir, logger),
 		ballast: disk.NewBallast(fs, dataDir, "ballast"),
 		spare:   disk.NewBallast(fs, dataDir, "ballast-deletes"),
@@ -61,18 +67,18 @@ func openRoom(fs vfs.FS, dataDir string, logger *slog.Logger, registry *promethe
 }
 
 // opened is called when the stores are open. It refills the ballast for the next start, as
-// far as there is room.
-func (r *room) opened() {
+// far as there is space.
+func (r *diskSpace) opened() {
 	r.space.Opened()
 	r.ballast.Fill()
 	r.spare.Fill()
 }
 
-// watchRoom checks the free space until the node stops, and tells the other nodes.
-func (n *Node) watchRoom() {
-	r := n.stores.room
-	// Writers that wait for room must end even while this goroutine waits for a worker, which
-	// may be one of them.
+// watchDiskSpace checks the free space until the node stops, and tells the other nodes.
+func (n *Node) watchDiskSpace() {
+	r := n.stores.diskSpace
+	// Writers that wait for disk space must end even while this goroutine waits for a
+	// worker, which may be one of them.
 	context.AfterFunc(n.life.ctx, r.space.Close)
 	ticker := tick.New(disk.SpaceEvery)
 	defer ticker.Stop()
@@ -93,23 +99,23 @@ func (n *Node) watchRoom() {
 			continue
 		}
 		n.transport.TellDiskFull(uint32(level))
-		r.scarce.Store(level != disk.Roomy || n.othersLackRoom())
+		r.scarce.Store(level != disk.Roomy || n.othersLackSpace())
 		host.SpareRoom(level != disk.Roomy)
 		free, total := r.space.Size()
-		host.ArchiveLogMax(archiveRoom(free, total, shareOpenFiles(n.options.OpenFiles).archives))
+		host.ArchiveLogMax(archiveLogLimit(free, total, shareOpenFiles(n.options.OpenFiles).archives))
 		host.NoRoom(level == disk.Out)
-		if now := time.Now(); level != disk.Roomy && now.Sub(r.handed) >= handEvery {
-			r.handed = now
-			n.letRoomierLead(host)
+		if now := time.Now(); level != disk.Roomy && now.Sub(r.handedOverAt) >= handOverEvery {
+			r.handedOverAt = now
+			n.transferToNodesWithSpace(host)
 		}
 	}
 }
 
-// handEvery is how often a node without room tries to hand its leaderships over.
-const handEvery = time.Second
+// handOverEvery is how often a node without disk space tries to transfer its leaderships.
+const handOverEvery = time.Second
 
-// othersLackRoom reports whether another node has reported that its disk is full.
-func (n *Node) othersLackRoom() bool {
+// othersLackSpace reports whether another node has reported that its disk is full.
+func (n *Node) othersLackSpace() bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
 		return false
@@ -122,9 +128,10 @@ func (n *Node) othersLackRoom() bool {
 	return false
 }
 
-// unheard is the level of a node that has been silent for unheardAfter: the majority has to
-// do without it. A node that is silent for a shorter time counts with the level that it sent
-// last. Otherwise a write would be refused for good that the group accepts soon after.
+// unheard is the disk level of a node that has been silent for unheardAfter, so that the
+// majority has to do without it. A node that is silent for a shorter time keeps the level
+// that it sent last. Otherwise a write would get a permanent refusal although the group
+// could accept it soon after.
 const (
 	unheard      = disk.Out + 1
 	unheardAfter = 10 * time.Second
@@ -133,11 +140,11 @@ const (
 // levelOf returns how full a node's disk is.
 func (n *Node) levelOf(id raft.NodeID) disk.Level {
 	if self, _ := n.ctrl.Identity(); id == self.Node {
-		return n.stores.room.space.Level()
+		return n.stores.diskSpace.space.Level()
 	}
 	now := time.Now
-	if n.around.clock != nil {
-		now = n.around.clock
+	if n.env.clock != nil {
+		now = n.env.clock
 	}
 	if l, known := n.transport.Liveness(id); !known || now().Sub(l.HeardAt) > unheardAfter {
 		return unheard
@@ -145,7 +152,8 @@ func (n *Node) levelOf(id raft.NodeID) disk.Level {
 	return disk.Level(min(n.transport.DiskFull(id), uint32(disk.Out)))
 }
 
-// levelOfMajority is the level of the fullest disk in the majority with the most room.
+// levelOfMajority returns the level of the fullest disk within the majority that has the
+// most free space.
 func levelOfMajority(levels []disk.Level) disk.Level {
 	if len(levels) == 0 {
 		return disk.Roomy
@@ -154,10 +162,10 @@ func levelOfMajority(levels []disk.Level) disk.Level {
 	return levels[len(levels)/2]
 }
 
-// noRoom says why a group refuses new data. It returns "" if the group accepts it, which
-// needs room at a majority of its voters. It is called for each write.
-func (n *Node) noRoom(id raft.GroupID) string {
-	r := n.stores.room
+// noSpaceReason says why a group refuses new data. It returns "" if the group accepts it, which
+// needs free space on a majority of its voters. It is called for each write.
+func (n *Node) noSpaceReason(id raft.GroupID) string {
+	r := n.stores.diskSpace
 	if !r.scarce.Load() {
 		return ""
 	}
@@ -169,8 +177,8 @@ func (n *Node) noRoom(id raft.GroupID) string {
 	return fmt.Sprintf("no space left on the nodes of group %d (%s): delete data or free space on their disks", id, strings.Join(full, ", "))
 }
 
-// levelOfGroup returns the levelOfMajority of a group's voters, and the names of those whose
-// disks have no room.
+// levelOfGroup returns the levelOfMajority of a group's voters, and the names of those
+// whose disks have no space.
 func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, full []string) {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
@@ -191,9 +199,9 @@ func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, full []string) {
 	return levelOfMajority(levels), full
 }
 
-// letRoomierLead hands leaderships over to nodes that have room, if there are any. For a
-// while the controller then gives this node none.
-func (n *Node) letRoomierLead(host *multiraft.Host) {
+// transferToNodesWithSpace transfers leaderships to nodes that have disk space, if there
+// are any. The controller then gives this node no leaderships for a while.
+func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
 	if m := n.ctrl.Maps().Current(); m == nil || !slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return n.levelOf(node.ID) == disk.Roomy }) {
 		return
 	}
@@ -214,20 +222,19 @@ func (n *Node) letRoomierLead(host *multiraft.Host) {
 	}
 }
 
-// smallBytes is the size of the entries up to which a node accepts an append even if its disk
-// is full.
+// smallBytes is the size up to which a node accepts an append even if its disk is full.
 const smallBytes = 16 << 10
 
-// withoutData drops the large appends of groups for which hasRoom is true: they can commit
+// withoutData drops the large appends of groups for which hasSpace is true: they can commit
 // without this node. If no majority has room, the leader refuses new data, so its appends
 // carry deletes, perhaps many at once, and writes accepted earlier. Dropping those would
 // block everything behind them.
-func withoutData(ms []raft.Message, hasRoom func(raft.GroupID) bool) []raft.Message {
-	return slices.DeleteFunc(slices.Clone(ms), func(m raft.Message) bool { return carriesMuch(m) && hasRoom(m.Group) })
+func withoutData(ms []raft.Message, hasSpace func(raft.GroupID) bool) []raft.Message {
+	return slices.DeleteFunc(slices.Clone(ms), func(m raft.Message) bool { return isLargeAppend(m) && hasSpace(m.Group) })
 }
 
-// carriesMuch reports whether m appends entries of more than smallBytes.
-func carriesMuch(m raft.Message) bool {
+// isLargeAppend reports whether m appends entries of more than smallBytes.
+func isLargeAppend(m raft.Message) bool {
 	a, ok := m.Body.(*raft.AppendEntries)
 	if !ok {
 		return false
@@ -239,13 +246,14 @@ func carriesMuch(m raft.Message) bool {
 	return bytes > smallBytes
 }
 
-// snapshotRest is for how long the node refuses snapshots after one did not fit on the disk.
-// The leader resends it at once, and it would fill the disk again and again.
-const snapshotRest = time.Minute
+// snapshotPause is how long the node refuses snapshots after one did not fit on the disk.
+// The leader resends a snapshot at once, so it would otherwise fill the disk again and
+// again.
+const snapshotPause = time.Minute
 
 // takeSnapshot installs a snapshot, and gives up when the disk is full.
-func (r *room) takeSnapshot(install func(next func() ([]byte, error)) error, next func() ([]byte, error)) error {
-	if at := r.gaveUp.Load(); at != nil && time.Since(*at) < snapshotRest && r.space.Level() != disk.Roomy {
+func (r *diskSpace) takeSnapshot(install func(next func() ([]byte, error)) error, next func() ([]byte, error)) error {
+	if at := r.gaveUp.Load(); at != nil && time.Since(*at) < snapshotPause && r.space.Level() != disk.Roomy {
 		return statestore.ErrNoRoom
 	}
 	err := install(func() ([]byte, error) {
@@ -261,9 +269,9 @@ func (r *room) takeSnapshot(install func(next func() ([]byte, error)) error, nex
 	return err
 }
 
-// roomWarnings warns if the node's disk has little room.
-func (n *Node) roomWarnings() []string {
-	space := n.stores.room.space
+// diskSpaceWarnings warns if the node's disk has little free space.
+func (n *Node) diskSpaceWarnings() []string {
+	space := n.stores.diskSpace.space
 	free, reserve := space.Free()
 	left := fmt.Sprintf("%d MiB are free on the disk of %s", free>>20, n.options.DataDir)
 	switch space.Level() {

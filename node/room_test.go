@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLevelOfMajority: a group writes as long as a majority of its voters has room.
+// TestLevelOfMajority checks that a group accepts writes as long as a majority of its
+// voters has disk space.
 func TestLevelOfMajority(t *testing.T) {
 	const r, l, o = disk.Roomy, disk.Low, disk.Out
 	for _, c := range []struct {
@@ -33,8 +34,9 @@ func TestLevelOfMajority(t *testing.T) {
 	}
 }
 
-// TestFullDisksTakeSmallEntries: a new leader's first entry and deletes, or nothing could
-// be read after a restart, and no room be made.
+// TestFullDisksTakeSmallEntries checks that a node with a full disk accepts small entries.
+// Without a new leader's first entry nothing could be read after a restart, and without
+// deletes no space could be freed.
 func TestFullDisksTakeSmallEntries(t *testing.T) {
 	with := func(sizes ...int) raft.Message {
 		a := &raft.AppendEntries{}
@@ -44,17 +46,18 @@ func TestFullDisksTakeSmallEntries(t *testing.T) {
 		return raft.Message{Body: a}
 	}
 	for _, m := range []raft.Message{with(), with(0), with(100, 100), {Body: &raft.RequestVote{}}} {
-		if carriesMuch(m) {
+		if isLargeAppend(m) {
 			t.Errorf("%+v is dropped", m.Body)
 		}
 	}
-	if !carriesMuch(with(smallBytes/2, smallBytes/2, 1)) {
-		t.Error("data is taken")
+	if !isLargeAppend(with(smallBytes/2, smallBytes/2, 1)) {
+		t.Error("a large append does not count as large")
 	}
 }
 
-// TestFullGroupsTakeDeletes: a leader sends many deletes in one message. If a majority of
-// the group dropped those, none would be committed, and no room be made.
+// TestFullGroupsTakeDeletes checks that a group whose majority is full accepts large
+// messages. A leader sends many deletes in one message. If the majority dropped it, no
+// space could be freed.
 func TestFullGroupsTakeDeletes(t *testing.T) {
 	const roomy, full raft.GroupID = 2, 3
 	much := []raft.Entry{{Data: make([]byte, smallBytes+1)}}

@@ -24,12 +24,13 @@ type scaleCluster struct {
 	*testing.T
 	cl    *world
 	nodes []testNode
-	made  int // replicas, when it was last balanced
+	// made is the number of replicas ever created, as of the last call of balanced.
+	made int
 }
 
 func (s *scaleCluster) add() { s.nodes = append(s.nodes, s.cl.add()) }
 
-// fill writes values of 4 KiB until there are so many bytes.
+// fill writes size bytes in values of 4 KiB.
 func (s *scaleCluster) fill(size int64) {
 	const valueBytes, writers = 4 << 10, 64
 	var next atomic.Int64
@@ -49,7 +50,8 @@ func (s *scaleCluster) fill(size int64) {
 	writing.Wait()
 }
 
-// replicas counts those of each of the nodes, and all that were ever made.
+// replicas returns the lowest and highest number of replicas on the given nodes, and the
+// number of replicas ever created.
 func (s *scaleCluster) replicas(on []testNode) (least, most, made int) {
 	m := s.nodes[1].ctrl.Maps().Current()
 	has := make(map[uint64]int)
@@ -66,17 +68,19 @@ func (s *scaleCluster) replicas(on []testNode) (least, most, made int) {
 	}
 	least = 1 << 30
 	for _, n := range on {
-		least, most = min(least, has[uint64(n.id())]), max(most, has[uint64(n.id())])
+		least = min(least, has[uint64(n.id())])
+		most = max(most, has[uint64(n.id())])
 	}
 	return least, most, made
 }
 
-// balanced waits until every group is whole on these nodes and they have equally
-// many replicas; meanwhile the cluster says how far it is, each second.
+// balanced waits until all replicas are spread evenly over the given nodes. Meanwhile it
+// checks each second whether the status reports progress.
 func (s *scaleCluster) balanced(what string, on []testNode) {
 	s.Helper()
 	began, shown := time.Now(), time.Now()
-	looks, told := 0, 0 // at the status, and how often that said what goes on
+	// checks counts the status calls. reports counts those that showed progress.
+	checks, reports := 0, 0
 	wait.Within(s, 10*time.Minute, func() error {
 		if time.Since(shown) > time.Second {
 			shown = time.Now()
@@ -84,14 +88,15 @@ func (s *scaleCluster) balanced(what string, on []testNode) {
 			if err != nil {
 				s.Errorf("%s: %v", what, err)
 			}
-			if looks++; len(status.GetWaitingFor())+len(status.GetMoves()) > 0 {
-				told++
+			checks++
+			if len(status.GetWaitingFor())+len(status.GetMoves()) > 0 {
+				reports++
 			}
 		}
 		if least, most, _ := s.replicas(on); most-least > 1 {
 			return fmt.Errorf("%s: %d to %d replicas a node", what, least, most)
 		}
-		return notWhole(s.nodes[1], on...)
+		return checkPlacement(s.nodes[1], on...)
 	})
 	least, most, made := s.replicas(on)
 	s.Logf("%s: balanced after %v, %d replicas were made; each node has %d to %d", what, time.Since(began).Round(100*time.Millisecond), made-s.made, least, most)
@@ -99,14 +104,14 @@ func (s *scaleCluster) balanced(what string, on []testNode) {
 		s.Errorf("%s: %d replicas were made, %d would do", what, moved, most)
 	}
 	s.made = made
-	if looks > 2 && told == 0 {
-		s.Errorf("%s: of %d looks at the status none said what goes on", what, looks)
+	if checks > 2 && reports == 0 {
+		s.Errorf("%s: none of %d status calls showed progress", what, checks)
 	}
 }
 
-// TestLongTenNodes: ten nodes of one process with 32 groups and 1,024 shards, full of
-// values. A node is added, another drained, a third dies for good: each time the
-// cluster is whole and balanced again without help, and no request fails.
+// TestLongTenNodes runs ten nodes in one process, with 32 groups and 1,024 shards full of
+// values. One node is added, another is drained, and a third dies permanently. Each time
+// the cluster repairs and balances itself, and no request fails.
 func TestLongTenNodes(t *testing.T) {
 	if *scaleBytes == 0 {
 		t.Skip("make load runs it")
@@ -118,7 +123,8 @@ func TestLongTenNodes(t *testing.T) {
 	for range 10 {
 		s.add()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute) // a slow disk takes minutes to fill
+	// A slow disk takes minutes to fill.
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	defer cancel()
 	if _, err := s.nodes[0].ctrl.Init(ctx, &flotillav1.InitRequest{Shards: 1024, Replicas: 3, Groups: 32, ReplaceAfterMs: 6_000}); err != nil {
 		t.Fatal(err)

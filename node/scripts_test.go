@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestScriptsAtAnyNode: EVALSHA finds scripts that were run or loaded at other nodes, also at a node that was
-// restarted. Clients do not fall back to EVAL in a transaction, so that would be lost.
+// TestScriptsAtAnyNode checks that EVALSHA finds scripts that were run or loaded at other
+// nodes, even after a restart. Clients do not fall back to EVAL in a transaction, so the
+// transaction would fail otherwise.
 func TestScriptsAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -42,13 +43,14 @@ func TestScriptsAtAnyNode(t *testing.T) {
 			t.Errorf("the scripts counted %s, want -1", got)
 		}
 		clients[1].ScriptFlush(t.Context())
-		if there := clients[0].ScriptExists(t.Context(), loaded, run.Hash()).Val(); there[0] || there[1] {
-			t.Errorf("after SCRIPT FLUSH, scripts are there: %v", there)
+		if exists := clients[0].ScriptExists(t.Context(), loaded, run.Hash()).Val(); exists[0] || exists[1] {
+			t.Errorf("after SCRIPT FLUSH, scripts are there: %v", exists)
 		}
 	})
 }
 
-// TestReceiversInScripts: PUBLISH replies how many clients get the message, also in scripts and transactions.
+// TestReceiversInScripts checks that PUBLISH returns the number of receivers in scripts and
+// transactions too.
 func TestReceiversInScripts(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -65,7 +67,8 @@ func TestReceiversInScripts(t *testing.T) {
 			t.Errorf("the script replied %v, %v", got, err)
 		}
 		replies, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
-			p.HSet(t.Context(), "h", "f", "v") // runs at the leader
+			// This command makes the transaction run at the leader.
+			p.HSet(t.Context(), "h", "f", "v")
 			p.Publish(t.Context(), "news", "x")
 			p.Eval(t.Context(), "return redis.call('publish', 'news', 'y')", nil)
 			p.Publish(t.Context(), "other", "z")

@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// answerTimeout is how long the tests of rights wait for one answer.
+// answerTimeout is how long the tests of rights wait for one response.
 const answerTimeout = 20 * time.Second
 
 // usualUsers are the rules of the users in these tests. Each has the password NAME-pw.
@@ -35,7 +35,8 @@ var usualUsers = map[string]string{
 	"admin":    "on ~* &* +@all",
 }
 
-// secured is a cluster with TLS. A certificate is that of a node if it names its host.
+// secured is a cluster with TLS. A certificate counts as a node's if it names that node's
+// host.
 type secured struct {
 	*testing.T
 	cl    *world
@@ -71,7 +72,7 @@ func (s *secured) add() testNode {
 	return s.nodes[len(s.nodes)-1]
 }
 
-// found makes a cluster with the usual users.
+// found creates a cluster with the usual users.
 func (s *secured) found(nodes, replicas, groups int) {
 	s.Helper()
 	s.nodes = s.cl.foundAs(nodes, cluster.Shape{Replicas: replicas, Groups: groups})
@@ -92,7 +93,8 @@ func enforce(on bool) *flotillav1.ChangeAccessRequest {
 	return &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_Enforce{Enforce: on}}
 }
 
-// change makes a change at the first node, and waits until it counts at all that run.
+// change makes a change at the first node, and waits until all running nodes have applied
+// it.
 func (s *secured) change(r *flotillav1.ChangeAccessRequest) {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), answerTimeout)
@@ -121,17 +123,18 @@ func votes(n testNode, group raft.GroupID) bool {
 	return false
 }
 
-// showing returns the configuration of a client with these certificates.
-func (s *secured) showing(pairs ...tlstest.Pair) *tls.Config {
+// withCerts returns the configuration of a client with these certificates.
+func (s *secured) withCerts(pairs ...tlstest.Pair) *tls.Config {
 	certificate := new(tls.Certificate)
 	for _, pair := range pairs {
 		*certificate = pair.TLS(s)
 	}
-	// With Certificates, a client would keep back one of a CA that the server does not name.
+	// With the field Certificates, a client would withhold a certificate whose CA the server
+	// does not list.
 	return &tls.Config{RootCAs: s.ca.Pool(), GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil }}
 }
 
-func (s *secured) as(user string) *tls.Config { return s.showing(s.ca.User(s, user)) }
+func (s *secured) as(user string) *tls.Config { return s.withCerts(s.ca.User(s, user)) }
 
 // dial connects to the gRPC port, without TLS if config is nil.
 func (s *secured) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
@@ -143,8 +146,9 @@ func (s *secured) client(n testNode, user string) *client.Client {
 	return s.cl.ClientAs(s.as(user), n.index)
 }
 
-// redisLine is one connection to a Redis port. Unlike a client library, it never connects or logs in again.
-type redisLine struct {
+// redisConn is one connection to a Redis port. Unlike a client library, it never reconnects
+// or logs in again.
+type redisConn struct {
 	conn    net.Conn
 	replies *bufio.Reader
 }
@@ -152,7 +156,7 @@ type redisLine struct {
 // closed stands for the reply if the node has closed the connection.
 const closed = "(closed)"
 
-func (s *secured) redis(addr string, config *tls.Config) redisLine {
+func (s *secured) redis(addr string, config *tls.Config) redisConn {
 	s.Helper()
 	conn, err := s.cl.Dial(s.Context(), "tcp", addr)
 	if err != nil {
@@ -160,26 +164,27 @@ func (s *secured) redis(addr string, config *tls.Config) redisLine {
 	}
 	s.Cleanup(func() { conn.Close() })
 	if config == nil {
-		return redisLine{conn, bufio.NewReader(conn)}
+		return redisConn{conn, bufio.NewReader(conn)}
 	}
 	config = config.Clone()
 	config.ServerName, _, _ = net.SplitHostPort(addr)
 	secure := tls.Client(conn, config)
-	return redisLine{secure, bufio.NewReader(secure)}
+	return redisConn{secure, bufio.NewReader(secure)}
 }
 
-func (l redisLine) send(command string) {
+func (l redisConn) send(command string) {
 	l.conn.SetDeadline(time.Now().Add(answerTimeout))
-	io.WriteString(l.conn, command+"\r\n") // if it fails, so does next
+	// If the write fails, the next read fails too.
+	io.WriteString(l.conn, command+"\r\n")
 }
 
-func (l redisLine) do(command string) string {
+func (l redisConn) do(command string) string {
 	l.send(command)
 	return l.next()
 }
 
 // next returns the next reply, with spaces between the elements of an array.
-func (l redisLine) next() string {
+func (l redisConn) next() string {
 	line, err := l.replies.ReadString('\n')
 	if e, is := err.(net.Error); is && e.Timeout() {
 		return "(no reply)"
@@ -205,8 +210,9 @@ func (l redisLine) next() string {
 	return text
 }
 
-// expect sends commands. Each is followed by the beginning of its reply.
-func (s *secured) expect(l redisLine, talk ...string) {
+// expect sends commands and checks their replies. In talk, each command is followed by the
+// expected beginning of its reply.
+func (s *secured) expect(l redisConn, talk ...string) {
 	s.Helper()
 	for i := 0; i < len(talk); i += 2 {
 		if got := l.do(talk[i]); !strings.HasPrefix(got, talk[i+1]) {

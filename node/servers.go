@@ -29,24 +29,28 @@ type servers struct {
 	// pool runs the commands of the Redis port. client is its first client, which also does all other work.
 	pool   clientPool
 	client *client.Client
-	// own is the same client, for the replica groups' server, which may need it before it is there.
+	// own is the same as client. It is atomic, because the replica groups' server may read
+	// it before it is set.
 	own  atomic.Pointer[client.Client]
 	resp *resp.Server
 	http *httpServer
-	etcd *door.Server // nil if the port is closed
+	// etcd is nil if the etcd port is closed.
+	etcd *door.Server
 
-	finderKnown atomic.Bool // the finder port is open, or stays closed
+	// finderKnown is true once the finder port is open, or known to stay closed.
+	finderKnown atomic.Bool
 
-	calls   grpcCalls
-	history *requests.History // of both ports
+	calls grpcCalls
+	// history records the requests at the RESP and gRPC ports.
+	history *requests.History
 }
 
-// startServers begins to serve: gRPC, the controller's loops, the client, RESP and HTTP. each
-// limits the connections of a port.
-func (n *Node) startServers(each clients) error {
+// startServers begins to serve: gRPC, the controller's loops, the client, RESP and HTTP.
+// limits has the number of connections for each port.
+func (n *Node) startServers(limits clients) error {
 	d := &n.servers
-	spare := semaphore.NewWeighted(int64(each.spare))
-	callers := &gate{Listener: n.listeners.grpc, what: "gRPC", max: each.grpc, spare: spare, nodes: true, logger: n.logger,
+	spare := semaphore.NewWeighted(int64(limits.spare))
+	callers := &gate{Listener: n.listeners.grpc, portName: "gRPC", max: limits.grpc, spare: spare, nodes: true, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
 	d.guard = n.newGuard()
 	d.grpc = n.newGRPCServer(callers)
@@ -83,7 +87,7 @@ func (n *Node) startServers(each clients) error {
 		Password:         n.options.RespPassword,
 		PasswordTyped:    n.options.RespPasswordTyped,
 		Admission:        n.admission,
-		MaxClients:       each.resp,
+		MaxClients:       limits.resp,
 		HandshakeTimeout: handshakeTimeout,
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
@@ -98,11 +102,11 @@ func (n *Node) startServers(each clients) error {
 		return err
 	}
 	d.history = requests.NewHistory(func() requests.Counts { return d.resp.Requests().Plus(d.calls.counts()) })
-	browsers := &gate{Listener: n.listeners.http, what: "HTTP", max: each.http, logger: n.logger,
+	browsers := &gate{Listener: n.listeners.http, portName: "HTTP", max: limits.http, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
 	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
-		httpOptions{pages: n.newPages(each.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
-	if err := n.serveEtcd(each.etcd, spare); err != nil {
+		httpOptions{pages: n.newPages(limits.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
+	if err := n.serveEtcd(limits.etcd, spare); err != nil {
 		return err
 	}
 

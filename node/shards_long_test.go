@@ -21,14 +21,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// shardWork is something that a cluster of three nodes does with shardKeys keys.
+// shardWork is a workload for a cluster of three nodes with shardKeys keys.
 type shardWork struct {
 	name   string
 	rounds int
-	// most is how many times as many objects it may allocate with 16,384 shards as with 1,024. Unlike CPU time, that
-	// does not depend on what else the machine does.
-	most float64
-	run  func(*shardBench)
+	// ratioMax limits the ratio of allocations with 16,384 shards to those with 1,024.
+	// Unlike CPU time, allocations do not depend on the machine's load.
+	ratioMax float64
+	run      func(*shardBench)
 }
 
 const shardKeys = 100_000
@@ -70,7 +70,8 @@ func TestLongManyShardsAreCheap(t *testing.T) {
 				runtime.GC()
 				garbage = 0
 			}
-			i := (turn + turn/2) % 2 // each goes first in every other round
+			// Each cluster goes first in every other round.
+			i := (turn + turn/2) % 2
 			cost := clusters[i].do(w)
 			sums[i].cpu += cost.cpu
 			sums[i].objects += cost.objects
@@ -80,26 +81,29 @@ func TestLongManyShardsAreCheap(t *testing.T) {
 		objects := float64(many.objects) / float64(few.objects)
 		t.Logf("%-30s CPU %5.1f and %5.1f ms, %5.2f times; objects %5.2f times", w.name, few.cpu.Seconds()*perRound,
 			many.cpu.Seconds()*perRound, float64(many.cpu)/float64(few.cpu), objects)
-		if objects > w.most {
-			t.Errorf("%s: %.2f times the objects, want at most %.2f", w.name, objects, w.most)
+		if objects > w.ratioMax {
+			t.Errorf("%s: %.2f times the objects, want at most %.2f", w.name, objects, w.ratioMax)
 		}
 	}
 }
 
 type shardCost struct {
-	cpu            time.Duration
-	objects, bytes uint64 // allocated
+	cpu time.Duration
+	// objects and bytes count allocations.
+	objects, bytes uint64
 }
 
-// shardCluster does one round at a time. Its time stands still between rounds.
+// shardCluster runs one round at a time. Its virtual time stands still between rounds.
 type shardCluster struct {
 	works chan shardWork
-	costs chan shardCost // closed when the cluster has stopped
+	// costs is closed when the cluster has stopped.
+	costs chan shardCost
 }
 
 func startShards(t *testing.T, shards int) *shardCluster {
 	works, costs := make(chan shardWork), make(chan shardCost)
-	go pprof.Do(t.Context(), pprof.Labels("shards", fmt.Sprint(shards)), func(context.Context) { // for -cpuprofile
+	// The label separates the clusters in -cpuprofile.
+	go pprof.Do(t.Context(), pprof.Labels("shards", fmt.Sprint(shards)), func(context.Context) {
 		defer close(costs)
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			aloneInWorld(t, func(t *testing.T, cl *world) {
@@ -135,7 +139,8 @@ type shardBench struct {
 	cl     *world
 	client *client.Client
 	redis  *redis.Client
-	used   int // keys
+	// used counts the keys that nextKeys has returned.
+	used int
 }
 
 func (b *shardBench) measure(w shardWork) shardCost {
@@ -255,8 +260,9 @@ func (b *shardBench) putDuringMove() {
 	puts.Wait()
 }
 
-// TestLongSessionsOfManyShards compares what one group stores of sessions with 16,384 shards and with 1,024. In the end
-// the clients have written to more shards than the group could keep sessions for. Run it with -v to see the figures.
+// TestLongSessionsOfManyShards compares the size of one group's sessions with 16,384 shards
+// and with 1,024. In the end the clients have written to more shards than the group can
+// keep sessions for. Run it with -v to see the figures.
 func TestLongSessionsOfManyShards(t *testing.T) {
 	clients := []int{8, 32, 128}
 	few, many := measureSessions(t, 1024, clients), measureSessions(t, 16_384, clients)
@@ -264,18 +270,21 @@ func TestLongSessionsOfManyShards(t *testing.T) {
 		ratio := float64(many[i].bytes) / float64(few[i].bytes)
 		t.Logf("%3d clients: %5d and %5d kB, %5.2f times; CPU %5.2f times", clients[i], few[i].bytes/1000,
 			many[i].bytes/1000, ratio, float64(many[i].cpu)/float64(few[i].cpu))
-		if clients[i] >= 128 && ratio > 1.6 { // a full table has 1.9
+		// A full session table would have a ratio of 1.9.
+		if clients[i] >= 128 && ratio > 1.6 {
 			t.Errorf("%d clients: %.2f times the bytes", clients[i], ratio)
 		}
 	}
 }
 
 type sessionCost struct {
-	cpu   time.Duration // of the clients that came last
+	// cpu is the CPU time of the clients that were added last.
+	cpu   time.Duration
 	bytes int
 }
 
-// measureSessions adds clients up to each of some numbers. Each client writes 3,072 keys.
+// measureSessions measures once for each number of clients in the list. Each client writes
+// 3,072 keys.
 func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCost) {
 	aloneInWorld(t, func(t *testing.T, cl *world) {
 		n, had := cl.foundAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
@@ -300,7 +309,8 @@ func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCo
 	return costs
 }
 
-// sessionBytes adds up the recorded answers and watermarks of a node. shardkv/internal/machine describes their keys.
+// sessionBytes returns the size of a node's recorded responses and watermarks. Package
+// shardkv/internal/machine describes their keys.
 func sessionBytes(t *testing.T, n testNode) (bytes int) {
 	err := n.stores.states.EachApplied(func(id raft.ReplicaKey, _ raft.Index) {
 		if id.Group == raft.ConfigGroup {

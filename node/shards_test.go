@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// TestScansOfManyShardsWhileTheyMove: each finds every key once, also with a cursor from before the moves.
+// TestScansOfManyShardsWhileTheyMove checks that each kind of scan finds every key once,
+// even with a cursor from before the moves.
 func TestScansOfManyShardsWhileTheyMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const keys = 400

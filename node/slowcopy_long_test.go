@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// A round trip of entries is always under way to the learner, and that is more than a voter may lag.
+// A distant learner always lags by one round trip of entries, which is more than a voter
+// may lag. It must be promoted anyway.
 func TestLongADistantLearnerOfABusyGroupBecomesAVoter(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.foundAs(1, cluster.Shape{Groups: 1})
@@ -29,7 +30,8 @@ func TestLongADistantLearnerOfABusyGroupBecomesAVoter(t *testing.T) {
 		defer stop()
 		writers.Go(func() {
 			for tick.Sleep(ctx, 2*time.Millisecond) == nil {
-				writers.Go(func() { _, _ = kv.Put(ctx, "key", nil) }) // only its entry matters
+				// Only the log entry matters.
+				writers.Go(func() { _, _ = kv.Put(ctx, "key", nil) })
 			}
 		})
 		cl.drain(0)

@@ -13,11 +13,11 @@ import (
 
 func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) { copySlowly(t, 100, true) }
 
-// The entries share their connection with the pings, and each takes seconds.
+// The entries share their connection with the pings, and each entry takes seconds to send.
 func TestASlowCopyFromTheLogEnds(t *testing.T) { copySlowly(t, 20, false) }
 
-// copySlowly moves a group to another node over a link on which that takes so many seconds, while it is
-// written to.
+// copySlowly moves a group to another node while clients write to it. The link is so slow
+// that the copy takes the given number of seconds.
 func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
@@ -57,12 +57,13 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 			t.Errorf("a snapshot was installed: %t", got)
 		}
 		if took := time.Since(began); took < seconds*time.Second {
-			t.Errorf("the copy took only %v: the test proves nothing", took)
+			t.Errorf("the copy took only %v, which is too fast for this test", took)
 		}
 	})
 }
 
-// Each page of the shard takes longer than a request may at first, and clients write all the time.
+// Each page of the shard takes longer than the initial timeout of a pull, and clients write
+// all the time.
 func TestAShardMovesOverASlowLink(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.foundAs(2, cluster.Shape{Groups: 2, Replicas: 1})

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// TestANodeSaysThatItStandsStill: a worker that hangs costs the node its leaderships, and
-// it still answers those who ask what is wrong.
+// TestANodeSaysThatItStandsStill checks that a node with a hanging worker loses its
+// leaderships, and still reports what is wrong.
 func TestANodeSaysThatItStandsStill(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const group = 2
@@ -28,9 +28,10 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		}
 		stuck, other := nodes[i], nodes[(i+1)%len(nodes)]
 		release := make(chan struct{})
-		goOn := sync.OnceFunc(func() { close(release) })
-		t.Cleanup(goOn)
-		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release }) // which it must not
+		resume := sync.OnceFunc(func() { close(release) })
+		t.Cleanup(resume)
+		// Callbacks must not block, so this one makes the worker hang.
+		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release })
 
 		wait.For(t, "it is noticed", func() bool { return stuck.standstill() != "" })
 		wait.For(t, "another leads", func() bool { id := leader(other); return id != 0 && id != stuck.id() })
@@ -41,13 +42,13 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		if _, body := stuck.get("/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
 			t.Errorf("no standstill in the metrics:\n%s", body)
 		}
-		door := &dialer{node: stuck.Node}
-		if id := door.Self(); id != 0 {
+		ownDialer := &dialer{node: stuck.Node}
+		if id := ownDialer.Self(); id != 0 {
 			t.Errorf("reads go to replicas of node %d, which stands still", id)
 		}
-		goOn()
+		resume()
 		cl.Settle()
-		if id := door.Self(); id != stuck.id() {
+		if id := ownDialer.Self(); id != stuck.id() {
 			t.Errorf("its own client takes the node for %d", id)
 		}
 	})

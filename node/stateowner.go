@@ -11,7 +11,7 @@ import (
 // ownDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
 // written with another log.
 func (n *Node) ownDataDir() (logstore.Identity, error) {
-	fs, dir := disk.Private(n.around.disk()), filepath.Join(n.options.DataDir, "state")
+	fs, dir := disk.Private(n.env.disk()), filepath.Join(n.options.DataDir, "state")
 	stored, _ := n.stores.log.Identity()
 	marked, err := datadir.CheckOwner(fs, dir, stored.RandomID)
 	if err != nil {

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestLogAndStateMustBelongTogether: a node refuses half of another data dir, and works once the mistake is undone.
+// TestLogAndStateMustBelongTogether checks that a node refuses the log or state of another
+// data dir, and works once the mistake is undone.
 func TestLogAndStateMustBelongTogether(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -16,14 +16,17 @@ import (
 
 // stores are the node's data on disk.
 type stores struct {
-	cache  *pebble.Cache
-	room   *room             // on the disk
-	log    *logstore.Store   // of all groups, and the node's identity
-	states *statestore.Store // the data of all state machines
+	cache     *pebble.Cache
+	diskSpace *diskSpace
+	// log stores the Raft logs of all groups and the node's identity.
+	log *logstore.Store
+	// states stores the data of all state machines.
+	states *statestore.Store
 
 	// checker reads the files of both stores to find damage.
 	checker *filecheck.Checker
-	// logDamaged has an element if a read of the log has met damage that the checker has not seen yet.
+	// logDamaged signals that a read of the log has found damage that the checker has not
+	// seen yet.
 	logDamaged chan struct{}
 }
 
@@ -39,9 +42,9 @@ func (n *Node) openStores(filesMax int) error {
 	} else {
 		s.cache.Ref()
 	}
-	disk := n.around.disk()
-	s.room = openRoom(disk, n.options.DataDir, n.logger, n.metrics.registry)
-	fs := s.room.space.FS(disk)
+	disk := n.env.disk()
+	s.diskSpace = openDiskSpace(disk, n.options.DataDir, n.logger, n.metrics.registry)
+	fs := s.diskSpace.space.FS(disk)
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{
@@ -55,7 +58,7 @@ func (n *Node) openStores(filesMax int) error {
 		Applied:      datadir.Applied(fs, n.options.DataDir),
 	})
 	if err != nil {
-		return n.unopened(err)
+		return n.explainOpenError(err)
 	}
 	n.openDamage()
 	s.states, err = statestore.Open(statestore.Options{
@@ -83,16 +86,16 @@ func (n *Node) openStores(filesMax int) error {
 		},
 	})
 	if err != nil {
-		return n.unopened(err)
+		return n.explainOpenError(err)
 	}
 	if err := n.openLevels(); err != nil {
-		return n.unopened(err)
+		return n.explainOpenError(err)
 	}
 	n.metrics.registry.MustRegister(storeCollector{s.states})
 	n.noteOldMarks()
 	n.noteMendedLog()
-	s.room.opened()
-	n.life.running.Go(n.watchRoom)
+	s.diskSpace.opened()
+	n.life.running.Go(n.watchDiskSpace)
 	go s.reclaim(n.life.ctx, n.logger)
 	return nil
 }
@@ -112,8 +115,9 @@ func (s *stores) close() error {
 	return errors.Join(errs...)
 }
 
-// unopened adds the data dir to the error of a store that could not be opened. If the store is damaged, it says what to do.
-func (n *Node) unopened(err error) error {
+// explainOpenError adds the data dir to the error of a store that could not be opened. If
+// the store is damaged, it says what to do.
+func (n *Node) explainOpenError(err error) error {
 	if errors.Is(err, raft.ErrNewerVersion) {
 		return n.explain(err)
 	}

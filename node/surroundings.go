@@ -12,9 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// surroundings are what a node takes from the operating system. A nil field stands for the
-// real thing. Options sets some, and the binary of tests/chaos others.
-type surroundings struct {
+// environment holds the services that a node takes from the operating system. A nil field
+// means the real one. Options replaces some of them, and the binary of tests/chaos replaces
+// others.
+type environment struct {
 	fs    vfs.FS
 	clock func() time.Time
 	dial  func(ctx context.Context, addr string) (net.Conn, error)
@@ -22,8 +23,8 @@ type surroundings struct {
 	leaseReads bool
 }
 
-// with returns the surroundings with what the options replace.
-func (s surroundings) with(o Options) surroundings {
+// with returns the environment with the replacements from the options.
+func (s environment) with(o Options) environment {
 	if o.Clock != nil {
 		s.clock = o.Clock
 	}
@@ -35,8 +36,8 @@ func (s surroundings) with(o Options) surroundings {
 	return s
 }
 
-// disk is the file system for data. Only the owner can read new files on it.
-func (s surroundings) disk() vfs.FS {
+// disk returns the file system for data. Only the owner can read new files on it.
+func (s environment) disk() vfs.FS {
 	if s.fs == nil {
 		return disk.Private(vfs.Default)
 	}
@@ -44,7 +45,7 @@ func (s surroundings) disk() vfs.FS {
 }
 
 // connect opens a TCP connection.
-func (s surroundings) connect(ctx context.Context, addr string) (net.Conn, error) {
+func (s environment) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if s.dial != nil {
 		return s.dial(ctx, addr)
 	}
@@ -52,8 +53,8 @@ func (s surroundings) connect(ctx context.Context, addr string) (net.Conn, error
 	return dialer.DialContext(ctx, "tcp", addr)
 }
 
-// dialOptions are those of the connections that gRPC would dial itself.
-func (s surroundings) dialOptions() []grpc.DialOption {
+// dialOptions returns the options for gRPC connections that do not use a route.
+func (s environment) dialOptions() []grpc.DialOption {
 	options := wire.NodeDialOptions()
 	if s.dial != nil {
 		options = append(options, grpc.WithContextDialer(s.dial))

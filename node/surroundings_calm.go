@@ -2,5 +2,5 @@
 
 package node
 
-// lookAround returns the real surroundings.
-func lookAround() (surroundings, error) { return surroundings{}, nil }
+// newEnvironment returns the real environment.
+func newEnvironment() (environment, error) { return environment{}, nil }

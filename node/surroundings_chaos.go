@@ -4,11 +4,11 @@ package node
 
 import "github.com/flotilla-kv/flotilla/internal/testkit/chaos"
 
-// lookAround returns the surroundings, with the faults that a test has set.
-func lookAround() (surroundings, error) {
+// newEnvironment returns an environment with the faults that a test has set.
+func newEnvironment() (environment, error) {
 	n, err := chaos.Open()
 	if err != nil {
-		return surroundings{}, err
+		return environment{}, err
 	}
-	return surroundings{fs: n.FS(), clock: n.Clock, dial: n.Dial, leaseReads: n.LeaseReads()}, nil
+	return environment{fs: n.FS(), clock: n.Clock, dial: n.Dial, leaseReads: n.LeaseReads()}, nil
 }

@@ -19,7 +19,8 @@ import (
 // certificate. Clients of the HTTP port need neither, because it shows no data
 // (docs/decisions/0005).
 type security struct {
-	files *tlsfiles.Files // nil: plain text
+	// files is nil without TLS.
+	files *tlsfiles.Files
 	// mismatch holds the warning of watchTrust, if there is one. The field is nil without TLS.
 	mismatch *atomic.Pointer[string]
 }
@@ -43,12 +44,12 @@ func (n *Node) openSecurity() error {
 	return nil
 }
 
-// loadTLS loads the TLS files. The certificate has to name the host at which others reach this
-// node. If Listen has a host name and the certificate names only that, not its address, the node
-// tells others the name instead of the address.
+// loadTLS loads the TLS files. The certificate has to name the host at which others reach
+// this node. If Listen has a host name and the certificate names only that, not its
+// address, the node advertises the name instead of the address.
 func (n *Node) loadTLS() (*tlsfiles.Files, error) {
-	told, name := n.listeners.hosts[0], n.listeners.ports[0].host()
-	files, err := tlsfiles.Load(tlsfiles.Options{Paths: n.options.TLS, Host: told, Logger: n.logger})
+	advertised, name := n.listeners.hosts[0], n.listeners.ports[0].host()
+	files, err := tlsfiles.Load(tlsfiles.Options{Paths: n.options.TLS, Host: advertised, Logger: n.logger})
 	if err == nil || n.options.advertised() != "" || !hosts.IsName(name) {
 		return files, err
 	}
@@ -57,7 +58,7 @@ func (n *Node) loadTLS() (*tlsfiles.Files, error) {
 		return nil, err
 	}
 	for i, host := range n.listeners.hosts {
-		if host == told {
+		if host == advertised {
 			n.listeners.hosts[i] = name
 		}
 	}
@@ -77,7 +78,7 @@ func (s security) credentials() credentials.TransportCredentials {
 // HTTP port.
 const handshakeTimeout = 5 * time.Second
 
-// respListener adds TLS to the RESP port, if there is any.
+// respListener adds TLS to the RESP port, if TLS is enabled.
 func (s security) respListener(inner net.Listener, password string) net.Listener {
 	if s.files == nil {
 		return inner
@@ -92,8 +93,8 @@ func respClients(password string) tlsfiles.ClientCertificates {
 	return tlsfiles.Anybody
 }
 
-// httpListener adds TLS to the HTTP port, if there is any. net/http recognises a tls.Conn: it
-// limits the handshake, and answers clients that do not use TLS.
+// httpListener adds TLS to the HTTP port, if TLS is enabled. net/http recognises a
+// tls.Conn: it limits the handshake, and answers clients that do not use TLS.
 func (s security) httpListener(inner net.Listener) net.Listener {
 	if s.files == nil {
 		return inner

@@ -25,31 +25,33 @@ func tlsFiles(t *testing.T, ca *tlstest.CA, hosts ...string) tlsfiles.Paths {
 	return tlsfiles.Paths(files)
 }
 
-// entrance is one of a node's ports, with what a caller says to it first and a word
-// of the answer.
-type entrance struct {
+// testPort is one of a node's ports. hello is a first request, and word is a part of its
+// response.
+type testPort struct {
 	cl          *world
 	name, addr  string
 	protos      []string
 	hello, word string
-	certified   bool // it demands a certificate
+	// needsCert is true if the port requires a client certificate.
+	needsCert bool
 }
 
-// doorsOf are those of a node that is Certified-only at its RESP door, and the
-// RESP door of one that has a password.
-func doorsOf(n, withPassword testNode) []entrance {
+// portsOf returns the ports of n, whose RESP port requires a certificate, and the RESP port
+// of withPassword.
+func portsOf(n, withPassword testNode) []testPort {
 	a, p := n.Addresses(), withPassword.Addresses()
 	const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-	return []entrance{
-		{n.cl, "gRPC", a.GRPC, []string{"h2"}, preface, "\x04\x00\x00\x00\x00\x00", true}, // a frame of settings
+	return []testPort{
+		// The response is an HTTP/2 SETTINGS frame.
+		{n.cl, "gRPC", a.GRPC, []string{"h2"}, preface, "\x04\x00\x00\x00\x00\x00", true},
 		{n.cl, "RESP", a.RESP, nil, "PING\r\n", "+PONG\r\n", true},
 		{n.cl, "RESP with a password", p.RESP, nil, "PING\r\n", "-NOAUTH", false},
 		{n.cl, "HTTP", a.HTTP, nil, "GET /healthz HTTP/1.0\r\n\r\n", " 200 OK", false},
 	}
 }
 
-// knock says hello and returns what is answered; config nil: without TLS.
-func (d entrance) knock(config *tls.Config) (string, error) {
+// probe sends hello and returns the response. It uses no TLS if config is nil.
+func (d testPort) probe(config *tls.Config) (string, error) {
 	raw, err := d.cl.Dial(context.Background(), "tcp", d.addr)
 	if err != nil {
 		return "", err
@@ -76,7 +78,8 @@ func TestTLSDoors(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 		cl.adjust = func(i int, o *Options) {
-			o.TLS, o.Join = tlsFiles(t, ca, cl.Nodes[i].Host), nil
+			o.TLS = tlsFiles(t, ca, cl.Nodes[i].Host)
+			o.Join = nil
 			if i == 1 {
 				o.RespPassword = "secret"
 			}
@@ -87,14 +90,17 @@ func TestTLSDoors(t *testing.T) {
 		}
 		upTo := func(version uint16) *tls.Config {
 			config := client(ca.Client(t))
-			config.MinVersion, config.MaxVersion = tls.VersionTLS10, version
+			config.MinVersion = tls.VersionTLS10
+			config.MaxVersion = version
 			return config
 		}
 		for _, caller := range []struct {
 			name   string
 			config *tls.Config
-			in     bool // at the doors that demand a certificate
-			asked  bool // refused only by those
+			// validCert is true if the ports that require a certificate accept the caller.
+			validCert bool
+			// validTLS is true if the other ports accept the caller.
+			validTLS bool
 		}{
 			{"good", client(ca.Client(t)), true, true},
 			{"a node", client(ca.Node(t, hostOf(n))), true, true},
@@ -107,10 +113,10 @@ func TestTLSDoors(t *testing.T) {
 			{"TLS 1.2", upTo(tls.VersionTLS12), false, false},
 			{"plain text", nil, false, false},
 		} {
-			for _, d := range doorsOf(n, withPassword) {
-				answer, err := d.knock(caller.config)
+			for _, d := range portsOf(n, withPassword) {
+				answer, err := d.probe(caller.config)
 				in := err == nil && strings.Contains(answer, d.word)
-				if want := caller.in || caller.asked && !d.certified; in != want {
+				if want := caller.validCert || caller.validTLS && !d.needsCert; in != want {
 					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, d.name, in, want, answer, err)
 				}
 				if e, ok := err.(net.Error); ok && e.Timeout() {
@@ -131,14 +137,14 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, ca, cl.Nodes[i].Host) }
 		n := cl.add()
 		good := &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
-		doors := doorsOf(n, n)
-		doors = append(doors[:2], doors[3])
+		ports := portsOf(n, n)
+		ports = append(ports[:2], ports[3])
 		type stalled struct {
 			what string
 			conn net.Conn
 		}
 		var all []stalled
-		for _, d := range doors {
+		for _, d := range ports {
 			for what, hello := range map[string]string{"nothing": "", "half a hello": "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc"} {
 				conn, err := cl.Dial(t.Context(), "tcp", d.addr)
 				if err != nil {
@@ -149,14 +155,14 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 				all = append(all, stalled{d.name + ", " + what, conn})
 			}
 		}
-		for _, d := range doors {
-			if answer, err := d.knock(good); err != nil || !strings.Contains(answer, d.word) {
+		for _, d := range ports {
+			if answer, err := d.probe(good); err != nil || !strings.Contains(answer, d.word) {
 				t.Errorf("%s, while others stall: %q, %v", d.name, answer, err)
 			}
 		}
 		for _, s := range all {
 			s.conn.SetReadDeadline(time.Now().Add(handshakeTimeout + time.Second))
-			// The HTTP door may say good-bye before it hangs up.
+			// The HTTP port may send an error before it closes the connection.
 			if _, err := io.Copy(io.Discard, s.conn); err != nil {
 				if e, ok := err.(net.Error); ok && e.Timeout() {
 					t.Errorf("%s: not disconnected", s.what)
@@ -166,9 +172,9 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 	})
 }
 
-// Three nodes over TLS make a cluster and serve. All files are replaced, by
-// those of another CA in the end, with no restart; a node that is started again
-// after that is let in by the others, one that has the old files is not.
+// Three nodes form a cluster over TLS and serve. All their files are replaced without a
+// restart, ending with those of another CA. Afterwards the cluster accepts a restarted
+// node, and refuses a node with the old files.
 func TestTLSCluster(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
@@ -188,8 +194,7 @@ func TestTLSCluster(t *testing.T) {
 		if _, err := before.Put(t.Context(), "k", []byte("1")); err != nil {
 			t.Fatal(err)
 		}
-		// Through the own clients of the nodes, as their RESP doors do it: to every
-		// leader there is.
+		// Reach every leader through each node's internal client, as the RESP port does.
 		for i, n := range nodes {
 			for j := range 16 {
 				if _, err := n.servers.client.Put(t.Context(), fmt.Sprint("own-", j), nil); err != nil {
@@ -208,7 +213,7 @@ func TestTLSCluster(t *testing.T) {
 			for j, n := range nodes {
 				pair := step.signer.Node(t, hostOf(n))
 				tlstest.Files(files[j]).Write(t, pair, step.trusted...)
-				wait.For(t, "the new certificate is in use", func() bool { return shows(n, watcher, pair.Serial(t)) })
+				wait.For(t, "the new certificate is in use", func() bool { return presentsCert(n, watcher, pair.Serial(t)) })
 			}
 			if _, err := before.Put(t.Context(), "k", fmt.Append(nil, i)); err != nil {
 				t.Fatalf("a client from before, at step %d: %v", i, err)
@@ -241,8 +246,8 @@ func TestTLSCluster(t *testing.T) {
 	})
 }
 
-// shows reports whether a node shows the certificate with this number.
-func shows(n testNode, caller *tls.Config, serial *big.Int) bool {
+// presentsCert reports whether a node presents the certificate with this serial number.
+func presentsCert(n testNode, caller *tls.Config, serial *big.Int) bool {
 	conn, err := n.cl.DialTLS(context.Background(), n.Addresses().GRPC, caller)
 	if err != nil {
 		return false

@@ -14,12 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// trustCheckEvery is how often a node looks whether it has new TLS files to try.
+// trustCheckEvery is how often a node checks whether it has new TLS files to try.
 const trustCheckEvery = 10 * time.Second
 
-// watchTrust tries new TLS files on the other nodes, until no handshake fails. Established connections outlive a CA, so
-// replacing it in the wrong order would otherwise go unnoticed until they break. The node uses the files anyway, because
-// an operator must be able to drop a stolen CA at once.
+// watchTrust tests new TLS files against the other nodes, until no handshake fails.
+// Established connections outlive a CA, so replacing it in the wrong order would otherwise
+// go unnoticed until they break. The node uses the files anyway, because an operator must
+// be able to drop a stolen CA at once.
 func (n *Node) watchTrust(ctx context.Context) {
 	var accepted uint64
 	for tick.Sleep(ctx, trustCheckEvery) == nil {
@@ -54,7 +55,7 @@ func (n *Node) findMismatch(ctx context.Context, m *shardmap.Map) string {
 
 // connectAnew makes a call over a new connection, for which both ends check the certificate of the other.
 func (n *Node) connectAnew(ctx context.Context, addr string) error {
-	options := append(n.around.dialOptions(), grpc.WithTransportCredentials(n.security.credentials()), grpc.WithNoProxy())
+	options := append(n.env.dialOptions(), grpc.WithTransportCredentials(n.security.credentials()), grpc.WithNoProxy())
 	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		return err
@@ -66,7 +67,8 @@ func (n *Node) connectAnew(ctx context.Context, addr string) error {
 	return err
 }
 
-// tlsProblems says why the node could not start or rejoin with its TLS files. Their expiry is among the vitals.
+// tlsProblems says why the node could not start or rejoin with its TLS files. Their expiry
+// is reported separately, in the vitals.
 func (n *Node) tlsProblems() (problems []string) {
 	if n.security.files == nil {
 		return nil

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestMoneyMovesBetweenShards transfers money between accounts in different shards while a shard moves,
-// and reads the sum at any moment.
+// TestMoneyMovesBetweenShards transfers money between accounts in different shards while a
+// shard moves, and keeps checking the sum.
 func TestMoneyMovesBetweenShards(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -83,7 +83,8 @@ func TestMoneyMovesBetweenShards(t *testing.T) {
 	})
 }
 
-// TestAllTouchOneKey has all transactions write the same key besides one of their own.
+// TestAllTouchOneKey runs transactions that each write one shared key and one key of their
+// own.
 func TestAllTouchOneKey(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)

@@ -17,15 +17,17 @@ import (
 // vitalsEvery is the shortest time between two samples.
 const vitalsEvery = 10 * time.Second
 
-// slowSpanMin is how long slow requests must recur until they count. A short burst raises no alert either.
+// slowSpanMin is how long slow requests must keep occurring before they count, so that a
+// short burst raises no alert.
 const slowSpanMin = time.Minute
 
-// vitals turns the node's counters into those of recent periods. It takes a sample when it is asked. It needs no timer,
-// because the leader of the config group keeps asking.
+// vitals turns the node's cumulative counters into counts for recent periods. It takes a
+// sample when it is asked. It needs no timer, because the leader of the config group keeps
+// asking.
 type vitals struct {
 	syncs, slowSyncs, damageFindings, connectionRefusals atomic.Uint64
 
-	mu sync.Mutex // guards what follows
+	mu sync.Mutex // mu guards the fields below.
 	// samples cover the longest period, the oldest first.
 	samples []vitalSample
 	// memoryFree is the last time at which no request waited for memory.
@@ -50,13 +52,13 @@ func (n *Node) measureVitals() *flotillav1.Vitals {
 		v.CertificateExpiresMs = n.security.files.Expires().UnixMilli()
 	}
 	v.ArchivesOverdueMs = make(map[string]int64)
-	for place, late := range n.archives.overdue(now) {
-		v.ArchivesOverdueMs[strings.ToValidUTF8(place, "?")] = late.Milliseconds()
+	for location, late := range n.archives.overdue(now) {
+		v.ArchivesOverdueMs[strings.ToValidUTF8(location, "?")] = late.Milliseconds()
 	}
 	return v
 }
 
-// totals counts since the node's start.
+// totals returns the counts since the node started.
 func (n *Node) totals() *flotillav1.RecentCounts {
 	counts := n.servers.resp.Requests().Plus(n.servers.calls.counts())
 	timed := counts[requests.Read].Plus(counts[requests.Write])
@@ -65,7 +67,7 @@ func (n *Node) totals() *flotillav1.RecentCounts {
 		SlowReadsAndWrites: timed.Above(concern.SlowRequest),
 		MemoryRefusals:     uint64(n.admission.Stats().Refusals),
 		ConnectionRefusals: n.vitals.connectionRefusals.Load() + uint64(n.servers.resp.Stats().Rejected),
-		SpaceRefusals:      uint64(n.stores.room.refused.Load()),
+		SpaceRefusals:      uint64(n.stores.diskSpace.refused.Load()),
 		Syncs:              n.vitals.syncs.Load(),
 		SlowSyncs:          n.vitals.slowSyncs.Load(),
 		DamageFindings:     n.vitals.damageFindings.Load(),
@@ -82,7 +84,7 @@ func (n *Node) totals() *flotillav1.RecentCounts {
 	return t
 }
 
-// record takes a sample if one is due, and returns what follows from the samples.
+// record takes a sample if one is due, and returns the vitals computed from the samples.
 func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, memoryWaits bool) *flotillav1.Vitals {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -116,7 +118,7 @@ func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotil
 		return new(flotillav1.RecentCounts)
 	}
 	short, long := ago(concern.ShortPeriod), ago(concern.LongPeriod)
-	since := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some.
+	since := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some totals.
 	slow := uint64(0)
 	if v.slowSpanLocked(now) >= slowSpanMin {
 		slow = since(t.SlowReadsAndWrites, long.SlowReadsAndWrites)

@@ -19,19 +19,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// follower is a copy of keys that a watch keeps, and what it has been told.
-type follower struct {
+// watchState is a copy of keys that a test builds from the events of a watch.
+type watchState struct {
 	name string
 
-	mu      sync.Mutex // guards what follows
-	keys    map[string]client.Event
-	partial map[int]bool // shards whose keys are being told
+	mu   sync.Mutex // guards the fields below
+	keys map[string]client.Event
+	// partial marks the shards whose keys are being listed after a reset.
+	partial map[int]bool
 	resets  int
 	events  int
 }
 
-// take checks an event. Counters go up by one with each, none left out.
-func (f *follower) take(e client.Event) error {
+// take checks and applies an event. Each event must raise its counter by exactly one.
+func (f *watchState) take(e client.Event) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.events++
@@ -47,12 +48,12 @@ func (f *follower) take(e client.Event) error {
 	}
 	before, known := f.keys[e.Key]
 	if known && e.Version <= before.Version {
-		return fmt.Errorf("%s: %s at version %d, behind %d", f.name, e.Key, e.Version, before.Version)
+		return fmt.Errorf("%s: %s has version %d after version %d", f.name, e.Key, e.Version, before.Version)
 	}
 	if known {
 		was, _ := strconv.Atoi(string(before.Value))
 		if is, _ := strconv.Atoi(string(e.Value)); is != was+1 {
-			return fmt.Errorf("%s: %s was told as %d and then as %d", f.name, e.Key, was, is)
+			return fmt.Errorf("%s: %s went from %d to %d", f.name, e.Key, was, is)
 		}
 	} else if !f.partial[e.Shard] && string(e.Value) != "1" {
 		return fmt.Errorf("%s: %s begins with %s", f.name, e.Key, e.Value)
@@ -62,7 +63,7 @@ func (f *follower) take(e client.Event) error {
 }
 
 // followEvents reads a watch until the test ends it.
-func followEvents(t *testing.T, w *client.Watcher, f *follower, into *sync.WaitGroup, done <-chan struct{}) {
+func followEvents(t *testing.T, w *client.Watcher, f *watchState, into *sync.WaitGroup, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-done; cancel() }()
 	into.Go(func() {
@@ -83,42 +84,46 @@ func followEvents(t *testing.T, w *client.Watcher, f *follower, into *sync.WaitG
 	})
 }
 
-func newFollower(name string) *follower {
-	return &follower{name: name, keys: make(map[string]client.Event), partial: make(map[int]bool)}
+func newWatchState(name string) *watchState {
+	return &watchState{name: name, keys: make(map[string]client.Event), partial: make(map[int]bool)}
 }
 
-// TestWatchesGoOnWhereShardsMove: while shards go round the groups and
-// leaderships are transferred, under load, watches of a key and of a prefix are
-// told every increment, in order and once, without one reset. One that is taken up
-// again and again from its token is told so where its shard was handed over in
-// between, as the history of its new group begins there, and then what is there.
+// TestWatchesGoOnWhereShardsMove moves shards and transfers leaderships under load. Watches
+// of a key and of a prefix must receive every increment once, in order, and without a
+// reset.
+//
+// A third watch is repeatedly resumed from its token. If a shard has moved in between, that
+// watch gets a reset and the current keys, because the history of the new group begins with
+// the move.
 func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
 		ctx := t.Context()
 		keys := numbered("n:", 40)
 		clients := []*client.Client{nodes[0].client(), nodes[1].client(), nodes[2].client()}
-		var followers sync.WaitGroup
+		var readers sync.WaitGroup
 		done := make(chan struct{})
-		one, all, resumed := newFollower("key"), newFollower("prefix"), newFollower("resumed")
+		one, all, resumed := newWatchState("key"), newWatchState("prefix"), newWatchState("resumed")
 		w, err := clients[0].Watch(ctx, keys[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, one, &followers, done)
-		if w, err = clients[1].WatchPrefix(ctx, "n:"); err != nil {
+		followEvents(t, w, one, &readers, done)
+		w, err = clients[1].WatchPrefix(ctx, "n:")
+		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, all, &followers, done)
-		if w, err = clients[2].WatchPrefix(ctx, "n:"); err != nil {
+		followEvents(t, w, all, &readers, done)
+		w, err = clients[2].WatchPrefix(ctx, "n:")
+		if err != nil {
 			t.Fatal(err)
 		}
-		followers.Go(func() { followAgain(t, clients, w, resumed, done) })
+		readers.Go(func() { followAgain(t, clients, w, resumed, done) })
 
 		l := increment(t, clients, keys, 8, 10*time.Millisecond)
 		ctrl := nodes[1].ctrl
 		const moves = 12
-		resets := map[*follower]int{resumed: moves}
+		resets := map[*watchState]int{resumed: moves}
 		for i := range moves {
 			shard := uint64(i % 4)
 			from := uint64(ctrl.Maps().Current().Shards[shard].Group)
@@ -126,37 +131,40 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			transfer(nodes, raft.GroupID(from%4+2)) // meanwhile
+			// Change the target's leader during the move.
+			transfer(nodes, raft.GroupID(from%4+2))
 			cl.WaitMove(order.MoveId)
 		}
 		l.stop()
-		for _, f := range []*follower{one, all, resumed} {
+		for _, f := range []*watchState{one, all, resumed} {
 			want := map[string]int{keys[0]: l.acked[keys[0]]}
 			if f != one {
 				want = l.acked
 			}
-			awaitTold(t, f, want)
+			awaitState(t, f, want)
 		}
-		told := func(f *follower) uint64 {
+		eventCount := func(f *watchState) uint64 {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			return uint64(f.events)
 		}
-		heard := told(one) + told(all)
+		received := eventCount(one) + eventCount(all)
 		var sum shardkv.Stats
 		for _, n := range nodes {
 			s := n.kv.Stats()
-			sum.Watches, sum.WatchEvents, sum.ShardsMoved = sum.Watches+s.Watches, sum.WatchEvents+s.WatchEvents, sum.ShardsMoved+s.ShardsMoved
+			sum.Watches += s.Watches
+			sum.WatchEvents += s.WatchEvents
+			sum.ShardsMoved += s.ShardsMoved
 		}
-		if sum.Watches == 0 || sum.WatchEvents < heard || sum.ShardsMoved == 0 || sum.ShardsMoved > moves {
+		if sum.Watches == 0 || sum.WatchEvents < received || sum.ShardsMoved == 0 || sum.ShardsMoved > moves {
 			t.Errorf("the nodes have counted %+v", sum)
 		}
 		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, "flotilla_watch_events_total") || !strings.Contains(page, "flotilla_shard_move_pause_seconds_count") {
 			t.Errorf("/metrics lacks series:\n%.2000s", page)
 		}
 		close(done)
-		followers.Wait()
-		for _, f := range []*follower{one, all, resumed} {
+		readers.Wait()
+		for _, f := range []*watchState{one, all, resumed} {
 			t.Logf("%s: %d events", f.name, f.events)
 			if most := resets[f]; f.resets > most {
 				t.Errorf("%s: %d resets, at most %d", f.name, f.resets, most)
@@ -165,7 +173,7 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 	})
 }
 
-// transfer has another member lead a group.
+// transfer moves the leadership of a group to another member.
 func transfer(nodes []testNode, group raft.GroupID) {
 	members, _ := nodes[0].ctrl.Maps().Current().Group(group)
 	for _, n := range nodes {
@@ -182,27 +190,27 @@ func transfer(nodes []testNode, group raft.GroupID) {
 	}
 }
 
-// awaitTold waits until a follower knows what is there.
-func awaitTold(t *testing.T, f *follower, want map[string]int) {
+// awaitState waits until f has the wanted values.
+func awaitState(t *testing.T, f *watchState, want map[string]int) {
 	t.Helper()
 	wait.NoError(t, func() error { return f.differs(want) })
 }
 
-// differs says how what was told differs from what was acknowledged.
-func (f *follower) differs(want map[string]int) error {
+// differs returns an error unless f has the wanted values.
+func (f *watchState) differs(want map[string]int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for key, n := range want {
 		if got := string(f.keys[key].Value); got != fmt.Sprint(n) {
-			return fmt.Errorf("%s: %s was told as %q in the end, of %d increments", f.name, key, got, n)
+			return fmt.Errorf("%s: %s ends as %q after %d increments", f.name, key, got, n)
 		}
 	}
 	return nil
 }
 
-// followAgain takes a watch up from its token, again and again, with one client
-// after the other.
-func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *follower, done <-chan struct{}) {
+// followAgain repeatedly closes a watch and resumes it from its token, each time with the
+// next client.
+func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *watchState, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() { <-done; cancel() }()
@@ -228,7 +236,8 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *f
 			t.Errorf("after Close: %v", err)
 		}
 		var err error
-		if w, err = clients[i%len(clients)].WatchPrefix(ctx, "n:", client.FromToken(token)); err != nil {
+		w, err = clients[i%len(clients)].WatchPrefix(ctx, "n:", client.FromToken(token))
+		if err != nil {
 			if ctx.Err() == nil {
 				t.Errorf("%s: %v", f.name, err)
 			}
@@ -237,42 +246,42 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *f
 	}
 }
 
-// TestWatchesLeadToTheTruth: nodes are restarted one after the other under load.
-// Where a watch is reset, as the history of a replica that was restarted is
-// short, it is told so, and what it is told leads to what is there.
+// TestWatchesLeadToTheTruth restarts the nodes one after the other under load. A restarted
+// replica has a short history, so the watch may be reset. Its events must still add up to
+// the current state.
 func TestWatchesLeadToTheTruth(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
 		c, keys := cl.Client(), numbered("n:", 40)
-		var followers sync.WaitGroup
+		var readers sync.WaitGroup
 		done := make(chan struct{})
-		f := newFollower("prefix")
+		f := newWatchState("prefix")
 		l := increment(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
 		w, err := c.WatchPrefix(t.Context(), "n:", client.WithState())
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, f, &followers, done)
+		followEvents(t, w, f, &readers, done)
 		for i := range nodes {
 			cl.Kill(i)
 			cl.Start(i)
 			cl.WaitReady(i)
 		}
 		l.stop()
-		awaitTold(t, f, l.acked)
+		awaitState(t, f, l.acked)
 		close(done)
-		followers.Wait()
+		readers.Wait()
 		if f.resets < 16 {
-			t.Errorf("%d resets, though each shard's keys were to be told", f.resets)
+			t.Errorf("got %d resets, want at least one for each shard", f.resets)
 		}
 		t.Logf("%d events, %d resets", f.events, f.resets)
 	})
 }
 
-// TestAWatchFromAVersionToCome: a watch that is asked to begin behind a version
-// which the key's shard has not reached, as an older copy of the cluster may have
-// told it, neither waits for it in silence nor skips what comes before it. It is
-// told what is there, and then each write once.
+// TestAWatchFromAVersionToCome starts a watch at a version that the shard has not reached
+// yet. A client may have such a version from an earlier copy of the cluster. The watch must
+// neither wait silently nor skip writes. It receives the current state, and then each write
+// once.
 func TestAWatchFromAVersionToCome(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.found(3)
@@ -300,13 +309,14 @@ func TestAWatchFromAVersionToCome(t *testing.T) {
 				t.Fatalf("instead of %s: %v", want, err)
 			}
 			if got := fmt.Sprintf("%v %s @%d", e.Kind, e.Value, e.Version); got != want {
-				t.Fatalf("told %s, want %s", got, want)
+				t.Fatalf("got %s, want %s", got, want)
 			}
 		}
 		expect(fmt.Sprintf("reset  @%d", now))
 		expect(fmt.Sprintf("put there @%d", now))
 		expect(fmt.Sprintf("complete  @%d", now))
-		for i := uint64(1); i <= 5; i++ { // through the version that it asked for, and beyond
+		// Write up to the requested version, and beyond it.
+		for i := uint64(1); i <= 5; i++ {
 			value := fmt.Sprint("write ", i)
 			if version := write(value); version != now+i {
 				t.Fatalf("%s has version %d, want %d", value, version, now+i)

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// world is the harness for the tests of this package, which look inside nodes. Tests that need not
-// belong in tests/virtual.
+// world is the harness for this package's tests, which inspect the internals of nodes.
+// Tests that do not need internals belong in tests/virtual.
 type world struct {
 	*embedded.Cluster[*Node]
 	t *testing.T
@@ -25,22 +25,23 @@ type world struct {
 	adjust func(i int, o *Options)
 }
 
-// inWorld runs a test in virtual time, beside other tests.
+// inWorld runs a test in virtual time, in parallel with other tests.
 func inWorld(t *testing.T, test func(t *testing.T, cl *world)) {
 	t.Parallel()
 	aloneInWorld(t, test)
 }
 
-// aloneInWorld is inWorld for a test that measures the process.
+// aloneInWorld is like inWorld, but not parallel. It is for tests that measure the process.
 func aloneInWorld(t *testing.T, test func(t *testing.T, cl *world)) {
 	cl := new(world)
 	embedded.Virtual(t, cl.launch, func(t *testing.T, c *embedded.Cluster[*Node]) {
-		cl.Cluster, cl.t = c, t
+		cl.Cluster = c
+		cl.t = t
 		test(t, cl)
 	})
 }
 
-// onLoopback is for tests of the machine's own network and time.
+// onLoopback returns a world that uses the real network and clock.
 func onLoopback(t *testing.T) *world {
 	cl := &world{t: t}
 	cl.Cluster = embedded.OnLoopback(t, cl.launch)
@@ -58,14 +59,14 @@ func (cl *world) launch(i int, e embedded.Options) (*Node, error) {
 	return Start(o)
 }
 
-// testNode is one life of a node in a world.
+// testNode is one run of a node, from its start to its stop.
 type testNode struct {
 	*Node
 	cl    *world
 	index int
 }
 
-// found makes a cluster of so many nodes, with 16 shards in 4 groups.
+// found creates a cluster of the given size, with 16 shards in 4 groups.
 func (cl *world) found(nodes int) []testNode { return cl.foundAs(nodes, cluster.Shape{}) }
 
 func (cl *world) foundAs(nodes int, shape cluster.Shape) (all []testNode) {
@@ -100,7 +101,7 @@ func (n testNode) id() raft.NodeID {
 	return id.Node
 }
 
-// patient is a context that ends if a test hangs.
+// patient returns a context that ends only if the test hangs.
 func patient(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*wait.Deadline)
 	t.Cleanup(cancel)
@@ -118,7 +119,7 @@ func succeed[A any](a A, err error) func(*testing.T) A {
 	}
 }
 
-// keyIn is a key of a shard.
+// keyIn returns a key that belongs to a shard.
 func keyIn(shard shardmap.ShardID, shards int) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprint("key", i); shardmap.Shard([]byte(key), shards) == shard {

@@ -38,7 +38,8 @@ func TestThreeNodes(t *testing.T) {
 	}
 }
 
-// TestALockLooksAtTheClock: the clock jumps and no timer fires, as in a process that has just been continued.
+// TestALockLooksAtTheClock checks that a lock expires when the clock jumps and no timer
+// fires, as in a process that resumes after a pause.
 func TestALockLooksAtTheClock(t *testing.T) {
 	began := time.Now()
 	cluster := flotillatest.Start(t)

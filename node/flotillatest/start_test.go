@@ -9,11 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestStartWaitsLittle: in virtual time only timers and messages take time. The rest of a second is for CPU and disk.
+// TestStartWaitsLittle checks how long a start takes in virtual time, in which only timers
+// and messages take time. The limits stay below one second to leave real starts time for
+// CPU and disk.
 func TestStartWaitsLittle(t *testing.T) {
 	for nodes, limit := range map[int]time.Duration{1: 400 * time.Millisecond, 3: 750 * time.Millisecond} {
 		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-			c.LeadersRest = false // as in real time
+			// Real clusters do not use this option either.
+			c.LeadersRest = false
 			began := time.Now()
 			c.Found(nodes, shape)
 			if took := time.Since(began); took > limit {
@@ -23,7 +26,8 @@ func TestStartWaitsLittle(t *testing.T) {
 	}
 }
 
-// TestTheFirstGroupsAreSpread, although the first node alone would be enough for them.
+// TestTheFirstGroupsAreSpread checks that the first groups use several nodes, although the
+// first node could hold them all.
 func TestTheFirstGroupsAreSpread(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(3, cluster.Shape{Groups: 3, Replicas: 1})

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// verdicts returns the problem of each recorded client, by its door and name.
+// verdicts returns the problem of each recorded client, by its protocol and name.
 func (w *world) verdicts() map[string]string {
 	record, _ := w.GetAccessRecord(w.t.Context(), &v1.GetAccessRecordRequest{Clients: true})
 	all := make(map[string]string)
@@ -27,7 +27,7 @@ func TestVerdictsOnClients(t *testing.T) {
 	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
 		w.call(from(user(name)), v1.Cluster_GetStatus_FullMethodName, nil)
 	}
-	// These are refused already, so enforcing changes nothing for them.
+	// These calls are refused already, so enforcing rights changes nothing for them.
 	w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
 	w.call(from(user("off")), v1.Cluster_GetStatus_FullMethodName, nil)
 	w.call(from(user("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
@@ -35,7 +35,7 @@ func TestVerdictsOnClients(t *testing.T) {
 	w.call(from(user("impostor"), saysNode...), v1.Migration_Pull_FullMethodName, nil)
 	w.SawUnnamed("x", clientAddr)
 	w.SawUnnamed("app", clientAddr)
-	// These need no user.
+	// These calls need no user.
 	w.call(from(user("balancer")), v1.Cluster_GetMap_FullMethodName, nil)
 	w.call(from(server("n1.test")), v1.Migration_Pull_FullMethodName, nil)
 	w.call(from(server("n2.test"), saysNode...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestOnlyClientsWaitForTheUsers: a node that starts needs the calls of other nodes to get them.
+// TestOnlyClientsWaitForTheUsers checks that calls of nodes do not wait for the list of
+// users. A starting node needs those calls to get the list.
 func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 	w := withUsers(t, true)
 	w.options.Users.Hold()
@@ -33,7 +34,8 @@ func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 	}
 }
 
-// TestSuspendedUsers have no rights, also in calls that are under way, and if the users change meanwhile.
+// TestSuspendedUsers checks that suspended users have no rights, even in calls that are
+// under way, and even if the users change meanwhile.
 func TestSuspendedUsers(t *testing.T) {
 	w := withUsers(t, true)
 	open := w.newCaller(from(user("viewer")), v1.Cluster_GetStatus_FullMethodName)

@@ -25,15 +25,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These tests have no network, and their certificates are not signed. Package node calls every method at real ports.
+// These tests use no network, and their certificates are not signed. The tests of package
+// node call every method at real ports.
 
-// world is a guard, and the cluster around it. It implements Cluster.
+// world is a guard with a fake cluster. It implements Cluster.
 type world struct {
 	*Guard
-	t       *testing.T
-	m       shardmap.Map
-	moved   []string
-	changes int // that have reached the controller
+	t     *testing.T
+	m     shardmap.Map
+	moved []string
+	// changes counts the changes that have reached the controller.
+	changes int
 }
 
 var errNoMap = status.Error(codes.Unavailable, "no map")
@@ -89,7 +91,7 @@ func (w *world) set(name, rules string) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	// Of two users with one name, a table has the later one.
+	// If two users have the same name, the later one wins.
 	w.m.Access.Users = append(w.m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: w.m.Revision + 1})
 	w.publish()
 }
@@ -98,13 +100,13 @@ func user(name string) *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
-// naming returns a certificate that names a host.
-func naming(name, host string, usage ...x509.ExtKeyUsage) *x509.Certificate {
+// certificateFor returns a certificate that names a host.
+func certificateFor(name, host string, usage ...x509.ExtKeyUsage) *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: []string{host}, ExtKeyUsage: usage}
 }
 
 func server(host string) *x509.Certificate {
-	return naming(host, host, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+	return certificateFor(host, host, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 }
 
 var (
@@ -131,12 +133,12 @@ func (w *world) allows(ctx context.Context, method string, request any) bool {
 	w.t.Helper()
 	err := w.call(ctx, method, request)
 	if s := status.Convert(err); err != nil && (s.Code() != codes.PermissionDenied || !strings.HasPrefix(s.Message(), "NOPERM ")) {
-		w.t.Errorf("%s: %v is no refusal", method, err)
+		w.t.Errorf("%s: got %v, want a refusal", method, err)
 	}
 	return err == nil
 }
 
-// rights lists which of three kinds of calls a caller may make.
+// rights lists which of three sample calls a caller may make.
 func (w *world) rights(ctx context.Context) string {
 	var may []string
 	for _, call := range [][2]string{{"join", v1.Founding_MayFound_FullMethodName}, {"node", v1.Migration_Pull_FullMethodName}, {"status", v1.Cluster_GetStatus_FullMethodName}} {
@@ -151,18 +153,19 @@ const everything = "join node status"
 
 func TestWhoIsWho(t *testing.T) {
 	for _, test := range []struct {
-		who           string
-		ctx           context.Context
-		before, after string // rights are enforced
+		who string
+		ctx context.Context
+		// before and after are the allowed calls before and after rights are enforced.
+		before, after string
 	}{
 		{"a node", from(server("n1.test")), everything, everything},
-		{"a node whose certificate is for any use", from(naming("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
-		{"a node whose certificate names no use", from(naming("x", "n1.test")), everything, everything},
-		{"a node with the name of a user", from(naming("off", "n1.test")), everything, everything},
+		{"a node whose certificate is for any use", from(certificateFor("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
+		{"a node whose certificate names no use", from(certificateFor("x", "n1.test")), everything, everything},
+		{"a node with the name of a user", from(certificateFor("off", "n1.test")), everything, everything},
 		{"a node that has moved", from(server("moved.test")), everything, everything},
 		{"another server", from(server("n9.test"), saysNode...), everything, "join"},
-		{"a server with the name of a user", from(naming("viewer", "n9.test")), "status", "status"},
-		{"a client that names the host of a node", from(naming("x", "n1.test", x509.ExtKeyUsageClientAuth), saysNode...), everything, ""},
+		{"a server with the name of a user", from(certificateFor("viewer", "n9.test")), "status", "status"},
+		{"a client that names the host of a node", from(certificateFor("x", "n1.test", x509.ExtKeyUsageClientAuth), saysNode...), everything, ""},
 		{"a certificate without hosts and uses", from(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), everything, ""},
 		{"a certificate without a user", from(user("x")), everything, ""},
 		{"a certificate called default", from(user("default")), everything, ""},
@@ -253,8 +256,8 @@ func TestWhoRegistersWhichHost(t *testing.T) {
 		{"a node", from(server("n1.test")), "n1.test:7100", true, true},
 		{"a node", from(server("n1.test")), "n3.test:7000", true, false},
 		{"a node that passes the call on", from(server("n1.test"), passedOn...), "n3.test:7000", true, true},
-		{"a client", from(naming("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
-		{"a user", from(naming("admin", "n2.test")), "n2.test:7000", false, false},
+		{"a client", from(certificateFor("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
+		{"a user", from(certificateFor("admin", "n2.test")), "n2.test:7000", false, false},
 	} {
 		for enforced, want := range map[bool]bool{false: test.before, true: test.after} {
 			if got := withUsers(t, enforced).allows(test.ctx, v1.Cluster_Register_FullMethodName, &v1.RegisterRequest{Addr: test.addr}); got != want {
@@ -268,12 +271,13 @@ func TestOnlyNodesNameAnAuthor(t *testing.T) {
 	w := withUsers(t, false)
 	for certificate, want := range map[*x509.Certificate]string{server("n1.test"): "other", server("n2.test"): "n2.test", user("admin"): "admin", user("x"): "x"} {
 		if got := w.newCaller(from(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
-			t.Errorf("an order of %s has the author %q, want %q", certificate.Subject, got, want)
+			t.Errorf("a request of %s has the author %q, want %q", certificate.Subject, got, want)
 		}
 	}
 }
 
-// A node that has no map would let everybody in, and pass the call on as a node when it has joined.
+// A node without a map must not forward calls. It would admit any caller, and forward the
+// call with a node's rights once it has joined.
 func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
 	w := newWorld(t, true)
 	for method, want := range map[string]error{
@@ -328,7 +332,7 @@ func (r repeater) RecvMsg(m any) error {
 	return nil
 }
 
-// open returns a stream as its handler gets it, nil if it is refused.
+// open returns a stream as its handler gets it, or nil if the stream is refused.
 func (w *world) open(ctx context.Context, info grpc.StreamServerInfo, request proto.Message) (opened grpc.ServerStream) {
 	w.stream(nil, repeater{ctx: ctx, request: request}, &info, func(_ any, s grpc.ServerStream) error { opened = s; return nil })
 	return opened
@@ -375,7 +379,9 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 	slow := []*v1.SlowRequest{{Key: []byte("slow-key"), Command: "get"}}
 	loads := []*v1.GroupLoad{{Shards: []*v1.ShardLoad{{HotKeys: []*v1.HotKey{{Key: []byte("hot-key")}}}}}}
 	for _, answer := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
-		for _, name := range []string{"viewer", "admin"} { // the viewer first, because the node shares what it has measured
+		// The viewer goes first. Responses share their data, so hiding keys from the viewer
+		// must not hide them from the admin.
+		for _, name := range []string{"viewer", "admin"} {
 			got, err := w.unary(from(user(name)), nil, &grpc.UnaryServerInfo{FullMethod: v1.Cluster_GetStatus_FullMethodName},
 				func(context.Context, any) (any, error) { return answer, nil })
 			if err != nil {
@@ -401,8 +407,9 @@ func TestRefusalsAreRecorded(t *testing.T) {
 	if r := record.Refusals; len(r) != 1 || string(r[0].User) != "app" || r[0].Context != "grpc" || r[0].Node != "n1" {
 		t.Errorf("the record has %v", r)
 	}
-	if record, _ = w.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Forget: true}); len(record.Refusals) > 0 {
-		t.Errorf("the record has not forgotten %v", record.Refusals)
+	record, _ = w.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Forget: true})
+	if len(record.Refusals) > 0 {
+		t.Errorf("the record still contains %v", record.Refusals)
 	}
 }
 

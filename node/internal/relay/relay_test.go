@@ -38,11 +38,12 @@ type world struct {
 
 type testNode struct {
 	*Relay
-	id      raft.NodeID
-	carries atomic.Int64 // calls of Relay.Connect that were accepted or refused
+	id raft.NodeID
+	// carries counts the calls of Relay.Connect, both accepted and refused.
+	carries atomic.Int64
 }
 
-// pings know at all times which links are cut.
+// pings is a fake failure detector that always knows which links are cut.
 type pings struct {
 	w    *world
 	self raft.NodeID
@@ -102,7 +103,7 @@ func (w *world) setCut(a, b raft.NodeID, cut bool) {
 	w.cut[[2]raft.NodeID{min(a, b), max(a, b)}] = cut
 }
 
-// dial gets no answer over a link that is cut.
+// dial gets no response over a link that is cut.
 func (w *world) dial(ctx context.Context, from raft.NodeID, addr string) (net.Conn, error) {
 	for _, n := range w.shards.Nodes {
 		if n.Addr == addr && w.isCut(from, n.ID) {
@@ -122,7 +123,7 @@ func (w *world) conn(addr string, dial func(context.Context, string) (net.Conn, 
 	return conn
 }
 
-// reach returns a connection of the first node to another, and its route.
+// reach returns a connection from the first node to another node, and its route.
 func (w *world) reach(to raft.NodeID, resends bool) (*grpc.ClientConn, *Route) {
 	route := w.nodes[0].NewRoute(resends)
 	return w.conn(w.shards.Nodes[to-1].Addr, route.Dial), route
@@ -135,7 +136,8 @@ func (w *world) check(conn *grpc.ClientConn) error {
 	return err
 }
 
-// A call reaches a node through any third one that has the service and reaches it, and directly if that is possible.
+// A call reaches its target directly if possible. Otherwise it goes through any third node
+// that has the relay service and reaches the target.
 func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 5, 2)
@@ -144,7 +146,8 @@ func TestAThirdNodeConnects(t *testing.T) {
 			t.Fatalf("directly: %v, relayed: %t", err, route.Relayed())
 		}
 		w.setCut(1, 5, true)
-		w.setCut(3, 5, true) // node 2 is of an old release, so node 4 is the only one that can help
+		// Node 2 runs an old release, so only node 4 can relay.
+		w.setCut(3, 5, true)
 		w.nodes[0].PeerDown(5)
 		time.Sleep(idleProbeDelay / 2)
 		if err := w.check(conn); err != nil || route.Relayed() {
@@ -164,7 +167,8 @@ func TestAThirdNodeConnects(t *testing.T) {
 	})
 }
 
-// Calls that wait for an answer survive the return to a direct connection, unless their owner resends them.
+// Calls that wait for a response survive the return to a direct connection. If the
+// connection's owner resends its calls, they are ended early.
 func TestTheDirectWayIsTakenAgain(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
@@ -181,7 +185,9 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 			if err != nil || !route.Relayed() {
 				t.Fatalf("resends %t: %v, relayed: %t", resends, err, route.Relayed())
 			}
-			watches, conns, routes = append(watches, watch), append(conns, conn), append(routes, route)
+			watches = append(watches, watch)
+			conns = append(conns, conn)
+			routes = append(routes, route)
 		}
 		healed := time.Now()
 		w.setCut(1, 3, false)
@@ -202,7 +208,7 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 	})
 }
 
-// A node connects only members that it reaches, and not too many.
+// A node relays only to members that it reaches, and only a limited number of connections.
 func TestWhatIsNotCarried(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 4)
@@ -245,7 +251,8 @@ func TestWhatIsNotCarried(t *testing.T) {
 	})
 }
 
-// If no node reaches a node, dialing it fails as if there were no relay, and costs few calls.
+// If no node reaches the target, dialing fails as it would without relays, and costs few
+// calls.
 func TestADeadNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 4)
@@ -265,7 +272,8 @@ func TestADeadNode(t *testing.T) {
 	})
 }
 
-// A watch still reaches a silent node through a third one. If none reaches it, the watch is soon free to try another node.
+// A watch reaches a silent node through a third node. If no node reaches it, dialing fails
+// soon, so that the watch can try another node.
 func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
@@ -283,7 +291,8 @@ func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	})
 }
 
-// forgetfulPings take no node for silent after some time. Real ones do that with nodes that they ping only on request.
+// forgetfulPings stops reporting nodes as silent after some time. The real failure detector
+// does so for nodes that it pings only on request.
 type forgetfulPings struct {
 	pings
 	until time.Time
@@ -293,9 +302,9 @@ func (p forgetfulPings) Silent(to raft.NodeID) bool {
 	return time.Now().Before(p.until) && p.pings.Silent(to)
 }
 
-// In a large cluster most nodes do not ping each other. So third nodes need a while to notice that a node is lost, and
-// meanwhile the first one may forget it. A watch still gives up soon. Its later attempts find the only third node that
-// reaches the node.
+// In a large cluster most nodes do not ping each other. So relays need a while to notice
+// that a node is lost, and meanwhile the dialing node may forget the loss. A watch still
+// gives up soon. Its later attempts find the only relay that reaches the node.
 func TestAWatchAsksFewThirdNodes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const lost, notice = 12, 650 * time.Millisecond
@@ -303,7 +312,8 @@ func TestAWatchAsksFewThirdNodes(t *testing.T) {
 		addr := w.shards.Nodes[lost-1].Addr
 		w.setCut(1, lost, true)
 		w.nodes[0].options.Pings = forgetfulPings{pings{w, 1}, time.Now().Add(notice / 2)}
-		var helper atomic.Uint64 // the node that reaches the lost one
+		// helper is the only node that reaches the lost one.
+		var helper atomic.Uint64
 		for _, n := range w.nodes[1 : lost-1] {
 			n.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				if helper.Load() == uint64(n.id) {
@@ -331,13 +341,15 @@ func TestAWatchAsksFewThirdNodes(t *testing.T) {
 	})
 }
 
-// A node that has just come back is still taken for silent. A watch reaches it anyway, also without a third node.
+// A node that has just come back still counts as silent. A watch reaches it anyway, even
+// without a relay.
 func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		w.setCut(1, 2, true)
 		w.nodes[0].options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			time.Sleep(100 * time.Millisecond) // the link's round trip
+			// Simulate the link's round trip.
+			time.Sleep(100 * time.Millisecond)
 			return loopback.Dialer(t)(ctx, addr)
 		}
 		if err := w.check(w.conn(w.shards.Nodes[1].Addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
@@ -346,16 +358,19 @@ func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 	})
 }
 
-// pieces is one side of a stream in memory, whose other side is its peer.
-type pieces struct {
+// memStream is one end of a stream in memory.
+type memStream struct {
 	ctx     context.Context
 	in, out chan *flotillav1.RelayPiece
-	unread  *atomic.Int64 // bytes in out that the other side has not read
-	other   *atomic.Int64
-	most    atomic.Int64 // of unread. A Send can outlast pipe.run
+	// unread counts the bytes in out that the other end has not read. other counts those in
+	// in.
+	unread *atomic.Int64
+	other  *atomic.Int64
+	// most is the highest value of unread. It is atomic because a Send can outlast pipe.run.
+	most atomic.Int64
 }
 
-func (s *pieces) Send(m *flotillav1.RelayPiece) error {
+func (s *memStream) Send(m *flotillav1.RelayPiece) error {
 	s.most.Store(max(s.most.Load(), s.unread.Add(int64(len(m.Data)))))
 	select {
 	case s.out <- &flotillav1.RelayPiece{Data: bytes.Clone(m.Data), Taken: m.Taken}:
@@ -365,7 +380,7 @@ func (s *pieces) Send(m *flotillav1.RelayPiece) error {
 	}
 }
 
-func (s *pieces) Recv() (*flotillav1.RelayPiece, error) {
+func (s *memStream) Recv() (*flotillav1.RelayPiece, error) {
 	select {
 	case m := <-s.in:
 		s.other.Add(-int64(len(m.Data)))
@@ -382,7 +397,7 @@ func TestBytesInFlightAreLimited(t *testing.T) {
 	defer cancel()
 	there, back := make(chan *flotillav1.RelayPiece, 4096), make(chan *flotillav1.RelayPiece, 4096)
 	var a, b atomic.Int64
-	left, right := &pieces{ctx: ctx, in: back, out: there, unread: &a, other: &b}, &pieces{ctx: ctx, in: there, out: back, unread: &b, other: &a}
+	left, right := &memStream{ctx: ctx, in: back, out: there, unread: &a, other: &b}, &memStream{ctx: ctx, in: there, out: back, unread: &b, other: &a}
 	near, nearEnd := net.Pipe()
 	far, farEnd := net.Pipe()
 	var running sync.WaitGroup
