@@ -31,7 +31,7 @@ func blobMutants() []*mutant {
 		{
 			name:    "blob-estimate-by-blocks",
 			breaks:  "a range counts only its own separated values",
-			changes: in("raft/statestore/estimate.go", "countedFrom = 4", "countedFrom = 1e9"),
+			changes: in("raft/statestore/estimate.go", "countRatioMin = 4", "countRatioMin = 1e9"),
 			killers: by(statestore, "TestEstimatesOfSeparatedValues"),
 		},
 		{

@@ -42,7 +42,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-split-unchecked",
 			breaks:  "bulk data splits a table only between readable blocks",
-			changes: in("raft/statestore/bulk.go", "stored.SeekLTWithLimit(whole, whole)", ""),
+			changes: in("raft/statestore/bulk.go", "stored.SeekLTWithLimit(fullKey, fullKey)", ""),
 			killers: by("./raft/statestore", "TestBulkDataBesideDamage"),
 		},
 		{
@@ -90,7 +90,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-repair-fills-disk",
 			breaks:  "a repair leaves the reserve of the disk",
-			changes: in("raft/statestore/pebble_install.go", "files.sparesRoom = true", ""),
+			changes: in("raft/statestore/pebble_install.go", "files.checksSpace = true", ""),
 			killers: by("./raft/statestore", "TestARepairLeavesTheReserveOfTheDisk"),
 		},
 		{

@@ -60,7 +60,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-no-sign-of-life",
 			breaks:  "a client that waits does not repeat its request",
-			changes: in("shardkv/stream_signs.go", "b.signDue.Store(true)", ""),
+			changes: in("shardkv/stream_signs.go", "b.keepaliveDue.Store(true)", ""),
 			killers: by("./shardkv", "TestAClientThatWaitsRepeatsNothing"),
 		},
 		{

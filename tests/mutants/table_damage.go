@@ -18,7 +18,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-committed",
 			breaks:  "a batch with a failed read is not committed",
-			changes: in("raft/statestore/batch.go", "b.note(err)", "b.note(nil)"),
+			changes: in("raft/statestore/batch.go", "b.recordError(err)", "b.recordError(nil)"),
 			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
 		},
 		{

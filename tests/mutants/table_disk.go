@@ -19,7 +19,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "found-names-trusted",
 			breaks:  "a starting store relies only on directory entries that are durable",
-			changes: in("internal/base/disk/claim.go", "err = SyncDir(fs, dir) // an earlier", "// an earlier"),
+			changes: in("internal/base/disk/claim.go", "directory.\n\t\terr = SyncDir(fs, dir)", "directory."),
 			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),
 		},
 		{
@@ -31,7 +31,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "full-group-drops-deletes",
 			breaks:  "a group with mostly full disks accepts deletes, however many arrive at once",
-			changes: in("node/room.go", "return carriesMuch(m) && hasRoom(m.Group)", "return carriesMuch(m)"),
+			changes: in("node/room.go", "return isLargeAppend(m) && hasSpace(m.Group)", "return isLargeAppend(m)"),
 			killers: by("./node", "TestFullGroupsTakeDeletes"),
 		},
 		{

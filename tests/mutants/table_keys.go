@@ -73,7 +73,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/read.go", "return r.exact && r.timeFirst(soonest)", "return false"),
+			changes: in("shardkv/read.go", "return r.exact && r.commitTimeFirst(soonest)", "return false"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{

@@ -18,25 +18,25 @@ func lookupMutants() []*mutant {
 			name:   "compactions-rest-while-behind",
 			breaks: "compactions pause for only a fraction of the time that they were idle",
 			changes: in("raft/statestore/pace.go",
-				"0, p.spare-rest", "0, p.spare"),
+				"p.spare -= pause", ""),
 			killers: by(statestore, "TestCompactionsRestOnlyAfterTheyWereIdle"),
 		},
 		{
 			name:    "small-scan-sorts-the-buffer",
 			breaks:  "a rare scan of a few keys holds up no commits",
-			changes: in("raft/statestore/order.go", "found > unsorted/siftedPart", "found > 0"),
+			changes: in("raft/statestore/order.go", "found > unsorted/filteredPart", "found > 0"),
 			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
 			name:    "scans-sift-for-ever",
 			breaks:  "the cost of frequent scans does not depend on the size of the buffer",
-			changes: in("raft/statestore/order.go", "o.sifted += pass", "o.sifted = pass"),
+			changes: in("raft/statestore/order.go", "o.filterCost += pass", "o.filterCost = pass"),
 			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
 			name:    "commit-waits-for-a-resting-drain",
 			breaks:  "a flush does not pause while a caller waits for it",
-			changes: in("raft/statestore/buffer.go", "\tdefer b.set.urge()()\n", ""),
+			changes: in("raft/statestore/buffer.go", "\tdefer b.set.suspendPauses()()\n", ""),
 			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
 		},
 		{
@@ -48,7 +48,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "flush-rests-only-between-buffers",
 			breaks:  "a flush does not occupy a core for long",
-			changes: in("raft/statestore/pace.go", "s.drainAll(pace.rest, b)", "s.drainAll(hurry, b)"),
+			changes: in("raft/statestore/pace.go", "s.drainAll(pace.pause, b)", "s.drainAll(noPause, b)"),
 			killers: by(statestore, "TestNobodyWaitsForARestingDrain"),
 		},
 		{
@@ -67,7 +67,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "hot-table-survives-a-large-batch",
 			breaks:  "the hot table forgets what a batch changes in Pebble directly",
-			changes: in("raft/statestore/buffer.go", "b.bypass(func() error { return b.apply(batch, hurry) })", "b.apply(batch, hurry)"),
+			changes: in("raft/statestore/buffer.go", "b.bypass(func() error { return b.apply(batch, noPause) })", "b.apply(batch, noPause)"),
 			killers: by(statestore, "TestALargeBatchEndsWhatIsHot"),
 		},
 		{
@@ -81,14 +81,14 @@ func lookupMutants() []*mutant {
 			name:   "view-sees-a-later-hot-value",
 			breaks: "a view shows one state",
 			changes: in("raft/statestore/hot.go",
-				"entry.commit > e.drains", "entry.commit == unknown"),
+				"entry.commit > e.drains", "entry.commit == invalidated"),
 			killers: by(statestore, "TestAKeyStaysHotThroughFlushes"),
 		},
 		{
 			name:   "late-reader-fills-the-hot-table",
 			breaks: "only the latest value enters the hot table",
 			changes: in("raft/statestore/hot.go",
-				"e == b.stored.edition && !b.stored.isChanging(key)", "!b.stored.isChanging(key)"),
+				"e == b.stored.dataVersion && !b.stored.isChanging(key)", "!b.stored.isChanging(key)"),
 			killers: by(statestore, "TestALateReaderAddsNothing"),
 		},
 		{
@@ -101,7 +101,7 @@ func lookupMutants() []*mutant {
 			name:   "hot-table-outlives-an-install",
 			breaks: "the hot table forgets what an install or a range replaces",
 			changes: in("raft/statestore/hot.go",
-				"defer enter(b.set.hot.spaces.Add(1))", "defer enter(1)"),
+				"defer enter(b.set.hot.namespaces.Add(1))", "defer enter(1)"),
 			killers: by(statestore, "TestAnInstallEndsWhatIsHot"),
 		},
 		{

@@ -199,7 +199,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moves-without-rest-at-the-source",
 			breaks:  "a busy group pauses between outgoing shards",
-			changes: in("shardkv/move_source.go", "case !known && p.rests():", "case !known && p.rests() && false:"),
+			changes: in("shardkv/move_source.go", "case !known && p.isCoolingDown():", "case !known && p.isCoolingDown() && false:"),
 			killers: by(shardkv, "TestTheSourceRestsToo"),
 		},
 		{

@@ -24,7 +24,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-storm-of-connections",
 			breaks:  "a client does not add to the overload of a node",
-			changes: in("internal/base/reach/pacer.go", "silence > unansweredFree", "silence < 0"),
+			changes: in("internal/base/reach/pacer.go", "silence > unansweredGrace", "silence < 0"),
 			killers: by("./internal/base/reach", "TestAnOverloadedNodeGetsFewConnections"),
 		},
 		{

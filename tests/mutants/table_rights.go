@@ -445,7 +445,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-unrestricted-names-a-user",
 			breaks:  "only nodes name a user",
-			changes: in(server, "run.User, run.UserRevision = \"\", 0", "run.UserRevision = 0"),
+			changes: in(server, "run.User = \"\"", ""),
 			killers: named,
 		},
 		{
@@ -463,7 +463,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-counts-all",
 			breaks:  "a page counts only readable keys",
-			changes: in(server, "f.page, found.Count = r, uint64(len(found.Pairs))", "f.page = r"),
+			changes: in(server, "found.Count = uint64(len(found.Pairs))", ""),
 			killers: scans,
 		},
 		{

@@ -59,7 +59,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "reads-compact-late",
 			breaks:  "files that many reads have to check are compacted",
-			changes: in("raft/statestore/pebble.go", "ReadCompactionRate = 1, 64_000", "ReadCompactionRate = 16, 16_000"),
+			changes: in("raft/statestore/pebble.go", "ReadSamplingMultiplier = 1\n\tpo.Experimental.ReadCompactionRate = 64_000", "ReadSamplingMultiplier = 16\n\tpo.Experimental.ReadCompactionRate = 16_000"),
 			killers: by(statestore, "TestReadsFlattenTheFirstLevel"),
 		},
 		{
@@ -77,7 +77,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "bulk-dropped-on-a-full-disk",
 			breaks:  "bulk data that does not fit on the disk goes to the memtable",
-			changes: in("raft/statestore/bulk.go", "return false, e.giveUp(files, err)", "return true, e.giveUp(files, err)"),
+			changes: in("raft/statestore/bulk.go", "return false, e.abortIngest(files, err)", "return true, e.abortIngest(files, err)"),
 			killers: by(statestore, "TestBulkDataOnAFullDisk"),
 		},
 		{
