@@ -124,12 +124,12 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 					return nil, io.EOF
 				}
 				fs.free -= 50 << 20
-				r.space.Look(time.Now())
+				r.space.Refresh(time.Now())
 				return nil, nil
 			})
 			// The partial snapshot is deleted.
 			fs.free = 400 << 20
-			r.space.Look(time.Now())
+			r.space.Refresh(time.Now())
 			return chunks, err
 		}
 		if chunks, err := attempt(); chunks != 6 || !errors.Is(err, statestore.ErrNoRoom) {
@@ -143,7 +143,7 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 			t.Error("snapshots are still refused after the pause")
 		}
 		fs.free = 10 << 30
-		r.space.Look(time.Now())
+		r.space.Refresh(time.Now())
 		if chunks, err := attempt(); chunks != 11 || err != io.EOF {
 			t.Errorf("with room it ended after %d chunks: %v", chunks, err)
 		}

@@ -89,7 +89,7 @@ func (n *Node) watchDiskSpace() {
 		case <-n.life.ctx.Done():
 			return
 		}
-		level := r.space.Look(time.Now())
+		level := r.space.Refresh(time.Now())
 		if level == disk.Roomy {
 			r.ballast.Fill()
 			r.spare.Fill()

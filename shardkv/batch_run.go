@@ -162,7 +162,7 @@ func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*batches.Progr
 	ran := leader.Ran{Entry: entry}
 	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)
-		ran.Urgent = batches.AllTidy(done)
+		ran.Urgent = batches.AllRunOnFullDisk(done)
 	}
 	b.end(done, ran)
 }

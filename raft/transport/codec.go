@@ -41,7 +41,7 @@ func (e envelope) encode() *flotillav1.Envelope {
 func decodeEnvelope(e *flotillav1.Envelope) envelope {
 	// The clone lets the garbage collector free the batch while the envelope is in use.
 	return envelope{clusterID: strings.Clone(e.GetClusterId()), from: raft.NodeID(e.GetFromNode()), to: raft.NodeID(e.GetToNode()), boot: e.GetBoot(),
-		protocols: protocol.Told(e.GetProtocol(), e.GetOldestProtocol())}
+		protocols: protocol.Reported(e.GetProtocol(), e.GetOldestProtocol())}
 }
 
 // check refuses an envelope unless it comes from another node of this cluster, is meant for this

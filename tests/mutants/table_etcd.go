@@ -103,7 +103,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-keep-alives-wait",
 			breaks:  "a lease does not end because other calls wait",
-			changes: in("internal/etcd/door/lease.go", "v.s.leaseTurns", "v.s.turns"),
+			changes: in("internal/etcd/door/lease.go", "v.s.leaseScheduler", "v.s.scheduler"),
 			killers: by("./internal/etcd/door", "TestKeepAlivesDoNotWaitForOtherCalls"),
 		},
 		{

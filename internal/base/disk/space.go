@@ -93,16 +93,16 @@ type Space struct {
 	patient atomic.Bool
 }
 
-// NewSpace returns a Space for the disk of dir. The caller has to call Look regularly.
+// NewSpace returns a Space for the disk of dir. The caller has to call Refresh regularly.
 func NewSpace(fs vfs.FS, dir string, log *slog.Logger) *Space {
 	s := &Space{fs: fs, dir: dir, log: log, closing: make(chan struct{})}
-	s.Look(time.Now())
+	s.Refresh(time.Now())
 	return s
 }
 
-// Look reads the free space from the file system, and returns the level. If the file system
+// Refresh reads the free space from the file system, and returns the level. If the file system
 // does not report it, the level is Roomy until a write fails for lack of space.
-func (s *Space) Look(now time.Time) Level {
+func (s *Space) Refresh(now time.Time) Level {
 	before, level := s.Level(), Roomy
 	if usage, err := s.fs.GetDiskUsage(s.dir); err == nil {
 		s.free.Store(usage.AvailBytes)
@@ -133,11 +133,11 @@ func (s *Space) logLevel(level Level) {
 // Level returns the level that was last determined.
 func (s *Space) Level() Level { return Level(s.level.Load()) }
 
-// Free returns how many bytes were free at the last Look, and the size of the reserve. Both
+// Free returns how many bytes were free at the last Refresh, and the size of the reserve. Both
 // are 0 if the file system does not report them.
 func (s *Space) Free() (free, reserve uint64) { return s.free.Load(), Reserve(s.total.Load()) }
 
-// Size returns how many bytes were free at the last Look, and how many the disk has. Both
+// Size returns how many bytes were free at the last Refresh, and how many the disk has. Both
 // are 0 if the file system does not report them.
 func (s *Space) Size() (free, total uint64) { return s.free.Load(), s.total.Load() }
 

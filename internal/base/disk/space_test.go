@@ -76,7 +76,7 @@ func TestSpaceFollowsTheDisk(t *testing.T) {
 		want Level
 	}{{10 * gib, Roomy}, {400 << 20, Low}, {1 << 20, Out}, {400 << 20, Low}, {gib, Roomy}} {
 		d.free.Store(step.free)
-		if got := s.Look(time.Now()); got != step.want || s.Level() != got {
+		if got := s.Refresh(time.Now()); got != step.want || s.Level() != got {
 			t.Errorf("with %d bytes free: level %d, want %d", step.free, got, step.want)
 		}
 	}
@@ -124,10 +124,10 @@ func TestWritesWaitForRoom(t *testing.T) {
 		if text, err := io.ReadAll(in); err != nil || string(text) != "Jello" {
 			t.Errorf("the file holds %q, %v", text, err)
 		}
-		if s.Look(time.Now()) != Out {
+		if s.Refresh(time.Now()) != Out {
 			t.Error("the level is not Out right after a write has failed")
 		}
-		if s.Look(time.Now().Add(fullHold)) != Roomy {
+		if s.Refresh(time.Now().Add(fullHold)) != Roomy {
 			t.Error("the level is not Roomy after fullHold")
 		}
 	})
@@ -145,7 +145,7 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 	if by := time.Until(later.Round(0)); by > -time.Minute {
 		t.Fatalf("the clock was not set back: %v", by)
 	}
-	if level := s.Look(later); level != Roomy {
+	if level := s.Refresh(later); level != Roomy {
 		t.Errorf("level %d", level)
 	}
 }

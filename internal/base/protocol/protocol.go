@@ -69,9 +69,9 @@ func Ours() Range {
 	return Range{Current: Highest, Oldest: Lowest}
 }
 
-// Told returns the range of another node from the numbers in its message. A field that is not set
+// Reported returns the range of another node from the numbers in its message. A field that is not set
 // stands for level 1.
-func Told(current, oldest uint32) Range {
+func Reported(current, oldest uint32) Range {
 	return Range{Current: max(1, current), Oldest: max(1, oldest)}
 }
 

@@ -25,11 +25,11 @@ func TestUpgrade(t *testing.T) {
 
 // TestSilenceIsProtocolOne checks that a node that sends no range counts as level 1.
 func TestSilenceIsProtocolOne(t *testing.T) {
-	if got := Told(0, 0); got != (Range{1, 1}) {
-		t.Errorf("Told(0, 0) = %+v, want level 1", got)
+	if got := Reported(0, 0); got != (Range{1, 1}) {
+		t.Errorf("Reported(0, 0) = %+v, want level 1", got)
 	}
-	if got := Told(3, 2); got != (Range{3, 2}) {
-		t.Errorf("Told(3, 2) = %+v, want {3 2}", got)
+	if got := Reported(3, 2); got != (Range{3, 2}) {
+		t.Errorf("Reported(3, 2) = %+v, want {3 2}", got)
 	}
 }
 

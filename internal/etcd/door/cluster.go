@@ -37,7 +37,7 @@ type described struct {
 func (d described) header() *pb.ResponseHeader { return store.Header(d.ID, d.Revision) }
 
 func (s *Server) admitAndDescribe(ctx context.Context) (described, error) {
-	return s.admitAndDescribeAs(ctx, purpose{turns: s.turns, use: catalog.Read})
+	return s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read})
 }
 
 func (s *Server) admitAndDescribeAs(ctx context.Context, p purpose) (d described, err error) {

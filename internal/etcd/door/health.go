@@ -32,10 +32,10 @@ func (s *Server) checkHealth(ctx context.Context) error {
 	}
 	c, may := s.identify(ctx, catalog.Read)
 	if may {
-		_, err := s.admitAndDescribeAs(ctx, purpose{turns: s.turns, use: catalog.Read, need: needsResponse})
+		_, err := s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read, need: needsResponse})
 		return err
 	}
-	_, err := virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: s.healthTurns}.Describe(ctx)
+	_, err := virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Scheduler: s.healthScheduler}.Describe(ctx)
 	if err != nil && !store.IsMissing(err) && !store.IsOtherType(err) {
 		return errUnhealthy
 	}

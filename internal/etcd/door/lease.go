@@ -123,7 +123,7 @@ func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests [
 	// Remove the owner, so that the leader does not queue renewals behind the client's other work.
 	ctx := admit.WithOwner(stream.Context(), nil)
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
-		a, err := v.s.admitAs(ctx, purpose{turns: v.s.leaseTurns, use: useOf(false), continues: true})
+		a, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), continues: true})
 		if err != nil {
 			return err
 		}

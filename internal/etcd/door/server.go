@@ -79,22 +79,22 @@ type Server struct {
 	grpc     *admitrpc.Server
 	http     *http.Server
 
-	tenants tenants
-	turns   *virtual.Turns
-	// leaseTurns is used only for keep-alives, so that a lease does not expire because other calls are queued.
-	leaseTurns *virtual.Turns
-	feeds      feeds
-	namedEtcds namedEtcdCache
-	roster     roster
-	watchers   atomic.Int64
+	tenants   tenants
+	scheduler *virtual.Scheduler
+	// leaseScheduler is used only for keep-alives, so that a lease does not expire because other calls are queued.
+	leaseScheduler *virtual.Scheduler
+	feeds          feeds
+	namedEtcds     namedEtcdCache
+	roster         roster
+	watchers       atomic.Int64
 	// calls counts the unary calls in progress.
 	calls atomic.Int64
 	// snapshots is a semaphore for the snapshots that are being sent.
 	snapshots chan struct{}
 
-	// healthTurns limits the health checks of callers without rights.
-	healthTurns *virtual.Turns
-	leaders     leaderProbes
+	// healthScheduler limits the health checks of callers without rights.
+	healthScheduler *virtual.Scheduler
+	leaders         leaderProbes
 
 	// replyLimit is the length of the largest reply.
 	replyLimit int
@@ -120,7 +120,7 @@ const (
 	bufferBytes = 4 << 10
 	// workers is the number of goroutines that gRPC reuses for calls, to avoid growing a new stack for each.
 	workers = 256
-	// turnsPerCPU sets the number of turns of each group. See virtual.Turns.
+	// turnsPerCPU sets the number of turns of each group. See virtual.Scheduler.
 	turnsPerCPU = 8
 )
 
@@ -142,9 +142,9 @@ func Serve(o Options) *Server {
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.feeds.names = s.newNames()
 	turns := turnsPerCPU * runtime.GOMAXPROCS(0)
-	s.turns = virtual.NewTurns(turns, s.groupOf)
-	s.leaseTurns = virtual.NewTurns(turns, s.groupOf)
-	s.healthTurns = virtual.NewTurns(1, s.groupOf)
+	s.scheduler = virtual.NewScheduler(turns, s.groupOf)
+	s.leaseScheduler = virtual.NewScheduler(turns, s.groupOf)
+	s.healthScheduler = virtual.NewScheduler(1, s.groupOf)
 	s.grpc = s.newGRPCServer()
 	json := newGateway(s)
 	for _, to := range []grpc.ServiceRegistrar{s.grpc, json} {

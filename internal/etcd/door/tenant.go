@@ -61,9 +61,9 @@ func (all *tenants) note(name string, info *store.Info) *tenant {
 
 // purpose is what a call is about to do.
 type purpose struct {
-	turns *virtual.Turns
-	use   catalog.Use
-	need  need
+	scheduler *virtual.Scheduler
+	use       catalog.Use
+	need      need
 	// continues is true for later requests of a stream. They wait for a leader, even if the stream requires one.
 	continues bool
 }
@@ -77,7 +77,7 @@ type admitted struct {
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the rate limit.
 func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
-	p := purpose{turns: s.turns, use: use}
+	p := purpose{scheduler: s.scheduler, use: use}
 	if use&catalog.Write != 0 {
 		p.need = needsEtcd
 	}
@@ -91,7 +91,7 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	}
 	users := s.options.Users.Table()
 	c.chooseEtcd(users)
-	a := &admitted{caller: c, Etcd: virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Turns: p.turns}, need: p.need}
+	a := &admitted{caller: c, Etcd: virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Scheduler: p.scheduler}, need: p.need}
 	if err := s.permit(users, &a.caller, p.use); err != nil {
 		return nil, err
 	}

@@ -89,7 +89,7 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 }
 
 func (w *watchStream) serve() error {
-	d, err := w.s.admitAndDescribeAs(w.ctx, purpose{turns: w.s.turns, use: catalog.Read, need: needsEtcd})
+	d, err := w.s.admitAndDescribeAs(w.ctx, purpose{scheduler: w.s.scheduler, use: catalog.Read, need: needsEtcd})
 	if err != nil {
 		return err
 	}

@@ -153,9 +153,9 @@ func IsQuick(args [][]byte) bool {
 	return IsCommand(args) && operations[string(args[2])].flags&quick != 0
 }
 
-// Tidies reports whether args is an operation that must run even if disks are nearly full, because it renews leases or
+// RunsOnFullDisk reports whether args is an operation that must run even if disks are nearly full, because it renews leases or
 // frees space.
-func Tidies(args [][]byte) bool {
+func RunsOnFullDisk(args [][]byte) bool {
 	if !IsCommand(args) {
 		return false
 	}

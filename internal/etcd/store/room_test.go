@@ -71,14 +71,14 @@ func TestResponsesStopAtTheirLimit(t *testing.T) {
 
 func TestWhatRunsOnFullDisks(t *testing.T) {
 	put, remove := putOp(new(pb.PutRequest)), deleteOp(new(pb.DeleteRangeRequest))
-	tidies := func(args [][]byte, _ error) bool { return Tidies(args) }
+	runs := func(args [][]byte, _ error) bool { return RunsOnFullDisk(args) }
 	for name, c := range map[string]struct{ got, want bool }{
-		"put":        {tidies(Put.Args(testName, new(pb.PutRequest))), false},
-		"grant":      {tidies(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
-		"nested put": {tidies(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(txnOf(put))}})), false},
-		"deletions":  {tidies(Txn.Args(testName, txnOf(remove, txnOp(txnOf(remove))))), true},
-		"renewals":   {tidies(KeepAlives.Args(testName, new(Renewals))), true},
-		"Redis":      {Tidies([][]byte{[]byte("hset"), nil, []byte("delete"), nil}), false},
+		"put":        {runs(Put.Args(testName, new(pb.PutRequest))), false},
+		"grant":      {runs(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
+		"nested put": {runs(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(txnOf(put))}})), false},
+		"deletions":  {runs(Txn.Args(testName, txnOf(remove, txnOp(txnOf(remove))))), true},
+		"renewals":   {runs(KeepAlives.Args(testName, new(Renewals))), true},
+		"Redis":      {RunsOnFullDisk([][]byte{[]byte("hset"), nil, []byte("delete"), nil}), false},
 	} {
 		if c.got != c.want {
 			t.Errorf("%s: %v", name, c.got)

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Turns limits how many virtual etcds have calls in progress at a node. Without a limit, thousands of goroutines become
+// Scheduler limits how many virtual etcds have calls in progress at a node. Without a limit, thousands of goroutines become
 // runnable at once, pings wait behind them, and the other nodes elect new leaders.
 //
 // A call needs a turn to run. Each group has a few turns of its own, so a group without a leader delays no other group.
@@ -22,7 +22,7 @@ import (
 // calls may join a running turn if no call is waiting.
 //
 // The etcd port's admission control bounds the memory of the calls that wait here.
-type Turns struct {
+type Scheduler struct {
 	perGroup int
 	groupOf  func(etcd string) raft.GroupID
 
@@ -31,7 +31,7 @@ type Turns struct {
 	queues map[raft.GroupID]*queue
 }
 
-// Limits of Turns.
+// Limits of a Scheduler.
 const (
 	// turnCallsMax limits the calls that share a turn.
 	turnCallsMax = 64
@@ -46,9 +46,9 @@ var (
 	ErrNoAnswers  = status.Error(codes.Unavailable, "the group of this virtual etcd does not answer; the call had no effect")
 )
 
-// NewTurns returns Turns with the given number of turns for each group.
-func NewTurns(each int, groupOf func(etcd string) raft.GroupID) *Turns {
-	return &Turns{perGroup: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
+// NewScheduler returns a Scheduler with the given number of turns for each group.
+func NewScheduler(each int, groupOf func(etcd string) raft.GroupID) *Scheduler {
+	return &Scheduler{perGroup: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
 
 // queue has the turns of a group.
@@ -90,8 +90,8 @@ type turn struct {
 	joinsLeft int
 }
 
-// take waits for a turn. The caller must pass it to end exactly once. A nil *Turns imposes no limit.
-func (all *Turns) take(ctx context.Context, etcd string) (*turn, error) {
+// take waits for a turn. The caller must pass it to end exactly once. A nil *Scheduler imposes no limit.
+func (all *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
 	if all == nil {
 		return nil, nil
 	}
@@ -117,7 +117,7 @@ func (all *Turns) take(ctx context.Context, etcd string) (*turn, error) {
 }
 
 // queueOf returns the queue of a group. The lock must be held.
-func (all *Turns) queueOf(group raft.GroupID) *queue {
+func (all *Scheduler) queueOf(group raft.GroupID) *queue {
 	q := all.queues[group]
 	if q == nil {
 		q = &queue{byName: make(map[string]*share)}
@@ -127,7 +127,7 @@ func (all *Turns) queueOf(group raft.GroupID) *queue {
 }
 
 // window returns the window for large writes to the group of an etcd.
-func (all *Turns) window(etcd string) *admit.Window {
+func (all *Scheduler) window(etcd string) *admit.Window {
 	group := all.groupOf(etcd)
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -135,7 +135,7 @@ func (all *Turns) window(etcd string) *admit.Window {
 }
 
 // enter gives a call a turn, or a place in the queue.
-func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
+func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	q := all.queueOf(group)
@@ -162,7 +162,7 @@ func (all *Turns) enter(group raft.GroupID, etcd string, w *waiter) (s *share, w
 
 // leave removes a call from the queue, and returns an error that explains why it got no turn. If the call was admitted
 // meanwhile, leave returns its turn instead.
-func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
+func (all *Scheduler) leave(s *share, w *waiter) (*turn, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if w.turn != nil {
@@ -180,7 +180,7 @@ func (all *Turns) leave(s *share, w *waiter) (*turn, error) {
 }
 
 // end records that a call has ended, and releases the turn if this was its last call. t may be nil.
-func (all *Turns) end(t *turn, answered bool) {
+func (all *Scheduler) end(t *turn, answered bool) {
 	if t == nil {
 		return
 	}
@@ -200,7 +200,7 @@ func (all *Turns) end(t *turn, answered bool) {
 }
 
 // admit assigns the free turns to waiting calls.
-func (all *Turns) admit(q *queue) {
+func (all *Scheduler) admit(q *queue) {
 	for q.taken < all.perGroup {
 		i := slices.IndexFunc(q.order, func(s *share) bool { return 2*s.taken < all.perGroup })
 		if i < 0 {

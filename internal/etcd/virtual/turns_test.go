@@ -23,7 +23,7 @@ import (
 // slowCluster holds back requests until the test completes them. A virtual etcd's group is the length of its name.
 type slowCluster struct {
 	t     *testing.T
-	turns *Turns
+	turns *Scheduler
 	calls sync.WaitGroup
 
 	// mu guards held.
@@ -41,7 +41,7 @@ func byLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
 // withTurns runs a test in virtual time. It then checks that all turns are free and no call is waiting.
 func withTurns(t *testing.T, each int, test func(*slowCluster)) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &slowCluster{t: t, turns: NewTurns(each, byLength)}
+		c := &slowCluster{t: t, turns: NewScheduler(each, byLength)}
 		test(c)
 		for c.endAll() != "" {
 		}
@@ -68,7 +68,7 @@ func (c *slowCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 func (c *slowCluster) put(ctx context.Context, etcd string, value []byte) <-chan error {
 	ended := make(chan error, 1)
 	c.calls.Go(func() {
-		_, err := Call(ctx, Etcd{Cluster: c, Name: etcd, Turns: c.turns}, store.Put, &pb.PutRequest{Value: value})
+		_, err := Call(ctx, Etcd{Cluster: c, Name: etcd, Scheduler: c.turns}, store.Put, &pb.PutRequest{Value: value})
 		ended <- err
 	})
 	synctest.Wait()

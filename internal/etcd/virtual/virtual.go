@@ -41,8 +41,8 @@ func (Empty) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error
 type Etcd struct {
 	Cluster Cluster
 	Name    string
-	// Turns limits concurrent calls. If it is nil, there is no limit.
-	Turns *Turns
+	// Scheduler limits concurrent calls. If it is nil, there is no limit.
+	Scheduler *Scheduler
 
 	// retries points to the number of retries that are left. See Retrying.
 	retries *int
@@ -124,7 +124,7 @@ func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, er
 // fetch runs a read and returns its response. It does not hold a turn while it waits for memory.
 func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 	for ctx.Err() == nil {
-		turn, err := e.Turns.take(ctx, e.Name)
+		turn, err := e.Scheduler.take(ctx, e.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -159,7 +159,7 @@ func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit
 	done := make(chan error, 1)
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
 		// Hold the turn until now, because the cluster keeps working even if the caller has given up.
-		e.Turns.end(turn, err == nil)
+		e.Scheduler.end(turn, err == nil)
 		ended()
 		response = r
 		done <- err

@@ -43,13 +43,13 @@ func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guess int) (answer
 // write first reserves the given number of bytes in the window.
 func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, bytes int) (answer []byte, need int, err error) {
 	leave := func() {}
-	if bytes > largeWriteBytes && e.Turns != nil {
+	if bytes > largeWriteBytes && e.Scheduler != nil {
 		leave, err = e.enterWindow(ctx, bytes)
 		if err != nil {
 			return nil, 0, ErrOverloaded
 		}
 	}
-	turn, err := e.Turns.take(ctx, e.Name)
+	turn, err := e.Scheduler.take(ctx, e.Name)
 	if err != nil {
 		leave()
 		return nil, 0, err
@@ -65,7 +65,7 @@ func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err err
 	defer cancel()
 	ctx, cancel = context.WithTimeout(ctx, windowWaitMax)
 	defer cancel()
-	return admit.OwnerOf(ctx).Enter(ctx, e.Turns.window(e.Name), bytes)
+	return admit.OwnerOf(ctx).Enter(ctx, e.Scheduler.window(e.Name), bytes)
 }
 
 // guessResponseBytes returns rangeGuessBytes if a request may return the values of many keys, and otherwise zero.

@@ -130,8 +130,8 @@ func (s *Space) Missing() [][]byte {
 	return names
 }
 
-// Guesses reports whether keys or receiver counts are missing, so that the replies of commands are only speculative.
-func (s *Space) Guesses() bool { return len(s.missing)+len(s.uncounted) > 0 }
+// IsSpeculative reports whether keys or receiver counts are missing, so that the replies of commands are only speculative.
+func (s *Space) IsSpeculative() bool { return len(s.missing)+len(s.uncounted) > 0 }
 
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
 // between the two reads. If so, the results are invalid, and the program must run again on freshly read keys.

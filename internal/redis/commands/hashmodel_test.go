@@ -193,7 +193,7 @@ func (p *hashProgram) read(key string, h plainHash, names []string) {
 	p.same("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
 	for page := p.do("hscan", key, "0"); ; page = p.do("hscan", key, page[0]) {
 		scanned = append(scanned, page[1:]...)
-		if page[0] == "0" || p.env.Space.Guesses() {
+		if page[0] == "0" || p.env.Space.IsSpeculative() {
 			break
 		}
 	}
@@ -271,7 +271,7 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 				}
 				p := hashProgram{env: env}
 				next := p.run(m.at(here.now), lines, g["FIELD"])
-				for env.Space.Guesses() {
+				for env.Space.IsSpeculative() {
 					for _, name := range env.Space.Missing() {
 						source.fetched[string(name)] = true
 					}

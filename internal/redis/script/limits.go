@@ -116,7 +116,7 @@ func (in *interpreter) checkLimits() {
 	in.left -= checkSteps - in.steps
 	in.steps = checkSteps
 	in.env.Space.TakesLong()
-	if in.env.Space.Guesses() {
+	if in.env.Space.IsSpeculative() {
 		in.guesses += checkGuesses
 	}
 	switch {
@@ -151,7 +151,7 @@ func (in *interpreter) shouldAbandon() bool {
 
 // countCall counts a command that has run.
 func (in *interpreter) countCall() {
-	if in.env.Space.Guesses() {
+	if in.env.Space.IsSpeculative() {
 		in.guesses++
 	} else {
 		in.calls++

@@ -102,7 +102,7 @@ func (g *Group) queue(r *Request, again bool) {
 	w := p.waiter
 	w.Locks = &b.holder
 	w.Alone = p.Alone
-	w.Keys = locks.Once(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
+	w.Keys = locks.SortUnique(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
 	if p.IsFrame() {
 		w.Class = ofFrames

@@ -68,7 +68,7 @@ func (w *waiter) addKeys(parts []machine.TxnPart) *waiter {
 			return true
 		})
 	}
-	w.Keys = locks.Once(w.Keys)
+	w.Keys = locks.SortUnique(w.Keys)
 	return w
 }
 

@@ -76,7 +76,7 @@ func TestLocksShareAHolder(t *testing.T) {
 			for range 1 + random.IntN(3) {
 				w.Keys = append(w.Keys, Key{Name: fmt.Sprint(random.IntN(5))})
 			}
-			w.Keys = Once(w.Keys)
+			w.Keys = SortUnique(w.Keys)
 			enter(w)
 		}
 		for range 100 * arrived {

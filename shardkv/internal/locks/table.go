@@ -574,8 +574,8 @@ func Remove[T comparable](all []T, one T) []T {
 	return all
 }
 
-// Once sorts keys and removes duplicates.
-func Once(keys []Key) []Key {
+// SortUnique sorts keys and removes duplicates.
+func SortUnique(keys []Key) []Key {
 	if len(keys) > 1 {
 		slices.SortFunc(keys, func(a, b Key) int {
 			return cmp.Or(cmp.Compare(a.Shard, b.Shard), strings.Compare(a.Name, b.Name))

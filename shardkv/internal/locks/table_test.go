@@ -53,7 +53,7 @@ func (r *run) arrive() {
 	for range 1 + r.rand.IntN(3) {
 		w.Keys = append(w.Keys, Key{Name: fmt.Sprint(r.rand.IntN(4))})
 	}
-	w.Keys = Once(w.Keys)
+	w.Keys = SortUnique(w.Keys)
 	switch {
 	case w.Mode == Lock:
 		w.Locks = &holder{Keys: w.Keys, Fence: r.rand.IntN(8) == 0}
