@@ -28,7 +28,8 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 			return flotillav1.NewAccessClient(conn).ChangeAccess(ctx, r)
 		})
 	})
-	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
+	if status.Code(err) == codes.Unimplemented {
+		// The leader of the config group runs an earlier release.
 		return nil, toStatus(errNoUsersYet)
 	}
 	if err == nil && hopsOf(ctx) == 0 {
@@ -37,7 +38,7 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 	return answer, err
 }
 
-// changeAccess makes a change at the leader.
+// changeAccess applies the request on the leader of the config group.
 func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	outcome, s, err := c.decide(ctx, order{subject: accessSubject(r),
 		command: func(s *topology.State) (topology.Command, error) { return accessCommand(s, r) }})
@@ -59,7 +60,7 @@ func accessSubject(r *flotillav1.ChangeAccessRequest) string {
 	return subjectUsers
 }
 
-// accessCommand converts a request to a command; nil if it changes nothing.
+// accessCommand converts a request to a command. It returns nil if the request changes nothing.
 func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topology.Command, error) {
 	if !s.Has(protocol.Level3) {
 		return nil, errNoUsersYet
@@ -68,17 +69,17 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	case *flotillav1.ChangeAccessRequest_SetUser:
 		name := string(change.SetUser.GetName())
 		before, _ := s.User(name)
-		rules, err := access.Edit(name, before.Rules, texts(change.SetUser.GetRules()))
+		rules, err := access.Edit(name, before.Rules, toStrings(change.SetUser.GetRules()))
 		switch {
 		case err != nil:
 			return nil, topology.Invalidf("%v", err)
 		case rules == before.Rules:
 			return nil, nil
 		}
-		return topology.PutUser{Name: name, Rules: rules, Before: before.Revision, Told: told(rules)}, nil
+		return topology.PutUser{Name: name, Rules: rules, Before: before.Revision, Told: redactRules(rules)}, nil
 	case *flotillav1.ChangeAccessRequest_DeleteUsers:
 		var existing []string
-		for _, name := range texts(change.DeleteUsers.GetNames()) {
+		for _, name := range toStrings(change.DeleteUsers.GetNames()) {
 			if name == access.Default {
 				return nil, topology.Invalidf("%v", access.ErrDeleteDefault)
 			}
@@ -90,12 +91,12 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	case *flotillav1.ChangeAccessRequest_Enforce:
 		return topology.Enforce{On: change.Enforce}, nil
 	case *flotillav1.ChangeAccessRequest_Restore:
-		return topology.NoteRestore{Told: toldRestore(change.Restore)}, nil
+		return topology.NoteRestore{Told: describeRestore(change.Restore)}, nil
 	}
 	return nil, topology.Invalidf("the request names no change")
 }
 
-func toldRestore(r *flotillav1.RestoreNote) string {
+func describeRestore(r *flotillav1.RestoreNote) string {
 	switch {
 	case r.GetAbandoned():
 		return fmt.Sprintf("the restore of backup %.200q is given up, and its keys are deleted", r.GetBackup())
@@ -113,23 +114,24 @@ func toldRestore(r *flotillav1.RestoreNote) string {
 	return fmt.Sprintf("backup %.200q is being restored", r.GetBackup())
 }
 
-func texts(all [][]byte) []string {
-	texts := make([]string, len(all))
+func toStrings(all [][]byte) []string {
+	out := make([]string, len(all))
 	for i, b := range all {
-		texts[i] = string(b)
+		out[i] = string(b)
 	}
-	return texts
+	return out
 }
 
 var storedPassword = regexp.MustCompile(`(?m)^#.*$`)
 
-// told returns stored rules as events show them. More users may read events than hashes of passwords.
-func told(rules string) string {
+// redactRules formats stored rules for an event. It hides the password hashes, because users who may not see them
+// can read events.
+func redactRules(rules string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
 }
 
-// signed adds the caller to an order, from the level on that can record it.
-func signed(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
+// withCaller wraps an order in a command that names the calling user, if the feature level supports that.
+func withCaller(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
 	if name := access.CallerOf(ctx).Name(); name != "" && topology.IsOrder(command) && s.Has(protocol.Level3) {
 		return topology.Signed{User: strings.ToValidUTF8(name[:min(len(name), limits.UserNameBytesMax)], "?"), Order: command}
 	}

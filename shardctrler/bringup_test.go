@@ -25,8 +25,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// settled returns nil if the cluster is as init asked for: the groups exist and have all
-// shards, and the config group has its replicas.
+// settled returns nil if the cluster matches the Init request: the groups exist and have all shards, and the config
+// group has its replicas.
 func (f *fakeCluster) settled(nodes, groups, shards, voters int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -95,7 +95,7 @@ func waitSettled(t *testing.T, f *fakeCluster, limit time.Duration, nodes, group
 	return time.Since(began)
 }
 
-// describe is what a failed test shows.
+// describe returns the state of the cluster for a failure message.
 func (f *fakeCluster) describe() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -130,7 +130,7 @@ func TestBringUp(t *testing.T) {
 			t.Errorf("init answered %v", answer)
 		}
 		took := waitSettled(t, f, 5*time.Second, 3, 4, 256, 3)
-		// Two elections of 100 ms are in it: of the config group and of the others.
+		// The time includes two elections of 100 ms: one of the config group, and one of the other groups.
 		if took > 600*time.Millisecond {
 			t.Errorf("bring-up took %v", took)
 		}
@@ -138,7 +138,7 @@ func TestBringUp(t *testing.T) {
 	})
 }
 
-// checkLeadersEven waits until leaders are where they are preferred.
+// checkLeadersEven waits until all nodes lead about the same number of groups.
 func (f *fakeCluster) checkLeadersEven(t *testing.T) {
 	t.Helper()
 	waitFor(t, "leaders within one of each other", 10*time.Second, func() bool {
@@ -183,8 +183,8 @@ func TestBringUpGrowsToFive(t *testing.T) {
 	})
 }
 
-// TestBringUpCrashingTheLeader crashes the config group's leader before or
-// after each proposal of the bring-up, and later ones once more.
+// TestBringUpCrashingTheLeader crashes the config group's leader before or after each proposal of the bring-up, and
+// again three proposals later.
 func TestBringUpCrashingTheLeader(t *testing.T) {
 	for number := range 24 {
 		for _, applied := range []bool{false, true} {
@@ -216,8 +216,8 @@ func TestBringUpCrashingTheLeader(t *testing.T) {
 	}
 }
 
-// checkHistory holds all replicas' states to be the same, with one config and
-// growing operation ids.
+// checkHistory checks that all operations finish, and that all replicas then have the same state with a single
+// config.
 func (f *fakeCluster) checkHistory(t *testing.T) {
 	t.Helper()
 	waitFor(t, "all operations finished", 10*time.Second, func() bool {
@@ -241,7 +241,7 @@ func (f *fakeCluster) checkHistory(t *testing.T) {
 	}
 	for _, s := range states {
 		if len(s.Configs) != 1 {
-			t.Errorf("%d configs", len(s.Configs))
+			t.Errorf("got %d configs, want 1", len(s.Configs))
 		}
 		if !reflect.DeepEqual(s, states[0]) {
 			t.Errorf("replicas differ")
@@ -305,13 +305,13 @@ func TestRegisterIsRefused(t *testing.T) {
 			t.Errorf("a build that is too new: %v", err)
 		}
 		if got := len(a.machine.State().Nodes); got != 2 {
-			t.Errorf("%d nodes", got)
+			t.Errorf("got %d nodes, want 2", got)
 		}
 	})
 }
 
-// TestAnotherBuildIsRefusedAloud: a node that is refused asks again each second,
-// and the log says it once. What it is let in with is this build's own range.
+// A refused node retries every second, but the refusal is logged only once. A node with this build's own range of
+// levels is accepted.
 func TestAnotherBuildIsRefusedAloud(t *testing.T) {
 	var log bytes.Buffer
 	c := New(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
@@ -331,8 +331,8 @@ func TestAnotherBuildIsRefusedAloud(t *testing.T) {
 	}
 }
 
-// TestRestartElsewhere: all nodes stop; they start again at new addresses,
-// with gossip as the only help, and the table has the new ones.
+// All nodes stop and restart at new addresses. They find each other through gossip alone, and the map gets the new
+// addresses.
 func TestRestartElsewhere(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -366,8 +366,7 @@ func TestRestartElsewhere(t *testing.T) {
 	})
 }
 
-// TestRestartRemembers: a node that starts while all others are down still knows
-// the map.
+// A node that starts while all others are down still knows the map.
 func TestRestartRemembers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -382,13 +381,13 @@ func TestRestartRemembers(t *testing.T) {
 		nodes[1].start()
 		m := nodes[1].controller().Maps().Current()
 		if m == nil || len(m.Nodes) != 3 || m.Config != 1 || m.Shards[0].Group == 0 {
-			t.Fatalf("remembered %+v", m)
+			t.Fatalf("the map after the restart is %+v", m)
 		}
 	})
 }
 
-// TestWatchFollowsWithoutReplica: a node without a replica of the config group
-// gets maps by stream, also after the node it watched has crashed.
+// A node without a replica of the config group receives maps by stream, even after the node that it watched has
+// crashed.
 func TestWatchFollowsWithoutReplica(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -414,7 +413,7 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 			n, _ := d.controller().Maps().Current().Node(1)
 			return n.State == shardmap.NodeUp
 		})
-		// d forwards what it cannot answer.
+		// Node d forwards the calls that it cannot serve.
 		ctx := context.Background()
 		linear, err := d.controller().GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
 		if err != nil || len(linear.Nodes) != 4 {
@@ -443,8 +442,7 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 	})
 }
 
-// TestALaggingReplicaDoesNotSayWhatIsGone: whether a replica was removed is
-// answered from the state as of now, also by a node that has not applied it yet.
+// ReplicaState reads the latest state, even on a node whose replica has not applied the removal yet.
 func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -467,7 +465,7 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if removed, _ := other.machine.State().Removed(raft.ReplicaKey{Group: 2, Replica: 1}); removed {
-			t.Fatal("the replica does not lag: the test tests nothing")
+			t.Fatal("the replica does not lag, so the test is ineffective")
 		}
 		got, err := other.controller().ReplicaState(t.Context(), &flotillav1.ReplicaStateRequest{Group: 2, ReplicaId: 1})
 		if err != nil || !got.Removed || !got.Known {
@@ -480,9 +478,8 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 	})
 }
 
-// TestAReplicaThatHearsNothingIsNotBelieved: to itself a member of the config
-// group that was removed, and never heard so, looks like one of a quiet group.
-// Who misses a newer map has it found out.
+// A member of the config group that has missed its own removal cannot tell itself from a member of an idle group. A
+// request for a newer map must reveal that it is outdated.
 func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -502,17 +499,17 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 		newest, maps := leader.machine.Map().Revision, other.controller().Maps()
 		time.Sleep(10 * time.Second)
 		if _, fresh := other.controller().local(); !fresh || maps.Current().Revision >= newest {
-			t.Fatal("the node knows better: the test tests nothing")
+			t.Fatal("the node has noticed that it is outdated, so the test is ineffective")
 		}
 		maps.Refresh(maps.Current().Revision)
-		waitFor(t, "the map of others", 5*time.Second, func() bool { return maps.Current().Revision >= newest })
+		waitFor(t, "a newer map from another node", 5*time.Second, func() bool { return maps.Current().Revision >= newest })
 		if _, fresh := other.controller().local(); fresh {
-			t.Error("others would still take its maps")
+			t.Error("the outdated replica still counts as fresh")
 		}
 		f.mu.Lock()
 		other.severed = false
 		f.mu.Unlock()
-		waitFor(t, "the replica here to be believed", 5*time.Second, func() bool { _, fresh := other.controller().local(); return fresh })
+		waitFor(t, "the local replica to count as fresh", 5*time.Second, func() bool { _, fresh := other.controller().local(); return fresh })
 	})
 }
 
@@ -559,7 +556,7 @@ func TestStatusAnswersAnyway(t *testing.T) {
 	})
 }
 
-// TestTransferOnRequest: what an operator asks for lasts.
+// A leader transfer that an operator has requested is not undone.
 func TestTransferOnRequest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -568,14 +565,14 @@ func TestTransferOnRequest(t *testing.T) {
 		mustInit(t, nodes[0], initRequest(16, 3, 1))
 		waitSettled(t, f, 5*time.Second, 3, 1, 16, 3)
 		ctx := context.Background()
-		wish := func(to uint64) *flotillav1.ExecuteRequest {
+		transferTo := func(to uint64) *flotillav1.ExecuteRequest {
 			return &flotillav1.ExecuteRequest{Group: 2, Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: to}}}
 		}
-		if _, err := nodes[1].controller().Execute(ctx, wish(9)); status.Code(err) != codes.InvalidArgument {
+		if _, err := nodes[1].controller().Execute(ctx, transferTo(9)); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("to a node that has no replica: %v", err)
 		}
-		if answer, err := nodes[1].controller().Execute(ctx, wish(3)); err != nil || !answer.Accepted {
-			t.Fatalf("wish: %v %v", answer, err)
+		if answer, err := nodes[1].controller().Execute(ctx, transferTo(3)); err != nil || !answer.Accepted {
+			t.Fatalf("transfer request: %v %v", answer, err)
 		}
 		leads := func() bool { f.mu.Lock(); defer f.mu.Unlock(); return f.groups[2].leader == 3 }
 		waitFor(t, "node 3 leads group 2", 10*time.Second, leads)
@@ -586,8 +583,7 @@ func TestTransferOnRequest(t *testing.T) {
 	})
 }
 
-// TestStoppingNodeGetsNothingBack: leaderships that a stopping node has handed
-// over are not handed back to it, also when it led the config group.
+// A stopping node does not get back the leaderships that it has handed over, even if it led the config group.
 func TestStoppingNodeGetsNothingBack(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -639,7 +635,7 @@ func TestExecuteRefuses(t *testing.T) {
 		}
 		stale := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}, {ReplicaId: 2, NodeId: 2}}}}
 		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: stale}); err != nil || answer.Accepted {
-			t.Errorf("a passed epoch: %v %v", answer, err)
+			t.Errorf("an outdated epoch: %v %v", answer, err)
 		}
 		done := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}
 		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: done}); err != nil || !answer.Accepted {
@@ -648,8 +644,7 @@ func TestExecuteRefuses(t *testing.T) {
 	})
 }
 
-// TestForwardingIsPatient: what takes a leader longer than the first attempt is
-// given is answered within the caller's deadline.
+// A call that takes the leader longer than forwardTimeout still succeeds within the caller's deadline.
 func TestForwardingIsPatient(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -674,7 +669,7 @@ func TestForwardingIsPatient(t *testing.T) {
 	})
 }
 
-// TestForwardingIsBounded: a call that has been passed on often enough ends.
+// A forwarded call fails in bounded time if there is no leader.
 func TestForwardingIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -696,8 +691,8 @@ func TestForwardingIsBounded(t *testing.T) {
 	})
 }
 
-// TestAnotherClusterIsNoAnswer: a node that has the address of one of ours by now,
-// and is of another cluster, would say that our replicas were removed.
+// A node of another cluster that has taken over the address of one of our nodes must refuse our calls. Otherwise it
+// would report our replicas as removed.
 func TestAnotherClusterIsNoAnswer(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -714,14 +709,14 @@ func TestAnotherClusterIsNoAnswer(t *testing.T) {
 			return err
 		}
 		if err := ask(); err != nil {
-			t.Fatalf("one of the own cluster: %v", err)
+			t.Fatalf("a call to a node of the same cluster: %v", err)
 		}
 		ctrl := a.controller()
 		ctrl.mu.Lock()
 		ctrl.id.ClusterID = "another"
 		ctrl.mu.Unlock()
 		if err := ask(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "another") {
-			t.Errorf("one of another cluster answers %v", err)
+			t.Errorf("a call to a node of another cluster: got %v, want Unavailable", err)
 		}
 	})
 }

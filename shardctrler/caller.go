@@ -10,26 +10,26 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// An address does not identify a node: a node of another cluster may have it now. That
-// cluster has a group 2 as well, and would answer that our replicas of it were removed. So
-// each call from controller to controller names its cluster.
+// An address does not identify a node, because a node of another cluster may have taken it over. That cluster also
+// has a group 2, and would report our replicas of that group as removed. Every call between controllers therefore
+// carries the cluster ID.
 
 // clusterKey is the header with the cluster ID.
 const clusterKey = "flotilla-cluster"
 
-// namedConn adds the cluster ID to each call.
-type namedConn struct {
+// clusterConn adds the cluster ID to each call.
+type clusterConn struct {
 	grpc.ClientConnInterface
 	cluster string
 }
 
 // Invoke implements grpc.ClientConnInterface.
-func (n namedConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+func (n clusterConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	return n.ClientConnInterface.Invoke(metadata.AppendToOutgoingContext(ctx, clusterKey, n.cluster), method, args, reply, opts...)
 }
 
 // NewStream implements grpc.ClientConnInterface.
-func (n namedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (n clusterConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	return n.ClientConnInterface.NewStream(metadata.AppendToOutgoingContext(ctx, clusterKey, n.cluster), desc, method, opts...)
 }
 
@@ -38,7 +38,7 @@ func (n namedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method 
 func (c *Controller) dial(addr string) (grpc.ClientConnInterface, error) {
 	conn, err := c.options.Dial(addr)
 	if id := c.identity(); err == nil && id.ClusterID != "" {
-		conn = namedConn{conn, id.ClusterID}
+		conn = clusterConn{conn, id.ClusterID}
 	}
 	return conn, err
 }
@@ -65,9 +65,9 @@ func (c *Controller) ServerOptions() []grpc.ServerOption {
 // checkCaller refuses a call that is meant for another cluster. The caller should then
 // try another node.
 func (c *Controller) checkCaller(ctx context.Context) error {
-	meant := metadata.ValueFromIncomingContext(ctx, clusterKey)
-	if own := c.identity().ClusterID; len(meant) > 0 && meant[0] != own {
-		return status.Error(codes.Unavailable, fmt.Sprintf("the call is for a node of cluster %.64q, and this node belongs to %q", meant[0], own))
+	target := metadata.ValueFromIncomingContext(ctx, clusterKey)
+	if own := c.identity().ClusterID; len(target) > 0 && target[0] != own {
+		return status.Error(codes.Unavailable, fmt.Sprintf("the call is for a node of cluster %.64q, and this node belongs to %q", target[0], own))
 	}
 	return nil
 }

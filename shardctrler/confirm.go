@@ -7,14 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// confirmEvery is the shortest time between two questions to the config group, and the time
-// that it has to answer.
+// confirmEvery is the minimum interval between two read barriers on the config group, and also their timeout.
 const confirmEvery = time.Second
 
-// confirm finds out whether this node's replica of the config group is up to date. A
-// removed replica that missed the message about its removal looks to itself like a
-// member of an idle group. So whenever a newer map is wanted, confirm asks the group.
-// While the group does not answer, the map comes from other nodes.
+// confirm checks whether this node's replica of the config group is up to date. A replica that has missed its own
+// removal cannot tell itself from a member of an idle group. So confirm runs a read barrier whenever a newer map is
+// wanted. While the barrier times out, the map comes from other nodes.
 func (c *Controller) confirm(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
@@ -29,7 +27,7 @@ func (c *Controller) confirm(ctx context.Context) {
 	}
 }
 
-// confirmOnce asks once. It returns false if it has to ask again.
+// confirmOnce runs one read barrier. It returns false if the caller must retry.
 func (c *Controller) confirmOnce(ctx context.Context) bool {
 	_, host, machine := c.parts()
 	if host == nil || machine == nil {
@@ -38,14 +36,15 @@ func (c *Controller) confirmOnce(ctx context.Context) bool {
 	if _, runs := host.Status(raft.ConfigGroup); !runs {
 		return true
 	}
-	asking, cancel := context.WithTimeout(ctx, confirmEvery)
+	barrierCtx, cancel := context.WithTimeout(ctx, confirmEvery)
 	defer cancel()
-	err := host.Barrier(asking)
+	err := host.Barrier(barrierCtx)
 	switch {
 	case ctx.Err() != nil:
 		return true
-	case err != nil && asking.Err() == nil:
-		return false // an answer: there is no leader, or it is overloaded
+	case err != nil && barrierCtx.Err() == nil:
+		// The barrier failed without timing out: the group has no leader, or is overloaded.
+		return false
 	}
 	c.mu.Lock()
 	was := c.unconfirmed

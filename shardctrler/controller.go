@@ -16,35 +16,35 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Options of a Controller. All are required unless they say otherwise.
+// Options configure a Controller. A field is required unless its comment says otherwise.
 type Options struct {
-	Registration topology.Registration // of this node; its RandomID must be durable already
-	// Before and Floor are set if the config group was recovered on this node: the IDs of
-	// the clusters that the node belonged to, and an ID above all replicas of the config
-	// group at that time.
+	// Registration describes this node. Its RandomID must already be durable.
+	Registration topology.Registration
+	// Before and Floor are set if the config group was recovered on this node. Before lists the IDs of the clusters
+	// that the node belonged to. Floor is higher than every replica ID of the config group at that time.
 	Before []string
 	Floor  raft.ReplicaID
 	Home   Home
 	Shards Shards
 	Peers  Peers
-	// Meet contacts the addresses to join once more, so that Peers knows the nodes there.
-	// It returns the nodes that Peers cannot know, and the addresses where no node
-	// answered. nil: there are no addresses to join.
+	// Meet contacts the join addresses again, so that Peers learns of the nodes there. It returns the nodes that
+	// Peers cannot know, and the addresses at which no node responded. It is nil if there are no join addresses.
 	Meet func(context.Context) (others []Peer, silent []string)
-	// Silent returns the addresses to join where no node has answered. nil: there are none to join.
+	// Silent returns the join addresses at which no node has responded. It is nil if there are no join addresses.
 	Silent func() []string
 	Dial   Dialer
 	// Alive reports whether a node responds. Only the leader of the config group calls it.
 	Alive func(raft.NodeID) bool
-	// Heard reports whether a node answers pings, here or at another node. Then its report is waited for longer. nil: none does.
+	// Heard reports whether a node responds to the pings of this or any other node. The controller waits longer for
+	// the report of such a node. Heard may be nil.
 	Heard func(raft.NodeID) bool
 	// Ready reports whether the node serves everything it should, and otherwise what it
 	// waits for. It is called for each node report.
 	Ready func() (ready bool, waitingFor []string)
-	// Warnings lists problems that will do harm unless they are solved. It is called for
-	// each node report. nil: there are none.
+	// Warnings lists problems that will do harm unless they are solved. It is called for each node report. It may
+	// be nil.
 	Warnings func() []string
-	// Concerns is like Warnings, but says of which kind each one is, and whether it is a problem. It may be nil.
+	// Concerns is like Warnings, but also gives the kind and severity of each item. It may be nil.
 	Concerns func() []*flotillav1.Concern
 	// Vitals returns a new measurement for each node report. It may be nil.
 	Vitals func() *flotillav1.Vitals
@@ -53,79 +53,93 @@ type Options struct {
 	Failures func() []*flotillav1.NodeFailure
 	// Checker looks for damage on this node. If it is nil, the controller starts no checks.
 	Checker Checker
-	// Disk returns the free and the whole size of the disk with the data, in bytes; 0, 0: unknown.
-	// nil: likewise.
+	// Disk returns the free and total bytes of the data disk, or zeros if they are unknown. It may be nil.
 	Disk func() (free, total uint64)
-	// Reserve returns how many bytes of a disk of that size are not for new data. nil: none.
+	// Reserve returns how many bytes new data must leave free on a disk of the given size. It may be nil.
 	Reserve func(total uint64) uint64
-	// Cores is how many the node may use; 0: one.
+	// Cores is the number of CPU cores that the node may use. Zero means one.
 	Cores int
 	// Millicores limits Cores for the planner, in thousandths of a core. Zero means no limit.
 	Millicores int
-	// Requests returns samples of what clients asked of this node, those that ended later than a
-	// time in unix milliseconds. nil: there are none.
+	// Requests returns the samples of client requests that ended after the given time, in Unix milliseconds. It may
+	// be nil.
 	Requests func(after int64) []*flotillav1.Requests
-	// SlowRequests returns the last slow requests of this node's clients. nil: there are none.
+	// SlowRequests returns the last slow requests of this node's clients. It may be nil.
 	SlowRequests func() []*flotillav1.SlowRequest
-	// LastMap is what SaveMap last stored; nil: nothing.
+	// LastMap is the map that SaveMap stored last, or nil.
 	LastMap []byte
-	// SaveMap stores a map for the next start. nil: it is not stored.
+	// SaveMap stores a map for the next start. It may be nil.
 	SaveMap func([]byte) error
-	// Users gets the users of each new map. nil: the controller makes its own.
+	// Users is updated with the users of each new map. If it is nil, the controller creates its own.
 	Users  *access.Users
 	Logger *slog.Logger
-	// Levels are the feature levels of this node. nil: those of this build, and its files need
-	// no preparation.
+	// Levels are the feature levels of this node. If it is nil, the controller uses the levels of this build and
+	// prepares no files.
 	Levels *protocol.Levels
 }
 
-// A call that this node refuses with one of these errors had no effect. The errors of the
-// config group are in names.go.
+// A call that fails with one of these errors had no effect. The errors of the config group are in names.go.
 var (
 	ErrHeardOfCluster = errors.New("there is already a cluster, so none was created")
 	ErrNoReplica      = errors.New("this node has no replica of the config group")
 	ErrStopped        = errors.New("the controller has stopped")
 )
 
-// Controller is a node's part in the config group. It has the Cluster service, the
-// node's copy of the shard map, its registration, and, while the node leads the config
-// group, the reconciler. All methods are safe for concurrent use.
+// Controller runs on every node. It serves the Cluster service, keeps the node's copy of the shard map, and
+// registers the node. While the node leads the config group, it also runs the reconciler. All methods are safe for
+// concurrent use.
 type Controller struct {
 	started time.Time
 	flotillav1.UnimplementedClusterServer
 
-	options   Options
-	logger    *slog.Logger
-	maps      *MapSource
-	saver     mapSaver
-	changed   signal            // fires when peers, leaders or the identity have changed
-	founding  chan struct{}     // has an element while a goroutine may change the identity
-	candidacy lockedCandidacy   // to make a cluster
-	proposals chan struct{}     // has an element for each pending proposal
-	upgrading chan struct{}     // has an element while this node raises the feature level
-	refusals  protocol.Refusals // of registrations, to log each once
+	options Options
+	logger  *slog.Logger
+	maps    *MapSource
+	saver   mapSaver
+	// changed fires when the peers, the leaders or the identity change.
+	changed signal
+	// identitySem is a semaphore that a goroutine holds while it may change the identity.
+	identitySem chan struct{}
+	// candidacy is this node's attempt to create a cluster.
+	candidacy lockedCandidacy
+	// proposalSem is a semaphore that limits the pending proposals.
+	proposalSem chan struct{}
+	// upgradeSem is a semaphore that is held while this node raises the feature level.
+	upgradeSem chan struct{}
+	// refusals remembers refused registrations, so that each is logged only once.
+	refusals  protocol.Refusals
 	revisions revisions
 	orders    orderQueue
 
-	stop     context.CancelFunc
-	ctx      context.Context // ends with Close
-	running  sync.WaitGroup
-	stopping atomic.Bool // BeginStop was called
+	stop context.CancelFunc
+	// ctx is cancelled by Close.
+	ctx     context.Context
+	running sync.WaitGroup
+	// stopping is set by BeginStop.
+	stopping atomic.Bool
 
-	mu      sync.Mutex // guards all below
-	id      Identity
-	host    Host     // nil before there is an identity
-	machine *Machine // of the latest local replica of the config group
-	// unconfirmed is machine while the config group does not say that it is up to date; see confirm.
+	// mu guards the fields below.
+	mu sync.Mutex
+	id Identity
+	// host is nil until the node has an identity.
+	host Host
+	// machine is the state machine of the latest local replica of the config group.
+	machine *Machine
+	// unconfirmed equals machine while read barriers on the config group time out; see confirm.
 	unconfirmed *Machine
-	refusal     string         // why registration is refused, "" if it is not
-	waits       []string       // what the reconciler's operations wait for
-	awaited     []raft.NodeID  // see setAwaited
-	notes       topology.Notes // of the reconciler's last plan
-	hints       map[raft.GroupID]raft.NodeID
-	seen        *flotillav1.ClusterStatus // see LastSeen
-	oversight   *flotillav1.Oversight
-	progress    publishedProgress
+	// refusal is the reason why the registration was refused, or empty.
+	refusal string
+	// waits describes what the reconciler's operations are waiting for.
+	waits []string
+	// awaited lists the nodes whose first report the planner is waiting for.
+	awaited []raft.NodeID
+	// notes are the warnings and advice of the reconciler's last plan.
+	notes topology.Notes
+	hints map[raft.GroupID]raft.NodeID
+	// seen is the status that LastSeen returns.
+	seen      *flotillav1.ClusterStatus
+	oversight *flotillav1.Oversight
+	progress  publishedProgress
 }
 
 // proposalsMax limits the pending proposals of this node. Further callers wait.
@@ -138,8 +152,8 @@ func New(options Options) *Controller {
 		ours := protocol.Ours()
 		options.Levels = protocol.NewLevels(ours.Current, ours.Oldest, func(uint32) error { return nil })
 	}
-	c := &Controller{options: options, logger: options.Logger, founding: make(chan struct{}, 1), upgrading: make(chan struct{}, 1),
-		proposals: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
+	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),
+		proposalSem: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
 	c.started = time.Now()
 	c.candidacy.self = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
@@ -147,14 +161,14 @@ func New(options Options) *Controller {
 	c.maps = newMapSource(c, options.Logger)
 	c.maps.users = cmp.Or(options.Users, c.maps.users)
 	if last, err := DecodeMap(options.LastMap); err == nil {
-		c.maps.users.Follow(last) // even if the cluster has a new ID after a recovery
+		// The stored users apply even if a recovery has given the cluster a new ID.
+		c.maps.users.Follow(last)
 	}
 	return c
 }
 
-// Attach sets the identity of the node and the host of its replicas. A node that has an
-// identity when it starts calls it before Start. For other nodes the controller calls
-// it, with what Home returned.
+// Attach sets the node's identity and the host of its replicas. A node that starts with an identity must call it
+// before Start. Otherwise the controller calls it later, with the host that Home returns.
 func (c *Controller) Attach(id Identity, host Host) {
 	c.mu.Lock()
 	c.id, c.host = id, host
@@ -168,7 +182,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 	c.changed.fire()
 }
 
-// Start begins to register, to follow the map and to reconcile.
+// Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
 	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.followUsers, c.reconcile, c.compareInBackground}
 	for _, run := range loops {

@@ -13,10 +13,10 @@ import (
 // ratePeriod is the time over which the rate of copies is averaged.
 const ratePeriod = time.Minute
 
-// sizeErrorBytes is by how much even the size of a small copy may be wrong.
+// sizeErrorBytes is the tolerated error of a size estimate, however small the copy is.
 const sizeErrorBytes = 4 << 20
 
-// copyKey names a move of a shard to a group, or, if node is set, a copy of the group to that node.
+// copyKey identifies the move of a shard to a group or, if node is set, the copy of a group to that node.
 type copyKey struct {
 	group raft.GroupID
 	node  raft.NodeID
@@ -25,32 +25,33 @@ type copyKey struct {
 
 // copySize is the size of a copy in bytes.
 type copySize struct {
-	// stored is what the data takes on the disk of its source.
+	// stored is the size of the data on the source's disk.
 	stored int64
-	// received can exceed stored, because disks compress.
+	// received counts the bytes received. It can exceed stored, because stored data is compressed.
 	received int64
 }
 
-// copyMeter sums up copies from when the cluster leaves its rest until it rests again. It does no I/O.
+// copyMeter measures the total progress of copies. It resets when no copy is left. It does no I/O.
 type copyMeter struct {
 	open map[copyKey]copySize
-	// done is the bytes of all attempts so far.
+	// done counts the bytes copied so far, including those of failed attempts.
 	done int64
-	// finished sums up the copies that were seen to run and have ended. It tells how well the data compresses.
+	// finished is the total size of the copies that were seen running and have completed. It gives the compression
+	// ratio.
 	finished copySize
 	// advanced is when a copy last grew or ended.
 	advanced time.Time
-	// samples cover ratePeriod, the oldest first.
-	samples []doneAt
+	// samples cover the last ratePeriod, oldest first.
+	samples []progressSample
 }
 
-type doneAt struct {
+type progressSample struct {
 	at   time.Time
 	done int64
 }
 
-// update takes the copies that are running or expected, and keeps the map. arrived tells a copy that has ended well
-// from one that was given up.
+// update records the copies that are running or expected, and returns the progress. It takes ownership of open.
+// arrived reports whether a copy that has ended was completed rather than abandoned.
 func (m *copyMeter) update(now time.Time, open map[copyKey]copySize, arrived func(copyKey) bool) *flotillav1.CopyProgress {
 	if len(open) == 0 {
 		*m = copyMeter{}
@@ -79,7 +80,7 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copySize, arrived fun
 	return p
 }
 
-// closeEnded counts the rest of the copies that have arrived, and reports whether there are any.
+// closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any.
 func (m *copyMeter) closeEnded(open map[copyKey]copySize, arrived func(copyKey) bool) (ended bool) {
 	expansion := m.expansion()
 	for key, c := range m.open {
@@ -100,7 +101,8 @@ func (m *copyMeter) closeEnded(open map[copyKey]copySize, arrived func(copyKey) 
 func (m *copyMeter) addReceived(open map[copyKey]copySize) {
 	for key, c := range open {
 		switch before := m.open[key].received; {
-		case c.received == 0: // A report is missing, or the data is there and the replica catches up.
+		case c.received == 0:
+			// Either a report is missing, or the data has arrived and the replica is catching up.
 			open[key] = copySize{stored: c.stored, received: before}
 		case c.received > before:
 			m.done += c.received - before
@@ -123,10 +125,10 @@ func (m *copyMeter) expansion() float64 {
 
 func (c copySize) ratio() float64 { return max(1, float64(c.received)/float64(max(1, c.stored))) }
 
-// rate takes a sample, and returns bytes a second. It returns 0 during the first second.
+// rate takes a sample and returns the rate in bytes per second. It returns 0 during the first second.
 func (m *copyMeter) rate(now time.Time) uint64 {
 	if len(m.samples) == 0 || now.Sub(m.samples[len(m.samples)-1].at) >= time.Second {
-		m.samples = append(m.samples, doneAt{now, m.done})
+		m.samples = append(m.samples, progressSample{now, m.done})
 	}
 	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= ratePeriod {
 		m.samples = m.samples[1:]
@@ -137,16 +139,16 @@ func (m *copyMeter) rate(now time.Time) uint64 {
 	return uint64(float64(m.done-m.samples[0].done) / now.Sub(m.samples[0].at).Seconds())
 }
 
-// copiesOf finds the copies of a state.
-type copiesOf struct {
+// copySet collects the running and expected copies of a state.
+type copySet struct {
 	state *topology.State
 	sizes map[raft.GroupID]*flotillav1.GroupSize
 	open  map[copyKey]copySize
 }
 
 // runningCopies returns the copies that have been ordered. It leaves out those of the config group, which are tiny.
-func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSize, reports []*flotillav1.NodeReport) copiesOf {
-	c := copiesOf{state: s, sizes: sizes, open: make(map[copyKey]copySize)}
+func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSize, reports []*flotillav1.NodeReport) copySet {
+	c := copySet{state: s, sizes: sizes, open: make(map[copyKey]copySize)}
 	moved := make(map[topology.OperationID]int64)
 	for _, r := range reports {
 		for _, m := range r.Moves {
@@ -159,7 +161,7 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 	snapshots := reportedCopies(reports)
 	for _, g := range s.Groups {
 		for _, m := range g.Members {
-			if snapshot, gets := snapshots[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]; gets || m.Learner {
+			if snapshot, receiving := snapshots[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]; receiving || m.Learner {
 				c.addReplica(g.ID, m.Node, snapshot.received)
 			}
 		}
@@ -167,28 +169,29 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 	return c
 }
 
-// addForeseen adds the copies that the planner will order.
-func (c copiesOf) addForeseen(f topology.Foresight) {
+// addForecast adds the copies that the planner is expected to order.
+func (c copySet) addForecast(f topology.Foresight) {
 	moving := c.state.MovingShards()
 	for _, change := range f.Shards {
-		if _, runs := moving[change.Shard]; !runs && c.state.Shards[change.Shard].Group == change.From {
+		if _, running := moving[change.Shard]; !running && c.state.Shards[change.Shard].Group == change.From {
 			c.addShard(change.Shard, change.To, 0)
 		}
 	}
 	for _, change := range f.Replicas {
 		for _, node := range change.After {
 			key := copyKey{group: change.Group, node: node}
-			if _, runs := c.open[key]; !runs && !change.Created && !slices.Contains(change.Before, node) && !c.arrived(key) {
+			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.arrived(key) {
 				c.addReplica(change.Group, node, 0)
 			}
 		}
 	}
 }
 
-func (c copiesOf) addShard(shard shardmap.ShardID, to raft.GroupID, received int64) {
+func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, received int64) {
 	from := c.state.Shards[shard].Group
 	if from == to {
-		return // It is only being verified.
+		// The shard is already at its target, and is only being verified.
+		return
 	}
 	size := observedSize(c.sizes[from])
 	stored := size.Usual
@@ -198,14 +201,14 @@ func (c copiesOf) addShard(shard shardmap.ShardID, to raft.GroupID, received int
 	c.open[copyKey{group: to, shard: shard}] = copySize{stored: int64(stored), received: received}
 }
 
-func (c copiesOf) addReplica(group raft.GroupID, node raft.NodeID, received int64) {
+func (c copySet) addReplica(group raft.GroupID, node raft.NodeID, received int64) {
 	if group != raft.ConfigGroup {
 		c.open[copyKey{group: group, node: node}] = copySize{stored: int64(c.sizes[group].GetBytes()), received: received}
 	}
 }
 
 // arrived reports whether the group serves the shard, or has a voter on the node.
-func (c copiesOf) arrived(key copyKey) bool {
+func (c copySet) arrived(key copyKey) bool {
 	if key.node == 0 {
 		return c.state.Shards[key.shard].Group == key.group
 	}

@@ -2,9 +2,9 @@ package shardctrler
 
 import "github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 
-// Types that a release has offered, and that Flotilla itself does not use under these names.
+// These types were exported by an earlier release. Flotilla itself does not use these names.
 //
-// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+// Deprecated: they are internal to the config group. Use the Cluster service of package api.
 type (
 	Policy               = topology.Policy
 	ConfigGroup          = topology.ConfigGroup
@@ -59,17 +59,17 @@ type (
 	DriveOutput          = TurnOutput
 )
 
-// Constants that a release has offered, and that Flotilla itself does not use under these names.
+// These constants were exported by an earlier release. Flotilla itself does not use these names.
 //
-// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+// Deprecated: they are internal to the config group. Use the Cluster service of package api.
 const (
 	MoveCancelled = topology.MoveCancelled
 	MoveFailed    = topology.MoveFailed
 )
 
-// Errors that a release has offered, and that Flotilla itself does not use under these names.
+// These errors were exported by an earlier release. Flotilla itself does not use these names.
 //
-// Deprecated: they belong to the inside of the config group. Use the Cluster service of package api.
+// Deprecated: they are internal to the config group. Use the Cluster service of package api.
 var (
 	ErrInitialised  = topology.ErrInitialised
 	ErrOtherCluster = topology.ErrOtherCluster

@@ -14,7 +14,7 @@
 //
 //	state ──Plan──▶ operations ──Commit──▶ log (ids) ──Execute──▶ group leaders
 //	  ▲                                                              │
-//	  └────────────── Finish, Observe ◀── answers, node reports ─────┘
+//	  └────────────── Finish, Observe ◀── responses, node reports ───┘
 //
 // An operation is in the log before anything is sent, and every step can be repeated.
 // So the config group may lose its leader at any point; the next one continues.
@@ -27,9 +27,9 @@
 //
 // # Checks for damage
 //
-// The leader of the config group also paces the comparison of each group's replicas, and
-// records in the config group how far it has come; see verifier_schedule.go. Each node
-// paces the check of its own files. The Verifier service runs both checks on demand.
+// The leader of the config group also paces the comparison of each group's replicas, and records the progress in
+// the config group; see verifier_schedule.go. Each node paces the check of its own files. The Verifier service runs
+// both checks on demand.
 //
 // # What it refuses
 //

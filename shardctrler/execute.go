@@ -43,10 +43,9 @@ func (c *Controller) Execute(ctx context.Context, r *flotillav1.ExecuteRequest) 
 	}
 }
 
-// CarryOut carries out an operation of the reconciler if the node of groups and shards
-// leads the group. It calls done at most once, perhaps from another goroutine, and
-// never if the node stops. An error means that the request is wrong; any other outcome
-// is in the answer.
+// CarryOut executes an operation of the reconciler if the local node, represented by groups and shards, leads the
+// group. It calls done at most once, possibly from another goroutine, and never if the node stops. An error means
+// that the request is invalid. The response reports every other outcome.
 func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done func(*flotillav1.ExecuteResponse, error)) {
 	st, ok := groups.Status(raft.GroupID(r.Group))
 	order, recovers := r.Operation.(*flotillav1.ExecuteRequest_Recover)
@@ -71,9 +70,9 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 	}
 	switch op := r.Operation.(type) {
 	case *flotillav1.ExecuteRequest_TransferLeader:
-		finish(transfer(groups, st, raft.NodeID(op.TransferLeader.GetToNode())))
+		finish(transferLeadership(groups, st, raft.NodeID(op.TransferLeader.GetToNode())))
 	case *flotillav1.ExecuteRequest_ChangeMembership:
-		change(groups, st, r.Epoch, mapcodec.DecodeMembers(op.ChangeMembership.GetMembers()), finish)
+		changeMembership(groups, st, r.Epoch, mapcodec.DecodeMembers(op.ChangeMembership.GetMembers()), finish)
 	case *flotillav1.ExecuteRequest_Birth:
 		createShards(shards, st.Group, op.Birth, finish)
 	case *flotillav1.ExecuteRequest_ImportShard:
@@ -105,8 +104,8 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 	}
 }
 
-// transfer hands leadership over to the replica on a node.
-func transfer(groups Groups, st GroupStatus, to raft.NodeID) (string, error) {
+// transferLeadership hands leadership over to the replica on a node.
+func transferLeadership(groups Groups, st GroupStatus, to raft.NodeID) (string, error) {
 	if st.Leader.Node == to {
 		return fmt.Sprintf("node %d leads already", to), nil
 	}
@@ -120,8 +119,8 @@ func transfer(groups Groups, st GroupStatus, to raft.NodeID) (string, error) {
 	return fmt.Sprintf("node %d hands over to node %d", st.Leader.Node, to), nil
 }
 
-// change proposes a membership. If it is repeated, it finds that the group has it.
-func change(groups Groups, st GroupStatus, epoch uint64, members []shardmap.Member, finish func(string, error)) {
+// changeMembership proposes a new membership. It is idempotent.
+func changeMembership(groups Groups, st GroupStatus, epoch uint64, members []shardmap.Member, finish func(string, error)) {
 	have := observedMembers(st)
 	switch {
 	case st.changing():
@@ -182,7 +181,7 @@ func (c *Controller) orderTransfer(ctx context.Context, r *flotillav1.ExecuteReq
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.Execute, r, local)
 }
 
-// plainMembers drops what the leader has observed.
+// plainMembers returns the members without the leader's observations.
 func plainMembers(members []topology.ObservedMember) []shardmap.Member {
 	plain := make([]shardmap.Member, len(members))
 	for i, m := range members {

@@ -26,33 +26,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// fakeCluster is a world of nodes whose consensus is perfect and whose
-// machines crash: one log of the config group that all its replicas apply, and
-// for each group a membership, a leader among the live, and births. It runs in
-// a synctest bubble; gRPC runs over bufconn.
+// fakeCluster simulates nodes with perfect consensus on machines that can crash. The config group has a single log,
+// which all its replicas apply. Every other group has only a membership, a leader among the live nodes, and its
+// shards. The cluster runs in a synctest bubble, and gRPC runs over bufconn.
 type fakeCluster struct {
 	// Each node has this disk, and each group this size. They must be set before the first node is added.
 	diskFree, diskTotal uint64
 	groupSize           *flotillav1.GroupSize
 
-	t       *testing.T
-	latency time.Duration                            // of streams; set before there are any
-	calls   func() time.Duration                     // how late a call arrives; nil: at once
-	meet    func(context.Context) ([]Peer, []string) // see Options.Meet
-	// crash, if set, is asked before and after each proposal to the config
-	// group; true kills the proposing node there.
+	t *testing.T
+	// latency delays each message of a stream. It must be set before any stream starts.
+	latency time.Duration
+	// callDelay returns how long a unary call is delayed. It may be nil.
+	callDelay func() time.Duration
+	// meet is passed to each node as Options.Meet.
+	meet func(context.Context) ([]Peer, []string)
+	// crash, if set, is called before and after each proposal to the config group. If it returns true, the
+	// proposing node crashes at that point.
 	crash func(proposal int, applied bool) bool
 
-	mu        sync.Mutex // guards all below
+	// mu guards the fields below.
+	mu        sync.Mutex
 	log       [][]byte
 	proposals int
 	groups    map[raft.GroupID]*fakeGroup
-	nodes     map[string]*fakeNode // by address
-	stuck     bool                 // moves do not go on
-	refuse    bool                 // the targets of moves refuse their copies
-	closed    bool
-	backward  raft.GroupID // that stays at level 1
-	work      sync.WaitGroup
+	// nodes is keyed by address.
+	nodes map[string]*fakeNode
+	// stuck makes all moves stop progressing.
+	stuck bool
+	// refuse makes the targets of moves refuse their copies.
+	refuse bool
+	closed bool
+	// heldBack is a group that stays at feature level 1.
+	heldBack raft.GroupID
+	work     sync.WaitGroup
 }
 
 type fakeGroup struct {
@@ -62,29 +69,33 @@ type fakeGroup struct {
 	leader     raft.NodeID
 	term       raft.Term
 	electing   bool
-	born       []shardmap.ShardID // nil: not yet
+	// born holds the group's shards. It is nil until the group's Birth.
+	born       []shardmap.ShardID
 	generation shardmap.Generation
-	births     int // how often it was really born
-	imports    map[shardmap.ShardID]*fakeImport
+	// births counts the Birth calls that had an effect.
+	births  int
+	imports map[shardmap.ShardID]*fakeImport
 }
 
-// fakeImport is a move into a group: each question takes it a phase further.
+// fakeImport is a move into a group. Each call of Import advances it by one phase.
 type fakeImport struct {
 	number uint64
 	order  *flotillav1.ImportShard
-	phase  int // of fakePhases
-	ended  string
+	// phase is an index into fakePhases.
+	phase int
+	ended string
 }
 
-// fakeNode is one process with its data dir: what is below disk survives.
+// fakeNode is one process with its data directory.
 type fakeNode struct {
 	cluster *fakeCluster
 	addr    string
 	reg     topology.Registration
 
-	// guarded by cluster.mu
-	alive    bool
-	killed   bool // about to crash
+	// The following fields are guarded by cluster.mu.
+	alive bool
+	// killed is true if the node is about to crash.
+	killed   bool
 	ctrl     *Controller
 	server   *grpc.Server
 	listener *bufconn.Listener
@@ -93,22 +104,32 @@ type fakeNode struct {
 	applied  int
 	stopped  chan struct{}
 
-	release  uint32             // highest feature level that its build supports
-	prepares func(uint32) error // called before its files are prepared; nil: that succeeds
+	// release is the highest feature level that the node's build supports.
+	release uint32
+	// onPrepare is called before the node's files are prepared for a level. It may be nil.
+	onPrepare func(uint32) error
 
-	founded int                          // how often Found was called
-	onFound func()                       // called at its end
-	deaf    bool                         // gossip tells it of no node without a cluster
-	lags    bool                         // its replica of the config group applies only what a Barrier asks for
-	former  string                       // an address that gossip still has of it, and where no node answers; "": none
-	told    map[raft.GroupID]GroupStatus // see Changes
-	severed bool                         // it hears nothing of the config group any more, and does not know
+	// founded counts the calls of Found.
+	founded int
+	// onFound is called at the end of Found. It may be nil.
+	onFound func()
+	// deaf hides the nodes without a cluster from this node's gossip.
+	deaf bool
+	// lags makes the node's replica of the config group apply entries only during a Barrier.
+	lags bool
+	// former is an outdated address that gossip still lists for the node, or empty. Nothing responds there.
+	former string
+	// lastChanges holds the statuses at the last call of Changes.
+	lastChanges map[raft.GroupID]GroupStatus
+	// severed cuts the node off from the config group without the node noticing.
+	severed bool
 
-	// disk
+	// The following fields are the node's disk, and survive a crash.
 	identity Identity
 	hosted   map[raft.GroupID]raft.ReplicaID
 	lastMap  []byte
-	prepared uint32 // feature level
+	// prepared is the feature level that the node's files are prepared for.
+	prepared uint32
 }
 
 const fakeElection = 100 * time.Millisecond
@@ -123,12 +144,12 @@ func (f *fakeCluster) lookup(addr string) *fakeNode {
 	return f.nodes[addr]
 }
 
-// add makes a node with an empty data dir and starts it.
+// add creates a node with an empty data directory and starts it.
 func (f *fakeCluster) add(name, zone string) *fakeNode {
 	return f.addRelease(name, zone, protocol.Highest)
 }
 
-// addRelease is add for a build that supports feature levels up to highest.
+// addRelease is like add, for a build that supports feature levels up to highest.
 func (f *fakeCluster) addRelease(name, zone string, highest uint32) *fakeNode {
 	n := &fakeNode{cluster: f, release: highest, prepared: protocol.Lowest, addr: name + ":7000", hosted: make(map[raft.GroupID]raft.ReplicaID),
 		reg: topology.Registration{RandomID: "random-" + name, Name: name, Zone: zone, Addr: name + ":7000"}}
@@ -159,15 +180,20 @@ func (n *fakeNode) start() {
 		flotillav1.RegisterSettingsServer(server, ctrl.Settings())
 	}
 	f.mu.Lock()
-	if f.closed { // since kill looked: otherwise this node would never be stopped
+	// The cluster was closed after kill checked, so nothing would stop this node.
+	if f.closed {
 		f.mu.Unlock()
 		server.Stop()
 		ctrl.Close()
 		return
 	}
-	n.killed, n.told = false, nil
-	n.alive, n.ctrl, n.server, n.listener = true, ctrl, server, listener
-	n.conns, n.machine, n.applied, n.stopped = make(map[string]*grpc.ClientConn), nil, 0, make(chan struct{})
+	n.killed = false
+	n.lastChanges = nil
+	n.alive = true
+	n.ctrl, n.server, n.listener = ctrl, server, listener
+	n.conns = make(map[string]*grpc.ClientConn)
+	n.machine, n.applied = nil, 0
+	n.stopped = make(chan struct{})
 	if _, ok := n.hosted[raft.ConfigGroup]; ok {
 		n.startMachine()
 	}
@@ -186,7 +212,7 @@ func (n *fakeNode) start() {
 // prepare writes the feature level into the node's files.
 func (n *fakeNode) prepare(level uint32) error {
 	n.cluster.mu.Lock()
-	hook := n.prepares
+	hook := n.onPrepare
 	n.cluster.mu.Unlock()
 	if hook != nil {
 		if err := hook(level); err != nil {
@@ -199,7 +225,7 @@ func (n *fakeNode) prepare(level uint32) error {
 	return nil
 }
 
-// startMachine begins a replica of the config group; cluster.mu is held.
+// startMachine starts a replica of the config group. The caller must hold cluster.mu.
 func (n *fakeNode) startMachine() {
 	n.machine, n.applied = n.ctrl.newMachine(), 0
 	n.catchUp()
@@ -249,7 +275,7 @@ func (n *fakeNode) follow(ctrl *Controller, stopped chan struct{}) {
 	for {
 		changed := ctrl.Maps().Changed()
 		if m := ctrl.Maps().Current(); m != nil {
-			n.obey(m)
+			n.startReplicas(m)
 		}
 		select {
 		case <-changed:
@@ -259,7 +285,7 @@ func (n *fakeNode) follow(ctrl *Controller, stopped chan struct{}) {
 	}
 }
 
-func (n *fakeNode) obey(m *shardmap.Map) {
+func (n *fakeNode) startReplicas(m *shardmap.Map) {
 	f := n.cluster
 	f.mu.Lock()
 	if !n.alive {
@@ -283,8 +309,7 @@ func (n *fakeNode) obey(m *shardmap.Map) {
 	f.changed()
 }
 
-// changed elects where a leader is missing and a majority is there, and tells
-// all controllers.
+// changed starts an election in each group that has a majority but no leader, and notifies all controllers.
 func (f *fakeCluster) changed() {
 	f.mu.Lock()
 	for _, g := range f.groups {
@@ -319,22 +344,22 @@ func (f *fakeCluster) elect(g *fakeGroup) {
 	f.changed()
 }
 
-// candidate is who would be elected: the preferred node or the first voter
-// that is there, if a majority is.
+// candidate returns the node that would be elected: the preferred node, or else the first live voter. It returns 0
+// if there is no majority.
 func (f *fakeCluster) candidate(g *fakeGroup) raft.NodeID {
-	var there []raft.NodeID
+	var live []raft.NodeID
 	for _, m := range g.membership.Voters {
 		if n := f.byID(m.Node); n != nil && n.alive && n.hosted[g.id] == m.Replica {
-			there = append(there, m.Node)
+			live = append(live, m.Node)
 		}
 	}
 	switch {
-	case len(there)*2 <= len(g.membership.Voters):
+	case len(live)*2 <= len(g.membership.Voters):
 		return 0
-	case slices.Contains(there, g.preferred):
+	case slices.Contains(live, g.preferred):
 		return g.preferred
 	}
-	return there[0]
+	return live[0]
 }
 
 func (f *fakeCluster) byID(id raft.NodeID) *fakeNode {
@@ -353,7 +378,7 @@ func (f *fakeCluster) isAlive(id raft.NodeID) bool {
 	return n != nil && n.alive
 }
 
-// catchUp applies what this node's replica of the config group has not yet.
+// catchUp applies the outstanding entries to this node's replica of the config group.
 func (n *fakeNode) catchUp() {
 	g := n.cluster.groups[raft.ConfigGroup]
 	if n.machine == nil || g == nil || n.lags || n.severed || !n.isMember(g) {
@@ -373,7 +398,7 @@ func (n *fakeNode) isMember(g *fakeGroup) bool {
 	return slices.ContainsFunc(g.membership.Voters, has) || slices.ContainsFunc(g.membership.Learners, has)
 }
 
-// fakeNow is a stamp; a real one is in the entry.
+// fakeNow returns the time stamp for all entries.
 func fakeNow() int64 { return 1_700_000_000_000 }
 
 type discardRecords struct{}
@@ -381,7 +406,7 @@ type discardRecords struct{}
 func (discardRecords) Set(_, _ []byte) {}
 func (discardRecords) Delete(_ []byte) {}
 
-// Home.
+// The following methods implement Home.
 
 func (n *fakeNode) Found(_ context.Context, id Identity) (Host, error) {
 	f := n.cluster
@@ -409,7 +434,7 @@ func (n *fakeNode) Adopt(_ context.Context, id Identity) (Host, error) {
 	return n, nil
 }
 
-// Host.
+// The following methods implement Host.
 
 var errCrashed = errors.New("this node has crashed")
 
@@ -450,7 +475,7 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 	return results[0], nil
 }
 
-// kill crashes a node from within and starts it again a little later.
+// kill crashes a node in the background, and restarts it a little later. The node's own goroutines may call it.
 func (f *fakeCluster) kill(n *fakeNode) {
 	f.mu.Lock()
 	killed := n.killed
@@ -542,20 +567,22 @@ func (n *fakeNode) Statuses() []GroupStatus {
 	return statuses
 }
 
-// Changes compares with the last call. Node 1 cannot tell any changes, like one with a stuck worker.
+// Changes returns the groups whose status differs from the last call. On node 1 it always fails, as it does on a
+// node with a stuck worker.
 func (n *fakeNode) Changes(all bool) (c Changes, ok bool) {
 	statuses := n.Statuses()
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	if n.identity.Node == 1 || !all && n.told == nil {
+	if n.identity.Node == 1 || !all && n.lastChanges == nil {
 		return Changes{}, false
 	}
-	before := n.told
-	n.told = make(map[raft.GroupID]GroupStatus)
+	before := n.lastChanges
+	n.lastChanges = make(map[raft.GroupID]GroupStatus)
 	for _, st := range statuses {
-		n.told[st.Group] = st
+		n.lastChanges[st.Group] = st
 		switch {
-		case !all && reflect.DeepEqual(before[st.Group], st) && len(n.cluster.groups[st.Group].imports) == 0: // a move needs entries
+		case !all && reflect.DeepEqual(before[st.Group], st) && len(n.cluster.groups[st.Group].imports) == 0:
+			// Nothing has changed. A group with a move always counts as changed, because a move writes entries.
 		case st.IsLeader:
 			c.Led = append(c.Led, st)
 		default:
@@ -563,7 +590,7 @@ func (n *fakeNode) Changes(all bool) (c Changes, ok bool) {
 		}
 	}
 	for id := range before {
-		if _, there := n.told[id]; !there {
+		if _, exists := n.lastChanges[id]; !exists {
 			c.Others = append(c.Others, id)
 		}
 	}
@@ -612,7 +639,8 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 	}
 	next := raft.Membership{Epoch: epoch + 1, Voters: voters, Learners: learners}
 	if !slices.Equal(voters, g.membership.Voters) {
-		next.Epoch = epoch + 2 // through a joint phase
+		// A change of voters passes through a joint phase.
+		next.Epoch = epoch + 2
 	}
 	g.membership = next
 	f.mu.Unlock()
@@ -620,7 +648,7 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 	return nil
 }
 
-// Shards.
+// The following methods implement Shards.
 
 func (n *fakeNode) Birth(id raft.GroupID, shards []shardmap.ShardID, generation shardmap.Generation, done func(error)) {
 	n.cluster.mu.Lock()
@@ -653,7 +681,8 @@ func (n *fakeNode) Import(id raft.GroupID, number uint64, order *flotillav1.Impo
 		g.imports[shard] = x
 	}
 	switch {
-	case number < x.number: // a late one
+	case number < x.number:
+		// The request is for an earlier move.
 		n.cluster.mu.Unlock()
 		done(nil, fmt.Errorf("shard %d has seen migration %d", shard, x.number))
 		return
@@ -664,7 +693,8 @@ func (n *fakeNode) Import(id raft.GroupID, number uint64, order *flotillav1.Impo
 		x.ended = phaseFailed
 	case n.cluster.stuck:
 	case x.phase < len(fakePhases)-1:
-		if x.phase++; fakePhases[x.phase] == phaseVerifying {
+		x.phase++
+		if fakePhases[x.phase] == phaseVerifying {
 			from := n.cluster.groups[raft.GroupID(order.GetFromGroup())]
 			from.born = slices.DeleteFunc(from.born, func(s shardmap.ShardID) bool { return s == shard })
 			g.born = append(g.born, shard)
@@ -683,7 +713,8 @@ func (x *fakeImport) report() *flotillav1.MoveReport {
 	return r
 }
 
-// Settle: a group has what it has, and what is at others by the table it has since.
+// Settle reports all shards of the group. A shard that the table assigns to another group is reported in the next
+// generation, as if it had moved here since.
 func (n *fakeNode) Settle(id raft.GroupID, _ uint64, order *flotillav1.Settle, done func([]*flotillav1.ShardStatus, error)) {
 	n.cluster.mu.Lock()
 	g := n.cluster.groups[id]
@@ -704,10 +735,10 @@ func (n *fakeNode) Settle(id raft.GroupID, _ uint64, order *flotillav1.Settle, d
 	done(has, nil)
 }
 
-// GroupLevel: a group has the cluster's level at once, unless it is held back.
+// GroupLevel returns the cluster's level, unless the group is held back.
 func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	n.cluster.mu.Lock()
-	back := n.cluster.backward == id
+	back := n.cluster.heldBack == id
 	n.cluster.mu.Unlock()
 	if m := n.controller().Maps().Current(); m != nil && !back {
 		return max(protocol.Lowest, m.Level)
@@ -715,7 +746,7 @@ func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	return protocol.Lowest
 }
 
-// TxnWaits: in each group but the first with data, one transaction waits for that one.
+// TxnWaits reports one transaction that waits for the first data group, in every other group.
 func (n *fakeNode) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	if id == raft.ConfigGroup+1 {
 		return nil
@@ -749,7 +780,7 @@ func (n *fakeNode) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 	return statuses
 }
 
-// Peers: gossip knows everybody who is alive.
+// Peers returns all live nodes, as perfect gossip would.
 
 func (n *fakeNode) Peers() []Peer {
 	n.cluster.mu.Lock()
@@ -779,8 +810,8 @@ func (n *fakeNode) dial(addr string) (grpc.ClientConnInterface, error) {
 			return lateStream{stream, n.cluster}, err
 		}),
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			if n.cluster.calls != nil {
-				time.Sleep(n.cluster.calls())
+			if n.cluster.callDelay != nil {
+				time.Sleep(n.cluster.callDelay())
 			}
 			return invoker(ctx, method, req, reply, cc, opts...)
 		}),
@@ -797,7 +828,7 @@ func (n *fakeNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	return conn, err
 }
 
-// lateStream brings what comes over a stream after the cluster's latency.
+// lateStream delays each received message by the cluster's latency.
 type lateStream struct {
 	grpc.ClientStream
 	f *fakeCluster
@@ -821,20 +852,20 @@ func (f *fakeCluster) isUp(n *fakeNode) bool {
 	return n.alive
 }
 
-// controller is the node's present one.
+// controller returns the node's current controller.
 func (n *fakeNode) controller() *Controller {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
 	return n.ctrl
 }
 
-// waitFor requires that ok holds within a limit of virtual time, and returns how long that took.
+// waitFor fails the test unless ok returns true within a limit of virtual time. It returns how long that took.
 func waitFor(t *testing.T, what string, limit time.Duration, ok func() bool) time.Duration {
 	t.Helper()
 	began := time.Now()
 	wait.Within(t, limit, func() error {
 		if !ok() {
-			return fmt.Errorf("still not: %s", what)
+			return fmt.Errorf("still waiting for: %s", what)
 		}
 		return nil
 	})

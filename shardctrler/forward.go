@@ -20,13 +20,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Limits of forwarding. The node that the client asked tries until the deadline. Each other
-// node passes the call on at most once.
+// These constants limit forwarding. The node that the client called retries until the deadline. Every other node
+// forwards the call at most once.
 const (
-	hopsMax           = 3
-	hopsKey           = "flotilla-hops"
-	callTimeout       = 5 * time.Second // for a call without a deadline
-	forwardTimeout    = 2 * time.Second // of the first attempt on other nodes; it doubles each time
+	hopsMax = 3
+	hopsKey = "flotilla-hops"
+	// callTimeout applies to calls without a deadline.
+	callTimeout = 5 * time.Second
+	// forwardTimeout limits the first attempt on another node. It doubles with each retry.
+	forwardTimeout    = 2 * time.Second
 	forwardBackoffMin = 20 * time.Millisecond
 	forwardBackoffMax = 200 * time.Millisecond
 )
@@ -37,7 +39,7 @@ var (
 	errHops     = errors.New("the leader of the config group was not found within 3 hops")
 )
 
-// hopsOf returns how often a call was forwarded.
+// hopsOf returns how many times a call has been forwarded.
 func hopsOf(ctx context.Context) int {
 	md, _ := metadata.FromIncomingContext(ctx)
 	values := md.Get(hopsKey)
@@ -65,14 +67,14 @@ func withCallTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeout(ctx, callTimeout)
 }
 
-// errElsewhere is returned by the local part of a call if another node has to answer it.
+// errElsewhere is returned by the local handler of a call that another node must handle.
 var errElsewhere = errors.New("another node has to do this")
 
 // clusterMethod is a method of the Cluster service.
 type clusterMethod[Q, A any] = func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error)
 
-// forward answers a call of the Cluster service here if local can, and otherwise passes it on to a node that can. local
-// returns errElsewhere if it cannot.
+// forward handles a call of the Cluster service by calling local. If local returns errElsewhere, it forwards the
+// call to another node.
 func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, local func(context.Context) (A, error)) (A, error) {
 	return forwardTo(ctx, c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
@@ -80,7 +82,7 @@ func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[
 	})
 }
 
-// readState is forward for a call that only reads the latest state.
+// readState is like forward, for a call that only reads the latest state.
 func readState[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, answer func(*topology.State) (A, error)) (A, error) {
 	return forward(ctx, c, method, r, func(ctx context.Context) (A, error) {
@@ -93,7 +95,7 @@ func readState[Q, A any](ctx context.Context, c *Controller, method clusterMetho
 	})
 }
 
-// forwardTo is forward for any call.
+// forwardTo is like forward, for a call of any service.
 func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Context) (A, error), remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
@@ -102,7 +104,7 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
 		viewChanged := c.News()
 		v, err := forwardOnce(ctx, c, timeout, local, remote)
-		if err == nil || final(err) || hopsOf(ctx) > 0 {
+		if err == nil || isFinal(err) || hopsOf(ctx) > 0 {
 			return v, c.toStatus(err)
 		}
 		sleep(ctx, pauses.Wait(tries), viewChanged)
@@ -112,8 +114,8 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	}
 }
 
-// final reports whether an error is an answer, so that another attempt would not help.
-func final(err error) bool {
+// isFinal reports whether an error is definitive, so that a retry would not help.
+func isFinal(err error) bool {
 	if errors.Is(err, topology.ErrNotInitialised) {
 		return true
 	}
@@ -124,8 +126,7 @@ func final(err error) bool {
 	return true
 }
 
-// forwardOnce tries here and then on each node that may know better. Each gets the time
-// timeout.
+// forwardOnce tries the call locally, and then on each likely leader. timeout limits each remote attempt.
 func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duration,
 	local func(context.Context) (A, error),
 	remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
@@ -145,7 +146,7 @@ func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duratio
 			attempt, cancel := context.WithTimeout(oneMoreHop(ctx), timeout)
 			v, err = remote(attempt, conn)
 			cancel()
-			if err == nil || final(err) || ctx.Err() != nil {
+			if err == nil || isFinal(err) || ctx.Err() != nil {
 				return v, err
 			}
 			last = err
@@ -169,20 +170,20 @@ func (c *Controller) configLeaders() []raft.NodeID {
 	return slices.DeleteFunc(nodes, func(n raft.NodeID) bool { return n == id.Node })
 }
 
-// propose commits a command and returns its answer. It returns errElsewhere if this
-// node does not lead the config group.
+// propose commits a command and returns its result. It returns errElsewhere if this node does not lead the config
+// group.
 func (c *Controller) propose(ctx context.Context, command topology.Command) (any, error) {
 	at, leads := c.leads()
 	if !leads {
 		return nil, errElsewhere
 	}
 	select {
-	case c.proposals <- struct{}{}:
-		defer func() { <-c.proposals }()
+	case c.proposalSem <- struct{}{}:
+		defer func() { <-c.proposalSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, err := at.host.Propose(ctx, topology.EncodeCommand(signed(ctx, at.machine.State(), command)))
+	answer, err := at.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, at.machine.State(), command)))
 	var notLeader *NotLeaderError
 	if errors.As(err, &notLeader) || errors.Is(err, ErrNoReplica) {
 		return nil, errElsewhere
@@ -221,13 +222,13 @@ func (c *Controller) current(ctx context.Context) (*topology.State, error) {
 	return s, nil
 }
 
-// toStatus is the function of that name with the names of nodes in what the config group says.
+// toStatus is like the function toStatus, but adds node names to the errors of the config group.
 func (c *Controller) toStatus(err error) error {
-	var wrong *topology.InvalidError
-	var passed *topology.StaleError
+	var invalid *topology.InvalidError
+	var stale *topology.StaleError
 	_, _, machine := c.parts()
-	if machine == nil || !errors.As(err, &wrong) && !errors.As(err, &passed) {
+	if machine == nil || !errors.As(err, &invalid) && !errors.As(err, &stale) {
 		return toStatus(err)
 	}
-	return status.Error(codeOf(err), namesIn(machine.State()).in(err.Error()))
+	return status.Error(codeOf(err), namesIn(machine.State()).annotate(err.Error()))
 }

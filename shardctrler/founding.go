@@ -20,31 +20,36 @@ import (
 // If several nodes run Init at the same time, only one may create a cluster. So Init needs
 // the agreement of every reachable node that has no cluster.
 //
-// A node first marks itself as a candidate, then looks for other nodes, and then asks all of
-// them. If two nodes do this at the same time, each is a candidate before it asks the other,
-// so at least one of them learns of the other. The one with the lower random ID goes first.
-// The other asks again until there is a cluster, which it names in its error, or until the
-// first has given up or failed.
+// A node first marks itself as a candidate, then discovers the other nodes, and then asks all of them. If two nodes
+// do this at the same time, each is a candidate before it asks the other, so at least one learns of the other. The
+// node with the lower random ID wins. The loser keeps asking until the winner has created the cluster, given up or
+// failed. If there is a cluster, the loser names it in its error.
 //
-// A node remembers which nodes have asked it, because gossip may not know them yet, and asks
-// them in turn. It remembers nothing else, so a node that fails holds up the others for
-// seconds at most.
+// A node remembers the nodes that have asked it and asks them in turn, because gossip may not know them yet. It
+// keeps no other state, so a failed node delays the others by a few seconds at most.
 
-// Times of this agreement.
 const (
-	foundingPauseMin  = 10 * time.Millisecond // between two rounds of questions
-	foundingPauseMax  = 200 * time.Millisecond
-	foundingAnswerMax = time.Second      // for one answer
-	foundingRoundMax  = 2 * time.Second  // a longer round does not count, because the process was suspended
-	foundingSilentMax = 3 * time.Second  // how long to wait for a known node that does not answer: it may be starting
-	foundingMax       = 9 * time.Second  // in all; the command waits for 10 s
-	foundingAsksMax   = 64               // questions at once, and remembered nodes that have asked
-	foundingAskedMax  = 10 * time.Second // how long they are remembered; then gossip knows them
+	// foundingPauseMin and foundingPauseMax bound the pause between two rounds of requests.
+	foundingPauseMin = 10 * time.Millisecond
+	foundingPauseMax = 200 * time.Millisecond
+	// foundingRequestTimeout limits the wait for a response.
+	foundingRequestTimeout = time.Second
+	// A round that takes longer than foundingRoundMax is discarded, because the process must have been suspended.
+	foundingRoundMax = 2 * time.Second
+	// foundingSilentMax limits the wait for a known node that does not respond. It may still be starting.
+	foundingSilentMax = 3 * time.Second
+	// foundingTimeout limits the whole agreement. The command line waits for 10 s.
+	foundingTimeout = 9 * time.Second
+	// foundingAsksMax limits both the concurrent requests and the number of remembered askers.
+	foundingAsksMax = 64
+	// askerTTL is how long an asker is remembered. By then gossip knows it.
+	askerTTL = 10 * time.Second
 )
 
-// candidacy is whether this node wants to create a cluster. See above.
+// candidacy is the state of this node's attempt to create a cluster.
 type candidacy struct {
-	self  string // random id
+	// self is this node's random ID.
+	self  string
 	state candidacyState
 }
 
@@ -53,14 +58,16 @@ type candidacyState uint8
 const (
 	candidacyNone candidacyState = iota
 	candidacyAsking
-	candidacyYielded  // while asking, to a node with a lower random ID
-	candidacyFounding // all have agreed
+	// candidacyYielded means that a candidate with a lower random ID has asked during the current round.
+	candidacyYielded
+	// candidacyFounding means that all nodes have agreed.
+	candidacyFounding
 )
 
-// ask begins a round of questions to all others.
+// ask begins a round of requests to all other nodes.
 func (c *candidacy) ask() { c.state = candidacyAsking }
 
-// asked answers another node that wants to create a cluster.
+// asked handles the request of another candidate, and reports whether this node objects.
 func (c *candidacy) asked(by string) (objects bool) {
 	switch c.state {
 	case candidacyFounding:
@@ -75,7 +82,7 @@ func (c *candidacy) asked(by string) (objects bool) {
 	return false
 }
 
-// found ends a round without objections; false: another node goes first.
+// found ends a round in which no node objected. It returns false if this node has yielded to another candidate.
 func (c *candidacy) found() bool {
 	if c.state == candidacyYielded {
 		return false
@@ -91,17 +98,18 @@ func (c *candidacy) withdraw() { c.state = candidacyNone }
 type lockedCandidacy struct {
 	mu sync.Mutex
 	candidacy
-	askers map[string]time.Time // when the node at each address has asked
+	// askers maps the address of each node that has asked to the time of its request.
+	askers map[string]time.Time
 }
 
-// askedBy answers a node and remembers it.
+// askedBy is like asked, and also remembers the asker's address.
 func (c *lockedCandidacy) askedBy(id, addr string) (objects bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.askers == nil {
 		c.askers = make(map[string]time.Time)
 	}
-	c.forget()
+	c.expireAskers()
 	if _, known := c.askers[addr]; addr != "" && (known || len(c.askers) < foundingAsksMax) {
 		c.askers[addr] = time.Now()
 	}
@@ -112,16 +120,16 @@ func (c *lockedCandidacy) askedBy(id, addr string) (objects bool) {
 func (c *lockedCandidacy) recent() (peers []Peer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.forget()
+	c.expireAskers()
 	for addr := range c.askers {
 		peers = append(peers, Peer{Addr: addr})
 	}
 	return peers
 }
 
-// forget drops the others.
-func (c *lockedCandidacy) forget() {
-	maps.DeleteFunc(c.askers, func(_ string, at time.Time) bool { return time.Since(at) > foundingAskedMax })
+// expireAskers drops the askers that are older than askerTTL.
+func (c *lockedCandidacy) expireAskers() {
+	maps.DeleteFunc(c.askers, func(_ string, at time.Time) bool { return time.Since(at) > askerTTL })
 }
 
 func (c *lockedCandidacy) change(step func(*candidacy)) {
@@ -130,36 +138,39 @@ func (c *lockedCandidacy) change(step func(*candidacy)) {
 	step(&c.candidacy)
 }
 
-// founders is the Founding service.
-type founders struct {
+// foundingServer implements the Founding service.
+type foundingServer struct {
 	flotillav1.UnimplementedFoundingServer
 	controller *Controller
 }
 
 // Founding returns the service by which nodes agree which of them creates a cluster;
 // see Init.
-func (c *Controller) Founding() flotillav1.FoundingServer { return founders{controller: c} }
+func (c *Controller) Founding() flotillav1.FoundingServer { return foundingServer{controller: c} }
 
-// MayFound answers another node. It reads the cluster ID after the candidacy, because a
-// candidacy that has just ended may have set it.
-func (f founders) MayFound(_ context.Context, r *flotillav1.MayFoundRequest) (*flotillav1.MayFoundResponse, error) {
+// MayFound handles the request of another candidate. It reads the cluster ID after the candidacy, because a
+// candidacy that has just ended may have set the ID.
+func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundRequest) (*flotillav1.MayFoundResponse, error) {
 	answer := &flotillav1.MayFoundResponse{Objects: f.controller.candidacy.askedBy(r.RandomId, r.Addr)}
-	answer.ClusterId, answer.Protocol = f.controller.identity().ClusterID, f.controller.options.Levels.Highest()
+	answer.ClusterId = f.controller.identity().ClusterID
+	answer.Protocol = f.controller.options.Levels.Highest()
 	return answer, nil
 }
 
-// agree waits until every reachable node without a cluster lets this node create one. The
-// caller must withdraw the candidacy in any case. level is the highest feature level that all known
-// nodes support. silent are the addresses to join, if no node answered at any.
+// agree waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
+// candidacy in any case. level is the highest feature level that all known nodes support. If no node responded at
+// any join address, silent lists those addresses.
 func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, foundingMax, fmt.Errorf("no agreement within %s", foundingMax))
+	ctx, cancel := context.WithTimeoutCause(ctx, foundingTimeout, fmt.Errorf("no agreement within %s", foundingTimeout))
 	defer cancel()
 	c.candidacy.change((*candidacy).ask)
 	var met []Peer
-	if c.options.Meet != nil { // once: a node that starts later finds this one and asks it
+	// One call is enough, because a node that starts later finds this one and asks it.
+	if c.options.Meet != nil {
 		met, silent = c.options.Meet(ctx)
 	}
-	began, rounds := time.Now(), 0
+	began := time.Now()
+	rounds := 0
 	for {
 		round := time.Now()
 		c.candidacy.change((*candidacy).ask)
@@ -175,8 +186,8 @@ func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, 
 				unanswered = append(unanswered, v.addr)
 			}
 		}
-		patient := len(unanswered) == 0 || time.Since(began) > foundingSilentMax
-		if len(objects) == 0 && patient && time.Since(round) < foundingRoundMax && ctx.Err() == nil {
+		waitedEnough := len(unanswered) == 0 || time.Since(began) > foundingSilentMax
+		if len(objects) == 0 && waitedEnough && time.Since(round) < foundingRoundMax && ctx.Err() == nil {
 			agreed := false
 			c.candidacy.change(func(c *candidacy) { agreed = c.found() })
 			if agreed {
@@ -197,8 +208,8 @@ func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, 
 	}
 }
 
-// commonLevel returns the highest feature level that this node and all others support. A node that
-// did not answer may be of the first release.
+// commonLevel returns the highest feature level that this node and all others support. A node that did not respond
+// may run the first release.
 func commonLevel(own uint32, others []verdict) uint32 {
 	for _, v := range others {
 		own = min(own, max(protocol.Lowest, v.highest))
@@ -217,19 +228,22 @@ func disagreement(ctx context.Context, objects, unanswered []string) error {
 	return context.Cause(ctx)
 }
 
-// verdict is a node's answer to whether this one may create a cluster.
+// verdict is another node's response to the request to create a cluster.
 type verdict struct {
-	addr    string
-	cluster string // that it belongs to
+	addr string
+	// cluster is the ID of the cluster that the node belongs to, or empty.
+	cluster string
 	objects bool
-	highest uint32 // feature level that it supports; 0: it is of the first release, or did not answer
-	err     error  // no answer
+	// highest is the node's highest feature level. It is 0 if the node runs the first release or did not respond.
+	highest uint32
+	// err is set if the node did not respond.
+	err error
 }
 
 // askAll asks all peers except this node. A peer that is known to belong to a cluster
 // need not be asked.
 func (c *Controller) askAll(ctx context.Context, peers []Peer) []verdict {
-	ctx, cancel := context.WithTimeout(ctx, foundingAnswerMax)
+	ctx, cancel := context.WithTimeout(ctx, foundingRequestTimeout)
 	defer cancel()
 	seen := []string{"", c.options.Registration.Addr}
 	var verdicts []*verdict
@@ -248,7 +262,7 @@ func (c *Controller) askAll(ctx context.Context, peers []Peer) []verdict {
 		slots <- struct{}{}
 		asking.Go(func() {
 			defer func() { <-slots }()
-			c.askFor(ctx, v)
+			c.askOne(ctx, v)
 		})
 	}
 	asking.Wait()
@@ -259,7 +273,7 @@ func (c *Controller) askAll(ctx context.Context, peers []Peer) []verdict {
 	return answers
 }
 
-func (c *Controller) askFor(ctx context.Context, v *verdict) {
+func (c *Controller) askOne(ctx context.Context, v *verdict) {
 	conn, err := c.dial(v.addr)
 	if err != nil {
 		v.err = err
@@ -267,7 +281,8 @@ func (c *Controller) askFor(ctx context.Context, v *verdict) {
 	}
 	answer, err := flotillav1.NewFoundingClient(conn).MayFound(ctx, &flotillav1.MayFoundRequest{RandomId: c.options.Registration.RandomID, Addr: c.options.Registration.Addr})
 	if status.Code(err) == codes.Unimplemented {
-		return // an older release, which never objects
+		// The node runs an older release, which never objects.
+		return
 	}
 	v.cluster, v.objects, v.highest, v.err = answer.GetClusterId(), answer.GetObjects(), answer.GetProtocol(), err
 }

@@ -15,21 +15,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// aspirant is a node in the model of founding: what it does next is one question, or
-// the decision at the end of a round.
-type aspirant struct {
+// modelNode is a node in the model of founding. Each of its steps is either one request, or the decision at the end
+// of a round.
+type modelNode struct {
 	candidacy
-	next     int // which node it asks next
+	// next is the index of the node to ask next.
+	next     int
 	objected bool
-	founded  bool // it has a cluster
-	lost     bool // it has heard of one
-	dead     bool
+	// founded is true if the node has created a cluster.
+	founded bool
+	// lost is true if the node has learned of another node's cluster.
+	lost bool
+	dead bool
 }
 
-type aspirants [3]aspirant
+type modelNodes [3]modelNode
 
-// steps are all that may happen next.
-func (world aspirants) steps() (next []aspirants) {
+// steps returns all states that can follow this one.
+func (world modelNodes) steps() (next []modelNodes) {
 	for i := range world {
 		if world[i].dead || world[i].founded || world[i].lost {
 			continue
@@ -38,16 +41,16 @@ func (world aspirants) steps() (next []aspirants) {
 		turned.turn(i)
 		next = append(next, turned)
 		if died := world; !died.anyDead() {
-			died[i] = aspirant{dead: true}
+			died[i] = modelNode{dead: true}
 			next = append(next, died)
 		}
 	}
 	return next
 }
 
-func (world *aspirants) anyDead() bool { return world[0].dead || world[1].dead || world[2].dead }
+func (world *modelNodes) anyDead() bool { return world[0].dead || world[1].dead || world[2].dead }
 
-func (world *aspirants) turn(i int) {
+func (world *modelNodes) turn(i int) {
 	node := &world[i]
 	switch {
 	case node.state == candidacyNone:
@@ -76,17 +79,17 @@ func (world *aspirants) turn(i int) {
 	}
 }
 
-// Three nodes make a cluster at the same time, and one may die. In whichever order they
-// ask each other, one of them makes a cluster, and there is always a way on to that.
+// Three nodes try to create a cluster at the same time, and one may die. The test explores every order of their
+// requests. At most one cluster is created, and every state can still lead to one.
 func TestOneFounder(t *testing.T) {
-	var first aspirants
+	var first modelNodes
 	for i := range first {
 		first[i].self = string(rune('a' + i))
 	}
-	before := make(map[aspirants][]aspirants)
-	seen := map[aspirants]bool{first: true}
-	var ended []aspirants
-	for open := []aspirants{first}; len(open) > 0; {
+	before := make(map[modelNodes][]modelNodes)
+	seen := map[modelNodes]bool{first: true}
+	var ended []modelNodes
+	for open := []modelNodes{first}; len(open) > 0; {
 		world := open[len(open)-1]
 		open = open[:len(open)-1]
 		founders := 0
@@ -109,32 +112,33 @@ func TestOneFounder(t *testing.T) {
 			}
 		}
 	}
-	leads := make(map[aspirants]bool) // to a cluster
+	// leadsToCluster has the states from which a cluster can be reached.
+	leadsToCluster := make(map[modelNodes]bool)
 	for len(ended) > 0 {
 		world := ended[len(ended)-1]
 		ended = ended[:len(ended)-1]
-		if !leads[world] {
-			leads[world] = true
+		if !leadsToCluster[world] {
+			leadsToCluster[world] = true
 			ended = append(ended, before[world]...)
 		}
 	}
 	for world := range seen {
-		if !leads[world] {
-			t.Fatalf("no way on from %+v", world)
+		if !leadsToCluster[world] {
+			t.Fatalf("no cluster can be reached from %+v", world)
 		}
 	}
 	t.Logf("%d states", len(seen))
 }
 
-// Init at all nodes at the same moment, again and again: one succeeds, the others name
-// its cluster, and all end up in it.
+// All nodes run Init at about the same time. One succeeds, the others name its cluster in their errors, and all of
+// them join it.
 func TestInitAtAllNodesAtOnce(t *testing.T) {
 	for seed := range uint64(40) {
 		bubble.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			f := newFakeCluster(t)
 			defer f.close()
-			f.calls = func() time.Duration {
+			f.callDelay = func() time.Duration {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				return time.Duration(random.IntN(4)) * time.Millisecond
@@ -178,7 +182,7 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 	}
 }
 
-// A node may be asked by one that its own gossip does not know yet: it asks back.
+// A node that is asked by a node that its gossip does not know yet asks that node in turn.
 func TestInitAsksBack(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -193,7 +197,8 @@ func TestInitAsksBack(t *testing.T) {
 				t.Fatalf("%+v", v)
 			}
 		}
-		a.controller().candidacy.change(func(c *candidacy) { c.ask(); c.found() }) // with the answer of b
+		// Node a now has the consent of b.
+		a.controller().candidacy.change(func(c *candidacy) { c.ask(); c.found() })
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if answer, err := b.controller().Init(ctx, initRequest(16, 1, 1)); err == nil {
@@ -202,7 +207,7 @@ func TestInitAsksBack(t *testing.T) {
 	})
 }
 
-// Addresses to join where nothing answers, not even with a refusal, take seconds to try.
+// Init succeeds even if trying the join addresses takes seconds, because they do not even refuse the connection.
 func TestInitDespiteDeadAddresses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -235,23 +240,24 @@ func TestInitWithoutItsCaller(t *testing.T) {
 			t.Error("init succeeded after its caller had gone")
 		}
 		if id, _ := a.controller().Identity(); id.ClusterID != "" {
-			t.Errorf("cluster %s was made for nobody", id.ClusterID)
+			t.Errorf("cluster %s was created after the caller had gone", id.ClusterID)
 		}
 		ctx, leave := context.WithCancel(t.Context())
 		a.onFound = leave
 		if _, err := a.controller().Init(ctx, initRequest(16, 1, 1)); err != nil {
-			t.Errorf("the cluster is there in part: %v", err)
+			t.Errorf("the cluster was left incomplete: %v", err)
 		}
 	})
 }
 
-// A node that goes first and dies, or is silent for ever, holds up an init for seconds.
+// A rival that has precedence and then dies delays an Init only by seconds.
 func TestInitOutlivesARival(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
-		a.controller().candidacy.change((*candidacy).ask) // and it goes no further
+		// Node a becomes a candidate, and then makes no progress.
+		a.controller().candidacy.change((*candidacy).ask)
 		var took time.Duration
 		done := make(chan error)
 		go func() {

@@ -20,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FuzzWireMap takes maps as they come from another node, or from the data dir.
-// One is refused, or can be merged, asked and remembered.
+// FuzzWireMap decodes maps as they come from another node or from the data directory. Each map is either refused,
+// or can be merged, queried and encoded again.
 func FuzzWireMap(f *testing.F) {
 	known := settledCluster(f).state.Map()
 	b, err := EncodeMap(known)
@@ -55,10 +55,11 @@ func FuzzWireMap(f *testing.F) {
 		}
 		again, err := EncodeMap(m)
 		if err != nil {
-			return // a text that is no UTF-8 cannot have come over the wire
+			// A string that is not UTF-8 cannot have come over the wire.
+			return
 		}
 		if twice, err := DecodeMap(again); err != nil || !slices.Equal(m.Shards, twice.Shards) || len(m.Groups) != len(twice.Groups) {
-			t.Fatalf("remembered as another: %v", err)
+			t.Fatalf("the map changed in a round trip: %v", err)
 		}
 	})
 }
@@ -69,7 +70,7 @@ type serviceCall struct {
 	call func(ctx context.Context, c *Controller, b []byte) error
 }
 
-// serviceCalls are the handlers that a request's first byte picks from: all.
+// serviceCalls lists all handlers. The first byte of a fuzzed request selects one.
 var serviceCalls = []serviceCall{
 	{"Init", handler((*Controller).Init)},
 	{"Register", handler((*Controller).Register)},
@@ -88,7 +89,7 @@ var serviceCalls = []serviceCall{
 	{"WatchMap", watchMap},
 }
 
-// TestAllOfTheServiceIsFuzzed: no handler is forgotten.
+// Every method of the Cluster service must be in serviceCalls.
 func TestAllOfTheServiceIsFuzzed(t *testing.T) {
 	var served, fuzzed []string
 	for _, m := range flotillav1.Cluster_ServiceDesc.Methods {
@@ -103,11 +104,11 @@ func TestAllOfTheServiceIsFuzzed(t *testing.T) {
 	slices.Sort(served)
 	slices.Sort(fuzzed)
 	if !slices.Equal(served, fuzzed) {
-		t.Errorf("served are %v, fuzzed %v", served, fuzzed)
+		t.Errorf("the service has the methods %v, but only %v are fuzzed", served, fuzzed)
 	}
 }
 
-// watchMap is the handler of the stream.
+// watchMap decodes a request and calls WatchMap.
 func watchMap(ctx context.Context, c *Controller, b []byte) error {
 	q := new(flotillav1.WatchMapRequest)
 	if proto.Unmarshal(b, q) != nil {
@@ -116,7 +117,7 @@ func watchMap(ctx context.Context, c *Controller, b []byte) error {
 	return c.WatchMap(q, mapSink{ctx: ctx})
 }
 
-// mapSink takes the maps of a stream.
+// mapSink is a stream that discards the maps sent to it.
 type mapSink struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -140,9 +141,8 @@ func handler[Q any, R any, P interface {
 	}
 }
 
-// FuzzService sends any requests to the handlers of a node that has made a
-// cluster. Each is answered, or refused by a code that says why; what was
-// decided before stands, and the node goes on.
+// FuzzService sends arbitrary requests to a node that has created a cluster. Each request must succeed or fail with
+// a meaningful code, and the cluster must still work afterwards.
 func FuzzService(f *testing.F) {
 	add := func(call byte, q proto.Message) []byte {
 		b, err := proto.Marshal(q)
@@ -155,7 +155,7 @@ func FuzzService(f *testing.F) {
 	}
 	register := add(1, &flotillav1.RegisterRequest{RandomId: "r", Name: "b", Zone: "z", Addr: "b:7000"})
 	report := add(4, &flotillav1.GetNodeReportRequest{})
-	wish := add(7, &flotillav1.ExecuteRequest{Group: 2, Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: 1}}})
+	transfer := add(7, &flotillav1.ExecuteRequest{Group: 2, Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: 1}}})
 	add(1, &flotillav1.RegisterRequest{RandomId: "r", Name: "b", Addr: "b:7000", Protocol: 9, OldestProtocol: 9})
 	add(0, initRequest(4, 3, 1))
 	add(2, &flotillav1.GetMapRequest{Linearizable: true})
@@ -172,7 +172,7 @@ func FuzzService(f *testing.F) {
 	add(12, &flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"z"}, LoseNodes: []uint64{1, 1 << 63}})
 	add(13, &flotillav1.ExplainRequest{})
 	add(14, &flotillav1.WatchMapRequest{AfterRevision: 1 << 63, Origin: true})
-	f.Add(slices.Concat(register, wish, report, register))
+	f.Add(slices.Concat(register, transfer, report, register))
 	f.Add(slices.Concat(grow, move, grow))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		bubble.Test(t, func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Home is what a node does when it gets its identity. Both calls must be repeatable, so
-// that they can be completed after a crash. The host that they return is running.
+// Home stores a node's identity and opens its host. Both methods must be idempotent, so that they can be repeated
+// after a crash. The host that they return is running.
 type Home interface {
 	// Found makes the node the first of a new cluster. It creates replica 1 of the config
 	// group with this node as the only member, then stores the identity, both durably and
@@ -30,16 +30,15 @@ type Host interface {
 
 // ConfigLog is the log of the config group as seen from this node.
 type ConfigLog interface {
-	// Propose commits a command and returns its answer. If the error is a
-	// *NotLeaderError or ErrNoReplica, the command had no effect. After any other error
-	// it may have taken effect, or may still do so.
+	// Propose commits a command and returns its result. If the error is a *NotLeaderError or ErrNoReplica, the
+	// command had no effect. After any other error it may have taken effect, or may still do so.
 	Propose(ctx context.Context, command []byte) (any, error)
 	// Barrier waits until this node's replica has applied everything that was committed
 	// before the call.
 	Barrier(ctx context.Context) error
 }
 
-// Groups are the replicas on this node.
+// Groups gives access to the replicas on this node.
 type Groups interface {
 	// Leader returns the leader of a group as far as this node knows, without waiting.
 	Leader(raft.GroupID) (leader raft.Member, term raft.Term, known bool)
@@ -52,8 +51,7 @@ type Groups interface {
 	// the group is in that epoch. done is called once, from any goroutine, perhaps before
 	// the change is complete.
 	ChangeMembership(group raft.GroupID, epoch uint64, voters, learners []raft.Member, done func(error))
-	// Recover makes the replica here the only one of its group: see
-	// raft.Raft.Recover.
+	// Recover makes the local replica the only member of its group; see raft.Raft.Recover.
 	Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) error
 }
 
@@ -62,27 +60,30 @@ func (st *GroupStatus) changing() bool { return st.Unsettled || len(st.Membershi
 
 // GroupStatus is a group as its replica on this node knows it.
 type GroupStatus struct {
-	Group      raft.GroupID
-	Self       raft.ReplicaID
-	IsLeader   bool
-	Leader     raft.Member // zero: not known
+	Group    raft.GroupID
+	Self     raft.ReplicaID
+	IsLeader bool
+	// Leader is zero if the leader is unknown.
+	Leader     raft.Member
 	Term       raft.Term
 	Membership raft.Membership
-	// Unsettled: the membership is not committed and may be undone.
+	// Unsettled is true if the membership is not committed yet and may be undone.
 	Unsettled bool
-	// CaughtUp: this replica has applied everything that it knows to be committed.
+	// CaughtUp is true if this replica has applied everything that it knows to be committed.
 	CaughtUp bool
-	// The log of this replica.
+	// Last, Commit, Applied and LastTerm describe this replica's log.
 	Last, Commit, Applied raft.Index
 	LastTerm              raft.Term
-	Suspect               bool // its log was cut
+	// Suspect is true if this replica's log has lost entries.
+	Suspect bool
 	// Lag is how many entries each member lags. Only the leader knows it.
 	Lag map[raft.ReplicaID]int64
-	// UnderWay is how many of these entries were sent already. Members without any may be missing.
+	// UnderWay is how many of those entries are in flight to each member. Members with none may be omitted.
 	UnderWay map[raft.ReplicaID]int64
-	// Cut are the members whose logs have lost entries and that do not count yet. Only the leader knows them.
+	// Cut lists the members that have lost log entries and do not count toward a quorum yet. Only the leader knows
+	// them.
 	Cut []raft.ReplicaID
-	// Damaged are the members with unreadable data. A follower only knows that of itself.
+	// Damaged lists the members with unreadable data. A follower can list only itself.
 	Damaged []raft.ReplicaID
 	// Halted is true if this replica applies nothing until it is repaired. It then does not count as a leader.
 	Halted bool
@@ -90,25 +91,28 @@ type GroupStatus struct {
 	Different bool
 }
 
-// GroupChanges may be implemented by a Host, so that a report of what has changed costs little if
-// little has.
+// GroupChanges is an optional interface of a Host. It makes a report cheap when few groups have changed.
 type GroupChanges interface {
-	// Changes returns the groups that may have changed since the last call, or all groups. It has one
-	// caller at a time. It returns false if the caller has to ask for all groups.
+	// Changes returns the groups that may have changed since the last call, or every group if all is true. It must
+	// not be called concurrently. If it returns false, the caller must ask for all groups.
 	Changes(all bool) (Changes, bool)
 }
 
 // Changes are the groups that may have changed.
 type Changes struct {
-	Led      []GroupStatus  // led by this node
-	Others   []raft.GroupID // not led by it; perhaps it has no replica of them any more
-	Replicas int            // all that are on this node
+	// Led are the groups that this node leads.
+	Led []GroupStatus
+	// Others are the groups that this node does not lead. It may no longer have replicas of them.
+	Others []raft.GroupID
+	// Replicas is the total number of replicas on this node.
+	Replicas int
 }
 
 // NotLeaderError says that the replica on this node does not lead its group.
 type NotLeaderError struct {
-	Group  raft.GroupID
-	Leader raft.NodeID // 0: not known
+	Group raft.GroupID
+	// Leader is 0 if the leader is unknown.
+	Leader raft.NodeID
 }
 
 func (e *NotLeaderError) Error() string {
@@ -126,18 +130,16 @@ type Shards interface {
 	Birth(group raft.GroupID, shards []shardmap.ShardID, generation shardmap.Generation, done func(error))
 	// Born reports whether this node knows that the group has had its first shards.
 	Born(group raft.GroupID) bool
-	// Import moves a shard into a group, which this node leads, or cancels that, and
-	// reports the progress of the move with that number. done is called once, from any
-	// goroutine.
+	// Import starts or cancels the move of a shard into a group that this node leads. number identifies the move.
+	// done receives its progress, and is called once, from any goroutine.
 	Import(group raft.GroupID, number uint64, order *flotillav1.ImportShard, done func(*flotillav1.MoveReport, error))
-	// Settle makes a group, which this node leads, delete its copies of shards that other
-	// groups serve in a later generation, and reports which are left. done is called
-	// once, from any goroutine.
+	// Settle makes a group that this node leads delete its copies of the shards that other groups serve in a later
+	// generation. done receives the remaining shards, and is called once, from any goroutine.
 	Settle(group raft.GroupID, number uint64, order *flotillav1.Settle, done func([]*flotillav1.ShardStatus, error))
 	// MoveReports reports the progress of the moves into a group.
 	MoveReports(group raft.GroupID) []*flotillav1.MoveReport
-	// Load returns the load of a group that this node leads in a term; nil: not known, or
-	// none. keys: include the keys with the most requests.
+	// Load returns the load of a group that this node leads in the given term, or nil if the load is zero or
+	// unknown. If keys is true, the result includes the keys with the most requests.
 	Load(group raft.GroupID, term raft.Term, keys bool) *flotillav1.GroupLoad
 	// ShardStatuses lists the shards of a group with estimates of their size.
 	ShardStatuses(group raft.GroupID) []*flotillav1.ShardStatus
@@ -149,46 +151,49 @@ type BackupTimes interface {
 	BackedUp(group raft.GroupID) int64
 }
 
-// closures may be implemented by the value in Options.Shards.
-type closures interface {
-	// Closure says why a group is closed; nil if it is open.
+// closureReporter may be implemented by the value in Options.Shards.
+type closureReporter interface {
+	// Closure returns why a group is closed, or nil if it is open.
 	Closure(group raft.GroupID) *flotillav1.Closure
 }
 
-// followerMeters may be implemented by the value in Options.Shards.
-type followerMeters interface {
+// followerLoadReporter may be implemented by the value in Options.Shards.
+type followerLoadReporter interface {
 	// FollowerLoads returns the reads of the groups that this node does not lead.
 	FollowerLoads(keys bool) []*flotillav1.GroupLoad
 }
 
-// GroupSizes may be implemented by the value in Options.Shards. Without it, the planner takes all shards for equal.
+// GroupSizes may be implemented by the value in Options.Shards. Without it, the planner assumes that all shards
+// have the same size.
 type GroupSizes interface {
-	// Size estimates what this node's replica of a group takes on the disk; nil: not known. The result is not modified.
+	// Size estimates the disk usage of this node's replica of a group. It returns nil if that is unknown. The
+	// result is never modified.
 	Size(group raft.GroupID) *flotillav1.GroupSize
 }
 
 // GroupLevels may be implemented by the value in Options.Shards.
 type GroupLevels interface {
-	// GroupLevel returns the feature level of a group's log, as this node's replica has applied it;
-	// 0: not known.
+	// GroupLevel returns the feature level that this node's replica of a group has applied, or 0 if it is unknown.
 	GroupLevel(group raft.GroupID) uint32
 }
 
 // TxnWaits may be implemented by the value in Options.Shards.
 type TxnWaits interface {
-	// TxnWaits reports the transactions that wait in a group, which this node leads, for other
-	// groups.
+	// TxnWaits returns the transactions that are waiting for other groups in a group that this node leads.
 	TxnWaits(group raft.GroupID) []*flotillav1.TxnWait
 }
 
-// Peers are the nodes that gossip or flags name. They are only suggestions.
+// Peers lists the nodes known from gossip or flags. The list is only a hint.
 type Peers interface{ Peers() []Peer }
 
-// Peer is what is known of such a node.
+// Peer describes a node known from gossip or flags.
 type Peer struct {
-	Addr      string      // gRPC
-	ClusterID string      // "": it has not joined one
-	Node      raft.NodeID // 0: it has no id yet
+	// Addr is the node's gRPC address.
+	Addr string
+	// ClusterID is empty if the node has not joined a cluster.
+	ClusterID string
+	// Node is 0 if the node has no ID yet.
+	Node raft.NodeID
 }
 
 // Dialer returns the connection to the Cluster service at an address. It reuses

@@ -16,8 +16,8 @@ type KeyCounter interface {
 	CountKeys(groups []raft.GroupID) []*flotillav1.GroupKeys
 }
 
-// CountKeys returns about how many keys each database has, nil if no leader has told. Few keys are counted exactly.
-// It waits for 500 ms at most.
+// CountKeys returns the approximate number of keys in each database, or nil if no leader has responded. Small
+// counts are exact. It waits for at most 500 ms.
 func (c *Controller) CountKeys(ctx context.Context) []int64 {
 	keys, _ := c.CountKeyspace(ctx)
 	return keys
@@ -33,8 +33,8 @@ func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64)
 	defer cancel()
 	up := *m
 	up.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
-	// Nodes of release 0.3.0 list their shards instead.
-	reports := answered(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
+	// Nodes of release 0.3.0 cannot count keys, so the request also asks for their shards.
+	reports := receivedReports(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
 	return sumKeys(m, reports), sumExpiring(m, reports)
 }
 
@@ -49,7 +49,8 @@ func reportKeys(node raft.NodeID, groups Groups, counter KeyCounter) *flotillav1
 	return &flotillav1.NodeReport{NodeId: uint64(node), Keys: &flotillav1.KeyCounts{Groups: counter.CountKeys(led)}}
 }
 
-// sumKeys adds up the keys in reports. Shards that none has counted count as the average of the others.
+// sumKeys adds up the keys in the reports. A shard that no report covers is assumed to have the average number of
+// keys.
 func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 	sum := make([]int64, keyname.Databases)
 	add := func(first int, keys []int64) (total int64) {
@@ -59,7 +60,8 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 		}
 		return total
 	}
-	groups, shards := make(map[raft.GroupID]bool), make(map[uint64]bool) // two nodes may think that they lead a group
+	// These sets prevent double counting when two nodes both believe that they lead a group.
+	groups, shards := make(map[raft.GroupID]bool), make(map[uint64]bool)
 	for _, r := range reports {
 		for _, g := range r.GetKeys().GetGroups() {
 			if id := raft.GroupID(g.Group); !groups[id] {

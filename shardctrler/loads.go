@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file adds up what the replicas of each group report of their loads.
+// This file adds up the loads that the replicas of each group report.
 
-// hotKeysShown limits the keys that are named for a shard.
+// hotKeysShown limits the hot keys that are listed for a shard.
 const hotKeysShown = 5
 
 // followerLoads returns the reads at followers by group. A shard appears once for each follower.
@@ -30,8 +30,8 @@ func followerLoads(reports []*flotillav1.NodeReport) map[uint64][]*flotillav1.Sh
 }
 
 // sumByShard returns one load for each shard, in ascending order. It does not modify its arguments.
-func sumByShard(led, followed []*flotillav1.ShardLoad) []*flotillav1.ShardLoad {
-	all := slices.Concat(led, followed)
+func sumByShard(led, atFollowers []*flotillav1.ShardLoad) []*flotillav1.ShardLoad {
+	all := slices.Concat(led, atFollowers)
 	slices.SortStableFunc(all, func(a, b *flotillav1.ShardLoad) int { return cmp.Compare(a.GetShard(), b.GetShard()) })
 	sums := all[:0]
 	for _, l := range all {
@@ -61,9 +61,10 @@ func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
 	return sum
 }
 
-// groupLoads returns the loads of the shards that belong to their group, ascending by group.
+// groupLoads returns the load of each group, sorted by group. It omits shards that the map assigns to another
+// group.
 func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []report) (loads []*flotillav1.GroupLoad) {
-	led, followed := make(map[uint64]*flotillav1.GroupLoad), followerLoads(answered(reports))
+	led, atFollowers := make(map[uint64]*flotillav1.GroupLoad), followerLoads(receivedReports(reports))
 	for _, r := range reports {
 		for _, l := range r.report.GetLoads() {
 			if leads(r.node, groups, l.Group) {
@@ -72,10 +73,10 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 		}
 	}
 	for _, g := range groups {
-		if led[g.Id] == nil && followed[g.Id] == nil {
+		if led[g.Id] == nil && atFollowers[g.Id] == nil {
 			continue
 		}
-		own := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), followed[g.Id]), func(s *flotillav1.ShardLoad) bool {
+		own := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), atFollowers[g.Id]), func(s *flotillav1.ShardLoad) bool {
 			return s.Shard >= uint64(len(m.Shards)) || uint64(m.Shards[s.Shard].Group) != g.Id
 		})
 		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: own})
@@ -85,14 +86,15 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 
 // observedLoad returns the load of a group for the planner. led is what its leader reports, and may be nil.
 //
-// Below feature level 5 some followers may report nothing. Then reads that a node answers itself whoever leads do not
-// count at all, because the groups that such a node leads would seem busier than the others.
-func observedLoad(s *topology.State, led *flotillav1.GroupLoad, followed []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
+// Below feature level 5, some followers may not report their reads. Local reads, which a node serves whether or not
+// it leads, are then ignored altogether. Otherwise the groups that such a node leads would seem busier than the
+// others.
+func observedLoad(s *topology.State, led *flotillav1.GroupLoad, atFollowers []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
 	allReport := s.Has(protocol.Level5)
 	if !allReport {
-		followed = nil
+		atFollowers = nil
 	}
-	for _, w := range sumByShard(led.GetShards(), followed) {
+	for _, w := range sumByShard(led.GetShards(), atFollowers) {
 		l := topology.ShardLoad{Shard: shardmap.ShardID(w.GetShard()), Reads: w.GetReadsPerS(), Writes: w.GetWritesPerS(), Bytes: w.GetBytesPerS()}
 		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !allReport {
 			l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))

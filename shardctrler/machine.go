@@ -10,23 +10,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Machine is the state machine of the config group on one node. It holds the state in
-// memory, and stores each changed record in the batch that also has the applied index.
-// Readers see the state when that batch is committed. Only one goroutine at a time may
-// apply.
+// Machine is the state machine of the config group on one node. It holds the state in memory, and stores each
+// changed record in the same batch as the applied index. Readers see the state when that batch is committed. Only
+// one goroutine at a time may apply.
 type Machine struct {
-	highest   uint32          // feature level that it understands
-	applied   *topology.State // of the goroutine that applies
+	// highest is the highest feature level that this build supports.
+	highest uint32
+	// applied is owned by the goroutine that applies entries.
+	applied   *topology.State
 	published atomic.Pointer[publication]
 	changed   signal
-	// halted is true while the state is outdated or wrong, and waits for a repair.
+	// halted is true while the state is outdated or wrong and the replica is waiting for a repair.
 	halted atomic.Bool
 }
 
-// publication is a state that readers see, with its map.
+// publication is a state that is visible to readers, together with its shard map.
 type publication struct {
-	state *topology.State
-	table *shardmap.Map
+	state    *topology.State
+	shardMap *shardmap.Map
 }
 
 // NewMachine returns a machine that has applied nothing.
@@ -54,12 +55,13 @@ func (m *Machine) restore(r topology.RecordReader) error {
 	if err := m.accept(s); err != nil {
 		return err
 	}
-	m.show(&publication{state: s, table: s.Map()}) // A repair may change the map, but not its revision.
+	// Always rebuild the map, because a repair may change it without changing its revision.
+	m.setPublished(&publication{state: s, shardMap: s.Map()})
 	return nil
 }
 
-// accept goes on from a state, unless this build is too old for its feature level: then it
-// would apply the next entries differently.
+// accept makes s the applied state. It fails if this build does not support the feature level of s, because it
+// would then apply the next entries differently from other replicas.
 func (m *Machine) accept(s *topology.State) error {
 	if level := s.FeatureLevel(); level > m.highest {
 		return fmt.Errorf("config group: %w: it has feature level %d, and this version supports only levels up to %d", raft.ErrNewerVersion, level, m.highest)
@@ -77,14 +79,14 @@ func (m *Machine) publish() {
 	}
 	p := &publication{state: m.applied}
 	if before != nil && before.state.Revision == m.applied.Revision && before.state.ClusterID == m.applied.ClusterID {
-		p.table = before.table
+		p.shardMap = before.shardMap
 	} else {
-		p.table = m.applied.Map()
+		p.shardMap = m.applied.Map()
 	}
-	m.show(p)
+	m.setPublished(p)
 }
 
-func (m *Machine) show(p *publication) {
+func (m *Machine) setPublished(p *publication) {
 	m.published.Store(p)
 	m.changed.fire()
 }
@@ -92,13 +94,13 @@ func (m *Machine) show(p *publication) {
 // State returns the latest published state. It is never modified.
 func (m *Machine) State() *topology.State { return m.published.Load().state }
 
-// Map returns the latest published map; nil before Init.
+// Map returns the latest published map, or nil before Init.
 func (m *Machine) Map() *shardmap.Map {
 	p := m.published.Load()
 	if !p.state.Initialised() {
 		return nil
 	}
-	return p.table
+	return p.shardMap
 }
 
 // Changed returns a channel that is closed when a later state is published.

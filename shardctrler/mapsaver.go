@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Limits of saving changes that are not urgent. So they cost a large cluster no more than a small one.
+// These constants limit how often changes that are not urgent are saved, so that saving costs a large cluster no
+// more than a small one.
 const (
 	saveEvery          = 5 * time.Second
 	saveBytesPerSecond = 4 << 10
@@ -22,24 +23,27 @@ type mapSaver struct {
 	save   func([]byte) error
 	logger *slog.Logger
 
-	users atomic.Uint64 // the revision of those in the last map that was saved, or could not be
-	saved signal        // fires after that
+	// usersRevision is the revision of the users in the map of the last save, even if that save failed.
+	usersRevision atomic.Uint64
+	// saved fires after each attempt to save.
+	saved signal
 
 	last *shardmap.Map
-	next time.Time // before that, only urgent changes are saved
+	// next is the earliest time at which a change that is not urgent is saved.
+	next time.Time
 }
 
-// run saves the maps of a source until ctx ends, and then the last one.
+// run saves the maps of a source until ctx ends, and then saves the final map.
 func (s *mapSaver) run(ctx context.Context, source *MapSource) {
 	for ctx.Err() == nil {
 		changed := source.Changed()
-		sleep(ctx, s.consider(time.Now(), source.Current(), source.view.self()), changed)
+		sleep(ctx, s.maybeSave(time.Now(), source.Current(), source.view.self()), changed)
 	}
-	s.consider(s.next, source.Current(), source.view.self())
+	s.maybeSave(s.next, source.Current(), source.view.self())
 }
 
-// consider saves m if that is due. It returns when to call it again, if the map does not change.
-func (s *mapSaver) consider(now time.Time, m *shardmap.Map, self raft.NodeID) (wait time.Duration) {
+// maybeSave saves m if a save is due. It returns how long the caller can wait if the map does not change.
+func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (wait time.Duration) {
 	if m == nil || m == s.last {
 		return time.Hour
 	}
@@ -53,8 +57,9 @@ func (s *mapSaver) consider(now time.Time, m *shardmap.Map, self raft.NodeID) (w
 	if err != nil {
 		s.logger.Warn("cannot save the shard map for the next start", "error", err)
 	}
-	s.last, s.next = m, now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
-	s.users.Store(m.Access.Revision)
+	s.last = m
+	s.next = now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
+	s.usersRevision.Store(m.Access.Revision)
 	s.saved.fire()
 	return time.Hour
 }

@@ -20,43 +20,49 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Times of the map source.
 const (
-	freshCheck      = 250 * time.Millisecond // how often to check whether the local replica is up to date
-	freshCheckAlone = 10 * time.Millisecond  // the same if the replica is behind, and there is no other node to ask
+	// freshCheck is the interval between checks of whether the local replica is up to date.
+	freshCheck = 250 * time.Millisecond
+	// freshCheckAlone replaces freshCheck while the replica is behind and there is no other node to ask.
+	freshCheckAlone = 10 * time.Millisecond
 	watchBackoffMin = 20 * time.Millisecond
 	watchBackoffMax = 500 * time.Millisecond
-	// How long a stream has to bring a newer map before a Refresh ends it. It doubles
-	// while no stream brings one.
+	// silenceMin and silenceMax bound how long a stream may deliver no newer map before a Refresh cancels it. The
+	// time doubles with each stream that delivers none.
 	silenceMin = 250 * time.Millisecond
 	silenceMax = 4 * time.Second
 )
 
-// MapSource keeps a node's copy of the shard map up to date, for its groups, clients
-// and callers. While the node has an up-to-date replica of the config group, the map
-// comes from there. Otherwise another node streams it. A map never goes back: the
-// higher revision wins, and for a single shard the higher generation. The exception is a map that may
-// have come from a replica with wrong data; see distrust.
+// MapSource keeps a node's copy of the shard map up to date, for its groups, clients and callers. While the node
+// has an up-to-date replica of the config group, the map comes from there. Otherwise another node streams it. The
+// map never moves backward: the higher revision wins, and for a single shard the higher generation. The exception
+// is a map that may have come from a replica with wrong data; see distrust.
 type MapSource struct {
 	view    view
 	users   *access.Users
 	logger  *slog.Logger
 	changed signal
-	kick    chan struct{} // has an element after Refresh
-	wanted  chan struct{} // likewise, for the goroutine that runs confirm
+	// kick is signalled by Refresh, and wakes the watcher.
+	kick chan struct{}
+	// wanted is signalled by Refresh, and wakes Controller.confirm.
+	wanted chan struct{}
 
-	mu      sync.Mutex // guards all below
-	cluster string     // "" until known; maps of others are refused
+	// mu guards the fields below.
+	mu sync.Mutex
+	// cluster is the ID of this node's cluster, or empty until that is known. Maps of other clusters are ignored.
+	cluster string
 	current *shardmap.Map
-	history mapcodec.History // ends with current
-	exceed  uint64           // the highest revision that Refresh was given
-	trust   trust
+	// history holds the recent maps. Its latest map is current.
+	history mapcodec.History
+	// wantAfter is the highest revision that was passed to Refresh.
+	wantAfter uint64
+	trust     trust
 }
 
 // view is what the map source needs from its node.
 type view interface {
-	// local returns this node's replica of the config group. fresh: it is up to date,
-	// as far as it can tell.
+	// local returns this node's replica of the config group, and whether the replica believes that it is up to
+	// date.
 	local() (m *Machine, fresh bool)
 	// addrs returns the possible gRPC addresses of a node.
 	addrs(raft.NodeID) []string
@@ -64,8 +70,7 @@ type view interface {
 	peerAddrs() []string
 	self() raft.NodeID
 	dial(addr string) (grpc.ClientConnInterface, error)
-	// News is closed when local, peerAddrs or the config group's leader may
-	// have changed.
+	// News returns a channel that is closed when local, peerAddrs or the config group's leader may have changed.
 	News() <-chan struct{}
 }
 
@@ -73,7 +78,7 @@ func newMapSource(v view, logger *slog.Logger) *MapSource {
 	return &MapSource{view: v, users: access.NewUsers(), logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
 }
 
-// Current returns the latest map; nil if there is none yet. It is never modified.
+// Current returns the latest map, or nil if there is none yet. The map is never modified.
 func (s *MapSource) Current() *shardmap.Map {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,8 +92,8 @@ func (s *MapSource) version() mapcodec.Version {
 	return s.history.Latest()
 }
 
-// encode returns the latest map, and its message for a receiver that has the map with a digest. If since is nil, the
-// receiver does not understand changes. Both results are nil if there is no map.
+// encode returns the latest map, and the message for a receiver whose map has the digest since. If since is nil,
+// the receiver cannot apply changes and gets the whole map. Both results are nil if there is no map.
 func (s *MapSource) encode(since *uint64, withUsers bool) (*shardmap.Map, *flotillav1.ShardMap) {
 	s.mu.Lock()
 	m, message := s.current, s.history.Since(since)
@@ -96,7 +101,8 @@ func (s *MapSource) encode(since *uint64, withUsers bool) (*shardmap.Map, *floti
 	if m == nil {
 		return nil, nil
 	}
-	return m, message.Encode(withUsers) // without the lock: a whole map takes a while, and each request reads the map
+	// Encode without the lock, because encoding a whole map is slow and every request reads the map.
+	return m, message.Encode(withUsers)
 }
 
 // Changed returns a channel that is closed when there is a newer map. Call it before
@@ -109,7 +115,7 @@ func (s *MapSource) Refresh(after uint64) {
 		return
 	}
 	s.mu.Lock()
-	s.exceed = max(s.exceed, after)
+	s.wantAfter = max(s.wantAfter, after)
 	s.mu.Unlock()
 	for _, c := range []chan struct{}{s.kick, s.wanted} {
 		select {
@@ -123,7 +129,7 @@ func (s *MapSource) Refresh(after uint64) {
 func (s *MapSource) isBehind() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.current == nil || s.current.Revision <= s.exceed
+	return s.current == nil || s.current.Revision <= s.wantAfter
 }
 
 // setCluster sets the cluster. Maps of other clusters are ignored.
@@ -132,7 +138,7 @@ func (s *MapSource) setCluster(cluster string) {
 	defer s.mu.Unlock()
 	s.cluster = cluster
 	if s.current != nil && s.current.ClusterID != cluster {
-		s.current, s.history, s.exceed = nil, mapcodec.History{}, 0
+		s.current, s.history, s.wantAfter = nil, mapcodec.History{}, 0
 	}
 }
 
@@ -155,7 +161,8 @@ func (s *MapSource) merge(m *shardmap.Map) bool {
 	if merged == s.current {
 		return false
 	}
-	s.users.Follow(merged) // first, so that no request finds the map and not its users
+	// Update the users first, so that no request sees the new map with the old users.
+	s.users.Follow(merged)
 	s.current = merged
 	s.history.Add(merged)
 	return true
@@ -169,18 +176,20 @@ func (s *MapSource) run(ctx context.Context) {
 	}
 }
 
-// watcher is the state of that loop.
+// watcher holds the state of MapSource.run.
 type watcher struct {
-	source  *MapSource
-	next    int // which address is tried next
-	waits   int // since the last map
+	source *MapSource
+	// next is the index of the address to try next.
+	next int
+	// waits counts the pauses since the last new map.
+	waits   int
 	silence time.Duration
 }
 
-// follow watches one source until it brings something or fails.
+// follow watches one source of maps until it delivers a map or fails.
 func (w *watcher) follow(ctx context.Context) {
 	s := w.source
-	viewChanged, trust := s.view.News(), s.trusted()
+	viewChanged, trust := s.view.News(), s.currentTrust()
 	machine, fresh := s.view.local()
 	var changed <-chan struct{}
 	if machine != nil {
@@ -195,7 +204,8 @@ func (w *watcher) follow(ctx context.Context) {
 	addr := w.address()
 	if addr == "" {
 		pause := freshCheck
-		if machine != nil { // the replica may become fresh just after its last change, and no signal tells of that
+		// The replica may become up to date just after its last change, and no signal announces that.
+		if machine != nil {
 			pause = freshCheckAlone
 		}
 		sleep(ctx, pause, changed, viewChanged, s.kick)
@@ -250,8 +260,8 @@ func configNodes(m *shardmap.Map, hints ...raft.NodeID) []raft.NodeID {
 	return g.LikelyLeaders(hints...)
 }
 
-// stream receives maps from one node until that fails or the local replica is up to
-// date. It reports whether a new map came.
+// stream receives maps from one node until that fails or the local replica is up to date. It reports whether a new
+// map arrived.
 func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	s := w.source
 	conn, err := s.view.dial(addr)
@@ -260,7 +270,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	base, trust := s.version(), s.trusted()
+	base, trust := s.version(), s.currentTrust()
 	if trust.lost {
 		base = mapcodec.Version{}
 	}
@@ -294,8 +304,8 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	}
 }
 
-// offerIfRemoved takes the map that clients get, if this node is not in it. A removed node gets no map with users any more, but
-// it must learn that it was removed. It keeps the users that it knows.
+// offerIfRemoved fetches the map that clients get, and adopts it if this node is not listed. A removed node is
+// denied maps with users, but must still learn that it was removed. It keeps the users that it knows.
 func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	w, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
 	if err != nil {
@@ -307,16 +317,16 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 		return false
 	}
 	if _, listed := m.Node(s.view.self()); listed {
-		return false // the node would have the revision of this map, but not its users
+		// Adopting this map would give the node its revision without its users.
+		return false
 	}
 	m.Access = current.Access
 	return s.offer(m)
 }
 
-// guard cancels a stream when the local replica is up to date, or when Refresh wants a
-// newer map than the stream brings. Refresh may be called more often than a stream
-// takes to start, so each stream gets some time first. The channel is closed at its
-// end.
+// guard cancels a stream when the local replica is up to date, or when Refresh wants a newer map than the stream
+// delivers. Refresh may be called more often than a stream can start, so each stream gets a grace period. The
+// returned channel is closed when the guard has ended.
 func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, before trust) <-chan struct{} {
 	s := w.source
 	w.silence = min(max(w.silence*2, silenceMin), silenceMax)
@@ -327,23 +337,24 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, before t
 		known, since := s.Current(), time.Now()
 		for ctx.Err() == nil {
 			viewChanged := s.view.News()
-			if _, fresh := s.view.local(); fresh || s.trusted().losses != before.losses {
+			if _, fresh := s.view.local(); fresh || s.currentTrust().losses != before.losses {
 				return
 			}
 			if m := s.Current(); m != known {
 				known, since = m, time.Now()
 			}
-			look, kick := tick.Until(freshCheck), s.kick
+			wait, kick := tick.Until(freshCheck), s.kick
 			if left := w.silence - time.Since(since); left > 0 {
-				look, kick = min(look, left), nil
+				wait, kick = min(wait, left), nil
 			}
-			timer := time.NewTimer(look)
+			timer := time.NewTimer(wait)
 			select {
 			case <-ctx.Done():
 			case <-viewChanged:
 			case <-timer.C:
 			case <-kick:
-				if s.Current() == known && s.isBehind() { // gossip often tells of a map just before the stream brings it
+				// Check again, because gossip often announces a map just before the stream delivers it.
+				if s.Current() == known && s.isBehind() {
 					timer.Stop()
 					return
 				}

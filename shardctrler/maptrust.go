@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// trust says whether a node's map may have come from a replica of the config group that differs from the others.
+// trust records whether this node's map may have come from a replica of the config group that has diverged.
 type trust struct {
-	// lost is true until the map has been replaced.
+	// lost is true from a call of distrust until the map is replaced.
 	lost bool
 	// losses counts the calls of distrust.
 	losses uint64
 }
 
-func (s *MapSource) trusted() trust {
+func (s *MapSource) currentTrust() trust {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.trust
@@ -32,9 +32,10 @@ func (s *MapSource) distrust() {
 	s.changed.fire()
 }
 
-// offerFresh is offer for a map that can replace a distrusted one. asked is the trust before the map was asked for.
-func (s *MapSource) offerFresh(m *shardmap.Map, asked trust) bool {
-	if !asked.lost || m == nil || !s.replace(m, asked) {
+// offerFresh is like offer, but m may replace a distrusted map. atRequest is the trust at the time when m was
+// requested.
+func (s *MapSource) offerFresh(m *shardmap.Map, atRequest trust) bool {
+	if !atRequest.lost || m == nil || !s.replace(m, atRequest) {
 		return s.offer(m)
 	}
 	s.logger.Info("replaced a shard map that came from a damaged replica of the config group", "revision", m.Revision)
@@ -42,10 +43,10 @@ func (s *MapSource) offerFresh(m *shardmap.Map, asked trust) bool {
 	return true
 }
 
-func (s *MapSource) replace(m *shardmap.Map, asked trust) bool {
+func (s *MapSource) replace(m *shardmap.Map, atRequest trust) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trust != asked || m.ClusterID != s.cluster {
+	if s.trust != atRequest || m.ClusterID != s.cluster {
 		return false
 	}
 	s.users.Follow(m)
@@ -58,12 +59,12 @@ func (s *MapSource) replace(m *shardmap.Map, asked trust) bool {
 
 var errNotFresh = status.Error(codes.Unavailable, "this node has no up-to-date replica of the config group")
 
-// checkOrigin returns an error if this node must not send its map to another node. began is the trust when that node
-// began to watch. DataLoss tells it to distrust what it has received.
-func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, began trust) error {
-	switch now := c.maps.trusted(); {
+// checkOrigin returns an error if this node must not send its map to another node. atStart is the trust at the time
+// when that node began to watch. The code DataLoss tells the receiver to distrust the maps that it has received.
+func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, atStart trust) error {
+	switch now := c.maps.currentTrust(); {
 	case !r.Origin:
-	case now.losses != began.losses:
+	case now.losses != atStart.losses:
 		return status.Error(codes.DataLoss, "this node's shard map came from a damaged replica of the config group")
 	case now.lost:
 		return errNotFresh

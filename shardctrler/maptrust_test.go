@@ -17,20 +17,22 @@ func TestADistrustedMapIsReplaced(t *testing.T) {
 	right := &shardmap.Map{Revision: 9, Shards: []shardmap.Assignment{{Group: 2, Generation: 1}}}
 	right.Access.Enforced = true
 	s.offer(wrong)
-	before := s.trusted()
+	before := s.currentTrust()
 	s.distrust()
 
 	c, watch := &Controller{maps: s}, &flotillav1.WatchMapRequest{Origin: true}
 	if err := c.checkOrigin(watch, before); status.Code(err) != codes.DataLoss {
 		t.Errorf("a node that has received the map is told %v", err)
 	}
-	if c.checkOrigin(watch, s.trusted()) == nil {
-		t.Error("a further node gets the map")
+	if c.checkOrigin(watch, s.currentTrust()) == nil {
+		t.Error("another node can still get the distrusted map")
 	}
-	if s.offerFresh(wrong, before); !s.trusted().lost {
+	s.offerFresh(wrong, before)
+	if !s.currentTrust().lost {
 		t.Error("a map that was asked for earlier has restored the trust")
 	}
-	if s.offerFresh(right, s.trusted()); s.Current() != right || !s.users.Table().Enforced || s.trusted().lost {
+	s.offerFresh(right, s.currentTrust())
+	if s.Current() != right || !s.users.Table().Enforced || s.currentTrust().lost {
 		t.Errorf("the node has the map %+v", s.Current())
 	}
 }

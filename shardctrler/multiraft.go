@@ -37,7 +37,7 @@ func (m *Machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any)
 	return m.applyEntry(b, e.Index, e.Stamp, e.Commands, results)
 }
 
-// Finish implements multiraft.StateMachine: each entry's batch is whole.
+// Finish implements multiraft.StateMachine. It does nothing, because Apply leaves the batch complete.
 func (m *Machine) Finish(*statestore.Batch) {}
 
 // Restored implements multiraft.StateMachine.
@@ -49,7 +49,7 @@ func (m *Machine) Restored(r *statestore.Replica) error {
 // Committed implements multiraft.StateMachine.
 func (m *Machine) Committed(raft.Index) { m.publish() }
 
-// OverMultiraft makes a Host of a multiraft.Host.
+// OverMultiraft adapts a multiraft.Host to the Host interface.
 func OverMultiraft(h *multiraft.Host) Host { return multiraftHost{h} }
 
 type multiraftHost struct{ host *multiraft.Host }
@@ -79,8 +79,7 @@ func (m multiraftHost) Barrier(ctx context.Context) error {
 	}
 }
 
-// fromMultiraft translates the errors that say for certain that a proposal had no
-// effect.
+// fromMultiraft translates the errors that guarantee that a proposal had no effect.
 func fromMultiraft(err error) error {
 	var notLeader *multiraft.NotLeaderError
 	switch {
@@ -157,7 +156,7 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		st.IsLeader, st.Leader = false, raft.Member{}
 	}
 	if st.IsLeader && st.Halted {
-		// It serves nothing, and its state machine cannot describe the group.
+		// A halted leader serves nothing, and its state machine cannot describe the group.
 		st.IsLeader, st.Leader = false, raft.Member{}
 	}
 	if !st.IsLeader {

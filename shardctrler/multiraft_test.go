@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
-// TestAnIdleLeaderWithoutFollowersIsNone: it does not know that its followers are gone, and
+// An idle leader without a quorum does not count as a leader. It has not noticed that its followers are gone, and
 // steps down with the next request.
 func TestAnIdleLeaderWithoutFollowersIsNone(t *testing.T) {
 	for _, c := range []struct{ asleep, quorum, leads bool }{{true, false, false}, {true, true, true}, {false, false, true}} {

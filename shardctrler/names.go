@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The names of package topology that others need: package node, the simulator and
-// the tests cannot import an internal package. Each is documented there.
+// This file re-exports names of package topology for package node, the simulator and the tests, which cannot import
+// an internal package. The names are documented in package topology.
 
-// State is what the config group's log decided, with its parts.
+// State is the replicated state of the config group. The other types are its parts.
 type (
 	State        = topology.State
 	Node         = topology.Node
@@ -27,7 +27,7 @@ const (
 	MoveDone    = topology.MoveDone
 )
 
-// Command is an entry of the config group's log. A command is followed by the type of its answer.
+// Command is an entry of the config group's log. The other types are commands and their results.
 type (
 	Command     = topology.Command
 	Init        = topology.Init
@@ -57,8 +57,7 @@ type (
 	Settle           = topology.Settle
 )
 
-// After a recovery, ids and epochs continue this far above the last that are known,
-// so that none is given twice.
+// After a recovery, IDs and epochs skip this far past the last known ones, so that none is used twice.
 const (
 	LostReplicas  = topology.LostReplicas
 	RecoverEpochs = topology.RecoverEpochs
@@ -89,7 +88,7 @@ func DecodeCommand(b []byte) (Command, error) { return topology.DecodeCommand(b)
 // Plan returns the operations that bring the cluster nearer to its policy.
 func Plan(s *State, o Observed) []Operation { return topology.Plan(s, o) }
 
-// CommitPlan returns the command that commits a plan, with what it was made from.
+// CommitPlan returns the command that commits a plan together with its inputs.
 func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 	return topology.CommitPlan(s, o, planned)
 }
@@ -109,12 +108,12 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	return topology.ExplainGroup(s, o, id)
 }
 
-// ExplainNode explains what a node has.
+// ExplainNode explains why a node has its replicas and leaders.
 func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	return topology.ExplainNode(s, o, id)
 }
 
-// ExplainDecision explains a decision, and what came of it.
+// ExplainDecision explains a decision and its outcome.
 func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	return topology.ExplainDecision(s, id)
 }
@@ -124,5 +123,5 @@ func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, er
 	return topology.CheckExplained(s, o, after)
 }
 
-// IDsText lists ascending ids, and shortens three or more in a row to first-last.
+// IDsText formats ascending IDs, and shortens three or more consecutive ones to first-last.
 func IDsText[T ~uint64](ids []T) string { return topology.IDsText(ids) }

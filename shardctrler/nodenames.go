@@ -11,10 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// What the config group stores names nodes by number, because all replicas must store the same and names may change. People
-// know the names, so they are added to every text that leaves the controller.
+// Texts that the config group stores refer to nodes by ID, because all replicas must store the same text and names
+// may change. Operators know nodes by name, so the controller adds the names to every text that it returns.
 
-// nodeNamer returns the name of a node; "" if it is not known.
+// nodeNamer returns the name of a node, or "" if the node is unknown.
 type nodeNamer func(raft.NodeID) string
 
 func namesIn(s *topology.State) nodeNamer {
@@ -38,8 +38,8 @@ func namesInMap(m *shardmap.Map) nodeNamer {
 // nodeNumbers finds "node 2", and "4@2", which is replica 4 at node 2.
 var nodeNumbers = regexp.MustCompile(`\b([Nn]ode |\d+@)(\d+)\b`)
 
-// in adds the names of nodes to a text: "node 2" becomes "node 2 (n3)", and "4@2" becomes "4@n3".
-func (name nodeNamer) in(text string) string {
+// annotate adds the names of nodes to a text: "node 2" becomes "node 2 (n3)", and "4@2" becomes "4@n3".
+func (name nodeNamer) annotate(text string) string {
 	var b strings.Builder
 	end := 0
 	for _, at := range nodeNumbers.FindAllStringSubmatchIndex(text, -1) {
@@ -58,15 +58,15 @@ func (name nodeNamer) in(text string) string {
 	return b.String() + text[end:]
 }
 
-func (name nodeNamer) inAll(texts []string) []string {
+func (name nodeNamer) annotateAll(texts []string) []string {
 	named := make([]string, len(texts))
 	for i, text := range texts {
-		named[i] = name.in(text)
+		named[i] = name.annotate(text)
 	}
 	return named
 }
 
-// ofSubject returns the name of the node that an event is about; "" if it is about something else.
+// ofSubject returns the name of the node that an event is about, or "" if the event is not about a node.
 func (name nodeNamer) ofSubject(subject string) string {
 	var id raft.NodeID
 	if _, err := fmt.Sscanf(subject, "node %d", &id); err != nil {

@@ -10,39 +10,43 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Observer follows the status of the cluster. The nodes tell it only what has changed since it asked
-// last, so it can ask often. One goroutine at a time uses it.
+// Observer follows the status of the cluster. Nodes send it only the changes since its last request, so frequent
+// requests are cheap. It is not safe for concurrent use.
 type Observer struct {
 	c     *Controller
-	nodes map[raft.NodeID]*observed
+	nodes map[raft.NodeID]*nodeGroups
 
-	m        *shardmap.Map // of the last answer
+	// m is the map that the last status was based on.
+	m        *shardmap.Map
 	shards   map[raft.GroupID]uint64
 	answered []raft.NodeID
-	made     map[uint64]madeStatus
-	statuses []*flotillav1.GroupStatus // all that were made; never modified
+	cache    map[uint64]cachedStatus
+	// statuses holds the status of every group. It is replaced, never modified.
+	statuses []*flotillav1.GroupStatus
 }
 
-// madeStatus is the status of a group, and the leader's report from which it was made; nil: there was none.
-type madeStatus struct {
+// cachedStatus is the status of a group and the leader's report that it was made from. reported is nil if there was
+// no report.
+type cachedStatus struct {
 	reported, status *flotillav1.GroupStatus
 }
 
-// observed is what a node has told of the groups that it leads.
-type observed struct {
-	revision uint64 // 0: it does not number them
+// nodeGroups holds the groups that a node has reported as their leader.
+type nodeGroups struct {
+	// revision is the revision of the node's last report, or 0 if the node does not support revisions.
+	revision uint64
 	groups   map[uint64]*flotillav1.GroupStatus
 	ids      []uint64
 }
 
-// Observe begins to follow the status of the cluster. There is nothing to close.
+// Observe returns a new Observer. It does not need to be closed.
 func (c *Controller) Observe() *Observer {
-	return &Observer{c: c, nodes: make(map[raft.NodeID]*observed), made: make(map[uint64]madeStatus)}
+	return &Observer{c: c, nodes: make(map[raft.NodeID]*nodeGroups), cache: make(map[uint64]cachedStatus)}
 }
 
-// GetStatus returns what Controller.GetStatus does. The caller must not modify Groups. As long as
-// no group changes, Groups is the same slice, and a group that does not change is the same pointer.
-// Lags are rounded down, and a node that was ready may not be so for some seconds before it says so.
+// GetStatus is like Controller.GetStatus. The caller must not modify Groups. Groups is the same slice as long as no
+// group changes, and an unchanged group keeps its pointer. Lags are rounded down, and a node may be shown as ready
+// for a few seconds after it has stopped being ready.
 func (o *Observer) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	m, err := o.c.currentMap()
 	if err != nil {
@@ -65,7 +69,7 @@ func (o *Observer) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.G
 	})
 }
 
-// record keeps what the nodes have told of their groups, and returns the groups that have changed.
+// record stores the groups that the nodes have reported, and returns those that have changed.
 func (o *Observer) record(reports []report) (changed map[uint64]bool) {
 	changed = make(map[uint64]bool)
 	for _, r := range reports {
@@ -74,7 +78,7 @@ func (o *Observer) record(reports []report) (changed map[uint64]bool) {
 		}
 		known := o.nodes[r.node]
 		if known == nil {
-			known = new(observed)
+			known = new(nodeGroups)
 			o.nodes[r.node] = known
 		}
 		known.record(r.report, changed)
@@ -83,7 +87,7 @@ func (o *Observer) record(reports []report) (changed map[uint64]bool) {
 	return changed
 }
 
-func (n *observed) record(r *flotillav1.NodeReport, changed map[uint64]bool) {
+func (n *nodeGroups) record(r *flotillav1.NodeReport, changed map[uint64]bool) {
 	if !r.Partial || n.groups == nil {
 		for id := range n.groups {
 			changed[id] = true
@@ -117,7 +121,7 @@ func (o *Observer) combine(m *shardmap.Map, reports []report, changed map[uint64
 		return o.statuses
 	}
 	if m != o.m {
-		maps.DeleteFunc(o.nodes, func(id raft.NodeID, _ *observed) bool { _, there := m.Node(id); return !there })
+		maps.DeleteFunc(o.nodes, func(id raft.NodeID, _ *nodeGroups) bool { _, exists := m.Node(id); return !exists })
 		o.m, o.shards = m, shardCounts(m)
 		o.statuses = make([]*flotillav1.GroupStatus, len(m.Groups))
 	} else {
@@ -129,13 +133,14 @@ func (o *Observer) combine(m *shardmap.Map, reports []report, changed map[uint64
 			o.statuses[i] = o.statusOf(&m.Groups[i])
 		}
 	}
-	if len(o.made) > len(m.Groups) { // groups were removed
-		maps.DeleteFunc(o.made, func(id uint64, _ madeStatus) bool { _, there := m.Group(raft.GroupID(id)); return !there })
+	// Some groups have been removed.
+	if len(o.cache) > len(m.Groups) {
+		maps.DeleteFunc(o.cache, func(id uint64, _ cachedStatus) bool { _, exists := m.Group(raft.GroupID(id)); return !exists })
 	}
 	return o.statuses
 }
 
-// statusOf returns the status of a group, the same as before if nothing has changed.
+// statusOf returns the status of a group. It returns the cached pointer if nothing has changed.
 func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 	var reported *flotillav1.GroupStatus
 	for _, node := range o.answered {
@@ -143,19 +148,20 @@ func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 			reported = s
 		}
 	}
-	before := o.made[uint64(g.ID)]
+	before := o.cache[uint64(g.ID)]
 	if reported != nil && reported == before.reported && before.status.Shards == o.shards[g.ID] {
 		return before.status
 	}
 	var status *flotillav1.GroupStatus
 	if reported == nil {
 		status = statusByMap(g)
-	} else { // a copy, because others may be reading the report
+	} else {
+		// Copy the report, because other goroutines may be reading it.
 		status = &flotillav1.GroupStatus{Id: reported.Id, LeaderNode: reported.LeaderNode, Term: reported.Term, Replicas: reported.Replicas,
 			Born: reported.Born, Epoch: reported.Epoch, Joint: reported.Joint, Level: reported.Level, BackedUp: reported.BackedUp, Size: reported.Size,
 			Closure: reported.Closure, Outgoing: reported.Outgoing}
 	}
 	status.Shards = o.shards[g.ID]
-	o.made[uint64(g.ID)] = madeStatus{reported, status}
+	o.cache[uint64(g.ID)] = cachedStatus{reported, status}
 	return status
 }

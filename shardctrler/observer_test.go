@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestObserverSeesTheSame: what follows from changes is what all reports together say.
+// The status that an Observer builds from changes equals the status from full reports.
 func TestObserverSeesTheSame(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -24,7 +24,8 @@ func TestObserverSeesTheSame(t *testing.T) {
 		var last *flotillav1.ClusterStatus
 		same := func(when string) {
 			t.Helper()
-			time.Sleep(readyRestMax) // nothing is older than that
+			// Wait until all cached results have expired.
+			time.Sleep(readyPauseMax)
 			got, err := o.GetStatus(t.Context(), new(flotillav1.GetStatusRequest))
 			if err != nil {
 				t.Fatal(err)
@@ -55,7 +56,7 @@ func TestObserverSeesTheSame(t *testing.T) {
 			}
 		}
 		if changed != 1 {
-			t.Errorf("one group has another leader, and %d are new", changed)
+			t.Errorf("got %d changed groups after a transfer, want 1", changed)
 		}
 		to := last.Groups[slices.IndexFunc(last.Groups, func(g *flotillav1.GroupStatus) bool {
 			return g.Id > 1 && g.Id != uint64(nodes[0].controller().Maps().Current().Shards[3].Group)
@@ -81,12 +82,12 @@ func TestObserverSeesTheSame(t *testing.T) {
 	})
 }
 
-// TestObserverOfMixedReleases: nodes that do not number their changes report all groups each time.
+// Nodes that do not support revisions report all their groups each time.
 func TestObserverOfMixedReleases(t *testing.T) {
 	status := func(id uint64, term int64) *flotillav1.GroupStatus {
 		return &flotillav1.GroupStatus{Id: id, Term: term}
 	}
-	var n observed
+	var n nodeGroups
 	for _, step := range []struct {
 		name   string
 		report *flotillav1.NodeReport

@@ -13,7 +13,8 @@ import (
 // Every call that changes the config group for an operator goes through send at the node that gets it, and through
 // decide at the leader. Package internal/base/orders describes the protocol.
 
-// send makes the attempts of an order. If the call has a stamp, its caller does that, and this is one attempt.
+// send attempts an order until it is decided. If the call already has a stamp, the caller does the retrying, and
+// send makes a single attempt.
 func send[A any](ctx context.Context, attempt func(context.Context) (A, error)) (A, error) {
 	if _, stamped := orders.Of(ctx); stamped {
 		return attempt(ctx)
@@ -23,7 +24,7 @@ func send[A any](ctx context.Context, attempt func(context.Context) (A, error)) 
 	return orders.Send(ctx, orders.New(), attempt)
 }
 
-// forwardOrder is forward for an order.
+// forwardOrder is like forward, for an order.
 func forwardOrder[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A], r Q,
 	local func(context.Context) (A, error)) (A, error) {
 	return send(ctx, func(ctx context.Context) (A, error) { return forward(ctx, c, method, r, local) })
@@ -31,10 +32,12 @@ func forwardOrder[Q, A any](ctx context.Context, c *Controller, method clusterMe
 
 // order is a request as the leader sees it.
 type order struct {
-	subject string // see topology.Once
-	// command makes the command from the latest state, or refuses the request. nil: there is nothing to change.
+	// subject names what the order changes; see topology.Once.
+	subject string
+	// command builds the command from the latest state, or refuses the request. It returns nil if there is nothing
+	// to change.
 	command func(*topology.State) (topology.Command, error)
-	// note is called after command, for topology.Outcome.Note. It may be nil.
+	// note returns the value of topology.Outcome.Note. It is called after command, and may be nil.
 	note func() []byte
 }
 
@@ -43,23 +46,26 @@ func plainOrder(subject string, command topology.Command) order {
 	return order{subject: subject, command: func(*topology.State) (topology.Command, error) { return command, nil }}
 }
 
-// The subjects of orders. Those of users and those of the layout do not overtake each other, so a program that creates
-// users all the time does not hold up a drain.
+// These are the subjects of orders. Orders on users and orders on the layout do not overtake each other, so a
+// program that constantly creates users does not delay a drain.
 const (
-	subjectUsers   = "users/"  // all of them, and whether their rights are enforced
-	subjectLayout  = "layout/" // groups, shards, moves, the states of nodes, and the settings
-	subjectNodes   = "nodes/"  // their addresses
+	// subjectUsers covers all users, and whether their rights are enforced.
+	subjectUsers = "users/"
+	// subjectLayout covers groups, shards, moves, the states of nodes, and the settings.
+	subjectLayout = "layout/"
+	// subjectNodes covers the addresses of nodes.
+	subjectNodes   = "nodes/"
 	subjectRestore = "restore/"
 )
 
-// subjectOf returns the subject of an order on one part of a wider subject. Long names may share one, which only costs
-// attempts.
-func subjectOf(wider, kind string, name any) string {
-	return fmt.Sprintf("%s%s %.64v/", wider, kind, name)
+// subjectOf returns the subject of an order on one part of a parent subject. Long names may share a subject, which
+// only causes more retries.
+func subjectOf(parent, kind string, name any) string {
+	return fmt.Sprintf("%s%s %.64v/", parent, kind, name)
 }
 
-// decide carries out an order unless it has taken effect already, and returns its outcome and a state that has it. It
-// returns errElsewhere if this node does not lead the config group.
+// decide executes an order unless it has already taken effect. It returns the outcome and a state that includes the
+// order. It returns errElsewhere if this node does not lead the config group.
 func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *topology.State, error) {
 	at, leads := c.leads()
 	if !leads {
@@ -67,9 +73,9 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 	}
 	var overtaken *topology.OvertakenError
 	if stamp, _ := orders.Of(ctx); stamp.Numbered {
-		place := c.orders.join(stamp.ID, o.subject)
-		defer func() { c.orders.leave(place, overtaken != nil) }()
-		if err := c.orders.await(ctx, place); err != nil {
+		slot := c.orders.join(stamp.ID, o.subject)
+		defer func() { c.orders.leave(slot, overtaken != nil) }()
+		if err := c.orders.await(ctx, slot); err != nil {
 			return topology.Outcome{}, nil, err
 		}
 	}
@@ -79,7 +85,7 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 	}
 	carryOut := c.decideOnce
 	if !s.Has(protocol.Level4) {
-		carryOut = c.decideAnyway
+		carryOut = c.decideWithoutReceipt
 	}
 	outcome, err := carryOut(ctx, s, o)
 	if errors.As(err, &overtaken) {
@@ -103,8 +109,8 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 	command, refusal := o.command(s)
 	switch {
 	case refusal == nil:
-		once.Order, once.Note = signed(ctx, s, command), o.noted()
-	case final(refusal):
+		once.Order, once.Note = withCaller(ctx, s, command), o.makeNote()
+	case isFinal(refusal):
 		once.Refused = true
 	default:
 		return topology.Outcome{}, refusal
@@ -116,8 +122,8 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 	return topology.OutcomeOf(answer), err
 }
 
-// decideAnyway is decideOnce below feature level 4, where the config group has no receipts.
-func (c *Controller) decideAnyway(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
+// decideWithoutReceipt replaces decideOnce below feature level 4, where the config group keeps no receipts.
+func (c *Controller) decideWithoutReceipt(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
 	for {
 		command, err := o.command(s)
 		var answer any
@@ -126,7 +132,7 @@ func (c *Controller) decideAnyway(ctx context.Context, s *topology.State, o orde
 		}
 		if !errors.Is(err, topology.ErrUserChanged) {
 			outcome := topology.OutcomeOf(answer)
-			outcome.Note = o.noted()
+			outcome.Note = o.makeNote()
 			return outcome, err
 		}
 		if s, err = c.current(ctx); err != nil {
@@ -135,7 +141,7 @@ func (c *Controller) decideAnyway(ctx context.Context, s *topology.State, o orde
 	}
 }
 
-func (o order) noted() []byte {
+func (o order) makeNote() []byte {
 	if o.note == nil {
 		return nil
 	}

@@ -28,8 +28,8 @@ func atLeader(t *testing.T, test func(*testing.T, *Controller)) {
 	})
 }
 
-// TestARefusedAttemptFindsTheReceiptOfAnEarlierOne: the earlier one takes effect while the leader looks at the later
-// one, and is the reason for the refusal.
+// An earlier attempt takes effect while the leader checks a later one, and so causes that one to be refused. The
+// sender must get the outcome of the earlier attempt.
 func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
 	atLeader(t, func(t *testing.T, c *Controller) {
 		first := plainOrder(subjectUsers, topology.PutUser{Name: "app"})
@@ -37,7 +37,8 @@ func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
 		decided := 0
 		outcome, err := send(t.Context(), func(ctx context.Context) (topology.Outcome, error) {
 			refuse := func(*topology.State) (topology.Command, error) {
-				if decided++; decided == 1 {
+				decided++
+				if decided == 1 {
 					if _, _, err := c.decide(ctx, first); err != nil {
 						t.Error(err)
 					}
@@ -65,7 +66,8 @@ func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
 	})
 }
 
-// TestNarrowOrdersDoNotStarveAWideOne, although its sender is further from the leader than theirs.
+// A stream of orders on single users does not starve an order on all users, even if its sender is further from the
+// leader.
 func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 	const roundTrip = 50 * time.Millisecond
 	atLeader(t, func(t *testing.T, c *Controller) {
@@ -122,8 +124,8 @@ func TestAnAbandonedPlaceDelaysOnlyItsSubjectAndBriefly(t *testing.T) {
 				t.Errorf("%s: %s, want %s", test.subject, got, test.want)
 			}
 		}
-		if len(q.places) > 0 {
-			t.Errorf("%d places are left", len(q.places))
+		if len(q.slots) > 0 {
+			t.Errorf("%d slots are left in the queue", len(q.slots))
 		}
 	})
 }

@@ -27,8 +27,9 @@ func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
 		ctx, cancel := reportContext(caller, func() bool { return true })
 		defer cancel()
 		began := time.Now()
-		if <-ctx.Done(); time.Since(began) != 1500*time.Millisecond {
-			t.Errorf("it takes %v of the caller's 3 s", time.Since(began))
+		<-ctx.Done()
+		if time.Since(began) != 1500*time.Millisecond {
+			t.Errorf("the report got %v of the caller's 3 s, want half", time.Since(began))
 		}
 	})
 }

@@ -11,28 +11,38 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Reconciler drives the cluster towards what the config group has decided, for one term in which a node leads the config
-// group. It does no I/O: Turn takes what is known, and returns what to commit and what to send. The Controller runs it
-// with real nodes (reconciler_loop.go), and a simulator with simulated ones.
+// Reconciler drives the cluster towards what the config group has decided, for one term in which a node leads the
+// config group. It does no I/O: Turn takes the current observations, and returns the commands to commit and the
+// requests to send. The Controller runs it with real nodes (reconciler_loop.go), and a simulator with simulated
+// ones.
 //
-// Everything that it remembers may be lost: operations and moves are in the state, and each request can be repeated.
+// Its memory may be lost at any time, because operations and moves are in the replicated state and every request is
+// idempotent.
 type Reconciler struct {
-	attempts  map[topology.OperationID]*attempt // to have pending operations and moves carried out
-	heard     map[raft.NodeID]time.Time         // when each node last responded
-	leaders   map[raft.GroupID]leadership
-	holds     map[raft.GroupID]time.Time // no leader transfer before this time
-	learners  map[raft.ReplicaKey]learning
-	over      map[raft.GroupID]time.Time // since when groups have too much load
-	config    shardmap.ConfigNum         // the latest at the last turn
-	lastMoved time.Time                  // when a shard was last moving, or a config was made
+	// attempts tracks the sending of each pending operation and move.
+	attempts map[topology.OperationID]*attempt
+	// heard records when each node last responded.
+	heard   map[raft.NodeID]time.Time
+	leaders map[raft.GroupID]leadership
+	// holds records the time before which a group's leadership must not be transferred.
+	holds    map[raft.GroupID]time.Time
+	learners map[raft.ReplicaKey]learnerProgress
+	// overloadedSince records when each overloaded group became overloaded.
+	overloadedSince map[raft.GroupID]time.Time
+	// config is the number of the latest config at the last turn.
+	config shardmap.ConfigNum
+	// lastMoved is when a shard was last moving or a config was last created.
+	lastMoved time.Time
 
-	hot        map[raft.GroupID]time.Time // when groups were last hot, for topology.CoolFor
+	// hot records when each group was last hot. Entries expire after topology.CoolFor.
+	hot        map[raft.GroupID]time.Time
 	capacities capacities
 	steadiness steadiness
-	notes      topology.Notes // of the last plan
+	// notes are the warnings and advice of the last plan.
+	notes topology.Notes
 
-	damaged map[raft.ReplicaKey]damageSeen
-	// absent has the times at which nodes fell silent, until they report again.
+	damaged map[raft.ReplicaKey]damageRecord
+	// absent records when each node that is down fell silent. The entry stays until the node reports again.
 	absent map[raft.NodeID]time.Time
 }
 
@@ -43,22 +53,23 @@ func NewReconciler() *Reconciler {
 		heard:    make(map[raft.NodeID]time.Time),
 		leaders:  make(map[raft.GroupID]leadership),
 		holds:    make(map[raft.GroupID]time.Time),
-		damaged:  make(map[raft.ReplicaKey]damageSeen),
+		damaged:  make(map[raft.ReplicaKey]damageRecord),
 		absent:   make(map[raft.NodeID]time.Time),
 		hot:      make(map[raft.GroupID]time.Time),
 	}
 }
 
-// TurnInput is what a turn decides from.
+// TurnInput is the input of a turn.
 type TurnInput struct {
-	Now   time.Time
-	State *topology.State // of the config group, as applied here; it must be initialised
+	Now time.Time
+	// State is the state of the config group as applied on this node. It must be initialised.
+	State *topology.State
 	Self  raft.NodeID
-	// Config is the config group as its leader, the replica here, sees it.
+	// Config is the status of the config group according to the local replica, which is its leader.
 	Config GroupStatus
 	// Alive reports whether a node responds.
 	Alive func(raft.NodeID) bool
-	// Reports are the latest ones, at most one for each node.
+	// Reports holds the latest report of each node that has sent one.
 	Reports []*flotillav1.NodeReport
 	// Results and Hints have arrived since the last turn.
 	Results []SendResult
@@ -71,14 +82,17 @@ type LeaderHint struct {
 	Node  raft.NodeID
 }
 
-// TurnOutput is what a turn wants done.
+// TurnOutput is the work that the caller must do after a turn.
 type TurnOutput struct {
-	Commands []topology.Command // to be decided by the config group
-	Sends    []Send             // attempts to make; each must end in a Result
-	Next     time.Time          // the latest time of the next turn; zero: none
+	// Commands must be proposed to the config group.
+	Commands []topology.Command
+	// Sends are the requests to send. Each must produce a SendResult.
+	Sends []Send
+	// Next is the deadline for the next turn, or zero if there is none.
+	Next time.Time
 }
 
-// Turn does one turn. In this order, it
+// Turn runs one iteration of the reconciler. In this order, it
 //
 //  1. forgets operations and moves that have ended;
 //  2. records the results of earlier attempts, and reports what is done (reconciler_results.go);

@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// damageSeen is what the reconciler remembers of a damaged replica.
-type damageSeen struct {
-	// term is that of the last leader that reported the damage.
+// damageRecord tracks a damaged replica until it is repaired.
+type damageRecord struct {
+	// term is the term of the last leader that reported the damage.
 	term raft.Term
 	// since is when the damage was first reported.
 	since time.Time
-	// received is the most that a snapshot has brought, and grew is when that last rose. Attempts that keep failing at
-	// the same point, as on a full disk, make no progress.
+	// received is the most bytes that any snapshot has delivered, and grew is when that number last rose. So
+	// attempts that keep failing at the same point, as on a full disk, do not count as progress.
 	received int64
 	grew     time.Time
 }
@@ -53,7 +53,7 @@ func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGrou
 			}
 		}
 	}
-	maps.DeleteFunc(r.damaged, func(key raft.ReplicaKey, _ damageSeen) bool {
+	maps.DeleteFunc(r.damaged, func(key raft.ReplicaKey, _ damageRecord) bool {
 		g, _ := in.State.Group(key.Group)
 		return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica })
 	})

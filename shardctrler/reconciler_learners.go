@@ -9,32 +9,38 @@ import (
 )
 
 const (
-	// learnerTimeout is how long a learner may make no progress until it is given up. After a long copy it
-	// is a tenth of that time, up to learnerTimeoutMax. A copy that makes progress may take any time.
+	// learnerTimeout is how long a learner may make no progress before it is abandoned. After a long copy, the
+	// timeout is a tenth of the copy's duration, up to learnerTimeoutMax. A copy that makes progress may take any
+	// time.
 	learnerTimeout    = time.Minute
 	learnerTimeoutMax = 10 * time.Minute
-	// restartsMax is how often a snapshot may begin again, for example because its sender has restarted.
-	// Later attempts make progress only when they get further than the last of these.
+	// restartsMax is how many times a snapshot may start over, for example because its sender has restarted. After
+	// that, an attempt counts as progress only once it gets further than the last counted one.
 	restartsMax = 3
 )
 
-// learning is the progress of a learner.
-type learning struct {
-	lag      int64     // at the last progress; -1: unknown
-	received int64     // the most bytes that the attempt of its snapshot has brought
-	restarts int       // of its snapshot
-	began    time.Time // when it was first seen
-	at       time.Time // of the last progress
+// learnerProgress tracks how a learner catches up.
+type learnerProgress struct {
+	// lag is the learner's lag when it last made progress, or -1 if that is unknown.
+	lag int64
+	// received is the most bytes that the current attempt of the snapshot has delivered.
+	received int64
+	// restarts counts how many times the snapshot has started over.
+	restarts int
+	// began is when the learner was first seen.
+	began time.Time
+	// at is when the learner last made progress.
+	at time.Time
 }
 
-// copying is what the nodes report about the snapshot for a learner.
-type copying struct {
+// snapshotReport is what the nodes report about the snapshot for a learner.
+type snapshotReport struct {
 	received int64
 	queued   bool
 }
 
 // after returns the progress after a report. Waiting for other copies counts as progress too.
-func (l learning) after(now time.Time, lag int64, c copying) learning {
+func (l learnerProgress) after(now time.Time, lag int64, c snapshotReport) learnerProgress {
 	if c.received > 0 && c.received < l.received && l.restarts < restartsMax {
 		l.received = 0
 		l.restarts++
@@ -46,14 +52,14 @@ func (l learning) after(now time.Time, lag int64, c copying) learning {
 	return l
 }
 
-func (l learning) stalled(now time.Time) bool {
+func (l learnerProgress) stalled(now time.Time) bool {
 	return now.Sub(l.at) >= min(max(learnerTimeout, l.at.Sub(l.began)/10), learnerTimeoutMax)
 }
 
 // markStalled marks the learners that have made no progress for a long time.
 func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport) {
 	copies := reportedCopies(reports)
-	seen := make(map[raft.ReplicaKey]learning)
+	seen := make(map[raft.ReplicaKey]learnerProgress)
 	for _, g := range groups {
 		for i, m := range g.Members {
 			if !m.Learner {
@@ -62,7 +68,7 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			l, known := r.learners[key]
 			if !known {
-				l = learning{lag: m.Lag, began: now, at: now}
+				l = learnerProgress{lag: m.Lag, began: now, at: now}
 			}
 			seen[key] = l.after(now, m.Lag, copies[key])
 			g.Members[i].Stalled = seen[key].stalled(now)
@@ -71,15 +77,15 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 	r.learners = seen
 }
 
-// reportedCopies joins what senders and receivers say. Receivers count the bytes, because a snapshot
-// goes on when its sender no longer leads.
-func reportedCopies(reports []*flotillav1.NodeReport) map[raft.ReplicaKey]copying {
-	copies := make(map[raft.ReplicaKey]copying)
+// reportedCopies merges the reports of senders and receivers. The receivers count the bytes, because a snapshot
+// continues after its sender has lost leadership.
+func reportedCopies(reports []*flotillav1.NodeReport) map[raft.ReplicaKey]snapshotReport {
+	copies := make(map[raft.ReplicaKey]snapshotReport)
 	for _, report := range reports {
 		for _, s := range report.GetSnapshots() {
 			key := raft.ReplicaKey{Group: raft.GroupID(s.GetGroup()), Replica: raft.ReplicaID(s.GetReplicaId())}
 			c := copies[key]
-			copies[key] = copying{received: max(c.received, s.GetReceivedBytes()), queued: c.queued || s.GetQueued()}
+			copies[key] = snapshotReport{received: max(c.received, s.GetReceivedBytes()), queued: c.queued || s.GetQueued()}
 		}
 	}
 	return copies

@@ -39,7 +39,8 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 		stalls := int64(never)
 		for s := int64(0); s < 10_000 && stalls == never; s++ {
 			lag, p := c.at(s)
-			report := &flotillav1.NodeReport{Snapshots: []*progress{{Group: 2, ReplicaId: 5, Queued: true}}} // of another learner
+			// This snapshot is for another learner.
+			report := &flotillav1.NodeReport{Snapshots: []*progress{{Group: 2, ReplicaId: 5, Queued: true}}}
 			if p != nil {
 				p.Group, p.ReplicaId = 2, 4
 				report.Snapshots = append(report.Snapshots, p)

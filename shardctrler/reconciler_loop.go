@@ -14,16 +14,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Times of the loop around the reconciler.
 const (
-	observeEvery   = 2 * time.Second        // reports of all nodes
-	observeOften   = 100 * time.Millisecond // likewise, while a membership changes
-	lookEvery      = time.Second            // time between turns if nothing happens
-	turnRestMax    = 200 * time.Millisecond // the longest rest after a turn, however long that took
-	calmAfter      = 10 * time.Second       // after so long without events, turns are rarer
-	perGroup       = 6 * time.Millisecond   // added then for each group, because a turn over thousands takes long
-	catchUpCheck   = 20 * time.Millisecond  // while the config group's own membership is being changed
-	firstNodesMax  = time.Second            // for which a new cluster waits for known nodes to register
+	// observeEvery is the interval at which the reports of all nodes are collected.
+	observeEvery = 2 * time.Second
+	// observeOften replaces observeEvery while a membership is changing.
+	observeOften = 100 * time.Millisecond
+	// turnEvery is the interval between turns if nothing happens.
+	turnEvery = time.Second
+	// turnRestMax limits the pause after a turn, however long the turn took.
+	turnRestMax = 200 * time.Millisecond
+	// After calmAfter without events, turns become less frequent.
+	calmAfter = 10 * time.Second
+	// calmDelayPerGroup is then added to the interval for each group, because a turn over thousands of groups is
+	// slow.
+	calmDelayPerGroup = 6 * time.Millisecond
+	// catchUpCheck is the polling interval while the config group's own membership is changing.
+	catchUpCheck = 20 * time.Millisecond
+	// firstNodesMax limits how long a new cluster waits for known nodes to register.
+	firstNodesMax  = time.Second
 	proposeTimeout = 5 * time.Second
 )
 
@@ -34,7 +42,7 @@ func (c *Controller) reconcile(ctx context.Context) {
 		at, leads := c.leads()
 		if !leads || c.stopping.Load() {
 			c.setWaits(nil, topology.Notes{}, nil)
-			sleep(ctx, lookEvery, viewChanged)
+			sleep(ctx, turnEvery, viewChanged)
 			continue
 		}
 		l := &reconcilerLoop{leading: at, c: c, reconciler: NewReconciler()}
@@ -42,28 +50,39 @@ func (c *Controller) reconcile(ctx context.Context) {
 	}
 }
 
-// reconcilerLoop connects a Reconciler to the cluster: it collects what a turn decides from, does what the turn wants,
-// and waits for a reason for the next turn.
+// reconcilerLoop connects a Reconciler to the cluster. It collects the input of a turn, executes the output, and
+// waits until another turn is needed.
 type reconcilerLoop struct {
 	leading
 	c          *Controller
 	reconciler *Reconciler
-	state      *topology.State // at the last turn; nil: a turn is due
-	next       time.Time       // when the next turn is due if nothing happens
-	busyAt     time.Time       // when something last happened
-	asked      time.Time       // when reports were last asked for
-	awaited    time.Time       // since when the first report of a node is missing; zero: none is
-	founded    time.Time       // when this loop has first seen a cluster without groups of data
-	raised     time.Time       // when it was last tried to complete an upgrade
-	calls      sync.WaitGroup  // to other nodes
-	progress   progressWatch
+	// state is the state at the last turn. Setting it to nil forces a turn.
+	state *topology.State
+	// next is when the next turn is due if nothing happens.
+	next time.Time
+	// busyAt is when something last happened.
+	busyAt time.Time
+	// askedAt is when reports were last requested.
+	askedAt time.Time
+	// awaitingSince is when the loop began to wait for a node's first report, or zero if it is not waiting.
+	awaitingSince time.Time
+	// foundedAt is when the loop first saw a cluster without data groups.
+	foundedAt time.Time
+	// upgradeTriedAt is when the loop last tried to complete an upgrade.
+	upgradeTriedAt time.Time
+	// calls tracks the goroutines that call other nodes.
+	calls    sync.WaitGroup
+	progress progressWatch
 
 	answered signal
-	mu       sync.Mutex // guards all below
-	results  []SendResult
-	reports  []report
-	asking   bool // for newer reports
-	reported bool // reports have come since the last turn
+	// mu guards the fields below.
+	mu      sync.Mutex
+	results []SendResult
+	reports []report
+	// asking is true while reports are being collected.
+	asking bool
+	// reported is true if reports have arrived since the last turn.
+	reported bool
 }
 
 // run does turns until the leadership or ctx ends. It waits for the goroutines that it started.
@@ -84,11 +103,11 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		if at, leads := l.c.leads(); !leads || at != l.leading || !hosted || l.c.stopping.Load() {
 			return
 		}
-		wait := lookEvery
+		wait := turnEvery
 		if state := l.machine.State(); state.Initialised() {
 			wait = l.reconcile(ctx, state, config)
 		}
-		if since := time.Since(l.awaited); since < observeEvery {
+		if since := time.Since(l.awaitingSince); since < observeEvery {
 			wait = min(wait, time.Millisecond+since/4)
 		}
 		sleep(ctx, wait, changed, viewChanged, answered)
@@ -117,8 +136,8 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	return err
 }
 
-// reconcile does a turn, unless nothing has happened since the last one. It returns how long to wait for a change; 0:
-// the new state may need more.
+// reconcile runs a turn, unless nothing has happened since the last one. It returns how long to wait for a change,
+// or 0 if the turn has changed the state and another may be needed.
 func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
 	now := time.Now()
 	if l.awaitsFirstNodes(now, state) {
@@ -127,19 +146,21 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	l.askReports(ctx, now, state)
 	l.completeUpgrade(ctx, now, state)
 	in, reported, asking := l.input(now, state, config)
-	allRespond := l.reconciler.hear(in)
-	if !allRespond || state != l.state || len(in.Results) > 0 || len(state.Operations) > 0 || len(state.MovesUnderWay()) > 0 || checkDelay(in) != lookEvery {
+	allRespond := l.reconciler.recordLiveness(in)
+	if !allRespond || state != l.state || len(in.Results) > 0 || len(state.Operations) > 0 || len(state.MovesUnderWay()) > 0 || checkDelay(in) != turnEvery {
 		l.busyAt = now
 	} else if !reported && (asking || now.Before(l.next)) {
-		return lookEvery // a turn would only repeat the last one
+		// A turn would only repeat the last one.
+		return turnEvery
 	}
 	out := l.reconciler.Turn(in)
-	l.state, l.next = state, earliest(out.Next, now.Add(lookEvery+l.calmDelay(now, state)))
+	l.state = state
+	l.next = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
 	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
 	for _, s := range out.Sends {
 		l.send(ctx, s)
 	}
-	// Rest as long as the turn took, so that many groups answer meanwhile.
+	// Pause for as long as the turn took, so that the next turn can handle the responses of many groups.
 	sleep(ctx, min(time.Since(now), turnRestMax))
 	if len(out.Commands) > 0 {
 		if l.propose(ctx, out.Commands) {
@@ -154,33 +175,35 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 }
 
 // awaitsFirstNodes reports whether a new cluster should wait for nodes that gossip knows, and that are about to
-// register. Otherwise its first groups would crowd on the quickest nodes, and move at once.
+// register. Otherwise its first groups would all be placed on the quickest nodes, and would have to move right
+// away.
 func (l *reconcilerLoop) awaitsFirstNodes(now time.Time, state *topology.State) bool {
 	if len(state.Configs) > 0 {
 		return false
 	}
-	if l.founded.IsZero() {
-		l.founded = now
+	if l.foundedAt.IsZero() {
+		l.foundedAt = now
 	}
-	comes := func(p Peer) bool {
+	isJoining := func(p Peer) bool {
 		registered := slices.ContainsFunc(state.Nodes, func(n topology.Node) bool { return n.Addr == p.Addr })
 		return !registered && (p.ClusterID == "" || p.ClusterID == state.ClusterID)
 	}
-	return now.Sub(l.founded) < firstNodesMax && slices.ContainsFunc(l.c.options.Peers.Peers(), comes)
+	return now.Sub(l.foundedAt) < firstNodesMax && slices.ContainsFunc(l.c.options.Peers.Peers(), isJoining)
 }
 
-// input collects what a turn decides from. reported: there are new reports. asking: there will be soon.
+// input collects the input of a turn. It also reports whether new reports have arrived, and whether more are being
+// collected.
 func (l *reconcilerLoop) input(now time.Time, state *topology.State, config GroupStatus) (in TurnInput, reported, asking bool) {
 	in = TurnInput{Now: now, State: state, Self: l.c.self(), Config: config, Alive: l.c.options.Alive, Hints: l.c.takeHints(state)}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	in.Reports, in.Results = answered(l.reports), l.results
+	in.Reports, in.Results = receivedReports(l.reports), l.results
 	reported, asking = l.reported, l.asking
 	l.reported, l.results = false, nil
 	return in, reported, asking
 }
 
-// checkDelay returns how long to wait for a change: less while a membership changes.
+// checkDelay returns how long to wait for a change. The wait is shorter while a membership is changing.
 func checkDelay(in TurnInput) time.Duration {
 	if _, pending := in.State.PendingFor(raft.ConfigGroup); pending || len(in.Config.Membership.Learners) > 0 {
 		return catchUpCheck
@@ -188,7 +211,7 @@ func checkDelay(in TurnInput) time.Duration {
 	if in.State.MembershipsChanging() {
 		return observeOften
 	}
-	return lookEvery
+	return turnEvery
 }
 
 // calmDelay is the additional time between two turns if nothing happens.
@@ -196,7 +219,7 @@ func (l *reconcilerLoop) calmDelay(now time.Time, state *topology.State) time.Du
 	if now.Sub(l.busyAt) < calmAfter {
 		return 0
 	}
-	return time.Duration(len(state.Groups)) * perGroup
+	return time.Duration(len(state.Groups)) * calmDelayPerGroup
 }
 
 // propose commits the commands at the same time, and reports whether all were accepted.
@@ -204,9 +227,9 @@ func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Comman
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
 	errs := make([]error, len(commands))
-	var deciding sync.WaitGroup
+	var proposals sync.WaitGroup
 	for i, command := range commands {
-		deciding.Go(func() {
+		proposals.Go(func() {
 			var answer any
 			answer, errs[i] = l.c.propose(ctx, command)
 			if committed, ok := answer.(topology.Committed); ok && errs[i] == nil {
@@ -214,7 +237,7 @@ func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Comman
 			}
 		})
 	}
-	deciding.Wait()
+	proposals.Wait()
 	err := errors.Join(errs...)
 	if err != nil {
 		l.c.logger.Info("config group refused commands; planning again", "error", err)
@@ -239,17 +262,17 @@ func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *topology.State) {
 	every := observeEvery + l.calmDelay(now, state)
 	if state.MembershipsChanging() {
-		every = observeOften + time.Duration(len(state.Groups))*perGroup/40
+		every = observeOften + time.Duration(len(state.Groups))*calmDelayPerGroup/40
 	}
 	if l.awaitsReport(now, state) {
-		every = min(every, time.Millisecond+now.Sub(l.awaited)/2)
+		every = min(every, time.Millisecond+now.Sub(l.awaitingSince)/2)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.asking || now.Sub(l.asked) < every {
+	if l.asking || now.Sub(l.askedAt) < every {
 		return
 	}
-	l.asking, l.asked = true, now
+	l.asking, l.askedAt = true, now
 	l.calls.Go(func() {
 		m := l.machine.Map()
 		reports := l.c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
@@ -258,12 +281,12 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		l.reports, l.asking, l.reported = reports, false, true
 		l.mu.Unlock()
 		l.answered.fire()
-		l.measureProgress(ctx, answered(reports))
+		l.measureProgress(ctx, receivedReports(reports))
 	})
 }
 
-// awaitsReport reports whether a node has just come up, and has not told its disk and cores yet. The planner
-// balances nothing until it has, so it is asked at once, and again with growing pauses.
+// awaitsReport reports whether a node has just come up and has not reported its disk and cores yet. The planner
+// balances nothing without that report, so the node is asked at once, and then again with a backoff.
 func (l *reconcilerLoop) awaitsReport(now time.Time, state *topology.State) bool {
 	var unknown []raft.NodeID
 	for _, n := range state.Nodes {
@@ -273,11 +296,11 @@ func (l *reconcilerLoop) awaitsReport(now time.Time, state *topology.State) bool
 	}
 	switch {
 	case len(unknown) == 0:
-		l.awaited = time.Time{}
-	case l.awaited.IsZero():
-		l.awaited = now
+		l.awaitingSince = time.Time{}
+	case l.awaitingSince.IsZero():
+		l.awaitingSince = now
 	}
-	if now.Sub(l.awaited) >= observeEvery {
+	if now.Sub(l.awaitingSince) >= observeEvery {
 		unknown = nil
 	}
 	l.c.setAwaited(unknown)
@@ -291,9 +314,9 @@ func (c *Controller) setAwaited(nodes []raft.NodeID) {
 	c.awaited = nodes
 }
 
-// awaitedReports says whose first reports the planner waits for, so that a status does not show a cluster at rest
-// just before a new node gets its replicas. It leaves out nodes with replicas that do not respond: they are a
-// problem of their own.
+// awaitedReports describes the first reports that the planner is waiting for, so that the status does not show an
+// idle cluster just before a new node gets its replicas. It omits unresponsive nodes that have replicas, because
+// those are reported as a separate problem.
 func (c *Controller) awaitedReports() (waits []string) {
 	c.mu.Lock()
 	nodes := c.awaited

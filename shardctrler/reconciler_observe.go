@@ -19,17 +19,17 @@ const (
 	newLeaderRest = 3 * time.Second
 )
 
-// leadership is the leader of a group, and since when this node knows it.
+// leadership records the leader of a group and when this node first saw it.
 type leadership struct {
 	leader raft.NodeID
 	term   raft.Term
 	since  time.Time
 }
 
-// observe combines what is known: which nodes respond, what the leaders have reported, the state of the config group from
-// its replica here, and what only earlier turns can tell.
+// observe builds the planner's view of the cluster. It combines the liveness of nodes, the leaders' reports, the
+// status of the local replica of the config group, and durations measured over earlier turns.
 func (r *Reconciler) observe(in TurnInput) topology.Observed {
-	r.hear(in)
+	r.recordLiveness(in)
 	var o topology.Observed
 	for _, n := range in.State.Nodes {
 		seen := topology.ObservedNode{ID: n.ID, Ready: isReady(in.Reports, n.ID)}
@@ -50,7 +50,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	}
 	r.markStalled(in.Now, o.Groups, in.Reports)
 	r.markUnrepaired(in, o.Groups)
-	r.measureOver(in, o)
+	r.measureOverload(in, o)
 	if now := in.State.Config().Num; now != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
 		r.config, r.lastMoved = now, in.Now
 	}
@@ -59,9 +59,9 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	return o
 }
 
-// hear records which nodes respond, and reports whether all do. The silence of a node begins when the reconciler first
-// sees it.
-func (r *Reconciler) hear(in TurnInput) (all bool) {
+// recordLiveness records which nodes respond, and reports whether all of them do. A node that has never responded
+// counts as silent from when the reconciler first saw it.
+func (r *Reconciler) recordLiveness(in TurnInput) (all bool) {
 	all = true
 	for _, n := range in.State.Nodes {
 		responds := n.ID == in.Self || in.Alive(n.ID)
@@ -79,7 +79,7 @@ func isReady(reports []*flotillav1.NodeReport, node raft.NodeID) bool {
 	return i >= 0 && reports[i].GetReady()
 }
 
-// ledSince returns since when a group has had its leader.
+// ledSince returns when the group's current leader was first seen.
 func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Time {
 	l := r.leaders[g.ID]
 	if l.leader != g.Leader || l.term != g.Term {
@@ -89,19 +89,19 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 	return l.since
 }
 
-// measureOver sets for how long groups have had too much load.
-func (r *Reconciler) measureOver(in TurnInput, o topology.Observed) {
+// measureOverload records in o how long each group has been overloaded.
+func (r *Reconciler) measureOverload(in TurnInput, o topology.Observed) {
 	over := make(map[raft.GroupID]time.Time)
 	for id := range topology.Overloaded(in.State, o) {
 		over[id] = in.Now
-		if since, known := r.over[id]; known {
+		if since, known := r.overloadedSince[id]; known {
 			over[id] = since
 		}
 	}
-	r.over = over
+	r.overloadedSince = over
 	for i := range o.Groups {
 		g := &o.Groups[i]
-		if since, is := over[g.ID]; is {
+		if since, ok := over[g.ID]; ok {
 			g.Over = in.Now.Sub(since)
 		}
 		if g.Hot() {
@@ -111,7 +111,8 @@ func (r *Reconciler) measureOver(in TurnInput, o topology.Observed) {
 	}
 }
 
-// observedGroups returns the groups as the leaders with the highest terms report them, ascending.
+// observedGroups returns the reported groups, sorted by ID. If several leaders report a group, the highest term
+// wins.
 func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topology.ObservedGroup {
 	followed := followerLoads(reports)
 	var groups []topology.ObservedGroup
@@ -133,14 +134,15 @@ func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topol
 	return slices.CompactFunc(groups, func(a, b topology.ObservedGroup) bool { return a.ID == b.ID })
 }
 
-// observedGroup is a group as its leader reported it.
+// observedGroup converts a leader's report of its group.
 func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 	o := topology.ObservedGroup{ID: raft.GroupID(g.Id), Leader: raft.NodeID(g.LeaderNode), Term: raft.Term(max(0, g.Term)), Epoch: g.Epoch, Joint: g.Joint}
 	o.Size = observedSize(g.Size)
 	o.Members = make([]topology.ObservedMember, 0, len(g.Replicas))
 	for _, m := range g.Replicas {
 		lag := m.MatchLag
-		if lag > 0 { // a distant member of a busy group always has a round trip of entries under way
+		// Ignore entries in flight, because a distant member of a busy group always lags by one round trip.
+		if lag > 0 {
 			lag -= min(max(0, m.UnderWay), lag)
 		}
 		o.Members = append(o.Members, topology.ObservedMember{Lag: lag, Damaged: m.Damaged, Member: shardmap.Member{

@@ -17,11 +17,12 @@ const (
 	stuckAfter = time.Minute
 	// failedMoveShown is how long a failed move is a concern, unless its shard moves again.
 	failedMoveShown = time.Hour
-	// overseenMax limits the concerns about operations, and those about moves. Thousands may have the same cause.
-	overseenMax = 20
+	// stuckConcernsMax limits the concerns about operations, and separately those about moves. Thousands may have
+	// the same cause.
+	stuckConcernsMax = 20
 )
 
-// oversee returns the operations and moves that do not advance, and the nodes that are drained.
+// oversee returns the operations and moves that are stuck, and the nodes that are being drained.
 func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
 	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now))}
 	for _, n := range s.Nodes {
@@ -36,11 +37,12 @@ func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*f
 	for _, o := range s.Operations {
 		group, _ := o.Group()
 		switch a := r.attempts[o.ID]; {
-		case len(all) == 2*overseenMax: // Warnings may take only half of this, so they never hide a problem.
+		case len(all) == 2*stuckConcernsMax:
+			// Warnings may use only half of this limit, so they never crowd out a problem.
 			return all
 		case s.Unsettled(group):
 			all = append(all, concern.NotReady.Problems(fmt.Sprintf("the recovery of group %d is not complete", group))...)
-		case len(all) < overseenMax && a != nil && now.Sub(a.began) >= stuckAfter:
+		case len(all) < stuckConcernsMax && a != nil && now.Sub(a.began) >= stuckAfter:
 			all = append(all, concern.Stalled.Warnings(fmt.Sprintf("operation %d (%s of group %d) makes no progress: %s",
 				o.ID, o.Body.Kind(), group, cmp.Or(a.last, "sent")))...)
 		}
@@ -56,7 +58,7 @@ func (r *Reconciler) stuckMoves(s *topology.State, now time.Time) (all []*flotil
 	}
 	for i, m := range s.Moves {
 		switch a := r.attempts[m.ID]; {
-		case len(all) == overseenMax:
+		case len(all) == stuckConcernsMax:
 			return all
 		case m.Active() && a.isStuck(now):
 			add(concern.Stalled, m, "makes no progress: "+cmp.Or(a.last, "sent"))

@@ -31,12 +31,12 @@ func probationCommands(in TurnInput) []topology.Command {
 	return commands
 }
 
-// absenceMargin is how long a process must have run before an absence. The silence of a node that restarts is noticed
-// a little late, and must not be taken for one of its new process.
+// absenceMargin is how long a process must have been running before an absence for the absence to count. A restart
+// is noticed with a delay, and its silence must not be blamed on the new process.
 const absenceMargin = 10 * time.Second
 
 // absenceCommands returns the commands that record the return of nodes that were down although their process kept
-// running. A node that has restarted knows itself whether it had crashed.
+// running. A node that has restarted reports its own crash.
 func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command) {
 	for _, n := range in.State.Nodes {
 		since, absent := r.absent[n.ID]
@@ -45,7 +45,8 @@ func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command)
 		}
 		i := slices.IndexFunc(in.Reports, func(r *flotillav1.NodeReport) bool { return raft.NodeID(r.GetNodeId()) == n.ID })
 		switch {
-		case i < 0 && !absent: // Any report from now on was made after the absence.
+		case i < 0 && !absent:
+			// Any later report was made after the absence.
 			r.absent[n.ID] = r.heard[n.ID]
 		case i >= 0 && n.State != shardmap.NodeDown:
 			delete(r.absent, n.ID)

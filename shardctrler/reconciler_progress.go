@@ -64,9 +64,9 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	}
 	if now.Sub(w.lastRunning) < forecastKept && len(s.Doubts) == 0 {
 		if !now.Before(w.forecastDue) {
-			w.foresee(ctx, s, l.c.reported(s, reports))
+			w.foresee(ctx, s, l.c.observeReports(s, reports))
 		}
-		copies.addForeseen(w.forecast)
+		copies.addForecast(w.forecast)
 	}
 	if len(copies.open) == 0 && !running {
 		w.lastRunning = time.Time{}
@@ -91,7 +91,7 @@ func (w *progressWatch) recordSizes(s *topology.State, reports []*flotillav1.Nod
 }
 
 // inherit continues from the progress of the former leader, if that still reports it.
-func (w *progressWatch) inherit(now time.Time, copies copiesOf, reports []*flotillav1.NodeReport) {
+func (w *progressWatch) inherit(now time.Time, copies copySet, reports []*flotillav1.NodeReport) {
 	for _, r := range reports {
 		if done := int64(r.Progress.GetDoneBytes()); done > w.meter.done {
 			w.meter = copyMeter{done: done, open: maps.Clone(copies.open)}

@@ -13,39 +13,43 @@ import (
 const (
 	sendBackoffMin = 20 * time.Millisecond
 	sendBackoffMax = time.Second
-	// sendsQuick is how many attempts wait at most sendBackoffQuick, because a new group elects its leader soon.
+	// The first sendsQuick retries wait at most sendBackoffQuick, because a new group soon elects a leader.
 	sendsQuick       = 50
 	sendBackoffQuick = 100 * time.Millisecond
-	// resend is when to repeat a membership change that was accepted but not observed.
-	resend = 500 * time.Millisecond
-	// transferTimeout is when to give up a leader transfer that is not accepted.
+	// resendAfter is the delay before a membership change that was accepted but not yet observed is sent again.
+	resendAfter = 500 * time.Millisecond
+	// transferTimeout is how long a leader transfer is retried before it is abandoned.
 	transferTimeout = 5 * time.Second
-	// changeTimeout is when to give up a membership change that is refused.
+	// changeTimeout is how long a refused membership change is retried before it is abandoned.
 	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
 	transferHold = 30 * time.Second
 )
 
-// How often to ask the leader of the target about a move: often at first, because most moves are short.
+// These constants set how often the leader of a move's target is polled. Polling is frequent at first, because most
+// moves are short.
 const (
-	movePollMin  = 10 * time.Millisecond
-	movePollMax  = time.Second
-	movePollPart = 8 // of the move's age
+	movePollMin = 10 * time.Millisecond
+	movePollMax = time.Second
+	// The interval is the move's age divided by movePollDivisor.
+	movePollDivisor = 8
 )
 
 // SendResult is the outcome of an attempt.
 type SendResult struct {
 	Operation topology.OperationID
 	Accepted  bool
-	Leader    raft.NodeID // of the group; 0: not known
-	Detail    string
-	Move      *flotillav1.MoveReport // of an accepted move; otherwise nil
-	// Shards are those of a group that accepted a Settle, and Epoch that of its membership.
+	// Leader is the node that leads the group, or 0 if that is unknown.
+	Leader raft.NodeID
+	Detail string
+	// Move is the progress of an accepted move, and nil otherwise.
+	Move *flotillav1.MoveReport
+	// Shards and Epoch are the shards and the membership epoch of a group that has accepted a Settle.
 	Shards []*flotillav1.ShardStatus
 	Epoch  uint64
 }
 
-// Result converts the answer or the error to the outcome of the attempt.
+// Result converts the response or the error to the outcome of the attempt.
 func (s Send) Result(answer *flotillav1.ExecuteResponse, err error) SendResult {
 	id := topology.OperationID(s.Request.OperationId)
 	if err != nil {
@@ -59,7 +63,8 @@ func (s Send) Result(answer *flotillav1.ExecuteResponse, err error) SendResult {
 func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Command {
 	a := r.attempts[result.Operation]
 	if a == nil {
-		return nil // the operation has ended
+		// The operation has ended.
+		return nil
 	}
 	a.running, a.last = false, result.Detail
 	a.adjustTimeout(in)
@@ -73,10 +78,11 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 	if isMove {
 		return a.recordMove(in.Now, m, result)
 	}
-	a.notBefore = in.Now.Add(resend)
+	a.notBefore = in.Now.Add(resendAfter)
 	switch o.Body.(type) {
 	case topology.ChangeMembership, topology.Recover:
-		return nil // it ends when the membership is observed
+		// The operation ends when the new membership is observed.
+		return nil
 	case topology.Settle:
 		return shardsReported(in.State, o, result)
 	case topology.TransferLeader:
@@ -85,7 +91,7 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 	return topology.Finish{Operation: o.ID, Done: true, Detail: result.Detail}
 }
 
-// fail sets where and when to try again: at once if the answer names the leader, unless the attempt before failed, too.
+// fail schedules the retry of a failed attempt. The first retry is immediate if the response names the leader.
 func (a *attempt) fail(now time.Time, result SendResult) {
 	a.failures++
 	a.target = result.Leader
@@ -104,7 +110,8 @@ func (a *attempt) backoff() time.Duration {
 	return backoff.Backoff{First: sendBackoffMin, Most: limit}.Wait(a.failures - 1)
 }
 
-// giveUp ends an operation that has been refused for too long; nil: it goes on.
+// giveUp returns the command that ends an operation that has been refused for too long, or nil if it should be
+// retried.
 func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, result SendResult) topology.Command {
 	age := now.Sub(a.began)
 	_, isTransfer := o.Body.(topology.TransferLeader)
@@ -113,20 +120,20 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, res
 	case isTransfer && age > transferTimeout:
 		r.holdLeader(now, o)
 	case isChange && result.Leader == 0 && age > changeTimeout:
-		// A new plan may fit the present state better. If the change goes through after all, the epoch shows it.
+		// A new plan may fit the current state better. If the change still takes effect, the epoch will show that.
 	default:
 		return nil
 	}
 	return topology.Finish{Operation: o.ID, Detail: "given up: " + result.Detail}
 }
 
-// holdLeader forbids leader transfers in the group of a transfer for a while.
+// holdLeader blocks further leader transfers in the operation's group for transferHold.
 func (r *Reconciler) holdLeader(now time.Time, o topology.Operation) {
 	g, _ := o.Group()
 	r.holds[g] = now.Add(transferHold)
 }
 
-// retryAt sends at once to a new leader what has failed so far.
+// retryAt makes a group's failed operations and moves retry at once at its new leader.
 func (r *Reconciler) retryAt(in TurnInput, h LeaderHint) {
 	retry := func(id topology.OperationID) {
 		if a := r.attempts[id]; a != nil && !a.running && a.failures > 0 {
@@ -143,7 +150,7 @@ func (r *Reconciler) retryAt(in TurnInput, h LeaderHint) {
 	}
 }
 
-// shardsReported converts the answer to a Settle to a command; nil if the state has it all.
+// shardsReported converts the response to a Settle into a command. It returns nil if the response has nothing new.
 func shardsReported(s *topology.State, o topology.Operation, result SendResult) topology.Command {
 	c := topology.ReportShards{Operation: o.ID, Epoch: result.Epoch}
 	for _, w := range result.Shards {
@@ -156,20 +163,22 @@ func shardsReported(s *topology.State, o topology.Operation, result SendResult) 
 	return c
 }
 
-// progress is what the leader of a move's target last reported.
-type progress struct {
+// moveProgress is what the leader of a move's target last reported.
+type moveProgress struct {
 	known bool
 	phase string
 	bytes int64
-	at    time.Time // of the last progress; zero: none since this node leads
+	// at is when the move last made progress, or zero if it has made none since this node became the leader.
+	at time.Time
 }
 
 // recordMove records what the leader of the target has reported, and returns the command that reports a new state.
 func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
 	report, phase := result.Move, result.Move.GetPhase()
-	// The report does not say how far a comparison of the copies is, so a move that compares makes progress.
+	// The report does not show how far a comparison of the copies has got, so comparing counts as progress.
 	comparing := phase == phaseVerifying && report.GetWaitingFor() == "" || report.GetComparing()
-	// Neither do its bytes show changes that replace values of the same size. A large shard catches up for minutes.
+	// Catching up also counts as progress. It takes minutes for a large shard, and the byte count does not change
+	// when values are replaced by others of the same size.
 	catchingUp := phase == phaseCatchingUp && report.GetWaitingFor() == ""
 	if comparing || catchingUp || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
 		a.progress.at = now
@@ -185,7 +194,7 @@ func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) 
 		a.last += "; it was too late to cancel"
 	}
 	if state == m.State || state == topology.MoveOrdered {
-		a.notBefore = now.Add(min(max(now.Sub(a.began)/movePollPart, movePollMin), movePollMax))
+		a.notBefore = now.Add(min(max(now.Sub(a.began)/movePollDivisor, movePollMin), movePollMax))
 		return nil
 	}
 	a.notBefore = now

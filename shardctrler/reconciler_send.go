@@ -12,39 +12,48 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// sendsMax is how many operations and moves are sent at once; the others wait.
+// sendsMax limits the operations and moves that are being sent at a time. The others wait.
 const sendsMax = 128
 
-// Send is an attempt to have an operation or a move carried out: a request that CarryOut should get on a node.
+// Send is one attempt at an operation or a move. The caller delivers Request to CarryOut on the node To.
 type Send struct {
 	To      raft.NodeID
 	Request *flotillav1.ExecuteRequest
 	Timeout time.Duration
 }
 
-// The time for an attempt doubles whenever it was too short, because a node that is short of CPU would otherwise
-// begin the same work again and again.
+// An attempt's timeout doubles whenever it expires. Otherwise a node that is short of CPU would restart the same
+// work forever.
 const (
 	sendTimeout      = 2 * time.Second
 	sendDoublingsMax = 3
 )
 
-// attempt is what is remembered of sending an operation or a move.
+// attempt tracks the sending of an operation or a move.
 type attempt struct {
-	began     time.Time // by this node's clock
-	running   bool
-	sent      time.Time   // the last attempt
-	to        raft.NodeID // of the last attempt
-	doublings int         // of sendTimeout
-	failures  int         // in a row
+	// began is when this node first saw the operation or move.
+	began   time.Time
+	running bool
+	// sent and to are the time and the destination of the last request.
+	sent time.Time
+	to   raft.NodeID
+	// doublings is how many times sendTimeout has been doubled.
+	doublings int
+	// failures counts consecutive failures.
+	failures  int
 	notBefore time.Time
-	target    raft.NodeID // where to send next; 0: see nextNode
-	tried     int         // how many members nextNode has tried
-	last      string      // the last answer or error
-	progress  progress    // of a move
+	// target is where to send next. If it is 0, nextNode chooses.
+	target raft.NodeID
+	// tried counts the members that nextNode has tried.
+	tried int
+	// last is the text of the last response or error.
+	last string
+	// progress is used only for moves.
+	progress moveProgress
 }
 
-// send makes the attempts that are due. It asks for a move again and again, until the leader of its target reports the end.
+// send adds the attempts that are due to out. A move is sent repeatedly, until the leader of its target reports
+// that it has ended.
 func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput) {
 	running := 0
 	for _, a := range r.attempts {
@@ -58,7 +67,8 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 			running++
 			to := raft.NodeID(0)
 			if b, recovers := o.Body.(topology.Recover); recovers {
-				to = b.Node // the group has no leader
+				// The group has no leader to send to.
+				to = b.Node
 			} else {
 				group, _ := o.Group()
 				to = a.nextNode(in.State, seen, group)
@@ -85,7 +95,8 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 	}
 }
 
-// sendLimit is sendsMax for a move. Stalled moves come last, and leave half of it to others.
+// sendLimit returns the limit on concurrent sends that applies to a move. Stalled moves are sent last, and may use
+// only half of sendsMax.
 func sendLimit(m topology.Move) int {
 	if m.Stalled {
 		return sendsMax / 2
@@ -93,7 +104,7 @@ func sendLimit(m topology.Move) int {
 	return sendsMax
 }
 
-// attempt returns what is remembered of an operation or a move.
+// attempt returns the record of an operation or a move, and creates it if necessary.
 func (r *Reconciler) attempt(now time.Time, id topology.OperationID) *attempt {
 	a := r.attempts[id]
 	if a == nil {
@@ -108,8 +119,8 @@ func (a *attempt) begin(now time.Time, to raft.NodeID, r *flotillav1.ExecuteRequ
 	return Send{To: to, Request: r, Timeout: sendTimeout << a.doublings}
 }
 
-// adjustTimeout follows the end of an attempt. A node that does not respond at all gets no more time: the next
-// attempt must soon go to its successor.
+// adjustTimeout adapts the timeout after an attempt has ended. A dead node gets no extra time, because the next
+// attempt must soon go to the new leader.
 func (a *attempt) adjustTimeout(in TurnInput) {
 	switch took := in.Now.Sub(a.sent); {
 	case a.to != in.Self && !in.Alive(a.to) || took < sendTimeout/2:
@@ -121,7 +132,7 @@ func (a *attempt) adjustTimeout(in TurnInput) {
 
 func (a *attempt) isDue(now time.Time) bool { return !a.running && !a.notBefore.After(now) }
 
-// isStalled reports whether a move has made no progress for long.
+// isStalled reports whether a move has made no progress for topology.StalledAfter.
 func (a *attempt) isStalled(now time.Time, m topology.Move) bool {
 	since := a.progress.at
 	if !m.Stalled && a.began.After(since) {
@@ -130,7 +141,8 @@ func (a *attempt) isStalled(now time.Time, m topology.Move) bool {
 	return now.Sub(since) >= topology.StalledAfter
 }
 
-// nextNode returns the node to send to for a group: the one that was named, or each likely leader in turn.
+// nextNode returns the node that should get the next request for a group. That is a.target if it is set, and
+// otherwise each likely leader in turn.
 func (a *attempt) nextNode(s *topology.State, seen topology.Observed, id raft.GroupID) raft.NodeID {
 	if to := a.target; to != 0 {
 		a.target = 0
@@ -175,7 +187,7 @@ func operationRequest(s *topology.State, o topology.Operation) *flotillav1.Execu
 	return r
 }
 
-// settleOrder encodes the question to a group in doubt.
+// settleOrder encodes the Settle request for a group whose shards are in doubt.
 func settleOrder(s *topology.State, group raft.GroupID) *flotillav1.Settle {
 	table, anew := s.SettleTable(group)
 	order := &flotillav1.Settle{LostAfter: s.Lost.Moves.After, LostThrough: s.Lost.Moves.Through}
@@ -197,7 +209,7 @@ func importRequest(s *topology.State, m topology.Move) *flotillav1.ExecuteReques
 			Cancel: m.Cancel, Forced: m.Forced, SourceLost: s.Unsettled(m.From)}}}
 }
 
-// earliest returns the earlier time; zero means none.
+// earliest returns the earlier of two times. If a is zero, it returns b.
 func earliest(a, b time.Time) time.Time {
 	if a.IsZero() || b.Before(a) {
 		return b

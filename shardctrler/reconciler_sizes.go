@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// capacities remembers what nodes and groups have reported of their cores, disks and sizes, so that a
-// missing report changes no plan. The zero value is ready to use.
+// capacities remembers the last reported cores and disks of nodes and sizes of groups, so that a missing report
+// changes no plan. The zero value is ready to use.
 type capacities struct {
 	nodes  map[raft.NodeID]hardware
 	groups map[raft.GroupID]topology.GroupSize
@@ -56,7 +56,7 @@ func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeRepor
 	c.groups = sizes
 }
 
-// nodesOnHosts returns for each node how many have its host, and so share its cores.
+// nodesOnHosts returns for each node the number of nodes on its host, which share the host's cores.
 func nodesOnHosts(s *topology.State) map[raft.NodeID]uint64 {
 	hosts := make(map[string][]raft.NodeID)
 	for _, n := range s.Nodes {
@@ -86,7 +86,8 @@ func observedSize(w *flotillav1.GroupSize) topology.GroupSize {
 	return size
 }
 
-// steadiness measures how long the same nodes have been meant to hold data. The zero value is ready to use.
+// steadiness measures how long the set of nodes that should hold data has been unchanged. The zero value is ready
+// to use.
 type steadiness struct {
 	nodes []raft.NodeID
 	since time.Time

@@ -11,12 +11,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// pendingBirths is a state whose groups wait to be born.
+// pendingBirths returns a cluster with two pending Birth operations.
 func pendingBirths(t *testing.T) *run {
 	t.Helper()
 	r := newRun(t, 3, 16, 3, 2)
 	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, allUp(r.state))})
-	for _, o := range r.state.Operations { // the config group's growth is not what is tested
+	// End the growth of the config group, which is not under test.
+	for _, o := range r.state.Operations {
 		c := o.Body.(topology.ChangeMembership)
 		r.apply(t, topology.Observe{Group: 1, Epoch: 3, Members: c.Members[:1]})
 	}
@@ -31,7 +32,8 @@ func pendingBirths(t *testing.T) *run {
 	return r
 }
 
-// input is that of a turn in which the cluster looks like seen. All other nodes have just become silent.
+// input returns the input of a turn in which the cluster looks like seen. Nodes that seen omits have just become
+// silent.
 func (r *run) input(reconciler *Reconciler, now time.Time, seen topology.Observed) TurnInput {
 	in := TurnInput{Now: now, State: r.state, Alive: func(id raft.NodeID) bool {
 		return slices.ContainsFunc(seen.Nodes, func(n topology.ObservedNode) bool { return n.ID == id && n.Alive })
@@ -84,21 +86,21 @@ func TestReconcilerSendsUntilAccepted(t *testing.T) {
 	if sent.To != g.Preferred || len(shards) != 8 {
 		t.Errorf("sent to %d with %d shards, preferred is %d", sent.To, len(shards), g.Preferred)
 	}
-	// While it runs it is not sent again.
+	// An operation is not sent again while an attempt is running.
 	if out = run.turn(r, now.Add(time.Hour), quiet); len(out.Sends) != 0 {
 		t.Fatalf("sent twice: %+v", out.Sends)
 	}
-	// A hint where the leader is leads there at once.
+	// A response that names the leader causes an immediate retry there.
 	out = run.turn(r, now, quiet, SendResult{Operation: id, Leader: 7, Detail: "not here"})
 	if len(out.Sends) != 1 || out.Sends[0].To != 7 {
 		t.Fatalf("after a hint %+v", out.Sends)
 	}
-	// Failures back off, and say when to look again.
+	// Other failures back off, and set the time of the next turn.
 	out = run.turn(r, now, quiet, SendResult{Operation: id, Detail: "nobody"})
 	if len(out.Sends) != 0 || !out.Next.After(now) || out.Next.Sub(now) > sendBackoffQuick {
 		t.Fatalf("after a failure %+v", out)
 	}
-	// A leader that appears is used at once.
+	// A leader hint causes an immediate retry.
 	in := run.input(r, now, quiet)
 	in.Hints = []LeaderHint{{Group: g.ID, Node: 3}}
 	out = r.Turn(in)
@@ -109,18 +111,18 @@ func TestReconcilerSendsUntilAccepted(t *testing.T) {
 	if len(out.Commands) != 1 || out.Commands[0] != (topology.Finish{Operation: id, Done: true, Detail: "born"}) {
 		t.Fatalf("accepted %+v", out.Commands)
 	}
-	// If that was lost, it is sent again after a while, and no sooner.
+	// If the Finish is lost, the operation is sent again, but only after resendAfter.
 	if out = run.turn(r, now, quiet); len(out.Sends) != 0 {
 		t.Fatalf("at once: %+v", out.Sends)
 	}
-	if out = run.turn(r, now.Add(resend), quiet); len(out.Sends) != 1 {
+	if out = run.turn(r, now.Add(resendAfter), quiet); len(out.Sends) != 1 {
 		t.Fatalf("later: %+v", out.Sends)
 	}
-	// A new reconciler knows nothing and sends all.
+	// A new reconciler remembers nothing, and sends all operations.
 	if out = run.turn(NewReconciler(), now, quiet); len(out.Sends) != 2 {
 		t.Fatalf("another leader sends %+v", out.Sends)
 	}
-	// What has ended is forgotten, and a late answer to it says nothing.
+	// An operation that has ended is forgotten, and a late response to it is ignored.
 	run.apply(t, topology.Finish{Operation: id, Done: true})
 	out = run.turn(r, now, quiet, SendResult{Operation: id, Accepted: true})
 	if len(out.Commands) != 0 || r.attempts[id] != nil {
@@ -139,7 +141,7 @@ func TestBackoffGrowsAndIsBounded(t *testing.T) {
 		last = d
 	}
 	if last != sendBackoffMax {
-		t.Errorf("ends at %v", last)
+		t.Errorf("the backoff ends at %v, want sendBackoffMax", last)
 	}
 }
 
@@ -148,12 +150,13 @@ func TestReconcilerObservesNewsOnly(t *testing.T) {
 	o := allUp(run.state)
 	r := NewReconciler()
 	if out := run.turn(r, time.Unix(1, 0), o); len(out.Commands) != 1 {
-		t.Fatalf("no news: %+v", out.Commands) // the plan: the config group is to grow
+		// The only expected command is the plan to grow the config group.
+		t.Fatalf("without a change: got %+v, want one command", out.Commands)
 	}
 	o.Groups[1].Epoch++
 	out := run.turn(r, time.Unix(1, 0), o)
 	if c, ok := out.Commands[0].(topology.Observe); !ok || len(out.Commands) != 1 || c.Group != 2 || c.Epoch != 2 || len(c.Members) != 3 {
-		t.Fatalf("news: %+v", out.Commands)
+		t.Fatalf("after a new epoch: got %+v, want one Observe", out.Commands)
 	}
 	o.Groups[1].Joint = true
 	for _, c := range run.turn(r, time.Unix(1, 0), o).Commands {
@@ -174,7 +177,7 @@ func TestTransferIsGivenUpAndHeld(t *testing.T) {
 	}
 	r := NewReconciler()
 	now := time.UnixMilli(run.state.Time)
-	// A leader that is new is left alone; its term counts, too.
+	// A new leader is left alone. The same node in a new term counts as new too.
 	if out := run.turn(r, now, o); len(out.Commands) != 0 {
 		t.Fatalf("at once: %+v", out.Commands)
 	}
@@ -221,8 +224,7 @@ func TestSendsAreBounded(t *testing.T) {
 	}
 }
 
-// TestWhatMayBeUndoneIsNotObserved: a membership that the leader's log names and
-// that is not committed can vanish with the leader.
+// An uncommitted membership is not reported, because it can be lost together with the leader.
 func TestWhatMayBeUndoneIsNotObserved(t *testing.T) {
 	r := settledCluster(t)
 	for _, unsettled := range []bool{true, false} {
@@ -235,9 +237,8 @@ func TestWhatMayBeUndoneIsNotObserved(t *testing.T) {
 	}
 }
 
-// TestOnlyASourceInDoubtExcusesFromComparing: what a target took in is compared with
-// its source's copy unless that may have gone back to before it, and not because some
-// other shard of the source is lost.
+// The target of a move skips the comparison with the source only if the source may have been rolled back to before
+// the move. The loss of another shard of the source is no reason to skip it.
 func TestOnlyASourceInDoubtExcusesFromComparing(t *testing.T) {
 	for _, u := range []topology.Doubt{{Group: 2}, {Group: 2, Settled: true, Missing: []shardmap.ShardID{9}}, {Group: 3}} {
 		s := &topology.State{Doubts: []topology.Doubt{u}}

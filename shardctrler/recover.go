@@ -16,10 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Only an operator can recover a group that has lost its majority for good. The group then
-// continues from one replica. The config group decides which, so no two replicas can
-// continue separately. The lost replicas are no longer members: if their nodes come back,
-// they delete them.
+// Only an operator can recover a group that has permanently lost its majority. The group then continues from one
+// replica. The config group decides which, so no two replicas can continue separately. The lost replicas are no
+// longer members: if their nodes come back, they delete them.
 
 // carryOutRecover carries out a Recover on the node of the replica.
 func carryOutRecover(groups Groups, st GroupStatus, r *flotillav1.Recover) *flotillav1.ExecuteResponse {
@@ -33,14 +32,15 @@ func carryOutRecover(groups Groups, st GroupStatus, r *flotillav1.Recover) *flot
 	return &flotillav1.ExecuteResponse{Accepted: true, Message: "begun"}
 }
 
-// recoverGroup recovers a group at the leader, or only says from what it would be recovered.
+// recoverGroup handles a request to recover a group on the leader of the config group. In a dry run it only reports
+// which replica it would use.
 func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGroup, dry bool) (
 	*flotillav1.ChangeClusterResponse, error) {
 	w := new(flotillav1.ChangeClusterResponse)
 	choose := func(s *topology.State) (_ topology.Command, err error) {
-		reports := answered(c.collect(ctx, s.Map(), &flotillav1.GetNodeReportRequest{ReplicaOf: r.GetGroup()}))
+		reports := receivedReports(c.collect(ctx, s.Map(), &flotillav1.GetNodeReportRequest{ReplicaOf: r.GetGroup()}))
 		var command topology.RecoverGroup
-		if w.Recovery, command, err = recovery(s, reports, r); err == nil {
+		if w.Recovery, command, err = planRecovery(s, reports, r); err == nil {
 			err = s.CheckRecover(command)
 		}
 		return command, err
@@ -53,7 +53,8 @@ func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGrou
 		return w, err
 	}
 	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: choose, note: func() []byte {
-		note, _ := proto.Marshal(w) // it has only numbers
+		// Marshal cannot fail, because the message contains only numbers.
+		note, _ := proto.Marshal(w)
 		return note
 	}})
 	if err != nil {
@@ -62,13 +63,14 @@ func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGrou
 	return w, proto.Unmarshal(outcome.Note, w)
 }
 
-// recovery chooses the replica to recover a group from, among those that nodes have
-// reported. It refuses if these replicas could elect a leader.
-func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1.RecoverGroup) (*flotillav1.Recovery, topology.RecoverGroup, error) {
+// planRecovery chooses the replica to recover a group from, among those that nodes have reported. It refuses if
+// these replicas could elect a leader.
+func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1.RecoverGroup) (*flotillav1.Recovery, topology.RecoverGroup, error) {
 	command := topology.RecoverGroup{Group: raft.GroupID(r.GetGroup()), Node: raft.NodeID(r.GetNode())}
 	g, ok := s.Group(command.Group)
 	if !ok || g.ID == raft.ConfigGroup {
-		return nil, command, s.CheckRecover(command) // which returns the reason
+		// CheckRecover returns the reason for the refusal.
+		return nil, command, s.CheckRecover(command)
 	}
 	found := &flotillav1.Recovery{Group: r.GetGroup()}
 	var silent []raft.NodeID
@@ -77,7 +79,8 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 		switch {
 		case i >= 0 && reports[i].GetReplica().GetReplicaId() == uint64(m.Replica):
 			found.Replicas = append(found.Replicas, reports[i].GetReplica())
-		case i >= 0: // its log is lost
+		case i >= 0:
+			// The node has lost the replica's log.
 		case s.IsUp(m.Node):
 			silent = append(silent, m.Node)
 		default:
@@ -91,7 +94,7 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 			found.Moving = append(found.Moving, uint64(m.Shard))
 		}
 	}
-	if err := mayRecover(found.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
+	if err := checkRecoveryNeeded(found.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
 		return nil, command, err
 	}
 	chosen, err := chooseReplica(found.Replicas, command)
@@ -107,37 +110,37 @@ func recovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotillav1
 	return found, command, nil
 }
 
-// mayRecover refuses a recovery that is unnecessary, or that could miss a better
-// replica. silent are the nodes that are up but did not report.
-func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent []raft.NodeID) error {
-	if len(left) == 0 {
+// checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. silent are the
+// nodes that are up but did not report.
+func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup, silent []raft.NodeID) error {
+	if len(remaining) == 0 {
 		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake\" for each of its shards", c.Group, c.Group)
 	}
-	if isBeyondRepair(left) {
+	if isBeyondRepair(remaining) {
 		return nil
 	}
 	verdict := "the group needs no recovery"
-	if !slices.ContainsFunc(left, func(l *flotillav1.LocalReplica) bool { return !l.GetDamaged() }) {
+	if !slices.ContainsFunc(remaining, func(l *flotillav1.LocalReplica) bool { return !l.GetDamaged() }) {
 		verdict = "a recovery is only for a lost majority. For the damaged replicas, run \"flotilla verify\""
 	}
-	able := make(map[uint64]bool) // which replicas can vote
-	for _, l := range left {
+	canVote := make(map[uint64]bool)
+	for _, l := range remaining {
 		if l.GetLeads() {
 			return topology.Stalef("node %d leads group %d: %s", l.GetNodeId(), c.Group, verdict)
 		}
-		able[l.GetReplicaId()] = !l.GetSuspect()
+		canVote[l.GetReplicaId()] = !l.GetSuspect()
 	}
-	majority := func(voters []uint64) (up int, is bool) {
+	majority := func(voters []uint64) (up int, hasMajority bool) {
 		for _, id := range voters {
-			if able[id] {
+			if canVote[id] {
 				up++
 			}
 		}
 		return up, up > len(voters)/2
 	}
-	latest := slices.MaxFunc(left, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetEpoch(), b.GetEpoch()) })
-	up, is := majority(latest.GetVoters())
-	if _, outgoing := majority(latest.GetOutgoing()); is && (outgoing || len(latest.GetOutgoing()) == 0) {
+	latest := slices.MaxFunc(remaining, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetEpoch(), b.GetEpoch()) })
+	up, hasMajority := majority(latest.GetVoters())
+	if _, outgoing := majority(latest.GetOutgoing()); hasMajority && (outgoing || len(latest.GetOutgoing()) == 0) {
 		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, up, len(latest.GetVoters()), verdict)
 	}
 	if len(silent) > 0 && c.Node == 0 {
@@ -146,18 +149,18 @@ func mayRecover(left []*flotillav1.LocalReplica, c topology.RecoverGroup, silent
 	return nil
 }
 
-// isBeyondRepair reports whether the only voter of a group is damaged. The group has a majority, but only a recovery can
-// make the replica whole.
-func isBeyondRepair(left []*flotillav1.LocalReplica) bool {
-	return slices.ContainsFunc(left, func(l *flotillav1.LocalReplica) bool {
+// isBeyondRepair reports whether the only voter of a group is damaged. The group has a majority, but only a
+// recovery can repair the replica.
+func isBeyondRepair(remaining []*flotillav1.LocalReplica) bool {
+	return slices.ContainsFunc(remaining, func(l *flotillav1.LocalReplica) bool {
 		alone := slices.Equal(l.GetVoters(), []uint64{l.GetReplicaId()}) && len(l.GetOutgoing()) == 0
 		later := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
-		return l.GetDamaged() && alone && !slices.ContainsFunc(left, later)
+		return l.GetDamaged() && alone && !slices.ContainsFunc(remaining, later)
 	})
 }
 
-// hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries. Without that
-// one, the others can answer no client, although they are a majority.
+// hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries.
+// Without that one, the others cannot serve clients, although they are a majority.
 func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
 	var damaged []*flotillav1.DamagedReplica
 	for _, r := range reports {
@@ -168,34 +171,35 @@ func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeRe
 	return reason != "" && len(applying(voters)) <= 1
 }
 
-// chooseReplica returns the replica on the node that the operator has named, or else the one with the best log.
-// It never chooses a damaged replica, nor a whole one with a worse log. Both lose data, so the operator must choose.
-func chooseReplica(left []*flotillav1.LocalReplica, c topology.RecoverGroup) (*flotillav1.LocalReplica, error) {
+// chooseReplica returns the replica on the node that the operator has named, or else the replica with the best log.
+// If that replica is damaged and all intact ones have worse logs, either choice loses data, so the operator must
+// choose.
+func chooseReplica(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup) (*flotillav1.LocalReplica, error) {
 	if c.Node != 0 {
-		i := slices.IndexFunc(left, func(l *flotillav1.LocalReplica) bool { return raft.NodeID(l.GetNodeId()) == c.Node })
+		i := slices.IndexFunc(remaining, func(l *flotillav1.LocalReplica) bool { return raft.NodeID(l.GetNodeId()) == c.Node })
 		if i < 0 {
 			return nil, topology.Stalef("node %d is down or has no replica of group %d: "+
 				"choose a node that \"flotilla group recover %d\" lists", c.Node, c.Group, c.Group)
 		}
-		return left[i], nil
+		return remaining[i], nil
 	}
-	best := slices.MaxFunc(left, compareLogs)
-	whole := slices.DeleteFunc(slices.Clone(left), (*flotillav1.LocalReplica).GetDamaged)
-	if len(whole) == 0 {
+	best := slices.MaxFunc(remaining, compareLogs)
+	intact := slices.DeleteFunc(slices.Clone(remaining), (*flotillav1.LocalReplica).GetDamaged)
+	if len(intact) == 0 {
 		return nil, topology.Stalef("all remaining replicas of group %d are damaged, and the one on node %d has the latest log: "+
 			"choose a node with --from, first without --accept-loss", c.Group, best.GetNodeId())
 	}
-	bestWhole := slices.MaxFunc(whole, compareLogs)
-	if compareLogs(bestWhole, best) < 0 {
+	bestIntact := slices.MaxFunc(intact, compareLogs)
+	if compareLogs(bestIntact, best) < 0 {
 		return nil, topology.Stalef("the replica of group %d on node %d has damaged data, "+
 			"and the one on node %d may lack some of its writes: choose a node with --from, first without --accept-loss",
-			c.Group, best.GetNodeId(), bestWhole.GetNodeId())
+			c.Group, best.GetNodeId(), bestIntact.GetNodeId())
 	}
-	return bestWhole, nil
+	return bestIntact, nil
 }
 
-// compareLogs orders replicas so that the greatest would win an election. It prefers
-// voters, and replicas whose log was not cut.
+// compareLogs orders replicas so that the greatest would win an election. It prefers voters, and replicas that have
+// lost no log entries.
 func compareLogs(a, b *flotillav1.LocalReplica) int {
 	rank := func(l *flotillav1.LocalReplica) (rank int) {
 		if slices.Contains(l.GetVoters(), l.GetReplicaId()) {

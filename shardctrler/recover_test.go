@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestARecoveryIsSentToItsNode: the group has no leader that it could be sent to.
+// A Recover is sent to the node of the chosen replica, because the group has no leader.
 func TestARecoveryIsSentToItsNode(t *testing.T) {
 	r := settledCluster(t)
 	g := r.state.Groups[1]
@@ -19,16 +19,15 @@ func TestARecoveryIsSentToItsNode(t *testing.T) {
 	b := o.Body.(topology.Recover)
 	out := r.turn(NewReconciler(), time.Now(), topology.Observed{})
 	if len(out.Sends) != 1 || out.Sends[0].Request.OperationId != uint64(o.ID) || out.Sends[0].To != b.Node {
-		t.Fatalf("sent is %+v", out.Sends)
+		t.Fatalf("got the sends %+v, want one to the replica's node", out.Sends)
 	}
 	if q := out.Sends[0].Request.GetRecover(); q.GetReplica() != uint64(b.Replica) || q.GetEpoch() != b.Epoch || q.GetFloor() != uint64(b.Floor) {
-		t.Errorf("asked is %+v", q)
+		t.Errorf("the request %+v does not match the operation", q)
 	}
 }
 
-// TestWhatAGroupIsRecoveredFrom: the longest log by the rule of elections, of a
-// voter and not cut if there is one; and nothing as long as a leader could be
-// elected, or while a node does not answer.
+// A group is recovered from the best log by Raft's election rule, preferring voters and logs that have lost no
+// entries. The recovery is refused while a leader could be elected, or while a node does not respond.
 func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 	r := settledCluster(t)
 	r.apply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 3, State: shardmap.NodeDown}}}})
@@ -40,7 +39,8 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		}
 		return &flotillav1.NodeReport{NodeId: node, Replica: l}
 	}
-	none := &flotillav1.NodeReport{NodeId: 2} // its log is lost
+	// Node 2 has lost its log.
+	none := &flotillav1.NodeReport{NodeId: 2}
 	damagedBeside := func(last uint64) []*flotillav1.NodeReport {
 		return []*flotillav1.NodeReport{report(1, &local{LastIndex: 10, Damaged: true}), report(2, &local{LastIndex: last})}
 	}
@@ -55,7 +55,7 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		{"a longer log", []*flotillav1.NodeReport{report(2, &local{LastTerm: 4, LastIndex: 10}), report(1, &local{LastTerm: 4, LastIndex: 11})}, 0, 1, ""},
 		{"a whole log", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Suspect: true}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
 		{"a voter", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Voters: []uint64{2, 3, 4, 5}}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
-		{"whom the operator says", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9}), report(2, &local{LastTerm: 4})}, 2, 2, ""},
+		{"the operator's choice", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9}), report(2, &local{LastTerm: 4})}, 2, 2, ""},
 		{"the last, though it was cut", []*flotillav1.NodeReport{none, report(1, &local{Voters: []uint64{1}, Suspect: true})}, 0, 1, ""},
 		{"whole data, if the logs are equal", damagedBeside(10), 0, 2, ""},
 		{"whole data with the longer log", damagedBeside(11), 0, 2, ""},
@@ -71,9 +71,9 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		{"a majority of the old ones only", []*flotillav1.NodeReport{report(1, &local{Epoch: 4, Voters: []uint64{4, 5, 6}, Outgoing: []uint64{1, 2, 3}}), report(2, &local{Epoch: 3, Voters: []uint64{1, 2, 3}})}, 0, 2, ""},
 		{"one does not answer", []*flotillav1.NodeReport{report(1, &local{})}, 0, 0, "did not report"},
 		{"one does not answer, and need not", []*flotillav1.NodeReport{report(1, &local{})}, 1, 1, ""},
-		{"of one without it", []*flotillav1.NodeReport{report(1, &local{}), none}, 2, 0, "choose a node that"},
+		{"a chosen node without a replica", []*flotillav1.NodeReport{report(1, &local{}), none}, 2, 0, "choose a node that"},
 	} {
-		found, command, err := recovery(r.state, x.reports, &flotillav1.RecoverGroup{Group: 2, Node: x.from})
+		found, command, err := planRecovery(r.state, x.reports, &flotillav1.RecoverGroup{Group: 2, Node: x.from})
 		switch {
 		case x.refused != "" && (err == nil || !strings.Contains(err.Error(), x.refused)):
 			t.Errorf("%s: %v, %v", x.name, found, err)

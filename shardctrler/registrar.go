@@ -14,22 +14,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 )
 
-// Times of registration.
 const (
 	registerTimeout    = 3 * time.Second
 	registerBackoffMin = 20 * time.Millisecond
 	registerBackoffMax = time.Second
-	registerSilence    = 5 * time.Second // between two log lines about failed attempts
+	// registerLogEvery is the minimum interval between log lines about failed attempts.
+	registerLogEvery = 5 * time.Second
 )
 
 // registrar decides which node to ask for registration, and when.
 type registrar struct {
-	next    int // which address is asked next
-	failed  int // in a row
+	// next is the index of the address to try next.
+	next int
+	// failed counts consecutive failures.
+	failed  int
 	refusal string
 }
 
-// nextAddr returns the address to ask now; "" if none is known.
+// nextAddr returns the address to try now, or "" if none is known.
 func (r *registrar) nextAddr(addrs []string) string {
 	if len(addrs) == 0 {
 		return ""
@@ -37,13 +39,13 @@ func (r *registrar) nextAddr(addrs []string) string {
 	return addrs[r.next%len(addrs)]
 }
 
-// failure records a failed attempt and returns how long to wait before the next. A
-// definite refusal is tried again, but rarely: an operator may remove its cause.
+// failure records a failed attempt and returns how long to wait before the next. Even a refusal is retried, though
+// slowly, because an operator may remove its cause.
 func (r *registrar) failure(err error, addrs int) time.Duration {
 	r.next++
 	r.failed++
 	r.refusal = ""
-	if definite(err) {
+	if isRefusal(err) {
 		r.refusal = status.Convert(err).Message()
 		return registerBackoffMax
 	}
@@ -57,8 +59,8 @@ func (r *registrar) failure(err error, addrs int) time.Duration {
 	return backoff.Backoff{First: registerBackoffMin, Most: registerBackoffMax}.Wait(rounds)
 }
 
-// definite reports whether an error is a refusal, not a failure that may pass.
-func definite(err error) bool {
+// isRefusal reports whether an error is a definite refusal rather than a transient failure.
+func isRefusal(err error) bool {
 	switch status.Code(err) {
 	case codes.InvalidArgument, codes.AlreadyExists, codes.FailedPrecondition, codes.ResourceExhausted, codes.NotFound, codes.PermissionDenied:
 		return true
@@ -69,7 +71,8 @@ func definite(err error) bool {
 // register runs until the node is registered with its present addresses.
 func (c *Controller) register(ctx context.Context) {
 	r := new(registrar)
-	told := time.Now() // the start of a cluster may take a moment
+	// The first warning is delayed, because a cluster may take a moment to start.
+	loggedAt := time.Now()
 	for ctx.Err() == nil {
 		viewChanged := c.News()
 		addrs := c.registerAddrs()
@@ -84,8 +87,8 @@ func (c *Controller) register(ctx context.Context) {
 		}
 		if r.refusal != "" && c.setRefusal(r.refusal) {
 			c.logger.Warn("registration refused", "reason", r.refusal)
-		} else if r.refusal == "" && !errors.Is(err, errNoPeer) && time.Since(told) > registerSilence {
-			told = time.Now()
+		} else if r.refusal == "" && !errors.Is(err, errNoPeer) && time.Since(loggedAt) > registerLogEvery {
+			loggedAt = time.Now()
 			c.logger.Warn("still not registered", "addr", addr, "error", err)
 		}
 		sleep(ctx, wait, viewChanged)
@@ -102,15 +105,14 @@ func (c *Controller) registerAddrs() []string {
 	return c.peerAddrs()
 }
 
-// registerOnce registers at addr. A node that has an identity finds the leader of the
-// config group itself. The founding token lets only one of registration and Init change
-// the identity.
+// registerOnce registers at addr. A node that has an identity finds the leader of the config group itself.
+// identitySem keeps registration and Init from changing the identity at the same time.
 func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	select {
-	case c.founding <- struct{}{}:
-		defer func() { <-c.founding }()
+	case c.identitySem <- struct{}{}:
+		defer func() { <-c.identitySem }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -139,17 +141,18 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	return c.registered(ctx, id, answer)
 }
 
-// RegisterAgain registers this node again and reports whether the config group knows
-// it. An error means that the config group did not answer.
+// RegisterAgain registers this node again and reports whether the config group knows it. An error means that the
+// config group did not respond.
 func (c *Controller) RegisterAgain(ctx context.Context) (known bool, err error) {
 	_, err = c.Register(ctx, registrationToWire(c.identity(), c.options.Registration, c.options.Levels.Range()))
-	if err != nil && definite(err) {
+	if err != nil && isRefusal(err) {
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// removedText begins topology.ErrNodeRemoved in all releases. Only the text tells this refusal from others.
+// removedText is the prefix of topology.ErrNodeRemoved in all releases. Only this text distinguishes that refusal
+// from others.
 const removedText = "this node was removed from the cluster"
 
 // saysRemoved reports whether a registration was refused because the node was removed.
@@ -160,7 +163,7 @@ func saysRemoved(err error) bool {
 // IsRemoved asks the config group whether an operator has removed this node.
 func (c *Controller) IsRemoved(ctx context.Context) (bool, error) {
 	_, err := c.Register(ctx, registrationToWire(c.identity(), c.options.Registration, c.options.Levels.Range()))
-	if err == nil || definite(err) {
+	if err == nil || isRefusal(err) {
 		return saysRemoved(err), nil
 	}
 	return false, err
@@ -176,7 +179,7 @@ func (c *Controller) registered(ctx context.Context, before Identity, answer *fl
 		return status.Errorf(codes.FailedPrecondition, "registered as node %d of cluster %s, but this data directory belongs to node %d of cluster %s",
 			now.Node, now.ClusterID, before.Node, before.ClusterID)
 	}
-	// Nothing of the cluster may reach this node before it is prepared for its level.
+	// The node must prepare for the cluster's feature level before it receives any of the cluster's data.
 	if err := c.options.Levels.Prepare(answer.GetMap().GetLevel()); err != nil {
 		return toStatus(err)
 	}

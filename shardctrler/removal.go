@@ -10,9 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// checkRemoval refuses to remove a node that a group needs to elect a leader. The state machine only counts the nodes
-// that are up. It does not know that some of their replicas have lost log entries and cannot vote. The node may then
-// have the only copy of these entries, and could never return after a removal. It accepts all other changes.
+// checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts all other changes. The
+// state machine only counts the nodes that are up. It does not know that some of their replicas have lost log
+// entries and cannot vote. The node may then have the only copy of those entries, and a removed node can never
+// return.
 func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) error {
 	node := raft.NodeID(r.GetRemoveNode())
 	if s.IsUp(node) {
@@ -30,7 +31,7 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen t
 		members.Nodes = slices.DeleteFunc(slices.Clone(members.Nodes), func(n shardmap.Node) bool {
 			return !s.IsUp(n.ID) || !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 		})
-		reports := answered(c.collect(ctx, &members, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
+		reports := receivedReports(c.collect(ctx, &members, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
 		if damaged := blockingVoters(g, reports); len(damaged) > 0 {
 			return topology.Stalef("group %d cannot elect a leader without node %d, because nodes %v have lost log entries: "+
 				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, damaged, g.ID)

@@ -21,7 +21,7 @@ func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNod
 			continue
 		}
 		report.Led = append(report.Led, uint64(st.Group))
-		report.Groups = append(report.Groups, describe(shards, st))
+		report.Groups = append(report.Groups, describeGroup(shards, st))
 		report.Moves = append(report.Moves, shards.MoveReports(st.Group)...)
 		if s, ok := shards.(TxnWaits); ok && st.Group != raft.ConfigGroup {
 			report.TxnWaits = append(report.TxnWaits, s.TxnWaits(st.Group)...)
@@ -36,14 +36,14 @@ func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNod
 	return report
 }
 
-// describe reports a group that this node leads.
-func describe(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
+// describeGroup returns the status of a group that this node leads.
+func describeGroup(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
 	led := groupReport(st, st.Group == raft.ConfigGroup || shards.Born(st.Group))
 	led.Level = groupLevel(shards, st.Group)
 	if s, ok := shards.(BackupTimes); ok && st.Group != raft.ConfigGroup {
 		led.BackedUp = s.BackedUp(st.Group)
 	}
-	if s, ok := shards.(closures); ok && st.Group != raft.ConfigGroup {
+	if s, ok := shards.(closureReporter); ok && st.Group != raft.ConfigGroup {
 		led.Closure = s.Closure(st.Group)
 	}
 	if s, ok := shards.(GroupSizes); ok && st.Group != raft.ConfigGroup {
@@ -52,7 +52,7 @@ func describe(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
 	return led
 }
 
-// groupLevel returns the feature level of a group's log; 0: not known.
+// groupLevel returns the feature level of a group's log, or 0 if it is unknown.
 func groupLevel(shards Shards, group raft.GroupID) uint32 {
 	if s, ok := shards.(GroupLevels); ok && group != raft.ConfigGroup {
 		return s.GroupLevel(group)
@@ -60,7 +60,7 @@ func groupLevel(shards Shards, group raft.GroupID) uint32 {
 	return 0
 }
 
-// groupReport describes a group, on its leader.
+// groupReport converts the status of a group that this node leads to its wire form.
 func groupReport(st GroupStatus, born bool) *flotillav1.GroupStatus {
 	g := &flotillav1.GroupStatus{Id: uint64(st.Group), LeaderNode: uint64(st.Leader.Node), Term: int64(st.Term),
 		Born: born, Epoch: st.Membership.Epoch, Joint: st.changing()}
@@ -105,7 +105,7 @@ func localReplica(node raft.NodeID, st GroupStatus) *flotillav1.LocalReplica {
 	return l
 }
 
-// addLevel adds the feature level of the config group, which the groups' server does not know.
+// addLevel sets the feature level if g is the config group. Options.Shards knows only the levels of data groups.
 func (c *Controller) addLevel(g *flotillav1.GroupStatus) {
 	if _, _, machine := c.parts(); raft.GroupID(g.Id) == raft.ConfigGroup && machine != nil {
 		g.Level = machine.State().FeatureLevel()

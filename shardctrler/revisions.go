@@ -14,74 +14,87 @@ import (
 )
 
 const (
-	// lookAgain is how old the answer may be that the next caller gets.
-	lookAgain = 500 * time.Millisecond
-	// revisionsKept is for how long after a call the revisions are kept.
+	// refreshEvery is how long a result is reused before the groups are examined again.
+	refreshEvery = 500 * time.Millisecond
+	// revisionsKept is how long the revisions are kept after the last call.
 	revisionsKept = time.Minute
-	// readyRest is the pause before a node that was ready checks again whether it is, as a multiple of the time
-	// that the last check took: it looks at each replica. readyRestMax is its limit.
-	readyRest    = 1000
-	readyRestMax = 10 * time.Second
-	// busyFor is for how long after the last step of a group the node looks for moves and transactions in
-	// it. Those that wait are reported after a second, and from then on it looks until they end. A size follows
-	// within five.
+	// A readiness check examines every replica. So a ready node pauses between checks for readyPauseFactor times
+	// the duration of the last check, and at most for readyPauseMax.
+	readyPauseFactor = 1000
+	readyPauseMax    = 10 * time.Second
+	// busyFor is how long after its last step a group is still examined for moves and transactions. It is long
+	// enough because a waiting move or transaction is reported after one second, and then keeps the group busy
+	// until it ends. Size estimates are updated within five seconds.
 	busyFor = 6 * time.Second
-	// combEvery is how often all groups are asked for their load. Only stale reads can cause load without a step
-	// of the group.
-	combEvery = 30 * time.Second
-	// lagStep is by how many entries a lag has to change to count. Followers of a busy group are some
-	// entries behind at any moment.
+	// fullScanEvery is how often all groups are asked for their load. Only stale reads can cause load without a
+	// step of the group.
+	fullScanEvery = 30 * time.Second
+	// lagStep is the granularity of reported lags. The followers of a busy group are always a few entries behind,
+	// and that should not count as a change.
 	lagStep = 256
 )
 
-// revisions number the changes of the groups that this node leads, so that a caller who names a
-// revision gets only what has changed since. Without calls it does nothing.
+// revisions numbers the changes of the groups that this node leads, so that a caller can ask for only the changes
+// since a revision. It does no work between calls.
 type revisions struct {
-	mu       sync.Mutex // guards what follows; held while the groups' workers answer, which delays only other callers
-	at       time.Time  // of the last look
-	first    uint64     // random, so that no caller names a revision of an earlier process by accident
-	latest   uint64
-	groups   map[raft.GroupID]*revised
-	order    list.List // of *revised, those that changed last first
+	// mu guards the fields below. It is held while waiting for the groups' workers, which delays only other
+	// callers.
+	mu sync.Mutex
+	// at is the time of the last refresh.
+	at time.Time
+	// first is the first revision. It is random, so that a revision of an earlier process is not mistaken for a
+	// valid one.
+	first  uint64
+	latest uint64
+	groups map[raft.GroupID]*trackedGroup
+	// order holds the *trackedGroup values, most recently changed first.
+	order    list.List
 	replicas int
 
-	busy   map[raft.GroupID]*revised // groups that may have moves, transactions or load: usually few
-	combed time.Time                 // when loads last looked at all groups
-	moves  []*flotillav1.MoveReport
-	waits  []*flotillav1.TxnWait
+	// busy holds the groups that may have moves, transactions or load. There are usually few.
+	busy map[raft.GroupID]*trackedGroup
+	// fullScanAt is when loads last examined all groups.
+	fullScanAt time.Time
+	moves      []*flotillav1.MoveReport
+	waits      []*flotillav1.TxnWait
 
-	incomplete bool // the last look could not ask for all groups
+	// incomplete is true if the last refresh could not reach all groups.
+	incomplete bool
 
-	readyAt time.Time // when to check again
+	// readyAt is when readiness is checked next.
+	readyAt time.Time
 	ready   bool
 	waiting []string
 }
 
-// revised is a group with the revision in which it changed last.
-type revised struct {
+// trackedGroup is a group with the revision of its last change.
+type trackedGroup struct {
 	id       raft.GroupID
 	revision uint64
 	term     raft.Term
-	status   *flotillav1.GroupStatus // never modified; nil: the node does not lead the group any more
-	element  *list.Element
+	// status is never modified. It is nil if the node no longer leads the group.
+	status  *flotillav1.GroupStatus
+	element *list.Element
 
-	stepped time.Time // when something last happened to the group
-	loaded  bool      // it had load when that was last asked for
+	// stepped is when the group was last active.
+	stepped time.Time
+	// loaded is true if the group had load at the last check.
+	loaded bool
 }
 
-// reportSince reports the groups that have changed since a revision, and what else is asked for.
+// reportSince returns a report with only the groups that have changed since the revision in r.
 func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
 	v := &c.revisions
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
-	if now.Sub(v.at) >= lookAgain {
+	if now.Sub(v.at) >= refreshEvery {
 		v.refresh(c, host)
 	}
 	if !v.ready || now.After(v.readyAt) {
 		began := time.Now()
 		v.ready, v.waiting = c.options.Ready()
-		v.readyAt = now.Add(min(max(lookAgain, readyRest*time.Since(began)), readyRestMax))
+		v.readyAt = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
 	}
 	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, WaitingFor: v.waiting}
 	v.addGroups(report, r.GetGroupsAfter())
@@ -95,7 +108,7 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 func (v *revisions) addGroups(report *flotillav1.NodeReport, after uint64) {
 	report.Partial = after >= v.first && after <= v.latest
 	for e := v.order.Front(); e != nil; e = e.Next() {
-		g := e.Value.(*revised)
+		g := e.Value.(*trackedGroup)
 		switch {
 		case report.Partial && g.revision <= after:
 			return
@@ -110,8 +123,8 @@ func (v *revisions) addGroups(report *flotillav1.NodeReport, after uint64) {
 // loads returns the loads of the groups that have any.
 func (v *revisions) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 	groups := v.busy
-	if now := time.Now(); now.Sub(v.combed) >= combEvery {
-		groups, v.combed = v.groups, now
+	if now := time.Now(); now.Sub(v.fullScanAt) >= fullScanEvery {
+		groups, v.fullScanAt = v.groups, now
 	}
 	for id, g := range groups {
 		if g.status == nil || id == raft.ConfigGroup {
@@ -141,14 +154,15 @@ func (v *revisions) forget() {
 
 // refresh records what has changed since the last call.
 func (v *revisions) refresh(c *Controller, host Host) {
-	if len(v.groups) > 2*v.replicas+1000 { // mostly groups that this node led long ago
+	if len(v.groups) > 2*v.replicas+1000 {
+		// Start over, because most entries are groups that this node led long ago.
 		v.groups = nil
 		v.order.Init()
 	}
 	changes, all, complete := changesOf(host, v.groups == nil || v.incomplete)
 	v.incomplete = !complete
 	if v.groups == nil {
-		v.groups, v.busy = make(map[raft.GroupID]*revised), make(map[raft.GroupID]*revised)
+		v.groups, v.busy = make(map[raft.GroupID]*trackedGroup), make(map[raft.GroupID]*trackedGroup)
 		v.first = 1 + rand.Uint64N(1<<62)
 		v.latest = v.first
 	}
@@ -171,13 +185,14 @@ func (v *revisions) refresh(c *Controller, host Host) {
 }
 
 func (v *revisions) setLed(c *Controller, st *GroupStatus) {
-	status := describe(c.options.Shards, *st)
+	status := describeGroup(c.options.Shards, *st)
 	c.addLevel(status)
 	for _, r := range status.Replicas {
 		if r.MatchLag > 0 {
 			r.MatchLag -= r.MatchLag % lagStep
 		}
-		r.UnderWay = 0 // only the planner needs it
+		// Only the planner needs UnderWay.
+		r.UnderWay = 0
 	}
 	v.setStatus(st.Group, st.Term, status)
 	g := v.groups[st.Group]
@@ -187,7 +202,7 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 	}
 }
 
-// updateSizes looks at the sizes of the busy groups. An estimate follows a write only after some seconds.
+// updateSizes refreshes the sizes of the busy groups. An estimate lags a write by a few seconds.
 func (v *revisions) updateSizes(shards Shards) {
 	sizes, known := shards.(GroupSizes)
 	if !known {
@@ -231,7 +246,7 @@ func (v *revisions) setStatus(id raft.GroupID, term raft.Term, status *flotillav
 	case g == nil && status == nil:
 		return
 	case g == nil:
-		g = &revised{id: id}
+		g = &trackedGroup{id: id}
 		g.element = v.order.PushFront(g)
 		v.groups[id] = g
 	case sameStatus(g.status, status):
@@ -254,8 +269,9 @@ func sameStatus(a, b *flotillav1.GroupStatus) bool {
 	})
 }
 
-// changesOf returns what may have changed since the last call. all: Led has all groups that the node leads, as far as they
-// answer. If some do not, complete is false, and the next call must ask for everything.
+// changesOf returns the groups that may have changed since the last call. If all is true, c.Led lists every
+// responding group that the node leads. If a group did not respond, complete is false, and the next call must ask
+// for everything.
 func changesOf(host Host, everything bool) (c Changes, all, complete bool) {
 	groups, known := host.(GroupChanges)
 	if known {

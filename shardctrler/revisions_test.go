@@ -9,14 +9,17 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// quietNode leads 1000 groups to which nothing happens, except what a test says.
+// quietNode leads 1000 groups that are idle unless a test changes them.
 type quietNode struct {
 	Host
 	Shards
-	stepped []raft.GroupID // since the last call of Changes
+	// stepped lists the groups that were active since the last call of Changes.
+	stepped []raft.GroupID
 	load    map[raft.GroupID]bool
-	asked   int  // groups that were asked for moves or load
-	stuck   bool // its workers answer too late
+	// asked counts the calls of MoveReports and Load.
+	asked int
+	// stuck makes Changes fail, as if the workers responded too late.
+	stuck bool
 }
 
 func (n *quietNode) Leader(raft.GroupID) (raft.Member, raft.Term, bool) {
@@ -28,7 +31,8 @@ func (n *quietNode) Statuses() []GroupStatus { return nil }
 
 func (n *quietNode) Changes(all bool) (c Changes, ok bool) {
 	if n.stuck {
-		n.stepped = nil // a caller that has given up does not get them
+		// The changes are lost, because the caller has given up.
+		n.stepped = nil
 		return Changes{}, false
 	}
 	if all {
@@ -60,8 +64,7 @@ func (n *quietNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.Group
 	return load
 }
 
-// TestQuietGroupsCostNothing: a node with many groups only looks at those to which something happens, and
-// misses no load.
+// A node with many groups examines only the active ones, and still misses no load.
 func TestQuietGroupsCostNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := &quietNode{load: make(map[raft.GroupID]bool)}
@@ -106,9 +109,10 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 		if r := ask(); len(r.Loads) != 0 {
 			t.Errorf("the load has ended: %v", r)
 		}
-		n.load[6] = true // by reads that the group's leader does not notice
+		// This load comes from stale reads, which cause no step of the group.
+		n.load[6] = true
 		shown := false
-		for range int(combEvery/time.Second) + 1 {
+		for range int(fullScanEvery/time.Second) + 1 {
 			shown = len(ask().Loads) == 1
 		}
 		if !shown {
@@ -125,13 +129,13 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 	})
 }
 
-// TestAStuckWorkerForgetsNothing: when the workers of a node answer again, the page has all groups again, although nothing happens to them.
+// When a node's workers respond again, the observer gets all groups back, even though they are idle.
 func TestAStuckWorkerForgetsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := new(quietNode)
 		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
-		var has observed
+		var has nodeGroups
 		for _, stuck := range []bool{false, true, false} {
 			n.stuck = stuck
 			time.Sleep(time.Second)
@@ -142,7 +146,7 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 			has.record(r, make(map[uint64]bool))
 		}
 		if len(has.groups) != 1000 {
-			t.Errorf("the page has %d groups", len(has.groups))
+			t.Errorf("the observer has %d groups, want 1000", len(has.groups))
 		}
 	})
 }

@@ -20,12 +20,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// initWarning is part of the answer to Init.
+// initWarning is part of the response to Init.
 const initWarning = "until three nodes have joined, only this node stores the cluster's configuration: do not lose its data"
 
-// Init creates a cluster with this node as the first. It is refused if the node belongs
-// to a cluster or finds one. Of several at the same time, one succeeds; see
-// founding.go. If an Init was interrupted, it can be repeated on the same node.
+// Init creates a cluster with this node as the first. It is refused if the node belongs to a cluster or finds one.
+// If several nodes call it at the same time, one succeeds; see founding.go. If an Init was interrupted, it can be
+// repeated on the same node.
 func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration,
 		AutoGroups: r.AutoGroups}
@@ -33,8 +33,8 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 		return nil, toStatus(err)
 	}
 	select {
-	case c.founding <- struct{}{}:
-		defer func() { <-c.founding }()
+	case c.identitySem <- struct{}{}:
+		defer func() { <-c.identitySem }()
 	case <-ctx.Done():
 		return nil, toStatus(ctx.Err())
 	}
@@ -43,7 +43,8 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 		return nil, toStatus(err)
 	}
 	command.ClusterID, command.Level = id.ClusterID, c.options.Levels.Prepared()
-	ctx = context.WithoutCancel(ctx) // other nodes may already know the cluster, so it has to be completed
+	// Other nodes may already know the cluster, so Init must complete even if the call is cancelled.
+	ctx = context.WithoutCancel(ctx)
 	_, err = forwardTo(ctx, c, func(ctx context.Context) (any, error) { return c.propose(ctx, command) },
 		func(context.Context, grpc.ClientConnInterface) (any, error) { return nil, errNoLeader })
 	if err != nil {
@@ -60,9 +61,8 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	return &flotillav1.InitResponse{ClusterId: id.ClusterID, Warning: warning}, nil
 }
 
-// found makes this node the first of a new cluster if all other nodes agree. If an
-// interrupted Init has done so already, it continues that one. silent are the addresses
-// to join, if no node answered at any.
+// found makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
+// done so, it returns that identity. If no node responded at any join address, silent lists those addresses.
 func (c *Controller) found(ctx context.Context, cluster string) (id Identity, silent []string, err error) {
 	id, _, machine := c.parts()
 	if id.Node != 0 {
@@ -83,8 +83,9 @@ func (c *Controller) found(ctx context.Context, cluster string) (id Identity, si
 		return Identity{}, nil, fmt.Errorf("creating the cluster on this node: %w", err)
 	}
 	c.Attach(id, host)
-	// The identity is stored first: a node that is prepared and belongs to no cluster could join a cluster
-	// of a lower level. If this fails, the next Init creates the cluster with the level that the node has.
+	// The identity must be stored before the level is prepared. Otherwise a prepared node without a cluster could
+	// join a cluster with a lower level. If Prepare fails, the next Init creates the cluster with the node's
+	// current level.
 	if err := c.options.Levels.Prepare(level); err != nil {
 		return Identity{}, nil, err
 	}
@@ -94,14 +95,14 @@ func (c *Controller) found(ctx context.Context, cluster string) (id Identity, si
 // NewClusterID returns a random UUID (version 4).
 func NewClusterID() string {
 	var b [16]byte
-	rand.Read(b[:]) // never fails
+	rand.Read(b[:]) // Read never fails.
 	b[6] = b[6]&0x0f | 0x40
 	b[8] = b[8]&0x3f | 0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// Register adds a node to the cluster or updates its addresses. Each node on the way to
-// the leader refuses a node if their releases do not understand each other.
+// Register adds a node to the cluster or updates its addresses. Each node on the way to the leader refuses a node
+// whose release is incompatible with its own.
 func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest) (*flotillav1.RegisterResponse, error) {
 	if err := c.checkProtocol(r); err != nil {
 		return nil, toStatus(err)
@@ -138,13 +139,15 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	}
 	s := at.machine.State()
 	if s.Initialised() && s.ClusterID != c.identity().ClusterID {
-		return nil, errElsewhere // the config group was recovered and still has its old cluster ID
+		// The config group was recovered, and still has its old cluster ID.
+		return nil, errElsewhere
 	}
 	if s.Has(protocol.Level2) {
 		command.Highest = highest
 	}
 	if n, known, err := s.CheckRegister(command); err == nil && known {
-		if n.Registration != command.Registration { // a late copy must not bring back the addresses of an earlier start
+		// Use an order, so that a delayed duplicate cannot restore the addresses of an earlier start.
+		if n.Registration != command.Registration {
 			if _, s, err = c.decide(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
 				return nil, err
 			}
@@ -183,17 +186,19 @@ func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*
 	})
 }
 
-// WatchMap sends this node's map if its revision is higher than asked for, and then
-// each newer one, as changes if the caller asks for that. It skips maps if they change faster than it can send. Another node's
-// MapSource asks with Origin: then the stream ends when this node's replica of the
-// config group is no longer up to date, because two nodes that watch each other would
-// both wait for ever.
+// WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map, as
+// changes if the caller asks for that. It skips maps if they change faster than it can send.
+//
+// Another node's MapSource sets Origin. The stream then ends when this node's replica of the config group is no
+// longer up to date, because two nodes that watch each other would wait forever.
 func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerStreamingServer[flotillav1.ShardMap]) error {
-	sent, after, look := (*shardmap.Map)(nil), r.AfterRevision, time.Hour
+	var sent *shardmap.Map
+	after := r.AfterRevision
+	checkEvery := time.Hour
 	if r.Origin {
-		look = freshCheck
+		checkEvery = freshCheck
 	}
-	since, trust := r.ChangesSince, c.maps.trusted()
+	since, trust := r.ChangesSince, c.maps.currentTrust()
 	for {
 		changed, viewChanged := c.maps.Changed(), (<-chan struct{})(nil)
 		if err := c.checkOrigin(r, trust); err != nil {
@@ -217,7 +222,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 				return cmp.Or(c.checkOrigin(r, trust), errNotFresh)
 			}
 		}
-		sleep(stream.Context(), look, changed, viewChanged, c.ctx.Done())
+		sleep(stream.Context(), checkEvery, changed, viewChanged, c.ctx.Done())
 		if err := stream.Context().Err(); err != nil {
 			return status.FromContextError(err).Err()
 		}
@@ -227,7 +232,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 	}
 }
 
-// GetConfig returns a config by number; 0 is the latest, linearizably.
+// GetConfig returns the config with the given number, or the latest one for 0. The read is linearizable.
 func (c *Controller) GetConfig(ctx context.Context, r *flotillav1.GetConfigRequest) (*flotillav1.Config, error) {
 	return readState(ctx, c, flotillav1.ClusterClient.GetConfig, r, func(s *topology.State) (*flotillav1.Config, error) {
 		config, err := s.Query(shardmap.ConfigNum(r.Num))
@@ -238,7 +243,7 @@ func (c *Controller) GetConfig(ctx context.Context, r *flotillav1.GetConfigReque
 	})
 }
 
-// eventsLimit is the number of events in one answer.
+// eventsLimit is the maximum number of events in one response.
 const eventsLimit = 1_000
 
 // ListEvents returns the newest events with an ID above the given one.
@@ -259,7 +264,7 @@ func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, sett
 	return &flotillav1.ListEventsResponse{Events: eventsAfter(s, 0, eventsLimit)}, settingsToWire(s), uint64(s.Applied)
 }
 
-// eventsAfter returns the events among the newest limit that have a higher ID.
+// eventsAfter returns the newest events with an ID above after, at most limit of them.
 func eventsAfter(s *topology.State, after topology.EventID, limit int) []*flotillav1.Event {
 	if limit <= 0 || limit > eventsLimit {
 		limit = eventsLimit

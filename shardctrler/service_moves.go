@@ -15,8 +15,8 @@ func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardReque
 	local := func(ctx context.Context) (*flotillav1.MoveShardResponse, error) {
 		checked := func(s *topology.State) (topology.Command, error) {
 			command := orderFromWire(r)
-			reports := answered(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
-			return command, topology.CheckRoom(s, c.reported(s, reports), command)
+			reports := receivedReports(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
+			return command, topology.CheckRoom(s, c.observeReports(s, reports), command)
 		}
 		outcome, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: checked})
 		if err != nil {
@@ -34,8 +34,7 @@ func (c *Controller) liveNodes(s *topology.State) *shardmap.Map {
 	return m
 }
 
-// CancelMove cancels a move before its hand-off. It answers when it is decided whether
-// it was in time.
+// CancelMove cancels a move before its hand-off. It returns once it is known whether the cancellation came in time.
 func (c *Controller) CancelMove(ctx context.Context, r *flotillav1.CancelMoveRequest) (*flotillav1.CancelMoveResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.CancelMoveResponse, error) {
 		move := topology.OperationID(r.MoveId)

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Whether a move comes further is found out by who asks for it.
+// The reconciler marks a move without progress as stalled, and clears the mark when the move resumes.
 func TestMovesStallAndGoOn(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -47,7 +47,7 @@ func TestMovesStallAndGoOn(t *testing.T) {
 	})
 }
 
-// The whole way: an operator's call, the reconciler, the group leaders, and back.
+// Moves work end to end: from an operator's call through the reconciler to the group leaders, and back.
 func TestAnOperatorMovesShards(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -129,8 +129,7 @@ func TestAnOperatorMovesShards(t *testing.T) {
 	})
 }
 
-// The config group's leader dies at each proposal of a move, before it is
-// committed or after: the move is carried out once.
+// The config group's leader dies before or after each proposal of a move. The move is carried out exactly once.
 func TestMovesSurviveTheControllersLeader(t *testing.T) {
 	for number := range 6 {
 		for _, applied := range []bool{false, true} {
@@ -143,7 +142,8 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 					c := f.add("c", "z3")
 					mustInit(t, a, initRequest(16, 3, 4))
 					waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
-					waitFor(t, "the config group to know that all groups are born", 5*time.Second, func() bool { // they take shards only then
+					// Groups take shards only once they are born.
+					waitFor(t, "the config group to know that all groups are born", 5*time.Second, func() bool {
 						_, _, machine := c.controller().parts()
 						return !slices.ContainsFunc(machine.State().Groups, func(g topology.Group) bool { return !g.Born })
 					})
@@ -158,7 +158,8 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 						return err
 					}
 					err := order()
-					for status.Code(err) == codes.Unavailable { // as an operator does; it may have been recorded
+					// Retry as an operator would. The order may already have been recorded.
+					for status.Code(err) == codes.Unavailable {
 						err = order()
 					}
 					ordered := err

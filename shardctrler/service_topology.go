@@ -17,18 +17,19 @@ import (
 func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
 		switch _, recovers := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
-		case recovers: // which is careful with nodes that have just failed
+		case recovers:
+			// A recovery has its own handling of nodes that have just failed.
 			return c.recoverGroup(ctx, r.GetRecoverGroup(), r.DryRun)
 		case r.DryRun:
-			return c.foreseeChange(ctx, r)
+			return c.dryRunChange(ctx, r)
 		}
 		return c.changeCluster(ctx, r)
 	}
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, local)
 }
 
-// foreseeChange makes a dry run at the leader.
-func (c *Controller) foreseeChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
+// dryRunChange predicts the effect of a change on the leader of the config group.
+func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
 	s, err := c.ledState(ctx)
 	if err == nil {
@@ -37,14 +38,14 @@ func (c *Controller) foreseeChange(ctx context.Context, r *flotillav1.ChangeClus
 	if err != nil {
 		return nil, err
 	}
-	seen := c.asked(ctx, s)
+	seen := c.observeCluster(ctx, s)
 	if err := c.checkRemoval(ctx, s, seen, r); err != nil {
 		return nil, err
 	}
-	return foreseen(ctx, s, seen, r)
+	return dryRunResponse(ctx, s, seen, r)
 }
 
-// changeCluster makes a change at the leader.
+// changeCluster applies a change on the leader of the config group.
 func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
 	choose := func(s *topology.State) (topology.Command, error) {
@@ -52,7 +53,7 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		if err != nil {
 			return nil, err
 		}
-		seen := c.asked(ctx, s)
+		seen := c.observeCluster(ctx, s)
 		command, err := changeFromWire(s, seen, r)
 		if err != nil {
 			return nil, err
@@ -79,9 +80,9 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 	return w, nil
 }
 
-// assumed describes the cluster without asking other nodes: which nodes respond. It
-// knows nothing about the groups.
-func (c *Controller) assumed(s *topology.State) topology.Observed {
+// observeLiveness returns an observation that only says which nodes respond. It calls no other node, and includes
+// no groups.
+func (c *Controller) observeLiveness(s *topology.State) topology.Observed {
 	var o topology.Observed
 	for _, n := range s.Nodes {
 		seen := topology.ObservedNode{ID: n.ID, Alive: n.ID == c.self() || c.options.Alive(n.ID)}
@@ -97,7 +98,7 @@ func (c *Controller) assumed(s *topology.State) topology.Observed {
 	return o
 }
 
-// changeFromWire converts a request to a command; nil if it names no change.
+// changeFromWire converts a request to a command. It returns nil if the request names no change.
 func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_AddGroups:
@@ -123,9 +124,10 @@ func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.Cha
 	return nil, nil
 }
 
-const addedNodesMax = 64 // in one dry run
+// addedNodesMax limits the nodes that one dry run can add.
+const addedNodesMax = 64
 
-func foreseen(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
+func dryRunResponse(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	if len(r.AddNodes) > addedNodesMax {
 		return nil, topology.Invalidf("%d added nodes: want at most %d", len(r.AddNodes), addedNodesMax)
 	}
@@ -139,15 +141,15 @@ func foreseen(ctx context.Context, s *topology.State, seen topology.Observed, r 
 	for _, id := range r.LoseNodes {
 		what.Lose = append(what.Lose, raft.NodeID(id))
 	}
-	ahead, err := Foresee(ctx, s, seen, what)
+	forecast, err := Foresee(ctx, s, seen, what)
 	if err != nil {
 		return nil, err
 	}
-	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(ahead, namesIn(s))}, nil
+	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, namesIn(s))}, nil
 }
 
-// Foresee says what the planner would do after a change, if nothing else happened and all
-// groups obeyed. In a large cluster it takes seconds. It ends with ctx.
+// Foresee predicts what the planner would do after a change, if nothing else happened and every operation
+// succeeded. It takes seconds in a large cluster, and stops when ctx ends.
 func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w topology.WhatIf) (topology.Foresight, error) {
 	return topology.Foresee(ctx.Err, s, o, w)
 }
@@ -167,7 +169,7 @@ func foresightToWire(f topology.Foresight, name nodeNamer) *flotillav1.Foresight
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
-		w.Steps = append(w.Steps, name.in(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
+		w.Steps = append(w.Steps, name.annotate(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
 	}
 	return w
 }
@@ -205,34 +207,34 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*topology.Explanation, error) {
 	switch what := r.What.(type) {
 	case *flotillav1.ExplainRequest_Shard:
-		return topology.ExplainShard(s, c.asked(ctx, s), shardmap.ShardID(what.Shard))
+		return topology.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(what.Shard))
 	case *flotillav1.ExplainRequest_Group:
-		return topology.ExplainGroup(s, c.asked(ctx, s), raft.GroupID(what.Group))
+		return topology.ExplainGroup(s, c.observeCluster(ctx, s), raft.GroupID(what.Group))
 	case *flotillav1.ExplainRequest_Node:
-		return topology.ExplainNode(s, c.asked(ctx, s), raft.NodeID(what.Node))
+		return topology.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(what.Node))
 	case *flotillav1.ExplainRequest_Decision:
 		return topology.ExplainDecision(s, topology.DecisionID(what.Decision))
 	}
 	return nil, topology.Invalidf("the request must name a shard, a group, a node or a decision")
 }
 
-// asked describes the cluster by the reports of all nodes.
-func (c *Controller) asked(ctx context.Context, s *topology.State) topology.Observed {
-	return c.reported(s, answered(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))))
+// observeCluster asks all nodes for their reports, and returns the resulting observation.
+func (c *Controller) observeCluster(ctx context.Context, s *topology.State) topology.Observed {
+	return c.observeReports(s, receivedReports(c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest))))
 }
 
-// reported describes the cluster by some reports.
-func (c *Controller) reported(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
-	o := c.assumed(s)
+// observeReports builds an observation from the given reports.
+func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
+	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
 	new(capacities).describe(s, reports, &o)
 	return o
 }
 
 func explanationToWire(x *topology.Explanation, name nodeNamer) *flotillav1.Explanation {
-	w := &flotillav1.Explanation{Subject: x.Subject, Facts: name.inAll(x.Facts)}
+	w := &flotillav1.Explanation{Subject: x.Subject, Facts: name.annotateAll(x.Facts)}
 	for _, c := range x.Candidates {
-		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: name.inAll(c.For), Against: name.inAll(c.Against)})
+		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: name.annotateAll(c.For), Against: name.annotateAll(c.Against)})
 	}
 	for _, e := range x.Events {
 		w.Events = append(w.Events, eventToWire(e, name))

@@ -22,7 +22,7 @@ import (
 // setting describes a setting of the cluster to operators.
 type setting struct {
 	name, meaning, want string
-	// parse reads a value that is trimmed, and reports whether it is well formed. The state machine checks its range.
+	// parse parses a trimmed value, and reports whether it is well formed. The state machine checks its range.
 	parse func(value string, into *topology.Set) bool
 }
 
@@ -57,7 +57,7 @@ func parseEither(one, zero string) func(string, *topology.Set) bool {
 	}
 }
 
-// parseRate refuses 0, which could mean no copies as well as no limit.
+// parseRate refuses 0, because it could mean either "no copies" or "no limit".
 func parseRate(value string, into *topology.Set) bool {
 	n, err := bytesize.Parse(strings.TrimSuffix(value, "/s"))
 	into.Number = uint64(n)
@@ -81,7 +81,7 @@ func parseTimeOrOff(value string, into *topology.Set) bool {
 	return strings.EqualFold(value, "off") || parseTime(value, into) && into.Number > 0
 }
 
-// masterName has no blanks, because those separate the words of a Sentinel's messages.
+// masterName allows no spaces, because spaces separate the words of a Sentinel's messages.
 var masterName = regexp.MustCompile(`^[-_.:0-9A-Za-z]{1,255}$`)
 
 func parseMasterName(value string, into *topology.Set) bool {
@@ -98,7 +98,7 @@ func parseZone(value string, into *topology.Set) bool {
 	return len(value) <= zoneBytesMax
 }
 
-// zoneBytesMax keeps a mistake out of the log. No node has a longer zone.
+// zoneBytesMax keeps an oversized value out of the log. No node has a longer zone name.
 const zoneBytesMax = 1024
 
 // parseSetting converts a request to a command.
@@ -130,16 +130,16 @@ func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	return w
 }
 
-// settings is the Settings service.
-type settings struct {
+// settingsServer implements the Settings service.
+type settingsServer struct {
 	flotillav1.UnimplementedSettingsServer
 	controller *Controller
 }
 
 // Settings returns the service that shows and changes the settings of the cluster.
-func (c *Controller) Settings() flotillav1.SettingsServer { return settings{controller: c} }
+func (c *Controller) Settings() flotillav1.SettingsServer { return settingsServer{controller: c} }
 
-func (s settings) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequest) (*flotillav1.ClusterSettings, error) {
+func (s settingsServer) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequest) (*flotillav1.ClusterSettings, error) {
 	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
 		state, err := s.controller.current(ctx)
 		if err != nil {
@@ -155,7 +155,7 @@ func (s settings) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequ
 	return answer, err
 }
 
-func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingRequest) (*flotillav1.ClusterSettings, error) {
+func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSettingRequest) (*flotillav1.ClusterSettings, error) {
 	command, err := parseSetting(r)
 	if err != nil {
 		return nil, toStatus(err)
@@ -167,7 +167,8 @@ func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingReques
 			return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
 		})
 	})
-	if status.Code(err) == codes.Unimplemented { // a node of an earlier release leads the config group
+	if status.Code(err) == codes.Unimplemented {
+		// The leader of the config group runs an earlier release.
 		return nil, toStatus(topology.ErrNoSettingsYet)
 	}
 	return answer, err
@@ -177,7 +178,8 @@ func (s settings) SetSetting(ctx context.Context, r *flotillav1.SetSettingReques
 func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
 	check := func(s *topology.State) (topology.Command, error) {
 		if !s.Has(protocol.Level4) {
-			return nil, topology.ErrNoSettingsYet // nodes of earlier releases would stop at the command
+			// Nodes of earlier releases would halt on this command.
+			return nil, topology.ErrNoSettingsYet
 		}
 		if command.Name == topology.SettingVerifyEvery && !s.Has(protocol.Level5) {
 			return nil, topology.ErrNoChecksYet
@@ -189,7 +191,7 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 		if err != nil {
 			return nil, err
 		}
-		return command, topology.CheckRoom(s, c.asked(ctx, s), command)
+		return command, topology.CheckRoom(s, c.observeCluster(ctx, s), command)
 	}
 	_, after, err := c.decide(ctx, order{subject: subjectLayout, command: check})
 	if err != nil {

@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// signal wakes all goroutines that wait for the next change. A goroutine calls wait,
-// looks at the state, and then waits for the channel, so it cannot miss a change.
+// signal wakes all goroutines that wait for the next change. A goroutine calls wait, reads the state, and then
+// waits for the channel, so it cannot miss a change.
 type signal struct {
-	mu sync.Mutex // guards ch
+	// mu guards ch.
+	mu sync.Mutex
 	ch chan struct{}
 }
 
@@ -34,15 +35,15 @@ func (s *signal) fire() {
 
 // sleep waits for d, for ctx, or for one of up to three channels, which may be nil.
 func sleep(ctx context.Context, d time.Duration, signals ...<-chan struct{}) {
-	var any [3]<-chan struct{}
-	copy(any[:], signals)
+	var chans [3]<-chan struct{}
+	copy(chans[:], signals)
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 	case <-timer.C:
-	case <-any[0]:
-	case <-any[1]:
-	case <-any[2]:
+	case <-chans[0]:
+	case <-chans[1]:
+	case <-chans[2]:
 	}
 }

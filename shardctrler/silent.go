@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// silentCheck is the time between two looks at nodes that do not respond.
+// silentCheck is the interval at which unresponsive nodes are checked again.
 const silentCheck = 50 * time.Millisecond
 
-// recordSilent records nodes as down that do not respond for aliveFor, and returns the state after that. The planner does the
-// same, but only after topology.DownAfter. The status shows such nodes as down at once, so orders and explanations
-// must not take them for running ones meanwhile.
+// recordSilent marks the nodes that stay unresponsive for aliveFor as down, and returns the resulting state. The
+// planner does the same, but only after topology.DownAfter. The status shows such nodes as down at once, so orders
+// and explanations must not treat them as running in the meantime.
 func (c *Controller) recordSilent(ctx context.Context, s *topology.State) (*topology.State, error) {
 	responds := func(n topology.Node) bool {
 		return !s.IsUp(n.ID) || n.ID == c.self() || c.options.Alive(n.ID)

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestOrdersSeeCrashedNodes: as soon as the status shows a node as down, orders and explanations agree. What is told of it has its name.
+// As soon as the status shows a node as down, orders and explanations treat it as down too. Events about the node
+// carry its name.
 func TestOrdersSeeCrashedNodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -59,7 +60,7 @@ func TestNamesOfNodes(t *testing.T) {
 		"epoch 3: 1@1 4@2(learner) 5@9":             "epoch 3: 1@n1 4@n3(learner) 5@9",
 		"node 9 and group 2 of 3 nodes; mynode 2 x": "node 9 and group 2 of 3 nodes; mynode 2 x",
 	} {
-		if got := name.in(text); got != want {
+		if got := name.annotate(text); got != want {
 			t.Errorf("%q becomes %q, want %q", text, got, want)
 		}
 	}

@@ -28,7 +28,7 @@ func smallMap(revision uint64, generation shardmap.Generation) *shardmap.Map {
 func TestSourceTakesWhatIsNewer(t *testing.T) {
 	s := newMapSource(nil, slog.New(slog.DiscardHandler))
 	if s.offer(smallMap(1, 1)) {
-		t.Error("a map was taken before it is known whose")
+		t.Error("a map was accepted before the cluster was known")
 	}
 	s.setCluster("c")
 	changed := s.Changed()
@@ -38,24 +38,24 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 	select {
 	case <-changed:
 	default:
-		t.Error("nobody was told")
+		t.Error("Changed did not fire")
 	}
 	foreign := smallMap(99, 9)
 	foreign.ClusterID = "another"
 	if s.offer(foreign) || s.offer(nil) || s.offer(smallMap(4, 1)) || s.offer(smallMap(5, 1)) {
-		t.Error("an old map, or one of another cluster, was news")
+		t.Error("an old map, or one of another cluster, was accepted")
 	}
 	if !s.offer(smallMap(4, 2)) || s.Current().Revision != 5 || s.Current().Shards[0].Generation != 2 {
 		t.Errorf("a higher generation of a lower revision: %+v", s.Current())
 	}
 	s.Refresh(4)
 	if len(s.kick) != 0 {
-		t.Error("a refresh for what is known")
+		t.Error("Refresh woke the watcher for a known revision")
 	}
 	s.Refresh(5)
 	s.Refresh(5)
 	if len(s.kick) != 1 {
-		t.Error("no refresh for what is not known")
+		t.Error("Refresh did not wake the watcher for a new revision")
 	}
 	s.setCluster("another")
 	if s.Current() != nil {
@@ -63,8 +63,8 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 	}
 }
 
-// TestTheMapIsSavedSparingly: what a node needs at its start is saved at once, all else only now and then, and a
-// large map more rarely.
+// Changes that a node needs at its next start are saved at once. Other changes are saved periodically, and less
+// often for a large map.
 func TestTheMapIsSavedSparingly(t *testing.T) {
 	saves := 0
 	s := mapSaver{save: func([]byte) error { saves++; return nil }}
@@ -77,7 +77,7 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 			change(m)
 		}
 		now = now.Add(after)
-		wait = s.consider(now, m, 1)
+		wait = s.maybeSave(now, m, 1)
 		if saves != want {
 			t.Errorf("%s: saved %d times, want %d", what, saves, want)
 		}
@@ -105,40 +105,41 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 	}
 }
 
-// tap is the view of a node without the config group. It counts its streams, and the shards in their maps.
-type tap struct {
+// countingView is the view of a node without the config group. It counts its streams, and the shards in the maps
+// that they deliver.
+type countingView struct {
 	view
 	grpc.ClientConnInterface
 	shards, streams *atomic.Int64
 }
 
-func (tap) local() (*Machine, bool) { return nil, false }
+func (countingView) local() (*Machine, bool) { return nil, false }
 
-func (t tap) dial(addr string) (_ grpc.ClientConnInterface, err error) {
+func (t countingView) dial(addr string) (_ grpc.ClientConnInterface, err error) {
 	t.ClientConnInterface, err = t.view.dial(addr)
 	return t, err
 }
 
-func (t tap) NewStream(
+func (t countingView) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	t.streams.Add(1)
 	stream, err := t.ClientConnInterface.NewStream(ctx, desc, method, options...)
-	return tappedStream{stream, t.shards}, err
+	return countingStream{stream, t.shards}, err
 }
 
-type tappedStream struct {
+type countingStream struct {
 	grpc.ClientStream
 	shards *atomic.Int64
 }
 
-func (s tappedStream) RecvMsg(m any) error {
+func (s countingStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	s.shards.Add(int64(len(m.(*flotillav1.ShardMap).Shards)))
 	return err
 }
 
-// TestNodesGetChanges: also in the first message of a stream, and from GetMap.
+// Nodes receive changes instead of whole maps, even in the first message of a stream and from GetMap.
 func TestNodesGetChanges(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -150,7 +151,7 @@ func TestNodesGetChanges(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
 		first := a.controller().maps.version()
 		var shards, streams atomic.Int64
-		s := newMapSource(tap{view: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
+		s := newMapSource(countingView{view: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
 		s.setCluster(first.Map.ClusterID)
 		s.offer(first.Map)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -159,7 +160,8 @@ func TestNodesGetChanges(t *testing.T) {
 		defer cancel()
 		running.Go(func() { s.run(ctx) })
 		time.Sleep(time.Millisecond)
-		s.Refresh(s.Current().Revision) // as if gossip had told of the next map
+		// Act as if gossip had announced the next map.
+		s.Refresh(s.Current().Revision)
 		f.add("d", "")
 		waitSettled(t, f, 5*time.Second, 4, 2, 64, 3)
 		time.Sleep(time.Second)
@@ -176,8 +178,7 @@ func TestNodesGetChanges(t *testing.T) {
 	})
 }
 
-// TestOnlyOriginsServeOtherSources: a node without the config group ends the
-// watch of another node's source, and serves a client's.
+// A node without the config group ends the watch of another node's MapSource, but keeps serving a client's watch.
 func TestOnlyOriginsServeOtherSources(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -204,7 +205,8 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 				t.Fatalf("origin %v: %v", origin, err)
 			}
 			began := time.Now()
-			for err = nil; err == nil; { // the map may still change
+			// Drain further maps until the stream ends.
+			for err = nil; err == nil; {
 				_, err = stream.Recv()
 			}
 			if origin && status.Code(err) != want || !origin && time.Since(began) < time.Second {
@@ -214,8 +216,7 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 	})
 }
 
-// TestImpatienceBringsTheMapNoLater: those who want a newer map ask again and
-// again, faster than it can come.
+// Calling Refresh faster than a stream can deliver a map does not delay the map.
 func TestImpatienceBringsTheMapNoLater(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -224,7 +225,8 @@ func TestImpatienceBringsTheMapNoLater(t *testing.T) {
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
 		mustInit(t, nodes[0], initRequest(16, 3, 2))
 		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
-		d := f.add("d", "") // has no replica of the config group
+		// Node d has no replica of the config group.
+		d := f.add("d", "")
 		waitSettled(t, f, 5*time.Second, 4, 2, 16, 3)
 		maps := d.controller().Maps()
 		ctx, stop := context.WithCancel(context.Background())
@@ -247,7 +249,7 @@ func TestImpatienceBringsTheMapNoLater(t *testing.T) {
 	})
 }
 
-// TestInitTwiceAtOnce: one of them makes the cluster.
+// Of several concurrent calls of Init on one node, exactly one creates the cluster.
 func TestInitTwiceAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -283,7 +285,7 @@ func TestInitTwiceAtOnce(t *testing.T) {
 	})
 }
 
-// TestReportOfAnotherNode: who answers at an address may not be who is meant.
+// A report is ignored if another node responds at the expected address.
 func TestReportOfAnotherNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -302,13 +304,13 @@ func TestReportOfAnotherNode(t *testing.T) {
 		}
 		for _, n := range s.Nodes {
 			if n.Node.Name == "b" && (n.Leaders != -1 || n.Node.State != "down") {
-				t.Errorf("b is reported by somebody else: %v", n)
+				t.Errorf("another node's report was accepted for b: %v", n)
 			}
 		}
 	})
 }
 
-// loneView is a node that knows no other. Its replica becomes fresh without a signal.
+// loneView is the view of a node that knows no other node. Its replica becomes fresh without a signal.
 type loneView struct {
 	view
 	machine *Machine

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// run applies commands, one entry each.
+// run applies commands to a state, one per entry.
 type run struct {
 	state *topology.State
 	index raft.Index
@@ -28,7 +28,7 @@ func (r *run) apply(t testing.TB, c topology.Command) any {
 	return answers[0]
 }
 
-// newRun is a cluster with so many nodes and nothing else.
+// newRun returns a cluster with the given number of nodes, and no data groups yet.
 func newRun(t testing.TB, nodes, shards, replicas, groups int) *run {
 	t.Helper()
 	r := &run{state: new(topology.State)}
@@ -43,7 +43,7 @@ func newRun(t testing.TB, nodes, shards, replicas, groups int) *run {
 	return r
 }
 
-// allUp is a cluster in which each group has what the state says.
+// allUp returns an observation in which all nodes are up and every group matches the state.
 func allUp(s *topology.State) topology.Observed {
 	var o topology.Observed
 	for _, n := range s.Nodes {
@@ -59,7 +59,7 @@ func allUp(s *topology.State) topology.Observed {
 	return o
 }
 
-// settledCluster is a cluster of four nodes with four groups, in which nothing is left to do.
+// settledCluster returns a cluster of four nodes and four groups in which nothing is left to plan.
 func settledCluster(t testing.TB) *run {
 	t.Helper()
 	r := newRun(t, 4, 512, 3, 4)

@@ -17,11 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Times for which the report of a node is waited for. Then it does not count.
+// These timeouts limit the wait for a node's report. A late report is ignored.
 const (
 	statusTimeout = 500 * time.Millisecond
-	// busyTimeout applies while the node answers pings. Otherwise the busiest nodes would look dead to operators,
-	// and the planner would not see the groups that most need relief.
+	// busyTimeout applies while the node responds to pings. Otherwise the busiest nodes would look dead to
+	// operators, and the planner would not see the groups that most need relief.
 	busyTimeout = 4 * time.Second
 )
 
@@ -68,7 +68,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Cores = uint32(max(1, c.options.Cores))
 	report.Millicores = uint32(max(0, c.options.Millicores))
-	if f, ok := c.options.Shards.(followerMeters); ok && (r.GroupsAfter == nil || r.HotKeys) {
+	if f, ok := c.options.Shards.(followerLoadReporter); ok && (r.GroupsAfter == nil || r.HotKeys) {
 		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
 	}
 	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
@@ -87,7 +87,8 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
-		report.GroupReplicas = uint32(machine.State().Policy.Replicas) // only below level 4 is it read, and there it never changes
+		// This field is read only below feature level 4, where the value never changes.
+		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
 	}
 	if c.stopping.Load() {
 		report.Ready, report.WaitingFor = false, []string{"the node is stopping"}
@@ -95,21 +96,21 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	return report, nil
 }
 
-// report is what one node answered; nil if it did not answer in time.
+// report is the response of one node. Its field report is nil if the node did not respond in time.
 type report struct {
 	node   raft.NodeID
 	report *flotillav1.NodeReport
 }
 
-// answered returns the reports that arrived.
-func answered(all []report) []*flotillav1.NodeReport {
-	var came []*flotillav1.NodeReport
+// receivedReports returns the reports that have arrived.
+func receivedReports(all []report) []*flotillav1.NodeReport {
+	var received []*flotillav1.NodeReport
 	for _, r := range all {
 		if r.report != nil {
-			came = append(came, r.report)
+			received = append(received, r.report)
 		}
 	}
-	return came
+	return received
 }
 
 // collect asks all nodes of the map for their reports at once.
@@ -117,7 +118,7 @@ func (c *Controller) collect(ctx context.Context, m *shardmap.Map, r *flotillav1
 	return c.collectEach(ctx, m, func(raft.NodeID) *flotillav1.GetNodeReportRequest { return r })
 }
 
-// collectEach is collect with a request for each node.
+// collectEach is like collect, with a separate request for each node.
 func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request func(raft.NodeID) *flotillav1.GetNodeReportRequest) []report {
 	reports := make([]report, len(m.Nodes))
 	var asked sync.WaitGroup
@@ -137,23 +138,24 @@ func (c *Controller) hears(node raft.NodeID) bool {
 	return c.options.Heard != nil && (node == c.self() || c.options.Heard(node))
 }
 
-// reportContext ends after statusTimeout. While the node is heard, it goes on until busyTimeout, or for
-// half of the caller's time: the caller needs an answer, even if that is incomplete.
+// reportContext returns a context that ends after statusTimeout. As long as heard returns true, the context is
+// extended up to busyTimeout, or to half of the caller's remaining time, because the caller prefers an incomplete
+// response to none.
 func reportContext(ctx context.Context, heard func() bool) (context.Context, context.CancelFunc) {
 	limit := busyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, max(statusTimeout, time.Until(deadline)/2))
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
-	var look func()
-	look = func() {
+	var check func()
+	check = func() {
 		if ctx.Err() == nil && heard() {
-			time.AfterFunc(statusTimeout, look)
+			time.AfterFunc(statusTimeout, check)
 		} else {
 			cancel()
 		}
 	}
-	timer := time.AfterFunc(statusTimeout, look)
+	timer := time.AfterFunc(statusTimeout, check)
 	return ctx, func() { timer.Stop(); cancel() }
 }
 
@@ -174,7 +176,7 @@ func (c *Controller) askReport(ctx context.Context, node raft.NodeID, r *flotill
 	return nil
 }
 
-// GetStatus collects the reports of all nodes, and answers with those that arrive in time.
+// GetStatus collects the reports of all nodes, and combines those that arrive in time.
 func (c *Controller) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	m, err := c.currentMap()
 	if err != nil {
@@ -205,8 +207,8 @@ func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusReques
 	return s
 }
 
-// StatusOf combines the reports of the nodes that have answered, without moves, shards and loads. It does no I/O, so a
-// simulator can call it. The status shares memory with the reports.
+// StatusOf combines the reports of the nodes that have responded, without moves, shards and loads. It does no I/O,
+// so a simulator can call it. The status shares memory with the reports.
 func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.ClusterStatus {
 	byNode := make(map[raft.NodeID]*flotillav1.NodeReport, len(answers))
 	for _, r := range answers {
@@ -219,7 +221,8 @@ func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.Clu
 	return combineReports(m, reports, groupStatuses(m, reports), nil)
 }
 
-// combineReports makes the parts of a status from which its health is judged. waits are those of the reconciler.
+// combineReports builds the parts of a status that determine its health. waits describes what the reconciler is
+// waiting for.
 func combineReports(m *shardmap.Map, reports []report, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
 	for i, n := range m.Nodes {
@@ -228,8 +231,9 @@ func combineReports(m *shardmap.Map, reports []report, groups []*flotillav1.Grou
 	s.Replicas = groupReplicas(m, reports)
 	addBytes(s.Nodes, groups)
 	addAbsences(s.Nodes, reports)
-	_, waits = splitLostShards(waits) // They are taken from the leader's report below.
-	s.WaitingFor = append(missing(m, s.Groups), namesInMap(m).inAll(waits)...)
+	// Lost shards are taken from the leader's report below.
+	_, waits = splitLostShards(waits)
+	s.WaitingFor = append(clusterWaits(m, s.Groups), namesInMap(m).annotateAll(waits)...)
 	if len(s.WaitingFor) == 0 {
 		s.WaitingFor = fromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
 	}
@@ -261,26 +265,26 @@ func splitLostShards(lines []string) (lost, others []string) {
 	return lost, others
 }
 
-// LastSeen returns the nodes and groups as this node has seen them some seconds ago, if it leads the config group, and nil
-// otherwise. It costs nothing, and must not be modified.
+// LastSeen returns the status of the nodes and groups from a few seconds ago, or nil if this node does not lead the
+// config group. It is cheap. The caller must not modify the result.
 func (c *Controller) LastSeen() *flotillav1.ClusterStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.seen
 }
 
-// setSeen keeps what the reports of all nodes say; nil: this node does not lead the config group any more.
+// setSeen stores the status that LastSeen returns. m is nil if this node no longer leads the config group.
 func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
 	var seen *flotillav1.ClusterStatus
 	if m != nil {
-		seen = StatusOf(m, answered(reports))
+		seen = StatusOf(m, receivedReports(reports))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.seen = seen
 }
 
-// reportRequest asks a node for what a status needs.
+// reportRequest returns the request for the node reports that a status needs.
 func reportRequest(r *flotillav1.GetStatusRequest) *flotillav1.GetNodeReportRequest {
 	return &flotillav1.GetNodeReportRequest{Shards: r.Shards, HotKeys: r.Loads, RequestsAfterMs: r.RequestsAfterMs, Slow: r.Slow}
 }
@@ -292,7 +296,7 @@ func (c *Controller) planned() (waits []string, notes topology.Notes) {
 	return c.waits, c.notes
 }
 
-// groupReplicas returns how many replicas each group should have; 0: not known.
+// groupReplicas returns how many replicas each group should have, or 0 if that is unknown.
 func groupReplicas(m *shardmap.Map, reports []report) (n uint32) {
 	if m.GroupReplicas > 0 {
 		return m.GroupReplicas
@@ -303,7 +307,7 @@ func groupReplicas(m *shardmap.Map, reports []report) (n uint32) {
 	return n
 }
 
-// addBytes adds how much the nodes store and lead. They ascend by ID.
+// addBytes sets how many bytes each node stores and leads. nodes must be sorted by ID.
 func addBytes(nodes []*flotillav1.NodeStatus, groups []*flotillav1.GroupStatus) {
 	for _, g := range groups {
 		for _, r := range g.Replicas {
@@ -318,8 +322,8 @@ func addBytes(nodes []*flotillav1.NodeStatus, groups []*flotillav1.GroupStatus) 
 	}
 }
 
-// nodeStatus combines a node with its report. A node that does not answer is shown as
-// down, even if the config group has not recorded that yet.
+// nodeStatus combines a node with its report. A node that does not respond is shown as down, even if the config
+// group has not recorded that yet.
 func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatus {
 	if r == nil {
 		if n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining {
@@ -333,11 +337,12 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
 		Vitals: r.Vitals, NotReady: notReady, DiskReserve: r.DiskReserve, Millicores: r.Millicores,
-		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)), // the first release does not tell it
+		// The first release does not report its version.
+		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)),
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
 
-// addAbsences adds since when nodes are down, to those that did not answer.
+// addAbsences sets the time since which each unresponsive node has been down.
 func addAbsences(nodes []*flotillav1.NodeStatus, reports []report) {
 	for _, r := range reports {
 		for _, a := range r.report.GetAbsences() {
@@ -350,8 +355,8 @@ func addAbsences(nodes []*flotillav1.NodeStatus, reports []report) {
 	}
 }
 
-// groupStatuses returns the groups of the map as the leaders with the highest terms
-// report them. A group without a report has what the map knows.
+// groupStatuses returns the status of each group in the map. If several leaders report a group, the highest term
+// wins. A group without a report is described from the map.
 func groupStatuses(m *shardmap.Map, reports []report) []*flotillav1.GroupStatus {
 	led := make(map[uint64]*flotillav1.GroupStatus)
 	for _, r := range reports {
@@ -409,15 +414,15 @@ func txnWaits(groups []*flotillav1.GroupStatus, reports []report) (waits []*flot
 	return waits
 }
 
-// leads reports whether a node is the present leader of a group. groups ascend by ID.
+// leads reports whether a node is the present leader of a group. groups must be sorted by ID.
 func leads(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64) bool {
 	i, found := slices.BinarySearchFunc(groups, group, func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
 	return found && groups[i].LeaderNode == uint64(node)
 }
 
-// missing lists what the cluster still waits for. `flotilla status --check` looks for how
-// some of these texts begin; see internal/ops/report/waits.go.
-func missing(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
+// clusterWaits lists what the cluster is still waiting for. `flotilla status --check` matches the prefixes of some
+// of these texts; see internal/ops/report/waits.go.
+func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 	var waits []string
 	if m.Config == 0 {
 		waits = append(waits, fmt.Sprintf("more nodes: groups are created when there is a node for each of their replicas; nodes so far: %d", len(m.Nodes)))
@@ -435,15 +440,15 @@ func missing(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 		case !g.Born:
 			waits = append(waits, fmt.Sprintf("the first shards of group %d", g.Id))
 		case raft.GroupID(g.Id) == raft.ConfigGroup && voters < topology.ConfigReplicasMin:
-			waits = append(waits, fmt.Sprintf("the config group to have %d replicas; it has %d%s", topology.ConfigReplicasMin, voters, forWantOfNodes(m)))
+			waits = append(waits, fmt.Sprintf("the config group to have %d replicas; it has %d%s", topology.ConfigReplicasMin, voters, tooFewNodesSuffix(m)))
 		}
 	}
 	return waits
 }
 
-// forWantOfNodes says that the config group lacks nodes. `flotilla status --check` of
-// other releases looks for this text, and for the beginning of the line.
-func forWantOfNodes(m *shardmap.Map) string {
+// tooFewNodesSuffix returns a suffix that explains that the config group needs more nodes, or "" if there are
+// enough. `flotilla status --check` of other releases matches this text and the beginning of the line.
+func tooFewNodesSuffix(m *shardmap.Map) string {
 	nodes := 0
 	for _, n := range m.Nodes {
 		if n.State != shardmap.NodeRemoved {
@@ -456,18 +461,18 @@ func forWantOfNodes(m *shardmap.Map) string {
 	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", topology.ConfigReplicasMin, nodes)
 }
 
-// fromNodes collects what single nodes say, each with its node.
-func fromNodes(m *shardmap.Map, reports []report, said func(*flotillav1.NodeReport) []string) (all []string) {
+// fromNodes collects the texts that field returns for each report, and prefixes each with its node.
+func fromNodes(m *shardmap.Map, reports []report, field func(*flotillav1.NodeReport) []string) (all []string) {
 	for _, r := range reports {
-		for _, what := range said(r.report) {
-			all = append(all, namesInMap(m).in(fmt.Sprintf("node %d: %s", r.node, what)))
+		for _, what := range field(r.report) {
+			all = append(all, namesInMap(m).annotate(fmt.Sprintf("node %d: %s", r.node, what)))
 		}
 	}
 	return all
 }
 
-// shardStatuses returns all shards with their groups by the map and the numbers that
-// the leaders of these groups report.
+// shardStatuses returns the status of every shard. The group comes from the map, and the numbers from that group's
+// leader.
 func shardStatuses(m *shardmap.Map, reports []report) []*flotillav1.ShardStatus {
 	reported := make(map[uint64]*flotillav1.ShardStatus)
 	for _, r := range reports {
@@ -491,8 +496,8 @@ func shardStatuses(m *shardmap.Map, reports []report) []*flotillav1.ShardStatus 
 	return statuses
 }
 
-// movesUnderWay returns the active moves for a status, from the replica of the config
-// group here, or else from a node that answers in time.
+// movesUnderWay returns the active moves for a status. It reads them from the local replica of the config group, or
+// else from a node that responds in time.
 func (c *Controller) movesUnderWay(ctx context.Context, reports []report) []*flotillav1.Move {
 	if machine, fresh := c.local(); fresh {
 		return movesToWire(machine.State(), reports, true)

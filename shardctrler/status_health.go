@@ -19,7 +19,8 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 		r.Concerns = c.options.Concerns()
 	}
 	for _, one := range r.Concerns {
-		r.Warnings = append(r.Warnings, one.Text) // Releases up to 0.4.0 know no concerns.
+		// Releases up to 0.4.0 read only the warnings.
+		r.Warnings = append(r.Warnings, one.Text)
 	}
 	if c.options.Vitals != nil {
 		r.Vitals = c.options.Vitals()
@@ -43,7 +44,7 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
 	for _, r := range reports {
 		for _, c := range concernsOfNode(r.report) {
 			s.Health.Concerns = append(s.Health.Concerns, &flotillav1.Concern{Kind: c.Kind, Problem: c.Problem,
-				NodeId: uint64(r.node), Text: names.in(fmt.Sprintf("node %d: %s", r.node, c.Text))})
+				NodeId: uint64(r.node), Text: names.annotate(fmt.Sprintf("node %d: %s", r.node, c.Text))})
 		}
 		if !leads(r.node, s.Groups, uint64(raft.ConfigGroup)) {
 			s.Progress = cmp.Or(s.Progress, r.report.GetProgress())
@@ -55,7 +56,7 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
 	}
 }
 
-// concernsOfNode includes the warnings that have no kind.
+// concernsOfNode returns the concerns in a report, including the warnings that have no kind.
 func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
 	others := slices.DeleteFunc(slices.Clone(r.GetWarnings()), func(text string) bool {
 		return slices.ContainsFunc(r.Concerns, func(c *flotillav1.Concern) bool { return c.Text == text })

@@ -22,37 +22,39 @@ import (
 
 // The feature level of the cluster rises in steps, each of which can be repeated:
 //
-//  1. The leader of the config group asks every member which levels it supports. If one is
-//     silent or too old, nothing changes.
+//  1. The leader of the config group asks every member which levels it supports. If one does not respond or too
+//     old, nothing changes.
 //  2. Every member prepares its files, the leader's node first. From then on they refuse
 //     older builds.
 //  3. The config group commits the level, unless another node has joined since step 1.
 //  4. The leaders of the groups see the level in the shard map, and commit it to their logs.
 //
-// If this is broken off after step 2 has begun, some node is prepared for a level that the
-// config group does not have. Its leader then completes the upgrade: see completeUpgrade.
+// If an upgrade is interrupted after step 2 has begun, some node is prepared for a level that the config group has
+// not committed. The leader of the config group then completes the upgrade; see completeUpgrade.
 
-// Times of an upgrade.
 const (
-	levelAskTimeout     = 1500 * time.Millisecond // for the answers of all nodes
-	levelPrepareTimeout = 5 * time.Second         // for all nodes to write their files
-	completeEvery       = 5 * time.Second         // between two attempts to complete an upgrade
+	// levelAskTimeout limits the wait for all nodes to report their levels.
+	levelAskTimeout = 1500 * time.Millisecond
+	// levelPrepareTimeout limits the wait for all nodes to prepare their files.
+	levelPrepareTimeout = 5 * time.Second
+	// completeEvery is the interval between attempts to complete an interrupted upgrade.
+	completeEvery = 5 * time.Second
 )
 
 // levelAsksMax is how many nodes are asked at once.
 const levelAsksMax = 64
 
-// upgrades is the Upgrades service.
-type upgrades struct {
+// upgradesServer implements the Upgrades service.
+type upgradesServer struct {
 	flotillav1.UnimplementedUpgradesServer
 	controller *Controller
 }
 
 // Upgrades returns the service by which an operator raises the feature level of the cluster.
-func (c *Controller) Upgrades() flotillav1.UpgradesServer { return upgrades{controller: c} }
+func (c *Controller) Upgrades() flotillav1.UpgradesServer { return upgradesServer{controller: c} }
 
-// PrepareLevel tells what this node supports, and prepares its files for a level.
-func (u upgrades) PrepareLevel(_ context.Context, r *flotillav1.PrepareLevelRequest) (*flotillav1.PrepareLevelResponse, error) {
+// PrepareLevel prepares this node's files for a level, and returns the levels that the node supports.
+func (u upgradesServer) PrepareLevel(_ context.Context, r *flotillav1.PrepareLevelRequest) (*flotillav1.PrepareLevelResponse, error) {
 	c := u.controller
 	if id := c.identity(); id.Node == 0 || r.ClusterId != id.ClusterID || raft.NodeID(r.NodeId) != id.Node {
 		return nil, status.Errorf(codes.Unavailable, "the call is for node %d of cluster %.64q, and this is node %d of cluster %q", r.NodeId, r.ClusterId, id.Node, id.ClusterID)
@@ -63,10 +65,10 @@ func (u upgrades) PrepareLevel(_ context.Context, r *flotillav1.PrepareLevelRequ
 	return c.ownLevels(), nil
 }
 
-// Upgrade reports the feature levels, and with Finish raises that of the cluster. If the leader
-// of the config group is of the first release, which does not have this service, the node that was
-// asked reports instead: then there is nothing to raise.
-func (u upgrades) Upgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*flotillav1.UpgradeStatus, error) {
+// Upgrade reports the feature levels. With Finish, it also raises the level of the cluster. If the leader of the
+// config group runs the first release, which lacks this service, the level cannot be raised, and the node that was
+// called reports the levels itself.
+func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*flotillav1.UpgradeStatus, error) {
 	c := u.controller
 	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
 		if r.Finish {
@@ -83,7 +85,7 @@ func (u upgrades) Upgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*f
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	return survey(ctx, members(m, nil), levelAsker{c}).status(), nil
+	return survey(ctx, newLevelSurvey(m, nil), localUpgradeSteps{c}).status(), nil
 }
 
 // upgradeStatus reports the feature levels at the leader.
@@ -92,7 +94,7 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 	if err != nil {
 		return nil, err
 	}
-	seen := survey(ctx, members(s.Map(), s), levelAsker{c})
+	seen := survey(ctx, newLevelSurvey(s.Map(), s), localUpgradeSteps{c})
 	answer := seen.status()
 	if seen.blocked() {
 		return answer, nil
@@ -108,27 +110,27 @@ func (c *Controller) ledState(ctx context.Context) (*topology.State, error) {
 	return c.current(ctx)
 }
 
-// finishUpgrade is RaiseClusterLevel for this node, one at a time.
+// finishUpgrade runs RaiseClusterLevel on this node. Concurrent calls run one after another.
 func (c *Controller) finishUpgrade(ctx context.Context, to uint32, by string) (*flotillav1.UpgradeStatus, error) {
 	select {
-	case c.upgrading <- struct{}{}:
-		defer func() { <-c.upgrading }()
+	case c.upgradeSem <- struct{}{}:
+		defer func() { <-c.upgradeSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, s, err := RaiseClusterLevel(ctx, levelAsker{c}, to, by)
+	answer, s, err := RaiseClusterLevel(ctx, localUpgradeSteps{c}, to, by)
 	if err != nil || s == nil {
 		return answer, err
 	}
 	return c.withGroups(ctx, s, answer), nil
 }
 
-// UpgradeSteps are what the leader of the config group does to raise the feature level.
+// UpgradeSteps are the actions with which the leader of the config group raises the feature level.
 type UpgradeSteps interface {
-	// LatestState fails if this node does not lead.
+	// LatestState returns the latest state. It fails if this node does not lead the config group.
 	LatestState(ctx context.Context) (*State, error)
-	// AskLevels asks nodes which levels they support, all at once. With a level they also
-	// prepare for it. There is one answer for each node.
+	// AskLevels asks the nodes in parallel which levels they support. If level is not 0, they also prepare for it.
+	// It returns one result for each node.
 	AskLevels(ctx context.Context, nodes []raft.NodeID, level uint32) []LevelAnswer
 	// PrepareOwn prepares the leader's node.
 	PrepareOwn(level uint32) error
@@ -136,22 +138,22 @@ type UpgradeSteps interface {
 	RaiseLevel(ctx context.Context, c RaiseLevel) error
 }
 
-// LevelAnswer is a node's answer to PrepareLevel, or why there is none.
+// LevelAnswer is a node's response to PrepareLevel, or the error of that call.
 type LevelAnswer struct {
 	Answer *flotillav1.PrepareLevelResponse
 	Err    error
 }
 
-// RaiseClusterLevel raises the cluster's feature level; 0: to the highest that any node supports.
-// If a node is in the way, the level has not changed, and the answer names the node. Otherwise s is
-// the state with the level. by is for the event.
+// RaiseClusterLevel raises the cluster's feature level to the level to, or to the highest level that any node
+// supports if to is 0. If a node blocks the upgrade, the level stays unchanged, and answer names the node.
+// Otherwise s is the state with the new level. by names the initiator in the event.
 func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, to uint32, by string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
 	for {
 		s, err = steps.LatestState(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
-		seen := survey(ctx, members(s.Map(), s), steps)
+		seen := survey(ctx, newLevelSurvey(s.Map(), s), steps)
 		if to != 0 {
 			seen.next = to
 		}
@@ -159,7 +161,7 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, to uint32, by st
 			return seen.status(), s, nil
 		}
 		if !seen.blocked() {
-			// The own node is first: if this is broken off, it knows that there is something to complete.
+			// Prepare this node first, so that it knows to complete the upgrade after an interruption.
 			err = steps.PrepareOwn(seen.next)
 			if err != nil {
 				return nil, nil, err
@@ -170,24 +172,25 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, to uint32, by st
 			return seen.status(), nil, nil
 		}
 		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: seen.next, Nodes: seen.ids(), By: by})
-		var joined *topology.StaleError
-		if err != nil && !errors.As(err, &joined) { // another node has joined, or another leader was faster
+		var stale *topology.StaleError
+		// Retry after a StaleError: another node has joined, or another leader has raised the level first.
+		if err != nil && !errors.As(err, &stale) {
 			return nil, nil, err
 		}
 	}
 }
 
-// levelAsker is this node as the leader that raises the level.
-type levelAsker struct{ c *Controller }
+// localUpgradeSteps implements UpgradeSteps for this node.
+type localUpgradeSteps struct{ c *Controller }
 
 // LatestState implements UpgradeSteps.
-func (a levelAsker) LatestState(ctx context.Context) (*State, error) { return a.c.ledState(ctx) }
+func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) { return a.c.ledState(ctx) }
 
 // PrepareOwn implements UpgradeSteps.
-func (a levelAsker) PrepareOwn(level uint32) error { return a.c.options.Levels.Prepare(level) }
+func (a localUpgradeSteps) PrepareOwn(level uint32) error { return a.c.options.Levels.Prepare(level) }
 
 // RaiseLevel implements UpgradeSteps.
-func (a levelAsker) RaiseLevel(ctx context.Context, c RaiseLevel) error {
+func (a localUpgradeSteps) RaiseLevel(ctx context.Context, c RaiseLevel) error {
 	_, err := a.c.propose(ctx, c)
 	if err == nil {
 		a.c.logger.Info("raised the feature level of the cluster", "level", c.Level)
@@ -195,32 +198,38 @@ func (a levelAsker) RaiseLevel(ctx context.Context, c RaiseLevel) error {
 	return err
 }
 
-// levelSurvey is what the members of the cluster have said about their feature levels.
+// levelSurvey holds the feature levels that the members of the cluster have reported.
 type levelSurvey struct {
-	level uint32 // of the cluster
-	next  uint32 // to raise it to
-	nodes []*surveyed
+	// level is the cluster's current level.
+	level uint32
+	// next is the level to raise the cluster to.
+	next  uint32
+	nodes []*surveyedNode
 }
 
-// surveyed is a member of the cluster with its answer.
-type surveyed struct {
-	id      raft.NodeID
-	name    string
-	version string                           // as registered, then as answered; "": unknown
-	down    time.Time                        // since when it is down; zero: it is not, as far as known
-	answer  *flotillav1.PrepareLevelResponse // the last one; nil: none
-	err     error                            // of the last question
+// surveyedNode is a member of the cluster with its response.
+type surveyedNode struct {
+	id   raft.NodeID
+	name string
+	// version is the version that the node has registered, or empty if that is unknown.
+	version string
+	// down is when the node went down, or zero if it is not known to be down.
+	down time.Time
+	// answer is the node's last response, or nil.
+	answer *flotillav1.PrepareLevelResponse
+	// err is the error of the last request.
+	err error
 }
 
-// members returns the members of the cluster in a map. s is the state that the map is from, if it is
-// known.
-func members(m *shardmap.Map, s *topology.State) *levelSurvey {
+// newLevelSurvey returns a survey of the members in a map, without responses. s is the state that the map was made
+// from, or nil.
+func newLevelSurvey(m *shardmap.Map, s *topology.State) *levelSurvey {
 	seen := &levelSurvey{level: max(protocol.Lowest, m.Level)}
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		one := &surveyed{id: n.ID, name: n.Name}
+		one := &surveyedNode{id: n.ID, name: n.Name}
 		if s != nil {
 			registered := s.Nodes[slices.IndexFunc(s.Nodes, func(r topology.Node) bool { return r.ID == n.ID })]
 			one.version = releaseOf(registered.Version)
@@ -233,8 +242,8 @@ func members(m *shardmap.Map, s *topology.State) *levelSurvey {
 	return seen
 }
 
-// releaseOf returns the version that a node has registered. The first release registers what Go knows of its build,
-// such as "devel", and later ones begin with their number.
+// releaseOf returns the version that a node has registered. The first release registers Go's build version, such as
+// "devel", and later ones begin with their number.
 func releaseOf(registered string) string {
 	if registered == "" || registered[0] >= '0' && registered[0] <= '9' {
 		return registered
@@ -252,7 +261,7 @@ func survey(ctx context.Context, seen *levelSurvey, steps UpgradeSteps) *levelSu
 	return seen
 }
 
-// ask asks all members, and keeps the last answer of each.
+// ask asks all members, and keeps the last response of each.
 func (s *levelSurvey) ask(ctx context.Context, steps UpgradeSteps, level uint32) {
 	for i, a := range steps.AskLevels(ctx, s.ids(), level) {
 		s.nodes[i].err = a.Err
@@ -263,7 +272,7 @@ func (s *levelSurvey) ask(ctx context.Context, steps UpgradeSteps, level uint32)
 }
 
 // AskLevels implements UpgradeSteps.
-func (a levelAsker) AskLevels(ctx context.Context, nodes []raft.NodeID, level uint32) []LevelAnswer {
+func (a localUpgradeSteps) AskLevels(ctx context.Context, nodes []raft.NodeID, level uint32) []LevelAnswer {
 	timeout := levelAskTimeout
 	if level != 0 {
 		timeout = levelPrepareTimeout
@@ -283,21 +292,20 @@ func (a levelAsker) AskLevels(ctx context.Context, nodes []raft.NodeID, level ui
 	return answers
 }
 
-// firstRelease is the answer of a node that does not have the service.
+// firstRelease stands in for the response of a node that lacks the Upgrades service.
 var firstRelease = flotillav1.PrepareLevelResponse{Highest: protocol.Lowest, Prepared: protocol.Lowest, Version: protocol.Release(protocol.Lowest)}
 
 func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint32) (*flotillav1.PrepareLevelResponse, error) {
 	id := c.identity()
 	request := &flotillav1.PrepareLevelRequest{ClusterId: id.ClusterID, NodeId: uint64(node), Level: level}
 	if node == id.Node {
-		return upgrades{controller: c}.PrepareLevel(ctx, request)
+		return upgradesServer{controller: c}.PrepareLevel(ctx, request)
 	}
 	return askFirst(ctx, c.Conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
 }
 
-// askFirst asks a node at all its addresses at once, because an outdated one may never answer. A node
-// that is alive may have restarted, and the connection to it waits before it tries again: hence
-// grpc.WaitForReady among the options.
+// askFirst calls a node at all its addresses in parallel, because an outdated address may never respond. For a live
+// node, callers pass grpc.WaitForReady, because the connection may be backing off after the node has restarted.
 func askFirst(ctx context.Context, conns []grpc.ClientConnInterface, request *flotillav1.PrepareLevelRequest, options ...grpc.CallOption) (*flotillav1.PrepareLevelResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -320,7 +328,8 @@ func askFirst(ctx context.Context, conns []grpc.ClientConnInterface, request *fl
 			return a.Answer, nil
 		case code == codes.Unimplemented:
 			old = &firstRelease
-		case i == 0 || code != codes.DeadlineExceeded: // a silent address says less than an answer
+		case i == 0 || code != codes.DeadlineExceeded:
+			// Prefer any other error to a timeout, which says less.
 			last = errors.New(status.Convert(a.Err).Message())
 		}
 	}
@@ -330,8 +339,8 @@ func askFirst(ctx context.Context, conns []grpc.ClientConnInterface, request *fl
 	return nil, last
 }
 
-// problem says why a node is in the way; "": it is not.
-func (s *levelSurvey) problem(n *surveyed) string {
+// problem returns why a node blocks the upgrade, or "" if it does not.
+func (s *levelSurvey) problem(n *surveyedNode) string {
 	switch {
 	case s.next <= s.level:
 		return ""
@@ -356,9 +365,9 @@ func releaseFor(level uint32) string {
 	return "a newer release"
 }
 
-// blocked reports whether a node is in the way.
+// blocked reports whether any node blocks the upgrade.
 func (s *levelSurvey) blocked() bool {
-	return slices.ContainsFunc(s.nodes, func(n *surveyed) bool { return s.problem(n) != "" })
+	return slices.ContainsFunc(s.nodes, func(n *surveyedNode) bool { return s.problem(n) != "" })
 }
 
 func (s *levelSurvey) ids() []raft.NodeID {
@@ -387,7 +396,8 @@ func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
 // withGroups adds the groups whose log does not have the cluster's level yet.
 func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *flotillav1.UpgradeStatus) *flotillav1.UpgradeStatus {
 	if !s.Has(protocol.Level2) {
-		return w // each log begins with level 1
+		// Every log begins at level 1.
+		return w
 	}
 	m := s.Map()
 	for _, g := range groupStatuses(m, c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))) {
@@ -404,8 +414,8 @@ func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *floti
 	return w
 }
 
-// completeUpgrade raises the feature level if a node is prepared for a higher one: a finish was broken
-// off, or the config group was recovered from before it.
+// completeUpgrade raises the feature level if a node is already prepared for a higher one. That happens if an
+// upgrade was interrupted, or if the config group was recovered from a state before the upgrade.
 func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, state *topology.State) {
 	prepared := l.c.options.Levels.Prepared()
 	l.mu.Lock()
@@ -413,10 +423,10 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 		prepared = max(prepared, n.report.GetLevel())
 	}
 	l.mu.Unlock()
-	if state.Has(prepared) || now.Sub(l.raised) < completeEvery {
+	if state.Has(prepared) || now.Sub(l.upgradeTriedAt) < completeEvery {
 		return
 	}
-	l.raised = now
+	l.upgradeTriedAt = now
 	l.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, levelAskTimeout+levelPrepareTimeout+proposeTimeout)
 		defer cancel()

@@ -25,8 +25,9 @@ import (
 // rolling is a cluster of the first release whose nodes are being upgraded.
 type rolling struct {
 	*fakeCluster
-	t     *testing.T
-	nodes []*fakeNode // with the IDs 1, 2 ...
+	t *testing.T
+	// nodes holds the nodes in the order of their IDs, starting at 1.
+	nodes []*fakeNode
 }
 
 // startRolling creates a cluster of n nodes of the first release.
@@ -55,7 +56,8 @@ func (r *rolling) roll(nodes ...*fakeNode) {
 	r.t.Helper()
 	for _, n := range nodes {
 		n.crash()
-		synctest.Wait() // the others notice that their connections have ended
+		// Let the other nodes notice that their connections have ended.
+		synctest.Wait()
 		n.release = protocol.Highest
 		n.start()
 		r.ready()
@@ -70,7 +72,7 @@ func (r *rolling) roll(nodes ...*fakeNode) {
 	})
 }
 
-// ready waits until all groups have a leader and all nodes that run count as up.
+// ready waits until all groups have a leader.
 func (r *rolling) ready() {
 	r.t.Helper()
 	waitFor(r.t, "leaders", time.Minute, func() bool {
@@ -109,7 +111,7 @@ func (r *rolling) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 	r.t.Helper()
 	s := r.upgrade(n, true)
 	waitFor(r.t, "the level in all groups that are not held back", 10*time.Second, func() bool {
-		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.backward }) {
+		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.heldBack }) {
 			return true
 		}
 		s = r.upgrade(n, false)
@@ -118,8 +120,8 @@ func (r *rolling) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 	return s
 }
 
-// levels checks the level of the cluster, and which level the nodes' files are prepared for.
-func (r *rolling) levels(cluster uint32, prepared ...uint32) {
+// checkLevels checks the level of the cluster, and which level the nodes' files are prepared for.
+func (r *rolling) checkLevels(cluster uint32, prepared ...uint32) {
 	r.t.Helper()
 	if got := r.leader().controller().machine.State().FeatureLevel(); got != cluster {
 		r.t.Errorf("the cluster has level %d, want %d", got, cluster)
@@ -136,7 +138,7 @@ func (r *rolling) levels(cluster uint32, prepared ...uint32) {
 // top is the level to which the tests upgrade.
 const top = protocol.Highest
 
-// once is what a node does when it prepares its files for the first time.
+// once returns an onPrepare hook that calls do only the first time.
 func once(do func() error) func(uint32) error {
 	var did atomic.Bool
 	return func(uint32) error {
@@ -147,8 +149,8 @@ func once(do func() error) func(uint32) error {
 	}
 }
 
-// raised counts how often the level was raised.
-func (r *rolling) raised() (times int) {
+// timesRaised counts how often the level was raised.
+func (r *rolling) timesRaised() (times int) {
 	for _, e := range r.leader().controller().machine.State().Events {
 		if e.Kind == "raise-level" {
 			times++
@@ -157,11 +159,11 @@ func (r *rolling) raised() (times int) {
 	return times
 }
 
-// completes waits until the cluster has the highest level without another command.
-func (r *rolling) completes() {
+// awaitCompletion waits until the cluster reaches the highest level without another command.
+func (r *rolling) awaitCompletion() {
 	r.t.Helper()
 	waitFor(r.t, "the level", 2*time.Minute, func() bool { return r.leader().controller().machine.State().Has(top) })
-	if times := r.raised(); times != 1 {
+	if times := r.timesRaised(); times != 1 {
 		r.t.Errorf("the level was raised %d times", times)
 	}
 }
@@ -176,19 +178,19 @@ func TestFinishUpgrade(t *testing.T) {
 				t.Errorf("before, %s says %v", n.reg.Name, s)
 			}
 		}
-		r.levels(1, 1, 1, 1)
-		r.backward = 3
+		r.checkLevels(1, 1, 1, 1)
+		r.heldBack = 3
 		if s := r.finish(r.nodes[2]); s.Level != top || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
 			t.Errorf("while group 3 has not followed: %v", s)
 		}
-		r.backward = 0
+		r.heldBack = 0
 		for _, n := range r.nodes {
 			if s := r.finish(n); s.Level != top || s.Next != top || len(s.WaitingFor) != 0 {
 				t.Errorf("again at %s: %v", n.reg.Name, s)
 			}
 		}
-		r.levels(top, top, top, top)
-		if times := r.raised(); times != 1 {
+		r.checkLevels(top, top, top, top)
+		if times := r.timesRaised(); times != 1 {
 			t.Errorf("the level was raised %d times", times)
 		}
 		waitFor(t, "the level in all maps", time.Minute, func() bool {
@@ -202,7 +204,8 @@ func TestFinishUpgrade(t *testing.T) {
 	})
 }
 
-// TestWhoIsInTheWay: as long as a member is silent or old, nothing changes, and the answer says what to do.
+// While a member is unresponsive or runs an old release, the level does not change, and the response says what to
+// do.
 func TestWhoIsInTheWay(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 5)
@@ -226,7 +229,7 @@ func TestWhoIsInTheWay(t *testing.T) {
 				t.Errorf("the problem of the silent node is %q", got)
 			}
 		}
-		r.levels(1, 1, 1, 1, 1, 1)
+		r.checkLevels(1, 1, 1, 1, 1, 1)
 
 		r.roll(r.nodes[3])
 		if _, err := r.leader().controller().propose(context.Background(), topology.RemoveNode{Node: 5}); err != nil {
@@ -235,11 +238,11 @@ func TestWhoIsInTheWay(t *testing.T) {
 		if s := r.upgrade(r.nodes[0], true); s.Level != top {
 			t.Errorf("with node 5 removed: %v", s)
 		}
-		r.levels(top, top, top, top, top, 1)
+		r.checkLevels(top, top, top, top, top, 1)
 	})
 }
 
-// TestOldLeader: the leader of the config group does not have the service.
+// The leader of the config group runs the first release, which lacks the Upgrades service.
 func TestOldLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
@@ -251,7 +254,7 @@ func TestOldLeader(t *testing.T) {
 			}
 		}
 		if r.leader() != old {
-			t.Fatal("the leader has changed, so this tests nothing")
+			t.Fatal("the leader has changed, so the test is ineffective")
 		}
 		for _, n := range r.nodes {
 			for _, finish := range []bool{false, true} {
@@ -264,12 +267,12 @@ func TestOldLeader(t *testing.T) {
 				}
 			}
 		}
-		r.levels(1, 1, 1, 1)
+		r.checkLevels(1, 1, 1, 1)
 	})
 }
 
-// TestFinishIsBrokenOff: the leader crashes at each step. The next one completes the upgrade if a node is prepared, and
-// otherwise nothing has happened.
+// The leader crashes at each step of an upgrade. The next leader completes the upgrade if any node is prepared.
+// Otherwise nothing has changed.
 func TestFinishIsBrokenOff(t *testing.T) {
 	for _, at := range []string{"own files", "files of another node", "before the commit", "after the commit"} {
 		t.Run(at, func(t *testing.T) {
@@ -284,9 +287,9 @@ func TestFinishIsBrokenOff(t *testing.T) {
 				r.mu.Lock()
 				switch at {
 				case "own files":
-					leader.prepares = once(func() error { dies(); return errors.New("the disk is gone") })
+					leader.onPrepare = once(func() error { dies(); return errors.New("the disk is gone") })
 				case "files of another node":
-					follower.prepares = once(func() error { dies(); return nil })
+					follower.onPrepare = once(func() error { dies(); return nil })
 				default:
 					r.crash = func(_ int, applied bool) bool {
 						if dead := applied == (at == "after the commit"); dead {
@@ -304,17 +307,18 @@ func TestFinishIsBrokenOff(t *testing.T) {
 				<-crashed
 				if at == "own files" {
 					time.Sleep(time.Minute)
-					r.levels(1, 1, 1, 1)
+					r.checkLevels(1, 1, 1, 1)
 					return
 				}
-				r.completes()
-				r.levels(top, top, top, top)
+				r.awaitCompletion()
+				r.checkLevels(top, top, top, top)
 			})
 		})
 	}
 }
 
-// TestPreparedNodeIsEnough: the config group was recovered from before the upgrade, and some node knows better.
+// The config group was recovered from a state before the upgrade. A single prepared node makes it raise the level
+// again.
 func TestPreparedNodeIsEnough(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
@@ -324,12 +328,12 @@ func TestPreparedNodeIsEnough(t *testing.T) {
 		other.crash()
 		other.prepared = top
 		other.start()
-		r.completes()
-		r.levels(top, top, top, top)
+		r.awaitCompletion()
+		r.checkLevels(top, top, top, top)
 	})
 }
 
-// TestJoinWhileFinishing: a node joins after the members were asked.
+// A node joins after the members were asked for their levels.
 func TestJoinWhileFinishing(t *testing.T) {
 	for _, release := range []uint32{protocol.Lowest, protocol.Highest} {
 		t.Run(fmt.Sprint("release ", release), func(t *testing.T) {
@@ -340,7 +344,7 @@ func TestJoinWhileFinishing(t *testing.T) {
 				leader := r.leader()
 				follower := r.nodes[leader.identity.Node%3]
 				r.mu.Lock()
-				leader.prepares = once(func() error {
+				leader.onPrepare = once(func() error {
 					r.nodes = append(r.nodes, r.addRelease("late", "", release))
 					waitFor(t, "late registered", 5*time.Second, func() bool { _, ok := r.nodes[3].controller().Identity(); return ok })
 					return nil
@@ -351,15 +355,15 @@ func TestJoinWhileFinishing(t *testing.T) {
 					if s.Level != top || len(s.Nodes) != 4 {
 						t.Errorf("with a new node: %v", s)
 					}
-					r.levels(top, top, top, top, top)
+					r.checkLevels(top, top, top, top, top)
 					return
 				}
 				if s.Level != 1 || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], "(late)") {
 					t.Errorf("with an old node: %v", s)
 				}
 				r.roll(r.nodes[3])
-				r.completes()
-				r.levels(top, top, top, top, top)
+				r.awaitCompletion()
+				r.checkLevels(top, top, top, top, top)
 			})
 		})
 	}
@@ -379,13 +383,13 @@ func TestTwoFinishAtOnce(t *testing.T) {
 				t.Errorf("answered %v", s)
 			}
 		}
-		if times := r.raised(); times != 1 {
+		if times := r.timesRaised(); times != 1 {
 			t.Errorf("the level was raised %d times", times)
 		}
 	})
 }
 
-// TestNewClusterBeginsWithTheCommonLevel, and refuses nodes that are too old for it.
+// A new cluster begins at the highest level that all its nodes support, and refuses nodes that are too old for it.
 func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 	for _, oldest := range []uint32{protocol.Lowest, protocol.Highest} {
 		t.Run(fmt.Sprint("with release ", oldest), func(t *testing.T) {
@@ -395,7 +399,7 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 				r.nodes = append(r.nodes, r.add("a", ""), r.addRelease("b", "", oldest))
 				mustInit(t, r.nodes[0], initRequest(16, 1, 1))
 				waitFor(t, "b registered", time.Minute, func() bool { _, ok := r.nodes[1].controller().Identity(); return ok })
-				r.levels(oldest, oldest, oldest)
+				r.checkLevels(oldest, oldest, oldest)
 				late := r.addRelease("late", "", protocol.Lowest)
 				if oldest == protocol.Lowest {
 					waitFor(t, "late registered", time.Minute, func() bool { _, ok := late.controller().Identity(); return ok })
@@ -405,7 +409,8 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 					waits := late.controller().WaitingFor()
 					return len(waits) == 1 && strings.Contains(waits[0], "refused") && strings.Contains(waits[0], "upgrade node late")
 				})
-				for _, n := range r.nodes { // each on the way
+				// Every node refuses an old node, not only the leader.
+				for _, n := range r.nodes {
 					_, err := n.controller().Register(context.Background(), &flotillav1.RegisterRequest{RandomId: "x", Name: "x", Addr: "x:1", Protocol: 1, OldestProtocol: 1})
 					if status.Code(err) != codes.FailedPrecondition {
 						t.Errorf("%s answers an old node with %v", n.reg.Name, err)
@@ -416,8 +421,8 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 	}
 }
 
-// TestOnlyMembersArePrepared: if Init is broken off while the node prepares its files, the node has its
-// identity already. Without one, it could join another cluster, and force its level on that.
+// If Init is interrupted while the node prepares its files, the node must already have its identity. Without one,
+// it could join another cluster and force its level on that cluster.
 func TestOnlyMembersArePrepared(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := &rolling{fakeCluster: newFakeCluster(t), t: t}
@@ -428,7 +433,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 			t.Error("a node without a cluster prepares for a level")
 		}
 		r.mu.Lock()
-		n.prepares = once(func() error { return errors.New("disk full") })
+		n.onPrepare = once(func() error { return errors.New("disk full") })
 		r.mu.Unlock()
 		if _, err := n.controller().Init(t.Context(), initRequest(16, 1, 1)); err == nil || !strings.Contains(err.Error(), "disk full") {
 			t.Errorf("Init: %v", err)
@@ -440,11 +445,11 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 		n.start()
 		r.ready()
 		mustInit(t, n, initRequest(16, 1, 1))
-		r.levels(1, 1)
+		r.checkLevels(1, 1)
 	})
 }
 
-// TestPrepareLevelIsForOneNode: an address may belong to another node now.
+// PrepareLevel refuses a request for another node, because an address may have changed hands.
 func TestPrepareLevelIsForOneNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
@@ -457,11 +462,11 @@ func TestPrepareLevelIsForOneNode(t *testing.T) {
 				t.Errorf("%v is answered %v", wrong, answer)
 			}
 		}
-		r.levels(1, 1, 1, 1)
+		r.checkLevels(1, 1, 1, 1)
 	})
 }
 
-// TestFinishWithAnOutdatedAddress: gossip still has the address of each node's earlier process.
+// Gossip still lists the address of each node's earlier process.
 func TestFinishWithAnOutdatedAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
@@ -475,6 +480,6 @@ func TestFinishWithAnOutdatedAddress(t *testing.T) {
 		if s := r.finish(r.nodes[0]); s.Level != top || len(s.WaitingFor) != 0 {
 			t.Errorf("finish: %v", s)
 		}
-		r.levels(top, top, top, top)
+		r.checkLevels(top, top, top, top)
 	})
 }

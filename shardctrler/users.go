@@ -11,18 +11,21 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A node cannot see that its users are outdated. So it asks the config group when it starts, and again and again if
-// the setting rights-timeout is on.
+// A node cannot tell by itself that its users are outdated. So it asks the config group when it starts, and
+// periodically if the setting rights-timeout is on.
 
 const (
-	usersWaitMax   = 2 * time.Second // for which a node that starts keeps its clients waiting
-	asksPerTimeout = 4               // so that an election or a lost connection locks nobody out
+	// usersWaitMax limits how long a starting node makes its clients wait for the latest users.
+	usersWaitMax = 2 * time.Second
+	// asksPerTimeout is how often the users are checked within rights-timeout. Several checks are needed so that an
+	// election or a lost connection locks nobody out.
+	asksPerTimeout = 4
 )
 
 // UsersRevision returns the revision of the users for a GetUsers with Latest or AwaitRevision.
 func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
 	if !r.Latest {
-		return &flotillav1.Users{Revision: c.awaitUsers(ctx, r.AwaitRevision, c.saver.users.Load)}, nil
+		return &flotillav1.Users{Revision: c.awaitUsers(ctx, r.AwaitRevision, c.saver.usersRevision.Load)}, nil
 	}
 	return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.Users, error) {
 		s, err := c.current(ctx)
@@ -35,19 +38,20 @@ func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRe
 	})
 }
 
-// Limits of awaitUsers.
 const (
-	mapWait    = 100 * time.Millisecond // before it asks for the map
+	// awaitUsers asks for a newer map after mapWait, and gives up after mapWaitMax.
+	mapWait    = 100 * time.Millisecond
 	mapWaitMax = 2 * time.Second
 )
 
-// awaitUsers waits until has returns at least a revision of the users, but not for long. It returns the last result.
-func (c *Controller) awaitUsers(ctx context.Context, revision uint64, has func() uint64) uint64 {
+// awaitUsers waits until current returns at least the given revision of the users, or for mapWaitMax. It returns
+// the last result of current.
+func (c *Controller) awaitUsers(ctx context.Context, revision uint64, current func() uint64) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
 	defer cancel()
 	for began := time.Now(); ; {
 		changed, saved := c.maps.Changed(), c.saver.saved.wait()
-		if now := has(); now >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
+		if now := current(); now >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
 			return now
 		}
 		if time.Since(began) >= mapWait {
@@ -60,13 +64,15 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, has func()
 // usersInForce returns the revision of the users by which this node checks its clients.
 func (c *Controller) usersInForce() uint64 { return c.maps.users.Table().Revision }
 
-// checkUsers reports whether this node has got in time the users that the config group had at the call.
+// checkUsers fetches the latest revision of the users from the config group, and reports whether this node has
+// reached that revision within limit.
 func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for ctx.Err() == nil {
 		latest, err := c.UsersRevision(ctx, &flotillav1.GetUsersRequest{Latest: true})
-		if status.Code(err) == codes.Unimplemented { // releases before 0.3.0 have no users
+		// Releases before 0.3.0 have no users.
+		if status.Code(err) == codes.Unimplemented {
 			return true
 		}
 		if err == nil && c.awaitUsers(ctx, latest.Revision, c.usersInForce) >= latest.Revision {
@@ -85,10 +91,11 @@ func (c *Controller) rightsTimeout() time.Duration {
 	return 0
 }
 
-// followUsers lets the node's clients in when it has the latest users, and suspends restricted users while it has not
-// checked them within rights-timeout.
+// followUsers admits the node's clients once the node has the latest users. It suspends restricted users whenever
+// the last successful check is older than rights-timeout.
 func (c *Controller) followUsers(ctx context.Context) {
-	checked := time.Now() // the users are at least as new as this
+	// The node's users were up to date at the time checked.
+	checked := time.Now()
 	if c.self() != 0 && !c.checkUsers(ctx, usersWaitMax) && ctx.Err() == nil {
 		c.logger.Warn("the config group does not answer, so the node starts with the users that it has stored")
 		checked = time.Time{}
@@ -105,7 +112,8 @@ func (c *Controller) followUsers(ctx context.Context) {
 		switch due := checked.Add(timeout / asksPerTimeout); {
 		case timeout == 0:
 			sleep(ctx, time.Hour, changed)
-			checked = time.Now() // if the setting is on now, it has just come from the config group
+			// If the setting is on now, it has just arrived from the config group together with the users.
+			checked = time.Now()
 		case now.Before(due):
 			sleep(ctx, due.Sub(now), changed)
 		case c.checkUsers(ctx, limit):

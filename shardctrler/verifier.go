@@ -44,7 +44,7 @@ const progressEvery = 200 * time.Millisecond
 
 type progressStream = grpc.ServerStreamingServer[flotillav1.CheckProgress]
 
-// verifier is the Verifier service.
+// verifier implements the Verifier service.
 type verifier struct {
 	flotillav1.UnimplementedVerifierServer
 	c *Controller
@@ -154,7 +154,8 @@ func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRe
 			return nil, errElsewhere
 		}
 		if !at.machine.State().Has(protocol.Level5) {
-			return nil, topology.ErrNoChecksYet // Nodes of earlier releases would stop at these commands.
+			// Nodes of earlier releases would halt on these commands.
+			return nil, topology.ErrNoChecksYet
 		}
 		for _, command := range checkCommands(r, configClock(at.host)) {
 			if _, err := v.c.propose(ctx, command); err != nil {

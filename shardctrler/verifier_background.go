@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// The background compares rangesAtOnce ranges at a time, and one more for each nodesPerRange nodes.
+	// The background comparison handles rangesAtOnce ranges at a time, plus one for every nodesPerRange nodes.
 	rangesAtOnce  = 2
 	nodesPerRange = 8
 	// Progress is saved savesPerPeriod times in a period, and at least once in saveEveryMax.
 	savesPerPeriod = 60
 	saveEveryMax   = time.Minute
-	// warmUpSaves is how many of these intervals pass after a node's start before it compares anything. Groups that
-	// are starting would only be found "not checked".
+	// After a node starts, it waits for warmUpSaves save intervals before it compares anything. Groups that are
+	// still starting would only be reported as "not checked".
 	warmUpSaves = 5
 )
 
@@ -110,7 +110,7 @@ func (c *Controller) savePasses(ctx context.Context, state *topology.State, s *s
 	}
 }
 
-// seenSize returns what a replica of a group takes on the disk, or 0 if that is unknown.
+// seenSize returns the disk usage of one replica of a group, or 0 if that is unknown.
 func (c *Controller) seenSize(group raft.GroupID) int64 {
 	groups := c.LastSeen().GetGroups()
 	i, found := slices.BinarySearchFunc(groups, uint64(group), func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })

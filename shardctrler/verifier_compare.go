@@ -15,8 +15,9 @@ import (
 const (
 	// rangeTimeout bounds the comparison of one range at one node.
 	rangeTimeout = time.Minute
-	// A comparison for an operator repeats a range for up to rangePatience, which outlasts an election.
-	rangePatience = 5 * time.Second
+	// A comparison that an operator has started retries a range for up to rangeRetryMax, which outlasts an
+	// election.
+	rangeRetryMax = 5 * time.Second
 	rangePause    = 250 * time.Millisecond
 )
 
@@ -27,7 +28,7 @@ func (all verdicts) has(kind flotillav1.ReplicaVerdict_Kind) bool {
 	return slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind == kind })
 }
 
-// equal reports whether every replica was checked and is whole.
+// equal reports whether every replica was checked and is intact.
 func (all verdicts) equal() bool {
 	return len(all) > 0 && !slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind != flotillav1.ReplicaVerdict_EQUAL })
 }
@@ -43,8 +44,8 @@ func isDamage(v *flotillav1.ReplicaVerdict) bool {
 	return v.Kind != flotillav1.ReplicaVerdict_EQUAL && v.Kind != flotillav1.ReplicaVerdict_NOT_CHECKED
 }
 
-// followedBy combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst. A
-// replica that has left the group is dropped unless it was damaged.
+// followedBy combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst
+// verdict. A replica that has left the group is dropped unless it was damaged.
 func (all verdicts) followedBy(next verdicts) (combined verdicts) {
 	if len(all) == 0 {
 		return next
@@ -71,10 +72,11 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 	result := new(flotillav1.CheckProgress)
 	for from := []byte(nil); ; {
 		next := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
-		step, err := v.c.comparePatiently(ctx, next, result.Verdicts)
+		step, err := v.c.compareWithRetries(ctx, next, result.Verdicts)
 		if err != nil {
 			if slices.ContainsFunc(result.Verdicts, isDamage) {
-				_ = stream.Send(result) // The caller learns of the damage so far, and then of the error.
+				// Send the damage found so far before returning the error.
+				_ = stream.Send(result)
 			}
 			return err
 		}
@@ -94,15 +96,16 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 	return stream.Send(result)
 }
 
-// comparePatiently repeats a range while the group has no leader, or a replica that was equal so far is not checked.
-func (c *Controller) comparePatiently(ctx context.Context, r *flotillav1.CompareRangeRequest, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
+// compareWithRetries retries a range while the group has no leader, or while a replica that was equal so far could
+// not be checked.
+func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
 	worthWaiting := func(v *flotillav1.ReplicaVerdict) bool {
 		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.of(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
 	}
 	for end := (time.Time{}); ; sleep(ctx, rangePause) {
 		step, err := c.compareRange(ctx, r)
 		if end.IsZero() {
-			end = time.Now().Add(rangePatience)
+			end = time.Now().Add(rangeRetryMax)
 		}
 		again := status.Code(err) == codes.Aborted && len(soFar) > 0 ||
 			slices.ContainsFunc(step.GetVerdicts(), worthWaiting) && !slices.ContainsFunc(step.GetVerdicts(), isDamage)
@@ -144,7 +147,8 @@ func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRang
 	return nil, status.Error(codes.Aborted, why)
 }
 
-// needsOperator reports whether a step has found a dispute that no absent replica could settle, or that holds up a copy.
+// needsOperator reports whether a step has found a dispute that either blocks a copy, or that no unchecked replica
+// could resolve.
 func needsOperator(step *flotillav1.CompareRangeResponse) bool {
 	all := verdicts(step.Verdicts)
 	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (step.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
@@ -164,7 +168,8 @@ func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *fl
 	return nil, status.Errorf(codes.Unavailable, "node %d does not lead the group, or does not answer", node)
 }
 
-// recordComparison only logs a failure, because a comparison is useful even while the config group is down.
+// recordComparison stores the result of a comparison in the config group. It only logs a failure, because a
+// comparison is useful even while the config group is down.
 func (c *Controller) recordComparison(ctx context.Context, r *flotillav1.RecordChecksRequest) {
 	bounded, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

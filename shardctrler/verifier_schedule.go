@@ -12,13 +12,14 @@ import (
 )
 
 const (
-	// A pass takes about one passShare-th of the period. The rest is a reserve for outages and wrong estimates.
+	// A pass takes about 1/passShare of the period. The rest is a reserve for outages and wrong estimates.
 	passShare = 3
-	// passesPerReport and savedKeyMax bound a log entry. A pass that continues at a shortened key repeats some records.
+	// passesPerReport and savedKeyMax bound a log entry. A pass that continues at a truncated key repeats some
+	// records.
 	passesPerReport = 256
 	savedKeyMax     = 1024
-	// clocksApart is how far a recorded time may lie in the future before it counts as wrong.
-	clocksApart = time.Minute
+	// clockSkewMax is how far a recorded time may lie in the future before it counts as wrong.
+	clockSkewMax = time.Minute
 )
 
 // schedule decides which range of which group the background comparison takes next. It does no I/O. It starts from
@@ -35,24 +36,25 @@ type schedule struct {
 }
 
 type scheduledGroup struct {
-	// pass has only the ranges in which all replicas were equal. It is in progress if active is true.
+	// pass covers only the ranges in which all replicas were equal. It is in progress if active is true.
 	pass   topology.Pass
 	active bool
 	// running is true while a range is being compared.
 	running bool
-	// unsaved is the progress that the config group lacks, or nil.
+	// unsaved is the progress that the config group has not recorded yet, or nil.
 	unsaved *topology.Pass
 	// due is the earliest time for the next range of the pass, or for the next pass.
 	due time.Time
-	// failures counts the attempts at pass.Next.
+	// failures counts the failed attempts to compare the range at pass.Next.
 	failures int
-	// While the pass is stuck, the available replicas are compared from ahead on, which does not count as verified.
-	// Otherwise a dead node or a lost record would hide all damage behind it. aheadDue paces that.
+	// ahead is a second pass that continues with the available replicas while pass is stuck. It does not count as
+	// verification. Without it, a dead node or a lost record would hide all damage in later ranges. aheadDue is the
+	// earliest time for its next range.
 	ahead    topology.Pass
 	aheadDue time.Time
 }
 
-// scheduledRange is a range to compare. Once that is done, result is the answer, or nil after an error.
+// scheduledRange is a range to compare. After the comparison, result holds the response, or nil if it failed.
 type scheduledRange struct {
 	group  raft.GroupID
 	from   string
@@ -115,7 +117,7 @@ func (s *schedule) group(record topology.Comparison, clock int64) *scheduledGrou
 		s.groups[record.Group] = g
 	}
 	overtaken := g.pass.Began < record.Verified && record.Verified <= clock
-	if g.active && !g.running && (overtaken || g.pass.Began > clock+clocksApart.Milliseconds()) {
+	if g.active && !g.running && (overtaken || g.pass.Began > clock+clockSkewMax.Milliseconds()) {
 		*g = scheduledGroup{}
 	}
 	return g
@@ -124,13 +126,13 @@ func (s *schedule) group(record topology.Comparison, clock int64) *scheduledGrou
 // untilStale returns how long the last complete pass of a group stays recent enough.
 func (s *schedule) untilStale(record topology.Comparison, clock int64) time.Duration {
 	age := clock - record.Verified
-	if record.Verified == 0 || record.Disputed != 0 || age < -clocksApart.Milliseconds() {
+	if record.Verified == 0 || record.Disputed != 0 || age < -clockSkewMax.Milliseconds() {
 		return 0
 	}
 	return time.Duration(max(0, s.period.Milliseconds()-age)) * time.Millisecond
 }
 
-// finish takes the result of a range. size is an estimate of the group's bytes, or 0.
+// finish records the result of a range. size is an estimate of the group's bytes, or 0.
 func (s *schedule) finish(r *scheduledRange, size int64, now time.Time) {
 	g := s.groups[r.group]
 	g.running = false
@@ -159,7 +161,7 @@ func (s *schedule) finish(r *scheduledRange, size int64, now time.Time) {
 }
 
 // advance moves a pass past a range, and returns when it may continue. If the group turns out to be larger than its
-// estimate, the pace grows with the bytes that are done, so that the pass still ends in time.
+// estimate, the pace increases with the bytes compared so far, so that the pass still ends in time.
 func (s *schedule) advance(p *topology.Pass, r *scheduledRange, size int64) time.Time {
 	p.Next = string(r.result.Next)
 	p.Bytes += r.result.Bytes
@@ -172,7 +174,8 @@ func (s *schedule) advance(p *topology.Pass, r *scheduledRange, size int64) time
 	return r.began.Add(time.Duration(float64(s.period/passShare) * float64(r.result.Bytes) / float64(size)))
 }
 
-// unsaved returns progress that the config group lacks. It also forgets the groups that no longer exist.
+// unsaved returns the progress that the config group has not recorded yet. It also forgets the groups that no
+// longer exist.
 func (s *schedule) unsaved(state *topology.State) (passes []topology.Pass) {
 	for _, id := range slices.Sorted(maps.Keys(s.groups)) {
 		g := s.groups[id]

@@ -69,14 +69,15 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 	waited := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
 	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && waited > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
 	if v.Overdue {
-		text := namesInMap(m).in("the checks for damage are overdue, most of all for " + what + ": run flotilla verify to see why")
+		text := namesInMap(m).annotate("the checks for damage are overdue, most of all for " + what + ": run flotilla verify to see why")
 		s.Warnings = append(s.Warnings, text)
 		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
 		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
 	}
 }
 
-// oldestCheck returns the time since which everything has been checked, or 0, and names what has waited longest.
+// oldestCheck returns the time since which everything has been checked, or 0. what describes the item that has gone
+// unchecked longest.
 func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []report) (at int64, what string) {
 	at, what = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
 	hasData := make(map[raft.NodeID]bool)
@@ -97,7 +98,7 @@ func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports [
 	return at, what
 }
 
-// losses returns the damage that the cluster cannot repair, ascending by group.
+// losses returns the damage that the cluster cannot repair, sorted by group.
 func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*flotillav1.Loss) (all []*flotillav1.Loss) {
 	byGroup := make(map[raft.GroupID][]*flotillav1.DamagedReplica)
 	for _, d := range damaged {
@@ -126,8 +127,8 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 	return all
 }
 
-// votersIfAllDamaged returns the voters of a group, or none if one of them has reported no damage. That one may have a
-// good copy, even if it is down.
+// votersIfAllDamaged returns the voters of a group, or nil if any of them has reported no damage. That voter may
+// have a good copy, even if it is down.
 func votersIfAllDamaged(m *shardmap.Map, id raft.GroupID, damaged []*flotillav1.DamagedReplica) (voters []*flotillav1.DamagedReplica) {
 	g, _ := m.Group(id)
 	for _, member := range g.Members {
@@ -159,8 +160,8 @@ func lastApplying(voters []*flotillav1.DamagedReplica) uint64 {
 	return 0
 }
 
-// lossOf says why a group with these damaged voters cannot be repaired, or returns "" if it may be. No shards means any
-// of them.
+// lossOf returns why a group with these damaged voters cannot be repaired, or "" if a repair may be possible. If
+// shards is empty, any shard may be affected.
 func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
 	left := applying(voters)
 	applies := len(left) > 0

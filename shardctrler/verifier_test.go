@@ -26,11 +26,11 @@ type scheduleWorld struct {
 	state  *topology.State
 	now    time.Time
 	ranges int
-	// estimate is the size of a group as the schedule is told.
+	// estimate is the group size that the schedule is given.
 	estimate int64
-	// missed says whether a replica is not checked in a range.
+	// missed reports whether one replica goes unchecked in the range with this number.
 	missed func(number int) bool
-	// compared counts the comparisons of each range, and total those of all.
+	// compared counts the comparisons of each range, and total is their sum.
 	compared map[int]int
 	total    int
 }
@@ -45,7 +45,7 @@ func newScheduleWorld(groups, ranges int) *scheduleWorld {
 	return w
 }
 
-// lead is one leadership of the config group.
+// lead runs a new schedule for d, like one leadership of the config group.
 func (w *scheduleWorld) lead(d time.Duration) {
 	s, end, savedAt := newSchedule(aWeek), w.now.Add(d), w.now
 	for w.now.Before(end) {
@@ -54,14 +54,16 @@ func (w *scheduleWorld) lead(d time.Duration) {
 			w.compare(r)
 			s.finish(r, w.estimate, w.now)
 		}
-		if w.now = w.now.Add(min(wait, end.Sub(w.now))); w.now.Sub(savedAt) < saveEveryMax {
+		w.now = w.now.Add(min(wait, end.Sub(w.now)))
+		if w.now.Sub(savedAt) < saveEveryMax {
 			continue
 		}
 		savedAt = w.now
 		passes := s.unsaved(w.state)
 		for _, p := range passes {
 			record := &w.state.Comparisons[p.Group-1]
-			if record.Pass = p; p.Next == "" {
+			record.Pass = p
+			if p.Next == "" {
 				record.Verified = p.Began
 			}
 		}
@@ -89,7 +91,8 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 		w := newScheduleWorld(1, 100<<30/rangeBytes)
 		w.estimate = estimate
 		w.missed = func(int) bool { return w.now.UTC().Hour() == 3 }
-		if w.lead(aDay); w.total > w.ranges/2 {
+		w.lead(aDay)
+		if w.total > w.ranges/2 {
 			t.Errorf("estimate %d: %d ranges on the first day", estimate, w.total)
 		}
 		for range 4 {
@@ -103,7 +106,8 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 
 func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
 	w := newScheduleWorld(500, 1)
-	if w.lead(time.Minute); w.total > 60 {
+	w.lead(time.Minute)
+	if w.total > 60 {
 		t.Errorf("%d groups wake in a minute", w.total)
 	}
 	for range 13 {
@@ -117,13 +121,15 @@ func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
 func TestAMissedReplicaIsNotVerifiedAndHidesNothing(t *testing.T) {
 	w := newScheduleWorld(1, 10)
 	w.missed = func(number int) bool { return number == 4 }
-	if w.lead(aWeek); w.verified() || w.compared[9] == 0 || w.compared[9] > 2 {
+	w.lead(aWeek)
+	if w.verified() || w.compared[9] == 0 || w.compared[9] > 2 {
 		t.Errorf("verified: %v, compared: %v", w.verified(), w.compared)
 	}
 	w = newScheduleWorld(1, 1)
 	back := w.now.Add(aDay)
 	w.missed = func(int) bool { return w.now.Before(back) }
-	if w.lead(aDay + 20*time.Minute); w.state.Comparisons[0].Verified < back.UnixMilli() {
+	w.lead(aDay + 20*time.Minute)
+	if w.state.Comparisons[0].Verified < back.UnixMilli() {
 		t.Errorf("20 minutes after the replica is back: %+v", w.state.Comparisons)
 	}
 }
@@ -131,14 +137,15 @@ func TestAMissedReplicaIsNotVerifiedAndHidesNothing(t *testing.T) {
 func TestATimeInTheFutureStopsNoComparison(t *testing.T) {
 	w := newScheduleWorld(1, 3)
 	w.state.Comparisons[0].Verified = w.now.Add(365 * aDay).UnixMilli()
-	if w.lead(aWeek / 2); w.total != 3 {
+	w.lead(aWeek / 2)
+	if w.total != 3 {
 		t.Errorf("compared: %v", w.compared)
 	}
 }
 
 func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 	var all verdicts
-	// Each range has the kinds for nodes 0 to 5. A dash is no member.
+	// Each string is one range, with the verdict kinds of nodes 0 to 5. A dash means that the node is not a member.
 	for _, kinds := range []string{"10312-", "1100-1", "1112-1"} {
 		var next verdicts
 		for node, kind := range kinds {
@@ -156,19 +163,20 @@ func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 }
 
 func TestWhichDamageIsBeyondRepair(t *testing.T) {
-	// Each replica is whole or silent (-), unreadable, halted, has lost records, or is on a removed node (x).
+	// Each letter is a replica: intact or silent (-), unreadable (u), halted (h), with lost records (l), or on a
+	// removed node (x).
 	for replicas, want := range map[string]string{"u": "[1]", "h": "[0 1 2]", "hhh": "[0 1 2]", "luh": "[1]", "uuu": "", "hhu": "", "hh-": "", "lu-": "",
 		"hhx": "[0 1 2]", "h-x": ""} {
 		m := &shardmap.Map{Groups: []shardmap.Group{{ID: 2}}, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 2}, {Group: 3}}}
 		var damaged []*flotillav1.DamagedReplica
-		for node, is := range replicas {
+		for node, state := range replicas {
 			m.Groups[0].Members = append(m.Groups[0].Members, shardmap.Member{Node: raft.NodeID(node)})
-			if is == 'x' {
+			if state == 'x' {
 				continue
 			}
 			m.Nodes = append(m.Nodes, shardmap.Node{ID: raft.NodeID(node)})
-			if is != '-' {
-				damaged = append(damaged, &flotillav1.DamagedReplica{Group: 2, NodeId: uint64(node), Halted: is == 'h', Lost: is == 'l', Shards: []uint64{1}})
+			if state != '-' {
+				damaged = append(damaged, &flotillav1.DamagedReplica{Group: 2, NodeId: uint64(node), Halted: state == 'h', Lost: state == 'l', Shards: []uint64{1}})
 			}
 		}
 		got := ""

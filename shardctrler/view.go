@@ -19,7 +19,7 @@ type Identity struct {
 	Node      raft.NodeID
 }
 
-// Identity returns the identity of the node; false: it is not registered yet.
+// Identity returns the identity of the node, or false if the node is not registered yet.
 func (c *Controller) Identity() (Identity, bool) {
 	id := c.identity()
 	return id, id.Node != 0
@@ -33,15 +33,15 @@ func (c *Controller) identity() Identity {
 
 func (c *Controller) self() raft.NodeID { return c.identity().Node }
 
-// parts returns what most calls need.
+// parts returns the identity, the host and the state machine under one lock.
 func (c *Controller) parts() (Identity, Host, *Machine) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.id, c.host, c.machine
 }
 
-// newMachine creates the state machine for this node's replica of the config group, and
-// reads from it from then on.
+// newMachine creates the state machine for this node's replica of the config group. The controller reads from it
+// from then on.
 func (c *Controller) newMachine() *Machine {
 	m := NewMachine()
 	m.highest = c.options.Levels.Highest()
@@ -52,8 +52,8 @@ func (c *Controller) newMachine() *Machine {
 	return m
 }
 
-// leading is what the leader of the config group works with. If a later value is equal,
-// the node has led all the time.
+// leading identifies one leadership of the config group. If two values are equal, the node was the leader for the
+// whole time between them.
 type leading struct {
 	host    Host
 	machine *Machine
@@ -82,7 +82,7 @@ func (c *Controller) local() (*Machine, bool) {
 	return machine, ok && st.Leader.Node != 0 && st.CaughtUp
 }
 
-// addrs implements view: the addresses of a node by gossip, then by the map.
+// addrs implements view. It lists the addresses from gossip before the one in the map.
 func (c *Controller) addrs(node raft.NodeID) []string {
 	id := c.identity()
 	var addrs []string
@@ -99,14 +99,13 @@ func (c *Controller) addrs(node raft.NodeID) []string {
 	return addrs
 }
 
-// peerAddrs implements view. Before the node has an identity, nodes of any cluster count,
-// later only those of its own.
+// peerAddrs implements view. Until the node has an identity, it includes the nodes of any cluster.
 func (c *Controller) peerAddrs() []string {
 	id := c.identity()
 	var addrs []string
 	for _, p := range c.options.Peers.Peers() {
-		wrong := p.ClusterID == "" || (id.ClusterID != "" && p.ClusterID != id.ClusterID) || (id.Node != 0 && p.Node == id.Node)
-		if !wrong && p.Addr != "" && p.Addr != c.options.Registration.Addr && !slices.Contains(addrs, p.Addr) {
+		skip := p.ClusterID == "" || (id.ClusterID != "" && p.ClusterID != id.ClusterID) || (id.Node != 0 && p.Node == id.Node)
+		if !skip && p.Addr != "" && p.Addr != c.options.Registration.Addr && !slices.Contains(addrs, p.Addr) {
 			addrs = append(addrs, p.Addr)
 		}
 	}
@@ -149,10 +148,10 @@ func (c *Controller) noCluster() error {
 	return topology.ErrNotInitialised
 }
 
-// aloneError says that a node has no cluster and cannot reach those that it should join. There may well be a cluster.
+// aloneError means that a node has no cluster and cannot reach its join addresses. A cluster may well exist.
 type aloneError struct{ silent []string }
 
-// aloneText begins an aloneError in all releases.
+// aloneText is the prefix of an aloneError's text in all releases.
 const aloneText = "this node belongs to no cluster yet"
 
 func (e *aloneError) Error() string {
@@ -160,7 +159,7 @@ func (e *aloneError) Error() string {
 		"If the cluster exists, do not run init, which would create a second one", aloneText, strings.Join(e.silent, ", "))
 }
 
-// Is makes it a kind of ErrNotInitialised.
+// Is makes the error match ErrNotInitialised.
 func (e *aloneError) Is(target error) bool { return target == topology.ErrNotInitialised }
 
 // SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
@@ -172,7 +171,7 @@ func SaysNoCluster(message string) bool {
 // have changed.
 func (c *Controller) News() <-chan struct{} { return c.changed.wait() }
 
-// PeersChanged must be called when the answer of Peers has changed.
+// PeersChanged must be called when the result of Peers has changed.
 func (c *Controller) PeersChanged() { c.changed.fire() }
 
 // LeaderChanged must be called when this node learns which node leads a group, from its
@@ -186,10 +185,10 @@ func (c *Controller) LeaderChanged(group raft.GroupID, node raft.NodeID) {
 	c.changed.fire()
 }
 
-// hintsMax limits the leader hints. Further ones are dropped, which only costs attempts.
+// hintsMax limits the leader hints. Further ones are dropped, which only causes more retries.
 const hintsMax = 16_384
 
-// takeHints takes the hints about groups that something is pending for.
+// takeHints removes and returns the leader hints of the groups that have a pending operation or move.
 func (c *Controller) takeHints(s *topology.State) []LeaderHint {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -19,8 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// mapFromWire decodes a map that another node sent. A map that cannot be right is
-// an InvalidError.
+// mapFromWire decodes a map that another node sent. It returns an InvalidError if the map is invalid.
 func mapFromWire(w *flotillav1.ShardMap) (*shardmap.Map, error) {
 	m, err := mapcodec.Decode(w)
 	if err != nil {
@@ -35,10 +34,10 @@ func registrationFromWire(r *flotillav1.RegisterRequest) topology.Register {
 		RespAddr: r.RespAddr, HTTPAddr: r.HttpAddr, Version: r.Version}}
 }
 
-func registrationToWire(id Identity, r topology.Registration, speaks protocol.Range) *flotillav1.RegisterRequest {
+func registrationToWire(id Identity, r topology.Registration, supported protocol.Range) *flotillav1.RegisterRequest {
 	return &flotillav1.RegisterRequest{ClusterId: id.ClusterID, NodeId: uint64(id.Node), RandomId: r.RandomID, Name: r.Name,
 		Zone: r.Zone, Addr: r.Addr, GossipAddr: r.GossipAddr, RespAddr: r.RespAddr, HttpAddr: r.HTTPAddr, Version: r.Version,
-		Protocol: speaks.Current, OldestProtocol: speaks.Oldest}
+		Protocol: supported.Current, OldestProtocol: supported.Oldest}
 }
 
 func configToWire(c topology.Config) *flotillav1.Config {
@@ -57,7 +56,7 @@ func configToWire(c topology.Config) *flotillav1.Config {
 }
 
 func eventToWire(e topology.Event, name nodeNamer) *flotillav1.Event {
-	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: name.ofSubject(e.Subject), Reason: strings.ToValidUTF8(name.in(e.Reason), "?"),
+	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: name.ofSubject(e.Subject), Reason: strings.ToValidUTF8(name.annotate(e.Reason), "?"),
 		Operation: uint64(e.Operation), Decision: uint64(e.Decision), User: e.User}
 }
 
@@ -65,8 +64,7 @@ func eventToWire(e topology.Event, name nodeNamer) *flotillav1.Event {
 // it knew. DecodeMap reads it.
 func EncodeMap(m *shardmap.Map) ([]byte, error) { return proto.Marshal(mapcodec.EncodeForNodes(m)) }
 
-// DecodeMap decodes what EncodeMap returned. Bytes that are no valid map are an
-// InvalidError.
+// DecodeMap decodes what EncodeMap returned. It returns an InvalidError if b is not a valid map.
 func DecodeMap(b []byte) (*shardmap.Map, error) {
 	w := new(flotillav1.ShardMap)
 	if err := proto.Unmarshal(b, w); err != nil {
@@ -90,21 +88,21 @@ func toStatus(err error) error {
 
 func codeOf(err error) codes.Code {
 	var (
-		wrong     *topology.InvalidError
+		invalid   *topology.InvalidError
 		taken     *topology.NameTakenError
-		passed    *topology.StaleError
+		stale     *topology.StaleError
 		tooOld    *protocol.TooOldError
 		forgotten *topology.ForgottenConfigError
 		mismatch  *protocol.MismatchError
 	)
 	switch {
-	case errors.As(err, &wrong):
+	case errors.As(err, &invalid):
 		return codes.InvalidArgument
 	case errors.As(err, &taken):
 		return codes.AlreadyExists
 	case errors.As(err, &forgotten), errors.Is(err, topology.ErrNoConfig):
 		return codes.NotFound
-	case errors.As(err, &passed), errors.As(err, &mismatch), errors.As(err, &tooOld), errors.Is(err, topology.ErrInitialised), errors.Is(err, ErrHeardOfCluster),
+	case errors.As(err, &stale), errors.As(err, &mismatch), errors.As(err, &tooOld), errors.Is(err, topology.ErrInitialised), errors.Is(err, ErrHeardOfCluster),
 		errors.Is(err, topology.ErrOtherCluster), errors.Is(err, topology.ErrNodeRemoved), errors.Is(err, topology.ErrUnknownNode):
 		return codes.FailedPrecondition
 	case errors.Is(err, topology.ErrTooManyNodes):
@@ -127,21 +125,21 @@ func movesToWire(s *topology.State, reports []report, activeOnly bool) []*flotil
 			reported[topology.OperationID(m.GetId())] = m
 		}
 	}
-	under := make(map[topology.OperationID]bool)
+	underWay := make(map[topology.OperationID]bool)
 	for _, m := range s.MovesUnderWay() {
-		under[m.ID] = true
+		underWay[m.ID] = true
 	}
 	var moves []*flotillav1.Move
 	for _, m := range s.Moves {
 		if !m.Active() && activeOnly {
 			continue
 		}
-		moves = append(moves, moveToWire(m, reported[m.ID], under[m.ID]))
+		moves = append(moves, moveToWire(m, reported[m.ID], underWay[m.ID]))
 	}
 	return moves
 }
 
-func moveToWire(m topology.Move, r *flotillav1.MoveReport, under bool) *flotillav1.Move {
+func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
 	since := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
 		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: m.Reason, Begun: topology.TimeText(m.Turn)}
@@ -162,7 +160,7 @@ func moveToWire(m topology.Move, r *flotillav1.MoveReport, under bool) *flotilla
 	case r != nil:
 		w.Phase, w.WaitingFor, w.BytesDone, w.BytesTotal = r.GetPhase(), r.GetWaitingFor(), r.GetBytesDone(), r.GetBytesTotal()
 		w.PauseUs = max(w.PauseUs, r.GetPauseUs())
-	case !under:
+	case !underWay:
 		w.WaitingFor = fmt.Sprintf("its turn, for %v (limits: %d moves out of a group, %d into a group, %d for each leader node, %d in all)",
 			time.Since(since).Round(time.Second), topology.MovesPerGroup, topology.MovesPerGroup, topology.MovesPerNode, topology.MovesAtOnce)
 	default:

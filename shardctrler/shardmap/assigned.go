@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Replicas yields the replicas that a node has to run, ascending by group.
+// Replicas yields the replicas that a node has to run, sorted by group.
 func (m *Map) Replicas(node raft.NodeID) iter.Seq[raft.ReplicaKey] {
 	return func(yield func(raft.ReplicaKey) bool) {
 		for i := range m.Groups {
@@ -21,10 +21,10 @@ func (m *Map) Replicas(node raft.NodeID) iter.Seq[raft.ReplicaKey] {
 	}
 }
 
-// First returns the membership that a replica starts with, which is that of all first
-// replicas of the group. Epoch 0 means that it starts empty and cannot vote until the
-// leader of the group names it. Members are marked as First only until the first change
-// of the group, so a replica that is marked finds all the others marked, too.
+// First returns the membership that a replica starts with. For one of the group's first replicas, that consists of
+// all first replicas. For any other replica it has epoch 0: the replica starts empty, and cannot vote until the
+// group's leader adds it. Members are marked as First only until the group's first change, so either all first
+// replicas are marked or none is.
 func (g Group) First(replica raft.ReplicaID) raft.Membership {
 	if !slices.ContainsFunc(g.Members, func(m Member) bool { return m.First && m.Replica == replica }) {
 		return raft.Membership{}
@@ -78,8 +78,9 @@ func (m *Map) withHigherGenerations(other *Map) *Map {
 	return merged
 }
 
-// LikelyLeaders returns the nodes to ask for the group's leader, each once and the most likely first: the hints that
-// are not 0, the preferred leader, the voters, and the learners, which may have become voters since.
+// LikelyLeaders returns the nodes that may lead the group, most likely first and without duplicates. The order is:
+// the non-zero hints, the preferred leader, the voters, and the learners, which may have become voters in the
+// meantime.
 func (g *Group) LikelyLeaders(hints ...raft.NodeID) (nodes []raft.NodeID) {
 	add := func(node raft.NodeID) {
 		if node != 0 && !slices.Contains(nodes, node) {

@@ -6,36 +6,37 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Homes remembers for some seconds in which shard commands on a key were numbered last. The group of that shard is
-// the home of their changes. If all commands on the same keys have one home, they do not get in each other's way. What
-// is remembered is only a hint.
+// Homes remembers for a few seconds the shard in which commands on each key last got their sequence number. That
+// shard's group is the home of their transactions. Commands on the same keys do not conflict if they all have the
+// same home. The entries are only hints.
 type Homes struct {
-	shards map[uint64]numbered // by a hash of the key
+	// shards is keyed by the hash of the key.
+	shards map[uint64]homeEntry
 }
 
-type numbered struct {
+type homeEntry struct {
 	shard ShardID
 	until time.Time
 }
 
 const (
 	homesMax = 16_384
-	homesFor = 10 * time.Second
+	homeTTL  = 10 * time.Second
 )
 
-// Note remembers a shard.
+// Note records the shard for a key.
 func (h *Homes) Note(key []byte, shard ShardID, now time.Time) {
 	if h.shards == nil || len(h.shards) >= homesMax {
-		h.shards = make(map[uint64]numbered)
+		h.shards = make(map[uint64]homeEntry)
 	}
-	h.shards[xxhash.Sum64(key)] = numbered{shard, now.Add(homesFor)}
+	h.shards[xxhash.Sum64(key)] = homeEntry{shard, now.Add(homeTTL)}
 }
 
-// Find returns the shard that was noted last for a key.
+// Find returns the shard that was last recorded for a key.
 func (h *Homes) Find(key []byte, now time.Time) (shard ShardID, known bool) {
 	if len(h.shards) == 0 {
 		return 0, false
 	}
-	n, there := h.shards[xxhash.Sum64(key)]
-	return n.shard, there && now.Before(n.until)
+	n, ok := h.shards[xxhash.Sum64(key)]
+	return n.shard, ok && now.Before(n.until)
 }

@@ -15,17 +15,23 @@ type Map struct {
 	// Revision is the index in the config group's log of the last change to the map.
 	Revision uint64
 	Config   ConfigNum
-	Shards   []Assignment // indexed by ShardID; its length is N
-	Groups   []Group      // ascending by ID
-	Nodes    []Node       // ascending by ID
-	Level    uint32       // feature level of the cluster; 0 and 1 are the same
-	Access   Access
-	// Settings of the cluster that nodes need. All are zero below feature level 4.
-	GroupReplicas uint32 // that each group but the config group should have
-	CopyRate      uint64 // bytes a second of the copies of each node; 0: the defaults
-	// RightsTimeout is how long a node serves restricted users without the config group; 0: for ever.
+	// Shards is indexed by ShardID.
+	Shards []Assignment
+	// Groups and Nodes are sorted by ID.
+	Groups []Group
+	Nodes  []Node
+	// Level is the feature level of the cluster. 0 and 1 are the same.
+	Level  uint32
+	Access Access
+	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
+	// GroupReplicas is the number of replicas that each group except the config group should have.
+	GroupReplicas uint32
+	// CopyRate limits the copies of each node, in bytes per second. Zero selects the defaults.
+	CopyRate uint64
+	// RightsTimeout is how long a node serves restricted users without the config group. Zero means forever.
 	RightsTimeout time.Duration
-	MasterName    string // for which Sentinel clients ask; "": DefaultMasterName
+	// MasterName is the name that Sentinel clients ask for. Empty means DefaultMasterName.
+	MasterName string
 	// VerifyEvery is the period of the background checks. It is 0 if they are off, and below feature level 5.
 	VerifyEvery time.Duration
 }
@@ -35,7 +41,8 @@ const DefaultMasterName = "mymaster"
 
 // Assignment says which group serves a shard.
 type Assignment struct {
-	Group      raft.GroupID // 0: none yet
+	// Group is 0 if no group serves the shard yet.
+	Group      raft.GroupID
 	Generation Generation
 }
 
@@ -43,9 +50,9 @@ type Assignment struct {
 type Group struct {
 	ID      raft.GroupID
 	Members []Member
-	// Preferred is the node that should lead; 0: any. It is only a hint.
+	// Preferred is the node that should lead, or 0 for any node. It is only a hint.
 	Preferred raft.NodeID
-	// Epoch is that of the latest membership that the controller knows.
+	// Epoch is the epoch of the latest membership that the controller knows.
 	Epoch uint64
 }
 
@@ -54,21 +61,22 @@ type Member struct {
 	Replica raft.ReplicaID
 	Node    raft.NodeID
 	Learner bool
-	// First: it belongs to the first membership of the group and starts with it. Any
-	// other replica starts empty.
+	// First is true if the replica belongs to the group's first membership, and starts with it. Any other replica
+	// starts empty.
 	First bool
-	// Gone: the controller withdrew the replica, but the group had already made it a
-	// member. Its node may have deleted it and never starts it again.
+	// Gone is true if the controller withdrew the replica after the group had made it a member. Its node may have
+	// deleted it, and never starts it again.
 	Gone bool
 }
 
 // Node is a registered node with its addresses.
 type Node struct {
-	ID         raft.NodeID
-	Name       string
-	Zone       string
-	State      NodeState
-	Addr       string // gRPC, host:port
+	ID    raft.NodeID
+	Name  string
+	Zone  string
+	State NodeState
+	// Addr is the gRPC address, as host:port.
+	Addr       string
 	GossipAddr string
 	RespAddr   string
 	HTTPAddr   string
@@ -102,13 +110,13 @@ func (s NodeState) String() string {
 	return "unknown"
 }
 
-// Owner returns the shard of a key and the group that serves it; group 0: none yet.
+// Owner returns the shard of a key and its assignment. The group is 0 if no group serves the shard yet.
 func (m *Map) Owner(key []byte) (ShardID, Assignment) {
 	s := Shard(key, len(m.Shards))
 	return s, m.Shards[s]
 }
 
-// Group finds a group by id.
+// Group finds a group by ID.
 func (m *Map) Group(id raft.GroupID) (Group, bool) {
 	i, found := slices.BinarySearchFunc(m.Groups, id, func(g Group, id raft.GroupID) int { return cmp.Compare(g.ID, id) })
 	if !found {
@@ -117,7 +125,7 @@ func (m *Map) Group(id raft.GroupID) (Group, bool) {
 	return m.Groups[i], true
 }
 
-// Node finds a node by id.
+// Node finds a node by ID.
 func (m *Map) Node(id raft.NodeID) (Node, bool) {
 	i, found := slices.BinarySearchFunc(m.Nodes, id, func(n Node, id raft.NodeID) int { return cmp.Compare(n.ID, id) })
 	if !found {

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestRoutingVectors pins the routing: a change here moves everybody's keys.
-// The hashes are xxhash64 with seed 0, from its reference implementation.
+// TestRoutingVectors pins the routing: a change here would move the keys of every cluster. The hashes are xxhash64
+// with seed 0, from its reference implementation.
 func TestRoutingVectors(t *testing.T) {
 	for _, v := range []struct {
 		key  string
@@ -38,8 +38,7 @@ func TestRoutingVectors(t *testing.T) {
 	}
 }
 
-// TestDoublingSplits: with twice the shards, each key is in one of the two
-// halves of its shard.
+// With twice the shards, each key is in one of the two halves of its old shard.
 func TestDoublingSplits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := rapid.SliceOf(rapid.Byte()).Draw(t, "key")
@@ -149,7 +148,7 @@ func TestAssigned(t *testing.T) {
 func TestMerge(t *testing.T) {
 	old := testMap()
 	if Merge(nil, old) != old || Merge(old, nil) != old || Merge(nil, nil) != nil {
-		t.Error("nil is no map")
+		t.Error("Merge mishandles a nil map")
 	}
 	other := testMap()
 	other.ClusterID, other.Revision = "another", 99
@@ -169,6 +168,6 @@ func TestMerge(t *testing.T) {
 	}
 	same := testMap()
 	if Merge(old, same) != old {
-		t.Error("an equal map is news")
+		t.Error("merging an equal map returned a new one")
 	}
 }

@@ -103,7 +103,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "copies-ignore-room",
 			breaks:  "no copy fills a disk beyond the limit",
-			changes: in("shardctrler/internal/topology/planner.go", "p.at(node).roomNow() >= p.bytesOf(group)", "true"),
+			changes: in("shardctrler/internal/topology/planner.go", "p.nodeUse(node).roomNow() >= p.bytesOf(group)", "true"),
 			killers: by("./shardctrler/internal/topology", "TestAZoneIsAway"),
 		},
 		{

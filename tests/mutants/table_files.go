@@ -43,7 +43,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-removes-a-needed-replica",
 			breaks:  "no replica leaves a damaged group unless an undamaged one stays",
-			changes: in(topology+"/plan_replicas.go", "p.risksData(seen, slices.Concat(still, promoted))", "false"),
+			changes: in(topology+"/plan_replicas.go", "p.risksData(seen, slices.Concat(staying, promoted))", "false"),
 			killers: by("./"+topology, "TestNoReplicaLeavesUnlessAWholeOneStays"),
 		},
 		{
@@ -55,7 +55,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-moves-without-a-whole-replica",
 			breaks:  "no shard begins to move from or to a group without an undamaged replica",
-			changes: in(topology+"/plan_moves.go", "p.lacksWhole(r.from) || p.lacksWhole(r.to)", "false"),
+			changes: in(topology+"/plan_moves.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
 			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{

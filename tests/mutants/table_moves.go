@@ -19,7 +19,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "another-cluster's-node-answers",
 			breaks:  "a node of another cluster that now uses an old address is ignored, because its responses could cause the deletion of replicas",
-			changes: in("shardctrler/caller.go", "len(meant) > 0 && meant[0] != own", "len(meant) > 0 && meant[0] == \"\" && own != \"\""),
+			changes: in("shardctrler/caller.go", "len(target) > 0 && target[0] != own", "len(target) > 0 && target[0] == \"\" && own != \"\""),
 			killers: by(controller, "TestAnotherClusterIsNoAnswer"),
 		},
 		{
@@ -115,7 +115,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "goes-to-one-that-has-just-died",
 			breaks:  "a group does not get a set of voters of which a majority may be down",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "p.heard(m.Node).Alive && m.Lag >= 0 && m.Lag <= most", "p.heard(m.Node).Alive && most > 0"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "p.observedNode(m.Node).Alive && lagMax > 0"),
 			killers: by(topology, "TestAGroupGoesToThoseThatAreThere"),
 		},
 		{
@@ -275,9 +275,12 @@ func moveMutants() []*mutant {
 			killers: by(topology, "TestLoadsThatMoveNothing"),
 		},
 		{
-			name:    "loads-balanced-for-ever",
-			breaks:  "shards are moved to balance load only if the gain is worth it",
-			changes: in("shardctrler/internal/topology/plan_load.go", "loadOver     = 1.25             // times the mean of the groups: a group with more has too much\n\tloadGain     = 0.10             // of what the busiest group has: by so much the most must become less", "loadOver = 1.0\n\tloadGain = 0"),
+			name:   "loads-balanced-for-ever",
+			breaks: "shards are moved to balance load only if the gain is worth it",
+			changes: []change{
+				{"shardctrler/internal/topology/plan_load.go", "overloadFactor = 1.25", "overloadFactor = 1.0"},
+				{"shardctrler/internal/topology/plan_load.go", "loadGain = 0.10", "loadGain = 0"},
+			},
 			killers: drawn(topology, "TestLoadsAreEvenedOut"),
 		},
 		{

@@ -208,7 +208,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "impatience-ends-the-map's-stream",
 			breaks:  "a newer map arrives, however often it is requested",
-			changes: in("shardctrler/mapsource.go", "look, kick = min(look, left), nil", "look = min(look, left)"),
+			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, left), nil", "wait = min(wait, left)"),
 			killers: by("./shardctrler", "TestImpatienceBringsTheMapNoLater"),
 		},
 		{

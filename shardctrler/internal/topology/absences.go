@@ -7,12 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Absence is a node that is down.
+// Absence describes a node that is down.
 type Absence struct {
-	Node  raft.NodeID
-	Since int64 // unix milliseconds
-	// ReplacedAt is when the planner will replace its replicas, if it is still down then;
-	// 0: it will not.
+	Node raft.NodeID
+	// Since is when the node fell silent, in Unix milliseconds.
+	Since int64
+	// ReplacedAt is when the planner will replace the node's replicas if it is still down, or 0 if the planner will
+	// not.
 	ReplacedAt int64
 }
 
@@ -43,12 +44,12 @@ func hasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
 
-// tooManyDown reports whether more than a third of the nodes are down. Then the cause
-// is probably not the machines, so nothing is replaced. An operator can remove nodes
-// that are lost for good.
+// tooManyDown reports whether more than a third of the nodes are down. Then the cause is probably not the machines,
+// so nothing is replaced. An operator can remove nodes that are permanently lost.
 //
-// A node that is down and holds no data counts as removed, so that repaired failures do not add up. Its
-// replica of the config group does not matter: that stays for as long as no other node is free to take it.
+// A node that is down and holds no data counts as removed, so that failures that were already repaired do not
+// accumulate. A replica of the config group is not counted as data, because it stays until another node is free to
+// take it.
 func (s *State) tooManyDown() bool {
 	down, others := 0, 0
 	for _, n := range s.Nodes {

@@ -42,7 +42,7 @@ func TestRepairedFailuresDoNotAddUp(t *testing.T) {
 	for _, nodes := range []int{5, 9} {
 		f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, gb, machines(nodes, "a", 2, 100*gb))
 		for dead := raft.NodeID(nodes); dead > 3; dead-- {
-			f.silence(replaceAfter, func(n Node) bool { return n.ID == dead })
+			f.silence(replaceAfterDefault, func(n Node) bool { return n.ID == dead })
 			f.settle()
 			if f.state.holdsData(dead) {
 				t.Fatalf("the replicas of node %d of %d are not replaced", dead, nodes)

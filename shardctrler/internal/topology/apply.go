@@ -6,9 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// apply is the state machine. It returns the state after the commands of one entry, an
-// answer for each command, and the records that changed. A refusal is an answer of type
-// error. It modifies none of its arguments.
+// apply is the state machine. It returns the state after the commands of one entry, the result of each command, and
+// the records that changed. The result of a refused command is an error. apply modifies none of its arguments.
 func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *State, answers []any, changed []recordKey) {
 	d := newDraft(s, index, stamp)
 	answers = make([]any, len(commands))
@@ -25,26 +24,26 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 
 func (d *draft) apply(c Command) any {
 	if init, ok := c.(Init); ok {
-		return answer(d.init(init))
+		return valueOrError(d.init(init))
 	}
 	if !d.Initialised() {
 		return ErrNotInitialised
 	}
 	switch c := c.(type) {
 	case Register:
-		return answer(d.register(c))
+		return valueOrError(d.register(c))
 	case Commit:
 		return d.commit(c)
 	case Finish:
-		return outcome(d.finishOperation(c))
+		return errorOrNil(d.finishOperation(c))
 	case Observe:
-		return outcome(d.observe(c))
+		return errorOrNil(d.observe(c))
 	case Prefer:
-		return d.order(c, func() any { return outcome(d.prefer(c)) })
+		return d.order(c, func() any { return errorOrNil(d.prefer(c)) })
 	case ReportMove:
-		return outcome(d.reportMove(c))
+		return errorOrNil(d.reportMove(c))
 	case StallMove:
-		return outcome(d.stallMove(c))
+		return errorOrNil(d.stallMove(c))
 	case ReportFailures:
 		d.reportFailures(c)
 		return nil
@@ -64,35 +63,35 @@ func (d *draft) apply(c Command) any {
 		d.reportFindings(c)
 		return nil
 	case TakeOver:
-		return outcome(d.takeOver(c))
+		return errorOrNil(d.takeOver(c))
 	case ReportShards:
-		return outcome(d.reportShards(c))
+		return errorOrNil(d.reportShards(c))
 	case AdoptGroup:
-		return outcome(d.adoptGroup(c))
+		return errorOrNil(d.adoptGroup(c))
 	case RemakeShard:
-		return d.order(c, func() any { return outcome(d.remakeShard(c)) })
+		return d.order(c, func() any { return errorOrNil(d.remakeShard(c)) })
 	case OrderMove:
-		return d.order(c, func() any { return answer(d.orderMove(c)) })
+		return d.order(c, func() any { return valueOrError(d.orderMove(c)) })
 	case FinishMove:
-		return d.order(c, func() any { return outcome(d.finishMove(c)) })
+		return d.order(c, func() any { return errorOrNil(d.finishMove(c)) })
 	case CancelMove:
-		return d.order(c, func() any { return outcome(d.cancelMove(c)) })
+		return d.order(c, func() any { return errorOrNil(d.cancelMove(c)) })
 	case AddGroups:
-		return d.order(c, func() any { return answer(d.addGroups(c)) })
+		return d.order(c, func() any { return valueOrError(d.addGroups(c)) })
 	case RemoveGroup:
-		return d.order(c, func() any { return answer(d.removeGroup(c)) })
+		return d.order(c, func() any { return valueOrError(d.removeGroup(c)) })
 	case DrainNode:
-		return d.order(c, func() any { return outcome(d.drainNode(c)) })
+		return d.order(c, func() any { return errorOrNil(d.drainNode(c)) })
 	case RemoveNode:
-		return d.order(c, func() any { return outcome(d.removeNode(c)) })
+		return d.order(c, func() any { return errorOrNil(d.removeNode(c)) })
 	case RaiseLevel:
-		return d.order(c, func() any { return outcome(d.raiseLevel(c)) })
+		return d.order(c, func() any { return errorOrNil(d.raiseLevel(c)) })
 	case RecoverGroup:
-		return d.order(c, func() any { return outcome(d.recoverGroup(c)) })
+		return d.order(c, func() any { return errorOrNil(d.recoverGroup(c)) })
 	case Set:
-		return d.order(c, func() any { return outcome(d.set(c)) })
+		return d.order(c, func() any { return errorOrNil(d.set(c)) })
 	case PutUser:
-		return outcome(d.putUser(c))
+		return errorOrNil(d.putUser(c))
 	case DeleteUsers:
 		return d.deleteUsers(c)
 	case Enforce:
@@ -109,16 +108,16 @@ func (d *draft) apply(c Command) any {
 	return Invalidf("unknown command %T", c)
 }
 
-// answer returns the answer of a command, or its refusal.
-func answer[T any](v T, err error) any {
+// valueOrError returns err if it is not nil, and otherwise v.
+func valueOrError[T any](v T, err error) any {
 	if err != nil {
 		return err
 	}
 	return v
 }
 
-// outcome returns the answer of a command whose only answer is a refusal.
-func outcome(err error) any {
+// errorOrNil returns the result of a command that has no value.
+func errorOrNil(err error) any {
 	if err != nil {
 		return err
 	}
@@ -180,7 +179,7 @@ func (d *draft) commitOne(o Operation) error {
 	case NoteEffect:
 		return d.noteEffect(o, body)
 	case Settle:
-		if _, doubted := d.doubt(body.Group); !doubted {
+		if _, inDoubt := d.doubt(body.Group); !inDoubt {
 			return Stalef("group %d is not in doubt", body.Group)
 		}
 		d.addPending(o)
@@ -193,8 +192,8 @@ func (d *draft) commitOne(o Operation) error {
 // limit.
 func (d *draft) checkPending(id raft.GroupID, next Body) error {
 	o, pending := d.PendingFor(id)
-	_, asks := next.(Settle)
-	if _, yields := o.Body.(Settle); yields && !asks {
+	_, isSettle := next.(Settle)
+	if _, pendingSettle := o.Body.(Settle); pendingSettle && !isSettle {
 		d.endOperation(o, false, "it gives way to a "+next.Kind())
 		pending = false
 	}
@@ -207,27 +206,27 @@ func (d *draft) checkPending(id raft.GroupID, next Body) error {
 	return nil
 }
 
-// commit adds the operations that still fit the state. It stores them as a decision if
-// the command names the inputs.
+// commit adds the operations that still fit the state. It stores them as a decision if the command includes the
+// planner's inputs.
 func (d *draft) commit(c Commit) Committed {
 	refused := make([]error, len(c.Operations))
 	if c.Applied != 0 {
 		d.decision = d.LastDecision + 1
 	}
 	decision := Decision{ID: d.decision, Time: d.Time, Planned: clipped(c.Operations), Made: make([]OperationID, len(c.Operations)), Scene: c.Scene}
-	took := false
+	accepted := false
 	for i, o := range c.Operations {
 		last := d.LastOperation
 		refused[i] = d.commitOne(o)
 		if refused[i] == nil {
-			took = true
+			accepted = true
 			if d.LastOperation > last {
 				decision.Made[i] = d.LastOperation
 			}
 		}
 	}
 	d.decision = 0
-	if c.Applied != 0 && took {
+	if c.Applied != 0 && accepted {
 		d.addDecision(decision)
 	}
 	return Committed{Refused: refused}

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// run applies commands one entry each and returns the last answer.
+// run applies commands to a state, one per entry.
 type run struct {
 	state *State
 	index raft.Index
@@ -38,7 +38,7 @@ func initCommand(shards, replicas, groups uint64) Init {
 	return Init{ClusterID: "cluster", Shards: shards, Replicas: replicas, Groups: groups, First: registrationOf("a")}
 }
 
-// allUp observes the nodes of s as alive and the config group at its members.
+// allUp returns an observation in which all nodes are up and every group matches the state.
 func allUp(s *State) Observed {
 	var o Observed
 	for _, n := range s.Nodes {
@@ -57,13 +57,13 @@ func allUp(s *State) Observed {
 	return o
 }
 
-// storyOfAGroup is a bring-up, to the end.
-func storyOfAGroup(t testing.TB) []Command {
+// bringUpCommands returns the commands of a complete bring-up of a cluster.
+func bringUpCommands(t testing.TB) []Command {
 	t.Helper()
 	r := newRun()
-	var story []Command
+	var commands []Command
 	do := func(c Command) {
-		story = append(story, c)
+		commands = append(commands, c)
 		if err, refused := r.apply(c).(error); refused {
 			t.Fatalf("%T was refused: %v", c, err)
 		}
@@ -75,7 +75,7 @@ func storyOfAGroup(t testing.TB) []Command {
 	for range 10 {
 		planned := Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {
-			return story
+			return commands
 		}
 		do(Commit{Operations: planned})
 		for _, o := range r.state.Operations {
@@ -93,7 +93,7 @@ func storyOfAGroup(t testing.TB) []Command {
 
 func TestStoryEndsAsWished(t *testing.T) {
 	r := newRun()
-	for _, c := range storyOfAGroup(t) {
+	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	s := r.state
@@ -178,7 +178,7 @@ func TestRegister(t *testing.T) {
 		"rename to taken": {Registration: Registration{RandomID: "random-b", Name: "a", Addr: "b:7000"}},
 	} {
 		if err, refused := r.apply(wrong).(error); !refused {
-			t.Errorf("%s was taken", name)
+			t.Errorf("%s was accepted", name)
 		} else if err.Error() == "" {
 			t.Errorf("%s: no text", name)
 		}
@@ -210,11 +210,11 @@ func TestRemovedNodeDoesNotReturn(t *testing.T) {
 	}
 }
 
-// TestPlanCommittedTwice: a second leader's same plan does nothing.
+// Committing the same plan again, as a second leader might, has no effect.
 func TestPlanCommittedTwice(t *testing.T) {
 	r := newRun()
-	story := storyOfAGroup(t)
-	for i, c := range story {
+	commands := bringUpCommands(t)
+	for i, c := range commands {
 		commit, isCommit := c.(Commit)
 		r.apply(c)
 		if !isCommit {
@@ -241,19 +241,19 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	}
 	voter := shardmap.Member{Replica: 1, Node: 1}
 	for name, c := range map[string]ChangeMembership{
-		"another epoch":       {Group: 1, Epoch: 2, Members: []shardmap.Member{voter}},
-		"no such group":       {Group: 9, Epoch: 1, Members: []shardmap.Member{voter}},
-		"no voters":           {Group: 1, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1, Learner: true}}},
-		"new voter":           {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2}}},
-		"node twice":          {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2, Learner: true}, {Node: 2, Learner: true}}},
-		"node that has one":   {Group: 1, Epoch: 1, Members: []shardmap.Member{{Node: 1, Learner: true}, {Replica: 1, Node: 2}}},
-		"unknown node":        {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 9, Learner: true}}},
-		"unknown replica":     {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Replica: 5, Node: 2, Learner: true}}},
-		"replica at no place": {Group: 1, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 2}}},
-		"nobody":              {Group: 1, Epoch: 1},
+		"another epoch":             {Group: 1, Epoch: 2, Members: []shardmap.Member{voter}},
+		"no such group":             {Group: 9, Epoch: 1, Members: []shardmap.Member{voter}},
+		"no voters":                 {Group: 1, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1, Learner: true}}},
+		"new voter":                 {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2}}},
+		"node twice":                {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2, Learner: true}, {Node: 2, Learner: true}}},
+		"node that has one":         {Group: 1, Epoch: 1, Members: []shardmap.Member{{Node: 1, Learner: true}, {Replica: 1, Node: 2}}},
+		"unknown node":              {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 9, Learner: true}}},
+		"unknown replica":           {Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Replica: 5, Node: 2, Learner: true}}},
+		"replica on the wrong node": {Group: 1, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 2}}},
+		"nobody":                    {Group: 1, Epoch: 1},
 	} {
 		if got := r.apply(Commit{Operations: []Operation{{Body: c}}}).(Committed); got.Refused[0] == nil {
-			t.Errorf("%s was taken", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 	good := ChangeMembership{Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2, Learner: true}, {Node: 3, Learner: true}}}
@@ -265,7 +265,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	if !slices.Equal(g.Members, want) {
 		t.Errorf("assigned %v, want %v", g.Members, want)
 	}
-	// A change that went another way ends the operation, refused.
+	// A different observed membership ends the operation as refused.
 	r.apply(Observe{Group: 1, Epoch: 4, Members: []shardmap.Member{voter, {Replica: 3, Node: 3}}})
 	g, _ = r.state.Group(1)
 	last := r.state.Events[len(r.state.Events)-1]
@@ -275,7 +275,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	if removed, known := r.state.Removed(raft.ReplicaKey{Group: 1, Replica: 2}); !removed || !known {
 		t.Error("replica 2 was never removed")
 	}
-	// What is not newer changes nothing.
+	// An epoch that is not newer changes nothing.
 	revision := r.state.Revision
 	for _, epoch := range []uint64{3, 4} {
 		r.apply(Observe{Group: 1, Epoch: epoch, Members: []shardmap.Member{voter}})
@@ -283,7 +283,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	if r.state.Revision != revision {
 		t.Error("a known epoch changed the state")
 	}
-	// Nobody starts with a first membership that has passed.
+	// After a change, no replica starts with the first membership any more.
 	first := voter
 	first.First = true
 	r.apply(Observe{Group: 1, Epoch: 5, Members: []shardmap.Member{first}})
@@ -294,7 +294,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 
 func TestBirthOnlyOnce(t *testing.T) {
 	r := newRun()
-	for _, c := range storyOfAGroup(t) {
+	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	for _, id := range []raft.GroupID{1, 2, 77} {
@@ -335,7 +335,7 @@ func TestBoundsOfTheState(t *testing.T) {
 	}
 }
 
-// drawCommand draws commands, sensible and senseless, for a state.
+// drawCommand draws a valid or invalid command for a state.
 func drawCommand(t *rapid.T, s *State) Command {
 	name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e", "f"})
 	node := rapid.Custom(func(t *rapid.T) raft.NodeID { return raft.NodeID(rapid.Uint64Range(0, 7).Draw(t, "node")) })
@@ -391,8 +391,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 	return Commit{Operations: Plan(s, allUp(s))}
 }
 
-// TestRestoredEqualsApplied: whatever is applied, the records hold all of it,
-// the same commands give the same state elsewhere, and what must hold holds.
+// For any sequence of commands, the stored records restore the same state, a second replica reaches the same state,
+// and the invariants hold.
 func TestRestoredEqualsApplied(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		records := newMemoryRecords()
@@ -428,7 +428,7 @@ func TestRestoredEqualsApplied(t *testing.T) {
 	})
 }
 
-// applyStored applies an entry that can be read.
+// applyStored applies an entry, and fails the test if it cannot be decoded.
 func applyStored(t interface{ Fatal(...any) }, s *State, w RecordWriter, index raft.Index, stamp int64, encoded [][]byte, results []any) *State {
 	next, err := s.ApplyEntry(w, index, stamp, encoded, results)
 	if err != nil {
@@ -439,7 +439,7 @@ func applyStored(t interface{ Fatal(...any) }, s *State, w RecordWriter, index r
 
 func mapsEqual(a, b *shardmap.Map) bool { return fmt.Sprintf("%+v", a) == fmt.Sprintf("%+v", b) }
 
-// checkState is what holds after every entry.
+// checkState checks the invariants that hold after every entry.
 func checkState(t *rapid.T, before, s *State) {
 	if s.LastNode < before.LastNode || s.LastGroup < before.LastGroup || s.LastOperation < before.LastOperation ||
 		s.LastEvent < before.LastEvent || s.Revision < before.Revision || s.Level < before.Level || !s.Has(protocol.Level2) && s.Time < before.Time {

@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// This file records how far the checks for damage have come. Its commands and records need feature level 5. All
-// times are Unix milliseconds.
+// This file records the progress of the checks for damage. Its commands and records need feature level 5. All times
+// are Unix milliseconds.
 
-// Checks sums up the checks of the whole cluster.
+// Checks summarises the checks of the whole cluster.
 type Checks struct {
 	// Since is when the checks began, or when their period was last changed.
 	Since int64
@@ -17,7 +17,7 @@ type Checks struct {
 	Verified int64
 	// Found and Repaired count all findings.
 	Found, Repaired uint64
-	// Findings has up to findingsKept of them, the latest last.
+	// Findings holds the latest findingsKept findings, oldest first.
 	Findings []Finding
 }
 
@@ -43,14 +43,15 @@ type Comparison struct {
 	Shards []uint64
 }
 
-// ReportPasses records the progress of comparisons. A pass with an empty Next is complete. Answer: nil.
+// ReportPasses records the progress of comparisons. A pass with an empty Next is complete. Its result is nil.
 type ReportPasses struct {
 	Passes []Pass
 	// Verified replaces Checks.Verified if it is later.
 	Verified int64
 }
 
-// ReportDispute records that all replicas of a group have answered, and no majority of them agrees. Answer: nil.
+// ReportDispute records that all replicas of a group have responded, and that no majority of them agrees. Its
+// result is nil.
 type ReportDispute struct {
 	Group  raft.GroupID
 	Shards []uint64
@@ -120,7 +121,7 @@ func (d *draft) reportDispute(c ReportDispute) {
 }
 
 // setChecksBack corrects the times that lie in the future because the clocks were ahead; see setTime. Otherwise no
-// later pass would count until that future has come.
+// new pass would count until the clocks had reached those times.
 func (d *draft) setChecksBack(ahead int64) {
 	correct := func(times ...*int64) {
 		for _, at := range times {

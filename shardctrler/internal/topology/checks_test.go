@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkedCluster has one node. After each command it checks that a restart would restore the same checks.
+// checkedCluster has one node. After each command it checks that a restart would restore the same records of
+// checks.
 type checkedCluster struct {
 	*State
 	now   int64
@@ -104,8 +105,9 @@ func TestFindingsCountOnceAndAreBounded(t *testing.T) {
 		t.Errorf("%+v, with %d events", c.Checks, len(c.Events)-before)
 	}
 	c.now += findingWindow.Milliseconds()
-	if add(); c.Events[len(c.Events)-1].Kind != FindingDamaged {
-		t.Error("a finding in the next window is no event")
+	add()
+	if c.Events[len(c.Events)-1].Kind != FindingDamaged {
+		t.Error("a finding in the next window produced no event")
 	}
 }
 

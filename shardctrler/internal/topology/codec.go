@@ -12,32 +12,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// errMalformed is the error for bytes that no release has written. What only a newer
-// release can read is a raft.ErrNewerVersion.
+// errMalformed is the error for bytes that no release can have written. Bytes that only a newer release can read
+// yield raft.ErrNewerVersion.
 var errMalformed = errors.New("malformed")
 
-// codec writes commands and records, or reads them. Each type has one method, which names
-// its fields in the order of the format, so that both directions agree. A codec that writes
-// changes none of them: the state is shared.
+// codec encodes or decodes commands and records. Each type has a single method that lists its fields in the order
+// of the format, so the two directions always agree. Encoding never modifies a field, because the state is shared.
 //
 // After the first error everything reads as zero, so callers check once, at the end. It
 // never allocates more than the input can hold.
 type codec struct {
-	b       []byte // what is written so far, or what is left to read
+	// b holds the output so far, or the remaining input.
+	b       []byte
 	reading bool
-	err     error // of reading
+	// err is the first decoding error.
+	err error
 }
 
 func (c *codec) fail(format string, args ...any) {
 	c.failAs(errMalformed, format, args...)
 }
 
-// failNewer is fail for what a newer release has written. That is not damaged.
+// failNewer is like fail, for input that a newer release has written. Such input is not damaged.
 func (c *codec) failNewer(format string, args ...any) {
 	c.failAs(raft.ErrNewerVersion, format, args...)
 }
 
-// failTag is the error for an unknown tag. Tags begin at 1.
+// failTag records the error for an unknown tag. Tags begin at 1.
 func (c *codec) failTag(what string, tag byte) {
 	if tag == 0 {
 		c.fail("%s without a tag", what)
@@ -52,7 +53,7 @@ func (c *codec) failAs(class error, format string, args ...any) {
 	c.b = nil
 }
 
-// end returns the error of reading. Bytes that are left over are an error, too.
+// end returns the decoding error. Leftover bytes are an error too.
 func (c *codec) end() error {
 	if c.err == nil && len(c.b) > 0 {
 		c.fail("%d bytes too many", len(c.b))
@@ -60,7 +61,7 @@ func (c *codec) end() error {
 	return c.err
 }
 
-// fields writes or reads fields, which it gets as pointers.
+// fields writes or reads the fields that its arguments point to.
 func (c *codec) fields(fields ...any) {
 	for _, field := range fields {
 		switch v := field.(type) {
@@ -128,7 +129,7 @@ func list[T any](c *codec, s *[]T, element func(*T)) {
 	}
 }
 
-// numbers is list for numbers. There may be one for each shard.
+// numbers is like list, specialised for numbers, of which there may be one for each shard.
 func numbers[T ~uint64](c *codec, s *[]T) {
 	list(c, s, func(v *T) {
 		number := uint64(*v)
@@ -166,7 +167,7 @@ func varint[T any](c *codec, v *T, write func([]byte, T) []byte, read func([]byt
 	*v, c.b = number, c.b[n:]
 }
 
-// text is a length and that many bytes.
+// text writes or reads a length and that many bytes.
 func (c *codec) text(v *string) {
 	n := c.length("a string of %d bytes in %d", len(*v))
 	if !c.reading {
@@ -176,7 +177,7 @@ func (c *codec) text(v *string) {
 	*v, c.b = string(c.b[:n]), c.b[n:]
 }
 
-// bytes is text in memory of its own; nil if it is empty.
+// bytes is like text, for a byte slice. A decoded slice does not alias the input, and is nil if it is empty.
 func (c *codec) bytes(v *[]byte) {
 	text := string(*v)
 	c.text(&text)
@@ -185,11 +186,11 @@ func (c *codec) bytes(v *[]byte) {
 	}
 }
 
-// count is the number of elements that follow.
+// count writes or reads the number of elements that follow.
 func (c *codec) count(n int) int { return c.length("%d elements in %d bytes", n) }
 
-// length is a number of things that follow. Each takes at least a byte, so the rest of the
-// input limits it.
+// length writes or reads the number of items that follow. Each item takes at least one byte, so the number must not
+// exceed the remaining input.
 func (c *codec) length(tooLong string, n int) int {
 	length := uint64(n)
 	c.uint(&length)
@@ -214,7 +215,7 @@ func (c *codec) bool(v *bool) {
 	}
 }
 
-// flags are up to eight booleans in a byte, the first in its lowest bit.
+// flags writes or reads up to eight booleans as one byte. The first is the lowest bit.
 func (c *codec) flags(values ...*bool) {
 	var b byte
 	for i, v := range values {
@@ -233,15 +234,15 @@ func (c *codec) flags(values ...*bool) {
 	}
 }
 
-// state is a byte up to the last known state.
-func (c *codec) state(of string, v *byte, last byte) {
+// state writes or reads an enum as one byte. Values above last are malformed.
+func (c *codec) state(what string, v *byte, last byte) {
 	c.byte(v)
 	if c.reading && *v > last {
-		c.fail("%s state %d", of, *v)
+		c.fail("%s state %d", what, *v)
 	}
 }
 
-// version is the first byte of a command or record.
+// version writes or checks the first byte of a command or record.
 func (c *codec) version(known byte) {
 	v := known
 	c.byte(&v)
@@ -254,7 +255,7 @@ func (c *codec) version(known byte) {
 	}
 }
 
-// level is a feature level, which is at least lowest.
+// level writes or reads a feature level, which must be at least lowest.
 func (c *codec) level(v *uint32, lowest uint32) {
 	level := uint64(*v)
 	c.uint(&level)
@@ -267,7 +268,7 @@ func (c *codec) level(v *uint32, lowest uint32) {
 	*v = uint32(level)
 }
 
-// reason is a text of which only the beginning is stored.
+// reason is like text, but truncates the text to reasonMax when writing.
 func (c *codec) reason(v *string) {
 	if c.reading {
 		c.text(v)

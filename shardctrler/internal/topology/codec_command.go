@@ -8,7 +8,7 @@ import (
 // commandVersion is the first byte of every command.
 const commandVersion = 2
 
-// The tag behind the version says which command it is.
+// The tag follows the version, and identifies the command.
 const (
 	tagInit byte = iota + 1
 	tagRegister
@@ -29,20 +29,20 @@ const (
 	tagAdoptGroup
 	tagRemakeShard
 	tagStallMove
-	// The following exist from feature level 2 on.
+	// The following tags need feature level 2.
 	tagRaiseLevel
 	tagRegisterAt
 	tagInitAt
-	// From feature level 3 on.
+	// The following tags need feature level 3.
 	tagPutUser
 	tagDeleteUsers
 	tagEnforce
 	tagSigned
 	tagNoteRestore
-	// From feature level 4 on.
+	// The following tags need feature level 4.
 	tagSet
 	tagOnce
-	// From feature level 5 on.
+	// The following tags need feature level 5.
 	tagReportFailures
 	tagEndProbation
 	tagReportAbsence
@@ -56,7 +56,7 @@ const (
 	tagReportFindings
 )
 
-// Likewise for the body of an operation.
+// These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
 	tagSetNodeState
@@ -70,10 +70,11 @@ const (
 	tagNoteEffect
 	tagRecover
 	tagSettle
-	tagRebalance // from feature level 4 on
+	// tagRebalance needs feature level 4.
+	tagRebalance
 )
 
-// EncodeCommand is what is proposed for v.
+// EncodeCommand encodes a command for the log.
 func EncodeCommand(v Command) []byte {
 	c := new(codec)
 	c.version(commandVersion)
@@ -83,7 +84,7 @@ func EncodeCommand(v Command) []byte {
 	return c.b
 }
 
-// DecodeCommand takes apart what EncodeCommand made; all else is an error.
+// DecodeCommand decodes the output of EncodeCommand. Any other input is an error.
 func DecodeCommand(b []byte) (Command, error) {
 	c := &codec{b: b, reading: true}
 	c.version(commandVersion)
@@ -96,8 +97,7 @@ func DecodeCommand(b []byte) (Command, error) {
 	return v, nil
 }
 
-// command writes the fields of v, or returns the command with a tag that it has read. Then v
-// is nil.
+// command writes the fields of v. When reading, v is nil, and it returns the decoded command of the given tag.
 func (c *codec) command(tag byte, v Command) Command {
 	switch tag {
 	case tagInit, tagInitAt:
@@ -269,7 +269,7 @@ func (c *codec) operation(o *Operation) {
 	}
 }
 
-// body is command for the body of an operation.
+// body is like command, for the body of an operation.
 func (c *codec) body(tag byte, v Body) Body {
 	switch tag {
 	case tagCreateGroups:

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// everyCommand has each command and each operation, all fields set.
+// everyCommand returns an example of each command and each operation, with all fields set.
 func everyCommand() []Command {
 	r := Registration{"r", "n", "z", "a:1", "g:2", "s:3", "h:4", "v5"}
 	members := []shardmap.Member{{Replica: 1, Node: 2, First: true}, {Replica: 3, Node: 4, Learner: true, Gone: true}}
@@ -119,19 +119,19 @@ func FuzzDecodeCommand(f *testing.F) {
 		if err == nil && len(b) < reasonMax && !reflect.DeepEqual(c, again) {
 			t.Fatalf("%+v became %+v", c, again)
 		}
-		// Whatever can be read can be applied.
+		// Every command that can be decoded can be applied.
 		s, _, _ := apply(new(State), 1, 1, []Command{initCommand(16, 1, 2), c, Register{Registration: registrationOf("b")}, c})
 		s.Map()
 		Plan(s, allUp(s))
 	})
 }
 
-// FuzzRestored gives the machine any records to begin with, as a snapshot would.
-// They are refused, or make a state that can be asked, planned for and changed.
+// FuzzRestored restores a state from arbitrary records, as a snapshot might deliver them. The records are either
+// refused, or yield a state that can be queried, planned for and changed.
 func FuzzRestored(f *testing.F) {
 	good := newMemoryRecords()
 	s := new(State)
-	for i, c := range storyOfAGroup(f) {
+	for i, c := range bringUpCommands(f) {
 		s = applyStored(f, s, good, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
 	}
 	var whole []byte

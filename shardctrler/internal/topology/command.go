@@ -6,195 +6,201 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Command is an entry of the config group's log. The types in this file are all
-// commands there are. Each says what its answer is; instead of it, every command can
-// be answered with an error, and then it had no effect.
+// Command is an entry of the config group's log. The comment of each command names its result. Any command can
+// return an error instead, and then had no effect.
 type Command interface {
-	tag() byte // that it is stored with
+	// tag returns the tag that identifies the command in the log.
+	tag() byte
 }
 
-// Init creates the cluster with its first node, and the config group with a replica on
-// that node. It is refused with ErrInitialised if there is a cluster already. Answer:
-// Registered.
+// Init creates the cluster with its first node, and the config group with a replica on that node. It is refused
+// with ErrInitialised if there is a cluster already. Its result is Registered.
 type Init struct {
-	ClusterID    string
-	Shards       uint64
-	Replicas     uint64
-	Groups       uint64
-	ReplaceAfter uint64 // see Policy
+	ClusterID string
+	Shards    uint64
+	Replicas  uint64
+	Groups    uint64
+	// ReplaceAfter is the initial value of Policy.ReplaceAfter.
+	ReplaceAfter uint64
 	First        Registration
-	Level        uint32 // feature level that the cluster begins with; 0: 1
-	AutoGroups   bool   // see Policy; ignored below feature level 4
+	// Level is the initial feature level of the cluster. Zero means level 1.
+	Level uint32
+	// AutoGroups is the initial value of Policy.AutoGroups. It is ignored below feature level 4.
+	AutoGroups bool
 }
 
-// Register adds a node and gives it an ID. A node whose random ID is known keeps its
-// ID, and its addresses are updated. Answer: Registered.
+// Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are
+// updated. Its result is Registered.
 type Register struct {
-	ClusterID string      // that the node belongs to by its data directory; "": none yet
-	Node      raft.NodeID // its ID by its data directory; 0: none yet
+	// ClusterID and Node are the identity in the node's data directory. They are zero for a new node.
+	ClusterID string
+	Node      raft.NodeID
 	Registration
 	// Highest is the highest feature level that the node supports. It must be 0 as long as
 	// the cluster has level 1, and be set afterwards.
 	Highest uint32
 }
 
-// Registered answers Init and Register.
+// Registered is the result of Init and Register.
 type Registered struct {
 	ClusterID string
 	Node      raft.NodeID
 }
 
-// Prefer sets the preferred leader of a group, on an operator's request. It ends the node's
-// probation, because the planner would otherwise undo the order. Answer: nil.
+// Prefer sets the preferred leader of a group, on an operator's request. It ends the node's probation, because the
+// planner would otherwise undo the order. Its result is nil.
 type Prefer struct {
 	Group raft.GroupID
 	Node  raft.NodeID
 }
 
-// DrainNode moves all replicas and leaderships away from a node and gives it no new
-// ones. With Back it ends that. Answer: nil.
+// DrainNode moves all replicas and leaderships away from a node and gives it no new ones. If Back is set, it ends
+// the drain instead. Its result is nil.
 type DrainNode struct {
 	Node raft.NodeID
 	Back bool
 }
 
-// RemoveNode removes a node for good. The node must be drained, or down; the replicas
-// of a node that is down are replaced on other nodes. Answer: nil.
+// RemoveNode permanently removes a node, which must be drained or down. The replicas of a node that is down are
+// replaced on other nodes. Its result is nil.
 type RemoveNode struct{ Node raft.NodeID }
 
-// AddGroups creates groups, on an operator's request. It makes one config, which gives
-// them their share of the shards. Answer: Added.
+// AddGroups creates groups, on an operator's request. It makes one config, which gives them their share of the
+// shards. Its result is Added.
 type AddGroups struct {
 	Groups []NewGroup
-	// Config is the latest config that the caller knows. If there is a newer one, the
-	// command is refused: it may be a repetition whose first answer was lost. 0: any.
+	// Config is the latest config that the caller knows. If there is a newer one, the command is refused, because
+	// it may be a retry after a lost response. Zero skips this check.
 	Config shardmap.ConfigNum
 }
 
-// Added answers AddGroups.
+// Added is the result of AddGroups.
 type Added struct {
 	Groups []raft.GroupID
 	Config shardmap.ConfigNum
 }
 
-// RemoveGroup moves all shards of a group to other groups and then deletes it. It
-// makes one config. Answer: Left.
+// RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result is
+// Left.
 type RemoveGroup struct{ Group raft.GroupID }
 
-// Left answers RemoveGroup.
+// Left is the result of RemoveGroup.
 type Left struct{ Config shardmap.ConfigNum }
 
-// OrderMove moves a shard to a group and pins it there, on an operator's request. It
-// makes at most one config. Answer: Ordered.
+// OrderMove moves a shard to a group and pins it there, on an operator's request. It makes at most one config. Its
+// result is Ordered.
 type OrderMove struct {
 	Shard shardmap.ShardID
-	To    raft.GroupID // 0: unpin the shard, so that the planner may move it
+	// To is the target group. Zero unpins the shard, so that the planner may move it.
+	To raft.GroupID
 }
 
-// Ordered answers OrderMove.
+// Ordered is the result of OrderMove.
 type Ordered struct {
-	Move   OperationID // 0: the shard is there already, or was unpinned
+	// Move is 0 if the shard is already in the group, or was unpinned.
+	Move   OperationID
 	Config shardmap.ConfigNum
 }
 
-// CancelMove asks for a move to end before the hand-off, so that the shard stays. It
-// makes one config. Answer: nil. Whether it was in time is in the state of the move.
+// CancelMove asks for a move to end before the hand-off, so that the shard stays in its group. It makes one config.
+// Its result is nil. The state of the move later shows whether the request came in time.
 type CancelMove struct{ Move OperationID }
 
-// FinishMove lets a move whose target serves the shard delete the old copies without comparing them. It needs feature
-// level 5. Answer: nil.
+// FinishMove lets a move whose target serves the shard delete the old copies without comparing them. It needs
+// feature level 5. Its result is nil.
 type FinishMove struct{ Move OperationID }
 
-// ReportMove records the progress of a move, as the leader of the target group reports
-// it. It has no effect if that is recorded already. Answer: nil.
+// ReportMove records the progress of a move, as the leader of the target group reports it. It has no effect if that
+// is recorded already. Its result is nil.
 type ReportMove struct {
 	Move  OperationID
 	State MoveState
-	Pause int64 // see Move; likewise Bytes
+	// Pause and Bytes are the values for the fields of Move with the same names.
+	Pause int64
 	Bytes int64
 }
 
-// StallMove records that a move makes no progress, or that it does again, as the
-// leader of the config group sees it. Answer: nil.
+// StallMove records that a move has stalled or resumed, as seen by the leader of the config group. Its result is
+// nil.
 type StallMove struct {
 	Move    OperationID
 	Stalled bool
 }
 
-// Commit adds planned operations to the state. Each operation is checked again, and
-// refused alone if the state has changed too much. So a plan that is committed twice,
-// or by a former leader, has no effect twice. Answer: Committed.
+// Commit adds planned operations to the state. Each operation is checked again, and is refused individually if it
+// no longer fits the state. So it is safe to commit a plan twice, or to commit the plan of a former leader. Its
+// result is Committed.
 type Commit struct {
 	Operations []Operation
-	// Applied is the index of the state that the plan was made from. 0: not known, and
-	// no decision is stored.
+	// Applied is the index of the state that the plan was made from. If it is 0, no decision is stored.
 	Applied raft.Index
-	Scene   []byte // the planner's inputs, encoded by packScene
+	// Scene holds the planner's inputs, encoded by packScene.
+	Scene []byte
 }
 
-// Committed answers Commit. It has an error for each operation, nil if accepted.
+// Committed is the result of Commit. It has an error for each operation, which is nil if the operation was
+// accepted.
 type Committed struct{ Refused []error }
 
-// Finish ends a pending operation. Done says that the group's leader has carried it
-// out; otherwise it was given up. It has no effect if the operation is not pending.
-// Answer: nil.
+// Finish ends a pending operation. Done says that the group's leader has carried it out; otherwise it was given up.
+// It has no effect if the operation is not pending. Its result is nil.
 type Finish struct {
 	Operation OperationID
 	Done      bool
 	Detail    string
 }
 
-// Observe reports a group's membership and its epoch, as its own log has decided them.
-// A membership in its joint phase must not be reported. It has no effect unless the
-// epoch is new. Answer: nil.
+// Observe reports a group's membership and its epoch, as its own log has decided them. A membership in its joint
+// phase must not be reported. It has no effect unless the epoch is new. Its result is nil.
 type Observe struct {
 	Group   raft.GroupID
 	Epoch   uint64
 	Members []shardmap.Member
 }
 
-// RecoverGroup continues a group that has lost its majority for good from a single
-// replica. Answer: nil.
+// RecoverGroup restarts a group that has permanently lost its majority from a single replica. Its result is nil.
 type RecoverGroup struct {
 	Group   raft.GroupID
-	Node    raft.NodeID // that has the replica
+	Node    raft.NodeID
 	Replica raft.ReplicaID
 }
 
-// TakeOver continues a config group that has lost its majority for good as that of a
-// new cluster. Nodes that continue the old cluster elsewhere are no part of it. Answer:
-// nil.
+// TakeOver turns a config group that has permanently lost its majority into the config group of a new cluster.
+// Nodes that still run the old cluster elsewhere are excluded from it. Its result is nil.
 type TakeOver struct {
 	ClusterID string
-	From      string         // the old cluster
-	Floor     raft.ReplicaID // above the IDs of all its replicas so far
+	// From is the ID of the old cluster.
+	From string
+	// Floor is higher than every replica ID that the config group has used.
+	Floor raft.ReplicaID
 }
 
-// ReportShards reports which shards a group has: its answer to Settle. Answer: nil.
+// ReportShards reports the shards that a group has, in response to a Settle. Its result is nil.
 type ReportShards struct {
-	Operation OperationID // the Settle
-	Epoch     uint64      // of the group's membership; 0: it is being changed
-	Shards    []Claim
+	// Operation is the ID of the Settle.
+	Operation OperationID
+	// Epoch is the epoch of the group's membership, or 0 while the membership is changing.
+	Epoch  uint64
+	Shards []Claim
 }
 
-// Claim is a shard that a group has data of.
+// Claim describes a shard of which a group holds data.
 type Claim struct {
 	Shard      shardmap.ShardID
 	Generation shardmap.Generation
 	Serves     bool
-	HandedOff  bool // the group has a complete copy, and served the shard until it handed it off
+	// HandedOff is true if the group has a complete copy, and served the shard until it handed it off.
+	HandedOff bool
 }
 
-// AdoptGroup adds a group that exists but that a recovered config group does not know.
-// Answer: nil.
+// AdoptGroup adds a group that exists but that a recovered config group does not know. Its result is nil.
 type AdoptGroup struct {
 	Group   raft.GroupID
 	Epoch   uint64
 	Members []shardmap.Member
 }
 
-// RemakeShard creates a lost shard again, without keys, on an operator's request.
-// Answer: nil.
+// RemakeShard creates a lost shard again, without keys, on an operator's request. Its result is nil.
 type RemakeShard struct{ Shard shardmap.ShardID }
 
 func (c Init) tag() byte {

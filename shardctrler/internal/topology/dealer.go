@@ -9,49 +9,56 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// dealer moves shards from groups that have more than their targets to groups that have less. Each move lowers
-// the sum of the squares of the differences, so dealing comes to an end. A group either gives or takes.
+// dealer moves shards from groups above their target weight to groups below it. Each move lowers the sum of the
+// squared differences, so the process terminates. A group either gives or takes shards, never both.
 type dealer struct {
 	*layout
-	hands  []*hand // ascending by ID
-	weight float64 // of all shards
-	// loads are those of the shards, and loadMax is the load up to which a group takes shards. Without loads,
-	// there is no limit.
+	// serving holds the serving groups, sorted by ID.
+	serving []*dealerGroup
+	// weight is the total weight of all shards.
+	weight float64
+	// loads holds the load of each shard. A group takes shards only up to a load of loadMax. If loads is nil, there
+	// is no limit.
 	loads   map[shardmap.ShardID]uint64
 	loadMax uint64
 }
 
-// hand is a serving group while shards are dealt.
-type hand struct {
-	id             raft.GroupID
-	nodes          []raft.NodeID      // that need room for its shards
-	shards         []shardmap.ShardID // that may move, the lightest first
+// dealerGroup is the dealer's view of a serving group.
+type dealerGroup struct {
+	id raft.GroupID
+	// nodes are the nodes that need room for the group's shards.
+	nodes []raft.NodeID
+	// shards are the shards that may move, lightest first.
+	shards         []shardmap.ShardID
 	weight, target float64
 	load           uint64
-	leaves         bool // it must give all its shards
-	full           bool // it takes none
-	gave, took     bool
+	// leaves is true if the group must give away all its shards.
+	leaves bool
+	// full is true if the group takes no shards.
+	full       bool
+	gave, took bool
 }
 
-func (h *hand) surplus() float64 { return h.weight - h.target }
+func (h *dealerGroup) surplus() float64 { return h.weight - h.target }
 
 // newDealer returns a dealer with the shards as the config assigns them. The caller sets the targets.
 func (p *planner) newDealer() *dealer {
 	d, config := &dealer{layout: &p.layout}, p.state.Config()
-	hands := make(map[raft.GroupID]*hand)
+	groups := make(map[raft.GroupID]*dealerGroup)
 	for _, id := range p.state.servingGroups() {
-		h := &hand{id: id, nodes: slices.DeleteFunc(slices.Clone(p.of(id).nodes), p.draining), weight: p.of(id).weight}
-		hands[id], d.hands = h, append(d.hands, h)
+		h := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.draining), weight: p.groupUse(id).weight}
+		groups[id] = h
+		d.serving = append(d.serving, h)
 		d.weight += h.weight
 	}
 	for i, owner := range config.Owners {
-		if _, pinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !pinned && hands[owner] != nil {
-			hands[owner].shards = append(hands[owner].shards, shardmap.ShardID(i))
+		if _, pinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !pinned && groups[owner] != nil {
+			groups[owner].shards = append(groups[owner].shards, shardmap.ShardID(i))
 		}
 	}
-	for _, h := range d.hands {
+	for _, h := range d.serving {
 		slices.SortFunc(h.shards, func(a, b shardmap.ShardID) int {
-			// Among equals, a shard that has not arrived yet leaves first, because that saves its move.
+			// Among shards of equal weight, one that has not arrived yet leaves first, because that saves a move.
 			absent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != h.id }
 			return cmp.Or(cmp.Compare(p.sizes.weight(a), p.sizes.weight(b)), falseFirst(absent(a), absent(b)), cmp.Compare(a, b))
 		})
@@ -59,7 +66,7 @@ func (p *planner) newDealer() *dealer {
 	return d
 }
 
-// falseFirst orders booleans.
+// falseFirst compares two booleans, and orders false before true.
 func falseFirst(a, b bool) int {
 	switch {
 	case a == b:
@@ -70,11 +77,13 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// deal moves at most so many shards, and returns them in ascending order.
-func (d *dealer) deal(most int) (moved []Reassigned) {
-	bySurplus := func(a, b *hand) int { return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id)) }
-	open := slices.SortedFunc(slices.Values(d.hands), bySurplus)
-	for len(open) > 1 && len(moved) < most {
+// deal moves at most limit shards, and returns the moves sorted by shard.
+func (d *dealer) deal(limit int) (moved []Reassigned) {
+	bySurplus := func(a, b *dealerGroup) int {
+		return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id))
+	}
+	open := slices.SortedFunc(slices.Values(d.serving), bySurplus)
+	for len(open) > 1 && len(moved) < limit {
 		from, to := open[len(open)-1], open[0]
 		worth := d.worthMoving(from, to)
 		if from.took || worth == 0 {
@@ -82,12 +91,13 @@ func (d *dealer) deal(most int) (moved []Reassigned) {
 			continue
 		}
 		i := d.choose(from, to, worth)
-		if open = open[1:]; to.gave || to.full || i < 0 {
+		open = open[1:]
+		if to.gave || to.full || i < 0 {
 			continue
 		}
 		moved = append(moved, d.move(from, to, i))
 		open = open[:len(open)-1]
-		for _, h := range []*hand{from, to} {
+		for _, h := range []*dealerGroup{from, to} {
 			at, _ := slices.BinarySearchFunc(open, h, bySurplus)
 			open = slices.Insert(open, at, h)
 		}
@@ -96,22 +106,22 @@ func (d *dealer) deal(most int) (moved []Reassigned) {
 	return moved
 }
 
-// gainLeast is the part of the difference between two groups by which a move must lower it.
-const gainLeast = 0.1
+// gainMin is the fraction by which a move must reduce the difference between two groups.
+const gainMin = 0.1
 
-// worthMoving returns how many of a group's shards are so light that their move would even out the two.
-func (d *dealer) worthMoving(from, to *hand) int {
-	return d.lighter(from, (1-gainLeast/2)*(from.surplus()-to.surplus()))
+// worthMoving returns how many shards of from are light enough that moving one would make the two groups more even.
+func (d *dealer) worthMoving(from, to *dealerGroup) int {
+	return d.lighter(from, (1-gainMin/2)*(from.surplus()-to.surplus()))
 }
 
-// lighter returns how many of a group's shards have at most a weight.
-func (d *dealer) lighter(h *hand, weight float64) int {
+// lighter returns how many of a group's shards weigh at most weight.
+func (d *dealer) lighter(h *dealerGroup, weight float64) int {
 	return sort.Search(len(h.shards), func(i int) bool { return d.sizes.weight(h.shards[i]) > weight })
 }
 
-// choose returns the index of the heaviest shard, among the first n of a group, that takes neither group
-// beyond its target; if there is none, that of a lightest one. It returns -1 if the other group can take none.
-func (d *dealer) choose(from, to *hand, n int) int {
+// choose returns the index of the shard to move, among the first n shards of from. It picks the heaviest shard that
+// takes neither group past its target, or else a lightest one. It returns -1 if the group to can take none of them.
+func (d *dealer) choose(from, to *dealerGroup, n int) int {
 	if !from.leaves {
 		n = min(n, d.lighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
@@ -123,7 +133,7 @@ func (d *dealer) choose(from, to *hand, n int) int {
 	return -1
 }
 
-func (d *dealer) move(from, to *hand, i int) Reassigned {
+func (d *dealer) move(from, to *dealerGroup, i int) Reassigned {
 	shard := from.shards[i]
 	from.shards = slices.Delete(from.shards, i, i+1)
 	from.weight -= d.sizes.weight(shard)

@@ -7,30 +7,32 @@ import (
 	"slices"
 )
 
-// DecisionID numbers decisions in their order.
+// DecisionID numbers decisions in the order in which they were made.
 type DecisionID uint64
 
-// Decision is a plan or an order of an operator, with all its inputs. It is never
-// changed. The events and moves that name it say what became of it.
+// Decision is a plan or an operator's order, with all its inputs. It is immutable. The events and moves that refer
+// to it record its outcome.
 type Decision struct {
-	ID   DecisionID
-	Time int64 // unix milliseconds
+	ID DecisionID
+	// Time is in Unix milliseconds.
+	Time int64
 
-	// Planned are the operations of a plan, and Made their IDs; 0: refused.
+	// Planned holds the operations of a plan. Made holds the ID of each, or 0 if it was refused.
 	Planned []Operation
 	Made    []OperationID
-	// Order is the encoded command of an operator, and Digest that of the state after it.
+	// Order is the operator's encoded command. Digest is a hash of the state after that command.
 	Order  []byte
 	Digest uint64
 
-	// Scene are the inputs, encoded by packScene; empty: they were too large.
+	// Scene holds the inputs, encoded by packScene. It is empty if they were too large.
 	Scene []byte
 }
 
 // Limits of the stored decisions.
 const (
-	decisionsMax     = 1_024
-	decisionBytesMax = 8 << 20 // of all; then the oldest are deleted
+	decisionsMax = 1_024
+	// decisionBytesMax limits the total size. Beyond it, the oldest decisions are deleted.
+	decisionBytesMax = 8 << 20
 	sceneMax         = 1 << 20
 	sceneUnpackedMax = 64 << 20
 )
@@ -59,8 +61,8 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.needed(planned))}
 }
 
-// Replay decides again from the stored inputs and says what differs; "" if nothing
-// does. It does not compare reasons: another release may word them differently.
+// Replay makes the decision again from the stored inputs, and describes the difference, or returns "" if there is
+// none. It does not compare reasons, because another release may word them differently.
 func (d *Decision) Replay() (differs string, err error) {
 	then, err := decodeScene(d.Scene)
 	if err != nil {
@@ -90,7 +92,7 @@ func (d *Decision) replayOrder(then scene) (differs string, err error) {
 		return "", err
 	}
 	after, answers, _ := apply(then.state, then.state.Applied+1, d.Time, []Command{c})
-	if refused, is := answers[0].(error); is {
+	if refused, ok := answers[0].(error); ok {
 		return fmt.Sprintf("the order would be refused: %v", refused), nil
 	}
 	if digestOf(after) != d.Digest {
@@ -111,7 +113,8 @@ func digestOf(s *State) uint64 {
 // order applies an order of an operator and stores it as a decision.
 func (d *draft) order(c Command, apply func() any) any {
 	var before []byte
-	if d.changed() { // by earlier commands of the same entry
+	// Earlier commands of the same entry have changed the state.
+	if d.changed() {
 		before = encodeScene(&d.State, Observed{})
 	}
 	last := d.LastEvent
@@ -120,7 +123,8 @@ func (d *draft) order(c Command, apply func() any) any {
 	decision := Decision{ID: d.decision, Time: d.Time, Order: EncodeCommand(c)}
 	d.decision = 0
 	if _, refused := answer.(error); refused || d.LastEvent == last {
-		return answer // nothing was decided
+		// The order had no effect.
+		return answer
 	}
 	d.beginMoves()
 	decision.Digest = digestOf(&d.State)
@@ -134,7 +138,7 @@ func (d *draft) order(c Command, apply func() any) any {
 	return answer
 }
 
-// clipped returns operations with their reasons as they are stored.
+// clipped returns a copy of the operations with their reasons truncated for storage.
 func clipped(operations []Operation) []Operation {
 	kept := slices.Clone(operations)
 	for i := range kept {

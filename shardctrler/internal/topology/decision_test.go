@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// facts are an explanation's, a line each.
+// facts returns the facts of an explanation, one per line.
 func facts(x *Explanation) string { return strings.Join(x.Facts, "\n") }
 
-// TestADecisionIsKeptWithItsInputs: from the load that was seen to what came of it.
+// The explanation of a decision covers everything from the observed load to the measured effect.
 func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	w := &loadWorld{run: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
 	for i := range w.state.Shards {
@@ -51,7 +51,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	for _, want := range []string{"the planner decided it", "inputs: nodes 1 up, 2 up, 3 up, 4 up; 5 groups", "loads (1 is", "group 3 11540", "balance-load: group 3 has a load of 11540",
 		"shard 5 alone causes 9000", "took effect at once", "the decision is the same", "expected: group 3 is left with a load of 9000", "measured: it has 9000"} {
 		if !strings.Contains(facts(balance), want) {
-			t.Errorf("it does not say %q:\n%s", want, facts(balance))
+			t.Errorf("the explanation lacks %q:\n%s", want, facts(balance))
 		}
 	}
 	if len(balance.Parts) != explainedParts || len(balance.Parts[0].Candidates) != 4 {
@@ -62,7 +62,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	hot, _ := ExplainShard(s, w.observe(), 5)
 	if c := hot.Candidates[home-2]; !c.Chosen || !strings.Contains(strings.Join(c.For, "\n"), "its other shards move away") {
-		t.Errorf("why a hot shard stays is not told: %+v", c)
+		t.Errorf("the explanation does not say why the hot shard stays: %+v", c)
 	}
 	moved := balance.Parts[0].Subject
 	if !strings.HasPrefix(moved, "shard ") || !strings.Contains(facts(balance.Parts[0]), "from group 3 to") {
@@ -70,14 +70,14 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	for _, want := range []string{"number of operations: 127", "from group 3 to group", "done in", "with a pause of 4ms", "and 63 more operations"} {
 		if !strings.Contains(facts(moves), want) {
-			t.Errorf("it does not say %q:\n%s", want, facts(moves))
+			t.Errorf("the explanation lacks %q:\n%s", want, facts(moves))
 		}
 	}
 	if want := "config 2 was expected to leave group 3 with a load of 9000; it has 9000, and no other group has more than"; !strings.Contains(facts(effect), want) {
-		t.Errorf("it does not say %q:\n%s", want, facts(effect))
+		t.Errorf("the explanation lacks %q:\n%s", want, facts(effect))
 	}
 	if x, _ := ExplainShard(s, w.observe(), s.ShardsOf(home)[0]); !strings.Contains(facts(x), "9000 writes and") {
-		t.Errorf("the shard's load is not told:\n%s", facts(x))
+		t.Errorf("the explanation lacks the shard's load:\n%s", facts(x))
 	}
 	for _, e := range s.Events {
 		if (e.Kind == "move" || e.Kind == "move-done") && e.Decision != 2 {
@@ -85,11 +85,11 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 		}
 	}
 	if _, err := ExplainDecision(s, 9); err == nil || !strings.Contains(err.Error(), "1 to 3") {
-		t.Errorf("a decision that is none: %v", err)
+		t.Errorf("an unknown decision: %v", err)
 	}
 }
 
-// TestReplayNoticesADifference: a record that is not what would be decided is told.
+// Replay reports a stored decision that differs from what would be decided now.
 func TestReplayNoticesADifference(t *testing.T) {
 	r := afterBringUp(t)
 	seen := allUp(r.state)
@@ -106,7 +106,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 	d.Planned = clipped(d.Planned)
 	d.Planned[0].Reason = "because"
 	if differs, _ := d.Replay(); differs != "" {
-		t.Errorf("another wording is another decision: %q", differs)
+		t.Errorf("Replay reports a different wording as a difference: %q", differs)
 	}
 	body := d.Planned[0].Body
 	d.Planned[0].Body = DestroyGroup{Group: 9}
@@ -116,11 +116,11 @@ func TestReplayNoticesADifference(t *testing.T) {
 	d.Planned[0].Body = body
 	d.Planned = d.Planned[:len(d.Planned)-1]
 	if differs, _ := d.Replay(); differs == "" {
-		t.Error("an operation is missing, and nobody says so")
+		t.Error("Replay did not notice a missing operation")
 	}
 	d.Scene = nil
 	if _, err := d.Replay(); err == nil {
-		t.Error("it is decided again from nothing")
+		t.Error("Replay succeeded without a scene")
 	}
 	r.must(t, OrderMove{Shard: 7, To: r.state.Shards[8].Group})
 	order := r.state.Decisions[1]
@@ -135,16 +135,16 @@ func TestReplayNoticesADifference(t *testing.T) {
 	}
 	x, err := ExplainDecision(r.state, order.ID)
 	if want := "assigns 1 shards to other groups; 0 have arrived"; err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
-		t.Errorf("it does not say %q: %v, %v", want, x, err)
+		t.Errorf("the explanation lacks %q: %v, %v", want, x, err)
 	}
 	order.Digest++
 	if differs, _ := order.Replay(); differs == "" {
-		t.Error("an order led to another state, and nobody says so")
+		t.Error("Replay did not notice a different digest")
 	}
 }
 
-// TestALatePlanIsKeptAsItWasMade: with what it was planned from, though the state
-// has gone on, and with what of it was refused.
+// A plan that is committed after the state has changed is stored with its original inputs, and with the operations
+// that were refused.
 func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}, {Nodes: []raft.NodeID{2, 3, 4}}}})
@@ -155,13 +155,14 @@ func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	r.apply(Register{Registration: registrationOf("e")})
 	refused := r.apply(plan).(Committed).Refused
 	if len(refused) < 2 || refused[0] == nil || refused[1] != nil {
-		t.Fatalf("answered %v", refused)
+		t.Fatalf("got the refusals %v", refused)
 	}
 	order, err := ExplainDecision(r.state, r.state.Decisions[0].ID)
 	if err != nil || len(order.Parts) != 1 || len(order.Parts[0].Candidates) != 4 || !strings.Contains(order.Parts[0].Candidates[1].For[0], "gets 2") {
 		t.Errorf("the order is explained by %+v, %v", order, err)
 	}
-	d := r.state.Decisions[1] // the one after the order
+	// This is the plan's decision, which follows the order's.
+	d := r.state.Decisions[1]
 	if d.Made[0] != 0 || d.Made[1] == 0 {
 		t.Errorf("made %v", d.Made)
 	}
@@ -174,12 +175,12 @@ func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	all := r.apply(plan).(Committed).Refused
 	for _, err := range all {
 		if err == nil && len(r.state.Decisions) == 2 {
-			t.Errorf("answered %v", all)
+			t.Errorf("got the refusals %v", all)
 		}
 	}
 }
 
-// TestDecisionsAreBounded in number and bytes.
+// The stored decisions are limited in number and in bytes.
 func TestDecisionsAreBounded(t *testing.T) {
 	d := newDraft(new(State), 1, 1)
 	for i := range decisionsMax + 10 {
@@ -195,11 +196,11 @@ func TestDecisionsAreBounded(t *testing.T) {
 		t.Errorf("%d decisions of %d bytes", n, sceneMax)
 	}
 	if !d.touched[recordKey{recordDecision, 11}] {
-		t.Error("one that is forgotten stays stored")
+		t.Error("the record of a dropped decision is not deleted")
 	}
 }
 
-// TestScenesRoundTrip, packed and plain; damage is an error.
+// Packed and plain scenes survive a round trip, and a truncated scene is an error.
 func TestScenesRoundTrip(t *testing.T) {
 	r := afterBringUp(t)
 	w := &loadWorld{run: *r, loads: map[shardmap.ShardID]ShardLoad{3: {Shard: 3, Reads: 1, Writes: 1 << 40, Bytes: 7}}}
@@ -213,11 +214,11 @@ func TestScenesRoundTrip(t *testing.T) {
 		}
 		for cut := range len(b) {
 			if _, err := decodeScene(b[:cut]); err == nil {
-				t.Fatalf("%d bytes of %d are a scene", cut, len(b))
+				t.Fatalf("a scene cut to %d of %d bytes was decoded", cut, len(b))
 			}
 		}
 	}
 	if plain, packed := len(encodeScene(r.state, seen)), len(packScene(r.state, seen)); packed*2 > plain {
-		t.Errorf("%d bytes packed are %d", plain, packed)
+		t.Errorf("%d bytes were packed to %d, want at most half", plain, packed)
 	}
 }

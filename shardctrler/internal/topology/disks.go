@@ -8,37 +8,46 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Disk is the disk of a node's data directory, in bytes. All are 0 if the file system does not tell.
+// Disk describes the disk of a node's data directory, in bytes. All fields are 0 if the file system does not report
+// them.
 type Disk struct {
 	Free, Total uint64
-	Reserve     uint64 // with less free space, the node refuses new data
+	// Reserve is the free space below which the node refuses new data.
+	Reserve uint64
 }
 
-// Limits of how full the planner makes a disk, as parts of its capacity.
+// These fractions limit how full the planner makes a disk.
 const (
 	fillMax = 0.85
-	// fillMargin is what a copy must leave below fillMax if it is only for balance. So a replica that has left a
-	// full disk does not return when a little has been deleted.
+	// fillMargin is the headroom below fillMax that a copy must leave if it only serves balancing. It keeps a
+	// replica that has left a full disk from returning as soon as a little data is deleted.
 	fillMargin = 0.05
-	// lendablePart is the part of the free space above the reserve that moves may borrow, even beyond fillMax.
+	// lendablePart is the fraction of the free space above the reserve that moves may borrow, even beyond fillMax.
 	lendablePart = 0.25
 )
 
 // unlimited is the room on a disk whose size is not known.
 const unlimited = 1 << 60
 
-// space is the planner's account of a disk, in bytes.
+// space is the planner's accounting of a disk, in bytes.
 type space struct {
-	// capacity is the size of the disk, or less if others use most of it. 0: not known.
+	// capacity is the size of the disk, or less if other programs use most of it. It is 0 if unknown.
 	capacity int64
-	stored   int64 // of the node's replicas
-	spare    int64 // free below fillMax; negative beyond it
-	lendable int64 // see lendablePart
+	// stored is the size of the node's replicas.
+	stored int64
+	// spare is the free space below fillMax. It is negative if the disk is fuller than that.
+	spare int64
+	// lendable is the space that moves may borrow; see lendablePart.
+	lendable int64
 
-	learning int64 // of the learners on the node
-	moving   int64 // of the shards that are moving to its groups
-	assigned int64 // of all shards that are to come, also those whose moves have not started
-	released int64 // of the shards and replicas that are to leave
+	// learning is the size of the learners on the node.
+	learning int64
+	// moving is the size of the shards that are moving to the node's groups.
+	moving int64
+	// assigned is the size of all incoming shards, including those whose moves have not started.
+	assigned int64
+	// released is the size of the shards and replicas that will leave the node.
+	released int64
 }
 
 // measure sets the capacity and the spare bytes. stored must be set.
@@ -54,20 +63,20 @@ func (s *space) measure(d Disk) {
 	s.lendable = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimited))))
 }
 
-// room is what further copies may take.
+// room returns the space that is left for further copies.
 func (s *space) room() int64 { return s.spare - s.learning - s.assigned }
 
-// roomNow is room, without the shards whose moves have not started.
+// roomNow is like room, but ignores the shards whose moves have not started.
 func (s *space) roomNow() int64 { return s.spare - s.learning - s.moving }
 
-// roomForBalance is room, for copies that could wait.
+// roomForBalance is like room, for copies that only serve balancing.
 func (s *space) roomForBalance() int64 { return s.room() - int64(fillMargin*float64(s.capacity)) }
 
-// roomAfterMoves is what roomForBalance will be when all planned moves have ended.
+// roomAfterMoves returns what roomForBalance will be when all planned moves have ended.
 func (s *space) roomAfterMoves() int64 { return s.roomForBalance() + s.released }
 
-// overfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended.
-// Learners do not count, because the free space may already lack their bytes.
+// overfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended. Learners do
+// not count, because the free space may already reflect their bytes.
 func (s *space) overfull() bool { return s.spare-s.assigned+s.released < 0 }
 
 // CheckRoom refuses an order that needs more room than the disks have: a move, a drain, or a higher
@@ -108,7 +117,7 @@ func checkRoomForMove(s *State, o Observed, c OrderMove) error {
 	l := layoutOf(s, o.atLevel(s))
 	l.countsTwice = true // This check is not replayed, so it need not wait for a feature level.
 	bytes := l.sizes.bytes[c.Shard]
-	room, node := l.roomForMove(l.of(s.Shards[c.Shard].Group).nodes, l.of(c.To).nodes)
+	room, node := l.roomForMove(l.groupUse(s.Shards[c.Shard].Group).nodes, l.groupUse(c.To).nodes)
 	if bytes <= max(0, room) {
 		return nil
 	}
@@ -127,21 +136,22 @@ func (p *planner) missingBytes() (missing int64) {
 		var taken []Site
 		for _, m := range g.Members {
 			if p.keeps(m.Node) {
-				taken = append(taken, Site{ID: m.Node, Zone: p.at(m.Node).zone})
+				taken = append(taken, Site{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
 			}
 		}
 		bytes := p.bytesOf(g.ID)
 		for range p.lacks(g) {
 			free := slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool { return isAmong(taken, s.ID) })
 			if len(free) == 0 {
-				break // nodes are missing, not bytes
+				// The group lacks nodes, not disk space.
+				break
 			}
-			to := slices.MaxFunc(free, func(a, b Site) int { return cmp.Compare(p.at(a.ID).room(), p.at(b.ID).room()) })
-			roomy := slices.DeleteFunc(free, func(s Site) bool { return p.at(s.ID).room() < bytes })
+			to := slices.MaxFunc(free, func(a, b Site) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
+			roomy := slices.DeleteFunc(free, func(s Site) bool { return p.nodeUse(s.ID).room() < bytes })
 			if len(roomy) > 0 {
 				to = p.zoning.pickSites(roomy, taken, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
 			}
-			missing += max(0, bytes-max(0, p.at(to.ID).room()))
+			missing += max(0, bytes-max(0, p.nodeUse(to.ID).room()))
 			p.addLearner(g.ID, to.ID)
 			taken = append(taken, to)
 		}
@@ -149,8 +159,8 @@ func (p *planner) missingBytes() (missing int64) {
 	return missing
 }
 
-// gainers returns the nodes of a group that have no replica of another one. If a shard moves from the
-// other group, only they need room for good.
+// gainers returns the nodes in to that are not in from. When a shard moves between the two groups, only these nodes
+// need the space permanently.
 func gainers(to, from []raft.NodeID) []raft.NodeID {
 	return slices.DeleteFunc(slices.Clone(to), func(id raft.NodeID) bool { return slices.Contains(from, id) })
 }

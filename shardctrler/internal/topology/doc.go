@@ -6,30 +6,30 @@
 //
 // Everything here is a pure function: no clock, no goroutine, no network.
 //
-//	State + log entry ──ApplyEntry──▶ new State, answers, changed records
+//	State + log entry ──ApplyEntry──▶ new State, results, changed records
 //	State + Observed  ──Plan────────▶ operations, each with its reason
 //
 // The leader of the config group calls Plan with what it observes of the cluster and
 // commits the operations to the log. Package shardctrler then has them carried out
 // and reports the outcome with more commands.
 //
-// A State keeps the wanted state apart from the known state:
+// A State keeps the desired state apart from the actual state:
 //
 //   - A [Config] says which group each shard should be in. State.Shards says which
 //     group serves it. Moves make them equal.
 //   - [Group].Members are the replicas that nodes should run. The group's own log
 //     decides who votes; an [Observe] command reports it.
 //
-// # What holds
+// # Invariants
 //
 //   - Applying the same log gives the same records on every replica, byte for byte.
 //     Nodes of neighbouring releases share one config group, so a change of what
 //     applying an entry stores, texts of events included, needs a new feature level:
 //     see levels.go. TestRecordsOfARelease checks this.
 //   - A published State is never modified.
-//   - An operation has an ID in the log before anything is sent. IDs only grow. An
-//     operation names the membership epoch or the shard generation that it was
-//     planned for, and is refused if that has passed. So everything can be repeated.
+//   - An operation has an ID in the log before anything is sent. IDs only grow. An operation names the membership
+//     epoch or the shard generation that it was planned for, and is refused if that is outdated. So every step can
+//     be retried safely.
 //   - From feature level 4 on, an operator's order takes effect once: see receipts.go.
 //   - A group has at most one pending operation, and a shard at most one move that has
 //     not ended.
@@ -37,10 +37,10 @@
 //   - A [shardmap.Map] has the index of the last entry that changed it as its revision.
 //     The higher revision wins. For a single shard, the higher generation wins
 //     whatever the revisions are.
-//   - A node ID belongs to one data directory for ever.
-//   - After a recovery, the config group or a group continues from an earlier state,
-//     so the shard table and the groups may disagree. These groups are in doubt (see
-//     [Doubt]): each is asked what it has, and the higher generation of a shard wins.
+//   - A node ID belongs to one data directory forever.
+//   - After a recovery, the config group or a group continues from an earlier state, so the shard table and the
+//     groups may disagree. These groups are in doubt (see [Doubt]): each is asked for its shards, and the higher
+//     generation of a shard wins.
 //   - The config group grows from 1 to 3 and from 3 to 5 voters: learners first, then
 //     one joint step. It shrinks only if an operator drains or removes nodes.
 //
@@ -59,16 +59,16 @@
 //	plan_load.go      which shards leave a busy group
 //	plan_bytes.go     which shards leave a large group
 //
-// All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go.
-// For nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go.
-// No step depends on the small differences that a later one makes, so the cluster comes to rest.
+// All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For
+// nodes that restart, see plan_restarts.go, and for those without a zone, zoning.go. No step reacts to the small
+// differences that a later step causes, so planning converges.
 //
 // # Where to add things
 //
-// A new command needs a type in command.go, a tag in codec_command.go and a case in
-// apply.go. Earlier releases stop at a tag that they do not know, so it may be proposed
-// only when State.Has the feature level of the release that brings it. A new operation needs the same in operation.go, codec_command.go and
-// apply.go, and a planner step in plan.go.
+// A new command needs a type in command.go, a tag in codec_command.go and a case in apply.go. Earlier releases stop
+// at a tag that they do not know, so a new command may be proposed only once State.Has reports the feature level
+// that introduces it. A new operation needs the same in operation.go, codec_command.go and apply.go, and a planner
+// step in plan.go.
 //
 // # Encoding
 //
@@ -121,7 +121,7 @@
 //	finding       number u, time i, kind t, node u, group u, text t
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
 //	operation     id u, at i, decision u, reason t, tag b, and by tag
-//	  1 CreateGroups      (node u*, preferred u)*, owner's place u*
+//	  1 CreateGroups      (node u*, preferred u)*, owner's index u*
 //	  2 SetNodeState      node u, state b
 //	  3 Birth             group u, generation u
 //	  4 TransferLeader    group u, epoch u, node u

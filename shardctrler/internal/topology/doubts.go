@@ -9,29 +9,35 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// After a recovery, a group or the config group continues from an earlier state. Then the
-// shard table may not say what the groups have. Each group that may differ gets a Doubt.
-// The controller asks its leader which shards it has (Settle), and the higher generation
-// of a shard wins. Until then the planner moves none of its shards.
+// After a recovery, a group or the config group continues from an earlier state. The shard table may then disagree
+// with the shards that the groups hold. Each group that may differ gets a Doubt. The controller asks its leader
+// which shards it has (Settle), and the higher generation of a shard wins. Until then the planner moves none of its
+// shards.
 
-// comparison is how the shards of a group differ from the table.
-type comparison struct {
-	later   []Claim            // that it serves in a later generation than the table has
-	missing []shardmap.ShardID // that the table assigns to it and that it does not have
-	left    []Claim            // that it has handed off, and that no group has reported
-	told    bool               // the report is final: nothing is moving or unexplained
-	whole   bool               // told, and no other group may have what it handed off
+// tableDiff describes how the shards of a group differ from the shard table.
+type tableDiff struct {
+	// newer are the shards that the group serves in a later generation than the table has.
+	newer []Claim
+	// missing are the shards that the table assigns to the group, but that the group does not have.
+	missing []shardmap.ShardID
+	// orphaned are the shards that the group has handed off and that no group has reported.
+	orphaned []Claim
+	// final is true if the report is final: no shard is moving or unexplained.
+	final bool
+	// settled is true if the report is final, and no other group may have a shard that this group handed off.
+	settled bool
 }
 
-// compared compares a group's report with the table. Shards in moves that the state knows
-// are left out: the moves end first, and then the group is compared again.
-func (s *State) compared(g Group, c ReportShards) comparison {
+// diffWithTable compares a group's report with the table. It skips the shards of known moves. Those moves end
+// first, and then the group is compared again.
+func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 	moving, lost := s.MovingShards(), s.missing()
-	_, more := s.Unreported(g.ID) // which may have what this group handed off
+	// A group that has not reported yet may have the shards that this group handed off.
+	_, unreported := s.Unreported(g.ID)
 	has := make(map[shardmap.ShardID]bool)
-	found := comparison{told: c.Epoch != 0 && c.Epoch == g.Epoch}
+	found := tableDiff{final: c.Epoch != 0 && c.Epoch == g.Epoch}
 	for _, m := range moving {
-		found.told = found.told && m.From != g.ID && m.To != g.ID
+		found.final = found.final && m.From != g.ID && m.To != g.ID
 	}
 	waits := false
 	for _, claim := range c.Shards {
@@ -44,14 +50,14 @@ func (s *State) compared(g Group, c ReportShards) comparison {
 		switch {
 		case moves || claim.Serves && at.Group == g.ID && at.Generation == claim.Generation:
 		case claim.Serves && claim.Generation > at.Generation:
-			found.later = append(found.later, claim)
+			found.newer = append(found.newer, claim)
 		case claim.HandedOff && (at == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || lost[claim.Shard]):
-			waits = waits || more
-			if !more {
-				found.left = append(found.left, Claim{Shard: claim.Shard, Generation: at.Generation})
+			waits = waits || unreported
+			if !unreported {
+				found.orphaned = append(found.orphaned, Claim{Shard: claim.Shard, Generation: at.Generation})
 			}
 		default:
-			found.told = false
+			found.final = false
 		}
 	}
 	for i, at := range s.Shards {
@@ -60,35 +66,35 @@ func (s *State) compared(g Group, c ReportShards) comparison {
 			found.missing = append(found.missing, shard)
 		}
 	}
-	found.whole = found.told && !waits
+	found.settled = found.final && !waits
 	return found
 }
 
-// reportShards corrects the table by a group's report. The operation ends when the table
-// has all that the group has.
+// reportShards corrects the table from a group's report. The operation ends when the table reflects all the group's
+// shards.
 func (d *draft) reportShards(c ReportShards) error {
 	o, pending := d.Operation(c.Operation)
-	b, is := o.Body.(Settle)
-	if !pending || !is {
+	b, ok := o.Body.(Settle)
+	if !pending || !ok {
 		return nil
 	}
 	g, _ := d.Group(b.Group)
-	found := d.compared(g, c)
-	d.takeShards(g.ID, found.later)
-	// A copy that was handed off in a forgotten move is the best that is left. An
-	// operator may have the shard created again.
-	d.takeShards(g.ID, slices.DeleteFunc(slices.Clone(found.left), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
-	for _, c := range found.left {
+	found := d.diffWithTable(g, c)
+	d.takeShards(g.ID, found.newer)
+	// A copy that was handed off in a forgotten move is the best remaining copy. An operator may order the shard to
+	// be created again.
+	d.takeShards(g.ID, slices.DeleteFunc(slices.Clone(found.orphaned), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
+	for _, c := range found.orphaned {
 		found.missing = withPin(found.missing, c.Shard)
 	}
-	if !found.whole {
-		if u, _ := d.doubt(g.ID); found.told && !u.Told {
+	if !found.settled {
+		if u, _ := d.doubt(g.ID); found.final && !u.Told {
 			u.Group, u.Told = g.ID, true
 			d.putDoubt(u)
 		}
 		return nil
 	}
-	detail := fmt.Sprintf("%d of its shards were at other groups by the table", len(found.later))
+	detail := fmt.Sprintf("%d of its shards were at other groups by the table", len(found.newer))
 	u := Doubt{Group: g.ID, Settled: true, Missing: found.missing}
 	d.putDoubt(u)
 	if len(u.Missing) == 0 {
@@ -110,7 +116,8 @@ func (d *draft) takeShards(group raft.GroupID, later []Claim) {
 	found := make(map[shardmap.ShardID]bool)
 	for _, claim := range later {
 		if before := d.Shards[claim.Shard].Group; before != group {
-			d.addDoubt(before) // it may still serve the copy that the table named until now
+			// The previous owner may still serve its outdated copy.
+			d.addDoubt(before)
 		}
 		d.setOwner(claim.Shard, shardmap.Assignment{Group: group, Generation: claim.Generation})
 		found[claim.Shard] = true
@@ -134,16 +141,17 @@ func (d *draft) takeShards(group raft.GroupID, later []Claim) {
 	switch g, _ := d.Group(group); {
 	case len(owners) == 0:
 	case d.Has(protocol.Level2) && g.Leaving && len(d.servingGroups()) > 0:
-		d.rebalanceFrom(owners, reason+", and is being removed") // or it would never get rid of them
+		// A leaving group must pass the shards on, or it could never be removed.
+		d.rebalanceFrom(owners, reason+", and is being removed")
 	default:
 		d.addConfig(reason, owners, config.Pinned)
 	}
 	d.addEvent("take-shards", subjectGroup(group), reason)
 }
 
-// remadeGenerations is added to the generation of a shard that is created again. It is
-// more than the shard can have had beyond the table, so that no old map, and no old copy
-// that turns up later, wins over the new one.
+// remadeGenerations is added to the generation of a shard that is created again. It exceeds any number of
+// generations that the table can have missed, so that neither an old map nor an old copy that reappears wins over
+// the new shard.
 const remadeGenerations = 1 << 10
 
 func (d *draft) remakeShard(c RemakeShard) error {
@@ -154,44 +162,48 @@ func (d *draft) remakeShard(c RemakeShard) error {
 	u, _ := d.doubt(at.Group)
 	to := at.Group
 	switch {
-	case slices.Contains(u.Remake, c.Shard): // the same order again
+	case slices.Contains(u.Remake, c.Shard):
+		// This is a retry of the same order.
 		return nil
-	case d.lostWhole(at.Group), at.Group == 0 && d.Has(protocol.Level2): // 0: no group has reported it since a recovery
+	case d.isLost(at.Group), at.Group == 0 && d.Has(protocol.Level2):
+		// Group 0 means that no group has reported the shard since a recovery.
 		to = d.owners()[c.Shard]
-		if to == at.Group || d.lostWhole(to) {
+		if to == at.Group || d.isLost(to) {
 			return Stalef("shard %d is not assigned to another running group yet: try again in a moment", c.Shard)
 		}
 	case !slices.Contains(u.Missing, c.Shard):
 		return Stalef("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", c.Shard, at.Group, at.Group)
 	}
-	if g, is := d.Unreported(at.Group); is {
+	if g, ok := d.Unreported(at.Group); ok {
 		return Stalef("group %d has not reported its shards since the recovery, and may have shard %d: bring the group back or recover it. If it is lost for good, run `flotilla group remove %d`", g, c.Shard, g)
 	}
 	if to != at.Group {
 		d.forgetMove(c.Shard)
-		d.addDoubt(at.Group) // should it come back
+		// The lost group must be checked if it comes back.
+		d.addDoubt(at.Group)
 	}
 	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: at.Generation + remadeGenerations})
 	u, _ = d.doubt(to)
-	u.Group, u.Remake, u.Settled = to, withPin(u.Remake, c.Shard), false
+	u.Group = to
+	u.Remake = withPin(u.Remake, c.Shard)
+	u.Settled = false
 	d.putDoubt(u)
 	d.addEvent("remake-shard", subjectShard(c.Shard), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
 	return nil
 }
 
-// Unreported finds a group, other than one, that has not reported its shards.
-func (s *State) Unreported(but raft.GroupID) (raft.GroupID, bool) {
+// Unreported returns a group that has not reported its shards yet, ignoring the group except.
+func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
 	for _, u := range s.Doubts {
-		if u.Group != but && !u.Settled && !u.Told && len(u.Remake) == 0 && !s.lostWhole(u.Group) {
+		if u.Group != except && !u.Settled && !u.Told && len(u.Remake) == 0 && !s.isLost(u.Group) {
 			return u.Group, true
 		}
 	}
 	return 0, false
 }
 
-// lostWhole reports whether a group is being removed and all nodes with a replica of it are
-// down.
-func (s *State) lostWhole(id raft.GroupID) bool {
+// isLost reports whether a group is being removed and all nodes with a replica of it are down.
+func (s *State) isLost(id raft.GroupID) bool {
 	g, ok := s.Group(id)
 	return ok && g.Leaving && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return s.IsUp(m.Node) })
 }
@@ -214,11 +226,10 @@ func (d *draft) addDoubt(id raft.GroupID) {
 	}
 }
 
-// SettleTable returns what a group in doubt has to compare its shards with: the group
-// that serves each shard, and the shards that the group creates again without keys. A
-// shard that is moving is left out, so that the group keeps its copy, except a shard that
-// moves into the group: an old copy of it would be in the way.
-func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, anew []shardmap.ShardID) {
+// SettleTable returns what a group in doubt needs to settle: the owner of each shard, and the shards that the group
+// must create again without keys. Moving shards are omitted, so that the group keeps its copies of them. The
+// exception is a shard that is moving into the group, because an old copy would block the move.
+func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, remake []shardmap.ShardID) {
 	table = make([]shardmap.Assignment, len(s.Shards))
 	moving := s.MovingShards()
 	for i, at := range s.Shards {
@@ -230,11 +241,11 @@ func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, an
 	return table, u.Remake
 }
 
-// IsNews reports whether the answer to a Settle would change the state.
+// IsNews reports whether the response to a Settle would change the state.
 func (s *State) IsNews(settle Operation, c ReportShards) bool {
 	id, _ := settle.Group()
 	g, _ := s.Group(id)
 	u, _ := s.doubt(id)
-	found := s.compared(g, c)
-	return found.whole || len(found.later) > 0 || !u.Told && found.told
+	found := s.diffWithTable(g, c)
+	return found.settled || len(found.newer) > 0 || !u.Told && found.final
 }

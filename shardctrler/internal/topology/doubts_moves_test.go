@@ -24,28 +24,28 @@ func (r *run) recovered(t *testing.T, id raft.GroupID) OperationID {
 	return o.ID
 }
 
-// claims are the shards that a group has by the table, except one.
-func (r *run) claims(id raft.GroupID, but shardmap.ShardID) (claims []Claim) {
+// claims returns the shards that the table assigns to a group, without the shard except.
+func (r *run) claims(id raft.GroupID, except shardmap.ShardID) (claims []Claim) {
 	for _, shard := range r.state.ShardsOf(id) {
-		if shard != but {
+		if shard != except {
 			claims = append(claims, Claim{Shard: shard, Generation: r.state.Shards[shard].Generation, Serves: true})
 		}
 	}
 	return claims
 }
 
-// TestAMoveKeepsItsPause: the leader of the target may have changed before the move ends.
+// A move keeps its longest reported pause, because the leader of the target may change before the move ends.
 func TestAMoveKeepsItsPause(t *testing.T) {
 	r := afterBringUp(t)
 	id := r.must(t, OrderMove{Shard: 0, To: r.state.Shards[1].Group}).(Ordered).Move
 	r.must(t, ReportMove{Move: id, State: MoveServed, Bytes: -1, Pause: 5000})
 	r.must(t, ReportMove{Move: id, State: MoveDone, Bytes: -1, Pause: 100})
 	if m, _ := r.state.Move(id); m.Pause != 5000 {
-		t.Errorf("its pause is %d", m.Pause)
+		t.Errorf("got a pause of %d, want 5000", m.Pause)
 	}
 }
 
-// TestAMoveHearsThatItsSourceWentBack, however soon the source has told what it has.
+// The target of a move learns that the source was rolled back, however early the source reports its shards.
 func TestAMoveHearsThatItsSourceWentBack(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -53,19 +53,19 @@ func TestAMoveHearsThatItsSourceWentBack(t *testing.T) {
 	r.must(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
 	settle := r.recovered(t, from)
 	g, _ := r.state.Group(from)
-	// It went back to before the hand-off.
+	// The source was rolled back to before the hand-off.
 	has := append([]Claim{{Shard: 0, Generation: 1, Serves: true}}, r.claims(from, 0)...)
 	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: has})
 	if !r.state.Unsettled(from) {
-		t.Errorf("the target is not told; in doubt are %+v", r.state.Doubts)
+		t.Errorf("the source is settled too early; doubts: %+v", r.state.Doubts)
 	}
 	r.must(t, ReportMove{Move: id, State: MoveDone, Bytes: -1})
-	if _, doubted := r.state.doubt(from); !doubted {
+	if _, inDoubt := r.state.doubt(from); !inDoubt {
 		t.Error("the copy from before the hand-off is never dropped")
 	}
 }
 
-// TestAMoveEndsWhoseTargetWentBack, however soon the target has told what it has.
+// A move ends if its target was rolled back, however early the target reports its shards.
 func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -74,16 +74,16 @@ func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 	settle := r.recovered(t, to)
 	g, _ := r.state.Group(to)
 	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: r.claims(to, 0)})
-	// The source has deleted its copy, so that the import cannot begin anew.
+	// The source has deleted its copy, so the import cannot start over.
 	r.must(t, ReportMove{Move: id, State: MoveCancelled, Bytes: -1})
 	if m, _ := r.state.Move(id); m.Active() {
-		t.Errorf("it is %+v", m)
+		t.Errorf("the move is still active: %+v", m)
 	}
 	_ = from
 }
 
-// TestAnOldCopyIsInNoMovesWay: a group that went back may have a copy of before it
-// gave the shard away that is on its way back.
+// A group that was rolled back may have an old copy of a shard that is now moving back into it. That copy must not
+// block the move.
 func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -97,41 +97,43 @@ func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	}
 }
 
-// tells asks a group for its shards. It answers as the table says, except for one shard.
-func (r *run) tells(t *testing.T, id raft.GroupID, but shardmap.ShardID, has ...Claim) {
+// settleGroup asks a group for its shards. The group reports what the table says, without the shard except, plus
+// the claims in has.
+func (r *run) settleGroup(t *testing.T, id raft.GroupID, except shardmap.ShardID, has ...Claim) {
 	t.Helper()
 	r.must(t, Commit{Operations: []Operation{{Body: Settle{Group: id}}}})
 	o, _ := r.state.PendingFor(id)
 	g, _ := r.state.Group(id)
-	r.must(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(has, r.claims(id, but)...)})
+	r.must(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(has, r.claims(id, except)...)})
 }
 
-// TestAnOlderCopyIsFoundLater: two groups and the table went back, to different
-// moments. The one with the older copy tells first, and is right by the table.
+// Two groups and the table were rolled back to different times. The group with the older copy reports first, and
+// matches the table. It must be checked again when the newer copy turns up.
 func TestAnOlderCopyIsFoundLater(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
-	r.tells(t, a, 0, Claim{Shard: 0, Generation: 1, Serves: true})
-	r.tells(t, b, 0, Claim{Shard: 0, Generation: 2, Serves: true})
+	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: 1, Serves: true})
+	r.settleGroup(t, b, 0, Claim{Shard: 0, Generation: 2, Serves: true})
 	if at := r.state.Shards[0]; at.Group != b || at.Generation != 2 {
-		t.Fatalf("it is %+v", at)
+		t.Fatalf("the shard is assigned to %+v, want the newer copy", at)
 	}
 	if !r.state.Unsettled(a) {
-		t.Errorf("group %d serves its copy for ever", a)
+		t.Errorf("group %d is not checked again, and would keep serving its old copy", a)
 	}
 }
 
-// TestWhatSomebodyMayHaveIsNotRemade, and what is remade wins over all that was.
+// A shard is not created again while some group may still have it. Once it is, its generation is above all earlier
+// ones.
 func TestWhatSomebodyMayHaveIsNotRemade(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
-	r.tells(t, a, 0)
+	r.settleGroup(t, a, 0)
 	r.refuses(t, RemakeShard{Shard: 0}, "has not reported its shards")
 	for _, g := range r.state.replicaGroups() {
 		if g.ID != a {
-			r.tells(t, g.ID, 0)
+			r.settleGroup(t, g.ID, 0)
 		}
 	}
 	r.refuses(t, RemakeShard{Shard: 1}, "not known to be lost")
@@ -140,16 +142,16 @@ func TestWhatSomebodyMayHaveIsNotRemade(t *testing.T) {
 		t.Errorf("the order is explained as %+v, %v", x, err)
 	}
 	if at := r.state.Shards[0]; at.Group != a || at.Generation < 100 {
-		t.Errorf("it is %+v: a map of before may name group %d in a later generation", at, b)
+		t.Errorf("the shard is assigned to %+v, but an old map may name group %d in a later generation", at, b)
 	}
-	r.tells(t, a, 0, Claim{Shard: 0, Generation: r.state.Shards[0].Generation, Serves: true})
+	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: r.state.Shards[0].Generation, Serves: true})
 	if len(r.state.Doubts) > 0 {
-		t.Errorf("in doubt are %+v", r.state.Doubts)
+		t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 	}
 }
 
-// TestAGroupThatIsLostWhole: no node is left with a replica of it. Its shards begin
-// without keys elsewhere, and then it goes.
+// All nodes with a replica of a group are lost. Its shards are created again without keys in other groups, and then
+// the group is deleted.
 func TestAGroupThatIsLostWhole(t *testing.T) {
 	r := newRun()
 	r.apply(initCommand(16, 1, 4))
@@ -165,7 +167,8 @@ func TestAGroupThatIsLostWhole(t *testing.T) {
 	lost := r.state.ShardsOf(gone)
 	r.refuses(t, RemakeShard{Shard: lost[0]}, "group remove")
 	r.must(t, RemoveGroup{Group: gone})
-	for _, o := range Plan(r.state, Observed{}) { // moves from it begin
+	// Start the moves out of the lost group.
+	for _, o := range Plan(r.state, Observed{}) {
 		if _, is := o.Body.(StartMove); is {
 			r.must(t, Commit{Operations: []Operation{o}})
 		}
@@ -175,22 +178,23 @@ func TestAGroupThatIsLostWhole(t *testing.T) {
 	}
 	for _, u := range r.state.Doubts {
 		if u.Group != gone {
-			r.tells(t, u.Group, 99)
+			r.settleGroup(t, u.Group, 99)
 		}
 	}
 	if n := len(r.state.ShardsOf(gone)); n > 0 || len(r.state.MovingShards()) > 0 {
-		t.Errorf("%d shards are left, and move: %+v", n, r.state.MovingShards())
+		t.Errorf("%d shards are left, and these are moving: %+v", n, r.state.MovingShards())
 	}
 	r.must(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: gone}}}})
 	if len(r.state.Doubts) > 0 {
-		t.Errorf("in doubt are %+v", r.state.Doubts)
+		t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 	}
 }
 
-// TestAShardThatWasHandedOffToNobody can be served again: the table forgot the move,
-// and its target went back to before it had taken the shard in.
+// A shard can be served again after the table has forgotten its move and the target was rolled back to before it
+// received the shard.
 func TestAShardThatWasHandedOffToNobody(t *testing.T) {
-	for _, served := range []bool{false, true} { // by the table
+	// served says whether the table already shows the target as serving the shard.
+	for _, served := range []bool{false, true} {
 		r := afterBringUp(t)
 		a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 		id := r.must(t, OrderMove{Shard: 0, To: b}).(Ordered).Move
@@ -199,33 +203,34 @@ func TestAShardThatWasHandedOffToNobody(t *testing.T) {
 		}
 		r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
 		handedOff := Claim{Shard: 0, Generation: 1, HandedOff: true}
-		r.tells(t, a, 0, handedOff)
+		r.settleGroup(t, a, 0, handedOff)
 		r.refuses(t, RemakeShard{Shard: 0}, "lost")
 		for _, g := range r.state.replicaGroups() {
 			if g.ID != a {
-				r.tells(t, g.ID, 0)
+				r.settleGroup(t, g.ID, 0)
 			}
 		}
 		o, _ := r.state.PendingFor(a)
 		g, _ := r.state.Group(a)
 		r.must(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(r.claims(a, 0), handedOff)})
 		if served {
-			r.tells(t, b, 0) // again: the shard was its
+			// Group b reports again, because the table assigned the shard to it.
+			r.settleGroup(t, b, 0)
 		}
 		r.must(t, RemakeShard{Shard: 0})
 		at := r.state.Shards[0]
 		if _, anew := r.state.SettleTable(a); at.Group != a || len(anew) != 1 {
-			t.Fatalf("it is %+v, and %v begin anew", at, anew)
+			t.Fatalf("the shard is assigned to %+v, and the shards to remake are %v", at, anew)
 		}
-		r.tells(t, a, 0, Claim{Shard: 0, Generation: at.Generation, Serves: true})
+		r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: at.Generation, Serves: true})
 		if len(r.state.Doubts) > 0 {
-			t.Errorf("in doubt are %+v", r.state.Doubts)
+			t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 		}
 	}
 }
 
-// TestTwoGroupsThatHandedOffToNobody do not wait for each other to tell what they
-// have: either could have taken in the other's shard.
+// Two groups that have each handed off a shard do not wait for each other forever, although either could have
+// received the other's shard.
 func TestTwoGroupsThatHandedOffToNobody(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
@@ -236,14 +241,14 @@ func TestTwoGroupsThatHandedOffToNobody(t *testing.T) {
 	}
 	for range 2 {
 		for _, g := range groups {
-			if _, doubted := r.state.doubt(g.ID); doubted && r.state.Unsettled(g.ID) {
-				r.tells(t, g.ID, shards[g.ID], Claim{Shard: shards[g.ID], Generation: 1, HandedOff: true})
+			if _, inDoubt := r.state.doubt(g.ID); inDoubt && r.state.Unsettled(g.ID) {
+				r.settleGroup(t, g.ID, shards[g.ID], Claim{Shard: shards[g.ID], Generation: 1, HandedOff: true})
 			}
 		}
 	}
 	for _, g := range groups {
 		if u, _ := r.state.doubt(g.ID); !u.Settled || !slices.Equal(u.Missing, []shardmap.ShardID{shards[g.ID]}) {
-			t.Errorf("group %d has told twice what it has: %+v", g.ID, u)
+			t.Errorf("group %d is not settled after two reports: %+v", g.ID, u)
 		}
 		r.must(t, RemakeShard{Shard: shards[g.ID]})
 	}

@@ -12,18 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// wentBack is a cluster whose config group was recovered from an earlier state:
-// truth is how groups and nodes are.
-type wentBack struct {
+// rolledBack is a cluster whose config group was recovered from an earlier state. truth is the actual state of the
+// groups and nodes.
+type rolledBack struct {
 	*rapid.T
 	run
-	truth  *State
-	answer any // of the last command
+	truth *State
+	// answer is the result of the last command.
+	answer any
 	given  map[raft.GroupID]raft.ReplicaID
 	leads  map[raft.GroupID]raft.NodeID
 }
 
-func (w *wentBack) must(c Command) {
+func (w *rolledBack) must(c Command) {
 	w.Helper()
 	w.answer = w.apply(c)
 	if err, refused := w.answer.(error); refused {
@@ -31,12 +32,12 @@ func (w *wentBack) must(c Command) {
 	}
 }
 
-// observe shows the groups as they are.
-func (w *wentBack) observe() Observed {
+// observe returns an observation of the actual groups.
+func (w *rolledBack) observe() Observed {
 	var o Observed
 	for _, n := range w.state.Nodes {
-		is, _ := w.truth.node(n.ID)
-		if is.State == shardmap.NodeRemoved {
+		actual, _ := w.truth.node(n.ID)
+		if actual.State == shardmap.NodeRemoved {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Silent: DownAfter})
 		} else {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
@@ -55,9 +56,8 @@ func (w *wentBack) observe() Observed {
 	return o
 }
 
-// turn has the reconciler's commands decided and carried out; false: there was
-// nothing to do.
-func (w *wentBack) turn() (busy bool) {
+// turn commits and carries out one round of the reconciler's commands. It returns false if there was nothing to do.
+func (w *rolledBack) turn() (busy bool) {
 	o := w.observe()
 	commands := Observations(w.state, o)
 	if planned := Plan(w.state, o); len(commands) == 0 && len(planned) > 0 {
@@ -86,7 +86,7 @@ func (w *wentBack) turn() (busy bool) {
 	return busy || len(commands) > 0
 }
 
-func (w *wentBack) carryOut(op Operation) {
+func (w *rolledBack) carryOut(op Operation) {
 	id, _ := op.Group()
 	g, exists := w.truth.Group(id)
 	switch b := op.Body.(type) {
@@ -119,8 +119,8 @@ func (w *wentBack) carryOut(op Operation) {
 	}
 }
 
-// checkReplicas: what votes must not be told that it was removed.
-func (w *wentBack) checkReplicas() {
+// checkReplicas checks that no actual member of a group counts as removed.
+func (w *rolledBack) checkReplicas() {
 	for _, g := range w.truth.Groups {
 		for _, m := range g.Members {
 			if removed, _ := w.state.Removed(raft.ReplicaKey{Group: g.ID, Replica: m.Replica}); removed && g.ID != raft.ConfigGroup {
@@ -130,9 +130,8 @@ func (w *wentBack) checkReplicas() {
 	}
 }
 
-// TestAConfigGroupThatWentBack finds again what is, whatever had happened since: no
-// replica that there is counts as removed, no id is given twice, and in the end each
-// shard is where it is.
+// A config group that was rolled back rediscovers the actual state, whatever has happened since. No existing
+// replica counts as removed, no ID is used twice, and in the end the table matches the groups.
 func TestAConfigGroupThatWentBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		before := newPlanWorld(t)
@@ -152,7 +151,7 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		truth := *before.state
 		truth.Groups, truth.Shards = slices.Clone(truth.Groups), slices.Clone(truth.Shards)
-		w := &wentBack{T: t, run: run{state: then, index: thenIndex}, truth: &truth, given: before.given, leads: make(map[raft.GroupID]raft.NodeID)}
+		w := &rolledBack{T: t, run: run{state: then, index: thenIndex}, truth: &truth, given: before.given, leads: make(map[raft.GroupID]raft.NodeID)}
 
 		takeOver := TakeOver{ClusterID: "new", From: "cluster", Floor: 1 << 30}
 		if _, refused := w.apply(TakeOver{ClusterID: "new", From: "another"}).(error); !refused {
@@ -160,7 +159,7 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		w.must(takeOver)
 		if revision := w.state.Revision; w.apply(takeOver) != nil || w.state.Revision != revision {
-			t.Fatal("taken over twice")
+			t.Fatal("a repeated TakeOver had an effect")
 		}
 		w.checkReplicas()
 		for _, n := range truth.Nodes {
@@ -170,9 +169,10 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		for round := 0; w.turn(); round++ {
 			if round > 300 {
-				t.Fatalf("it does not end: doubts %+v, operations %+v, planned %+v, commands %+v, last %+v", w.state.Doubts, w.state.Operations, Plan(w.state, w.observe()), Observations(w.state, w.observe()), w.state.Events[len(w.state.Events)-6:])
+				t.Fatalf("the recovery does not converge: doubts %+v, operations %+v, planned %+v, commands %+v, last %+v", w.state.Doubts, w.state.Operations, Plan(w.state, w.observe()), Observations(w.state, w.observe()), w.state.Events[len(w.state.Events)-6:])
 			}
-			for _, g := range w.state.replicaGroups() { // what was removed since an operator removes again
+			// An operator removes again the groups whose removal was lost.
+			for _, g := range w.state.replicaGroups() {
 				if _, exists := truth.Group(g.ID); !exists && !g.Leaving && len(w.state.Doubts) <= 1+len(w.state.replicaGroups())-len(truth.replicaGroups()) {
 					w.apply(RemoveGroup{Group: g.ID})
 				}
@@ -183,11 +183,11 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		for _, g := range truth.Groups {
 			if has, _ := w.state.Group(g.ID); !SameMembers(has.Members, SortedMembers(g.Members)) {
-				t.Fatalf("group %d has %s, by the state %s", g.ID, membersText(g.Members), membersText(has.Members))
+				t.Fatalf("group %d has the members %s, but the state says %s", g.ID, membersText(g.Members), membersText(has.Members))
 			}
 		}
 		if len(w.state.Doubts) > 0 {
-			t.Fatalf("in doubt are %+v", w.state.Doubts)
+			t.Fatalf("got the doubts %+v, want none", w.state.Doubts)
 		}
 		if err := w.state.check(); err != nil {
 			t.Fatal(err)

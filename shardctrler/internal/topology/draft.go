@@ -11,16 +11,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// draft is a State while one log entry changes it. It copies each slice before the first
-// change, because the State before is still read, and notes which records change, so
-// that only those are stored.
+// draft is a State that one log entry is changing. It copies each slice before the first change, because the
+// previous State may still be read. It also tracks the records that change, so that only those are stored.
 type draft struct {
 	State
-	base     *State     // before the entry
-	decision DecisionID // that is being made; 0: none
-	author   string     // of the order that is being applied; "": none
-	copied   map[recordKind]bool
-	touched  map[recordKey]bool
+	// base is the state before the entry.
+	base *State
+	// decision is the ID of the decision that is being applied, or 0.
+	decision DecisionID
+	// author is the user who gave the order that is being applied, or empty.
+	author  string
+	copied  map[recordKind]bool
+	touched map[recordKey]bool
 }
 
 // newDraft starts the draft for the entry at index, with the entry's time stamp.
@@ -32,9 +34,9 @@ func newDraft(s *State, index raft.Index, stamp int64) *draft {
 	return d
 }
 
-// setTime follows the stamp of an entry. At level 1 the time never runs backwards. From
-// level 2 on it does if the clocks were ahead and have been put right. What is current and
-// was recorded meanwhile then counts as recorded now, so that nothing began in the future.
+// setTime sets the time from an entry's stamp. At feature level 1, the time never runs backward. From level 2 on,
+// it does if the clocks were ahead and have been corrected. Future times in the live records are then reset to the
+// present, so that nothing appears to have begun in the future.
 func (d *draft) setTime(stamp int64) {
 	ahead := d.Time - stamp
 	if !d.Has(protocol.Level2) || ahead <= clockSlack {
@@ -66,8 +68,8 @@ func (d *draft) setTime(stamp int64) {
 		time.Duration(ahead)*time.Millisecond))
 }
 
-// clockSlack is how far a stamp may be behind State.Time without meaning that the clocks
-// were ahead: the clocks of two leaders differ a little.
+// clockSlack is how far a stamp may be behind State.Time before the clocks count as corrected. The clocks of two
+// leaders always differ a little.
 const clockSlack = int64(time.Second / time.Millisecond)
 
 // finish returns the new state and the records to store, in order. The state is a copy:
@@ -96,8 +98,8 @@ func (d *draft) mapChanged() {
 	d.touchMeta()
 }
 
-// own copies a slice of the state when this entry changes it for the first time.
-func own[T any](d *draft, kind recordKind, s []T) []T {
+// copyOnWrite copies a slice of the state when this entry changes it for the first time.
+func copyOnWrite[T any](d *draft, kind recordKind, s []T) []T {
 	if d.copied[kind] {
 		return s
 	}
@@ -105,10 +107,10 @@ func own[T any](d *draft, kind recordKind, s []T) []T {
 	return append(make([]T, 0, len(s)+1), s...)
 }
 
-// put replaces the element of the ascending s that has the key of v, or inserts v.
+// put replaces the element of the sorted slice s that has the key of v, or inserts v.
 func put[T stored](d *draft, s *[]T, v T) {
 	k := v.key()
-	*s = own(d, k.kind, *s)
+	*s = copyOnWrite(d, k.kind, *s)
 	i, found := search(*s, k.id)
 	if found {
 		(*s)[i] = v
@@ -118,15 +120,15 @@ func put[T stored](d *draft, s *[]T, v T) {
 	d.touched[k] = true
 }
 
-// remove deletes the element of s with an ID.
+// remove deletes the element with the given ID from s.
 func remove[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
 	var none T
 	k := recordKey{none.key().kind, uint64(id)}
-	*s = slices.DeleteFunc(own(d, k.kind, *s), func(v T) bool { return v.key() == k })
+	*s = slices.DeleteFunc(copyOnWrite(d, k.kind, *s), func(v T) bool { return v.key() == k })
 	d.touched[k] = true
 }
 
-// removeIfPresent is remove, but touches no record if there is no such element.
+// removeIfPresent is like remove, but touches no record if there is no such element.
 func removeIfPresent[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
 	if _, exists := find(*s, id); exists {
 		remove(d, s, id)
@@ -140,7 +142,8 @@ func removeOldest[T stored](d *draft, s *[]T) {
 }
 
 func (d *draft) setLevel(level uint32) {
-	if level > protocol.Level1 { // it has no record
+	// Level 1 has no record.
+	if level > protocol.Level1 {
 		d.Level = level
 		d.touched[recordKey{kind: recordLevel}] = true
 		d.mapChanged()
@@ -174,7 +177,7 @@ func (d *draft) resetShards(n int) {
 }
 
 func (d *draft) setOwner(shard shardmap.ShardID, a shardmap.Assignment) {
-	d.Shards = own(d, recordShards, d.Shards)
+	d.Shards = copyOnWrite(d, recordShards, d.Shards)
 	d.Shards[shard] = a
 	d.touched[recordKey{recordShards, uint64(shard) / shardsPerPage}] = true
 	d.mapChanged()
@@ -207,8 +210,8 @@ func configsKept(shards int) int {
 	return max(configsMin, min(configsMax, configOwnersMax/max(1, shards)))
 }
 
-// assigned returns the owners that a new config is made from. At level 1 there are none if the
-// config group was recovered from before its first config, so the new one has none either.
+// assigned returns the owners that a new config starts from. At feature level 1, the result is empty if the config
+// group was recovered from before its first config. The new config then has no owners either.
 func (s *State) assigned() []raft.GroupID {
 	if s.Has(protocol.Level2) {
 		return s.owners()
@@ -220,7 +223,8 @@ func (s *State) assigned() []raft.GroupID {
 // another group. The planner then plans the right move.
 func (d *draft) dropQueued(owners []raft.GroupID) {
 	if len(owners) == 0 {
-		return // see State.owners
+		// The config has no owners; see State.owners.
+		return
 	}
 	for _, m := range d.Moves {
 		if m.Active() && !m.Begun && owners[m.Shard] != m.To {
@@ -235,7 +239,8 @@ func (d *draft) putMove(m Move) { put(d, &d.Moves, m) }
 
 func (d *draft) putDoubt(u Doubt) {
 	put(d, &d.Doubts, u)
-	d.mapChanged() // nodes ask again what became of their replicas
+	// A new map makes the nodes ask again whether their replicas were removed.
+	d.mapChanged()
 }
 
 func (d *draft) removeDoubt(id raft.GroupID) {
@@ -243,14 +248,14 @@ func (d *draft) removeDoubt(id raft.GroupID) {
 	d.mapChanged()
 }
 
-// nextOperation takes an operation id.
+// nextOperation allocates an operation ID.
 func (d *draft) nextOperation() OperationID {
 	d.LastOperation++
 	d.touchMeta()
 	return d.LastOperation
 }
 
-// withID numbers an operation that takes effect by being committed.
+// withID assigns an ID to an operation that takes effect when it is committed.
 func (d *draft) withID(o Operation) Operation {
 	o.ID = d.nextOperation()
 	return o

@@ -11,7 +11,7 @@ import (
 // A command or call that is refused with one of these errors had no effect.
 var (
 	ErrInitialised = errors.New("the cluster is already initialised")
-	// Nodes of other releases look for this text in answers, so it must not change.
+	// Nodes of other releases look for this text in responses, so it must not change.
 	ErrNotInitialised = errors.New("there is no cluster yet: run flotilla init at one node")
 	ErrOtherCluster   = errors.New("the node belongs to another cluster")
 	ErrNodeRemoved    = errors.New("this node was removed from the cluster: to use the machine again, start it with an empty data directory")
@@ -31,7 +31,7 @@ func (e *NameTakenError) Error() string {
 		"this node then joins as a new one", e.Name, e.Node, e.Name)
 }
 
-// InvalidError refuses a command or call that is wrong whatever the state is.
+// InvalidError refuses a command or call that is invalid in any state.
 type InvalidError struct{ Why string }
 
 func (e *InvalidError) Error() string { return e.Why }
@@ -49,7 +49,7 @@ func Stalef(format string, args ...any) error {
 	return &StaleError{Why: fmt.Sprintf(format, args...)}
 }
 
-// ForgottenConfigError answers a request for a config that is no longer stored.
+// ForgottenConfigError is returned for a config that is no longer stored.
 type ForgottenConfigError struct{ Num, Oldest shardmap.ConfigNum }
 
 func (e *ForgottenConfigError) Error() string {

@@ -13,10 +13,13 @@ import (
 
 // Explanation says why something is where it is, and why it is not elsewhere.
 type Explanation struct {
-	Subject    string
-	Facts      []string    // the present state, since when and why, and what is under way
-	Candidates []Candidate // the places where it could be, ascending by ID
-	Events     []Event     // of the subject, the newest last
+	Subject string
+	// Facts describe the current state, since when and why it holds, and what is under way.
+	Facts []string
+	// Candidates are the possible locations, sorted by ID.
+	Candidates []Candidate
+	// Events are the subject's events, oldest first.
+	Events []Event
 	// Parts explain the subjects of a decision, as of the time of the decision.
 	Parts []*Explanation
 }
@@ -94,7 +97,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	if bytes := p.sizes.bytes[shard]; bytes > 0 {
 		x.fact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usual))
 	}
-	own, home := x.load(s, p, shard)
+	shardLoad, groupLoad := x.load(s, p, shard)
 	has := make(map[raft.GroupID]int)
 	for _, g := range config.Owners {
 		has[g]++
@@ -126,11 +129,11 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		}
 		seen, heard := p.group(g.ID)
 		switch {
-		case !heard || own == 0:
+		case !heard || shardLoad == 0:
 		case g.ID != at.Group:
-			c.compareLoads(loadAt(s, seen)+own, home, at.Group)
-		case 2*own > home && home >= loadWorth:
-			c.pro("the shard causes %d%% of the group's load, and would do so in any group: if the group has too much, its other shards move away", 100*own/home)
+			c.compareLoads(loadAt(s, seen)+shardLoad, groupLoad, at.Group)
+		case 2*shardLoad > groupLoad && groupLoad >= overloadMin:
+			c.pro("the shard causes %d%% of the group's load, and would do so in any group: if the group has too much, its other shards move away", 100*shardLoad/groupLoad)
 		}
 		x.Candidates = append(x.Candidates, c)
 	}
@@ -138,8 +141,8 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	return x, nil
 }
 
-// assignedSince returns the config that assigned a shard to its present group; false: that
-// config is no longer stored.
+// assignedSince returns the config that assigned a shard to its current group. known is false if that config is no
+// longer stored.
 func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool) {
 	i := len(s.Configs) - 1
 	for i > 0 && s.Configs[i-1].owner(shard) == s.Configs[i].owner(shard) {
@@ -148,8 +151,8 @@ func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool)
 	return s.Configs[i], i > 0 || s.Configs[0].Num == 1
 }
 
-// load adds the load of the shard and of its group, and returns both; 0: not known.
-func (x *Explanation) load(s *State, p *planner, shard shardmap.ShardID) (own, home uint64) {
+// load adds a fact about the load of the shard and of its group, and returns both loads. They are 0 if unknown.
+func (x *Explanation) load(s *State, p *planner, shard shardmap.ShardID) (shardLoad, groupLoad uint64) {
 	seen, known := p.group(s.Shards[shard].Group)
 	if !known || seen.Measured == 0 {
 		return 0, 0
@@ -160,18 +163,18 @@ func (x *Explanation) load(s *State, p *planner, shard shardmap.ShardID) (own, h
 			line = l
 		}
 	}
-	home = loadAt(s, seen)
-	x.fact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(line), len(s.ShardsOf(seen.ID)), seen.ID, home)
-	return line.weight(), home
+	groupLoad = loadAt(s, seen)
+	x.fact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(line), len(s.ShardsOf(seen.ID)), seen.ID, groupLoad)
+	return line.weight(), groupLoad
 }
 
 // compareLoads compares the load that a group would have with the shard to that of the
 // shard's present group.
-func (c *Candidate) compareLoads(with, home uint64, at raft.GroupID) {
-	if with < home {
+func (c *Candidate) compareLoads(with, groupLoad uint64, at raft.GroupID) {
+	if with < groupLoad {
 		c.pro("with this shard its load would be %d, less than that of group %d", with, at)
 	} else {
-		c.con("with this shard its load would be %d; group %d has %d", with, at, home)
+		c.con("with this shard its load would be %d; group %d has %d", with, at, groupLoad)
 	}
 }
 
@@ -195,7 +198,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		want = len(g.Members)
 	}
 	x.fact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", membersText(g.Members), g.Epoch, want)
-	if use := p.of(id); use.served > 0 {
+	if use := p.groupUse(id); use.served > 0 {
 		x.fact("its %d shards take about %s on each disk, of %s in the cluster", use.shards, bytesize.Text(use.served), bytesize.Text(p.bytes))
 	}
 	if g.Leaving {
@@ -218,7 +221,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	for _, planned := range Plan(s, o) {
 		if on, waits := planned.Group(); waits && on == id {
 			x.fact("next: %s: %s", planned.Body.Kind(), planned.Reason)
-			if change, is := planned.Body.(ChangeMembership); is {
+			if change, ok := planned.Body.(ChangeMembership); ok {
 				for _, m := range change.Members {
 					picked[m.Node] = true
 				}
@@ -240,8 +243,8 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	return x, nil
 }
 
-// explainNode lists what speaks for and against a node as the place of a replica of the
-// group. picked: the next plan puts one there.
+// explainNode lists the reasons for and against placing a replica of the group on a node. picked is true if the
+// next plan places one there.
 func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool) Candidate {
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
@@ -251,7 +254,7 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 		c.con("it is being drained")
 	case n.State == shardmap.NodeDown:
 		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.silenceAllowed(n))
-	case !p.heard(n.ID).Alive:
+	case !p.observedNode(n.ID).Alive:
 		c.con("it does not respond")
 	}
 	if r, onProbation := p.state.probation(n.ID); onProbation {
@@ -263,7 +266,8 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 	switch others := zones[n.Zone]; {
 	case p.zoning.unknown(n.Zone):
 		c.con("it has no zone, so it may fail together with any zone: restart it with --zone")
-	case n.Zone == "" && others == len(g.Members): // the cluster has no zones
+	case n.Zone == "" && others == len(g.Members):
+		// The cluster has no zones.
 	case c.Chosen && others == 1:
 		c.pro("no other node in zone %q has a replica of the group", n.Zone)
 	case c.Chosen:
@@ -284,12 +288,12 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 		}
 	case picked:
 		c.pro("it gets the next replica: %s; this node has %s", order, has)
-	case p.isLive(n.ID) && p.described(n.ID) && !p.hasRoom(n.ID, g.ID):
+	case p.isLive(n.ID) && p.hasReported(n.ID) && !p.hasRoom(n.ID, g.ID):
 		c.con("the group needs %s, and the disk has room for %s until it is %.0f %% full",
-			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.at(n.ID).room())), 100*fillMax)
+			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.nodeUse(n.ID).room())), 100*fillMax)
 	case p.lacks(g) > 0:
 		c.con("another node gets the next replica: %s; this node has %s", order, has)
-	case evens(p.at(fullest), p.at(n.ID), max(1, p.of(g.ID).replica)):
+	case evens(p.nodeUse(fullest), p.nodeUse(n.ID), max(1, p.groupUse(g.ID).replica)):
 		c.pro("it has %s, and a node of the group has %s", has, p.holdsText(fullest))
 	default:
 		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", has, p.holdsText(fullest))
@@ -326,14 +330,14 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	}
 	x.fact("it has replicas of these groups: %s", listText(has))
 	x.fact("it leads these groups: %s; it is the preferred leader of: %s", listText(leads), listText(shouldLead))
-	if at := p.at(id); at.capacity > 0 {
+	if at := p.nodeUse(id); at.capacity > 0 {
 		x.fact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
 			bytesize.Text(at.stored), bytesize.Text(max(0, at.room())), 100*fillMax, at.cores)
 	}
 	if s.Policy.Paused {
 		x.fact("balancing is off, so replicas and leaders move only for repairs and orders")
 	}
-	switch heard := p.heard(id); {
+	switch heard := p.observedNode(id); {
 	case n.State == shardmap.NodeDraining && len(has) > 0:
 		x.fact("it is being drained: each replica leaves when one on another node has caught up")
 	case n.State == shardmap.NodeDraining:

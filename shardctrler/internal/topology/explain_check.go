@@ -9,11 +9,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CheckExplained is for tests. It checks the explanations of everything in s and of the
-// decisions after one, and returns the last decision. Each explanation must have facts,
-// and each candidate a reason. The chosen candidate must be the assigned one. A shard
-// must be explained with its group, since when and why. A decision must argue for what
-// it chose, and be the same when replayed.
+// CheckExplained is for tests. It checks the explanations of everything in s, and of the decisions with an ID above
+// after. It returns the ID of the last decision.
+//
+// Each explanation must have facts, and each candidate must have a reason. The chosen candidate must be the
+// assigned one. The explanation of a shard must name its group, and since when and why it is there. A decision must
+// give reasons for its choice, and must be the same when replayed.
 func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, err error) {
 	c := explainCheck{state: s, observed: o, next: make(map[replicaAt]bool)}
 	for _, planned := range Plan(s, o) {
@@ -43,8 +44,10 @@ func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, er
 type explainCheck struct {
 	state    *State
 	observed Observed
-	next     map[replicaAt]bool // of the memberships that are planned
-	err      error              // the first
+	// next holds the members of the planned memberships.
+	next map[replicaAt]bool
+	// err is the first failure.
+	err error
 }
 
 type replicaAt struct {
@@ -80,11 +83,11 @@ func (c *explainCheck) add(x *Explanation, err error) *Explanation {
 
 func (c *explainCheck) group(g Group) {
 	for _, candidate := range c.add(ExplainGroup(c.state, c.observed, g.ID)).Candidates {
-		is := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return uint64(m.Node) == candidate.ID })
-		if candidate.Chosen != is {
+		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return uint64(m.Node) == candidate.ID })
+		if candidate.Chosen != isMember {
 			c.fail("group %d has members %s; node %d: %+v", g.ID, membersText(g.Members), candidate.ID, candidate)
 		}
-		if !is && c.next[replicaAt{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
+		if !isMember && c.next[replicaAt{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
 			c.fail("group %d gets a replica on node %d next, and nothing speaks for it: %+v", g.ID, candidate.ID, candidate)
 		}
 	}
@@ -104,13 +107,13 @@ func (c *explainCheck) shard(id shardmap.ShardID, at shardmap.Assignment) {
 	if !strings.Contains(text, subjectGroup(at.Group)) {
 		c.fail("shard %d is at group %d:\n%s", id, at.Group, text)
 	}
-	if came := c.came(id); came != nil && !strings.Contains(text, fmt.Sprintf("since config %d (%s): %s", came.Num, TimeText(came.Created), came.Reason)) {
-		c.fail("shard %d came to group %d by config %d, %s:\n%s", id, assigned, came.Num, came.Reason, text)
+	if config := c.lastReassignment(id); config != nil && !strings.Contains(text, fmt.Sprintf("since config %d (%s): %s", config.Num, TimeText(config.Created), config.Reason)) {
+		c.fail("shard %d came to group %d by config %d, %s:\n%s", id, assigned, config.Num, config.Reason, text)
 	}
 }
 
-// came returns the last stored config that gave the shard to another group.
-func (c *explainCheck) came(id shardmap.ShardID) (by *Config) {
+// lastReassignment returns the last stored config that assigned the shard to a different group, or nil.
+func (c *explainCheck) lastReassignment(id shardmap.ShardID) (by *Config) {
 	for i, config := range c.state.Configs {
 		if i > 0 && config.owner(id) != c.state.Configs[i-1].owner(id) {
 			by = &c.state.Configs[i]
@@ -126,7 +129,8 @@ func (c *explainCheck) decision(id DecisionID) {
 		c.fail("decision %d:\n%s", id, text)
 	}
 	d, _ := c.state.decisionOf(id)
-	chosen := make(map[string]raft.GroupID) // for shards, by the decision itself
+	// chosen holds the group that the decision itself chose for each shard.
+	chosen := make(map[string]raft.GroupID)
 	for _, o := range slices.Backward(d.Planned) {
 		switch b := o.Body.(type) {
 		case StartMove:

@@ -10,20 +10,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Limits of the explanation of a decision.
+// These constants limit the length of a decision's explanation.
 const (
 	explainedOperations = 64
-	explainedParts      = 4 // whose candidates are shown
+	// explainedParts limits the subjects whose candidates are shown.
+	explainedParts = 4
 )
 
-// Texts for which CheckExplained looks.
+// CheckExplained looks for these texts.
 const (
 	sameReplayed = "replayed with the same inputs, the decision is the same"
 	endUnknown   = "ended; its outcome is no longer stored"
 )
 
-// ExplainDecision says what was decided, from which inputs, what became of it, and
-// whether it would be decided again.
+// ExplainDecision says what was decided, from which inputs, what the outcome was, and whether a replay gives the
+// same result.
 func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	d, known := s.decisionOf(id)
 	switch {
@@ -49,11 +50,11 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 		}
 		x.fact("%s", outcomeText(s, o, d.Made[i]))
 	}
-	x.moved(s, id)
+	x.orderedMoves(s, id)
 	if err == nil && d.Order != nil {
 		x.effect(s, then, &d)
 	}
-	x.relieved(s, &d)
+	x.reassignEffect(s, &d)
 	switch differs, err := d.Replay(); {
 	case err != nil:
 		x.fact("it cannot be replayed: %v", err)
@@ -82,7 +83,7 @@ func keptText(s *State) string {
 	return fmt.Sprintf("%d to %d", s.Decisions[0].ID, s.LastDecision)
 }
 
-// orderText is an order in the form of the command.
+// orderText formats an encoded order as the command line that gives it.
 func orderText(order []byte) string {
 	c, err := DecodeCommand(order)
 	if err != nil {
@@ -174,7 +175,7 @@ func OperationText(o Operation) string {
 	return what
 }
 
-// outcomeText says what became of an operation.
+// outcomeText describes an operation and its outcome.
 func outcomeText(s *State, o Operation, id OperationID) string {
 	what := OperationText(o)
 	if id == 0 {
@@ -219,8 +220,8 @@ func moveText(m Move) string {
 	return m.State.String()
 }
 
-// moved describes the moves that an order began.
-func (x *Explanation) moved(s *State, id DecisionID) {
+// orderedMoves adds the moves that an order has started.
+func (x *Explanation) orderedMoves(s *State, id DecisionID) {
 	d, _ := s.decisionOf(id)
 	for _, m := range s.Moves {
 		if m.Decision == id && d.Order != nil {
@@ -229,7 +230,7 @@ func (x *Explanation) moved(s *State, id DecisionID) {
 	}
 }
 
-// effect says what an order should achieve, and how much of it is done.
+// effect adds what an order should achieve, and how much of that is done.
 func (x *Explanation) effect(s *State, then scene, d *Decision) {
 	order, err := DecodeCommand(d.Order)
 	if err != nil {
@@ -249,25 +250,25 @@ func (x *Explanation) effect(s *State, then scene, d *Decision) {
 	}
 	after, _, _ := apply(then.state, then.state.Applied+1, d.Time, []Command{order})
 	before, wanted := then.state.owners(), after.owners()
-	gets := make(map[shardmap.ShardID]raft.GroupID)
+	targets := make(map[shardmap.ShardID]raft.GroupID)
 	for i := range before {
 		if before[i] != wanted[i] {
-			gets[shardmap.ShardID(i)] = wanted[i]
+			targets[shardmap.ShardID(i)] = wanted[i]
 		}
 	}
-	if len(gets) == 0 {
+	if len(targets) == 0 {
 		return
 	}
-	there := 0
-	for shard, to := range gets {
+	arrived := 0
+	for shard, to := range targets {
 		if s.Shards[shard].Group == to {
-			there++
+			arrived++
 		}
 	}
-	x.fact("expected: config %d assigns %d shards to other groups; %d have arrived", after.Config().Num, len(gets), there)
+	x.fact("expected: config %d assigns %d shards to other groups; %d have arrived", after.Config().Num, len(targets), arrived)
 	var by []string
 	for _, m := range s.Moves {
-		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && gets[m.Shard] == m.To && !slices.Contains(by, text) {
+		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && targets[m.Shard] == m.To && !slices.Contains(by, text) {
 			by = append(by, text)
 		}
 	}
@@ -276,8 +277,8 @@ func (x *Explanation) effect(s *State, then scene, d *Decision) {
 	}
 }
 
-// relieved says what a Reassign should achieve, and what it has achieved.
-func (x *Explanation) relieved(s *State, d *Decision) {
+// reassignEffect adds the expected and the measured effect of each Reassign in a decision.
+func (x *Explanation) reassignEffect(s *State, d *Decision) {
 	for i, o := range d.Planned {
 		r, is := o.Body.(Reassign)
 		if !is || d.Made[i] == 0 {
@@ -301,7 +302,7 @@ func (x *Explanation) relieved(s *State, d *Decision) {
 	}
 }
 
-// configsUntil returns the stored configs before the given ones, and these.
+// configsUntil returns the stored configs that precede last, followed by last.
 func (s *State) configsUntil(last []Config) []Config {
 	if len(last) == 0 {
 		return nil
@@ -332,7 +333,7 @@ func (x *Explanation) parts(then scene, d *Decision) {
 			}
 		case Rebalance:
 			if len(b.Add) > 0 {
-				add(placesOf(then.state, AddGroups{Groups: b.Add}), nil)
+				add(explainPlacement(then.state, AddGroups{Groups: b.Add}), nil)
 			}
 		case ChangeMembership, TransferLeader, SetPreferred:
 			g := groupOf(b)
@@ -343,7 +344,7 @@ func (x *Explanation) parts(then scene, d *Decision) {
 	case OrderMove:
 		add(ExplainShard(then.state, then.observed, order.Shard))
 	case AddGroups:
-		add(placesOf(then.state, order), nil)
+		add(explainPlacement(then.state, order), nil)
 	}
 }
 
@@ -371,8 +372,8 @@ func explainReassigned(then *State, o Observed, moved Reassigned, reason string)
 	return x
 }
 
-// placesOf says why new groups were placed on their nodes.
-func placesOf(then *State, order AddGroups) *Explanation {
+// explainPlacement says why new groups were placed on their nodes.
+func explainPlacement(then *State, order AddGroups) *Explanation {
 	x := &Explanation{Subject: "the nodes of the new groups"}
 	x.fact("replicas go to the nodes with the fewest replicas for the size of their disks, and those of a group to different zones if possible")
 	has := make(map[raft.NodeID]int)

@@ -20,8 +20,8 @@ const (
 const (
 	// findingsKept bounds Checks.Findings.
 	findingsKept = 8
-	// A node's findings cause at most findingEvents events within findingWindow. Further ones are only counted, so that
-	// a dying disk does not push all other events out of the log.
+	// A node's findings cause at most findingEvents events within findingWindow. Further ones are only counted, so
+	// that a dying disk does not push all other events out of the event log.
 	findingEvents = 32
 	findingWindow = 6 * time.Hour
 )
@@ -33,7 +33,7 @@ type Finding struct {
 	// Time is in Unix milliseconds.
 	Time int64
 	Kind string
-	// Node has the damage. It is 0 if nobody knows which replica of Group is wrong.
+	// Node is the node with the damage. It is 0 if it is not known which replica of Group is wrong.
 	Node  raft.NodeID
 	Group raft.GroupID
 	Text  string
@@ -42,7 +42,7 @@ type Finding struct {
 // Journal says how much of a node's journal of findings is recorded.
 type Journal struct {
 	Node raft.NodeID
-	// Number is that of the last recorded finding.
+	// Number is the number of the last recorded finding.
 	Number uint64
 	// Events counts the findings in the window that began at Since.
 	Since  int64
@@ -50,7 +50,7 @@ type Journal struct {
 }
 
 // ReportFindings records findings from the journal of a node, the oldest first. It skips those that are recorded
-// already. It needs feature level 5. Answer: nil.
+// already. It needs feature level 5. Its result is nil.
 type ReportFindings struct {
 	Node     raft.NodeID
 	Findings []Finding
@@ -88,8 +88,8 @@ func (d *draft) reportFindings(c ReportFindings) {
 	}
 }
 
-// resendMap gives the map and its users a new revision, so that all nodes get them again. Any node may have got them
-// from a replica that was wrong.
+// resendMap gives the map and its users a new revision, so that all nodes get them again. Any node may have
+// received them from a replica that had diverged.
 func (d *draft) resendMap() {
 	if d.Access.Revision != 0 {
 		d.Access.Revision = uint64(d.Applied)

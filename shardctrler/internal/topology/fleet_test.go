@@ -26,7 +26,7 @@ type machine struct {
 	disk  uint64
 }
 
-// machines returns n equal machines, in the zones in turn.
+// machines returns n equal machines, assigned to the zones round-robin.
 func machines(n int, zones string, cores, disk uint64) (all []machine) {
 	for i := range n {
 		all = append(all, machine{string(zones[i%len(zones)]), cores, disk})
@@ -34,20 +34,23 @@ func machines(n int, zones string, cores, disk uint64) (all []machine) {
 	return all
 }
 
-// fleet is a cluster with data, disks and cores, whose groups obey at once. It checks each plan: the state
-// machine accepts it, it can be replayed, and it takes no disk beyond the limit.
+// fleet is a cluster with data, disks and cores, in which every operation completes at once. It checks that each
+// plan is accepted by the state machine, can be replayed, and fills no disk beyond the limit.
 type fleet struct {
-	*foresee
-	t       testing.TB
-	spoil   func(*Observed) // changes what the planner sees
-	notes   Notes           // of the last plan
-	planned int             // operations
+	*dryRun
+	t testing.TB
+	// distort changes the observation before the planner sees it.
+	distort func(*Observed)
+	// notes are the notes of the last plan.
+	notes Notes
+	// planned counts the planned operations.
+	planned int
 }
 
 func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
 	first.ClusterID, first.Level, first.First = "fleet", cmp.Or(first.Level, protocol.Level5), registrationOf("n1")
 	first.First.Zone = nodes[0].zone
-	f := &fleet{t: t, foresee: newForesee(new(State), Observed{}), spoil: func(*Observed) {}}
+	f := &fleet{t: t, dryRun: newDryRun(new(State), Observed{}), distort: func(*Observed) {}}
 	f.bytes = make([]int64, first.Shards)
 	f.must(first)
 	f.start(nodes[0])
@@ -90,7 +93,7 @@ func (f *fleet) join(nodes ...machine) {
 	}
 }
 
-// resize spreads so many bytes evenly over the shards.
+// resize spreads the given number of bytes evenly over the shards.
 func (f *fleet) resize(bytes int64) {
 	for i := range f.bytes {
 		f.bytes[i] = bytes / int64(len(f.bytes))
@@ -104,7 +107,7 @@ func (f *fleet) data() (bytes int64) {
 	return bytes
 }
 
-// silence makes nodes silent for a time, or alive again with 0.
+// silence makes the selected nodes silent for d. If d is 0, they are alive again.
 func (f *fleet) silence(d time.Duration, which func(Node) bool) {
 	for i := range f.now.Nodes {
 		seen := &f.now.Nodes[i]
@@ -116,7 +119,7 @@ func (f *fleet) silence(d time.Duration, which func(Node) bool) {
 
 func inZone(zone string) func(Node) bool { return func(n Node) bool { return n.Zone == zone } }
 
-// load gives each shard a load, and some more.
+// load gives every shard the load each, plus its entry in hot.
 func (f *fleet) load(each uint64, hot map[shardmap.ShardID]uint64) {
 	f.loads = nil
 	for i := range shardmap.ShardID(len(f.bytes)) {
@@ -132,7 +135,7 @@ func (f *fleet) see() Observed {
 			o.Groups[i].Over = loadSettle
 		}
 	}
-	f.spoil(&o)
+	f.distort(&o)
 	return o
 }
 
@@ -147,7 +150,8 @@ func (f *fleet) step() bool {
 	}
 	f.planned += len(planned)
 	commit := Commit{Operations: planned}
-	replays := len(f.state.Nodes) <= 20 // it takes as long as the plan
+	// Skip the replay in large clusters, because it takes as long as the plan.
+	replays := len(f.state.Nodes) <= 20
 	if replays {
 		commit = CommitPlan(f.state, o, planned)
 	}
@@ -177,7 +181,7 @@ func (f *fleet) step() bool {
 	return true
 }
 
-// checkSecondCopies: the moves that have started fit beside their old copies.
+// checkSecondCopies checks that the started moves fit on the disks beside their old copies.
 func (f *fleet) checkSecondCopies(stored map[raft.NodeID]int64) {
 	f.t.Helper()
 	arriving := make(map[raft.NodeID]int64)
@@ -199,7 +203,7 @@ func (f *fleet) settle() {
 	f.t.Helper()
 	for round := 0; f.step(); round++ {
 		if round == 1000 {
-			f.t.Fatalf("it does not come to rest: %+v", f.state.Events[len(f.state.Events)-10:])
+			f.t.Fatalf("planning does not converge: %+v", f.state.Events[len(f.state.Events)-10:])
 		}
 	}
 }
@@ -222,7 +226,7 @@ func (f *fleet) ledBytes() map[raft.NodeID]int64 {
 	return led
 }
 
-// spreadOf returns how far the nodes that are up differ from their mean, as a part of it.
+// spreadOf returns the largest deviation of a node that is up from the mean, as a fraction of the mean.
 func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (off float64) {
 	up := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
 	mean := 0.0
@@ -235,8 +239,8 @@ func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (off float64) {
 	return off
 }
 
-// checkEven: all nodes store and lead the same within 15 %. If three zones differ much in size, the nodes of the
-// smallest cannot: that zone has a copy of everything.
+// checkEven checks that all nodes store and lead the same amount, within 15 %. It allows more if three zones differ
+// much in size, because the smallest zone still has a copy of everything.
 func (f *fleet) checkEven(when string) {
 	f.t.Helper()
 	stored, led := f.spreadOf(f.storedBytes()), f.spreadOf(f.ledBytes())
@@ -252,7 +256,7 @@ func (f *fleet) checkEven(when string) {
 	f.checkZones(when)
 }
 
-// checkZones: each group has its replicas, and the loss of any zone leaves it a majority.
+// checkZones checks that each group has all its replicas, and keeps a majority after the loss of any zone.
 func (f *fleet) checkZones(when string) {
 	f.t.Helper()
 	for _, g := range f.state.Groups {
@@ -270,7 +274,7 @@ func (f *fleet) checkZones(when string) {
 	}
 }
 
-// shrinkTo drains and removes the nodes with higher IDs.
+// shrinkTo drains and removes the nodes with an ID above last.
 func (f *fleet) shrinkTo(last raft.NodeID) {
 	f.t.Helper()
 	leaving := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.ID <= last || n.State == shardmap.NodeRemoved })

@@ -8,23 +8,27 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// foresee is a simulated cluster, in which all groups obey at once.
-type foresee struct {
-	state   *State
-	index   raft.Index
-	now     Observed
-	members map[raft.GroupID][]shardmap.Member // as the groups' own logs have them
+// dryRun is a simulated cluster in which every operation completes at once.
+type dryRun struct {
+	state *State
+	index raft.Index
+	now   Observed
+	// members holds the membership of each group according to its own log.
+	members map[raft.GroupID][]shardmap.Member
 	leaders map[raft.GroupID]raft.NodeID
 
-	bytes  []int64               // of each shard
-	loads  []ShardLoad           // ascending
-	stored map[raft.NodeID]int64 // when the disks in now were measured
+	// bytes holds the size of each shard.
+	bytes []int64
+	// loads is sorted by shard.
+	loads []ShardLoad
+	// stored is what each node stored when the disks in now were measured.
+	stored map[raft.NodeID]int64
 	copied int64
 }
 
-func newForesee(s *State, o Observed) *foresee {
+func newDryRun(s *State, o Observed) *dryRun {
 	o = o.atLevel(s)
-	f := &foresee{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes)}, bytes: sizesOf(s, o).bytes,
+	f := &dryRun{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes)}, bytes: sizesOf(s, o).bytes,
 		members: make(map[raft.GroupID][]shardmap.Member), leaders: make(map[raft.GroupID]raft.NodeID)}
 	for _, g := range o.Groups {
 		f.leaders[g.ID] = g.Leader
@@ -35,12 +39,14 @@ func newForesee(s *State, o Observed) *foresee {
 	return f
 }
 
-// assumeUsual gives each node that has not reported the cores and the disk of the usual node.
-func (f *foresee) assumeUsual() {
+// assumeMedianHardware gives the median cores and disk to each node that has not reported its own.
+func (f *dryRun) assumeMedianHardware() {
 	var cores, limits, disks, rooms, reserves []uint64
 	for _, n := range f.now.Nodes {
 		if n.Cores > 0 {
-			cores, disks, reserves = append(cores, n.Cores), append(disks, n.Disk.Total), append(reserves, n.Disk.Reserve)
+			cores = append(cores, n.Cores)
+			disks = append(disks, n.Disk.Total)
+			reserves = append(reserves, n.Disk.Reserve)
 			limits = append(limits, n.Millicores)
 			rooms = append(rooms, n.Disk.Free+uint64(f.stored[n.ID]))
 		}
@@ -55,7 +61,7 @@ func (f *foresee) assumeUsual() {
 }
 
 // groupBytes returns the size of each group.
-func (f *foresee) groupBytes() map[raft.GroupID]int64 {
+func (f *dryRun) groupBytes() map[raft.GroupID]int64 {
 	groups := make(map[raft.GroupID]int64, len(f.state.Groups))
 	for i, at := range f.state.Shards {
 		groups[at.Group] += f.bytes[i]
@@ -63,8 +69,8 @@ func (f *foresee) groupBytes() map[raft.GroupID]int64 {
 	return groups
 }
 
-// storedBytes returns what the voters on each node have.
-func (f *foresee) storedBytes() map[raft.NodeID]int64 {
+// storedBytes returns the total size of the voters on each node.
+func (f *dryRun) storedBytes() map[raft.NodeID]int64 {
 	groups, stored := f.groupBytes(), make(map[raft.NodeID]int64, len(f.state.Nodes))
 	for _, g := range f.state.Groups {
 		for _, m := range g.Members {
@@ -77,7 +83,7 @@ func (f *foresee) storedBytes() map[raft.NodeID]int64 {
 }
 
 // sizes returns what the leaders would report.
-func (f *foresee) sizes() map[raft.GroupID]GroupSize {
+func (f *dryRun) sizes() map[raft.GroupID]GroupSize {
 	sizes := make(map[raft.GroupID]GroupSize, len(f.state.Groups))
 	shards := make(map[raft.GroupID][]int64, len(f.state.Groups))
 	for i, at := range f.state.Shards {
@@ -95,7 +101,7 @@ func (f *foresee) sizes() map[raft.GroupID]GroupSize {
 	return sizes
 }
 
-func (f *foresee) apply(commands ...Command) error {
+func (f *dryRun) apply(commands ...Command) error {
 	f.index++
 	next, answers, _ := apply(f.state, f.index, f.state.Time, commands)
 	f.state = next
@@ -107,12 +113,12 @@ func (f *foresee) apply(commands ...Command) error {
 	return nil
 }
 
-func (f *foresee) alive(id raft.NodeID) bool {
+func (f *dryRun) alive(id raft.NodeID) bool {
 	return f.now.node(id).Alive
 }
 
-// leader returns the node that would lead a group; 0: the group has no majority.
-func (f *foresee) leader(id raft.GroupID) raft.NodeID {
+// leader returns the node that would lead a group, or 0 if the group has no majority.
+func (f *dryRun) leader(id raft.GroupID) raft.NodeID {
 	voters, up, first := 0, 0, raft.NodeID(0)
 	for _, m := range f.members[id] {
 		if m.Learner {
@@ -133,9 +139,9 @@ func (f *foresee) leader(id raft.GroupID) raft.NodeID {
 	return first
 }
 
-// observe returns what the planner would see after it has waited for long. No group counts as overloaded, so
-// no shard moves because of its load.
-func (f *foresee) observe() Observed {
+// observe returns what the planner would see after a long wait. No group counts as overloaded, so no shard moves
+// because of its load.
+func (f *dryRun) observe() Observed {
 	o := Observed{Nodes: slices.Clone(f.now.Nodes), Quiet: loadSettle, Steady: joinWait}
 	stored, sizes := f.storedBytes(), f.sizes()
 	for i := range o.Nodes {
@@ -168,9 +174,8 @@ func (f *foresee) observe() Observed {
 	return o
 }
 
-// carryOut has all groups do everything that is pending at once. Moves do not wait for
-// their turn.
-func (f *foresee) carryOut() error {
+// carryOut completes all pending operations and moves at once. Moves do not wait for their turn.
+func (f *dryRun) carryOut() error {
 	var done []Command
 	groups := f.groupBytes()
 	for _, o := range slices.Clone(f.state.Operations) {
@@ -196,8 +201,8 @@ func (f *foresee) carryOut() error {
 				f.leaders[id] = b.To
 			}
 		}
-		if b, asks := o.Body.(Settle); asks && leads {
-			done = append(done, f.has(o.ID, b.Group))
+		if b, isSettle := o.Body.(Settle); isSettle && leads {
+			done = append(done, f.shardsReport(o.ID, b.Group))
 			continue
 		}
 		done = append(done, Finish{Operation: o.ID, Done: leads})
@@ -219,8 +224,8 @@ func (f *foresee) carryOut() error {
 	return f.apply(done...)
 }
 
-// has is the report of a group that has the shards in the table.
-func (f *foresee) has(operation OperationID, id raft.GroupID) ReportShards {
+// shardsReport returns the report of a group that has exactly the shards that the table assigns to it.
+func (f *dryRun) shardsReport(operation OperationID, id raft.GroupID) ReportShards {
 	g, _ := f.state.Group(id)
 	c := ReportShards{Operation: operation, Epoch: g.Epoch}
 	for _, shard := range f.state.ShardsOf(id) {

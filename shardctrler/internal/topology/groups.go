@@ -25,8 +25,8 @@ func (d *draft) createGroups(o Operation, c CreateGroups) error {
 		d.createGroup(g, true)
 	}
 	owners := make([]raft.GroupID, len(c.Owners))
-	for shard, place := range c.Owners {
-		owners[shard] = first + raft.GroupID(place)
+	for shard, index := range c.Owners {
+		owners[shard] = first + raft.GroupID(index)
 		d.setOwner(shardmap.ShardID(shard), shardmap.Assignment{Group: owners[shard], Generation: 1})
 	}
 	d.addConfig(o.Reason, owners, nil)
@@ -34,7 +34,8 @@ func (d *draft) createGroups(o Operation, c CreateGroups) error {
 	return nil
 }
 
-// createGroup creates a group and returns its ID. initial: it gets its shards of config 1.
+// createGroup creates a group and returns its ID. initial is true for the groups that get their shards from config
+// 1.
 func (d *draft) createGroup(g NewGroup, initial bool) raft.GroupID {
 	d.LastGroup++
 	group := Group{ID: d.LastGroup, Epoch: 1, Preferred: g.Preferred, LastReplica: raft.ReplicaID(len(g.Nodes)), Initial: initial}
@@ -57,9 +58,9 @@ func (d *draft) checkCreate(c CreateGroups) error {
 			return err
 		}
 	}
-	for shard, place := range c.Owners {
-		if place >= uint64(len(c.Groups)) {
-			return Invalidf("shard %d is given to group %d of %d", shard, place, len(c.Groups))
+	for shard, index := range c.Owners {
+		if index >= uint64(len(c.Groups)) {
+			return Invalidf("shard %d is given to group %d of %d", shard, index, len(c.Groups))
 		}
 	}
 	return nil
@@ -129,8 +130,8 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	return added, nil
 }
 
-// Join returns the command that adds n groups on the emptiest live nodes.
-// It is refused if config is not the latest; 0 means any.
+// Join returns the command that adds n groups on the emptiest live nodes. It is refused if config is not the
+// latest. Zero skips that check.
 func Join(s *State, seen Observed, n int, config shardmap.ConfigNum) (Command, error) {
 	p := newPlanner(s, seen)
 	if want := int(s.Policy.Replicas); len(p.live) < want {
@@ -149,7 +150,8 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 		return Left{}, Invalidf("group %d is the config group and cannot be removed", c.Group)
 	case !ok:
 		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.replicaGroups()))
-	case g.Leaving: // a repetition: the first answer may have been lost
+	case g.Leaving:
+		// This is a retry. The first response may have been lost.
 		return Left{Config: d.Config().Num}, nil
 	case len(d.servingGroups()) == 1:
 		return Left{}, Invalidf("group %d is the last group that takes shards: add another one first with `flotilla group add`", c.Group)
@@ -167,7 +169,7 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 // moves. Shards that are pinned to a group that leaves are no longer pinned.
 func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.assigned(), reason) }
 
-// rebalanceFrom is rebalance, for shards that have other owners than the config says.
+// rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
 func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
 	groups := d.servingGroups()
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {

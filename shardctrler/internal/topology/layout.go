@@ -9,15 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// layout is an index of what each node and each group has. It is built once for each plan, in time that is
-// linear in the size of the cluster. The plan then updates it with what it decides.
+// layout is an index of what each node and each group has. It is built once for each plan, in time that is linear
+// in the size of the cluster. The planner then updates it with each decision.
 type layout struct {
-	sizes   sizes
-	nodes   map[raft.NodeID]*nodeUse
-	groups  map[raft.GroupID]*groupUse
-	routes  []*route // in the order of their first shards
-	bytes   int64    // of one copy of all data
-	changes int      // pending membership changes
+	sizes  sizes
+	nodes  map[raft.NodeID]*nodeUse
+	groups map[raft.GroupID]*groupUse
+	// routes is ordered by the first shard of each route.
+	routes []*route
+	// bytes is the size of one copy of all data.
+	bytes int64
+	// changes counts the pending membership changes.
+	changes int
 	// countsTwice is true if a node in both groups of a move needs room for a second copy. That is so from feature level 5 on.
 	countsTwice bool
 }
@@ -26,16 +29,21 @@ type layout struct {
 type nodeUse struct {
 	space
 	zone string
-	// size is the capacity relative to the usual disk. It is exactly 1 if the disk is nearly that, or not known.
-	size  float64
-	cores float64 // 1 if they are not known
-	// replicas is the sum of the weights of its replicas, without the config group and groups that leave.
+	// size is the capacity relative to the median disk. It is exactly 1 if the capacity is close to the median or
+	// unknown.
+	size float64
+	// cores is 1 if the node has not reported its cores.
+	cores float64
+	// replicas is the total weight of the node's replicas, excluding the config group and groups that are being
+	// removed.
 	replicas float64
-	count    int // of these replicas
-	incoming int // replicas that it is receiving
+	// count is the number of those replicas.
+	count int
+	// incoming is the number of replicas that the node is receiving.
+	incoming int
 }
 
-// add counts more or fewer replicas of a weight.
+// add adds replicas of the given weight. A negative number removes them.
 func (n *nodeUse) add(weight float64, replicas int) {
 	if weight > 0 {
 		n.replicas += weight * float64(replicas)
@@ -43,28 +51,36 @@ func (n *nodeUse) add(weight float64, replicas int) {
 	}
 }
 
-// fill is how full the node would be with more replicas. Equal nodes have their number of replicas.
+// fill returns how full the node would be with the weight more added. If all disks and groups are equal, that is
+// the number of replicas.
 func (n *nodeUse) fill(more float64) float64 { return (n.replicas + more) / n.size }
 
 // groupUse is what a group has.
 type groupUse struct {
-	nodes    []raft.NodeID
-	members  []shardmap.Member // after its pending change
-	shards   int               // that it serves
-	served   int64             // their bytes
-	largest  int64             // bytes of the largest of them
-	assigned int64             // bytes of the shards that the config assigns to it
-	weight   float64           // their weight
-	// replica is the weight of one replica: 1, unless the group is far larger than the others. Smaller
-	// differences are evened out by moves of shards. If replicas reacted to them too, each would undo what
-	// the other does.
+	nodes []raft.NodeID
+	// members is the membership after any pending change.
+	members []shardmap.Member
+	// shards is the number of shards that the group serves.
+	shards int
+	// served is the total size of those shards, in bytes.
+	served int64
+	// largest is the size of the largest of those shards.
+	largest int64
+	// assigned is the total size of the shards that the config assigns to the group.
+	assigned int64
+	// weight is the total weight of the assigned shards.
+	weight float64
+	// replica is the weight of one replica. It is 1 unless the group is far larger than the others. Shard moves
+	// even out smaller differences. If replica placement reacted to those too, the two would undo each other's
+	// work.
 	replica float64
 }
 
-// route has the shards that a group serves and the config assigns to another one.
+// route holds the shards that one group serves and that the config assigns to another.
 type route struct {
 	from, to raft.GroupID
-	shards   []shardmap.ShardID // ascending
+	// shards is sorted.
+	shards []shardmap.ShardID
 }
 
 func layoutOf(s *State, o Observed) layout {
@@ -76,14 +92,14 @@ func layoutOf(s *State, o Observed) layout {
 		countsTwice: s.Has(protocol.Level5),
 	}
 	for _, n := range s.Nodes {
-		l.at(n.ID).zone = n.Zone
+		l.nodeUse(n.ID).zone = n.Zone
 	}
 	for _, g := range s.Groups {
 		l.groups[g.ID] = &groupUse{nodes: nodesOf(g.Members), members: g.Members}
 	}
 	for _, op := range s.Operations {
 		if c, ok := op.Body.(ChangeMembership); ok {
-			l.of(c.Group).members = c.Members
+			l.groupUse(c.Group).members = c.Members
 			l.changes++
 		}
 	}
@@ -94,8 +110,9 @@ func layoutOf(s *State, o Observed) layout {
 	return l
 }
 
-// at returns what a node has. Groups may name nodes that a recovered config group does not know.
-func (l *layout) at(id raft.NodeID) *nodeUse {
+// nodeUse returns the usage of a node, and creates it if necessary. Groups may name nodes that a recovered config group
+// does not know.
+func (l *layout) nodeUse(id raft.NodeID) *nodeUse {
 	n := l.nodes[id]
 	if n == nil {
 		n = &nodeUse{size: 1, cores: 1, space: space{spare: unlimited}}
@@ -104,8 +121,8 @@ func (l *layout) at(id raft.NodeID) *nodeUse {
 	return n
 }
 
-// of returns what a group has.
-func (l *layout) of(id raft.GroupID) *groupUse {
+// groupUse returns the usage of a group, and creates it if necessary.
+func (l *layout) groupUse(id raft.GroupID) *groupUse {
 	g := l.groups[id]
 	if g == nil {
 		g = new(groupUse)
@@ -115,20 +132,23 @@ func (l *layout) of(id raft.GroupID) *groupUse {
 }
 
 // bytesOf returns the room that a new replica of a group needs.
-func (l *layout) bytesOf(id raft.GroupID) int64 { return max(l.of(id).served, l.of(id).assigned) }
+func (l *layout) bytesOf(id raft.GroupID) int64 {
+	return max(l.groupUse(id).served, l.groupUse(id).assigned)
+}
 
 func (l *layout) addShards(s *State) {
 	routes := make(map[[2]raft.GroupID]*route)
 	for i, owner := range s.owners() {
-		shard, at := shardmap.ShardID(i), s.Shards[i].Group
-		bytes, from := l.sizes.bytes[i], l.of(at)
+		shard, current := shardmap.ShardID(i), s.Shards[i].Group
+		bytes, from := l.sizes.bytes[i], l.groupUse(current)
 		to := from
-		if at != owner {
-			to = l.of(owner)
-			r := routes[[2]raft.GroupID{at, owner}]
+		if current != owner {
+			to = l.groupUse(owner)
+			r := routes[[2]raft.GroupID{current, owner}]
 			if r == nil {
-				r = &route{from: at, to: owner}
-				routes[[2]raft.GroupID{at, owner}], l.routes = r, append(l.routes, r)
+				r = &route{from: current, to: owner}
+				routes[[2]raft.GroupID{current, owner}] = r
+				l.routes = append(l.routes, r)
 			}
 			r.shards = append(r.shards, shard)
 		}
@@ -144,40 +164,40 @@ func (l *layout) addShards(s *State) {
 func (l *layout) addReplicas(s *State) {
 	serving, all := s.servingGroups(), 0.0
 	for _, id := range serving {
-		all += l.of(id).weight
+		all += l.groupUse(id).weight
 	}
 	for _, g := range s.Groups {
-		use := l.of(g.ID)
+		use := l.groupUse(g.ID)
 		if g.ID != raft.ConfigGroup && !g.Leaving {
-			use.replica = ifClear(max(1, use.weight*float64(len(serving))/max(1, all)))
+			use.replica = dampen(max(1, use.weight*float64(len(serving))/max(1, all)))
 		}
 		for _, m := range use.members {
 			if m.Learner {
 				l.addLearner(g.ID, m.Node)
 				continue
 			}
-			l.at(m.Node).add(use.replica, 1)
-			l.at(m.Node).stored += use.served
+			l.nodeUse(m.Node).add(use.replica, 1)
+			l.nodeUse(m.Node).stored += use.served
 		}
 	}
 }
 
 // addLearner counts a replica that a node is to receive.
 func (l *layout) addLearner(group raft.GroupID, node raft.NodeID) {
-	n := l.at(node)
+	n := l.nodeUse(node)
 	n.incoming++
-	n.add(l.of(group).replica, 1)
-	n.learning += l.of(group).served
+	n.add(l.groupUse(group).replica, 1)
+	n.learning += l.groupUse(group).served
 }
 
 // release counts a replica that is to leave a node.
 func (l *layout) release(group raft.GroupID, node raft.NodeID) {
-	n := l.at(node)
-	n.add(l.of(group).replica, -1)
-	n.released += l.of(group).assigned
+	n := l.nodeUse(node)
+	n.add(l.groupUse(group).replica, -1)
+	n.released += l.groupUse(group).assigned
 }
 
-// sameSize is the difference up to which disks count as equal, as a part of the usual one.
+// sameSize is the fraction of the median disk by which disks may differ and still count as equal.
 const sameSize = 0.05
 
 func (l *layout) addDisks(s *State, o Observed) {
@@ -186,12 +206,13 @@ func (l *layout) addDisks(s *State, o Observed) {
 		if n, _ := s.node(seen.ID); n.State == shardmap.NodeRemoved {
 			continue
 		}
-		n := l.at(seen.ID)
+		n := l.nodeUse(seen.ID)
 		n.cores = float64(max(1, seen.Cores))
 		if seen.Millicores > 0 {
 			n.cores = min(n.cores, float64(seen.Millicores)/1000)
 		}
-		if n.measure(seen.Disk); n.capacity > 0 {
+		n.measure(seen.Disk)
+		if n.capacity > 0 {
 			capacities = append(capacities, n.capacity)
 		}
 	}
@@ -203,7 +224,7 @@ func (l *layout) addDisks(s *State, o Observed) {
 	}
 }
 
-// median sorts its argument. It returns 0 for none.
+// median returns the median of values, or 0 if there are none. It sorts values in place.
 func median[T int64 | uint64](values []T) T {
 	if len(values) == 0 {
 		return 0
@@ -218,7 +239,7 @@ func (l *layout) addMoves(s *State) {
 		for _, shard := range r.shards {
 			bytes += l.sizes.bytes[shard]
 		}
-		l.assign(l.of(r.from).nodes, l.of(r.to).nodes, bytes)
+		l.assign(l.groupUse(r.from).nodes, l.groupUse(r.to).nodes, bytes)
 	}
 	for _, m := range s.Moves {
 		if m.State == MoveOrdered {
@@ -229,9 +250,9 @@ func (l *layout) addMoves(s *State) {
 
 // addMove counts a move that has started.
 func (l *layout) addMove(from, to raft.GroupID, bytes int64) {
-	for _, id := range l.of(to).nodes {
-		if l.countsTwice || !slices.Contains(l.of(from).nodes, id) {
-			l.at(id).moving += bytes
+	for _, id := range l.groupUse(to).nodes {
+		if l.countsTwice || !slices.Contains(l.groupUse(from).nodes, id) {
+			l.nodeUse(id).moving += bytes
 		}
 	}
 }
@@ -241,7 +262,7 @@ func (l *layout) addMove(from, to raft.GroupID, bytes int64) {
 func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.NodeID) {
 	room = math.MaxInt64
 	for _, id := range to {
-		n := l.at(id)
+		n := l.nodeUse(id)
 		has := n.roomNow()
 		if slices.Contains(from, id) {
 			has = l.roomForSecondCopy(n, from, to) - n.learning - n.moving
@@ -253,8 +274,9 @@ func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.
 	return room, tightest
 }
 
-// roomForSecondCopy returns the room for a shard on a node that is in both groups of its move, and so has it twice until
-// the move ends. If the move frees another disk, it may borrow space. Otherwise a full cluster could not grow.
+// roomForSecondCopy returns the room for a shard on a node that is in both groups of its move, and so stores it
+// twice until the move ends. If the move frees another disk, it may borrow space. Otherwise a full cluster could
+// not grow.
 func (l *layout) roomForSecondCopy(n *nodeUse, from, to []raft.NodeID) int64 {
 	switch {
 	case !l.countsTwice:
@@ -268,10 +290,10 @@ func (l *layout) roomForSecondCopy(n *nodeUse, from, to []raft.NodeID) int64 {
 // assign counts bytes that are to move from the nodes of one group to those of another.
 func (l *layout) assign(from, to []raft.NodeID, bytes int64) {
 	for _, id := range gainers(to, from) {
-		l.at(id).assigned += bytes
+		l.nodeUse(id).assigned += bytes
 	}
 	for _, id := range gainers(from, to) {
-		l.at(id).released += bytes
+		l.nodeUse(id).released += bytes
 	}
 }
 
@@ -280,8 +302,8 @@ func (l *layout) assign(from, to []raft.NodeID, bytes int64) {
 func (l *layout) mayAssign(from, to []raft.NodeID, bytes, largest int64) bool {
 	return !slices.ContainsFunc(to, func(id raft.NodeID) bool {
 		if slices.Contains(from, id) {
-			return l.roomForSecondCopy(l.at(id), from, to) < largest
+			return l.roomForSecondCopy(l.nodeUse(id), from, to) < largest
 		}
-		return l.at(id).roomForBalance() < bytes
+		return l.nodeUse(id).roomForBalance() < bytes
 	})
 }

@@ -10,20 +10,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The feature level decides what applying an entry does. Nodes of level 1 and of later
-// releases form one config group until an operator finishes the upgrade. So code that
-// changes what is stored or answered asks [State.Has], and keeps what earlier levels do.
+// The feature level decides what applying an entry does. Nodes of level 1 and of later releases form one config
+// group until an operator finishes the upgrade. So code that changes what is stored or returned must check
+// [State.Has], and keep the behaviour of earlier levels.
 
 // ErrLevelRose refuses a registration that was proposed before the feature level rose, and
 // does not say which levels the node supports. It can be repeated at once.
 var ErrLevelRose = errors.New("the cluster's feature level has just risen: register again")
 
-// RaiseLevel raises the feature level of the cluster. It is refused if a node has become a
-// member that is not among Nodes. Answer: nil.
+// RaiseLevel raises the feature level of the cluster. It is refused if a member of the cluster is not among Nodes.
+// Its result is nil.
 type RaiseLevel struct {
 	Level uint32
-	Nodes []raft.NodeID // that are prepared for the level
-	By    string        // who wants it and why, for the event
+	// Nodes are the nodes that are prepared for the level.
+	Nodes []raft.NodeID
+	// By says who asked for the upgrade and why. It appears in the event.
+	By string
 }
 
 func (RaiseLevel) tag() byte { return tagRaiseLevel }
@@ -39,7 +41,8 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	}
 	before := d.FeatureLevel()
 	d.setLevel(c.Level)
-	if len(d.replicaGroups()) > 0 && len(d.Config().Owners) == 0 { // see assigned
+	// The config has no owners; see State.assigned.
+	if len(d.replicaGroups()) > 0 && len(d.Config().Owners) == 0 {
 		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", d.owners(), nil)
 	}
 	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", before, c.Level, c.By, IDsText(c.Nodes)))

@@ -23,7 +23,7 @@ func (r *run) applyAt(stamp time.Duration, c Command) any {
 	return answers[0]
 }
 
-// restored is the state as a node has it after a restart, or after it received a snapshot.
+// restored returns the state as a node has it after a restart, or after it has received a snapshot.
 func (r *run) restored(t testing.TB) *State {
 	t.Helper()
 	records := newMemoryRecords()
@@ -92,7 +92,7 @@ func TestRaiseLevel(t *testing.T) {
 	}
 }
 
-// TestARemovedNodeDoesNotCount: it cannot be asked any more.
+// A removed node does not block an upgrade, because it can no longer be asked.
 func TestARemovedNodeDoesNotCount(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, Register{Registration: registrationOf("e")})
@@ -111,7 +111,7 @@ func TestAClusterCanBeginAtALevel(t *testing.T) {
 	}
 }
 
-// TestForeseeANodeAtEachLevel: a node that is assumed to join supports the level of the cluster.
+// A node that a dry run adds supports the level of the cluster.
 func TestForeseeANodeAtEachLevel(t *testing.T) {
 	r := afterBringUp(t)
 	for _, raise := range []Command{nil, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
@@ -124,18 +124,22 @@ func TestForeseeANodeAtEachLevel(t *testing.T) {
 	}
 }
 
-// TestNoOldNodeAtALevel mixes registrations of old and new nodes with attempts to raise the level. The
-// leader learns what the members support, and proposes, at different moments.
+// TestNoOldNodeAtALevel interleaves registrations of old and new nodes with attempts to raise the level. The
+// leader's survey of the members and its proposal are separate steps.
 func TestNoOldNodeAtALevel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRun()
 		r.apply(initCommand(16, 3, 2))
-		old := make(map[string]bool) // by random ID, as it runs now
-		var asked []raft.NodeID      // members when the leader last asked, nil if one was old
-		var late []Register          // proposed some time after they were checked
+		// old records whether each node, by random ID, currently runs an old release.
+		old := make(map[string]bool)
+		// asked holds the members at the leader's last survey. It is nil if one of them was old.
+		var asked []raft.NodeID
+		// late holds the registrations that have been checked but not yet proposed.
+		var late []Register
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
-			case 0: // a node is started, with any release, and the leader checks it
+			case 0:
+				// A node starts with any release, and the leader checks it.
 				c := Register{Registration: registrationOf(rapid.SampledFrom([]string{"b", "c", "d", "e"}).Draw(t, "name"))}
 				isOld := rapid.Bool().Draw(t, "old")
 				if r.state.Has(protocol.Level2) {
@@ -143,7 +147,8 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 				if _, _, err := r.state.CheckRegister(c); err == nil {
 					if _, known := r.state.byRandomID(c.RandomID); known && isOld && asked != nil {
-						continue // its files are prepared: an old build cannot open them
+						// The node's files are prepared, so an old build cannot open them.
+						continue
 					}
 					old[c.RandomID] = isOld
 					late = append(late, c)
@@ -153,7 +158,8 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 					r.apply(late[0])
 					late = late[1:]
 				}
-			case 3: // all members are asked and prepared
+			case 3:
+				// All members are asked and prepared.
 				asked = nil
 				for _, n := range r.state.Nodes {
 					if old[n.RandomID] {
@@ -176,7 +182,7 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 	})
 }
 
-// TestTimeFollowsClocksBack: all clocks were two hours ahead, and then were put right.
+// All clocks are two hours ahead, and are then corrected.
 func TestTimeFollowsClocksBack(t *testing.T) {
 	const ahead = 2 * time.Hour
 	for level := uint32(1); level <= 2; level++ {
@@ -212,7 +218,7 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 	}
 }
 
-// TestMovesWhenClocksAreSetBack: nothing is in the future, and no move has a negative duration.
+// After the clocks are set back, no time lies in the future, and no move has a negative duration.
 func TestMovesWhenClocksAreSetBack(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
@@ -233,8 +239,7 @@ func TestMovesWhenClocksAreSetBack(t *testing.T) {
 	}
 }
 
-// TestRecoveredFromBeforeTheFirstConfig: the config group goes on from a copy of when there were no groups yet. It
-// adopts two, and one of them is removed.
+// The config group is recovered from a state without data groups. It adopts two groups, and one of them is removed.
 func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 	for _, raise := range []string{"never", "at first", "at last"} {
 		t.Run("level 2 "+raise, func(t *testing.T) {
@@ -278,8 +283,7 @@ func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 	}
 }
 
-// settle carries out what the planner wants until it wants no more. Each of two adopted groups has every
-// other shard.
+// settle carries out plans until nothing is left to plan. The two adopted groups hold alternate shards.
 func (r *run) settle(t *testing.T, first raft.GroupID) {
 	t.Helper()
 	for range 200 {
@@ -312,14 +316,14 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 		}
 		r.must(t, Commit{Operations: planned})
 	}
-	t.Fatal("the planner finds no end")
+	t.Fatal("planning does not converge")
 }
 
-// TestNewerIsNotDamaged: an operator who reads "malformed" deletes good data.
+// Data of a newer release must not be called "malformed", or an operator would delete good data.
 func TestNewerIsNotDamaged(t *testing.T) {
 	of := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
 	operation := EncodeCommand(Commit{Operations: []Operation{{Body: Settle{Group: 1}}}})
-	operation[bytesBefore(operation, tagSettle)] = 200
+	operation[lastIndexOf(operation, tagSettle)] = 200
 	for what, b := range map[string][]byte{"a command": of(tagReportFindings + 1), "the last tag": of(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
 		_, err := DecodeCommand(b)
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
@@ -342,8 +346,8 @@ func TestNewerIsNotDamaged(t *testing.T) {
 	}
 }
 
-// bytesBefore returns where a byte is last.
-func bytesBefore(b []byte, what byte) int {
+// lastIndexOf returns the index of the last occurrence of a byte, or -1.
+func lastIndexOf(b []byte, what byte) int {
 	for i := len(b) - 1; i >= 0; i-- {
 		if b[i] == what {
 			return i

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNodesThatWereRemovedDoNotCount: a cluster whose machines are replaced for years
-// takes new ones, and those of before are still refused.
+// A cluster whose machines have been replaced for years still accepts new nodes, and still refuses the removed
+// ones.
 func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 	r := newRun()
 	r.apply(initCommand(16, 1, 1))
@@ -42,7 +42,7 @@ func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 	}
 }
 
-// TestWhatInitTakesCanBeMade: an Init cannot be repeated.
+// If Init accepts a number of groups, the planner must be able to create them, because Init cannot be repeated.
 func TestWhatInitTakesCanBeMade(t *testing.T) {
 	for _, groups := range []uint64{shardmap.ShardsMax, groupsMax - 1} {
 		r := newRun()
@@ -52,7 +52,7 @@ func TestWhatInitTakesCanBeMade(t *testing.T) {
 		}
 		committed := r.apply(Commit{Operations: Plan(r.state, allUp(r.state))}).(Committed)
 		if err := errors.Join(committed.Refused...); err != nil || len(r.state.replicaGroups()) != int(groups) {
-			t.Errorf("%d groups were taken by init, and cannot be made: %v", groups, err)
+			t.Errorf("Init accepted %d groups, but they cannot be created: %v", groups, err)
 		}
 	}
 }

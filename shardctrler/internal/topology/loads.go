@@ -8,18 +8,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// loadAt is the load of a group's own shards.
+// loadAt returns the total load of the shards that a group serves.
 func loadAt(s *State, g ObservedGroup) uint64 {
 	g.Loads = ownLoads(s.Shards, g.ID, g.Loads)
 	return g.weight()
 }
 
-// ShardLoad is what clients ask of a shard per second, smoothed.
+// ShardLoad is the smoothed load that clients put on a shard, per second.
 type ShardLoad struct {
-	Shard  shardmap.ShardID
-	Reads  uint64 // operations
+	Shard shardmap.ShardID
+	// Reads and Writes count operations.
+	Reads  uint64
 	Writes uint64
-	Bytes  uint64 // of keys and values, in and out
+	// Bytes counts the bytes of keys and values in both directions.
+	Bytes uint64
 }
 
 // weight is the load as one number; see shardmap.Load.
@@ -33,15 +35,15 @@ func (g ObservedGroup) weight() (sum uint64) {
 	return sum
 }
 
-// ownLoads returns the loads of the shards that a group serves. Clients ask a former
-// group for a moved shard for a while.
+// ownLoads returns the loads of the shards that a group serves. After a move, clients keep sending requests to the
+// old group for a while.
 func ownLoads(shards []shardmap.Assignment, group raft.GroupID, loads []ShardLoad) []ShardLoad {
 	return slices.DeleteFunc(slices.Clone(loads), func(l ShardLoad) bool {
 		return uint64(l.Shard) >= uint64(len(shards)) || shards[l.Shard].Group != group
 	})
 }
 
-// reassign makes the config.
+// reassign creates the config that a Reassign asks for.
 func (d *draft) reassign(o Operation, r Reassign) error {
 	config := d.Config()
 	if r.Config != config.Num {
@@ -71,7 +73,7 @@ func (d *draft) noteEffect(o Operation, n NoteEffect) error {
 	return nil
 }
 
-// loadText is a load for a message.
+// loadText formats a load for a message.
 func loadText(l ShardLoad) string {
 	return fmt.Sprintf("%d, from %d reads, %d writes and %d bytes a second", l.weight(), l.Reads, l.Writes, l.Bytes)
 }

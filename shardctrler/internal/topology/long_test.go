@@ -28,17 +28,18 @@ func TestLongCrashReplayAndSnapshot(t *testing.T)      { TestCrashReplayAndSnaps
 
 func TestLongAYearOf200Nodes(t *testing.T) {
 	for seed := range uint64(3) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { liveAYear(t, seed, 200, 16384) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateYear(t, seed, 200, 16384) })
 	}
 }
 
 func TestLongYearsOfSmallClusters(t *testing.T) {
 	for seed := range uint64(40) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { liveAYear(t, 100+seed, 8+int(seed), 1024) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateYear(t, 100+seed, 8+int(seed), 1024) })
 	}
 }
 
-// TestLongClustersOfAnySizeAreEven: each size is reached by growing, by a change of replicas, and by shrinking.
+// The cluster is even at each size, whether it gets there by growing, by changing the number of replicas, or by
+// shrinking.
 func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 	for n := 15; n <= 48; n++ {
 		all := machines(n+9, "abc", 2, 100*gb)
@@ -60,7 +61,7 @@ func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 
 func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
 
-// TestLongTheDefaultShardsReach150Nodes: each node has 16 cores, and adds a 150th of 15 TiB.
+// The cluster grows to 150 nodes and 15 TiB. Each node has 16 cores and adds an equal part of the data.
 func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 	const each = 15 << 40 / 150
 	all := machines(150, "abc", 16, 500*gb)

@@ -24,10 +24,11 @@ func (d *draft) observe(c Observe) error {
 	g.Members = SortedMembers(c.Members)
 	for i := range g.Members {
 		has := func(m shardmap.Member) bool { return m.Replica == g.Members[i].Replica && !m.Gone }
-		g.Members[i].First, g.Members[i].Gone = false, !u.Members && !slices.ContainsFunc(before, has)
+		g.Members[i].First = false
+		g.Members[i].Gone = !u.Members && !slices.ContainsFunc(before, has)
 		g.LastReplica = max(g.LastReplica, g.Members[i].Replica)
 	}
-	d.knowNodes(g.Members)
+	d.addUnknownNodes(g.Members)
 	d.putGroup(g)
 	o, pending := d.PendingFor(g.ID)
 	if b, recovers := o.Body.(Recover); pending && recovers && c.Epoch >= b.Epoch {
@@ -111,8 +112,8 @@ func (d *draft) commitChange(o Operation, c ChangeMembership) error {
 	return nil
 }
 
-// unassign withdraws the replicas that a change would have added, so that nodes need
-// not run them. If the change goes through after all, observe marks them as Gone.
+// unassign withdraws the replicas that a change would have added, so that nodes need not run them. If the change
+// still takes effect, observe marks them as Gone.
 func (d *draft) unassign(c ChangeMembership) {
 	g, ok := d.Group(c.Group)
 	if !ok || c.Added == 0 || g.Epoch != c.Epoch || c.Added > len(c.Members) {
@@ -159,15 +160,14 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	return nil
 }
 
-// SortedMembers returns members ascending by replica.
+// SortedMembers returns a copy of members, sorted by replica ID.
 func SortedMembers(members []shardmap.Member) []shardmap.Member {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b shardmap.Member) int { return cmp.Compare(a.Replica, b.Replica) })
 	return sorted
 }
 
-// SameMembers reports whether two memberships have the same voters and learners. Both
-// must be ascending.
+// SameMembers reports whether two memberships have the same voters and learners. Both must be sorted by replica ID.
 func SameMembers(a, b []shardmap.Member) bool {
 	return slices.EqualFunc(a, b, func(a, b shardmap.Member) bool {
 		return a.Replica == b.Replica && a.Node == b.Node && a.Learner == b.Learner

@@ -8,24 +8,29 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Limits of moves.
 const (
-	movesKept     = 1_000 // that have ended; then the oldest is deleted
-	movesMax      = 256   // that the planner has active; it continues when some have ended
-	ordersMax     = 4_096 // active moves, with those of operators; then an order is refused
-	MovesPerGroup = 2     // that run at once out of a group, and as many into it
-	MovesPerNode  = 6     // likewise for the groups that one node should lead, without stalled moves
-	MovesAtOnce   = 32    // that run at once in all, without stalled moves
+	// movesKept limits the stored moves that have ended. The oldest is deleted first.
+	movesKept = 1_000
+	// movesMax limits the active moves of the planner. It plans more when some have ended.
+	movesMax = 256
+	// ordersMax limits all active moves, including those of operators. Further orders are refused.
+	ordersMax = 4_096
+	// MovesPerGroup limits the running moves out of a group, and separately those into it.
+	MovesPerGroup = 2
+	// MovesPerNode is the same limit for all groups with the same preferred leader. Stalled moves do not count.
+	MovesPerNode = 6
+	// MovesAtOnce limits the running moves in the whole cluster. Stalled moves do not count.
+	MovesAtOnce = 32
 )
 
-// beginMoves gives the oldest moves their turn, as far as the limits allow.
+// beginMoves begins the oldest waiting moves, as far as the limits allow.
 func (d *draft) beginMoves() {
-	busy := moveLoad{groups: make(map[way]int), nodes: make(map[way]int)}
+	busy := moveLoad{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
 	for _, m := range d.MovesUnderWay() {
 		busy.add(&d.State, m)
 	}
 	for _, m := range d.Moves {
-		if m.Active() && !m.Begun && busy.has(&d.State, m) {
+		if m.Active() && !m.Begun && busy.hasRoom(&d.State, m) {
 			m.Begun, m.Turn = true, d.Time
 			busy.add(&d.State, m)
 			d.putMove(m)
@@ -33,8 +38,8 @@ func (d *draft) beginMoves() {
 	}
 }
 
-// way is a group or node with a direction: out of it or into it.
-type way struct {
+// moveEnd identifies a group or node as the source or the target of moves.
+type moveEnd struct {
 	id   uint64
 	into bool
 }
@@ -42,31 +47,30 @@ type way struct {
 // moveLoad counts the moves that are running.
 type moveLoad struct {
 	all           int
-	groups, nodes map[way]int
+	groups, nodes map[moveEnd]int
 }
 
 func (l *moveLoad) add(s *State, m Move) {
-	l.groups[way{uint64(m.From), false}]++
-	l.groups[way{uint64(m.To), true}]++
+	l.groups[moveEnd{uint64(m.From), false}]++
+	l.groups[moveEnd{uint64(m.To), true}]++
 	if !m.Stalled {
 		l.all++
-		l.nodes[s.leadWay(m.From, false)]++
-		l.nodes[s.leadWay(m.To, true)]++
+		l.nodes[s.leaderEnd(m.From, false)]++
+		l.nodes[s.leaderEnd(m.To, true)]++
 	}
 }
 
-// has reports whether there is room for another move.
-func (l *moveLoad) has(s *State, m Move) bool {
-	free := func(w way) bool { return w.id == 0 || l.nodes[w] < MovesPerNode }
-	return l.all < MovesAtOnce && l.groups[way{uint64(m.From), false}] < MovesPerGroup && l.groups[way{uint64(m.To), true}] < MovesPerGroup &&
-		free(s.leadWay(m.From, false)) && free(s.leadWay(m.To, true))
+// hasRoom reports whether the limits allow m to begin.
+func (l *moveLoad) hasRoom(s *State, m Move) bool {
+	free := func(w moveEnd) bool { return w.id == 0 || l.nodes[w] < MovesPerNode }
+	return l.all < MovesAtOnce && l.groups[moveEnd{uint64(m.From), false}] < MovesPerGroup && l.groups[moveEnd{uint64(m.To), true}] < MovesPerGroup &&
+		free(s.leaderEnd(m.From, false)) && free(s.leaderEnd(m.To, true))
 }
 
-// leadWay returns the direction of a move at the preferred leader of its group; id 0:
-// there is none.
-func (s *State) leadWay(id raft.GroupID, into bool) way {
+// leaderEnd returns the moveEnd of a group's preferred leader. Its id is 0 if the group has none.
+func (s *State) leaderEnd(id raft.GroupID, into bool) moveEnd {
 	g, _ := s.Group(id)
-	return way{uint64(g.Preferred), into}
+	return moveEnd{uint64(g.Preferred), into}
 }
 
 // forgetMoves deletes the oldest ended moves beyond the limit.
@@ -89,7 +93,8 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	}
 	if m, moving := d.moveOf(c.Shard); moving && m.To == c.To && !m.Cancel && d.owners()[c.Shard] == c.To {
 		if _, pinned := slices.BinarySearch(d.Config().Pinned, c.Shard); pinned {
-			return Ordered{Move: m.ID, Config: d.Config().Num}, nil // a repetition: the first answer may have been lost
+			// This is a retry. The first response may have been lost.
+			return Ordered{Move: m.ID, Config: d.Config().Num}, nil
 		}
 	}
 	if err := d.checkOrder(c); err != nil {
@@ -124,7 +129,7 @@ func (d *draft) unpin(shard shardmap.ShardID) (Ordered, error) {
 	return Ordered{Config: d.Config().Num}, nil
 }
 
-// checkOrder refuses a move that is impossible, and says what is possible.
+// checkOrder refuses an impossible move. The error says what the operator can do instead.
 func (d *draft) checkOrder(c OrderMove) error {
 	if len(d.Configs) == 0 {
 		return Stalef("the cluster has no groups yet: they are created when enough nodes are up")
@@ -226,7 +231,8 @@ func (d *draft) cancelMove(c CancelMove) error {
 	}
 	m.Cancel = true
 	if !m.Begun {
-		m.State, m.Ended = MoveCancelled, d.Time // only the config group knows it
+		// The groups do not know of the move yet, so it can end at once.
+		m.State, m.Ended = MoveCancelled, d.Time
 	}
 	d.putMove(m)
 	reason := fmt.Sprintf("an operator wants move %d cancelled: shard %d stays at group %d", m.ID, m.Shard, m.From)
@@ -266,8 +272,9 @@ func (d *draft) reportMove(c ReportMove) error {
 	if !ok || !m.Active() || c.State == MoveOrdered || c.State == m.State {
 		return nil
 	}
-	if _, doubted := d.doubt(m.To); doubted && m.State == MoveServed && c.State != MoveDone {
-		m.State, m.Ended = MoveFailed, d.Time // the target was recovered from a state before the move
+	if _, inDoubt := d.doubt(m.To); inDoubt && m.State == MoveServed && c.State != MoveDone {
+		// The target was recovered from a state before the move.
+		m.State, m.Ended = MoveFailed, d.Time
 		d.putMove(m)
 		d.addMoveEvent(m, "move-failed", fmt.Sprintf("group %d has lost the shard again", m.To))
 		return nil
@@ -275,7 +282,8 @@ func (d *draft) reportMove(c ReportMove) error {
 	if m.State == MoveServed && c.State != MoveDone {
 		return Invalidf("move %d cannot be %v: it is %v", m.ID, c.State, m.State)
 	}
-	m.Pause = max(m.Pause, c.Pause) // a new leader of the target knows only the end of the pause
+	// A new leader of the target has seen only the end of the pause.
+	m.Pause = max(m.Pause, c.Pause)
 	if c.Bytes >= 0 {
 		m.Bytes = c.Bytes
 	}
@@ -336,7 +344,7 @@ func withoutPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.Sh
 	return slices.DeleteFunc(slices.Clone(pinned), func(s shardmap.ShardID) bool { return s == shard })
 }
 
-// withPin returns pinned, which is ascending, with a shard added.
+// withPin returns the sorted slice pinned with a shard added.
 func withPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
 	i, found := slices.BinarySearch(pinned, shard)
 	if found {

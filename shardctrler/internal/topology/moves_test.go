@@ -12,11 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// afterBringUp is a cluster of four nodes with four groups and 512 shards.
+// afterBringUp returns a cluster of four nodes with four groups and 512 shards.
 func afterBringUp(t testing.TB) *run {
 	t.Helper()
 	r := newRun()
-	for _, c := range storyOfAGroup(t) {
+	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	return r
@@ -31,14 +31,14 @@ func (r *run) must(t testing.TB, c Command) any {
 	return answer
 }
 
-// refuses applies a command that must be refused, and change nothing.
+// refuses checks that a command is refused with a text that contains why, and that it changes nothing.
 func (r *run) refuses(t testing.TB, c Command, why string) {
 	t.Helper()
 	before := *r.state
 	err, refused := r.apply(c).(error)
 	switch {
 	case !refused || !strings.Contains(err.Error(), why):
-		t.Errorf("%+v was answered %v; it should say %q", c, err, why)
+		t.Errorf("%+v: got %v, want an error with %q", c, err, why)
 	case r.state.Revision != before.Revision || len(r.state.Moves) != len(before.Moves) || r.state.LastEvent != before.LastEvent:
 		t.Errorf("%+v was refused and has changed something", c)
 	}
@@ -84,7 +84,7 @@ func TestOrderMove(t *testing.T) {
 	index := r.state.LastEvent
 	r.must(t, ReportMove{Move: m.ID, State: MoveDone})
 	if r.state.LastEvent != index {
-		t.Error("what was reported already is an event")
+		t.Error("a repeated report produced an event")
 	}
 }
 
@@ -96,7 +96,7 @@ func TestCancelMove(t *testing.T) {
 		r.must(t, CancelMove{Move: id})
 		r.must(t, CancelMove{Move: id})
 		if c := r.state.Config(); c.Num != 3 || c.Owners[0] != from || len(c.Pinned) != 0 {
-			t.Errorf("config %d wants the shard at %d, and pinned are %v", c.Num, c.Owners[0], c.Pinned)
+			t.Errorf("config %d assigns the shard to group %d, and pins %v", c.Num, c.Owners[0], c.Pinned)
 		}
 		end, wanted, generation := MoveCancelled, from, shardmap.Generation(1)
 		if late {
@@ -107,23 +107,23 @@ func TestCancelMove(t *testing.T) {
 			t.Errorf("late %v: the shard is %+v", late, at)
 		}
 		if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
-			t.Errorf("late %v: what was decided is not left alone: %+v", late, planned)
+			t.Errorf("late %v: got the plan %+v, want none", late, planned)
 		}
 	}
 }
 
-// An order that is taken back leaves the pin that there was; one that asks for no
-// group takes it away.
+// Cancelling a move restores the earlier pin. An order without a target group removes the pin.
 func TestUnpin(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.must(t, ReportMove{Move: r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move, State: MoveDone, Bytes: -1})
 	r.must(t, CancelMove{Move: r.must(t, OrderMove{Shard: 0, To: from}).(Ordered).Move})
 	if pinned := r.state.Config().Pinned; !slices.Equal(pinned, []shardmap.ShardID{0}) {
-		t.Fatalf("pinned are %v", pinned)
+		t.Fatalf("got the pinned shards %v, want [0]", pinned)
 	}
 	num := r.state.Config().Num
-	for range 2 { // the second time there is nothing to do
+	// The second order has nothing to do.
+	for range 2 {
 		if ordered := r.must(t, OrderMove{}).(Ordered); ordered.Move != 0 || ordered.Config != num+1 || len(r.state.Config().Pinned) != 0 {
 			t.Errorf("%+v makes %+v", ordered, r.state.Config())
 		}
@@ -131,7 +131,7 @@ func TestUnpin(t *testing.T) {
 	r.refuses(t, OrderMove{Shard: 1 << 40}, "no shard")
 }
 
-// A queued move goes nowhere that its shard is not wanted any more.
+// A queued move is cancelled when its shard is no longer assigned to the target.
 func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -144,12 +144,11 @@ func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 	}
 	r.must(t, RemoveGroup{Group: to})
 	if m, _ := r.state.Move(queued.ID); m.State != MoveCancelled {
-		t.Errorf("it goes to a group that is being removed: %+v", m)
+		t.Errorf("the move still goes to a group that is being removed: %+v", m)
 	}
 }
 
-// However many groups a node leads, what moves out of them and into them at once is
-// bounded.
+// The concurrent moves of a node are limited, however many groups it leads.
 func TestMovesAtANode(t *testing.T) {
 	d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
 	groups := slices.Clone(d.replicaGroups())
@@ -175,16 +174,16 @@ func TestARefusedShardStays(t *testing.T) {
 		t.Errorf("the shard is %+v", at)
 	}
 	if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
-		t.Errorf("it is tried again: %+v", planned)
+		t.Errorf("the failed move is planned again: %+v", planned)
 	}
 }
 
-// Whatever is ordered, cancelled and reported: a shard has one move at a time,
-// its generations only grow, no limit is passed, and what is under way stays so.
+// For any sequence of orders, cancellations and reports, a shard has at most one active move and its generation
+// only grows. No limit is exceeded, and a move that has begun never goes back to waiting.
 func TestMovesInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRun()
-		for _, c := range storyOfFewShards() {
+		for _, c := range smallBringUpCommands() {
 			r.apply(c)
 		}
 		for range rapid.IntRange(1, 120).Draw(t, "steps") {
@@ -210,24 +209,24 @@ func TestMovesInAnyOrder(t *testing.T) {
 	})
 }
 
-func storyOfFewShards() []Command {
-	story := []Command{initCommand(16, 1, 4)}
+func smallBringUpCommands() []Command {
+	commands := []Command{initCommand(16, 1, 4)}
 	r := newRun()
-	r.apply(story[0])
+	r.apply(commands[0])
 	for range 8 {
 		planned := Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {
 			break
 		}
-		story = append(story, Commit{Operations: planned})
-		r.apply(story[len(story)-1])
+		commands = append(commands, Commit{Operations: planned})
+		r.apply(commands[len(commands)-1])
 		for _, o := range r.state.Operations {
 			done := Finish{Operation: o.ID, Done: true}
-			story = append(story, done)
+			commands = append(commands, done)
 			r.apply(done)
 		}
 	}
-	return story
+	return commands
 }
 
 func anyMove(t *rapid.T, s *State) OperationID {
@@ -257,29 +256,30 @@ func checkMoves(t *rapid.T, before, after *State) {
 		}
 	}
 	from, into := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
-	under := after.MovesUnderWay()
-	for _, m := range under {
-		if from[m.From]++; from[m.From] > MovesPerGroup {
-			t.Fatalf("too many moves from group %d: %+v", m.From, under)
+	underWay := after.MovesUnderWay()
+	for _, m := range underWay {
+		from[m.From]++
+		if from[m.From] > MovesPerGroup {
+			t.Fatalf("too many moves from group %d: %+v", m.From, underWay)
 		}
-		if into[m.To]++; into[m.To] > MovesPerGroup {
-			t.Fatalf("too many moves into group %d: %+v", m.To, under)
+		into[m.To]++
+		if into[m.To] > MovesPerGroup {
+			t.Fatalf("too many moves into group %d: %+v", m.To, underWay)
 		}
 	}
-	for _, m := range under {
+	for _, m := range underWay {
 		if was, known := before.Move(m.ID); (!known || !was.Begun) && after.Config().Owners[m.Shard] != m.To {
 			t.Fatalf("move %d begins, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, after.Config().Owners[m.Shard], m)
 		}
 	}
 	for _, m := range before.MovesUnderWay() {
-		if now, ok := after.Move(m.ID); ok && now.Active() && !slices.ContainsFunc(under, func(u Move) bool { return u.ID == m.ID }) {
+		if now, ok := after.Move(m.ID); ok && now.Active() && !slices.ContainsFunc(underWay, func(u Move) bool { return u.ID == m.ID }) {
 			t.Fatalf("move %d was under way and has to wait", m.ID)
 		}
 	}
 }
 
-// A move that makes no progress has its place at its own groups, and takes none
-// from others.
+// A stalled move counts toward the limits of its own groups, but not toward any others.
 func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 	d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
 	for i := range MovesAtOnce + 8 {
@@ -287,18 +287,18 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 		d.putMove(Move{ID: OperationID(1_000 + i), Shard: shardmap.ShardID(i), From: from, To: from + 1})
 	}
 	d.beginMoves()
-	under := d.MovesUnderWay()
-	if len(under) != MovesAtOnce {
-		t.Fatalf("%d moves are under way at once", len(under))
+	underWay := d.MovesUnderWay()
+	if len(underWay) != MovesAtOnce {
+		t.Fatalf("%d moves are under way at once", len(underWay))
 	}
-	for _, m := range under {
+	for _, m := range underWay {
 		if err := d.stallMove(StallMove{Move: m.ID, Stalled: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	d.beginMoves()
 	if n := len(d.MovesUnderWay()); n != MovesAtOnce+8 {
-		t.Errorf("%d moves are under way, %d of them stalled", n, len(under))
+		t.Errorf("%d moves are under way, %d of them stalled", n, len(underWay))
 	}
 
 	r := afterBringUp(t)
@@ -314,7 +314,7 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 	}
 }
 
-// However many moves wait behind one that is stalled, others are planned.
+// Other moves are planned, however many moves wait behind a stalled one.
 func TestOthersArePlannedBesideStalledMoves(t *testing.T) {
 	for _, stalled := range []bool{false, true} {
 		d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
@@ -329,7 +329,7 @@ func TestOthersArePlannedBesideStalledMoves(t *testing.T) {
 		s, _ := d.finish()
 		planned := Plan(s, allUp(s))
 		if starts := slices.ContainsFunc(planned, func(o Operation) bool { return o.Body.Kind() == "move" }); starts != stalled {
-			t.Errorf("stalled %v: planned is %+v", stalled, planned)
+			t.Errorf("stalled %v: got the plan %+v", stalled, planned)
 		}
 	}
 }
@@ -347,14 +347,14 @@ func TestExplainShard(t *testing.T) {
 	x, _ = ExplainShard(r.state, Observed{}, 7)
 	for _, want := range []string{fmt.Sprintf("it is in group %d (generation", from), fmt.Sprintf("assigned to group %d since config 2", to), "pinned", fmt.Sprintf("move %d from group", id)} {
 		if !strings.Contains(text(x), want) {
-			t.Errorf("it does not say %q:\n%s", want, text(x))
+			t.Errorf("the explanation lacks %q:\n%s", want, text(x))
 		}
 	}
 	if len(x.Events) != 1 || x.Events[0].Kind != "move" {
 		t.Errorf("events %+v", x.Events)
 	}
 	if _, err := ExplainShard(r.state, Observed{}, 9999); err == nil {
-		t.Error("a shard that is none is explained")
+		t.Error("ExplainShard accepted a shard that does not exist")
 	}
 }
 

@@ -49,8 +49,9 @@ func (c Init) Check() error {
 	if c.Replicas == 0 || c.Replicas > replicasMax {
 		return Invalidf("%d replicas: want 1 to %d", c.Replicas, replicasMax)
 	}
-	if most := min(c.Shards, groupsMax-1); c.Groups == 0 || c.Groups > most { // the config group counts, too
-		return Invalidf("%d groups for %d shards: want 1 to %d", c.Groups, c.Shards, most)
+	// groupsMax includes the config group.
+	if limit := min(c.Shards, groupsMax-1); c.Groups == 0 || c.Groups > limit {
+		return Invalidf("%d groups for %d shards: want 1 to %d", c.Groups, c.Shards, limit)
 	}
 	return c.First.Check()
 }
@@ -82,7 +83,8 @@ func (d *draft) register(c Register) (Registered, error) {
 	case len(d.Nodes) >= nodesMax && !d.forgetNode():
 		return Registered{}, ErrTooManyNodes
 	}
-	id := c.Node // given before the config group was recovered
+	// A node keeps an ID that it got before the config group was recovered.
+	id := c.Node
 	if id == 0 {
 		d.LastNode++
 		id = d.LastNode
@@ -92,10 +94,9 @@ func (d *draft) register(c Register) (Registered, error) {
 	return Registered{ClusterID: d.ClusterID, Node: id}, nil
 }
 
-// forgetNode makes room for a node: it deletes the node that was removed first and has
-// no replicas, and reports whether there was one. If that node comes back, it is
-// refused, because it names an ID that no node has. A node whose ID the lost part of a
-// recovered log may have given out would not be refused, so it is kept.
+// forgetNode makes room for a new node by deleting the record of the first removed node that has no replicas. It
+// reports whether there was one. If the deleted node comes back, it is refused, because its ID is unknown. That
+// does not hold for IDs that the lost part of a recovered log may have assigned, so such nodes are kept.
 func (d *draft) forgetNode() bool {
 	i := slices.IndexFunc(d.Nodes, func(n Node) bool {
 		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.has(uint64(n.ID)) && d.replicasAt(n.ID) == 0
@@ -107,8 +108,7 @@ func (d *draft) forgetNode() bool {
 	return true
 }
 
-// CheckRegister finds the node that registers, if it is known, and the reason to refuse
-// it, if there is one.
+// CheckRegister returns the registering node if it is already known, or the reason to refuse it.
 func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) {
 	if err := c.Registration.Check(); err != nil {
 		return Node{}, false, err
@@ -120,18 +120,20 @@ func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) 
 		return Node{}, false, fmt.Errorf("%w: it belongs to %s, and this cluster is %s", ErrOtherCluster, c.ClusterID, s.ClusterID)
 	}
 	known, isKnown = s.byRandomID(c.RandomID)
-	named, given := s.node(c.Node)
-	given = given && named.RandomID != "" // otherwise knowNodes has added it
+	named, idTaken := s.node(c.Node)
+	// A node without a random ID is a placeholder that addUnknownNodes has added.
+	idTaken = idTaken && named.RandomID != ""
 	switch {
 	case isKnown && known.State == shardmap.NodeRemoved:
 		return Node{}, false, ErrNodeRemoved
 	case isKnown && c.Node != 0 && c.Node != known.ID:
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d, but its random ID is that of node %d", ErrUnknownNode, c.Node, known.ID)
-	case !isKnown && c.Node != 0 && (given || !s.Lost.Nodes.has(uint64(c.Node))):
+	case !isKnown && c.Node != 0 && (idTaken || !s.Lost.Nodes.has(uint64(c.Node))):
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d", ErrUnknownNode, c.Node)
 	}
 	other, taken := s.byName(c.Name)
-	rebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == "" // See Rebuild.
+	// Rebuild adds nodes without their random IDs.
+	rebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == ""
 	if taken && other.RandomID != c.RandomID && !rebuilt {
 		return Node{}, false, &NameTakenError{Name: c.Name, Node: other.ID}
 	}
@@ -149,7 +151,7 @@ func (d *draft) registerAgain(known Node, now Registration) Registered {
 	return Registered{ClusterID: d.ClusterID, Node: known.ID}
 }
 
-// String is stored in events, so it must not change.
+// String formats the registration. The text is stored in events, so it must not change.
 func (r Registration) String() string {
 	return fmt.Sprintf("name %q zone %q addr %s gossip %s resp %s http %s version %s",
 		r.Name, r.Zone, r.Addr, r.GossipAddr, r.RespAddr, r.HTTPAddr, r.Version)
@@ -180,13 +182,14 @@ func (d *draft) drainNode(c DrainNode) error {
 		return Invalidf("there is no node %d", c.Node)
 	case c.Back && !n.Drain:
 		return Invalidf("node %d is not being drained: it is %v", c.Node, n.State)
-	case !c.Back && n.Drain: // a repetition: the first answer may have been lost
+	case !c.Back && n.Drain:
+		// This is a retry. The first response may have been lost.
 		return nil
 	case !c.Back && n.State == shardmap.NodeDown:
 		return Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", c.Node, n.Name)
 	}
 	if !c.Back {
-		if err := d.canDoWithout(n); err != nil {
+		if err := d.checkDrain(n); err != nil {
 			return err
 		}
 	}
@@ -206,8 +209,8 @@ func (d *draft) drainNode(c DrainNode) error {
 	return nil
 }
 
-// canDoWithout refuses to drain a node if the other nodes could not hold all replicas.
-func (d *draft) canDoWithout(n Node) error {
+// checkDrain refuses to drain a node if the other nodes could not hold all replicas.
+func (d *draft) checkDrain(n Node) error {
 	left := uint64(0)
 	for _, other := range d.Nodes {
 		if other.ID != n.ID && other.State == shardmap.NodeUp {
@@ -237,7 +240,8 @@ func (d *draft) removeNode(c RemoveNode) error {
 	case !ok:
 		return Invalidf("there is no node %d", c.Node)
 	case n.State == shardmap.NodeRemoved:
-		return nil // a repetition: the node that answered first may be this one, which has stopped
+		// This is a retry. The first attempt may have gone through the removed node, which has stopped.
+		return nil
 	}
 	has := d.replicasAt(n.ID)
 	if has > 0 && n.State == shardmap.NodeDraining {
@@ -247,7 +251,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 		return Stalef("node %d is %v and has %d replicas: drain it first with `flotilla node drain %s`", n.ID, n.State, has, n.Name)
 	}
 	if has > 0 {
-		if err := d.quorumsWithout(n); err != nil {
+		if err := d.checkQuorumsWithout(n); err != nil {
 			return err
 		}
 	}
@@ -259,24 +263,24 @@ func (d *draft) removeNode(c RemoveNode) error {
 	return nil
 }
 
-// quorumsWithout refuses to remove a node if a group would have no majority without it.
-func (d *draft) quorumsWithout(n Node) error {
+// checkQuorumsWithout refuses to remove a node if a group would have no majority without it.
+func (d *draft) checkQuorumsWithout(n Node) error {
 	for _, g := range d.Groups {
-		voters, up, concerned := 0, 0, false
+		voters, up, isVoter := 0, 0, false
 		for _, m := range g.Members {
 			if m.Learner {
 				continue
 			}
 			voters++
 			if m.Node == n.ID {
-				concerned = true
+				isVoter = true
 				continue
 			}
 			if at, ok := d.node(m.Node); ok && (at.State == shardmap.NodeUp || at.State == shardmap.NodeDraining) {
 				up++
 			}
 		}
-		if concerned && up <= voters/2 && !(g.Leaving && len(d.ShardsOf(g.ID)) == 0) {
+		if isVoter && up <= voters/2 && !(g.Leaving && len(d.ShardsOf(g.ID)) == 0) {
 			return Stalef("group %d would have no majority: %d of its %d voters are up without node %d. Bring back this node or another one of the group first", g.ID, up, voters, n.ID)
 		}
 	}

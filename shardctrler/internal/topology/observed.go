@@ -9,15 +9,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Observed is what the planner knows of the running cluster. It is always incomplete:
-// what it does not contain is unknown.
+// Observed is what the planner knows of the running cluster. It is always incomplete, and anything that it omits is
+// unknown.
 type Observed struct {
-	Nodes  []ObservedNode  // ascending by ID
-	Groups []ObservedGroup // ascending by ID; only those whose leader has reported
-	// Quiet is how long no config was made and no shard moved, as far as is known here.
-	// Loads that were measured earlier no longer apply.
+	// Nodes is sorted by ID.
+	Nodes []ObservedNode
+	// Groups is sorted by ID. It has only the groups whose leaders have reported.
+	Groups []ObservedGroup
+	// Quiet is the time since a config was last created or a shard last moved, as far as this node knows. Loads
+	// that were measured before that no longer apply.
 	Quiet time.Duration
-	// Steady is how long no node has joined, was drained or was removed, as far as is known here.
+	// Steady is the time since a node last joined, was drained or was removed, as far as this node knows.
 	Steady time.Duration
 }
 
@@ -42,12 +44,12 @@ func (o *Observed) group(id raft.GroupID) (ObservedGroup, bool) {
 type ObservedNode struct {
 	ID    raft.NodeID
 	Alive bool
-	// Silent is how long it has not responded; 0 if Alive.
+	// Silent is how long the node has not responded. It is 0 if Alive is true.
 	Silent time.Duration
-	// Ready: its last report said that it serves everything it should. A node that
-	// is starting or stopping is not ready.
+	// Ready is true if the node's last report said that it serves everything it should. A node that is starting or
+	// stopping is not ready.
 	Ready bool
-	// Cores are those that it may use; 0: it has not reported yet.
+	// Cores is the number of cores that the node may use, or 0 if it has not reported yet.
 	Cores uint64
 	// Millicores limits Cores, in thousandths of a core. It is 0 if there is no limit.
 	Millicores uint64
@@ -61,30 +63,30 @@ type ObservedGroup struct {
 	Term   raft.Term
 	Epoch  uint64
 	Joint  bool
-	// Members are ascending by replica.
+	// Members is sorted by replica ID.
 	Members []ObservedMember
-	// Hold: the leader is new, or a transfer has just failed, so leadership must not
-	// be transferred now.
+	// Hold is true if leadership must not be transferred now, because the leader is new or a transfer has just
+	// failed.
 	Hold bool
-	// Loads are those of its shards, ascending; a shard without load may be left out.
-	// Measured is how long the leader has measured them. Over is how long the group
-	// has had far more load than the others.
+	// Measured is how long the leader has been measuring the loads. Over is how long the group has had far more
+	// load than the others. Loads holds the load of each shard, sorted by shard, and may omit idle shards.
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad
-	// Cooling: it was hot less than CoolFor ago.
+	// Cooling is true if the group was hot less than CoolFor ago.
 	Cooling bool
 	Size    GroupSize
 }
 
-// Hot reports whether the group has long had far more load than the others.
+// Hot reports whether the group has had far more load than the others for at least loadSettle.
 func (g ObservedGroup) Hot() bool { return g.Over >= loadSettle }
 
 // ObservedMember is a member as its leader sees it.
 type ObservedMember struct {
 	shardmap.Member
-	Lag int64 // entries behind the leader; -1: unknown
-	// Stalled: it is a learner that has made no progress for a long time.
+	// Lag is how many entries the member is behind the leader, or -1 if that is unknown.
+	Lag int64
+	// Stalled is true for a learner that has made no progress for a long time.
 	Stalled bool
 	// Damaged is true if a part of its data is unreadable or wrong.
 	Damaged bool

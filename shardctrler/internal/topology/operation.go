@@ -10,27 +10,32 @@ import (
 // take effect at once. The others are pending until the leader of their group has
 // carried them out or refused them.
 type Operation struct {
-	ID       OperationID // 0 until committed
-	At       int64       // when it was committed, unix milliseconds
-	Reason   string      // for people: nothing may depend on its wording
-	Body     Body
-	Decision DecisionID // that it is part of; 0 until committed
+	// ID is 0 until the operation is committed.
+	ID OperationID
+	// At is when the operation was committed, in Unix milliseconds.
+	At int64
+	// Reason is for people to read. No code may depend on its wording.
+	Reason string
+	Body   Body
+	// Decision is the decision that the operation belongs to. It is 0 until the operation is committed.
+	Decision DecisionID
 }
 
-// Group returns the group whose leader carries the operation out; false: it takes
-// effect by being committed.
+// Group returns the group whose leader carries out the operation. It returns false for an operation that takes
+// effect when it is committed.
 func (o Operation) Group() (raft.GroupID, bool) { return o.Body.onGroup() }
 
-// Body says what an operation does. The types in this file are all there are.
+// Body says what an operation does. All implementations are in this package.
 type Body interface {
-	// Kind is the word for it in events. It is stored, so it must not change.
+	// Kind returns the operation's name in events. It is stored, so it must not change.
 	Kind() string
-	// onGroup is Operation.Group.
+	// onGroup implements Operation.Group.
 	onGroup() (raft.GroupID, bool)
-	tag() byte // that it is stored with
+	// tag returns the tag that identifies the body in the log.
+	tag() byte
 }
 
-// These take effect by being committed.
+// The following operations take effect when they are committed.
 
 // CreateGroups creates the first groups and the first config.
 type CreateGroups struct {
@@ -60,16 +65,19 @@ type SetPreferred struct {
 
 // StartMove begins a [Move] of a shard to the group that the config assigns it to.
 type StartMove struct {
-	Shard      shardmap.ShardID
-	From       raft.GroupID
-	To         raft.GroupID
-	Generation shardmap.Generation // at From
+	Shard shardmap.ShardID
+	From  raft.GroupID
+	To    raft.GroupID
+	// Generation is the shard's generation in the source group.
+	Generation shardmap.Generation
 }
 
 // Reassign assigns shards to other groups to balance the load. It makes one config.
 type Reassign struct {
-	Config   shardmap.ConfigNum // that it was planned for
-	Shards   []Reassigned       // ascending
+	// Config is the config that the operation was planned for.
+	Config shardmap.ConfigNum
+	// Shards is sorted by shard.
+	Shards   []Reassigned
 	Expected Expectation
 }
 
@@ -81,15 +89,19 @@ type Reassigned struct {
 
 // Expectation is the load that a Reassign should leave a group with.
 type Expectation struct {
-	Group  raft.GroupID // 0: there is no expectation
+	// Group is 0 if there is no expectation.
+	Group  raft.GroupID
 	Weight uint64
 }
 
 // NoteEffect records what a Reassign has achieved.
 type NoteEffect struct {
-	Config shardmap.ConfigNum // that the Reassign made
-	Has    uint64             // the load of the expected group
-	Others uint64             // the highest load of another group
+	// Config is the config that the Reassign created.
+	Config shardmap.ConfigNum
+	// Has is the measured load of the group in the Expectation.
+	Has uint64
+	// Others is the highest load of any other group.
+	Others uint64
 }
 
 // DestroyGroup deletes a group that is being removed and has no shards left.
@@ -119,7 +131,7 @@ func (Reassign) onGroup() (raft.GroupID, bool)     { return 0, false }
 func (NoteEffect) onGroup() (raft.GroupID, bool)   { return 0, false }
 func (DestroyGroup) onGroup() (raft.GroupID, bool) { return 0, false }
 
-// These are carried out by the leader of their group.
+// The following operations are carried out by the leader of their group.
 
 // Birth tells a new group which shards it starts with.
 type Birth struct {
@@ -130,7 +142,8 @@ type Birth struct {
 // TransferLeader transfers the leadership of a group to a node.
 type TransferLeader struct {
 	Group raft.GroupID
-	Epoch uint64 // of the membership that it was planned for
+	// Epoch is the membership epoch that the operation was planned for.
+	Epoch uint64
 	To    raft.NodeID
 }
 
@@ -138,10 +151,11 @@ type TransferLeader struct {
 // change. A member with replica ID 0 is new, and gets its ID when the operation is
 // committed.
 type ChangeMembership struct {
-	Group   raft.GroupID
-	Epoch   uint64 // of the membership that it was planned for
+	Group raft.GroupID
+	// Epoch is the membership epoch that the operation was planned for.
+	Epoch   uint64
 	Members []shardmap.Member
-	// Added is how many members are new, once they have IDs: those with the highest.
+	// Added is the number of new members. It is set when they get their IDs, which are the highest in Members.
 	Added int
 }
 
@@ -152,8 +166,10 @@ type Recover struct {
 	Group   raft.GroupID
 	Node    raft.NodeID
 	Replica raft.ReplicaID
-	Epoch   uint64         // of the new membership
-	Floor   raft.ReplicaID // above the IDs of all its replicas so far
+	// Epoch is the epoch of the new membership.
+	Epoch uint64
+	// Floor is higher than every replica ID that the group has used.
+	Floor raft.ReplicaID
 }
 
 // Settle asks a group in doubt which shards it has, and tells it to delete those that

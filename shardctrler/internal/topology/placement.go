@@ -12,16 +12,17 @@ import (
 type Site struct {
 	ID   raft.NodeID
 	Zone string
-	Load int // replicas it has
+	// Load is the number of replicas on the node.
+	Load int
 }
 
 func isAmong(sites []Site, id raft.NodeID) bool {
 	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
 }
 
-// pickSites chooses n different nodes for a group that already has replicas in the sites taken. It prefers the
-// least crowded zone, then the node that comes first by compare, then the lowest ID.
-// compare also gets the sites that are chosen so far. It returns fewer if there are not enough.
+// pickSites chooses n different nodes for a group that already has replicas on the sites in taken. It prefers the
+// least crowded zone, then the node that compare orders first, then the lowest ID. compare also receives the sites
+// chosen so far. The result is shorter if there are too few sites.
 func (z zoning) pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
 	chosen := slices.Clone(taken)
 	open := slices.Clone(sites)
@@ -43,17 +44,17 @@ func (z zoning) pickSites(sites, taken []Site, n int, compare func(a, b Site, ch
 
 // emptier orders nodes by how full they would be with another replica.
 func (l *layout) emptier(a, b Site) int {
-	first, second := l.at(a.ID), l.at(b.ID)
+	first, second := l.nodeUse(a.ID), l.nodeUse(b.ID)
 	return cmp.Or(falseFirst(first.overfull(), second.overfull()), cmp.Compare(first.fill(1), second.fill(1)))
 }
 
 // placeGroups chooses the nodes of n new groups, and counts their replicas in the layout. There must be at
 // least as many live nodes as replicas.
 func (p *planner) placeGroups(n int) []NewGroup {
-	partners, e := make(partners), p.newElection()
+	partners, e := make(partners), p.newLeaderBalancer()
 	for _, g := range p.state.replicaGroups() {
 		if !g.Leaving {
-			partners.add(p.of(g.ID).nodes)
+			partners.add(p.groupUse(g.ID).nodes)
 			e.led[g.Preferred]++
 		}
 	}
@@ -67,20 +68,20 @@ func (p *planner) placeGroups(n int) []NewGroup {
 	for i := range groups {
 		for _, s := range p.zoning.pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
-			p.at(s.ID).add(1, 1)
+			p.nodeUse(s.ID).add(1, 1)
 		}
 		partners.add(groups[i].Nodes)
 		e.add(p.bestLeaders(groups[i].Nodes), 0)
 	}
 	e.fill()
-	e.even()
+	e.balance()
 	for i, leader := range e.leaders {
 		groups[i].Preferred = leader
 	}
 	return groups
 }
 
-// partners has for each node those that share a group with it.
+// partners maps each node to the nodes that share a group with it.
 type partners map[raft.NodeID]map[raft.NodeID]bool
 
 // partnersWanted is how many partners a node should have. With few, they alone take over its work and rebuild
@@ -100,8 +101,8 @@ func (p partners) add(group []raft.NodeID) {
 	}
 }
 
-// cost counts the sites that a node should not share another group with: partners while both want more, and
-// strangers after that.
+// cost counts the sites that are poor companions for a node in a new group. Those are its existing partners while
+// both nodes need more partners, and all other nodes after that.
 func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
 	for _, s := range sites {
 		if wantMore := max(len(p[id]), len(p[s.ID])) < partnersWanted; p[id][s.ID] == wantMore {
@@ -111,10 +112,10 @@ func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
 	return cost
 }
 
-// balanceShards assigns the shards to groups (ascending, at least one), so that the
-// numbers of shards differ by at most one, with the fewest moves from owners. If the
-// shards do not divide evenly, the groups with the most shards keep one more. Pinned
-// shards (ascending) stay. A group whose pinned shards exceed its share gets no others.
+// balanceShards assigns the shards to groups, so that the numbers of shards differ by at most one, with the fewest
+// moves from owners. If the shards do not divide evenly, the groups with the most shards keep one more. Pinned
+// shards stay, and a group whose pinned shards exceed its share gets no others. pinned and groups must be sorted,
+// and groups must not be empty.
 func balanceShards(owners []raft.GroupID, pinned []shardmap.ShardID, groups []raft.GroupID) []raft.GroupID {
 	quota := shardQuotas(owners, pinned, groups)
 	balanced := make([]raft.GroupID, len(owners))
@@ -156,7 +157,8 @@ func shardQuotas(owners []raft.GroupID, pinned []shardmap.ShardID, groups []raft
 	}
 	quota := make(map[raft.GroupID]int, len(groups))
 	open, left := slices.Clone(groups), len(owners)
-	for over := true; over; { // groups whose pinned shards exceed a share keep just those
+	// A group whose pinned shards exceed its share keeps just those.
+	for over := true; over; {
 		over = false
 		share := left / max(1, len(open))
 		for _, g := range open {

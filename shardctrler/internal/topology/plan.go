@@ -14,13 +14,15 @@ func Plan(s *State, o Observed) []Operation {
 	return operations
 }
 
-// Notes are what the planner cannot mend by itself, for operators.
+// Notes tell operators about problems that the planner cannot fix by itself.
 type Notes struct {
-	Warnings []string // what will do harm
-	Advice   []string // what would make the cluster work better
+	// Warnings describe problems that will do harm.
+	Warnings []string
+	// Advice describes changes that would make the cluster work better.
+	Advice []string
 }
 
-// PlanWithNotes is Plan with the planner's notes.
+// PlanWithNotes is like Plan, and also returns the planner's notes.
 func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	if !s.Initialised() {
 		return nil, Notes{}
@@ -30,7 +32,8 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	p.warnOfProbations()
 	p.createGroups()
 	p.births()
-	if !p.regroup() { // all that follows depends on the groups
+	// All further steps depend on the set of groups, so they wait if it changes.
+	if !p.regroup() {
 		p.moves()
 		p.replicas()
 		p.preferences()
@@ -38,26 +41,25 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 		p.destroy()
 		p.balanceLoad()
 		p.balanceBytes()
-		p.askDoubted()
+		p.settleDoubts()
 	}
 	return p.operations, p.notes
 }
 
-// nodeStates records which nodes went down or came back.
+// nodeStates plans the state changes of nodes that went down or came back.
 func (p *planner) nodeStates() {
 	for _, n := range p.state.Nodes {
-		switch heard := p.heard(n.ID); {
-		case (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining) && heard.Silent >= DownAfter:
-			p.add(SetNodeState{n.ID, shardmap.NodeDown}, "no message from it for %v", heard.Silent.Round(time.Second))
-		case n.State == shardmap.NodeDown && heard.Alive:
+		switch seen := p.observedNode(n.ID); {
+		case (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining) && seen.Silent >= DownAfter:
+			p.add(SetNodeState{n.ID, shardmap.NodeDown}, "no message from it for %v", seen.Silent.Round(time.Second))
+		case n.State == shardmap.NodeDown && seen.Alive:
 			p.add(SetNodeState{n.ID, shardmap.NodeUp}, "it responds again")
 		}
 	}
 }
 
-// askDoubted asks the groups in doubt for their shards, if nothing else is pending for
-// them.
-func (p *planner) askDoubted() {
+// settleDoubts asks the groups in doubt for their shards, if nothing else is pending for them.
+func (p *planner) settleDoubts() {
 	for _, u := range p.state.Doubts {
 		g, exists := p.state.Group(u.Group)
 		seen, known := p.group(u.Group)

@@ -11,22 +11,26 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides how large each group is. Groups of a fixed number are equal. If the planner owns the
-// groups, it lets them differ a little, so that the nodes store and lead equally much: whole replicas are too
-// coarse for that.
+// This file decides how large each group is. If the number of groups is fixed, all groups are equal. If the planner
+// controls the number, it lets their sizes differ a little, so that all nodes store and lead the same amount.
+// Moving whole replicas is too coarse for that.
 
-// Thresholds of balancing by bytes.
+// These are the thresholds of balancing by bytes.
 const (
-	deadBand  = 0.10 // nodes and groups that differ from the mean by less are left alone
-	bytesGain = 0.02 // of the mean: by so much one of the others must come nearer
-	// shareOff is how far the share of a group may differ from the mean. It is well below loadOver, so that a
+	// deadBand is the deviation from the mean up to which nodes and groups are left alone.
+	deadBand = 0.10
+	// bytesGain is the fraction of the mean by which a plan must improve a node or group outside the dead band.
+	bytesGain = 0.02
+	// shareTolerance is how far the share of a group may differ from the mean. It is well below overloadFactor, so that a
 	// large group does not count as overloaded.
-	shareOff = 0.12
-	loadTake = 1.2 // times the mean: a group takes no shard that would give it more load; see loadOver
+	shareTolerance = 0.12
+	// A group takes no shard that would raise its load above loadTakeFactor times the mean; see overloadFactor.
+	loadTakeFactor = 1.2
 
-	// If the number of groups is fixed, moves of fewer shards and fewer bytes are not worth a surprise.
-	shardsWorth = 8
-	bytesWorth  = 256 << 20
+	// If the number of groups is fixed, operators do not expect moves. A plan must then move at least
+	// worthwhileShards shards or worthwhileBytes bytes.
+	worthwhileShards = 8
+	worthwhileBytes  = 256 << 20
 
 	// CoolFor is how long a group that was hot takes no shards, because the load may return.
 	CoolFor = 2 * time.Minute
@@ -41,7 +45,7 @@ func (p *planner) balanceBytes() {
 	groups := s.servingGroups()
 	weights := make([]float64, len(groups))
 	for i, id := range groups {
-		weights[i] = p.of(id).weight
+		weights[i] = p.groupUse(id).weight
 	}
 	nodes, gauges := p.gauges(groups)
 	before := deviations(gauges, weights)
@@ -50,18 +54,18 @@ func (p *planner) balanceBytes() {
 	}
 	d := p.newDealer()
 	for i, share := range sharesFor(nodes, len(groups)) {
-		d.hands[i].target = share * d.weight / float64(len(groups))
+		d.serving[i].target = share * d.weight / float64(len(groups))
 	}
 	p.limitLoads(d)
 	p.keepLastShards(d)
 	moved := d.deal(len(s.Shards))
-	for i, h := range d.hands {
+	for i, h := range d.serving {
 		weights[i] = h.weight
 	}
 	after, worst := deviations(gauges, weights), -1
 	for i := range gauges {
-		mended := math.Abs(before[i]) > gauges[i].band && math.Abs(before[i])-math.Abs(after[i]) >= bytesGain
-		if mended && (worst < 0 || math.Abs(before[i]) > math.Abs(before[worst])) {
+		improved := math.Abs(before[i]) > gauges[i].band && math.Abs(before[i])-math.Abs(after[i]) >= bytesGain
+		if improved && (worst < 0 || math.Abs(before[i]) > math.Abs(before[worst])) {
 			worst = i
 		}
 	}
@@ -76,14 +80,14 @@ func (p *planner) worthwhile(moved []Reassigned) bool {
 	for _, m := range moved {
 		bytes += p.sizes.bytes[m.Shard]
 	}
-	return p.state.Policy.AutoGroups || len(moved) >= shardsWorth || bytes >= bytesWorth
+	return p.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
 }
 
-// limitLoads keeps the dealer from giving a group so much load that balanceLoad would take it away again.
+// limitLoads keeps the dealer from giving a group so much load that balanceLoad would move it away again.
 func (p *planner) limitLoads(d *dealer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
 	over, sum := Overloaded(p.state, p.observed), uint64(0)
-	for _, h := range d.hands {
+	for _, h := range d.serving {
 		seen, _ := p.group(h.id)
 		for _, l := range ownLoads(p.state.Shards, h.id, seen.Loads) {
 			d.loads[l.Shard] = l.weight()
@@ -94,23 +98,27 @@ func (p *planner) limitLoads(d *dealer) {
 			sum += h.load
 		}
 	}
-	mean := float64(sum) / float64(max(1, len(d.hands)-len(over)))
-	d.loadMax = uint64(max(loadTake*mean, loadWorth*loadTake/loadOver))
+	mean := float64(sum) / float64(max(1, len(d.serving)-len(over)))
+	d.loadMax = uint64(max(loadTakeFactor*mean, overloadMin*loadTakeFactor/overloadFactor))
 }
 
-// gauge is a sum of sizes of groups that should have a certain value: what a node stores, what it leads, or
-// what a group has.
+// gauge is a sum of group sizes with a target value. It measures what a node stores, what a node leads, or the size
+// of one group.
 type gauge struct {
-	format string // for the ID, such as "node %d stores"
+	// format describes the gauge given its id, such as "node %d stores".
+	format string
 	id     uint64
-	groups []int   // as indexes of the serving groups
-	share  float64 // the value, in groups of the mean size
-	band   float64 // the deviation that is left alone
+	// groups holds indexes into the list of serving groups.
+	groups []int
+	// share is the target value, in units of the mean group size.
+	share float64
+	// band is the tolerated deviation.
+	band float64
 }
 
 func (g *gauge) subject() string { return fmt.Sprintf(g.format, g.id) }
 
-// deviation returns by which part the gauge is above its share, given the sizes of groups whose mean is 1.
+// deviation returns the fraction by which the gauge exceeds its share. The mean of sizes must be 1.
 func (g *gauge) deviation(sizes []float64) float64 {
 	sum := 0.0
 	for _, i := range g.groups {
@@ -119,7 +127,7 @@ func (g *gauge) deviation(sizes []float64) float64 {
 	return sum/g.share - 1
 }
 
-// deviations returns that of each gauge, given the weights of the groups.
+// deviations returns the deviation of each gauge, given the weights of the groups.
 func deviations(gauges []gauge, weights []float64) []float64 {
 	sizes := slices.Clone(weights)
 	normalise(sizes)
@@ -145,7 +153,7 @@ func normalise(values []float64) {
 func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	band := deadBand
 	if p.state.Policy.AutoGroups {
-		band += shareOff
+		band += shareTolerance
 		// While a node is down or on probation, others have its replicas and leaders, perhaps only for minutes.
 		if p.demand().down == 0 && !slices.ContainsFunc(p.state.Failures, FailureRecord.onProbation) {
 			nodes = p.nodeGauges(groups)
@@ -168,20 +176,22 @@ func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
 		}
 	}
 	if counted, all := p.cores(); counted < all {
-		leads = nil // No data moves for the sake of one large machine.
+		// A single large machine must not cause data to move.
+		leads = nil
 	}
 	return slices.Concat(
 		p.gaugesOf("node %d stores", stores, func(n *nodeUse) float64 { return n.size }),
 		p.gaugesOf("node %d leads", leads, func(n *nodeUse) float64 { return n.cores }))
 }
 
-// gaugesOf returns a gauge for each node that has groups. Their shares are in proportion to part.
+// gaugesOf returns a gauge for each node that has groups. Their shares are proportional to part.
 func (p *planner) gaugesOf(format string, has map[raft.NodeID][]int, part func(*nodeUse) float64) (gauges []gauge) {
 	groups, parts := 0, 0.0
 	for _, s := range p.live {
 		if len(has[s.ID]) > 0 {
-			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: has[s.ID], share: part(p.at(s.ID)), band: deadBand})
-			groups, parts = groups+len(has[s.ID]), parts+part(p.at(s.ID))
+			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: has[s.ID], share: part(p.nodeUse(s.ID)), band: deadBand})
+			groups += len(has[s.ID])
+			parts += part(p.nodeUse(s.ID))
 		}
 	}
 	for i := range gauges {
@@ -190,11 +200,12 @@ func (p *planner) gaugesOf(format string, has map[raft.NodeID][]int, part func(*
 	return gauges
 }
 
-// Parameters of sharesFor.
 const (
 	shareRounds = 60
-	sharePull   = 0.02 // how much it counts that a group differs from the mean, compared with a node
-	shareSteep  = 0.05 // beyond this, the fourth power of a deviation counts more than its square
+	// sharePull weighs a group's deviation from the mean against a node's deviation.
+	sharePull = 0.02
+	// shareSteep is the deviation beyond which the fourth power outweighs the square.
+	shareSteep = 0.05
 )
 
 // sharesFor returns the sizes of n groups, with a mean of 1, that bring the gauges nearest to their shares. It
@@ -211,7 +222,8 @@ func sharesFor(gauges []gauge, n int) []float64 {
 			steep := off * off / (shareSteep * shareSteep)
 			for _, i := range g.groups {
 				slope[i] += off * (1 + steep) / g.share
-				curvature[i] += (1 + 3*steep) * float64(len(g.groups)) / (g.share * g.share) // if all its groups change alike
+				// This term assumes that all groups of the gauge change alike.
+				curvature[i] += (1 + 3*steep) * float64(len(g.groups)) / (g.share * g.share)
 			}
 		}
 		for i := range shares {
@@ -219,7 +231,7 @@ func sharesFor(gauges []gauge, n int) []float64 {
 		}
 		normalise(shares)
 		for i := range shares {
-			shares[i] = min(max(shares[i], 1-shareOff), 1+shareOff)
+			shares[i] = min(max(shares[i], 1-shareTolerance), 1+shareTolerance)
 		}
 	}
 	normalise(shares)

@@ -7,14 +7,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has what the steps of a plan need to know about damaged replicas. Groups repair those themselves. The
-// planner only stays out of the way, and replaces a replica whose repair does not happen.
+// This file has the planner's rules for damaged replicas. Groups repair their replicas themselves. The planner only
+// avoids interfering, and replaces a replica whose repair does not happen.
 
 func isDamaged(m ObservedMember) bool { return m.Damaged }
 
 func (g ObservedGroup) hasDamage() bool { return slices.ContainsFunc(g.Members, isDamaged) }
 
-// withoutDamage returns the group as if all its members were whole. It does not change the members of g.
+// withoutDamage returns the group as if all its members were intact. It does not change the members of g.
 func (g ObservedGroup) withoutDamage() ObservedGroup {
 	if !g.hasDamage() {
 		return g
@@ -27,23 +27,23 @@ func (g ObservedGroup) withoutDamage() ObservedGroup {
 	return g
 }
 
-// isWhole reports whether a member is known to have all data. It is not enough that no damage is reported, because a
-// new leader knows nothing about a member that has not answered it.
-func (p *planner) isWhole(m ObservedMember) bool {
-	return !m.Damaged && m.caughtUp() && p.heard(m.Node).Alive
+// isIntact reports whether a member is known to have all data. It is not enough that no damage is reported, because
+// a new leader knows nothing about a member that has not responded to it.
+func (p *planner) isIntact(m ObservedMember) bool {
+	return !m.Damaged && m.caughtUp() && p.observedNode(m.Node).Alive
 }
 
-// lacksWhole reports whether a group has damaged members, and none that is known to be whole.
-func (p *planner) lacksWhole(id raft.GroupID) bool {
+// lacksIntact reports whether a group has damaged members, and none that is known to be intact.
+func (p *planner) lacksIntact(id raft.GroupID) bool {
 	seen, _ := p.group(id)
-	return seen.hasDamage() && !slices.ContainsFunc(seen.Members, p.isWhole)
+	return seen.hasDamage() && !slices.ContainsFunc(seen.Members, p.isIntact)
 }
 
 // risksData reports whether a change would remove a replica that may have the last readable copy of a record. If no
-// whole replica stays, that may be any of them, even one that is damaged or down.
+// intact replica stays, any replica may have that copy, even one that is damaged or down.
 func (p *planner) risksData(seen ObservedGroup, staying []ObservedMember) bool {
 	leavesWithData := func(m ObservedMember) bool { return !slices.Contains(staying, m) && (!m.Learner || m.caughtUp()) }
-	return seen.hasDamage() && !slices.ContainsFunc(staying, p.isWhole) && slices.ContainsFunc(seen.Members, leavesWithData)
+	return seen.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(seen.Members, leavesWithData)
 }
 
 // CheckLastWhole refuses to remove a node that is down if all other voters of one of its groups are damaged. The node
@@ -54,9 +54,9 @@ func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
 	}
 	for _, seen := range o.Groups {
 		voters, _ := splitMembers(seen.Members)
-		there := func(m ObservedMember) bool { return m.Node == node }
-		wholeElsewhere := func(m ObservedMember) bool { return m.Node != node && !m.Damaged && s.IsUp(m.Node) }
-		if seen.hasDamage() && slices.ContainsFunc(voters, there) && !slices.ContainsFunc(voters, wholeElsewhere) {
+		onNode := func(m ObservedMember) bool { return m.Node == node }
+		intactElsewhere := func(m ObservedMember) bool { return m.Node != node && !m.Damaged && s.IsUp(m.Node) }
+		if seen.hasDamage() && slices.ContainsFunc(voters, onNode) && !slices.ContainsFunc(voters, intactElsewhere) {
 			return Stalef("node %d may have the last readable copy of data of group %d, whose other replicas are damaged: "+
 				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", node, seen.ID)
 		}
@@ -69,12 +69,12 @@ func (p *planner) overdue(m ObservedMember) bool {
 	return m.Damaged && m.Unrepaired >= p.state.Policy.replaceAfter()
 }
 
-// keepsVoter reports whether a voter stays. One whose repair is overdue leaves if another node can take over.
+// keepsVoter reports whether a voter stays. A voter whose repair is overdue leaves if another node can take over.
 func (p *planner) keepsVoter(seen ObservedGroup, m ObservedMember) bool {
 	if !p.keeps(m.Node) {
 		return false
 	}
-	if !p.overdue(m) || p.lacksWhole(seen.ID) {
+	if !p.overdue(m) || p.lacksIntact(seen.ID) {
 		return true
 	}
 	_, learners := splitMembers(seen.Members)
@@ -83,17 +83,17 @@ func (p *planner) keepsVoter(seen ObservedGroup, m ObservedMember) bool {
 
 // damage adds the damaged replicas of a group, and what the planner does about them.
 func (x *Explanation) damage(p *planner, seen ObservedGroup) {
-	lacksWhole := p.lacksWhole(seen.ID)
+	lacksIntact := p.lacksIntact(seen.ID)
 	for _, m := range seen.Members {
 		switch {
-		case m.Damaged && lacksWhole:
+		case m.Damaged && lacksIntact:
 			x.fact("its replica on node %d is damaged", m.Node)
 		case m.Damaged:
 			x.fact("its replica on node %d is damaged: it is given no leadership, and moves to another node if no repair begins within %v",
 				m.Node, p.state.Policy.replaceAfter())
 		}
 	}
-	if lacksWhole {
+	if lacksIntact {
 		x.fact("no replica is known to be whole, so none is removed, and no move of a shard is started")
 	}
 }

@@ -16,7 +16,7 @@ func (f *fleet) members(id raft.GroupID) []shardmap.Member {
 
 // damage makes the planner see some members of a group as damaged, and no others.
 func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...shardmap.Member) {
-	f.spoil = func(o *Observed) {
+	f.distort = func(o *Observed) {
 		seen, _ := o.group(id)
 		for i, m := range seen.Members {
 			if slices.ContainsFunc(members, func(d shardmap.Member) bool { return d.Replica == m.Replica }) {
@@ -26,7 +26,8 @@ func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...sha
 	}
 }
 
-// wantReplicas settles, and checks whether a group still has some replicas.
+// wantReplicas settles the cluster, and checks that the given members are in the group if want is true, or gone
+// otherwise.
 func (f *fleet) wantReplicas(id raft.GroupID, want bool, members ...shardmap.Member) {
 	f.t.Helper()
 	f.settle()
@@ -43,11 +44,13 @@ func TestADamagedReplicaIsGivenNoLeadership(t *testing.T) {
 	others := slices.DeleteFunc(slices.Clone(f.members(2)), func(m shardmap.Member) bool { return m.Node == leader })
 	f.damage(2, 0, others...)
 	f.crash(leader, 3, time.Second)
-	if f.settle(); f.leader(2) != leader {
+	f.settle()
+	if f.leader(2) != leader {
 		t.Fatal("a damaged replica has taken over")
 	}
 	f.damage(2, 0)
-	if f.settle(); f.leader(2) == leader {
+	f.settle()
+	if f.leader(2) == leader {
 		t.Error("a repaired replica has not taken over")
 	}
 }
@@ -56,15 +59,15 @@ func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
 	for _, id := range []raft.GroupID{raft.ConfigGroup, 2} {
 		f := probationFleet(t, 4)
 		all := f.members(id)
-		f.damage(id, replaceAfter-time.Second, all[0])
+		f.damage(id, replaceAfterDefault-time.Second, all[0])
 		f.wantReplicas(id, true, all...)
-		f.damage(id, replaceAfter, all...)
+		f.damage(id, replaceAfterDefault, all...)
 		f.wantReplicas(id, true, all...)
-		f.damage(id, replaceAfter, all[:2]...)
+		f.damage(id, replaceAfterDefault, all[:2]...)
 		f.wantReplicas(id, false, all[:2]...)
 	}
 	f := probationFleet(t, 3)
-	f.damage(2, replaceAfter, f.members(2)[0])
+	f.damage(2, replaceAfterDefault, f.members(2)[0])
 	if f.copies() > 0 || len(f.notes.Warnings) > 0 {
 		t.Errorf("without a spare node: %s, %q", membersText(f.members(2)), f.notes.Warnings)
 	}
@@ -74,7 +77,7 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 	for name, lose := range map[string]func(*fleet, raft.NodeID){
 		"surplus": func(*fleet, raft.NodeID) {},
 		"drained": func(f *fleet, id raft.NodeID) { f.must(DrainNode{Node: id}) },
-		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfter, only(id)) },
+		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfterDefault, only(id)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := probationFleet(t, 4)
@@ -93,7 +96,8 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 			if err := CheckLastWhole(f.state, f.see(), all[0].Node); err != nil {
 				t.Error(err)
 			}
-			if f.wantReplicas(2, true, all[2]); len(f.members(2)) != 2 {
+			f.wantReplicas(2, true, all[2])
+			if len(f.members(2)) != 2 {
 				t.Errorf("after a repair the members are %s", membersText(f.members(2)))
 			}
 		})
@@ -107,11 +111,13 @@ func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 		shard := f.state.ShardsOf(2)[0]
 		f.state.Shards[shard].Group = 3 // The config still assigns it to group 2.
 		f.damage(id, 0, f.members(id)...)
-		if f.settle(); f.state.Shards[shard].Group != 3 || len(f.notes.Warnings) != 1 {
+		f.settle()
+		if f.state.Shards[shard].Group != 3 || len(f.notes.Warnings) != 1 {
 			t.Fatalf("the shard is in group %d, with the warnings %q", f.state.Shards[shard].Group, f.notes.Warnings)
 		}
 		f.damage(id, 0, f.members(id)[1:]...)
-		if f.settle(); f.state.Shards[shard].Group != 2 {
+		f.settle()
+		if f.state.Shards[shard].Group != 2 {
 			t.Error("the shard does not move, although a replica is whole")
 		}
 	}

@@ -7,10 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Limits of a plan.
 const (
-	birthsMax    = 256 // pending at once
-	transfersMax = 16  // likewise
+	// birthsMax limits the pending Birth operations.
+	birthsMax = 256
+	// transfersMax limits the pending leader transfers.
+	transfersMax = 16
 	// DownAfter is how long a node must be silent to count as down.
 	DownAfter = 5 * time.Second
 	// LearnerLagMax is how many entries a learner may lag when it becomes a voter. It
@@ -49,37 +50,38 @@ func firstOwners(shards, n int) []uint64 {
 	return owners
 }
 
-// births tells new groups which shards they start with: the first groups have those of
-// config 1, all others none.
+// births tells new groups which shards they start with. The first groups get their shards of config 1, and all
+// others start empty.
 func (p *planner) births() {
-	under := 0
+	inFlight := 0
 	for _, o := range p.state.Operations {
 		if _, ok := o.Body.(Birth); ok {
-			under++
+			inFlight++
 		}
 	}
 	for _, g := range p.state.Groups {
-		if under >= birthsMax {
+		if inFlight >= birthsMax {
 			return
 		}
 		switch {
 		case g.Born || p.pending[g.ID]:
 			continue
-		case g.Leaving && !p.state.Unsettled(g.ID): // an adopted group may have shards, and must tell them first
+		case g.Leaving && !p.state.Unsettled(g.ID):
+			// An adopted group is not skipped, because it may have shards that it must report first.
 			continue
 		case g.Initial:
 			p.add(Birth{Group: g.ID, Generation: 1}, "the new group gets its shards of config 1")
 		default:
 			p.add(Birth{Group: g.ID, Generation: 1}, "the new group starts without shards; moves bring them")
 		}
-		under++
+		inFlight++
 	}
 }
 
 // destroy deletes the groups that are being removed and have no shards left.
 func (p *planner) destroy() {
 	for _, g := range p.state.replicaGroups() {
-		if !g.Leaving || p.of(g.ID).shards > 0 || p.state.Unsettled(g.ID) && !p.state.accounted() {
+		if !g.Leaving || p.groupUse(g.ID).shards > 0 || p.state.Unsettled(g.ID) && !p.state.accounted() {
 			continue
 		}
 		if !slices.ContainsFunc(p.state.Moves, func(m Move) bool { return m.Active() && (m.From == g.ID || m.To == g.ID) }) {

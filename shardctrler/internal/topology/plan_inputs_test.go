@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// restart takes a node away for a time. Its hardware is unknown meanwhile, as after a change of the config group's leader.
+// restart makes a node silent for a time. Its hardware is unknown in the meantime, as it is after a change of the
+// config group's leader.
 func (f *fleet) restart(id raft.NodeID, away time.Duration) {
 	f.t.Helper()
 	before := f.now.Nodes[id-1]
@@ -74,11 +75,13 @@ func TestAMoveOnTheSameNodesNeedsRoom(t *testing.T) {
 	}
 	f.must(OrderMove{Shard: 2, To: 3})
 	f.must(RemoveGroup{Group: 2})
-	if f.settle(); len(f.state.ShardsOf(2)) != 1 || len(f.notes.Warnings) != 1 {
+	f.settle()
+	if len(f.state.ShardsOf(2)) != 1 || len(f.notes.Warnings) != 1 {
 		t.Fatalf("group 2 has the shards %v; warnings: %q", f.state.ShardsOf(2), f.notes.Warnings)
 	}
 	f.bytes[0] = 20 * gb
-	if f.settle(); len(f.state.ShardsOf(2)) != 0 {
+	f.settle()
+	if len(f.state.ShardsOf(2)) != 0 {
 		t.Errorf("the shard does not move although it fits: %q", f.notes.Warnings)
 	}
 }

@@ -11,30 +11,30 @@ import (
 
 // leaders transfers leadership to the preferred nodes, and away from nodes on probation.
 func (p *planner) leaders() {
-	under := 0
+	inFlight := 0
 	for _, o := range p.state.Operations {
 		if _, ok := o.Body.(TransferLeader); ok {
-			under++
+			inFlight++
 		}
 	}
 	for _, g := range p.state.Groups {
-		if under >= transfersMax {
+		if inFlight >= transfersMax {
 			return
 		}
 		seen, known := p.group(g.ID)
-		if !known || !g.Born || p.pending[g.ID] || p.prefers[g.ID] {
+		if !known || !g.Born || p.pending[g.ID] || p.newPreferred[g.ID] {
 			continue
 		}
 		if p.shouldTransfer(g, seen, g.Preferred) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: g.Preferred},
 				"node %d leads, but node %d is preferred", seen.Leader, g.Preferred)
-			under++
+			inFlight++
 		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, seen, to) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is down", to, g.Preferred)
-			under++
+			inFlight++
 		} else if to, ok := p.reliefFor(g, seen); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", seen.Leader)
-			under++
+			inFlight++
 		}
 	}
 }
@@ -44,12 +44,13 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup, to raft.NodeID) bo
 	if to == 0 || seen.Leader == 0 || seen.Leader == to || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(to) || !p.heard(to).Ready || !p.trusts(to) && p.trusts(seen.Leader) {
+	if !p.isLive(to) || !p.observedNode(to).Ready || !p.trusts(to) && p.trusts(seen.Leader) {
 		return false
 	}
 	copies := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
 	if slices.ContainsFunc(seen.Members, copies) {
-		return false // only this leader keeps the log that the copy will need
+		// Only the current leader keeps the log entries that the copy will need.
+		return false
 	}
 	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
 		return m.Node == to && !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax
@@ -59,33 +60,33 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup, to raft.NodeID) bo
 // preferences chooses other preferred leaders if the present ones cannot lead, or to
 // spread leaders more evenly.
 func (p *planner) preferences() {
-	e, hot := p.newElection(), p.hotGroups()
+	e, hot := p.newLeaderBalancer(), p.hotGroups()
 	var groups, orphans []Group
 	for _, g := range p.state.replicaGroups() {
-		able := p.couldLead(g)
-		leader, stays := g.Preferred, slices.Contains(able, g.Preferred)
+		candidates := p.couldLead(g)
+		leader, stays := g.Preferred, slices.Contains(candidates, g.Preferred)
 		if seen, known := p.group(g.ID); known && !stays {
 			leader = seen.Leader
 		}
 		switch {
-		case len(able) == 0 || g.Leaving && stays:
+		case len(candidates) == 0 || g.Leaving && stays:
 		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
 			orphans = append(orphans, g)
 		case !g.Born || hot[g.ID] > 0 && stays:
 			e.led[g.Preferred] += max(1, hot[g.ID])
 		default:
 			groups = append(groups, g)
-			e.add(able, leader)
+			e.add(candidates, leader)
 		}
 	}
 	e.fill()
 	if p.balances() {
-		e.even()
+		e.balance()
 	}
 	p.chooseStandIns(orphans, e.led)
 	for i, to := range e.leaders {
-		if g := groups[i]; to != g.Preferred && len(p.prefers) < preferencesMax {
-			p.prefers[g.ID] = true
+		if g := groups[i]; to != g.Preferred && len(p.newPreferred) < preferencesMax {
+			p.newPreferred[g.ID] = true
 			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(g), g.Preferred)
 		}
 	}
@@ -101,24 +102,24 @@ func (p *planner) leadersText(g Group) string {
 	return "spread leaders evenly over the nodes that are up"
 }
 
-func (p *planner) newElection() *election {
-	return newElection(func(id raft.NodeID) float64 { return p.at(id).cores })
+func (p *planner) newLeaderBalancer() *leaderBalancer {
+	return newLeaderBalancer(func(id raft.NodeID) float64 { return p.nodeUse(id).cores })
 }
 
 // couldLead returns the nodes among which the preferred leader of a group is chosen.
-func (p *planner) couldLead(g Group) (able []raft.NodeID) {
+func (p *planner) couldLead(g Group) (candidates []raft.NodeID) {
 	for _, m := range g.Members {
 		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !p.restarting[n.ID] {
-			able = append(able, m.Node)
+			candidates = append(candidates, m.Node)
 		}
 	}
-	return p.bestLeaders(able)
+	return p.bestLeaders(candidates)
 }
 
 // bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders.
 func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := p.state.Policy.LeaderZone
-	return preferring(preferring(nodes, p.trusts), func(id raft.NodeID) bool { return zone == "" || p.at(id).zone == zone })
+	return preferring(preferring(nodes, p.trusts), func(id raft.NodeID) bool { return zone == "" || p.nodeUse(id).zone == zone })
 }
 
 // preferring returns the nodes that are good, or all of them if none is.
@@ -130,8 +131,8 @@ func preferring(nodes []raft.NodeID, good func(raft.NodeID) bool) []raft.NodeID 
 	return slices.DeleteFunc(slices.Clone(nodes), bad)
 }
 
-// hotGroups returns the groups that have long had far more load than the others, with how many times the
-// others' mean they have. Their leaders get fewer other groups.
+// hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. The
+// leaders of hot groups get fewer other groups.
 func (p *planner) hotGroups() map[raft.GroupID]float64 {
 	if !p.state.Has(protocol.Level4) || !slices.ContainsFunc(p.observed.Groups, ObservedGroup.Hot) {
 		return nil
@@ -141,11 +142,12 @@ func (p *planner) hotGroups() map[raft.GroupID]float64 {
 		if load := float64(loadAt(p.state, g)); g.Hot() {
 			hot[g.ID] = load
 		} else if g.ID != raft.ConfigGroup {
-			others, sum = others+1, sum+load
+			others++
+			sum += load
 		}
 	}
 	for id := range hot {
-		hot[id] /= max(sum/float64(max(1, others)), loadWorth/loadOver)
+		hot[id] /= max(sum/float64(max(1, others)), overloadMin/overloadFactor)
 	}
 	return hot
 }

@@ -12,16 +12,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Thresholds of balancing by load. Shards move only if that makes a clear and lasting
-// difference.
+// These are the thresholds of balancing by load. Shards move only if that makes a clear and lasting difference.
 const (
-	loadSettle   = 30 * time.Second // how long loads must be measured, no shard must move, and a group must have too much
-	loadWorth    = 1_000            // a group with less load never has too much
-	loadOver     = 1.25             // times the mean of the groups: a group with more has too much
-	loadGain     = 0.10             // of what the busiest group has: by so much the most must become less
-	loadLeast    = 0.001            // of the mean: a shard with less is not moved
-	loadAlone    = 0.2              // of the load of a hot shard's group: if its other shards have less together, they stay
-	reassignsMax = 256              // at once; the rest follows when these have settled
+	// loadSettle is how long loads must have been measured, shards must have been at rest, and a group must have
+	// been overloaded, before load is balanced.
+	loadSettle = 30 * time.Second
+	// overloadMin is the load below which a group is never overloaded.
+	overloadMin = 1_000
+	// A group is overloaded if its load exceeds overloadFactor times the mean.
+	overloadFactor = 1.25
+	// loadGain is the fraction by which a plan must reduce the highest load.
+	loadGain = 0.10
+	// movableLoadMin is the fraction of the mean load below which a shard is not moved.
+	movableLoadMin = 0.001
+	// isolateLoadMin is the fraction of a group's load that the neighbours of a hot shard must have together to be
+	// moved away.
+	isolateLoadMin = 0.2
+	// reassignsMax limits the shards of one Reassign. The rest follow when these have settled.
+	reassignsMax = 256
 )
 
 // atRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
@@ -44,16 +52,16 @@ func (p *planner) balanceLoad() {
 		return
 	}
 	config, groups := s.Config(), s.servingGroups()
-	b := &loadBalance{weights: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placed)}
+	b := &loadBalance{weights: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
 	for _, id := range groups {
 		seen, _ := p.group(id)
 		for _, l := range ownLoads(s.Shards, id, seen.Loads) {
 			b.weights[id] += l.weight()
 			if _, pinned := slices.BinarySearch(config.Pinned, l.Shard); !pinned {
-				b.shards = append(b.shards, placed{l.Shard, id, l.weight()})
+				b.shards = append(b.shards, placedShard{l.Shard, id, l.weight()})
 			}
 			if b.hottest[id].weight < l.weight() {
-				b.hottest[id] = placed{l.Shard, id, l.weight()}
+				b.hottest[id] = placedShard{l.Shard, id, l.weight()}
 			}
 		}
 	}
@@ -68,10 +76,10 @@ func (p *planner) balanceLoad() {
 			config.Num, e.Group, e.Weight, has, others)
 		return
 	}
-	b.lasting = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Hot() }
-	// It may get all shards of another group.
+	b.isHot = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Hot() }
+	// Assume that the target may get all shards of the source.
 	b.hasRoom = func(to, from raft.GroupID) bool {
-		return to == from || p.mayAssign(p.of(from).nodes, p.of(to).nodes, p.of(from).served, p.of(from).largest)
+		return to == from || p.mayAssign(p.groupUse(from).nodes, p.groupUse(to).nodes, p.groupUse(from).served, p.groupUse(from).largest)
 	}
 	b.balance(groups)
 	if len(b.moved) > 0 {
@@ -96,8 +104,9 @@ func Overloaded(s *State, o Observed) map[raft.GroupID]bool {
 	}
 	slices.SortStableFunc(groups, func(a, b group) int { return cmp.Compare(b.weight, a.weight) })
 	over := make(map[raft.GroupID]bool)
-	for i, g := range groups { // groups with more load no longer count
-		if g.weight < loadWorth || float64(g.weight)*float64(len(groups)-i) <= loadOver*float64(sum) {
+	// Each group is compared with the mean of the groups that have at most its load.
+	for i, g := range groups {
+		if g.weight < overloadMin || float64(g.weight)*float64(len(groups)-i) <= overloadFactor*float64(sum) {
 			break
 		}
 		over[g.id] = true
@@ -109,39 +118,44 @@ func Overloaded(s *State, o Observed) map[raft.GroupID]bool {
 // loadBalance is one attempt to balance the loads.
 type loadBalance struct {
 	weights map[raft.GroupID]uint64
-	hottest map[raft.GroupID]placed // the shard with the most load of each group, pinned or not
-	shards  []placed                // that may be moved
-	moved   []Reassigned
-	most    int // limit of moved
-	lasting func(raft.GroupID) bool
+	// hottest holds the shard with the most load in each group, pinned or not.
+	hottest map[raft.GroupID]placedShard
+	// shards are the shards that may move.
+	shards []placedShard
+	moved  []Reassigned
+	// limit is the maximum length of moved.
+	limit   int
+	isHot   func(raft.GroupID) bool
 	hasRoom func(to, from raft.GroupID) bool
 
-	reliefs []relief // the group with the highest load first
+	// reliefs is ordered by load, highest first.
+	reliefs []relief
 }
 
-// placed is a shard with its load and its group.
-type placed struct {
+// placedShard is a shard with its load and its group.
+type placedShard struct {
 	shard  shardmap.ShardID
 	group  raft.GroupID
 	weight uint64
 }
 
-// relief is how the load of one group changes.
+// relief describes how the load of one overloaded group is reduced.
 type relief struct {
 	group               raft.GroupID
 	mean, before, after uint64
-	hot                 placed // a shard that has most of the load; weight 0: there is none
-	shards              int    // that leave
+	// hot is the shard that causes most of the group's load. Its weight is 0 if there is none.
+	hot placedShard
+	// shards is the number of shards that leave the group.
+	shards int
 }
 
-// balance relieves the group with the highest load, then the next. Usually it moves the
-// shards that even out the groups best. If a single shard has more load than a group
-// should have, moving it would not help, so it moves the other shards away. A group
-// that was relieved, or that cannot be, no longer counts.
+// balance relieves the groups in the order of their load, highest first. It usually moves the shards that even out
+// the groups best. If a single shard has more load than a group should have, moving it would not help, so its
+// neighbours move away instead. A group drops out of the mean once it has been handled.
 func (b *loadBalance) balance(groups []raft.GroupID) {
 	open := slices.Clone(groups)
-	b.most = reassignsMax
-	for len(open) > 1 && len(b.moved) < b.most {
+	b.limit = reassignsMax
+	for len(open) > 1 && len(b.moved) < b.limit {
 		sum := uint64(0)
 		for _, g := range open {
 			sum += b.weights[g]
@@ -149,12 +163,13 @@ func (b *loadBalance) balance(groups []raft.GroupID) {
 		r := relief{mean: sum / uint64(len(open))}
 		r.group = b.extreme(open, func(a, than uint64) bool { return a > than })
 		r.before = b.weights[r.group]
-		if r.before < loadWorth || float64(r.before) <= loadOver*float64(r.mean) {
+		if r.before < overloadMin || float64(r.before) <= overloadFactor*float64(r.mean) {
 			break
 		}
 		takers := slices.DeleteFunc(slices.Clone(open), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
-		if whole := r; b.lasting(r.group) && len(takers) > 1 && b.trial(len(b.shards)).relieve(&whole, takers) {
-			tried := b.trial(b.most) // the rest follows when these have settled
+		if unlimitedRelief := r; b.isHot(r.group) && len(takers) > 1 && b.trial(len(b.shards)).relieve(&unlimitedRelief, takers) {
+			// Move only up to the limit now. The rest follow when these shards have settled.
+			tried := b.trial(b.limit)
 			tried.relieve(&r, takers)
 			r.shards = len(tried.moved) - len(b.moved)
 			b.weights, b.shards, b.moved = tried.weights, tried.shards, tried.moved
@@ -165,9 +180,9 @@ func (b *loadBalance) balance(groups []raft.GroupID) {
 	slices.SortFunc(b.moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
 }
 
-// trial returns a copy that may move more shards.
-func (b *loadBalance) trial(most int) *loadBalance {
-	return &loadBalance{weights: maps.Clone(b.weights), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), most: max(most, b.most)}
+// trial returns a copy of b for a tentative plan, with a limit of at least the given one.
+func (b *loadBalance) trial(limit int) *loadBalance {
+	return &loadBalance{weights: maps.Clone(b.weights), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), limit: max(limit, b.limit)}
 }
 
 // relieve moves shards of a group to the groups with the lowest load, and reports
@@ -176,7 +191,7 @@ func (b *loadBalance) relieve(r *relief, open []raft.GroupID) bool {
 	if hot := b.hottest[r.group]; hot.weight > r.mean && 2*hot.weight > r.before {
 		r.hot = hot
 		b.isolate(r, open)
-		return float64(r.before-b.weights[r.group]) >= loadAlone*float64(r.before)
+		return float64(r.before-b.weights[r.group]) >= isolateLoadMin*float64(r.before)
 	}
 	b.evenOut(r, open)
 	return float64(r.after) <= (1-loadGain)*float64(r.before)
@@ -185,15 +200,15 @@ func (b *loadBalance) relieve(r *relief, open []raft.GroupID) bool {
 // evenOut moves the shards that even out the loads best, until the group has about the
 // mean.
 func (b *loadBalance) evenOut(r *relief, open []raft.GroupID) {
-	for len(b.moved) < b.most && b.weights[r.group] > r.mean {
+	for len(b.moved) < b.limit && b.weights[r.group] > r.mean {
 		to := b.idlest(open)
-		best, most := -1, b.weights[r.group]
+		best, lowest := -1, b.weights[r.group]
 		for i, s := range b.shards {
 			if !b.movable(s, r) {
 				continue
 			}
-			if after := max(b.weights[r.group]-s.weight, b.weights[to]+s.weight); after < most {
-				best, most = i, after
+			if after := max(b.weights[r.group]-s.weight, b.weights[to]+s.weight); after < lowest {
+				best, lowest = i, after
 			}
 		}
 		if best < 0 {
@@ -213,13 +228,13 @@ func (b *loadBalance) isolate(r *relief, open []raft.GroupID) {
 		}
 	}
 	slices.SortStableFunc(neighbours, func(i, j int) int { return cmp.Compare(b.shards[j].weight, b.shards[i].weight) })
-	for _, i := range neighbours[:min(len(neighbours), b.most-len(b.moved))] {
+	for _, i := range neighbours[:min(len(neighbours), b.limit-len(b.moved))] {
 		b.move(r, i, b.idlest(open))
 	}
 }
 
-func (b *loadBalance) movable(s placed, r *relief) bool {
-	return s.group == r.group && float64(s.weight) >= loadLeast*float64(r.mean)
+func (b *loadBalance) movable(s placedShard, r *relief) bool {
+	return s.group == r.group && float64(s.weight) >= movableLoadMin*float64(r.mean)
 }
 
 // move assigns a shard to a group.
@@ -229,7 +244,8 @@ func (b *loadBalance) move(r *relief, i int, to raft.GroupID) {
 	b.weights[to] += s.weight
 	s.group = to
 	if i := slices.IndexFunc(b.moved, func(m Reassigned) bool { return m.Shard == s.shard }); i >= 0 {
-		b.moved[i].To = to // this plan has moved it before
+		// This plan has already moved the shard once.
+		b.moved[i].To = to
 	} else {
 		b.moved = append(b.moved, Reassigned{s.shard, to})
 	}
@@ -240,7 +256,7 @@ func (b *loadBalance) idlest(groups []raft.GroupID) raft.GroupID {
 	return b.extreme(groups, func(a, than uint64) bool { return a < than })
 }
 
-// extreme returns the group that beats all others, and the lowest ID among equals.
+// extreme returns the group whose load beats all others. Ties go to the lowest ID.
 func (b *loadBalance) extreme(groups []raft.GroupID, beats func(a, than uint64) bool) raft.GroupID {
 	best := groups[0]
 	for _, g := range groups[1:] {

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// drawLoads gives some shards much to do and most of them little.
+// drawLoads gives a few shards a high load, and all others a low one.
 func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
 	loads := make(map[shardmap.ShardID]ShardLoad)
 	usual := rapid.Uint64Range(0, 200).Draw(t, "usual")
@@ -28,7 +28,7 @@ func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
 	return loads
 }
 
-// loadsAt are the loads of a group's shards as its leader would report them.
+// loadsAt returns the loads of a group's shards as its leader would report them.
 func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []ShardLoad {
 	var all []ShardLoad
 	for _, shard := range s.ShardsOf(g) {
@@ -39,8 +39,7 @@ func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []S
 	return all
 }
 
-// loadWorld is a cluster all of whose groups are well and do at once what they
-// are told.
+// loadWorld is a cluster in which all groups are healthy and complete every operation at once.
 type loadWorld struct {
 	run
 	loads map[shardmap.ShardID]ShardLoad
@@ -62,7 +61,7 @@ func (w *loadWorld) observe() Observed {
 	return o
 }
 
-// weights are what the groups have to do, the most first.
+// weights returns the loads of the groups, highest first.
 func (w *loadWorld) weights() (all []uint64) {
 	for _, g := range w.observe().Groups {
 		all = append(all, g.weight())
@@ -72,11 +71,11 @@ func (w *loadWorld) weights() (all []uint64) {
 	return all
 }
 
-// planned is the one order to balance loads that a plan has; false: none.
-func planned(t interface{ Fatalf(string, ...any) }, s *State, o Observed) (Operation, bool) {
+// plannedReassign returns the Reassign of the next plan, or false if it has none.
+func plannedReassign(t interface{ Fatalf(string, ...any) }, s *State, o Observed) (Operation, bool) {
 	all := Plan(s, o)
 	if !reflect.DeepEqual(all, Plan(s, o)) {
-		t.Fatalf("the same question has two answers")
+		t.Fatalf("the same input gave two different results")
 	}
 	for _, op := range all {
 		if _, is := op.Body.(Reassign); is {
@@ -89,7 +88,7 @@ func planned(t interface{ Fatalf(string, ...any) }, s *State, o Observed) (Opera
 	return Operation{}, false
 }
 
-// carryOut commits an order and has all shards moved.
+// carryOut commits a Reassign and completes all its moves.
 func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation) {
 	if refused := w.apply(Commit{Operations: []Operation{o}}).(Committed).Refused[0]; refused != nil {
 		t.Fatalf("%+v is refused: %v", o, refused)
@@ -99,7 +98,7 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 			w.apply(ReportMove{Move: m.ID, State: MoveDone})
 		}
 		all := Plan(w.state, w.observe())
-		if _, more := planned(t, w.state, w.observe()); len(all) == 0 && len(w.state.MovingShards()) == 0 || more {
+		if _, more := plannedReassign(t, w.state, w.observe()); len(all) == 0 && len(w.state.MovingShards()) == 0 || more {
 			return
 		}
 		if round > 200 {
@@ -111,9 +110,8 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 	}
 }
 
-// TestLoadsAreEvenedOut: whatever the loads are, the busiest group has ever less,
-// no pinned shard moves, it ends soon, and it does not go on for ever when the
-// loads change a little all the time.
+// For any loads, each plan lowers the highest loads, no pinned shard moves, and balancing ends soon. Small
+// fluctuations of the loads do not keep it going.
 func TestLoadsAreEvenedOut(t *testing.T) {
 	base := *afterBringUp(t)
 	rapid.Check(t, func(t *rapid.T) {
@@ -126,7 +124,7 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 		pinned := w.state.Config().Pinned
 		owners := slices.Clone(w.state.Shards)
 		for round := 0; ; round++ {
-			o, more := planned(t, w.state, w.observe())
+			o, more := plannedReassign(t, w.state, w.observe())
 			if !more {
 				break
 			}
@@ -139,7 +137,7 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 				t.Fatalf("%s: the groups had %d and have %d", o.Reason, before, after)
 			}
 			if round > 10 {
-				t.Fatal("it does not come to an end")
+				t.Fatal("balancing does not converge")
 			}
 		}
 		for _, shard := range pinned {
@@ -147,26 +145,26 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 				t.Fatalf("shard %d is pinned to %+v and is at %+v", shard, owners[shard], w.state.Shards[shard])
 			}
 		}
-		anew := 0
+		restarts := 0
 		for range 20 {
 			steady := maps.Clone(w.loads)
 			for _, shard := range slices.Sorted(maps.Keys(w.loads)) {
 				part, l := uint64(noise.IntN(7)+97), w.loads[shard]
 				w.loads[shard] = ShardLoad{Shard: shard, Reads: l.Reads * part / 100, Writes: l.Writes * part / 100, Bytes: l.Bytes * part / 100}
 			}
-			if o, more := planned(t, w.state, w.observe()); more {
+			if o, more := plannedReassign(t, w.state, w.observe()); more {
 				w.carryOut(t, o)
-				anew++
+				restarts++
 			}
 			w.loads = steady
 		}
-		if anew > len(w.state.servingGroups()) {
-			t.Fatalf("a little more or less, and it begins anew %d times", anew)
+		if restarts > len(w.state.servingGroups()) {
+			t.Fatalf("small fluctuations restarted balancing %d times", restarts)
 		}
 	})
 }
 
-// TestAHotShardIsIsolated: its neighbours leave its group, and it stays.
+// A hot shard stays in its group, and the other shards leave.
 func TestAHotShardIsIsolated(t *testing.T) {
 	w := &loadWorld{run: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
 	for i := range w.state.Shards {
@@ -176,7 +174,7 @@ func TestAHotShardIsIsolated(t *testing.T) {
 	w.loads[hot] = ShardLoad{Shard: hot, Writes: 9_000}
 	home := w.state.Shards[hot].Group
 	for range 10 {
-		o, more := planned(t, w.state, w.observe())
+		o, more := plannedReassign(t, w.state, w.observe())
 		if !more {
 			break
 		}
@@ -195,17 +193,18 @@ func TestAHotShardIsIsolated(t *testing.T) {
 		}
 	}
 	if most-least > 1 {
-		t.Errorf("the neighbours went so that the others have %d to %d shards", least, most)
+		t.Errorf("the other groups have %d to %d shards, want a difference of at most 1", least, most)
 	}
 }
 
-// TestLoadsThatMoveNothing: what is not known well enough, or not worth it.
+// No shard moves if the loads are too uncertain, or too small to be worth it.
 func TestLoadsThatMoveNothing(t *testing.T) {
 	hot := map[shardmap.ShardID]ShardLoad{}
 	for i := range shardmap.ShardID(512) {
 		hot[i] = ShardLoad{Shard: i, Reads: 3}
 	}
-	for _, i := range []shardmap.ShardID{1, 9} { // of one group
+	// Both shards are in the same group.
+	for _, i := range []shardmap.ShardID{1, 9} {
 		hot[i] = ShardLoad{Shard: i, Reads: 4_000}
 	}
 	fewer := maps.Clone(hot)
@@ -213,21 +212,22 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 		fewer[i] = ShardLoad{Shard: i, Reads: l.Reads / 10}
 	}
 	for name, c := range map[string]struct {
-		loads map[shardmap.ShardID]ShardLoad
-		spoil func(*Observed)
-		moves bool
+		loads   map[shardmap.ShardID]ShardLoad
+		distort func(*Observed)
+		moves   bool
 	}{
-		"all is known":            {hot, func(*Observed) {}, true},
-		"little is asked for":     {fewer, func(*Observed) {}, false},
-		"shards moved just now":   {hot, func(o *Observed) { o.Quiet = loadSettle - 1 }, false},
-		"it is over soon":         {hot, func(o *Observed) { o.Groups[2].Over = loadSettle - 1 }, false},
-		"a leader is new":         {hot, func(o *Observed) { o.Groups[2].Measured = loadSettle - 1 }, false},
-		"a group is not heard of": {hot, func(o *Observed) { o.Groups = slices.Delete(o.Groups, 2, 3) }, false},
-		"it is asked for at a former owner": {hot, func(o *Observed) {
+		"all is known":             {hot, func(*Observed) {}, true},
+		"the load is low":          {fewer, func(*Observed) {}, false},
+		"shards moved just now":    {hot, func(o *Observed) { o.Quiet = loadSettle - 1 }, false},
+		"the overload is recent":   {hot, func(o *Observed) { o.Groups[2].Over = loadSettle - 1 }, false},
+		"a leader is new":          {hot, func(o *Observed) { o.Groups[2].Measured = loadSettle - 1 }, false},
+		"a group has not reported": {hot, func(o *Observed) { o.Groups = slices.Delete(o.Groups, 2, 3) }, false},
+		"the load is at a former owner": {hot, func(o *Observed) {
 			for i := range o.Groups {
 				o.Groups[i].Loads = slices.DeleteFunc(o.Groups[i].Loads, func(l ShardLoad) bool { return l.Reads > 3 })
 			}
-			o.Groups[3].Loads = append(o.Groups[3].Loads, hot[1], hot[9]) // a single hot shard would stay anyway
+			// Report two hot shards, because a single one would stay anyway.
+			o.Groups[3].Loads = append(o.Groups[3].Loads, hot[1], hot[9])
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -236,9 +236,9 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 				t.Fatal("shards 1 and 9 are not of one group")
 			}
 			o := w.observe()
-			c.spoil(&o)
-			if op, moves := planned(t, w.state, o); moves != c.moves {
-				t.Errorf("it moves: %v %+v", moves, op)
+			c.distort(&o)
+			if op, moves := plannedReassign(t, w.state, o); moves != c.moves {
+				t.Errorf("got moves = %v, want the opposite: %+v", moves, op)
 			}
 		})
 	}

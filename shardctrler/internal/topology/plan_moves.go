@@ -16,10 +16,10 @@ func (p *planner) moves() {
 		return
 	}
 	moving, missing, stalled := s.MovingShards(), s.missing(), s.stalledGroups()
-	under := 0
+	inFlight := 0
 	for _, m := range moving {
 		if !stalled[m.From] && !stalled[m.To] {
-			under++
+			inFlight++
 		}
 	}
 	var due []dueMove
@@ -29,7 +29,7 @@ func (p *planner) moves() {
 		if r.from == 0 || !exists || s.Unsettled(r.from) || s.Unsettled(r.to) || stalled[r.from] || stalled[r.to] {
 			continue
 		}
-		if p.lacksWhole(r.from) || p.lacksWhole(r.to) {
+		if p.lacksIntact(r.from) || p.lacksIntact(r.to) {
 			damaged += len(r.shards)
 			continue
 		}
@@ -38,7 +38,7 @@ func (p *planner) moves() {
 			continue
 		}
 		for _, shard := range r.shards {
-			if _, is := moving[shard]; is {
+			if _, ok := moving[shard]; ok {
 				p.giving[r.from] = true
 			} else if !missing[shard] {
 				due = append(due, dueMove{shard, r})
@@ -48,10 +48,11 @@ func (p *planner) moves() {
 	if damaged > 0 {
 		p.warn("%d shards cannot move, because their old or new group has no whole replica", damaged)
 	}
-	if under > movesMax/2 {
-		under = movesMax // so that many moves are one decision, not many
+	if inFlight > movesMax/2 {
+		// Wait until half of the moves have ended, so that one decision starts many moves.
+		inFlight = movesMax
 	}
-	p.startMoves(due, movesMax-under)
+	p.startMoves(due, movesMax-inFlight)
 }
 
 // dueMove is a move that could start if there is room.
@@ -60,37 +61,38 @@ type dueMove struct {
 	*route
 }
 
-// startMoves starts a number of moves, as far as the disks have room.
-func (p *planner) startMoves(due []dueMove, most int) {
+// startMoves starts up to limit moves, as far as the disks have room.
+func (p *planner) startMoves(due []dueMove, limit int) {
 	slices.SortFunc(due, func(a, b dueMove) int { return cmp.Compare(a.shard, b.shard) })
 	config := p.state.Config()
 	blocked, blockedBytes := 0, int64(0)
-	// Each move frees room soon after it has ended, so shards that wait meanwhile are no reason for a warning.
-	flowing := p.observed.Quiet < loadSettle
+	// A move frees space soon after it has ended, so blocked shards need no warning while other shards are moving.
+	progressing := p.observed.Quiet < loadSettle
 	for _, m := range due {
 		bytes := p.sizes.bytes[m.shard]
-		if room, _ := p.roomForMove(p.of(m.from).nodes, p.of(m.to).nodes); room < bytes {
-			blocked, blockedBytes = blocked+1, blockedBytes+bytes
+		if room, _ := p.roomForMove(p.groupUse(m.from).nodes, p.groupUse(m.to).nodes); room < bytes {
+			blocked++
+			blockedBytes += bytes
 			continue
 		}
 		p.giving[m.from] = true
-		if most == 0 {
+		if limit == 0 {
 			continue
 		}
-		most--
+		limit--
 		p.addMove(m.from, m.to, bytes)
-		flowing = true
+		progressing = true
 		p.add(StartMove{Shard: m.shard, From: m.from, To: m.to, Generation: p.state.Shards[m.shard].Generation},
 			"config %d: %s", config.Num, config.Reason)
 	}
-	if blocked > 0 && !flowing {
+	if blocked > 0 && !progressing {
 		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			blocked, bytesize.Text(blockedBytes), 100*fillMax)
 	}
 }
 
-// leavesDrained reports whether a group has a replica on a drained node, and can move it. Shards wait for
-// that, because they would be copied twice.
+// leavesDrained reports whether a group has a replica on a drained node, and can move that replica. Incoming shards
+// wait for the replica, because they would otherwise be copied twice.
 func (p *planner) leavesDrained(g Group) bool {
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return p.draining(m.Node) }) {
 		return false
@@ -99,7 +101,7 @@ func (p *planner) leavesDrained(g Group) bool {
 		slices.ContainsFunc(p.live, func(s Site) bool { return !hasMember(g, s.ID) && p.hasRoom(s.ID, g.ID) })
 }
 
-// draining reports whether a node is being drained, and serves.
+// draining reports whether a node is up and being drained.
 func (p *planner) draining(id raft.NodeID) bool {
 	n, _ := p.state.node(id)
 	return n.State == shardmap.NodeDraining
@@ -107,5 +109,5 @@ func (p *planner) draining(id raft.NodeID) bool {
 
 // allLive reports whether all nodes of a group respond.
 func (p *planner) allLive(g Group) bool {
-	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !p.heard(m.Node).Alive })
+	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !p.observedNode(m.Node).Alive })
 }

@@ -8,11 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file has what the steps of a plan need to avoid nodes on probation. Such a node is the last choice, but it
-// remains a choice: an unreliable replica or leader is better than none.
+// This file has the planner's rules for nodes on probation. Such a node is the last choice, but is not ruled out,
+// because an unreliable replica or leader is better than none.
 
-// shortLife is how long a node on probation must run after a failure for its next absence to count as a new one.
-const shortLife = time.Minute
+// shortUptime is how long a node on probation must run after a failure for its next absence to count as a new one.
+const shortUptime = time.Minute
 
 // trusts reports whether a node is not on probation.
 func (p *planner) trusts(id raft.NodeID) bool {
@@ -50,11 +50,11 @@ func (p *planner) findUnfit() map[raft.NodeID]bool {
 }
 
 // silenceAllowed returns how long a node that is down may be silent before its replicas are replaced. If a node on
-// probation goes down after a short life, the time since its first failure counts toward replace-after.
+// probation goes down within shortUptime, the time since its first failure counts toward replace-after.
 func (s *State) silenceAllowed(n Node) time.Duration {
 	r, onProbation := s.probation(n.ID)
 	silentSince := n.Since - DownAfter.Milliseconds()
-	if !onProbation || silentSince-r.last() >= shortLife.Milliseconds() {
+	if !onProbation || silentSince-r.last() >= shortUptime.Milliseconds() {
 		return s.Policy.replaceAfter()
 	}
 	failing := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond

@@ -16,24 +16,33 @@ import (
 // This file decides how many groups there are. Decision 28 in docs/decisions has the reasons for the numbers.
 
 const (
-	coresPerGroup  = 2        // a group cannot use more of its leader's node
-	bytesPerGroup  = 16 << 30 // so that a replica is copied within minutes
-	groupsPerNode  = 2        // at least; with one, nodes in zones of unequal size cannot store equally much
-	shardsPerGroup = 4        // at least, so that groups can be equally large; but each node gets a group
-	groupsOff      = 1.25     // the factor by which the number may differ from the ideal one
-	leadsOff       = 1.2      // likewise for the groups of one leader and their mean; shares make up for so much
+	// coresPerGroup is how many cores of its leader's node one group can use.
+	coresPerGroup = 2
+	// bytesPerGroup is small enough that a replica is copied within minutes.
+	bytesPerGroup = 16 << 30
+	// groupsPerNode is a minimum. With one group per node, nodes in zones of unequal size could not store equal
+	// amounts.
+	groupsPerNode = 2
+	// shardsPerGroup is a minimum, so that groups can be equally large. Each node still gets one group.
+	shardsPerGroup = 4
+	// groupsTolerance is the factor by which the number of groups may differ from the ideal.
+	groupsTolerance = 1.25
+	// leadsTolerance is the factor by which the number of groups that a node leads may differ from the mean.
+	// Unequal group sizes can make up for that much.
+	leadsTolerance = 1.2
 
-	// joinWait is how long no node must have come or gone before groups are added or removed. Nodes often
-	// come several at once, and then each byte is copied only once.
+	// joinWait is how long the set of nodes must be stable before groups are added or removed. Nodes often join
+	// several at a time, and waiting avoids copying data twice.
 	joinWait = 10 * time.Second
 )
 
-// demand is what the number of groups depends on.
+// demand holds the inputs that determine the number of groups.
 type demand struct {
 	nodes, shards int
 	cores         float64
 	bytes         int64
-	down          int // further nodes, which do not respond
+	// down counts the unresponsive nodes, which are not included in nodes.
+	down int
 }
 
 func (p *planner) demand() demand {
@@ -47,12 +56,13 @@ func (p *planner) demand() demand {
 	return d
 }
 
-// cores returns the cores of all live nodes, and those that count for the number and the sizes of groups. From feature
-// level 5 on, the largest node counts like the second largest, so that one machine cannot rearrange the cluster.
+// cores returns the cores that count for the number and sizes of groups, and all cores of the live nodes. From
+// feature level 5 on, the largest node counts like the second largest, so that one machine cannot rearrange the
+// cluster.
 func (p *planner) cores() (counted, all float64) {
 	largest, second := 0.0, 0.0
 	for _, s := range p.live {
-		cores := p.at(s.ID).cores
+		cores := p.nodeUse(s.ID).cores
 		all += cores
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
@@ -72,7 +82,7 @@ func (d demand) needed() float64 {
 	return max(float64(d.nodes), d.cores/coresPerGroup, float64(d.bytes)/bytesPerGroup)
 }
 
-// perNodeMax is how many groups for each node the shards allow.
+// perNodeMax returns the most groups per node that the number of shards allows.
 func (d demand) perNodeMax() float64 {
 	return float64(max(1, d.shards/shardsPerGroup/(d.nodes+d.down)))
 }
@@ -82,19 +92,23 @@ func (d demand) ideal() float64 {
 	return min(d.perNodeMax(), max(groupsPerNode, d.needed()/float64(d.nodes)))
 }
 
-// groups returns how many groups a cluster should have that has some, and began with first. A new number is
-// a multiple of the nodes, so that they all lead equally many.
-func (d demand) groups(has, first int) int {
-	near := func(perNode float64) bool { return perNode*groupsOff >= d.ideal() && perNode <= groupsOff*d.ideal() }
+// groups returns how many groups the cluster should have, given its current and its initial number. A new number is
+// a multiple of the number of nodes, so that all nodes lead equally many groups.
+func (d demand) groups(current, initial int) int {
+	near := func(perNode float64) bool {
+		return perNode*groupsTolerance >= d.ideal() && perNode <= groupsTolerance*d.ideal()
+	}
 	times := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, groupsMax/2) }
-	perNode := float64(has) / float64(d.nodes)
+	perNode := float64(current) / float64(d.nodes)
 	switch {
-	case has == first && has >= d.nodes && float64(has)*groupsOff >= d.needed():
-		return has // a small cluster stays as it began
-	case d.down > 0 && has >= d.nodes && perNode*groupsOff >= d.ideal():
-		return has // they may return
-	case near(perNode) && math.Ceil(perNode) <= leadsOff*perNode && math.Floor(perNode)*leadsOff >= perNode:
-		return has
+	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.needed():
+		// A small cluster keeps its initial groups.
+		return current
+	case d.down > 0 && current >= d.nodes && perNode*groupsTolerance >= d.ideal():
+		// The nodes that are down may return.
+		return current
+	case near(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
+		return current
 	case near(perNode) && near(math.Round(perNode)):
 		return times(min(d.perNodeMax(), math.Round(perNode)))
 	}
@@ -117,8 +131,8 @@ func (p *planner) regroup() bool {
 	if !s.Policy.AutoGroups {
 		return false
 	}
-	if stillborn := p.stillborn(); len(stillborn) > 0 && len(stillborn) < has {
-		return p.removeGroups(stillborn, "the nodes of new groups were lost before these had a leader")
+	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < has {
+		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
 	switch {
 	case want == has || !p.balances():
@@ -137,7 +151,7 @@ func (p *planner) regroup() bool {
 	return p.allLed() && p.removeGroups(p.dispensable(has-want), fmt.Sprintf("%v need only %d groups", d, want))
 }
 
-// adviseOnGroups says if the number of groups or shards holds the cluster back.
+// adviseOnGroups adds advice if the number of groups or shards limits the cluster.
 func (p *planner) adviseOnGroups(d demand, has, want int) {
 	s := p.state
 	if d.shards < shardsPerGroup*d.nodes {
@@ -164,8 +178,8 @@ func (p *planner) adviseOnGroups(d demand, has, want int) {
 	}
 }
 
-// stillborn returns the new groups that will never have a leader.
-func (p *planner) stillborn() (groups []raft.GroupID) {
+// lostNewGroups returns the new groups that lost their nodes before they had a leader, and so will never have one.
+func (p *planner) lostNewGroups() (groups []raft.GroupID) {
 	for _, g := range p.state.replicaGroups() {
 		lost := 0
 		for _, m := range g.Members {
@@ -188,52 +202,56 @@ func (p *planner) allLed() bool {
 	})
 }
 
-// addGroups makes groups on the emptiest nodes, and gives them their share of the shards.
+// addGroups creates n groups on the emptiest nodes, and gives them their share of the shards.
 func (p *planner) addGroups(n int, why string) {
 	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(n)}
 	d := p.newDealer()
 	for i, g := range b.Add {
-		d.hands = append(d.hands, &hand{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+		d.serving = append(d.serving, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
-	share := d.weight / float64(len(d.hands))
-	for _, h := range d.hands[len(d.hands)-n:] {
+	share := d.weight / float64(len(d.serving))
+	for _, h := range d.serving[len(d.serving)-n:] {
 		h.target = share
 	}
-	for _, h := range d.hands[:len(d.hands)-n] {
-		h.target = h.weight * float64(len(d.hands)-n) / float64(len(d.hands)) // so no shard moves between the old groups
+	for _, h := range d.serving[:len(d.serving)-n] {
+		// Shrink the old groups proportionally, so that no shard moves between them.
+		h.target = h.weight * float64(len(d.serving)-n) / float64(len(d.serving))
 	}
 	b.Shards = d.deal(len(p.state.Shards))
 	p.add(b, "%s: %d are added, and get %s", why, n, p.shardsText(b.Shards))
 }
 
-// removeGroups gives the shards of groups to the others, if the disks have room, and reports whether they have.
+// removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no
+// room for that.
 func (p *planner) removeGroups(groups []raft.GroupID, why string) bool {
 	if len(groups) == 0 {
 		return false
 	}
 	d := p.newDealer()
 	freed := 0.0
-	for _, h := range d.hands {
+	for _, h := range d.serving {
 		if _, h.leaves = slices.BinarySearch(groups, h.id); h.leaves {
 			freed += h.weight
 		}
 	}
-	for _, h := range d.hands {
-		h.target = h.weight + freed/float64(len(d.hands)-len(groups))
+	for _, h := range d.serving {
+		h.target = h.weight + freed/float64(len(d.serving)-len(groups))
 		if h.leaves {
-			h.target, h.full = -d.weight, true // so that it gives first, and never has enough
+			// A negative target makes the group give first, and keep giving.
+			h.target, h.full = -d.weight, true
 		}
 	}
 	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: d.deal(len(p.state.Shards))}
-	if slices.ContainsFunc(d.hands, func(h *hand) bool { return h.leaves && len(h.shards) > 0 }) {
-		p.layout = layoutOf(p.state, p.observed) // without what the dealer has assigned
+	if slices.ContainsFunc(d.serving, func(h *dealerGroup) bool { return h.leaves && len(h.shards) > 0 }) {
+		// Undo the dealer's assignments.
+		p.layout = layoutOf(p.state, p.observed)
 		return false
 	}
 	p.add(b, "%s: %d are removed, and the others get %s", why, len(groups), p.shardsText(b.Shards))
 	return true
 }
 
-// dispensable returns up to n groups to remove, ascending. It prefers those whose replicas would have to be
+// dispensable returns up to n groups to remove, sorted by ID. It prefers those whose replicas would have to be
 // copied anyway, and then those on the fullest nodes. Groups with pinned shards stay.
 func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 	type candidate struct {
@@ -250,7 +268,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 		c := candidate{id: g.ID, copies: p.lacks(g)}
 		for _, m := range g.Members {
 			if p.keeps(m.Node) {
-				c.nodes = append(c.nodes, p.at(m.Node))
+				c.nodes = append(c.nodes, p.nodeUse(m.Node))
 			}
 		}
 		if !g.Leaving && !pinned[g.ID] {
@@ -272,7 +290,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 			return cmp.Or(cmp.Compare(fill(a), fill(b)), cmp.Compare(a.id, b.id))
 		})
 		for _, n := range best.nodes {
-			removed[n] += p.of(best.id).replica
+			removed[n] += p.groupUse(best.id).replica
 		}
 		groups = append(groups, best.id)
 		open = slices.DeleteFunc(open, func(c candidate) bool { return c.id == best.id })
@@ -281,7 +299,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 	return groups
 }
 
-// shardsText says how much a plan moves.
+// shardsText formats the number and the size of the moved shards.
 func (p *planner) shardsText(moved []Reassigned) string {
 	bytes := int64(0)
 	for _, m := range moved {

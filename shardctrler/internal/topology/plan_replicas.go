@@ -9,21 +9,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides on which nodes the replicas of each group are. A group changes its
-// members in two steps: it adds learners, and when they have caught up, one joint step
-// makes them voters and removes others. Each plan starts from what is observed, so nothing
-// is lost if an earlier step was.
+// This file decides on which nodes the replicas of each group are. A group changes its members in two steps: it
+// adds learners, and when they have caught up, one joint step makes them voters and removes others. Each plan
+// starts from what is observed, so a lost step is simply planned again.
 
-// Limits of what changes at once.
 const (
-	changesMax     = 16 // pending membership changes
-	incomingMax    = 2  // replicas that one node receives at once
-	preferencesMax = 64 // that one plan changes
+	// changesMax limits the pending membership changes.
+	changesMax = 16
+	// incomingMax limits the replicas that one node receives at a time.
+	incomingMax = 2
+	// preferencesMax limits the preferred leaders that one plan changes.
+	preferencesMax = 64
 )
 
-// quietGroup is a group that needs no change, so one of its replicas may move to a node
-// with fewer.
-type quietGroup struct {
+// stableGroup is a group that needs no change, so one of its replicas may move to an emptier node.
+type stableGroup struct {
 	group  Group
 	voters []ObservedMember
 	leader raft.NodeID
@@ -33,7 +33,7 @@ type quietGroup struct {
 func (p *planner) replicas() {
 	for _, g := range p.state.replicaGroups() {
 		if p.pending[g.ID] {
-			p.expect(g)
+			p.expectSwap(g)
 		}
 	}
 	for _, g := range p.state.Groups {
@@ -44,18 +44,19 @@ func (p *planner) replicas() {
 			IDsText(p.roomless), 100*fillMax)
 	}
 	if p.informed {
-		p.rezone() // a repair, so also while balancing is off
+		// Moving replicas between zones is a repair, so it runs even while balancing is off.
+		p.rezone()
 	}
 	if p.balances() {
 		p.spread()
 	}
 }
 
-// expect subtracts the replica that will make room for a learner in a pending change,
-// so that no other group gives up a replica on the same node.
-func (p *planner) expect(g Group) {
+// expectSwap releases the replica that a pending learner will replace, so that no other group gives up a replica on
+// the same node.
+func (p *planner) expectSwap(g Group) {
 	var in, kept []ObservedMember
-	for _, m := range p.of(g.ID).members {
+	for _, m := range p.groupUse(g.ID).members {
 		if m.Learner {
 			in = append(in, ObservedMember{Member: m})
 		} else if p.keeps(m.Node) {
@@ -63,7 +64,7 @@ func (p *planner) expect(g Group) {
 		}
 	}
 	if len(in) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
-		out, _ := p.outFor(in[0], kept)
+		out, _ := p.voterToReplace(in[0], kept)
 		p.release(g.ID, out.Node)
 	}
 }
@@ -89,7 +90,7 @@ func (p *planner) keeps(id raft.NodeID) bool {
 	case !ok || n.State == shardmap.NodeRemoved || n.Drain || p.unfit[id]:
 		return false
 	case n.State == shardmap.NodeDown:
-		return p.tooManyDown || p.heard(id).Silent < p.state.silenceAllowed(n)
+		return p.tooManyDown || p.observedNode(id).Silent < p.state.silenceAllowed(n)
 	}
 	return true
 }
@@ -105,10 +106,11 @@ func (p *planner) groupReplicas(g Group) {
 	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return !p.staysLearner(g, m) })
 	size := p.wantedSize(g, voters)
 	if len(voters) == 0 || size == 0 {
-		return // no healthy voter is left: an operator has to recover the group
+		// No healthy voter is left, so an operator must recover the group.
+		return
 	}
 	switch need := size - len(kept); {
-	case need > 0 && len(learners) == 0 && !seen.hasDamage() && p.mayEndFirst(g, voters, size):
+	case need > 0 && len(learners) == 0 && !seen.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
 	case need > 0:
 		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
 	case need < 0 && g.ID != raft.ConfigGroup:
@@ -118,18 +120,18 @@ func (p *planner) groupReplicas(g Group) {
 	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
 		p.swapConfig(g, seen, kept, usable[0])
 	case len(kept) < len(voters) || len(learners) > 0:
-		p.lacking = true
+		p.repairing = true
 		p.replaceVoters(g, seen, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
 	case seen.hasDamage(): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
 		p.rezoneConfig(g, seen, voters)
 	case !g.Leaving:
-		p.quiet = append(p.quiet, quietGroup{g, voters, seen.Leader})
+		p.stable = append(p.stable, stableGroup{g, voters, seen.Leader})
 	}
 }
 
-// staysLearner reports whether a learner may yet become a voter. A copy can take hours, so it outlasts a silence
-// of its node, until it has stalled.
+// staysLearner reports whether a learner may yet become a voter. A copy can take hours, so a learner on a silent
+// node is kept until it has stalled.
 func (p *planner) staysLearner(g Group, m ObservedMember) bool {
 	switch {
 	case m.Stalled || p.overdue(m) || g.gone(m.Replica):
@@ -137,13 +139,14 @@ func (p *planner) staysLearner(g Group, m ObservedMember) bool {
 	case p.isLive(m.Node):
 		return true
 	}
-	canStall := !m.caughtUp() || p.heard(m.Node).Silent < StalledAfter // one that lacks nothing never stalls
+	// A learner that has caught up never stalls, so the silence of its node must be limited instead.
+	canStall := !m.caughtUp() || p.observedNode(m.Node).Silent < StalledAfter
 	return g.ID != raft.ConfigGroup && p.keeps(m.Node) && canStall
 }
 
-// mayEndFirst reports whether a group lacks replicas only because nodes are drained, and may be removed
-// before these need to leave.
-func (p *planner) mayEndFirst(g Group, voters []ObservedMember, size int) bool {
+// mayBeRemovedFirst reports whether a group lacks replicas only because nodes are being drained, and the group
+// itself may be removed before those replicas need to move.
+func (p *planner) mayBeRemovedFirst(g Group, voters []ObservedMember, size int) bool {
 	return g.ID != raft.ConfigGroup && !p.hasLost(voters) && len(voters) >= size && (p.regrouping || g.Leaving && p.giving[g.ID])
 }
 
@@ -152,15 +155,15 @@ func (p *planner) hasLost(voters []ObservedMember) bool {
 	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keeps(m.Node) && !p.draining(m.Node) })
 }
 
-// shrink removes the voters that a group has too many: first those that do not respond, then damaged ones, then
-// those in the zone with the most, then those on probation, then those on the fullest nodes. The leader stays if it can.
+// shrink removes a group's surplus voters. It picks unresponsive voters first, then damaged ones, then those in the
+// most crowded zone, then those on probation, and then those on the fullest nodes. The leader stays if possible.
 func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int, why string) {
-	p.lacking = true
+	p.repairing = true
 	if p.changes >= changesMax {
 		return
 	}
 	leader := seen.Leader
-	if _, could := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Node != g.Preferred })); could {
+	if _, canLead := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Node != g.Preferred })); canLead {
 		leader = g.Preferred
 	}
 	for len(kept) > size {
@@ -209,23 +212,25 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	return size
 }
 
-// fill takes the next step for a group that has too few healthy voters. usable are its
-// learners that stay, no more than it needs.
+// fill plans the next step for a group that has too few healthy voters. usable holds the learners that stay, and no
+// more than the group needs.
 func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
 	takers := p.trusted(p.takers(g.ID, seen.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
-	p.lacking = p.lacking || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
+	p.repairing = p.repairing || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
 	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(seen.Members)+missing-(len(voters)-len(kept)) {
 		p.roomless = append(p.roomless, g.ID)
 	}
 	if missing > 0 && p.changes < changesMax {
-		if g.ID == raft.ConfigGroup || p.hasLost(voters) { // it must not wait for the best node
+		// An urgent repair must not wait until the best node is free.
+		if g.ID == raft.ConfigGroup || p.hasLost(voters) {
 			takers = slices.DeleteFunc(takers, p.busy)
 		}
 		picked := p.pickNow(takers, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
 		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
-			return // it grows by two voters at once, or not at all
+			// The config group grows by two voters at once, or not at all.
+			return
 		}
 		if len(picked) > 0 {
 			p.addLearners(g, voters, usable, picked, "group %d%s has %d of %d healthy replicas: add learners",
@@ -240,16 +245,16 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
-	// While there are too few healthy voters, some of the others stay.
+	// While there are too few healthy voters, some unhealthy ones stay.
 	bad := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
 	slices.SortStableFunc(bad, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.badness(a.Node), p.badness(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	still := append(slices.Clone(kept), bad[:min(len(bad), max(0, missing))]...)
-	p.replaceVoters(g, seen, still, usable, "the learners have caught up")
+	staying := append(slices.Clone(kept), bad[:min(len(bad), max(0, missing))]...)
+	p.replaceVoters(g, seen, staying, usable, "the learners have caught up")
 }
 
-// badness orders nodes whose replicas leave: the most useful first.
+// badness ranks a node whose replica is leaving. A lower rank means that the replica is more useful.
 func (p *planner) badness(id raft.NodeID) int {
 	n, _ := p.state.node(id)
 	switch n.State {
@@ -261,7 +266,7 @@ func (p *planner) badness(id raft.NodeID) int {
 	return 2
 }
 
-// addLearners adds learners.
+// addLearners plans a membership with the given voters and learners, plus a new learner on each picked site.
 func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked []Site, format string, args ...any) {
 	if p.changes >= changesMax {
 		return
@@ -277,66 +282,68 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 
 // replaceVoters gives a group its new voters: those that stay and the promoted learners. If
 // the leader does not stay, it transfers leadership first, if possible.
-func (p *planner) replaceVoters(g Group, seen ObservedGroup, still, promoted []ObservedMember, why string) {
-	if p.changes >= changesMax || len(still)+len(promoted) == 0 {
+func (p *planner) replaceVoters(g Group, seen ObservedGroup, staying, promoted []ObservedMember, why string) {
+	if p.changes >= changesMax || len(staying)+len(promoted) == 0 {
 		return
 	}
-	if p.risksData(seen, slices.Concat(still, promoted)) {
+	if p.risksData(seen, slices.Concat(staying, promoted)) {
 		p.warn("group %d keeps all its replicas for now, because none of those that would remain is known to be whole", g.ID)
 		return
 	}
 	stays := func(node raft.NodeID) bool {
 		is := func(m ObservedMember) bool { return m.Node == node }
-		return slices.ContainsFunc(still, is) || slices.ContainsFunc(promoted, is)
+		return slices.ContainsFunc(staying, is) || slices.ContainsFunc(promoted, is)
 	}
 	if seen.Leader != 0 && !stays(seen.Leader) && !seen.Hold {
-		if to, ok := p.successor(still); ok {
+		if to, ok := p.successor(staying); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but its replica will be removed", seen.Leader)
 			return
 		}
 	}
-	members := membersOf(still)
+	members := membersOf(staying)
 	for _, m := range membersOf(promoted) {
 		m.Learner = false
 		members = append(members, m)
 	}
-	if there := p.countPresent(g, append(slices.Clone(still), promoted...)); there <= len(members)/2 {
-		return // the new members would have no majority
+	if present := p.countPresent(g, append(slices.Clone(staying), promoted...)); present <= len(members)/2 {
+		// The new membership would have no majority.
+		return
 	}
 	p.changes++
 	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: SortedMembers(members)}, "%s: the members of group %d become %s", why, g.ID, membersText(SortedMembers(members)))
 }
 
-// countPresent counts the voters that can commit the change at once, because they have
-// caught up. It is not enough that a node responds: one that has just failed counts as
-// alive for a while, and so do all nodes when the config group has a new leader. But a
-// failed node lacks the latest entries; in the config group, these include the order
-// for this change. A change that its new majority cannot commit cannot be undone.
-func (p *planner) countPresent(g Group, voters []ObservedMember) (there int) {
-	most := int64(LearnerLagMax)
+// countPresent counts the voters that have caught up, and so can commit the change at once. A change that its new
+// majority cannot commit cannot be undone.
+//
+// It is not enough that a node counts as alive. A node that has just failed does so for a while, and so do all
+// nodes when the config group has a new leader. But a failed node lacks the latest entries. In the config group,
+// those include the operation for this change.
+func (p *planner) countPresent(g Group, voters []ObservedMember) (present int) {
+	lagMax := int64(LearnerLagMax)
 	if g.ID == raft.ConfigGroup {
-		most = 0
+		lagMax = 0
 	}
 	for _, m := range voters {
-		if p.heard(m.Node).Alive && m.Lag >= 0 && m.Lag <= most {
-			there++
+		if p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax {
+			present++
 		}
 	}
-	return there
+	return present
 }
 
 // successor returns a voter that could lead at once, if possible one that is not on probation.
 func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
-	var able []raft.NodeID
+	var candidates []raft.NodeID
 	for _, m := range voters {
-		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.heard(m.Node).Ready {
-			able = append(able, m.Node)
+		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.observedNode(m.Node).Ready {
+			candidates = append(candidates, m.Node)
 		}
 	}
-	if len(able) == 0 {
+	if len(candidates) == 0 {
 		return 0, false
 	}
-	return preferring(able, p.trusts)[0], true
+	return preferring(candidates, p.trusts)[0], true
 }
 
 // takers returns the nodes that have room for a replica of a group, and are not among its members.
@@ -346,8 +353,8 @@ func (p *planner) takers(id raft.GroupID, members []ObservedMember) []Site {
 	})
 }
 
-// pickNow is pickSites for replicas that are copied. If the best nodes are busy with other copies, it
-// picks fewer: a replica on another node would have to move again.
+// pickNow is like pickSites, for replicas that must be copied. If the best nodes are busy with other copies, it
+// picks fewer, because a replica on a worse node would have to move again.
 func (p *planner) pickNow(takers, taken []Site, n int) []Site {
 	picked := p.zoning.pickSites(takers, taken, n, func(a, b Site, _ []Site) int {
 		return cmp.Or(p.emptier(a, b), falseFirst(p.busy(a), p.busy(b)))
@@ -355,8 +362,8 @@ func (p *planner) pickNow(takers, taken []Site, n int) []Site {
 	return slices.DeleteFunc(picked, p.busy)
 }
 
-// busy reports whether a node receives as many replicas as it may.
-func (p *planner) busy(s Site) bool { return p.at(s.ID).incoming >= incomingMax }
+// busy reports whether a node is already receiving incomingMax replicas.
+func (p *planner) busy(s Site) bool { return p.nodeUse(s.ID).incoming >= incomingMax }
 
 // mayVote reports whether all these learners can become voters now.
 func (p *planner) mayVote(learners ...ObservedMember) bool {

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The sizes of groups are tuned to their preferred leaders, so other preferences would make shards move. Therefore a node
-// stays preferred while it restarts, and stand-ins lead its groups meanwhile.
+// The sizes of groups are tuned to their preferred leaders, so changing the preferences would make shards move. A
+// node therefore stays preferred while it restarts, and stand-ins lead its groups in the meantime.
 
 // restartMax is the longest silence that counts as a restart, unless replace-after is shorter.
 const restartMax = 30 * time.Minute
@@ -20,18 +20,19 @@ func (p *planner) findRestarting() map[raft.NodeID]bool {
 	}
 	restarting := make(map[raft.NodeID]bool)
 	for _, n := range p.state.Nodes {
-		heard := p.heard(n.ID)
+		heard := p.observedNode(n.ID)
 		away := !heard.Alive || n.State == shardmap.NodeDown
-		if away && heard.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.at(n.ID).count > 0 {
+		if away && heard.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.nodeUse(n.ID).count > 0 {
 			restarting[n.ID] = true
 		}
 	}
 	return restarting
 }
 
-// chooseStandIns spreads groups whose preferred leaders restart over the other nodes. led says what these lead already.
+// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. led is how many
+// groups each node already leads.
 func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
-	e := p.newElection()
+	e := p.newLeaderBalancer()
 	e.led = led
 	for _, g := range groups {
 		seen, _ := p.group(g.ID)
@@ -39,11 +40,11 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	}
 	e.fill()
 	if p.balances() {
-		e.even()
+		e.balance()
 	}
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
-		if p.heard(g.Preferred).Silent >= DownAfter {
+		if p.observedNode(g.Preferred).Silent >= DownAfter {
 			p.standIns[g.ID] = e.leaders[i]
 		}
 	}

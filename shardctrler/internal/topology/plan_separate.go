@@ -15,14 +15,16 @@ import (
 // outgrowsShards reports whether the cluster needs more groups than half its shards.
 func (d demand) outgrowsShards() bool { return 2*d.needed() > float64(d.shards) }
 
-// separates reports whether each shard should have its own group, in a cluster that has some groups.
+// separates reports whether each shard should have its own group. has is the current number of groups.
 func (p *planner) separates(d demand, has int) bool {
 	switch {
 	case !p.state.Has(protocol.Level5) || d.shards > groupsMax/2:
 		return false
 	case d.outgrowsShards():
 		return true
-	case 4*has <= 3*d.shards: // The shards are not separate. A few groups may be missing because they were stillborn.
+	case 4*has <= 3*d.shards:
+		// The shards do not have their own groups yet. The margin allows for a few new groups that were lost before
+		// they had a leader.
 		return false
 	}
 	// Going back moves most shards again, so missing nodes or reports must not cause it.
@@ -38,9 +40,10 @@ func (p *planner) separateShards(need demand) bool {
 	}
 	room := int64(0)
 	for _, s := range p.live {
-		room += p.at(s.ID).roomAfterMoves() / int64(len(p.live))
+		room += p.nodeUse(s.ID).roomAfterMoves() / int64(len(p.live))
 	}
-	if room >= p.sizes.usual { // This spares a full cluster the placement in each plan.
+	// This check saves a full cluster from computing the placement in every plan.
+	if room >= p.sizes.usual {
 		if b := p.separation(); !slices.ContainsFunc(b.Add, p.overfills) {
 			p.add(b, "%v need a group for each shard: %d are added, and get %s", need, len(b.Add), p.shardsText(b.Shards))
 			return true
@@ -53,23 +56,23 @@ func (p *planner) separateShards(need demand) bool {
 
 // overfills reports whether a node of a new group would lack room for another shard when all moves have ended.
 func (p *planner) overfills(g NewGroup) bool {
-	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return p.at(id).roomAfterMoves() < p.sizes.usual })
+	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return p.nodeUse(id).roomAfterMoves() < p.sizes.usual })
 }
 
 // separation places the new groups, and counts their shards in the layout. Each old group keeps its pinned shards, or
 // else the one that would cost most to move.
 func (p *planner) separation() Rebalance {
 	d := p.newDealer()
-	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(len(p.state.Shards) - len(d.hands))}
+	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(len(p.state.Shards) - len(d.serving))}
 	assigned := make(map[raft.GroupID]int)
 	for _, owner := range p.state.Config().Owners {
 		assigned[owner]++
 	}
-	empty := slices.DeleteFunc(slices.Clone(d.hands), func(h *hand) bool { return assigned[h.id] > 0 })
+	empty := slices.DeleteFunc(slices.Clone(d.serving), func(h *dealerGroup) bool { return assigned[h.id] > 0 })
 	for i, g := range b.Add {
-		empty = append(empty, &hand{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+		empty = append(empty, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
-	for _, h := range d.hands {
+	for _, h := range d.serving {
 		present := func(shard shardmap.ShardID) bool { return p.state.Shards[shard].Group == h.id }
 		slices.SortStableFunc(h.shards, func(a, b shardmap.ShardID) int { return falseFirst(present(a), present(b)) })
 		for range min(len(h.shards), assigned[h.id]-1) {
@@ -82,11 +85,11 @@ func (p *planner) separation() Rebalance {
 
 // keepLastShards stops the dealer from emptying a group if there is one for each shard.
 func (p *planner) keepLastShards(d *dealer) {
-	if !p.state.Has(protocol.Level5) || len(d.hands) < len(p.state.Shards) {
+	if !p.state.Has(protocol.Level5) || len(d.serving) < len(p.state.Shards) {
 		return
 	}
-	for _, h := range d.hands {
-		if p.of(h.id).shards == 1 {
+	for _, h := range d.serving {
+		if p.groupUse(h.id).shards == 1 {
 			h.shards = nil
 		}
 	}

@@ -35,13 +35,13 @@ func TestEachShardGetsAGroupAndBack(t *testing.T) {
 	}
 	f.checkGroups("beyond half", 64)
 	f.checkEven("beyond half")
-	f.spoil = func(o *Observed) {
+	f.distort = func(o *Observed) {
 		for i := range o.Groups {
 			o.Groups[i].Size = GroupSize{}
 		}
 	}
 	f.checkGroups("without sizes", 64)
-	f.spoil = func(*Observed) {}
+	f.distort = func(*Observed) {}
 	f.resize(17 * bytesPerGroup)
 	f.checkGroups("beyond a quarter", 64)
 	f.resize(16 * bytesPerGroup)

@@ -13,8 +13,8 @@ import (
 
 // spread moves replicas off disks that are too full, and then evens out the others.
 func (p *planner) spread() {
-	onNode := make(map[raft.NodeID][]quietGroup)
-	for _, q := range p.quiet {
+	onNode := make(map[raft.NodeID][]stableGroup)
+	for _, q := range p.stable {
 		for _, m := range q.voters {
 			onNode[m.Node] = append(onNode[m.Node], q)
 		}
@@ -30,32 +30,33 @@ func (p *planner) spread() {
 
 // fuller orders nodes by how urgently they need to give up a replica.
 func (l *layout) fuller(a, b raft.NodeID) int {
-	return cmp.Or(falseFirst(l.at(a).overfull(), l.at(b).overfull()), cmp.Compare(l.at(a).fill(0), l.at(b).fill(0)))
+	return cmp.Or(falseFirst(l.nodeUse(a).overfull(), l.nodeUse(b).overfull()), cmp.Compare(l.nodeUse(a).fill(0), l.nodeUse(b).fill(0)))
 }
 
-// relieve moves the replica of one of the groups away from a node, and reports whether it has. sites are
-// ordered, the fullest first.
-func (p *planner) relieve(from Site, groups []quietGroup, sites []Site) bool {
-	source := p.at(from.ID)
+// relieve moves a replica of one of the groups away from a node, and reports whether it did. sites must be sorted
+// fullest first.
+func (p *planner) relieve(from Site, groups []stableGroup, sites []Site) bool {
+	source := p.nodeUse(from.ID)
 	urgent := source.overfull()
-	if !urgent && (p.lacking || p.regrouping) {
+	if !urgent && (p.repairing || p.regrouping) {
 		return false
 	}
-	allowed := make(map[string][]quietGroup) // to move into each zone
+	// allowed caches the groups that may move into each zone.
+	allowed := make(map[string][]stableGroup)
 	for _, to := range slices.Backward(sites) {
-		target := p.at(to.ID)
+		target := p.nodeUse(to.ID)
 		if !urgent && source.fill(0) <= (1+deadBand)*target.fill(0) {
 			break
 		}
 		if _, known := allowed[to.Zone]; !known {
-			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(q quietGroup) bool {
+			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(q stableGroup) bool {
 				return p.pending[q.group.ID] || !urgent && p.giving[q.group.ID] || !p.keepsZones(q.voters, from.ID, to.Zone)
 			})
 		}
 		for _, q := range allowed[to.Zone] {
 			id := q.group.ID
 			fits := p.trusts(to.ID) && target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
-			if fits && !hasMember(q.group, to.ID) && (urgent || evens(source, target, p.of(id).replica)) {
+			if fits && !hasMember(q.group, to.ID) && (urgent || evens(source, target, p.groupUse(id).replica)) {
 				why := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
 				p.release(id, from.ID)
 				p.addLearners(q.group, q.voters, nil, []Site{to}, "%s: move one of group %d%s", why, id, p.sizeText(id))
@@ -66,13 +67,13 @@ func (p *planner) relieve(from Site, groups []quietGroup, sites []Site) bool {
 	return false
 }
 
-// evens reports whether two nodes become more even if a replica of some weight moves. Equal nodes do if one has
-// at least two replicas more.
+// evens reports whether moving a replica of the given weight makes two nodes more even. For equal nodes, that is so
+// if from has at least two more replicas.
 func evens(from, to *nodeUse, weight float64) bool { return to.fill(weight) <= from.fill(-weight/2) }
 
-// holdsText says what a node has.
+// holdsText describes the replicas and the disk usage of a node.
 func (l *layout) holdsText(id raft.NodeID) string {
-	n := l.at(id)
+	n := l.nodeUse(id)
 	text := fmt.Sprintf("%d replicas", n.count)
 	if n.capacity > 0 {
 		text += fmt.Sprintf(" with %s on %s of disk", bytesize.Text(n.stored), bytesize.Text(n.capacity))
@@ -85,7 +86,7 @@ func (l *layout) holdsText(id raft.NodeID) string {
 
 // sizeText gives the size of a group in parentheses, if it is known.
 func (l *layout) sizeText(id raft.GroupID) string {
-	if bytes := l.of(id).served; bytes > 0 {
+	if bytes := l.groupUse(id).served; bytes > 0 {
 		return fmt.Sprintf(" (%s)", bytesize.Text(bytes))
 	}
 	return ""
@@ -100,8 +101,8 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 		p.replaceVoters(g, seen, kept, nil, "the learner's node is on probation")
 		return
 	}
-	out, better := p.outFor(in, kept)
-	if out.Node == 0 || !better && !out.Damaged && !p.at(out.Node).overfull() && p.at(out.Node).fill(0) < p.at(in.Node).fill(0) {
+	out, better := p.voterToReplace(in, kept)
+	if out.Node == 0 || !better && !out.Damaged && !p.nodeUse(out.Node).overfull() && p.nodeUse(out.Node).fill(0) < p.nodeUse(in.Node).fill(0) {
 		p.release(g.ID, in.Node)
 		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
 		return
@@ -112,23 +113,23 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in Ob
 	}
 }
 
-// outFor returns the voter that a learner replaces: a damaged one, then one in a zone that has too many,
-// then on the fullest node; zero if there is none. better reports
-// whether the zones become more even.
-func (p *planner) outFor(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
+// voterToReplace returns the voter that a learner replaces, or the zero value if there is none. It prefers a
+// damaged voter, then one in a crowded zone, then the one on the fullest node. better reports whether the zones
+// become more even.
+func (p *planner) voterToReplace(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
 	zone := p.zoneOf(in)
-	may := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
-	if len(may) == 0 {
+	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
+	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
 	crowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
-	out = slices.MaxFunc(may, func(a, b ObservedMember) int {
+	out = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
 		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
 	return out, crowded(out)
 }
 
-// without returns members without one.
+// without returns a copy of members without the member out.
 func without(members []ObservedMember, out ObservedMember) []ObservedMember {
 	return slices.DeleteFunc(slices.Clone(members), func(m ObservedMember) bool { return m.Replica == out.Replica })
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// drawSites draws nodes in zones, ascending by id.
+// drawSites draws nodes in zones, sorted by ID.
 func drawSites(t *rapid.T, least int) []Site {
 	zones := rapid.IntRange(1, 4).Draw(t, "zones")
 	var sites []Site
@@ -32,14 +32,14 @@ func plannerOn(sites []Site, replicas int) *planner {
 	return newPlanner(s, allUp(s))
 }
 
-// preferLeaders holds an election among equal nodes.
+// preferLeaders balances the leaders among equal nodes.
 func preferLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
-	e := newElection(func(raft.NodeID) float64 { return 1 })
+	e := newLeaderBalancer(func(raft.NodeID) float64 { return 1 })
 	for i, nodes := range groups {
 		e.add(nodes, leaders[i])
 	}
 	e.fill()
-	e.even()
+	e.balance()
 	return e.leaders
 }
 
@@ -50,7 +50,7 @@ func TestGroupsArePlacedWell(t *testing.T) {
 		n := rapid.IntRange(1, 40).Draw(t, "groups")
 		groups := plannerOn(sites, replicas).placeGroups(n)
 		if again := plannerOn(sites, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
-			t.Fatal("the same question has two answers")
+			t.Fatal("the same input gave two different results")
 		}
 		zone := make(map[raft.NodeID]string)
 		perZone := make(map[string]int)
@@ -94,7 +94,7 @@ func TestGroupsArePlacedWell(t *testing.T) {
 	})
 }
 
-// checkGroup: distinct nodes, and no zone has more of a group than must be.
+// checkGroup checks that a group is on distinct nodes, and that no zone has more of its replicas than necessary.
 func checkGroup(t *rapid.T, g NewGroup, replicas int, zone map[raft.NodeID]string, perZone map[string]int) {
 	seen := make(map[raft.NodeID]bool)
 	inZone := make(map[string]int)
@@ -117,9 +117,8 @@ func checkGroup(t *rapid.T, g NewGroup, replicas int, zone map[raft.NodeID]strin
 	}
 }
 
-// checkLeaders: no leadership can be passed on, over any chain, to a node that
-// leads two fewer. (Reachability by repeated widening, not by the search that
-// is tested.)
+// checkLeaders checks that no leadership can be passed, over any chain of groups, to a node that leads two fewer.
+// It computes reachability by a fixed-point iteration, which is independent of the search under test.
 func checkLeaders(t *rapid.T, groups [][]raft.NodeID, leaders []raft.NodeID) {
 	led := make(map[raft.NodeID]int)
 	for i, nodes := range groups {
@@ -174,7 +173,7 @@ func TestShardsAreBalanced(t *testing.T) {
 		}
 		balanced := balanceShards(owners, nil, groups)
 		if !slices.Equal(balanced, balanceShards(owners, nil, groups)) {
-			t.Fatal("the same question has two answers")
+			t.Fatal("the same input gave two different results")
 		}
 		has, had := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
 		moved := 0
@@ -197,13 +196,13 @@ func TestShardsAreBalanced(t *testing.T) {
 			t.Fatalf("%d moves, %d would do", moved, fewest)
 		}
 		if again := balanceShards(balanced, nil, groups); !slices.Equal(again, balanced) {
-			t.Fatal("balancing what is balanced moves shards")
+			t.Fatal("balancing an already balanced assignment moves shards")
 		}
 	})
 }
 
-// mostKept is how many shards can stay at best: each group keeps up to the
-// smaller share, and the odd ones go to groups that have more than that.
+// mostKept returns the most shards that can stay where they are. Each group keeps up to the rounded-down share, and
+// the remainder goes to groups that have more than that.
 func mostKept(groups []raft.GroupID, had map[raft.GroupID]int, shards int) int {
 	share, odd := shards/len(groups), shards%len(groups)
 	kept := 0
@@ -217,11 +216,11 @@ func mostKept(groups []raft.GroupID, had map[raft.GroupID]int, shards int) int {
 	return kept
 }
 
-// TestAGroupGoesToThoseThatAreThere: a node that has just died, or that a new
-// leader of the config group has not listened for yet, is not counted on.
+// A new membership needs a majority of members that have caught up. A node that has just died, or that a new leader
+// of the config group has not heard from yet, does not count.
 func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
 	state := &State{Nodes: []Node{{ID: 1}, {ID: 2}, {ID: 3}}}
-	goes := func(g raft.GroupID, lags ...int64) bool {
+	changes := func(g raft.GroupID, lags ...int64) bool {
 		p := newPlanner(state, Observed{})
 		var voters []ObservedMember
 		for i, lag := range lags {
@@ -233,21 +232,23 @@ func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
 		return p.changes == 1
 	}
 	for _, x := range []struct {
-		group raft.GroupID
-		lags  []int64
-		goes  bool
+		group   raft.GroupID
+		lags    []int64
+		changes bool
 	}{
 		{raft.ConfigGroup, []int64{0, 0}, true},
-		{raft.ConfigGroup, []int64{0, 1}, false}, // since the order that leads to this
+		// The member lacks the entry that led to this change.
+		{raft.ConfigGroup, []int64{0, 1}, false},
 		{raft.ConfigGroup, []int64{0, -1}, false},
 		{raft.ConfigGroup, []int64{0, 0, 7}, true},
 		{raft.ConfigGroup, []int64{0, 5, 7}, false},
-		{2, []int64{0, 1}, true}, // it is written to
+		// A data group is being written to, so a small lag is normal.
+		{2, []int64{0, 1}, true},
 		{2, []int64{0, LearnerLagMax + 1}, false},
 		{2, []int64{0, 1, -1}, true},
 	} {
-		if got := goes(x.group, x.lags...); got != x.goes {
-			t.Errorf("group %d goes to those that lag by %v: %t", x.group, x.lags, got)
+		if got := changes(x.group, x.lags...); got != x.changes {
+			t.Errorf("group %d with the lags %v: got changes = %t", x.group, x.lags, got)
 		}
 	}
 }
@@ -280,20 +281,20 @@ func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
 		return o
 	}
 	for name, o := range map[string]Observed{
-		"a learner lags":           config(func(g *ObservedGroup) { g.Members[2].Lag = LearnerLagMax + 1 }),
-		"a learner is not heard":   config(func(g *ObservedGroup) { g.Members[1].Lag = -1 }),
-		"a change is half done":    config(func(g *ObservedGroup) { g.Joint = true }),
-		"the epoch is not the one": config(func(g *ObservedGroup) { g.Epoch++ }),
+		"a learner lags":         config(func(g *ObservedGroup) { g.Members[2].Lag = LearnerLagMax + 1 }),
+		"a learner is not heard": config(func(g *ObservedGroup) { g.Members[1].Lag = -1 }),
+		"a change is half done":  config(func(g *ObservedGroup) { g.Joint = true }),
+		"the epoch differs":      config(func(g *ObservedGroup) { g.Epoch++ }),
 	} {
 		if c, ok := change(o); ok {
-			t.Errorf("though %s: %+v", name, c)
+			t.Errorf("%s: got %+v, want no operation", name, c)
 		}
 	}
 	second, ok := change(allUp(r.state))
 	if !ok || second.Epoch != 2 || len(second.Members) != 3 || slices.ContainsFunc(second.Members, func(m shardmap.Member) bool { return m.Learner }) {
 		t.Fatalf("second %+v", second)
 	}
-	// A learner whose node goes away is given up for another.
+	// A learner whose node goes down is replaced by another.
 	r.apply(Register{Registration: registrationOf("d")})
 	o := allUp(r.state)
 	o.Nodes[2] = ObservedNode{ID: 3, Silent: 2 * DownAfter}
@@ -306,7 +307,7 @@ func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
 
 func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 	r := newRun()
-	for _, c := range storyOfAGroup(t) {
+	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	g := r.state.Groups[1]
@@ -348,7 +349,7 @@ func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 		}),
 	} {
 		if planned := Plan(r.state, o); len(planned) != 0 {
-			t.Errorf("though %s: %+v", name, planned)
+			t.Errorf("%s: got %+v, want no operation", name, planned)
 		}
 	}
 }
@@ -371,8 +372,8 @@ func TestPlanIsBounded(t *testing.T) {
 	}
 }
 
-// TestAChangeThatGoesThroughAfterAll: it was given up, so the node of its learner
-// may have deleted that for good. Another takes its place at once.
+// A membership change takes effect after it was abandoned, so the learner's node may have deleted the replica
+// permanently. The learner is dropped at once.
 func TestAChangeThatGoesThroughAfterAll(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, Register{Registration: registrationOf("another")})
@@ -383,18 +384,18 @@ func TestAChangeThatGoesThroughAfterAll(t *testing.T) {
 		t.Fatal(refused)
 	}
 	o, _ := r.state.PendingFor(2)
-	through := Observe{Group: 2, Epoch: g.Epoch + 1, Members: o.Body.(ChangeMembership).Members}
+	lateObserve := Observe{Group: 2, Epoch: g.Epoch + 1, Members: o.Body.(ChangeMembership).Members}
 	r.must(t, Finish{Operation: o.ID, Detail: "given up"})
-	r.must(t, through)
-	learner := through.Members[len(through.Members)-1].Replica
+	r.must(t, lateObserve)
+	learner := lateObserve.Members[len(lateObserve.Members)-1].Replica
 	if g, _ = r.state.Group(2); !g.gone(learner) || g.gone(g.Members[0].Replica) {
 		t.Fatalf("the group is %+v", g)
 	}
-	gives := func(o Operation) bool {
+	dropsLearner := func(o Operation) bool {
 		c, is := o.Body.(ChangeMembership)
 		return is && c.Group == 2 && !slices.ContainsFunc(c.Members, func(m shardmap.Member) bool { return m.Replica == learner })
 	}
-	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, gives) {
-		t.Errorf("planned is %+v", planned)
+	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, dropsLearner) {
+		t.Errorf("got the plan %+v", planned)
 	}
 }

@@ -14,19 +14,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planWorld is a cluster in which groups do what they are told, as far as they
-// have a quorum, and nodes die and come back.
+// planWorld is a cluster in which nodes die and come back, and groups carry out operations as long as they have a
+// quorum.
 type planWorld struct {
 	*rapid.T
 	run
 	dead    map[raft.NodeID]bool
 	leaders map[raft.GroupID]raft.NodeID
-	members map[raft.GroupID][]shardmap.Member // by the groups' own logs
-	given   map[raft.GroupID]raft.ReplicaID    // the highest ever
-	loads   map[shardmap.ShardID]ShardLoad
-	zones   int
+	// members holds the membership of each group according to its own log.
+	members map[raft.GroupID][]shardmap.Member
+	// given holds the highest replica ID that each group has used.
+	given map[raft.GroupID]raft.ReplicaID
+	loads map[shardmap.ShardID]ShardLoad
+	zones int
 
-	explained DecisionID // through here
+	// explained is the last decision whose explanation has been checked.
+	explained DecisionID
 }
 
 func newPlanWorld(t *rapid.T) *planWorld {
@@ -43,7 +46,7 @@ func (w *planWorld) alive(id raft.NodeID) bool {
 	return ok && !w.dead[id] && n.State != shardmap.NodeRemoved
 }
 
-// leader is who leads a group; 0: it has no quorum.
+// leader returns the node that leads a group, or 0 if the group has no quorum.
 func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 	up, first := 0, raft.NodeID(0)
 	voters := 0
@@ -53,7 +56,8 @@ func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 		}
 		voters++
 		if w.alive(m.Node) {
-			if up++; first == 0 || m.Node == w.leaders[g] {
+			up++
+			if first == 0 || m.Node == w.leaders[g] {
 				first = m.Node
 			}
 		}
@@ -71,7 +75,7 @@ func (w *planWorld) observe() Observed {
 		if w.alive(n.ID) {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
 		} else {
-			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Silent: 2 * replaceAfter})
+			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Silent: 2 * replaceAfterDefault})
 		}
 	}
 	for _, g := range w.state.Groups {
@@ -96,13 +100,13 @@ func (w *planWorld) observe() Observed {
 	return o
 }
 
-// settle plans and carries out until nothing is left to do.
+// settle makes and carries out plans until nothing is left to do.
 func (w *planWorld) settle() {
 	for round := 0; ; round++ {
 		o := w.observe()
 		planned := Plan(w.state, o)
 		if !reflect.DeepEqual(planned, Plan(w.state, o)) {
-			w.Fatal("the same question has two answers")
+			w.Fatal("the same input gave two different results")
 		}
 		if len(planned) == 0 && len(w.state.Operations) == 0 && len(w.state.MovesUnderWay()) == 0 {
 			return
@@ -126,7 +130,7 @@ func (w *planWorld) settle() {
 	}
 }
 
-// begin plans, and leaves it to be carried out.
+// begin commits one plan without carrying it out.
 func (w *planWorld) begin() {
 	o := w.observe()
 	if planned := Plan(w.state, o); len(planned) > 0 {
@@ -137,10 +141,11 @@ func (w *planWorld) begin() {
 			w.Fatalf("move %d waits for its turn, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, wanted, m)
 		}
 	}
-	w.observe() // who is in the groups that were made
+	// observe records the members of the new groups.
+	w.observe()
 }
 
-// carryOut has the groups do what is pending.
+// carryOut completes the pending operations and the running moves.
 func (w *planWorld) carryOut() {
 	for _, o := range slices.Clone(w.state.Operations) {
 		w.carryOutOne(o)
@@ -176,7 +181,7 @@ func (w *planWorld) carryOutOne(o Operation) {
 	}
 }
 
-// change is a change of a group's membership, which it must survive.
+// change applies a membership change, and checks that the group keeps its quorum.
 func (w *planWorld) change(b ChangeMembership) {
 	before := w.members[b.Group]
 	for _, m := range b.Members {
@@ -195,7 +200,7 @@ func (w *planWorld) change(b ChangeMembership) {
 	w.run.apply(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 }
 
-// event is something that happens to the cluster.
+// event draws one event and applies it to the cluster.
 func (w *planWorld) event(n int) {
 	node := func() raft.NodeID {
 		return raft.NodeID(rapid.IntRange(1, max(1, len(w.state.Nodes))).Draw(w.T, "node"))
@@ -212,7 +217,7 @@ func (w *planWorld) event(n int) {
 	case 3:
 		id := node()
 		w.dead[id] = true
-		w.checkFatal(id)
+		w.reviveIfFatal(id)
 	case 4:
 		clear(w.dead)
 	case 5:
@@ -242,9 +247,9 @@ func (w *planWorld) event(n int) {
 	}
 }
 
-// checkFatal brings a node back whose death some group does not survive, as it is or
-// as it is about to be: the world is one in which no group is lost.
-func (w *planWorld) checkFatal(id raft.NodeID) {
+// reviveIfFatal revives a node if its death would cost a group its quorum, in the current or a pending membership.
+// No group is ever lost in this world.
+func (w *planWorld) reviveIfFatal(id raft.NodeID) {
 	for _, o := range w.state.Operations {
 		if b, is := o.Body.(ChangeMembership); is {
 			voters := slices.DeleteFunc(slices.Clone(b.Members), func(m shardmap.Member) bool { return m.Learner })
@@ -261,14 +266,15 @@ func (w *planWorld) checkFatal(id raft.NodeID) {
 	}
 }
 
-// checkFewest: joining and leaving moves as few shards as can be, and leaves the
-// groups within one of each other.
+// checkFewest checks that adding or removing groups moves as few shards as possible, and leaves the groups within
+// one shard of each other.
 func (w *planWorld) checkFewest(c Command, before, after Config) {
 	switch c.(type) {
 	case AddGroups:
 	case RemoveGroup:
 		if after.Num == before.Num {
-			return // it was on its way out
+			// The group was already being removed.
+			return
 		}
 	default:
 		return
@@ -298,13 +304,13 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 	}
 }
 
-// check is what must be so once nothing is left to plan.
+// check checks the conditions that must hold once nothing is left to plan.
 func (w *planWorld) check() {
 	s := w.state
 	p := newPlanner(s, w.observe())
 	for i, at := range s.Shards {
 		if len(s.Configs) > 0 && s.Config().Owners[i] != at.Group {
-			w.Fatalf("shard %d is at group %d, wished at %d", i, at.Group, s.Config().Owners[i])
+			w.Fatalf("shard %d is in group %d, but assigned to group %d", i, at.Group, s.Config().Owners[i])
 		}
 	}
 	var err error
@@ -315,7 +321,7 @@ func (w *planWorld) check() {
 	complete := true
 	for _, g := range s.Groups {
 		if g.Leaving || !g.Born && g.ID != raft.ConfigGroup {
-			w.Fatalf("group %+v has not ended, or not begun", g)
+			w.Fatalf("group %+v is still being removed or created", g)
 		}
 		voters, kept := 0, 0
 		for _, m := range g.Members {
@@ -377,7 +383,7 @@ func (w *planWorld) check() {
 	}
 }
 
-// checkZones: no replica of a group could go to a zone that has two fewer.
+// checkZones checks that no replica of a group could move to a zone that has two fewer.
 func (w *planWorld) checkZones(p *planner, g Group) {
 	inZone, has := make(map[string]int), make(map[raft.NodeID]bool)
 	for _, m := range g.Members {
@@ -394,9 +400,8 @@ func (w *planWorld) checkZones(p *planner, g Group) {
 	}
 }
 
-// TestPlansInAnyHistory: whatever happens to nodes and whatever is ordered, the
-// plans come to an end, the replicas and the shards are then where they should
-// be, no group ever loses its quorum to a plan, and no replica id comes twice.
+// For any sequence of node failures and orders, planning converges, and the replicas and shards end up where they
+// should be. No plan costs a group its quorum, and no replica ID is used twice.
 func TestPlansInAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newPlanWorld(t)
@@ -412,8 +417,8 @@ func TestPlansInAnyHistory(t *testing.T) {
 	})
 }
 
-// TestNothingIsReplacedInALargeFailure: when more than a third of the nodes are
-// down something else is wrong.
+// Nothing is replaced while more than a third of the nodes are down, because the cause is probably not the
+// machines.
 func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 	r := newRun()
 	r.apply(initCommand(64, 3, 4))
@@ -442,14 +447,14 @@ func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 		down   int
 		silent time.Duration
 		want   bool
-	}{{1, replaceAfter, true}, {1, replaceAfter - time.Second, false}, {3, replaceAfter, true}, {4, replaceAfter, false}} {
+	}{{1, replaceAfterDefault, true}, {1, replaceAfterDefault - time.Second, false}, {3, replaceAfterDefault, true}, {4, replaceAfterDefault, false}} {
 		if got := replaces(x.down, x.silent); got != x.want {
 			t.Errorf("%d of 9 nodes down for %v: replaced %v", x.down, x.silent, got)
 		}
 	}
 }
 
-// TestForesee: what is foreseen is what comes.
+// A dry run predicts what really happens.
 func TestForesee(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newPlanWorld(t)
@@ -475,13 +480,13 @@ func TestForesee(t *testing.T) {
 			what.Command = RemoveGroup{Group: raft.GroupID(rapid.IntRange(2, 7).Draw(t, "group"))}
 		}
 		before := w.state
-		ahead, err := Foresee(t.Context().Err, before, w.observe(), what)
+		forecast, err := Foresee(t.Context().Err, before, w.observe(), what)
 		if w.state != before {
-			t.Fatal("to foresee changes the state")
+			t.Fatal("Foresee changed the state")
 		}
 		if err != nil {
 			if answer := w.apply(what.Command); answer == nil {
-				t.Fatalf("%+v is refused when foreseen (%v), and then not", what, err)
+				t.Fatalf("%+v is refused in the dry run (%v), but then accepted", what, err)
 			}
 			return
 		}
@@ -504,25 +509,24 @@ func TestForesee(t *testing.T) {
 				shards = append(shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group})
 			}
 		}
-		if !reflect.DeepEqual(shards, ahead.Shards) {
-			t.Fatalf("%+v: foreseen %v, come %v", what, ahead.Shards, shards)
+		if !reflect.DeepEqual(shards, forecast.Shards) {
+			t.Fatalf("%+v: predicted %v, got %v", what, forecast.Shards, shards)
 		}
-		for _, l := range ahead.Leaders {
-			if slices.Contains(ahead.Waits, fmt.Sprintf("group %d would have no majority", l.Group)) {
+		for _, l := range forecast.Leaders {
+			if slices.Contains(forecast.Waits, fmt.Sprintf("group %d would have no majority", l.Group)) {
 				t.Fatalf("%+v: node %d is foreseen to lead group %d, which has no majority", what, l.To, l.Group)
 			}
 		}
-		for _, r := range ahead.Replicas {
+		for _, r := range forecast.Replicas {
 			g, _ := w.state.Group(r.Group)
 			if after := nodesOf(g.Members); !slices.Equal(after, r.After) && len(after)+len(r.After) > 0 {
-				t.Fatalf("%+v: group %d foreseen at %v, come to %v", what, r.Group, r.After, after)
+				t.Fatalf("%+v: group %d was predicted on %v, but is on %v", what, r.Group, r.After, after)
 			}
 		}
 	})
 }
 
-// TestANodeMoreCopiesNothingTwice: whichever group is the first to be done, no replica
-// goes to a node that another one has just left.
+// Whichever group finishes first, no replica goes to a node that another replica has just left.
 func TestANodeMoreCopiesNothingTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
@@ -577,9 +581,10 @@ func TestTopologyRefusals(t *testing.T) {
 	r.must(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: r.state.LastGroup}}}})
 	r.must(t, DrainNode{Node: 1})
 	events := len(r.state.Events)
-	r.must(t, DrainNode{Node: 1}) // again
+	// Repeat the order.
+	r.must(t, DrainNode{Node: 1})
 	if len(r.state.Events) != events {
-		t.Errorf("the same order again is noted: %+v", r.state.Events[events:])
+		t.Errorf("a repeated order produced the events %+v", r.state.Events[events:])
 	}
 	r.refuses(t, DrainNode{Node: 2}, "add a node first")
 	r.must(t, DrainNode{Node: 1, Back: true})
@@ -594,7 +599,8 @@ func TestTopologyRefusals(t *testing.T) {
 		r.refuses(t, OrderMove{Shard: 1, To: g}, "being removed")
 	}
 	r.refuses(t, RemoveGroup{Group: 5}, "the last")
-	for _, g := range []raft.GroupID{2, 5} { // one has shards, the other does not leave
+	// Group 2 still has shards, and group 5 is not being removed.
+	for _, g := range []raft.GroupID{2, 5} {
 		if refused := r.apply(Commit{Operations: []Operation{{Body: DestroyGroup{Group: g}}}}).(Committed).Refused[0]; refused == nil {
 			t.Errorf("group %d is destroyed", g)
 		}
@@ -610,8 +616,7 @@ func TestTopologyRefusals(t *testing.T) {
 	r.refuses(t, Prefer{Group: 5, Node: 2}, "it is down")
 }
 
-// TestARemovalIsRepeated: the node that is asked may be the one that goes, and stops
-// before it has answered.
+// A removal can be repeated, because the node that handles it may be the removed one, and stop before it responds.
 func TestARemovalIsRepeated(t *testing.T) {
 	r := afterBringUp(t)
 	r.apply(Register{Registration: Registration{RandomID: "more", Name: "more", Addr: "more:0"}})
@@ -620,12 +625,11 @@ func TestARemovalIsRepeated(t *testing.T) {
 	events := r.state.LastEvent
 	r.must(t, RemoveNode{Node: id})
 	if r.state.LastEvent != events {
-		t.Error("it is removed twice")
+		t.Error("a repeated removal produced an event")
 	}
 }
 
-// TestAMissingReportChangesNoPreference: a group that is not heard of for a
-// moment does not make its node lead less.
+// A group whose report is briefly missing does not change the preferred leaders.
 func TestAMissingReportChangesNoPreference(t *testing.T) {
 	r := afterBringUp(t)
 	o := allUp(r.state)
@@ -641,7 +645,7 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 	}
 }
 
-// TestAGroupThatWasNeverBornGoes: its nodes died before it had a leader.
+// A group whose nodes died before it had a leader can be removed.
 func TestAGroupThatWasNeverBornGoes(t *testing.T) {
 	r := afterBringUp(t)
 	added := r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}, Preferred: 1}}}).(Added)
@@ -651,12 +655,11 @@ func TestAGroupThatWasNeverBornGoes(t *testing.T) {
 		r.must(t, Commit{Operations: Plan(r.state, allUp(r.state))})
 	}
 	if _, exists := r.state.Group(added.Groups[0]); exists {
-		t.Error("it stays")
+		t.Error("the group was not removed")
 	}
 }
 
-// TestReplicasStayInTheirZones: who takes the place of a replica that is to go is
-// looked for in that one's zone, too.
+// The replacement of a leaving replica may be in the same zone as that replica.
 func TestReplicasStayInTheirZones(t *testing.T) {
 	r := newRun()
 	first := initCommand(16, 3, 1)
@@ -666,7 +669,8 @@ func TestReplicasStayInTheirZones(t *testing.T) {
 		reg := registrationOf(fmt.Sprint("n", i))
 		reg.Zone = zone
 		r.apply(Register{Registration: reg})
-		for range 2 * i * (2 - i) { // when there are three: the group is made on z1, z2 and z3
+		// The loop runs only when there are three nodes, so that the group is created in z1, z2 and z3.
+		for range 2 * i * (2 - i) {
 			r.apply(Commit{Operations: Plan(r.state, allUp(r.state))})
 			for _, o := range r.state.Operations {
 				r.apply(Finish{Operation: o.ID, Done: true})
@@ -685,8 +689,7 @@ func TestReplicasStayInTheirZones(t *testing.T) {
 	t.Error("nothing is planned")
 }
 
-// TestForeseeManyShards: a change of the largest cluster is thought through to
-// its end.
+// A dry run completes for a cluster with the maximum number of shards.
 func TestForeseeManyShards(t *testing.T) {
 	r := newRun()
 	r.must(t, initCommand(shardmap.ShardsMax, 1, 4))
@@ -696,8 +699,8 @@ func TestForeseeManyShards(t *testing.T) {
 			r.must(t, Finish{Operation: o.ID, Done: true})
 		}
 	}
-	ahead, err := Foresee(t.Context().Err, r.state, allUp(r.state), WhatIf{Command: AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1}}}}})
-	if want := shardmap.ShardsMax / 5; err != nil || len(ahead.Waits) > 0 || len(ahead.Shards) != want {
-		t.Errorf("%d shards would move, of %d: %v, %v", len(ahead.Shards), want, ahead.Waits, err)
+	forecast, err := Foresee(t.Context().Err, r.state, allUp(r.state), WhatIf{Command: AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1}}}}})
+	if want := shardmap.ShardsMax / 5; err != nil || len(forecast.Waits) > 0 || len(forecast.Shards) != want {
+		t.Errorf("%d shards would move, of %d: %v, %v", len(forecast.Shards), want, forecast.Waits, err)
 	}
 }

@@ -13,11 +13,11 @@ import (
 // rezone moves a replica to another zone if that is less crowded. While the zones are incomplete, it only does so if
 // the disks become more even too. Otherwise the first node of a zone would get a replica of every group.
 func (p *planner) rezone() {
-	if p.lacking || p.regrouping {
+	if p.repairing || p.regrouping {
 		return
 	}
 	nodes := zonesOf(p.live)
-	for _, q := range p.quiet {
+	for _, q := range p.stable {
 		if p.changes >= changesMax {
 			return
 		}
@@ -25,7 +25,7 @@ func (p *planner) rezone() {
 			continue
 		}
 		from, to, ok := p.betterZone(q)
-		if ok && (!p.zoning.incomplete || evens(p.at(from.ID), p.at(to.ID), p.of(q.group.ID).replica)) {
+		if ok && (!p.zoning.incomplete || evens(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(q.group.ID).replica)) {
 			p.release(q.group.ID, from.ID)
 			p.addForZone(q, from, to)
 		}
@@ -53,7 +53,7 @@ func (p *planner) keepsZones(voters []ObservedMember, from raft.NodeID, zone str
 	return p.zoneGain(voters, from, zone) >= 0
 }
 
-func (p *planner) addForZone(q quietGroup, from, to Site) {
+func (p *planner) addForZone(q stableGroup, from, to Site) {
 	why := fmt.Sprintf("zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, q.group.ID, to.Zone)
 	if p.zoning.unknown(from.Zone) {
 		why = fmt.Sprintf("node %d has no zone: move its replica of group %d to zone %q", from.ID, q.group.ID, to.Zone)
@@ -61,10 +61,10 @@ func (p *planner) addForZone(q quietGroup, from, to Site) {
 	p.addLearners(q.group, q.voters, nil, []Site{to}, "%s", why)
 }
 
-// rezoneConfig is rezone for the config group. That is small, and all others need it, so it
-// does not wait until they are whole.
+// rezoneConfig is like rezone, for the config group. That group is small and all others depend on it, so it does
+// not wait for their repairs.
 func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMember) {
-	q := quietGroup{g, voters, seen.Leader}
+	q := stableGroup{g, voters, seen.Leader}
 	fewerSurvive := p.allLive(g) && !p.zoning.incomplete && p.zoning.fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
 	if from, to, ok := p.betterZone(q); ok && (!p.zoning.incomplete || p.zoning.avoided) {
 		p.addForZone(q, from, to)
@@ -73,8 +73,9 @@ func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMem
 	}
 }
 
-// weakensZones reports whether the config group could survive the loss of any zone with some voters, but not with
-// more. That does not count if other groups have as many. A node that is silent for a moment changes nothing.
+// weakensZones reports whether the config group could survive the loss of any zone with the smaller number of
+// voters, but not with the larger one. It returns false if data groups have that many replicas too. It ignores
+// nodes that are silent only briefly.
 func (p *planner) weakensZones(voters, more int) bool {
 	nodes := make(map[string]int)
 	for _, n := range p.state.Nodes {
@@ -85,8 +86,8 @@ func (p *planner) weakensZones(voters, more int) bool {
 	return int(p.state.Policy.Replicas) < more && p.zoning.fit(voters, nodes) && !p.zoning.fit(more, nodes)
 }
 
-// crowded returns the voter that a learner of the config group replaces: one in the zone
-// that has the most. There it takes one that is not up, or else one that does not lead.
+// crowded returns the voter that a learner of the config group replaces. It picks the most crowded zone. Within
+// that zone it prefers a voter that is not live, and then one that does not lead.
 func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedMember {
 	use := func(m ObservedMember) int {
 		switch {
@@ -112,13 +113,13 @@ func (p *planner) swapConfig(g Group, seen ObservedGroup, kept []ObservedMember,
 	if !p.mayVote(in) {
 		return
 	}
-	still := without(kept, p.crowded(kept, seen.Leader))
-	p.replaceVoters(g, seen, still, []ObservedMember{in}, "the learner has caught up")
+	staying := without(kept, p.crowded(kept, seen.Leader))
+	p.replaceVoters(g, seen, staying, []ObservedMember{in}, "the learner has caught up")
 }
 
 // betterZone finds the replica of a group that should move to another zone, and the
 // emptiest node there.
-func (p *planner) betterZone(q quietGroup) (from, to Site, ok bool) {
+func (p *planner) betterZone(q stableGroup) (from, to Site, ok bool) {
 	takers := slices.DeleteFunc(p.takers(q.group.ID, q.voters), func(s Site) bool { return p.zoning.unknown(s.Zone) })
 	picked := p.pickNow(p.trusted(takers, 0), p.sitesOf(q.voters), 1)
 	if len(picked) == 0 || len(q.voters) == 0 {

@@ -15,11 +15,12 @@ type planner struct {
 	state    *State
 	observed Observed
 	layout
-	// live has the nodes that are up, respond and are not unfit, ascending.
+	// live has the nodes that are up, respond and are not unfit, sorted by ID.
 	live []Site
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
-	// informed: all live nodes have reported their disks and cores, or the cluster's level has none.
+	// informed is true if all live nodes have reported their disks and cores, or if the feature level has no such
+	// reports.
 	informed    bool
 	tooManyDown bool
 	zoning      zoning
@@ -31,15 +32,22 @@ type planner struct {
 	progress
 }
 
-// progress is what earlier steps of a plan tell later ones.
+// progress is what earlier steps of a plan pass on to later ones.
 type progress struct {
-	pending    map[raft.GroupID]bool // groups with a pending or planned operation
-	giving     map[raft.GroupID]bool // groups whose shards are leaving, so that a new replica would copy too much
-	prefers    map[raft.GroupID]bool // groups whose preferred leader this plan changes
-	regrouping bool                  // groups will be added or removed in a moment
-	lacking    bool                  // a group is being repaired
-	quiet      []quietGroup          // groups that need no change
-	roomless   []raft.GroupID        // groups that lack a replica because no disk has room
+	// pending has the groups with a pending or planned operation.
+	pending map[raft.GroupID]bool
+	// giving has the groups whose shards are leaving. A new replica of such a group would copy data needlessly.
+	giving map[raft.GroupID]bool
+	// newPreferred has the groups whose preferred leader this plan changes.
+	newPreferred map[raft.GroupID]bool
+	// regrouping is true if groups are about to be added or removed.
+	regrouping bool
+	// repairing is true if a group is being repaired.
+	repairing bool
+	// stable has the groups that need no change.
+	stable []stableGroup
+	// roomless has the groups that lack a replica because no disk has room.
+	roomless []raft.GroupID
 	// standIns has the nodes that should lead groups while their preferred leaders restart.
 	standIns map[raft.GroupID]raft.NodeID
 }
@@ -47,41 +55,42 @@ type progress struct {
 func newPlanner(s *State, o Observed) *planner {
 	o = o.atLevel(s)
 	p := &planner{state: s, observed: o, layout: layoutOf(s, o), informed: true, tooManyDown: s.tooManyDown()}
-	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), prefers: make(map[raft.GroupID]bool)}
+	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
-		if n.State == shardmap.NodeUp && p.heard(n.ID).Alive && !p.unfit[n.ID] {
-			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.at(n.ID).count})
-			p.informed = p.informed && p.described(n.ID)
+		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] {
+			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).count})
+			p.informed = p.informed && p.hasReported(n.ID)
 		}
 	}
 	for _, g := range s.Groups {
 		if _, led := p.group(g.ID); led {
 			continue
 		}
-		for _, m := range p.of(g.ID).members {
+		for _, m := range p.groupUse(g.ID).members {
 			if m.Learner {
-				p.at(m.Node).incoming-- // without a leader nothing is sent, and other copies must not wait
+				// A group without a leader sends nothing, so other copies must not wait for it.
+				p.nodeUse(m.Node).incoming--
 			}
 		}
 	}
 	return p
 }
 
-// described reports whether a node has told all that the planner needs to know of it.
-func (p *planner) described(id raft.NodeID) bool {
-	return !p.state.Has(protocol.Level4) || p.heard(id).Cores > 0
+// hasReported reports whether a node has sent everything that the planner needs to know about it.
+func (p *planner) hasReported(id raft.NodeID) bool {
+	return !p.state.Has(protocol.Level4) || p.observedNode(id).Cores > 0
 }
 
-// balances reports whether the plan may change what is not broken.
+// balances reports whether the plan may balance the cluster, in addition to repairing it.
 func (p *planner) balances() bool { return p.informed && !p.state.Policy.Paused }
 
-// hasRoom reports whether a node can take a replica of a group. That of the config group is small, and
-// everything else needs it. A replica comes before shards that have not begun to move.
+// hasRoom reports whether a node can take a replica of a group. A replica of the config group always fits, because
+// it is small and everything else needs it. Replicas take precedence over shards that have not begun to move.
 func (p *planner) hasRoom(node raft.NodeID, group raft.GroupID) bool {
-	return group == raft.ConfigGroup || p.described(node) && p.at(node).roomNow() >= p.bytesOf(group)
+	return group == raft.ConfigGroup || p.hasReported(node) && p.nodeUse(node).roomNow() >= p.bytesOf(group)
 }
 
 func (p *planner) warn(format string, args ...any) {
@@ -99,8 +108,8 @@ func (p *planner) add(b Body, format string, args ...any) {
 	p.operations = append(p.operations, Operation{Body: b, Reason: fmt.Sprintf(format, args...)})
 }
 
-// heard returns what is observed of a node.
-func (p *planner) heard(id raft.NodeID) ObservedNode { return p.observed.node(id) }
+// observedNode returns what is observed of a node.
+func (p *planner) observedNode(id raft.NodeID) ObservedNode { return p.observed.node(id) }
 
 func (p *planner) group(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
 
@@ -113,12 +122,12 @@ func (p *planner) sitesOf(members []ObservedMember) []Site {
 	return sites
 }
 
-func (p *planner) zoneOf(m ObservedMember) string { return p.at(m.Node).zone }
+func (p *planner) zoneOf(m ObservedMember) string { return p.nodeUse(m.Node).zone }
 
 // isLive reports whether a node is up, responds and is not unfit.
 func (p *planner) isLive(id raft.NodeID) bool {
-	_, is := slices.BinarySearchFunc(p.live, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
-	return is
+	_, found := slices.BinarySearchFunc(p.live, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
+	return found
 }
 
 // ConfigReplicasMin is the number of voters with which the config group survives the loss
@@ -128,8 +137,8 @@ const ConfigReplicasMin = 3
 // configSizes are the sizes that the config group grows to if there are enough nodes.
 var configSizes = [...]int{ConfigReplicasMin, 5}
 
-// nextConfigSize returns the next size of the config group, given its voters and the
-// number of live nodes; 0: it does not grow.
+// nextConfigSize returns the next size of the config group, given the numbers of its voters and of live nodes. It
+// returns 0 if the group does not grow.
 func nextConfigSize(voters, live int) int {
 	for _, size := range configSizes {
 		if voters < size {

@@ -20,7 +20,7 @@ const (
 	probationTime     = 15 * time.Minute
 )
 
-// Failure is a crash of a node, or something else that speaks against it, as the node reports it.
+// Failure is a crash or another sign of an unreliable node, as the node itself reports it.
 type Failure struct {
 	// Number is higher than that of all earlier failures of the node.
 	Number uint64
@@ -35,7 +35,7 @@ type Failure struct {
 // FailureRecord is what the config group remembers of the failures of a node. Times are Unix milliseconds.
 type FailureRecord struct {
 	Node raft.NodeID
-	// Number is the latest that the node has reported, and Cause is that of the latest failure.
+	// Number and Cause are those of the latest failure that the node has reported.
 	Number uint64
 	Cause  string
 	// Times has the times of up to probationFailures failures, the latest last.
@@ -84,20 +84,21 @@ func (s *State) probation(id raft.NodeID) (FailureRecord, bool) {
 	return r, r.onProbation()
 }
 
-// ReportFailures records failures of a node, the oldest first. It skips those that are recorded already. Answer: nil.
+// ReportFailures records failures of a node, the oldest first. It skips those that are recorded already. Its result
+// is nil.
 type ReportFailures struct {
 	Node     raft.NodeID
 	Failures []Failure
 }
 
-// EndProbation ends the probation of a node, unless the node has failed again since the failure with this
-// Number. Answer: nil.
+// EndProbation ends the probation of a node, unless the node has failed again since the failure with this Number.
+// Its result is nil.
 type EndProbation struct {
 	Node   raft.NodeID
 	Number uint64
 }
 
-// ReportAbsence records as a failure that a node was down although its process kept running. Answer: nil.
+// ReportAbsence records as a failure that a node was down although its process kept running. Its result is nil.
 type ReportAbsence struct{ Node raft.NodeID }
 
 func (ReportAbsence) tag() byte  { return tagReportAbsence }
@@ -151,7 +152,8 @@ func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	r.Times = append(slices.Clone(r.Times), at)
 	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
 	if onProbation {
-		r.Count++ // There is no event, because a crash loop would push all others out of the log.
+		// Add no event, because a crash loop would push all other events out of the event log.
+		r.Count++
 	} else {
 		d.addEvent("node-failure", subjectNode(id), "it has had "+r.Cause)
 	}
@@ -177,8 +179,8 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	d.addEvent("probation", subjectNode(id), r.text())
 }
 
-// mostNodesFail reports whether more than half of the nodes are on probation, or one failure short of it. The
-// nodes report a power cut one after the other, and the first to do so must not be taken for the worst.
+// mostNodesFail reports whether more than half of the nodes are on probation, or one failure short of it. After a
+// power cut, the nodes report one by one, and the first to report must not be singled out.
 func (s *State) mostNodesFail() bool {
 	failing, others := 0, 0
 	for _, n := range s.Nodes {

@@ -22,7 +22,7 @@ func probationFleet(t testing.TB, nodes int) *fleet {
 	return f
 }
 
-// pass lets time pass, and ends the probations whose time is up.
+// pass advances the time by d, and ends the probations that have expired.
 func (f *fleet) pass(d time.Duration) {
 	now := time.UnixMilli(f.state.Time).Add(d)
 	f.index++
@@ -123,13 +123,13 @@ func TestProbationMakesANodeTheLastChoice(t *testing.T) {
 	f.join(machine{"b", 2, 100 * gb})
 	f.crash(5, 3, time.Second)
 	f.settle()
-	f.silence(replaceAfter, only(4))
+	f.silence(replaceAfterDefault, only(4))
 	f.settle()
 	if f.state.replicasAt(5) > 0 || f.state.holdsData(4) {
 		t.Fatalf("three good nodes should have all replicas: %+v", f.state.Groups)
 	}
-	f.crash(5, 1, replaceAfter)
-	f.silence(replaceAfter, only(3))
+	f.crash(5, 1, replaceAfterDefault)
+	f.silence(replaceAfterDefault, only(3))
 	f.settle()
 	if f.state.holdsData(3) {
 		t.Error("the groups stay short of a replica, although the node on probation could take it")
@@ -139,11 +139,11 @@ func TestProbationMakesANodeTheLastChoice(t *testing.T) {
 func TestProbationOutlastsShortLives(t *testing.T) {
 	for nodes, replaced := range map[int]bool{3: false, 4: true, 5: true} {
 		f := probationFleet(t, nodes)
-		f.crash(1, 10, replaceAfter/10)
+		f.crash(1, 10, replaceAfterDefault/10)
 		if f.copies() > 0 {
 			t.Errorf("%d nodes: data is copied before replace-after", nodes)
 		}
-		f.crash(1, 1, replaceAfter/10)
+		f.crash(1, 1, replaceAfterDefault/10)
 		f.settle()
 		if f.state.holdsData(1) == replaced || len(f.notes.Warnings) != 1 {
 			t.Errorf("%d nodes: the node has %d replicas, and the warnings are %q", nodes, f.state.replicasAt(1), f.notes.Warnings)
@@ -152,7 +152,7 @@ func TestProbationOutlastsShortLives(t *testing.T) {
 }
 
 func TestProbationShortensTheNextAbsence(t *testing.T) {
-	for life, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfter - 130*time.Second, shortLife: replaceAfter} {
+	for life, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfterDefault - 130*time.Second, shortUptime: replaceAfterDefault} {
 		f := probationFleet(t, 4)
 		f.crash(1, 3, time.Minute)
 		f.pass(life + DownAfter)
@@ -185,8 +185,8 @@ func TestNoProbationIfAllNodesCrash(t *testing.T) {
 	f.wantOnProbation()
 }
 
-// Whichever nodes crash, die and are drained, the plans come to rest and can be replayed and explained. Then each
-// group has three voters that run, and a node on probation leads only where no other can.
+// Whichever nodes crash, die or are drained, planning converges, and the plans can be replayed and explained. Each
+// group then has three live voters, and a node on probation leads only if no other node can.
 func TestProbationInAnyHistory(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		nodes := rapid.IntRange(4, 7).Draw(rt, "nodes")
@@ -205,12 +205,12 @@ func TestProbationInAnyHistory(t *testing.T) {
 				}
 				f.settle()
 				if event == 4 {
-					f.silence(replaceAfter, only(id))
+					f.silence(replaceAfterDefault, only(id))
 				} else {
 					f.must(DrainNode{Node: id})
 				}
 			default:
-				f.crash(id, 3, time.Duration(event)*replaceAfter/4)
+				f.crash(id, 3, time.Duration(event)*replaceAfterDefault/4)
 			}
 			if rapid.Bool().Draw(rt, "the next comes meanwhile") {
 				f.step()

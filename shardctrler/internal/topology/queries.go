@@ -15,12 +15,12 @@ func (s *State) FeatureLevel() uint32 { return max(protocol.Lowest, s.Level) }
 // Has reports whether the cluster has a feature level, or a higher one.
 func (s *State) Has(level uint32) bool { return s.FeatureLevel() >= level }
 
-// node finds a node by id.
+// node finds a node by ID.
 func (s *State) node(id raft.NodeID) (Node, bool) {
 	return find(s.Nodes, id)
 }
 
-// byRandomID finds the node that registered under id.
+// byRandomID finds the node with the given random ID.
 func (s *State) byRandomID(id string) (Node, bool) {
 	i := slices.IndexFunc(s.Nodes, func(n Node) bool { return n.RandomID == id })
 	if i < 0 {
@@ -44,12 +44,12 @@ func (s *State) IsUp(id raft.NodeID) bool {
 	return ok && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
 }
 
-// Group finds a group by id.
+// Group finds a group by ID.
 func (s *State) Group(id raft.GroupID) (Group, bool) {
 	return find(s.Groups, id)
 }
 
-// replicaGroups is Groups without the config group.
+// replicaGroups returns all groups except the config group.
 func (s *State) replicaGroups() []Group {
 	if len(s.Groups) > 0 && s.Groups[0].ID == raft.ConfigGroup {
 		return s.Groups[1:]
@@ -57,7 +57,7 @@ func (s *State) replicaGroups() []Group {
 	return s.Groups
 }
 
-// servingGroups returns the groups that should have shards, ascending.
+// servingGroups returns the groups that should have shards, sorted by ID.
 func (s *State) servingGroups() []raft.GroupID {
 	var groups []raft.GroupID
 	for _, g := range s.replicaGroups() {
@@ -68,7 +68,7 @@ func (s *State) servingGroups() []raft.GroupID {
 	return groups
 }
 
-// Operation finds a pending operation by id.
+// Operation finds a pending operation by ID.
 func (s *State) Operation(id OperationID) (Operation, bool) {
 	return find(s.Operations, id)
 }
@@ -88,7 +88,7 @@ func (s *State) PendingFor(id raft.GroupID) (Operation, bool) {
 func (s *State) groupsWithPending() map[raft.GroupID]bool {
 	pending := make(map[raft.GroupID]bool, len(s.Operations))
 	for _, o := range s.Operations {
-		if _, yields := o.Body.(Settle); yields {
+		if _, isSettle := o.Body.(Settle); isSettle {
 			continue
 		}
 		if group, ok := o.Group(); ok {
@@ -111,7 +111,7 @@ func (s *State) MembershipsChanging() bool {
 		})
 }
 
-// Config returns the config in force. Its Num is 0 before the first.
+// Config returns the current config. Its Num is 0 if there is none yet.
 func (s *State) Config() Config {
 	if len(s.Configs) == 0 {
 		return Config{}
@@ -119,7 +119,7 @@ func (s *State) Config() Config {
 	return s.Configs[len(s.Configs)-1]
 }
 
-// Query finds a config by its number; 0 is the latest.
+// Query returns the config with the given number, or the latest one for 0.
 func (s *State) Query(num shardmap.ConfigNum) (Config, error) {
 	latest := s.Config()
 	switch {
@@ -133,9 +133,9 @@ func (s *State) Query(num shardmap.ConfigNum) (Config, error) {
 	return s.Configs[num-s.Configs[0].Num], nil
 }
 
-// owners returns the group that each shard is assigned to. If the config group was recovered from
-// before its first config, there is no config, or at level 1 one without owners: then each shard
-// belongs where it is.
+// owners returns the group that each shard is assigned to. If the config group was recovered from before its first
+// config, there is no config, or at feature level 1 a config without owners. Each shard is then assigned to the
+// group that serves it.
 func (s *State) owners() []raft.GroupID {
 	if owners := s.Config().Owners; len(owners) > 0 {
 		return owners
@@ -193,15 +193,15 @@ func (s *State) moveOf(shard shardmap.ShardID) (Move, bool) {
 	return Move{}, false
 }
 
-// MovesUnderWay returns the active moves whose turn has come, the oldest first.
+// MovesUnderWay returns the active moves that have begun, oldest first.
 func (s *State) MovesUnderWay() []Move {
-	var under []Move
+	var begun []Move
 	for _, m := range s.Moves {
 		if m.Active() && m.Begun {
-			under = append(under, m)
+			begun = append(begun, m)
 		}
 	}
-	return under
+	return begun
 }
 
 // MovesToPlan counts the shards that are not in their assigned group and have no move
@@ -219,7 +219,7 @@ func (s *State) MovesToPlan() (n int) {
 	return n
 }
 
-// stalledGroups returns the groups of stalled moves.
+// stalledGroups returns the sources and targets of stalled moves.
 func (s *State) stalledGroups() map[raft.GroupID]bool {
 	groups := make(map[raft.GroupID]bool)
 	for i := range s.Moves {
@@ -237,11 +237,11 @@ func (s *State) doubt(id raft.GroupID) (Doubt, bool) {
 
 // Unsettled reports whether a group's shards still have to be compared with the table.
 func (s *State) Unsettled(id raft.GroupID) bool {
-	u, doubted := s.doubt(id)
-	return doubted && !u.Settled
+	u, inDoubt := s.doubt(id)
+	return inDoubt && !u.Settled
 }
 
-// accounted reports whether every shard is known to be in the group that the table says.
+// accounted reports whether every shard is known to be in the group that the table names.
 func (s *State) accounted() bool {
 	if len(s.Doubts) == 0 {
 		return true
@@ -260,15 +260,16 @@ func (s *State) missing() map[shardmap.ShardID]bool {
 	return missing
 }
 
-// Removed reports whether a replica was removed from its group. Known is false if this
-// state has no assignment of the replica: it may be newer, so it must not be deleted.
+// Removed reports whether a replica was removed from its group. known is false if this state has no record of the
+// replica. The replica may then be newer than the state, so it must not be deleted.
 func (s *State) Removed(key raft.ReplicaKey) (removed, known bool) {
 	g, ok := s.Group(key.Group)
 	u, _ := s.doubt(key.Group)
 	isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica })
 	switch {
 	case u.Members && !isMember, !ok && s.Lost.Groups.has(uint64(key.Group)):
-		return false, false // the lost part of the log may have created it
+		// The lost part of the log may have created the replica.
+		return false, false
 	case !ok:
 		return key.Group <= s.LastGroup && key.Group != 0, key.Group <= s.LastGroup && key.Group != 0
 	case key.Replica == 0 || key.Replica > g.LastReplica:

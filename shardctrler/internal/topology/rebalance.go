@@ -12,10 +12,14 @@ import (
 // Rebalance assigns shards to other groups to even out sizes, and may add or remove groups for that. It makes
 // one config, and takes effect by being committed. It exists from feature level 4 on.
 type Rebalance struct {
-	Config shardmap.ConfigNum // that it was planned for
-	Add    []NewGroup         // they get the IDs after State.LastGroup
-	Remove []raft.GroupID     // ascending; they are deleted when their shards have left
-	Shards []Reassigned       // ascending
+	// Config is the config that the operation was planned for.
+	Config shardmap.ConfigNum
+	// Add lists the new groups. They get the IDs after State.LastGroup.
+	Add []NewGroup
+	// Remove is sorted. These groups are deleted when their shards have left.
+	Remove []raft.GroupID
+	// Shards is sorted by shard.
+	Shards []Reassigned
 }
 
 func (b Rebalance) Kind() string {
@@ -52,7 +56,7 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	return nil
 }
 
-// checkRebalance returns the owners of the new config.
+// checkRebalance validates a Rebalance, and returns the owners of the new config.
 func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 	switch {
 	case !s.Has(protocol.Level4):
@@ -87,8 +91,8 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 	return owners, err
 }
 
-// reassigned returns the owners of the config, with some shards in other groups. These must be among serving,
-// which is ascending.
+// reassigned returns the owners of the current config with the given shards reassigned. Their new groups must be in
+// serving, which must be sorted.
 func (s *State) reassigned(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
 	owners, pinned := slices.Clone(s.assigned()), s.Config().Pinned
 	for _, r := range shards {

@@ -9,16 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// operationsPerMs is more than a cluster can number in a millisecond. A map does not have the last ID of an operation,
-// so Rebuild derives a higher one from the time.
+// operationsPerMs is more operation IDs than a cluster can use in a millisecond. A map does not contain the last
+// operation ID, so Rebuild derives a higher one from the time.
 const operationsPerMs = 1_000
 
-// Rebuild writes the records of a state that has all that a shard map knows, as of a log index and a time in unix
-// milliseconds. It is the last resort if no replica of the config group can be read. A TakeOver must follow, which finds
-// what has changed since the map was made.
+// Rebuild writes the records of a state that is derived from a shard map, as of a log index and a time in Unix
+// milliseconds. It is the last resort if no replica of the config group can be read. A TakeOver must follow, which
+// finds what has changed since the map was made.
 //
-// History, pins, pending orders and the settings that nodes do not need are lost. Balancing is turned off, so that the
-// planner does not undo what they have achieved.
+// History, pins, pending orders and the settings that nodes do not need are lost. Balancing is turned off, so that
+// the planner does not undo their effects.
 func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error {
 	if m.Level < protocol.Level5 || m.Config == 0 {
 		return Stalef("the shard map has no groups, or is from before feature level %d", protocol.Level5)
@@ -52,7 +52,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	return nil
 }
 
-// rebuildNodes adds nodes without their random IDs, which they bring when they register again.
+// rebuildNodes adds nodes without their random IDs, which they supply when they register again.
 func (d *draft) rebuildNodes(nodes []shardmap.Node) {
 	for _, n := range nodes {
 		r := Registration{

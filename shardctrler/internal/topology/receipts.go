@@ -15,19 +15,22 @@ import (
 // receiptsMax is how many receipts are kept. A sender that has missed more orders cannot learn its outcome.
 const receiptsMax = 1_024
 
-// Once is an order with the stamp of its sender. Answer: Outcome.
+// Once is an order with the stamp of its sender. Its result is Outcome.
 //
-// It leaves a receipt even if the order is refused or changes nothing. Otherwise a late copy could take effect after
-// its sender was answered.
+// It leaves a receipt even if the order is refused or changes nothing. Otherwise a delayed duplicate could take
+// effect after the sender has got its response.
 type Once struct {
-	ID    uint64
-	After uint64 // the number of the latest receipt that the sender has heard of
+	ID uint64
+	// After is the number of the latest receipt that the sender knows of.
+	After uint64
 	// Subject is what the order concerns. Orders overtake each other only if one subject begins with the other.
 	Subject string
-	Note    []byte  // for the Outcome
-	Order   Command // nil: there is nothing to change
-	// Refused says that the leader has refused this attempt. The answer is ErrOrderRefused, unless an earlier attempt
-	// has taken effect meanwhile, which may be the very reason for the refusal.
+	// Note is copied into the Outcome.
+	Note []byte
+	// Order is nil if there is nothing to change.
+	Order Command
+	// Refused is true if the leader has refused this attempt. The result is then ErrOrderRefused, unless an earlier
+	// attempt has taken effect in the meantime, which may be what caused the refusal.
 	Refused bool
 }
 
@@ -35,23 +38,28 @@ func (Once) tag() byte { return tagOnce }
 
 // Receipt records that an order was decided.
 type Receipt struct {
-	Number  uint64
-	ID      uint64 // 0: the order was refused
+	Number uint64
+	// ID is the ID of the order, or 0 if the order was refused.
+	ID      uint64
 	Subject string
 	Outcome Outcome
 }
 
-// Outcome is the answer to any order. The fields that do not belong to the order are zero.
+// Outcome is the result of any order. The fields that do not apply to the order are zero.
 type Outcome struct {
-	Config      shardmap.ConfigNum
-	Move        OperationID
-	Groups      []raft.GroupID // that were added
-	Deleted     uint64         // users
-	GroupsFixed bool           // the order has changed the setting groups from auto to fixed
-	Note        []byte         // what the leader had found out before it proposed the order
+	Config shardmap.ConfigNum
+	Move   OperationID
+	// Groups are the groups that were added.
+	Groups []raft.GroupID
+	// Deleted is the number of users that were deleted.
+	Deleted uint64
+	// GroupsFixed is true if the order has changed the setting "groups" from auto to fixed.
+	GroupsFixed bool
+	// Note is what the leader found out before it proposed the order.
+	Note []byte
 }
 
-// OutcomeOf converts the answer of an order that was not refused.
+// OutcomeOf converts the result of an order that was not refused.
 func OutcomeOf(answer any) Outcome {
 	switch a := answer.(type) {
 	case Outcome:
@@ -69,7 +77,7 @@ func OutcomeOf(answer any) Outcome {
 }
 
 // OvertakenError refuses an order because another one on its subject was decided after its sender got its number.
-// No copy with that number can take effect any more.
+// No duplicate with that number can take effect any more.
 type OvertakenError struct{ Latest uint64 }
 
 func (e *OvertakenError) Error() string {
@@ -80,7 +88,7 @@ func (e *OvertakenError) Error() string {
 var ErrOrderForgotten = errors.New("the outcome is unknown: the config group no longer knows whether this order has " +
 	"taken effect. Check that before you give it again")
 
-// ErrOrderRefused confirms the leader's refusal: no attempt of the order has taken effect, and no copy will.
+// ErrOrderRefused confirms the leader's refusal: no attempt of the order has taken effect, and no duplicate will.
 var ErrOrderRefused = errors.New("the leader has refused the order")
 
 // Overlap reports whether orders on two subjects overtake each other.
@@ -94,8 +102,8 @@ func (s *State) LastReceipt() uint64 {
 	return s.Receipts[len(s.Receipts)-1].Number
 }
 
-// CheckOnce returns the outcome of an order that has taken effect, or why it may not take effect. If it may, both are
-// nil.
+// CheckOnce returns the outcome of an order that has already taken effect, or an error if the order must not take
+// effect. Both results are nil if the order can proceed.
 func (s *State) CheckOnce(c Once) (*Outcome, error) {
 	latest := s.LastReceipt()
 	if c.After > latest || latest-c.After > uint64(len(s.Receipts)) {
@@ -130,7 +138,8 @@ func (d *draft) once(c Once) any {
 	r := Receipt{Number: d.LastReceipt() + 1, Subject: c.Subject}
 	if _, refused := answer.(error); !refused {
 		r.ID, r.Outcome = c.ID, OutcomeOf(answer)
-		r.Outcome.GroupsFixed, r.Outcome.Note = auto && !d.Policy.AutoGroups, c.Note
+		r.Outcome.GroupsFixed = auto && !d.Policy.AutoGroups
+		r.Outcome.Note = c.Note
 		answer = r.Outcome
 	}
 	put(d, &d.Receipts, r)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestOrdersTakeEffectOnce: also copies that have passed the leader's own check, because they were proposed together.
+// An order takes effect once, even if duplicates pass the leader's own check because they are proposed together.
 func TestOrdersTakeEffectOnce(t *testing.T) {
 	r := afterBringUp(t)
 	give := func(commands ...Command) (answers []any) {

@@ -18,26 +18,30 @@ type recordKind byte
 
 // The kinds of records. Shards are stored in pages.
 const (
-	recordMeta       recordKind = 'm'
-	recordNode       recordKind = 'n'
-	recordGroup      recordKind = 'g'
-	recordShards     recordKind = 's'
-	recordConfig     recordKind = 'c'
-	recordOperation  recordKind = 'o'
-	recordMove       recordKind = 'v'
-	recordEvent      recordKind = 'e'
-	recordDecision   recordKind = 'd'
-	recordLost       recordKind = 'l'
-	recordDoubt      recordKind = 'u'
-	recordLevel      recordKind = 'f' // exists from feature level 2 on
-	recordUser       recordKind = 'p' // from level 3 on
-	recordAccess     recordKind = 'a' // likewise
-	recordSettings   recordKind = 't' // from level 4 on
-	recordReceipt    recordKind = 'r' // likewise
-	recordFailures   recordKind = 'x' // from level 5 on
-	recordChecks     recordKind = 'k' // likewise
-	recordComparison recordKind = 'q' // likewise
-	recordJournal    recordKind = 'j' // likewise
+	recordMeta      recordKind = 'm'
+	recordNode      recordKind = 'n'
+	recordGroup     recordKind = 'g'
+	recordShards    recordKind = 's'
+	recordConfig    recordKind = 'c'
+	recordOperation recordKind = 'o'
+	recordMove      recordKind = 'v'
+	recordEvent     recordKind = 'e'
+	recordDecision  recordKind = 'd'
+	recordLost      recordKind = 'l'
+	recordDoubt     recordKind = 'u'
+	// The following kind needs feature level 2.
+	recordLevel recordKind = 'f'
+	// The following kinds need feature level 3.
+	recordUser   recordKind = 'p'
+	recordAccess recordKind = 'a'
+	// The following kinds need feature level 4.
+	recordSettings recordKind = 't'
+	recordReceipt  recordKind = 'r'
+	// The following kinds need feature level 5.
+	recordFailures   recordKind = 'x'
+	recordChecks     recordKind = 'k'
+	recordComparison recordKind = 'q'
+	recordJournal    recordKind = 'j'
 )
 
 // shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
@@ -81,12 +85,12 @@ func (r FailureRecord) key() recordKey { return recordKey{recordFailures, uint64
 func (c Comparison) key() recordKey    { return recordKey{recordComparison, uint64(c.Group)} }
 func (j Journal) key() recordKey       { return recordKey{recordJournal, uint64(j.Node)} }
 
-// search returns the place of an element in the ascending s.
+// search returns the index of the element with the given ID in the sorted slice s, and whether it exists.
 func search[T stored](s []T, id uint64) (int, bool) {
 	return slices.BinarySearchFunc(s, id, func(v T, id uint64) int { return cmp.Compare(v.key().id, id) })
 }
 
-// find returns an element of the ascending s.
+// find returns the element with the given ID in the sorted slice s.
 func find[T stored, ID ~uint64](s []T, id ID) (found T, ok bool) {
 	i, ok := search(s, uint64(id))
 	if ok {
@@ -95,8 +99,7 @@ func find[T stored, ID ~uint64](s []T, id ID) (found T, ok bool) {
 	return found, ok
 }
 
-// record returns the encoded record with a key; false: there is none, or it was
-// deleted.
+// record returns the encoded record with the given key, or false if the state has no such record.
 func (s *State) record(k recordKey) ([]byte, bool) {
 	c := new(codec)
 	c.version(recordVersion)
@@ -205,7 +208,7 @@ func (c *codec) page(shards *[]shardmap.Assignment, number uint64) bool {
 	return len(page) > 0
 }
 
-// check refuses a state whose parts contradict each other. A config without owners does not: see
+// check returns an error if the parts of the state contradict each other. A config without owners is valid; see
 // State.owners.
 func (s *State) check() error {
 	for _, c := range s.Configs {
@@ -226,7 +229,7 @@ func (c *codec) meta(s *State) {
 	c.fields(&s.LastNode, &s.LastGroup, &s.LastOperation, &s.LastEvent, &s.LastDecision)
 }
 
-// settings are the parts of the policy that the meta record lacks.
+// settings writes or reads the parts of the policy that are not in the meta record.
 func (c *codec) settings(p *Policy) {
 	c.fields(&p.AutoGroups, &p.Paused, &p.CopyRate, &p.LeaderZone, &p.RightsTimeout, &p.MasterName)
 }

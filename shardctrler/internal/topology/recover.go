@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// How many IDs a recovery skips: more than the lost part of the log can have given out.
+// A recovery skips this many IDs, which is more than the lost part of the log can have assigned.
 const (
 	lostNodes    = 10_000
 	lostGroups   = 10_000
@@ -57,9 +57,9 @@ func skip[T ~uint64](last *T, lost Span, by uint64) Span {
 	return lost
 }
 
-// endOperations ends everything that is under way, because some of it ended long ago. A move that
-// its target knows continues without the config group; the reports of the groups show
-// how it ended.
+// endOperations ends all pending operations and active moves, because some of them ended in the lost part of the
+// log. A move that its target knows of continues without the config group, and the groups' reports later show how
+// it ended.
 func (d *draft) endOperations(why string) {
 	last := d.LastOperation
 	for _, m := range slices.Clone(d.Moves) {
@@ -90,7 +90,7 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 		return nil
 	}
 	g := Group{ID: c.Group, Epoch: c.Epoch, Members: SortedMembers(c.Members)}
-	d.knowNodes(g.Members)
+	d.addUnknownNodes(g.Members)
 	g.LastReplica = LostReplicas
 	for _, m := range g.Members {
 		g.LastReplica = max(g.LastReplica, m.Replica+LostReplicas)
@@ -101,9 +101,9 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 	return nil
 }
 
-// knowNodes adds nodes that registered in the lost part of the log. They count as down
-// until they register again.
-func (d *draft) knowNodes(members []shardmap.Member) {
+// addUnknownNodes adds placeholders for nodes that registered in the lost part of the log. They count as down until
+// they register again.
+func (d *draft) addUnknownNodes(members []shardmap.Member) {
 	for _, m := range members {
 		if _, known := d.node(m.Node); !known && d.Lost.Nodes.has(uint64(m.Node)) {
 			d.putNode(Node{ID: m.Node, Registration: Registration{Name: fmt.Sprintf("node-%d-of-before", m.Node)}, State: shardmap.NodeDown, Since: d.Time})
@@ -135,10 +135,13 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	if o, pending := d.PendingFor(g.ID); pending {
 		switch b := o.Body.(type) {
 		case Recover:
-			if b.Node == c.Node && b.Replica == c.Replica { // the same order again
+			// This is a retry of the same order.
+			if b.Node == c.Node && b.Replica == c.Replica {
 				return nil
 			}
-			after = b.Epoch // it cannot be carried out; or it was, and then its node died too
+			// The pending recovery either cannot be carried out, or was carried out before its node died too. The
+			// new epoch must be above its epoch.
+			after = b.Epoch
 		case ChangeMembership:
 			d.unassign(b)
 			g, _ = d.Group(g.ID)
@@ -151,8 +154,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	return nil
 }
 
-// CheckRecover returns the reason why RecoverGroup would be refused now; nil: it
-// would not.
+// CheckRecover returns the error with which a RecoverGroup would be refused now, or nil.
 func (s *State) CheckRecover(c RecoverGroup) error {
 	return newDraft(s, s.Applied+1, s.Time).recoverGroup(c)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestRecoverGroup: a group without its majority goes on from one replica, and then
-// it gets new ones; the nodes of the others may come back.
+// A group without a majority continues from one replica, and then gets new replicas. The nodes of the lost replicas
+// may come back.
 func TestRecoverGroup(t *testing.T) {
 	r := afterBringUp(t)
 	down := func(ids ...raft.NodeID) {
@@ -32,33 +32,36 @@ func TestRecoverGroup(t *testing.T) {
 	o, pending := r.state.PendingFor(2)
 	b, recovers := o.Body.(Recover)
 	if !pending || !recovers || b.Node != 1 || b.Epoch <= before.Epoch || b.Floor <= before.LastReplica {
-		t.Fatalf("pending is %+v", o)
+		t.Fatalf("the pending operation is %+v", o)
 	}
 	events := len(r.state.Events)
-	r.must(t, order) // again
+	// Repeat the order.
+	r.must(t, order)
 	if len(r.state.Events) != events {
-		t.Errorf("the same order again is noted: %+v", r.state.Events[events:])
+		t.Errorf("a repeated order produced the events %+v", r.state.Events[events:])
 	}
-	r.must(t, Observe{Group: 2, Epoch: before.Epoch + 2, Members: before.Members}) // of a moment ago
+	// This observation is from before the recovery.
+	r.must(t, Observe{Group: 2, Epoch: before.Epoch + 2, Members: before.Members})
 	if _, pending := r.state.PendingFor(2); !pending {
-		t.Error("what was observed before has ended it")
+		t.Error("an outdated observation ended the recovery")
 	}
 	d := r.state.Decisions[len(r.state.Decisions)-1]
 	if differs, err := d.Replay(); err != nil || differs != "" {
-		t.Errorf("taken again: %v, %v", differs, err)
+		t.Errorf("replay: %v, %v", differs, err)
 	}
 
 	r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{2, shardmap.NodeUp}}}})
-	r.must(t, RecoverGroup{Group: 2, Node: 2, Replica: replicaAt(2)}) // node 1 cannot carry it out
+	// Recover from another node, as if node 1 could not carry out the order.
+	r.must(t, RecoverGroup{Group: 2, Node: 2, Replica: replicaAt(2)})
 	again, _ := r.state.PendingFor(2)
 	if other := again.Body.(Recover); other.Node != 2 || other.Epoch <= b.Epoch {
-		t.Fatalf("pending is %+v, not beyond %+v", other, b)
+		t.Fatalf("the pending recovery is %+v, want a higher epoch than %+v", other, b)
 	}
 	b = again.Body.(Recover)
 	r.must(t, Observe{Group: 2, Epoch: b.Epoch, Members: []shardmap.Member{{Replica: b.Replica, Node: 2}}})
 	after, _ := r.state.Group(2)
 	if _, pending := r.state.PendingFor(2); pending || len(after.Members) != 1 || after.Epoch != b.Epoch {
-		t.Fatalf("afterwards it is %+v", after)
+		t.Fatalf("after the recovery, the group is %+v", after)
 	}
 	if last := r.state.Events[len(r.state.Events)-1]; last.Kind != "recover-done" {
 		t.Errorf("the last event is %+v", last)
@@ -68,6 +71,6 @@ func TestRecoverGroup(t *testing.T) {
 		return is && c.Group == 2 && len(c.Members) == 3
 	}
 	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, learners) {
-		t.Errorf("planned is %+v", planned)
+		t.Errorf("got the plan %+v", planned)
 	}
 }

@@ -15,17 +15,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// releasedSums are the sums of three histories for each feature level, as the first release of that level computes them.
+// releasedSums holds the hashes of three histories for each feature level, as the first release of that level
+// computes them.
 var releasedSums = map[uint32][]uint64{
 	1: {0xf30a00a8077a8364, 0x6a377b5afc7d1080, 0xb6c5d994ae67d3cc}, // 0.1.0
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
-	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0; they may change until it is released
+	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0; these may change until it is released
 }
 
-// TestRecordsOfARelease: nodes of different releases form one config group, so the
-// same log must store the same records everywhere, byte for byte.
+// Nodes of different releases form one config group, so the same log must store the same records in every release,
+// byte for byte.
 func TestRecordsOfARelease(t *testing.T) {
 	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
 		if len(releasedSums[level]) == 0 {
@@ -39,8 +40,8 @@ func TestRecordsOfARelease(t *testing.T) {
 	}
 }
 
-// sumOfHistory applies a long history of commands, sensible and senseless, and
-// returns a hash of all that was stored and answered on the way.
+// sumOfHistory applies a long history of valid and invalid commands, and returns a hash of all stored records and
+// results.
 func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	sum := hashedRecords{fnv.New64a()}
 	h := history{seed: seed, level: level, state: new(State)}
@@ -48,7 +49,8 @@ func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 		var encoded [][]byte
 		for range 1 + h.below(3)/2 {
 			command := EncodeCommand(h.orFailure(h.atLevel(h.next())))
-			if level > protocol.Level1 { // the sums of level 1 are without the commands
+			// The hashes of level 1 do not include the commands.
+			if level > protocol.Level1 {
 				sum.Write(command)
 			}
 			encoded = append(encoded, command)
@@ -69,7 +71,7 @@ func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	return sum.Sum64()
 }
 
-// hashedRecords hashes what is stored.
+// hashedRecords is a RecordWriter that hashes the records.
 type hashedRecords struct{ hash.Hash64 }
 
 func (h hashedRecords) Set(key, value []byte) {
@@ -79,8 +81,7 @@ func (h hashedRecords) Set(key, value []byte) {
 }
 func (h hashedRecords) Delete(key []byte) { h.Write(key) }
 
-// answerText is an answer without the wording of refusals: that goes to the caller
-// and is stored nowhere.
+// answerText formats a result without the wording of refusals, which only goes to the caller and is never stored.
 func answerText(answer any) string {
 	switch a := answer.(type) {
 	case Committed:
@@ -90,18 +91,19 @@ func answerText(answer any) string {
 		}
 		return text
 	case error:
-		var wrong *InvalidError
-		var passed *StaleError
-		return fmt.Sprint("refused ", errors.As(a, &wrong), errors.As(a, &passed))
+		var invalid *InvalidError
+		var stale *StaleError
+		return fmt.Sprint("refused ", errors.As(a, &invalid), errors.As(a, &stale))
 	}
 	return fmt.Sprintf("%+v", answer)
 }
 
-// history draws commands for the state that the last ones led to. Its numbers are
-// its own: a library may draw others tomorrow.
+// history draws commands that fit the current state. It has its own random number generator, because a library's
+// sequence may change.
 type history struct {
-	seed  uint64
-	level uint32 // that the cluster is raised to on the way
+	seed uint64
+	// level is the feature level that the cluster is raised to during the history.
+	level uint32
 	drawn uint64
 	state *State
 }
@@ -151,7 +153,7 @@ func (h *history) registration() Registration {
 	return r
 }
 
-// next is a command: mostly one that carries on what is under way.
+// next draws a command, usually one that continues something under way.
 func (h *history) next() Command {
 	s := h.state
 	if s.ClusterID == "" || h.below(200) == 0 {
@@ -200,7 +202,7 @@ func (h *history) next() Command {
 	return h.commit()
 }
 
-// atLevel changes or replaces a command by what the levels above 1 bring. The cluster begins one level below the history's.
+// atLevel adapts or replaces a command to exercise the levels above 1. The cluster begins one level below h.level.
 func (h *history) atLevel(c Command) Command {
 	if h.level == protocol.Level1 {
 		return c
@@ -318,7 +320,7 @@ func (h *history) addGroups() AddGroups {
 	return add
 }
 
-// members are a group's, changed: learners come and vote, voters go.
+// members returns a changed membership of g, in which some learners are promoted and some members are removed.
 func (h *history) members(g Group) []shardmap.Member {
 	var members []shardmap.Member
 	for _, m := range g.Members {
@@ -333,7 +335,7 @@ func (h *history) members(g Group) []shardmap.Member {
 	return members
 }
 
-// lose is a config group that went back to an earlier state, or what follows from it.
+// lose draws a recovery of the config group, or a command that follows from one.
 func (h *history) lose() Command {
 	s := h.state
 	if len(s.Doubts) == 0 && s.Lost == (Lost{}) && h.below(20) > 0 {
@@ -358,7 +360,7 @@ func (h *history) lose() Command {
 	return RemakeShard{Shard: h.shard()}
 }
 
-// finish ends an operation that is pending, in the way that suits it or another.
+// finish draws a command that ends a pending operation, usually of the matching kind.
 func (h *history) finish() Command {
 	o := pick(h, h.state.Operations)
 	switch b := o.Body.(type) {
@@ -374,7 +376,7 @@ func (h *history) finish() Command {
 	return Finish{Operation: o.ID, Done: h.often(), Detail: "detail"}
 }
 
-// claims are a group's shards by the table, with differences.
+// claims returns the shards that the table assigns to a group, with occasional differences.
 func (h *history) claims(group raft.GroupID) (claims []Claim) {
 	for i, at := range h.state.Shards {
 		c := Claim{Shard: shardmap.ShardID(i), Generation: at.Generation, Serves: true}
@@ -391,7 +393,7 @@ func (h *history) claims(group raft.GroupID) (claims []Claim) {
 	return claims
 }
 
-// commit has operations as a planner might have planned them.
+// commit draws a Commit with operations that a planner might have made.
 func (h *history) commit() Command {
 	c := Commit{}
 	for range 1 + h.below(3) {

@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// TestPlansOfLevel4StayTheSame: otherwise decisions that release 0.4.0 has recorded would not replay. The clusters have
-// what level 5 plans differently: missing zones, restarts, unequal cores, full disks and few shards.
+// Plans at feature level 4 must not change, or the decisions that release 0.4.0 has recorded would not replay. The
+// clusters cover the cases that level 5 plans differently: missing zones, restarts, unequal cores, full disks and
+// few shards.
 func TestPlansOfLevel4StayTheSame(t *testing.T) {
 	plans := fnv.New64a()
 	for seed := range uint64(12) {

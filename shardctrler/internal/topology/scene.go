@@ -68,12 +68,12 @@ func (c *codec) scene(s *State, o *Observed) {
 
 // packers are reused, because each takes a megabyte.
 var packers = sync.Pool{New: func() any {
-	w, _ := flate.NewWriter(io.Discard, flate.BestSpeed) // fails only for an invalid level
+	// NewWriter fails only for an invalid level.
+	w, _ := flate.NewWriter(io.Discard, flate.BestSpeed)
 	return w
 }}
 
-// packScene is encodeScene with compression. It returns nil if the result is too large
-// to be stored.
+// packScene is like encodeScene, with compression. It returns nil if the result is too large to be stored.
 func packScene(s *State, o Observed) []byte {
 	plain := encodeScene(s, o)
 	var packed bytes.Buffer
@@ -111,7 +111,7 @@ func decodeScene(b []byte) (scene, error) {
 	return scene{s, o}, s.check()
 }
 
-// needed leaves out the loads if none of the operations depends on them.
+// needed returns o without the loads if none of the planned operations depends on them.
 func (o Observed) needed(planned []Operation) Observed {
 	if slices.ContainsFunc(planned, func(op Operation) bool { return byLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
 		return o
@@ -138,7 +138,7 @@ func (c *codec) observed(o *Observed) {
 	c.fields(&o.Quiet)
 }
 
-// capacities is what the planner observes from feature level 4 on. It follows observed.
+// capacities writes or reads the observations that feature level 4 adds. It must be called after observed.
 func (c *codec) capacities(o *Observed) {
 	c.fields(&o.Steady)
 	for i := range o.Nodes {
@@ -152,7 +152,7 @@ func (c *codec) capacities(o *Observed) {
 	}
 }
 
-// damage is what the planner observes from feature level 5 on.
+// damage writes or reads the observations of damage that feature level 5 adds.
 func (c *codec) damage(o *Observed) {
 	for _, g := range o.Groups {
 		for i := range g.Members {
@@ -190,7 +190,8 @@ func (o Observed) atLevel(s *State) Observed {
 func (c *codec) observedGroup(g *ObservedGroup) {
 	c.fields(&g.ID, &g.Leader, &g.Term, &g.Epoch, &g.Joint, &g.Hold)
 	list(c, &g.Members, func(m *ObservedMember) {
-		if one := c.count(1); one != 1 { // each member is stored as a list
+		// The format stores each member as a list of one element.
+		if one := c.count(1); one != 1 {
 			c.fail("%d members where one is", one)
 		}
 		c.member(&m.Member)

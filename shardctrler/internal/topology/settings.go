@@ -12,34 +12,42 @@ import (
 // Policy has the settings of the cluster. Init gives them their first values. From feature level 4 on, Set
 // changes them.
 type Policy struct {
-	Replicas uint64 // of each group
-	Groups   uint64 // at the start
-	// ReplaceAfter is how long a node must have been silent before its replicas are
-	// replaced, milliseconds; 0: 5 minutes.
+	// Replicas is the number of replicas of each group.
+	Replicas uint64
+	// Groups is the initial number of groups.
+	Groups uint64
+	// ReplaceAfter is how long a node must be silent before its replicas are replaced, in milliseconds. Zero means
+	// 5 minutes.
 	ReplaceAfter uint64
 
-	// The following are zero below feature level 4.
+	// The following fields are zero below feature level 4.
 
-	AutoGroups bool   // the planner adds and removes groups
-	Paused     bool   // the planner repairs and obeys orders, but does not balance
-	CopyRate   uint64 // bytes a second of the copies of each node; 0: the defaults
-	LeaderZone string // in which the groups should be led; "": any
-	// RightsTimeout is how long a node serves restricted users without the config group, milliseconds; 0: for ever.
+	// AutoGroups is true if the planner adds and removes groups.
+	AutoGroups bool
+	// Paused is true if the planner only repairs and executes orders, and does not balance.
+	Paused bool
+	// CopyRate limits the copies of each node, in bytes per second. Zero selects the defaults.
+	CopyRate uint64
+	// LeaderZone is the zone in which groups should be led. Empty means any zone.
+	LeaderZone string
+	// RightsTimeout is how long a node serves restricted users without the config group, in milliseconds. Zero
+	// means forever.
 	RightsTimeout uint64
-	MasterName    string // for which Sentinel clients ask; "": shardmap.DefaultMasterName
+	// MasterName is the name that Sentinel clients ask for. Empty means shardmap.DefaultMasterName.
+	MasterName string
 
 	// VerifyEvery is the period of the background checks in milliseconds. 0 means the default, and a negative value
 	// turns them off. It is 0 below feature level 5.
 	VerifyEvery int64
 }
 
-// replaceAfter is the default of Policy.ReplaceAfter.
-const replaceAfter = 5 * time.Minute
+// replaceAfterDefault is the default of Policy.ReplaceAfter.
+const replaceAfterDefault = 5 * time.Minute
 
-// replaceAfter returns the time of the policy, or the default.
+// replaceAfter returns ReplaceAfter as a duration, or the default.
 func (p Policy) replaceAfter() time.Duration {
 	if p.ReplaceAfter == 0 {
-		return replaceAfter
+		return replaceAfterDefault
 	}
 	return time.Duration(p.ReplaceAfter) * time.Millisecond
 }
@@ -68,7 +76,7 @@ func (s *State) VerifyEvery() time.Duration {
 	return s.Policy.verifyEvery()
 }
 
-// periodText writes a value of verify-every.
+// periodText formats a value of verify-every.
 func periodText(d time.Duration) string {
 	switch {
 	case d == 0:
@@ -124,23 +132,26 @@ func (p Policy) Setting(name string) string {
 	return ""
 }
 
-// Set changes a setting, on an operator's request. It exists from feature level 4 on. Answer: nil.
+// Set changes a setting, on an operator's request. It exists from feature level 4 on. Its result is nil.
 type Set struct {
 	Name string
 	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on. For verify-every, 0 is off.
 	Number uint64
-	Text   string // the value of leader-zone and master-name
+	// Text is the value of leader-zone or master-name.
+	Text string
 }
 
 func (Set) tag() byte { return tagSet }
 
 // Limits of the settings.
 const (
-	copyRateMin      = 64 << 10 // so that a page of a copy arrives long before the copy counts as stalled
-	copyRateMax      = 1 << 40
-	replaceAfterMin  = time.Second
-	replaceAfterMax  = 10 * 365 * 24 * time.Hour
-	rightsTimeoutMin = 5 * time.Second // longer than an election
+	// copyRateMin ensures that a page of a copy arrives long before the copy counts as stalled.
+	copyRateMin     = 64 << 10
+	copyRateMax     = 1 << 40
+	replaceAfterMin = time.Second
+	replaceAfterMax = 10 * 365 * 24 * time.Hour
+	// rightsTimeoutMin is longer than an election.
+	rightsTimeoutMin = 5 * time.Second
 	rightsTimeoutMax = replaceAfterMax
 	verifyEveryMin   = time.Second
 	verifyEveryMax   = 365 * day
@@ -157,7 +168,8 @@ var ErrNoChecksYet = Stalef("checks for damage need feature level 5: upgrade all
 func (p Policy) with(c Set) (Policy, error) {
 	switch c.Name {
 	case SettingReplicas:
-		if c.Number%2 == 0 || c.Number >= replicasMax { // a group needs a member more to replace one
+		// A group needs one extra member while it replaces a replica.
+		if c.Number%2 == 0 || c.Number >= replicasMax {
 			return p, Invalidf("replicas %d: want an odd number from 1 to %d", c.Number, replicasMax-2)
 		}
 		p.Replicas = c.Number
@@ -242,7 +254,7 @@ func (d *draft) setPolicy(next Policy, name, by string) {
 	d.mapChanged()
 }
 
-// fixGroups ends the planner's control of the number of groups, which would undo what an operator orders.
+// fixGroups turns off the planner's control of the number of groups, which would undo an operator's order.
 func (d *draft) fixGroups() {
 	if next := d.Policy; next.AutoGroups {
 		next.AutoGroups = false

@@ -39,7 +39,7 @@ func TestWrongSettingsChangeNothing(t *testing.T) {
 	}
 }
 
-// TestSettingsAreStored: also when they return to their defaults.
+// Settings are stored, even when they return to their defaults.
 func TestSettingsAreStored(t *testing.T) {
 	first := auto(16)
 	first.ClusterID, first.Level, first.First = "c", 4, registrationOf("a")

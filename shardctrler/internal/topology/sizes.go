@@ -8,11 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// GroupSize is what the shards of a group take on a disk, as its leader's store estimates it.
+// GroupSize is the disk usage of a group's shards, as estimated by its leader's store.
 type GroupSize struct {
-	Known   bool
-	Usual   uint64      // bytes of each shard that is not among Unusual
-	Unusual []ShardSize // ascending
+	Known bool
+	// Usual is the size in bytes of each shard that is not in Unusual.
+	Usual uint64
+	// Unusual is sorted by shard.
+	Unusual []ShardSize
 }
 
 // ShardSize is the size of one shard.
@@ -23,21 +25,24 @@ type ShardSize struct {
 
 // sizes has the size of each shard, in bytes and as a weight.
 //
-// Bytes decide whether something fits on a disk. Weights decide what is even. A store's estimate varies with
-// flushes and compactions, but the hash spreads most data evenly, also the data that is yet to come. So a shard
-// has the weight 1 unless its size clearly differs from the usual one.
+// Bytes decide whether something fits on a disk. Weights decide whether groups are balanced. A store's estimate
+// varies with flushes and compactions, but the hash spreads most data evenly, also the data that is yet to come. So
+// a shard has the weight 1 unless its size clearly differs from the usual one.
 type sizes struct {
-	bytes []int64 // by shard
+	// bytes is indexed by shard.
+	bytes []int64
 	usual int64
-	noise int64 // of each shard
+	// noise is the expected error of one shard's estimate.
+	noise int64
 }
 
 // noiseBytes is by how much the estimates of all shards together may be wrong, mostly because the stores hold
 // the latest writes in memory.
 const noiseBytes = 256 << 20
 
-// groupNoiseBytes is the noise of each group's estimate, because a store counts whole blocks of its files. Up to half
-// of it, four blocks, changes no weight. With thousands of groups, the sum is more than noiseBytes.
+// groupNoiseBytes is the noise of each group's estimate, because a store counts whole blocks of its files. An error
+// of up to half this value, which is four blocks, changes no weight. With thousands of groups, the sum is more than
+// noiseBytes.
 const groupNoiseBytes = 128 << 10
 
 // shardBytesMax limits a reported size, so that no sum overflows.
@@ -85,7 +90,8 @@ func medianShard(s *State, usual map[raft.GroupID]int64) int64 {
 	slices.SortFunc(groups, func(a, b raft.GroupID) int { return cmp.Compare(usual[a], usual[b]) })
 	seen := 0
 	for _, id := range groups {
-		if seen += shards[id]; 2*seen > all {
+		seen += shards[id]
+		if 2*seen > all {
 			return usual[id]
 		}
 	}
@@ -95,11 +101,11 @@ func medianShard(s *State, usual map[raft.GroupID]int64) int64 {
 func (z *sizes) weight(shard shardmap.ShardID) float64 {
 	ratio := float64(z.bytes[shard]+z.noise) / float64(z.usual+z.noise)
 	if ratio < 1 {
-		return 1 / ifClear(1/ratio)
+		return 1 / dampen(1/ratio)
 	}
-	return ifClear(ratio)
+	return dampen(ratio)
 }
 
-// ifClear returns 1 for a ratio of up to 1.5, and the ratio itself from 2 on. It has no jump between them, so
-// that a small change of an estimate has a small effect.
-func ifClear(ratio float64) float64 { return min(ratio, max(1, 2*ratio-2)) }
+// dampen returns 1 for a ratio of up to 1.5, and the ratio itself from 2 on. It has no jump between them, so that a
+// small change of an estimate has a small effect.
+func dampen(ratio float64) float64 { return min(ratio, max(1, 2*ratio-2)) }

@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAFewBlocksMakeNoGroupHeavy: a store counts whole blocks, so the estimates of empty groups differ many times over.
+// A store counts whole blocks, so the estimates of nearly empty groups differ by large factors. That must not
+// change their weights.
 func TestAFewBlocksMakeNoGroupHeavy(t *testing.T) {
 	const groups, shardsOfGroup, block = 8192, 8, 16 << 10
 	s := &State{Groups: make([]Group, groups)}

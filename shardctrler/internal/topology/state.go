@@ -16,61 +16,80 @@ type OperationID uint64
 // EventID numbers the event log.
 type EventID uint64
 
-// Limits of the state. They keep what grows with time or with the cluster small enough
-// for a snapshot and a map. All replicas must apply the same limits, so changing one
-// needs a new feature level.
+// These limits keep the state small enough for a snapshot and a shard map as time passes and the cluster grows. All
+// replicas must apply the same limits, so changing one needs a new feature level.
 const (
-	eventsMax  = 2_048 // then the oldest is deleted
-	configsMax = 1_024 // likewise
-	configsMin = 16    // are kept, however many shards each has
+	// eventsMax and configsMax limit the stored events and configs. The oldest is deleted first.
+	eventsMax  = 2_048
+	configsMax = 1_024
+	// configsMin configs are always kept, however many shards each has.
+	configsMin = 16
 	// configOwnersMax limits the sum of the shards of all stored configs.
 	configOwnersMax = 4 << 20
-	nodesMax        = 4_096 // then removed nodes are deleted; if there are none, Register is refused
-	operationsMax   = 8_192 // pending at once; the planner continues when some have ended
-	groupsMax       = 65_536
-	replicasMax     = 9                      // of one group
-	textMax         = limits.AddressBytesMax // bytes of a name, zone, address or version
-	reasonMax       = 1_024                  // bytes of a reason; a longer one is cut
+	// nodesMax limits the nodes. At the limit, a removed node is deleted, or else Register is refused.
+	nodesMax = 4_096
+	// operationsMax limits the pending operations. The planner continues when some have ended.
+	operationsMax = 8_192
+	groupsMax     = 65_536
+	// replicasMax limits the replicas of one group.
+	replicasMax = 9
+	// textMax limits the bytes of a name, zone, address or version.
+	textMax = limits.AddressBytesMax
+	// reasonMax limits the bytes of a reason. A longer one is truncated.
+	reasonMax = 1_024
 )
 
 // State is the replicated state of the config group after one log entry. It is never
 // modified: applying an entry makes a new State, which shares what did not change. So
 // readers need no lock.
 type State struct {
-	ClusterID string // "" until Init
+	// ClusterID is empty until Init.
+	ClusterID string
 	Policy    Policy
 	// Level is the feature level of the cluster; 0 and 1 are the same. See FeatureLevel.
 	Level uint32
-	// Time is the highest time stamp of an applied entry, unix milliseconds. From level 2 on
-	// it goes back if the clocks were ahead.
+	// Time is the highest time stamp of an applied entry, in Unix milliseconds. From level 2 on it goes back if the
+	// clocks were ahead.
 	Time int64
 	// Applied is the index of the last entry applied.
 	Applied raft.Index
 	// Revision is the index of the last entry that changed the shard map.
 	Revision raft.Index
 
-	Nodes      []Node                // ascending by ID; with those that were removed, up to nodesMax
-	Groups     []Group               // ascending by ID; the config group is the first
-	Shards     []shardmap.Assignment // the group that serves each shard, indexed by ShardID
-	Configs    []Config              // ascending by Num, without gaps; the last is in force
-	Operations []Operation           // that are pending, ascending by ID
-	Moves      []Move                // that are under way or ended recently, ascending by ID
-	Events     []Event               // ascending by ID, without gaps
-	Decisions  []Decision            // the latest, ascending by ID, without gaps
-	Doubts     []Doubt               // ascending by group
-	Lost       Lost
-	Users      []User // ascending by ID
-	Access     Access
-	Receipts   []Receipt // of the latest orders, ascending by number, without gaps
-	// Failures has a record for each node that has ever reported a failure and is not removed, ascending by node.
+	// Nodes is sorted by ID. It includes removed nodes, up to nodesMax.
+	Nodes []Node
+	// Groups is sorted by ID, so the config group comes first.
+	Groups []Group
+	// Shards holds the group that serves each shard. It is indexed by ShardID.
+	Shards []shardmap.Assignment
+	// Configs is sorted by Num, without gaps. The last is the current config.
+	Configs []Config
+	// Operations holds the pending operations, sorted by ID.
+	Operations []Operation
+	// Moves holds the active and the recently ended moves, sorted by ID.
+	Moves []Move
+	// Events is sorted by ID, without gaps.
+	Events []Event
+	// Decisions holds the latest decisions, sorted by ID, without gaps.
+	Decisions []Decision
+	// Doubts is sorted by group.
+	Doubts []Doubt
+	Lost   Lost
+	// Users is sorted by ID.
+	Users  []User
+	Access Access
+	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
+	Receipts []Receipt
+	// Failures has a record for each node that has ever reported a failure and is not removed, sorted by node.
 	Failures []FailureRecord
 	Checks   Checks
-	// Comparisons has a record for each group whose replicas have been compared, ascending by group.
+	// Comparisons has a record for each group whose replicas have been compared, sorted by group.
 	Comparisons []Comparison
-	// Journals has a record for each node that has reported a finding and is not removed, ascending by node.
+	// Journals has a record for each node that has reported a finding and is not removed, sorted by node.
 	Journals []Journal
 
-	LastNode      raft.NodeID // the highest ID ever given; likewise below
+	// The following fields are the highest IDs assigned so far.
+	LastNode      raft.NodeID
 	LastGroup     raft.GroupID
 	LastOperation OperationID
 	LastEvent     EventID
@@ -85,18 +104,20 @@ type Node struct {
 	Registration
 	ID    raft.NodeID
 	State shardmap.NodeState
-	// Drain: an operator is draining the node. Its State is NodeDraining while it is up.
+	// Drain is true if an operator is draining the node. Its State is then NodeDraining while it is up.
 	Drain bool
-	// Since is when State was last changed, unix milliseconds.
+	// Since is when State was last changed, in Unix milliseconds.
 	Since int64
 }
 
 // Registration is what a node reports about itself.
 type Registration struct {
-	RandomID   string // of its data directory, where it is stored before the first Register
-	Name       string
-	Zone       string
-	Addr       string // gRPC, host:port
+	// RandomID identifies the node's data directory, where it is stored before the first Register.
+	RandomID string
+	Name     string
+	Zone     string
+	// Addr is the gRPC address, as host:port.
+	Addr       string
 	GossipAddr string
 	RespAddr   string
 	HTTPAddr   string
@@ -107,21 +128,19 @@ type Registration struct {
 // votes.
 type Group struct {
 	ID raft.GroupID
-	// Members are the replicas that exist, as far as known, and those that nodes
-	// should create, ascending by replica.
+	// Members holds the replicas that are known to exist and those that nodes should create, sorted by replica ID.
 	Members []shardmap.Member
-	// Epoch of the latest membership that was reported; 1 until the first change.
+	// Epoch is the epoch of the latest reported membership. It is 1 until the first change.
 	Epoch uint64
-	// Preferred is the node that should lead; 0: any.
+	// Preferred is the node that should lead, or 0 for any node.
 	Preferred raft.NodeID
 	// LastReplica is the highest ReplicaID ever given in this group.
 	LastReplica raft.ReplicaID
-	// Initial: the group was created by Init, so its Birth gives it shards.
+	// Initial is true for the first groups of the cluster, whose Birth gives them shards.
 	Initial bool
-	// Born: the group has carried out its Birth.
+	// Born is true once the group has carried out its Birth.
 	Born bool
-	// Leaving: an operator is removing the group. It is deleted when its shards are in
-	// other groups.
+	// Leaving is true while the group is being removed. It is deleted when its shards are in other groups.
 	Leaving bool
 }
 
@@ -133,21 +152,24 @@ func (g Group) gone(id raft.ReplicaID) bool {
 
 // Config assigns shards to groups. A new one is made whenever the assignment changes.
 type Config struct {
-	Num     shardmap.ConfigNum
-	Created int64 // unix milliseconds
+	Num shardmap.ConfigNum
+	// Created is in Unix milliseconds.
+	Created int64
 	Reason  string
-	Groups  []ConfigGroup  // ascending by ID
-	Owners  []raft.GroupID // indexed by shard
-	// Pinned are the shards that an operator has moved, ascending. The planner leaves
-	// them in their group while it exists.
+	// Groups is sorted by ID.
+	Groups []ConfigGroup
+	// Owners is indexed by shard.
+	Owners []raft.GroupID
+	// Pinned holds the shards that an operator has moved, sorted. The planner leaves each in its group while that
+	// group exists.
 	Pinned []shardmap.ShardID
-	// Expected is the load that a config should achieve, if it was made to balance
-	// loads. Noted: the result is recorded.
+	// Expected is the load that the config should achieve, if it was made to balance loads. Noted is true once the
+	// measured result has been recorded.
 	Expected Expectation
 	Noted    bool
 }
 
-// owner returns the group that the config assigns a shard to; 0: none.
+// owner returns the group that the config assigns a shard to, or 0 if it has no owners.
 func (c *Config) owner(shard shardmap.ShardID) raft.GroupID {
 	if len(c.Owners) == 0 {
 		return 0
@@ -155,10 +177,11 @@ func (c *Config) owner(shard shardmap.ShardID) raft.GroupID {
 	return c.Owners[shard]
 }
 
-// ConfigGroup is a group as a config names it.
+// ConfigGroup is a group as a config records it.
 type ConfigGroup struct {
-	ID    raft.GroupID
-	Nodes []raft.NodeID // ascending
+	ID raft.GroupID
+	// Nodes is sorted.
+	Nodes []raft.NodeID
 }
 
 // Move is a move of a shard from one group to another. It has an operation's ID, and
@@ -170,31 +193,33 @@ type Move struct {
 	Shard shardmap.ShardID
 	From  raft.GroupID
 	To    raft.GroupID
-	// Generation is that of the shard in the source group. The target serves the shard
-	// in the next generation. If the target refuses its copy, the source serves the
-	// shard again, in the one after that.
+	// Generation is the shard's generation in the source group. The target serves the shard in Generation+1. If the
+	// target refuses its copy, the source serves the shard again in Generation+2.
 	Generation shardmap.Generation
 	State      MoveState
 	Reason     string
 	Decision   DecisionID
-	Started    int64 // unix milliseconds; likewise below
-	Ended      int64 // 0: it has not
-	// Begun: its turn has come, at Turn if that is known. Until then only the config
-	// group knows the move.
+	// Started is in Unix milliseconds.
+	Started int64
+	// Ended is in Unix milliseconds. It is 0 while the move is active.
+	Ended int64
+	// Begun is true once the limits have let the move begin. Until then only the config group knows of the move.
 	Begun bool
-	Turn  int64 // unix milliseconds
-	// Stalled: it has made no progress for StalledAfter. It then holds up only other
-	// moves of its two groups.
+	// Turn is when the move began, in Unix milliseconds, or 0 if that is unknown.
+	Turn int64
+	// Stalled is true if the move has made no progress for StalledAfter. It then blocks only other moves of its two
+	// groups.
 	Stalled bool
-	// Pinned: the shard was pinned to the source, and is so again if the move is cancelled.
+	// Pinned is true if the shard was pinned to the source. Cancelling the move restores that pin.
 	Pinned bool
-	// Cancel: an operator wants it to end before the hand-off.
+	// Cancel is true if an operator wants the move to end before the hand-off.
 	Cancel bool
 	// Forced is true if an operator has allowed the old copies to be deleted without a comparison.
 	Forced bool
-	// Pause is how long no group served the shard, microseconds; 0: not known.
+	// Pause is how long no group served the shard, in microseconds, or 0 if that is unknown.
 	Pause int64
-	Bytes int64 // of the copy; -1: not known
+	// Bytes is the size of the copy, or -1 if that is unknown.
+	Bytes int64
 }
 
 // MoveState is the progress of a move, as the config group has recorded it.
@@ -202,11 +227,16 @@ type MoveState byte
 
 // The states of a move.
 const (
-	MoveOrdered   MoveState = iota // the source serves the shard
-	MoveServed                     // the target serves it; the copies are being compared
-	MoveDone                       // the copies are equal, and the source's is deleted
-	MoveCancelled                  // before the hand-off
-	MoveFailed                     // the target has refused its copy, and the source serves the shard again
+	// MoveOrdered means that the source still serves the shard.
+	MoveOrdered MoveState = iota
+	// MoveServed means that the target serves the shard, and the copies are being compared.
+	MoveServed
+	// MoveDone means that the copies were equal, and the source's copy is deleted.
+	MoveDone
+	// MoveCancelled means that the move was cancelled before the hand-off.
+	MoveCancelled
+	// MoveFailed means that the target has refused its copy, and the source serves the shard again.
+	MoveFailed
 )
 
 var moveStateNames = [...]string{"ordered", "served", "done", "cancelled", "failed"}
@@ -227,35 +257,39 @@ const StalledAfter = time.Minute
 
 // Event is a line of the event log, which says what was decided and why.
 type Event struct {
-	ID      EventID
-	Time    int64 // unix milliseconds
+	ID EventID
+	// Time is in Unix milliseconds.
+	Time    int64
 	Kind    string
 	Subject string
 	Reason  string
-	// Operation is the operation or move that it belongs to, and Decision the decision;
-	// 0: none.
+	// Operation and Decision identify the operation or move and the decision that the event belongs to. Either may
+	// be 0.
 	Operation OperationID
 	Decision  DecisionID
-	User      string // who gave the order; "": it was none, or that is not known
+	// User is the user who gave the order. It is empty if the event is not from an order, or the user is unknown.
+	User string
 }
 
 // Doubt marks a group whose shards may not be those in the shard table.
 type Doubt struct {
 	Group raft.GroupID
-	// Members: its members may have changed, too. Then no replica counts as removed.
+	// Members is true if the group's members may have changed too. No replica then counts as removed.
 	Members bool
-	// Settled: its shards have been compared with the table. Only Missing and Remake
-	// are left to be done.
+	// Settled is true once the group's shards have been compared with the table. Only Missing and Remake then
+	// remain to be handled.
 	Settled bool
-	// Told: it has reported its shards, but it is not settled, because it has copies of
-	// shards that it handed off, and groups that may have them have not reported yet.
-	Told    bool
-	Missing []shardmap.ShardID // that it should have and does not, ascending
-	Remake  []shardmap.ShardID // that an operator wants created again without keys, ascending
+	// Told is true if the group has reported its shards, but cannot be settled yet. It has copies of shards that it
+	// handed off, and the groups that may have received them have not reported.
+	Told bool
+	// Missing holds the shards that the group should have and does not, sorted.
+	Missing []shardmap.ShardID
+	// Remake holds the shards that an operator wants created again without keys, sorted.
+	Remake []shardmap.ShardID
 }
 
-// Lost are the IDs that the lost part of the config group's log may have given out. They may
-// be in use, so they are never given out again.
+// Lost holds the IDs that the lost part of the config group's log may have assigned. They may be in use, so they
+// are never assigned again.
 type Lost struct{ Nodes, Groups, Moves Span }
 
 // Span is a range of IDs: those above After, up to and including Through.

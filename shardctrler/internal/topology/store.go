@@ -6,17 +6,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// RecordWriter takes the records that an entry changed.
+// RecordWriter receives the records that an entry has changed.
 type RecordWriter interface {
 	Set(key, value []byte)
 	Delete(key []byte)
 }
 
-// ApplyEntry applies the encoded commands of one log entry. It returns the new state,
-// stores the records that changed, and puts an answer for each command into results. An
-// error means that a newer release has written a command that this one cannot read.
-// Then the node must stop: if it skipped the command, its state would differ from that
-// of its peers.
+// ApplyEntry applies the encoded commands of one log entry. It returns the new state, stores the records that
+// changed, and puts the result of each command into results. An error means that a newer release has written a
+// command that this one cannot read. Then the node must stop: if it skipped the command, its state would differ
+// from that of its peers.
 func (s *State) ApplyEntry(w RecordWriter, index raft.Index, stamp int64, encoded [][]byte, results []any) (*State, error) {
 	commands := make([]Command, len(encoded))
 	for i, b := range encoded {

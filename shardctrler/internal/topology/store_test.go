@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// memoryRecords is a state store: what a machine wrote, sorted.
+// memoryRecords is an in-memory RecordWriter and RecordReader.
 type memoryRecords struct {
 	values map[string][]byte
 	keys   []string
@@ -41,7 +41,7 @@ func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.at]) }
 func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.at]] }
 func (m *memoryRecords) Error() error  { return nil }
 
-// encodedState is all of a state as bytes: equal states have equal ones.
+// encodedState encodes a state, so that equal states yield equal bytes.
 func encodedState(s *State) []byte {
 	var b []byte
 	add := func(k recordKey) {
@@ -96,7 +96,7 @@ func TestAStateIsNeverModified(t *testing.T) {
 	s := new(State)
 	var states []*State
 	var encoded [][]byte
-	for i, c := range storyOfAGroup(t) {
+	for i, c := range bringUpCommands(t) {
 		s = applyStored(t, s, newMemoryRecords(), 1, int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
 		states = append(states, s)
 		encoded = append(encoded, encodedState(s))
@@ -108,12 +108,11 @@ func TestAStateIsNeverModified(t *testing.T) {
 	}
 }
 
-// TestStatesAreForgotten: what an entry has made another state of must not stay in
-// memory, or a config group needs the more of it the longer it runs.
+// Earlier states must not stay in memory, or the config group's memory would grow for as long as it runs.
 func TestStatesAreForgotten(t *testing.T) {
 	s := new(State)
 	var before []weak.Pointer[State]
-	for i, c := range storyOfAGroup(t) {
+	for i, c := range bringUpCommands(t) {
 		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
 		before = append(before, weak.Make(s))
 	}
@@ -130,7 +129,7 @@ func TestStatesAreForgotten(t *testing.T) {
 	runtime.KeepAlive(s)
 }
 
-// entry is one of the log.
+// entry is a log entry.
 type entry struct {
 	index    raft.Index
 	stamp    int64
@@ -159,9 +158,8 @@ func restored(t *rapid.T, r *statestore.Replica) *State {
 	return s
 }
 
-// TestCrashReplayAndSnapshot: over the model store, a replica that crashes and
-// replays what was not flushed, and one that installs a snapshot, have the
-// state of the one that did neither.
+// A replica that crashes and replays its unflushed entries, and one that installs a snapshot, reach the same state
+// as a replica that did neither.
 func TestCrashReplayAndSnapshot(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		model := statestore.NewModel()
@@ -225,11 +223,11 @@ func copySnapshot(t *rapid.T, from, to *statestore.Replica) {
 	}
 }
 
-// TestRestoreRefusesDamage: a record that cannot be read stops the replica.
+// Restore fails if a record cannot be read.
 func TestRestoreRefusesDamage(t *testing.T) {
 	good := newMemoryRecords()
 	s := new(State)
-	for i, c := range storyOfAGroup(t) {
+	for i, c := range bringUpCommands(t) {
 		s = applyStored(t, s, good, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
 	}
 	if _, err := Restore(good); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// IDsText lists ascending IDs, and shortens three or more in a row to first-last.
+// IDsText formats ascending IDs, and shortens three or more consecutive ones to first-last.
 func IDsText[T ~uint64](ids []T) string {
 	var parts []string
 	for i := 0; i < len(ids); {
@@ -46,9 +46,9 @@ func groupsText(groups []Group) string {
 	return cmp.Or(IDsText(ids), "none")
 }
 
-// takersText lists the groups that can take shards, except one.
-func (s *State) takersText(but raft.GroupID) string {
-	return cmp.Or(IDsText(slices.DeleteFunc(s.servingGroups(), func(id raft.GroupID) bool { return id == but })), "none")
+// takersText lists the groups that can take shards, without the group except.
+func (s *State) takersText(except raft.GroupID) string {
+	return cmp.Or(IDsText(slices.DeleteFunc(s.servingGroups(), func(id raft.GroupID) bool { return id == except })), "none")
 }
 
 // membersText lists members as replica@node. It is stored in events, so it must not
@@ -70,7 +70,7 @@ func membersText(members []shardmap.Member) string {
 	return b.String()
 }
 
-// TimeText is RFC 3339 in UTC; "" for no time.
+// TimeText formats a time as RFC 3339 in UTC. It returns "" for 0.
 func TimeText(unixMilli int64) string {
 	if unixMilli == 0 {
 		return ""
@@ -78,7 +78,7 @@ func TimeText(unixMilli int64) string {
 	return time.UnixMilli(unixMilli).UTC().Format(time.RFC3339Nano)
 }
 
-// clip cuts a reason to reasonMax.
+// clip truncates a reason to reasonMax bytes.
 func clip(reason string) string {
 	if len(reason) > reasonMax {
 		return reason[:reasonMax]

@@ -9,40 +9,44 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The commands in this file exist from feature level 3 on. The state machine does not read the rules of users, so what they mean
-// may change from release to release.
+// The commands in this file exist from feature level 3 on. The state machine does not interpret the rules of users,
+// so their meaning may change from release to release.
 
 // User is a user in the state.
 type User struct {
-	ID uint64 // names its record
+	// ID identifies the user's record.
+	ID uint64
 	shardmap.User
 }
 
-// Access is what the state has of rights besides the users.
+// Access is the state of access control, apart from the users.
 type Access struct {
-	Revision uint64 // the index of the last entry that changed it or a user
+	// Revision is the index of the last entry that changed Enforced or a user.
+	Revision uint64
 	Enforced bool
 }
 
-// PutUser creates or replaces a user. Answer: nil.
+// PutUser creates or replaces a user. Its result is nil.
 type PutUser struct {
 	Name, Rules string
-	// Before is the revision of the user from whose rules the new ones were made, 0 if there was none. If the user has another
-	// one, the command is refused with ErrUserChanged.
+	// Before is the revision of the user that the new rules are based on, or 0 for a new user. If the user's
+	// revision differs, the command is refused with ErrUserChanged.
 	Before uint64
-	Told   string // the rules for the event, without passwords
+	// Told is the text of the rules for the event, without passwords.
+	Told string
 }
 
-// DeleteUsers deletes those of the users that exist. Answer: their number, an int.
+// DeleteUsers deletes the named users that exist. Its result is their number, as an int.
 type DeleteUsers struct{ Names []string }
 
-// Enforce sets whether rights are enforced. Answer: nil.
+// Enforce sets whether rights are enforced. Its result is nil.
 type Enforce struct{ On bool }
 
-// NoteRestore adds an event for a restore, which the replica groups carry out by themselves. Answer: nil.
+// NoteRestore adds an event for a restore, which the replica groups carry out by themselves. Its result is nil.
 type NoteRestore struct{ Told string }
 
-// Signed is an order with the user who gave it, whom its events name. Answer: that of the order.
+// Signed wraps an order with the name of the user who gave it, for its events. Its result is the result of the
+// order.
 type Signed struct {
 	User  string
 	Order Command
@@ -54,7 +58,7 @@ func (Enforce) tag() byte     { return tagEnforce }
 func (Signed) tag() byte      { return tagSigned }
 func (NoteRestore) tag() byte { return tagNoteRestore }
 
-// ErrUserChanged refuses a PutUser that another one has overtaken. It can be made again at once.
+// ErrUserChanged refuses a PutUser that conflicts with a concurrent one. The caller can retry at once.
 var ErrUserChanged = errors.New("the user has just been changed by another call")
 
 // IsOrder reports whether a command is one that operators give.
@@ -148,7 +152,8 @@ func (d *draft) accessChanged(kind, subject, reason string) {
 	d.addEvent(kind, subject, reason)
 }
 
-// restoreNotedEvery is how often the same restore gets an event, because each node that takes part in it reports it.
+// restoreNotedEvery is the minimum interval between two events for the same restore. Each node that takes part in a
+// restore reports it.
 const restoreNotedEvery = 10 * time.Minute
 
 func (d *draft) noteRestore(c NoteRestore) {

@@ -10,24 +10,31 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// WhatIf is a change that is only assumed.
+// WhatIf is a hypothetical change for a dry run.
 type WhatIf struct {
-	Command Command       // nil: none
-	Groups  int           // to be added after the other changes
-	Lose    []raft.NodeID // that fail for good
-	Add     []string      // the zone of each node that joins
+	// Command is applied if it is not nil.
+	Command Command
+	// Groups is the number of groups to add after the other changes.
+	Groups int
+	// Lose lists the nodes that fail permanently.
+	Lose []raft.NodeID
+	// Add holds the zone of each node that joins.
+	Add []string
 }
 
-// Foresight is what the planner would do after a change, if nothing else happened and
-// all groups obeyed.
+// Foresight is what the planner would do after a change, if nothing else happened and every operation succeeded.
 type Foresight struct {
-	Shards   []ShardChange   // ascending by shard
-	Replicas []ReplicaChange // ascending by group
-	Leaders  []LeaderChange  // likewise
-	Steps    []Operation     // in order, with their reasons
-	// Copied is the bytes of all moves and new replicas, counted for each replica that gets them.
+	// Shards is sorted by shard.
+	Shards []ShardChange
+	// Replicas and Leaders are sorted by group.
+	Replicas []ReplicaChange
+	Leaders  []LeaderChange
+	// Steps holds the planned operations in order, with their reasons.
+	Steps []Operation
+	// Copied is the total size of all moves and new replicas, counted once for each receiving replica.
 	Copied uint64
-	Nodes  []NodeChange // ascending; none if no sizes are known
+	// Nodes is sorted by node. It is empty if no sizes are known.
+	Nodes []NodeChange
 	// Waits lists what would still be missing at the end.
 	Waits []string
 }
@@ -44,16 +51,20 @@ type NodeChange struct {
 	Node          raft.NodeID
 	Name          string
 	Before, After uint64
-	Disk          uint64 // 0: not known
+	// Disk is the size of the node's disk, or 0 if that is unknown.
+	Disk uint64
 }
 
 // ReplicaChange is a group whose replicas would be on other nodes.
 type ReplicaChange struct {
-	Group   raft.GroupID
-	Before  []raft.NodeID
-	After   []raft.NodeID // none: the group would be gone
-	Created bool          // the group would be new
-	Bytes   uint64        // of one replica afterwards
+	Group  raft.GroupID
+	Before []raft.NodeID
+	// After is empty if the group would be removed.
+	After []raft.NodeID
+	// Created is true if the group would be new.
+	Created bool
+	// Bytes is the size of one replica after the change.
+	Bytes uint64
 }
 
 // LeaderChange is a group that another node should lead.
@@ -68,7 +79,7 @@ const foreseeRounds = 2_000
 // Foresee simulates a change. In a large cluster that can take seconds, so it calls
 // stop between two plans, and returns its error if there is one.
 func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, error) {
-	f := newForesee(s, o)
+	f := newDryRun(s, o)
 	for i, zone := range w.Add {
 		name := fmt.Sprintf("new-%d", i+1)
 		reg := Registration{RandomID: "what-if-" + name, Name: name, Zone: zone, Addr: name + ":0"}
@@ -82,7 +93,7 @@ func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, erro
 		id := f.state.LastNode
 		f.now.Nodes = append(f.now.Nodes, ObservedNode{ID: id, Alive: true, Ready: true})
 	}
-	f.assumeUsual()
+	f.assumeMedianHardware()
 	for _, id := range w.Lose {
 		i := slices.IndexFunc(f.now.Nodes, func(n ObservedNode) bool { return n.ID == id })
 		if n, ok := s.node(id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
@@ -107,21 +118,21 @@ func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, erro
 			return Foresight{}, err
 		}
 	}
-	var ahead Foresight
+	var forecast Foresight
 	for round := 0; ; round++ {
 		if err := stop(); err != nil {
 			return Foresight{}, err
 		}
 		planned, notes := PlanWithNotes(f.state, f.observe())
 		if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
-			ahead.Waits = notes.Warnings
+			forecast.Waits = notes.Warnings
 			break
 		}
 		if round == foreseeRounds {
-			ahead.Waits = append(ahead.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
+			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
 			break
 		}
-		ahead.Steps = append(ahead.Steps, planned...)
+		forecast.Steps = append(forecast.Steps, planned...)
 		if err := f.apply(Commit{Operations: planned}); err != nil {
 			return Foresight{}, err
 		}
@@ -129,27 +140,27 @@ func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, erro
 			return Foresight{}, err
 		}
 	}
-	f.compare(s, &ahead)
-	f.compareBytes(s, &ahead)
-	return ahead, nil
+	f.compare(s, &forecast)
+	f.compareBytes(s, &forecast)
+	return forecast, nil
 }
 
 // compare records how the state has changed since before.
-func (f *foresee) compare(before *State, ahead *Foresight) {
+func (f *dryRun) compare(before *State, forecast *Foresight) {
 	after := f.state
 	for i, at := range before.Shards {
 		if to := after.Shards[i]; to.Group != at.Group {
-			ahead.Shards = append(ahead.Shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group, Bytes: uint64(f.bytes[i])})
+			forecast.Shards = append(forecast.Shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group, Bytes: uint64(f.bytes[i])})
 		}
 	}
 	for _, g := range after.Groups {
 		was, existed := before.Group(g.ID)
 		from, to := nodesOf(was.Members), nodesOf(g.Members)
 		if !slices.Equal(from, to) {
-			ahead.Replicas = append(ahead.Replicas, ReplicaChange{Group: g.ID, Before: from, After: to, Created: !existed})
+			forecast.Replicas = append(forecast.Replicas, ReplicaChange{Group: g.ID, Before: from, After: to, Created: !existed})
 		}
 		if existed && was.Preferred != g.Preferred && f.leader(g.ID) != 0 {
-			ahead.Leaders = append(ahead.Leaders, LeaderChange{Group: g.ID, From: was.Preferred, To: g.Preferred})
+			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: was.Preferred, To: g.Preferred})
 		}
 		voters := 0
 		for _, m := range g.Members {
@@ -160,23 +171,23 @@ func (f *foresee) compare(before *State, ahead *Foresight) {
 		want := int(after.Policy.Replicas)
 		switch {
 		case f.leader(g.ID) == 0:
-			ahead.Waits = append(ahead.Waits, fmt.Sprintf("group %d would have no majority", g.ID))
+			forecast.Waits = append(forecast.Waits, fmt.Sprintf("group %d would have no majority", g.ID))
 		case g.ID != raft.ConfigGroup && voters < want:
-			ahead.Waits = append(ahead.Waits, fmt.Sprintf("group %d would have %d of %d replicas", g.ID, voters, want))
+			forecast.Waits = append(forecast.Waits, fmt.Sprintf("group %d would have %d of %d replicas", g.ID, voters, want))
 		}
 	}
 	for _, g := range before.Groups {
 		if _, exists := after.Group(g.ID); !exists {
-			ahead.Replicas = append(ahead.Replicas, ReplicaChange{Group: g.ID, Before: nodesOf(g.Members)})
+			forecast.Replicas = append(forecast.Replicas, ReplicaChange{Group: g.ID, Before: nodesOf(g.Members)})
 		}
 	}
-	slices.SortFunc(ahead.Replicas, func(a, b ReplicaChange) int { return cmp.Compare(a.Group, b.Group) })
+	slices.SortFunc(forecast.Replicas, func(a, b ReplicaChange) int { return cmp.Compare(a.Group, b.Group) })
 	if after.tooManyDown() {
-		ahead.Waits = append(ahead.Waits, "more than a third of the nodes would be down, so nothing would be replaced until some return or are removed")
+		forecast.Waits = append(forecast.Waits, "more than a third of the nodes would be down, so nothing would be replaced until some return or are removed")
 	}
 }
 
-// nodesOf returns the nodes of members, ascending.
+// nodesOf returns the nodes of members, sorted by ID.
 func nodesOf(members []shardmap.Member) []raft.NodeID {
 	nodes := make([]raft.NodeID, 0, len(members))
 	for _, m := range members {
@@ -187,11 +198,11 @@ func nodesOf(members []shardmap.Member) []raft.NodeID {
 }
 
 // compareBytes records how much was copied, and what the groups and nodes store.
-func (f *foresee) compareBytes(before *State, ahead *Foresight) {
-	ahead.Copied = uint64(f.copied)
+func (f *dryRun) compareBytes(before *State, forecast *Foresight) {
+	forecast.Copied = uint64(f.copied)
 	groups := f.groupBytes()
-	for i := range ahead.Replicas {
-		ahead.Replicas[i].Bytes = uint64(groups[ahead.Replicas[i].Group])
+	for i := range forecast.Replicas {
+		forecast.Replicas[i].Bytes = uint64(groups[forecast.Replicas[i].Group])
 	}
 	if !before.Has(protocol.Level4) {
 		return
@@ -199,7 +210,7 @@ func (f *foresee) compareBytes(before *State, ahead *Foresight) {
 	stored := f.storedBytes()
 	for _, n := range f.state.Nodes {
 		if n.State != shardmap.NodeRemoved || f.stored[n.ID] > 0 {
-			ahead.Nodes = append(ahead.Nodes, NodeChange{Node: n.ID, Name: n.Name,
+			forecast.Nodes = append(forecast.Nodes, NodeChange{Node: n.ID, Name: n.Name,
 				Before: uint64(f.stored[n.ID]), After: uint64(stored[n.ID]), Disk: f.now.node(n.ID).Disk.Total})
 		}
 	}

@@ -27,7 +27,7 @@ func (p *planner) findZoning() zoning {
 		case !p.keeps(n.ID):
 		case n.Zone == "":
 			without++
-			replicas += p.at(n.ID).count
+			replicas += p.nodeUse(n.ID).count
 		default:
 			with++
 			named[n.Zone]++
@@ -42,9 +42,9 @@ func (p *planner) findZoning() zoning {
 // unknown reports whether a node with this zone may be in any zone.
 func (z zoning) unknown(zone string) bool { return z.mixed && zone == "" }
 
-// crowding ranks a zone as the place of a replica: the lower, the safer. It is the number of the group's other replicas
-// in that zone. An unknown zone ranks like the fullest one. If it is avoided, it ranks after the zones that can take
-// another replica safely, and before the rest.
+// crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
+// replicas in that zone. An unknown zone ranks like the fullest one. If it is avoided, it ranks after the zones
+// that can take another replica safely, and before the rest.
 func (z zoning) crowding(zone string, others []Site) float64 {
 	if !z.unknown(zone) {
 		return float64(countIn(others, zone))
@@ -75,34 +75,34 @@ func (p *planner) crowdingOf(m ObservedMember, voters []ObservedMember) float64 
 	return p.zoning.crowding(p.zoneOf(m), p.sitesBeside(voters, m.Node))
 }
 
-// zoneGain returns by how much the crowding of a voter falls if it moves from its node into a zone.
+// zoneGain returns by how much the crowding of a voter decreases if it moves from its node into a zone.
 func (p *planner) zoneGain(voters []ObservedMember, from raft.NodeID, zone string) float64 {
-	if p.at(from).zone == zone {
+	if p.nodeUse(from).zone == zone {
 		return 0
 	}
 	others := p.sitesBeside(voters, from)
-	return p.zoning.crowding(p.at(from).zone, others) - p.zoning.crowding(zone, others)
+	return p.zoning.crowding(p.nodeUse(from).zone, others) - p.zoning.crowding(zone, others)
 }
 
-// sitesBeside returns the sites of the members that are not on a node.
+// sitesBeside returns the sites of the members, except the given node.
 func (p *planner) sitesBeside(members []ObservedMember, node raft.NodeID) []Site {
 	return slices.DeleteFunc(p.sitesOf(members), func(s Site) bool { return s.ID == node })
 }
 
-// fit is zones.Fit, but counts each voter in an unknown zone as lost with any zone.
+// fit is like zones.Fit, but counts each voter in an unknown zone as lost with any zone.
 func (z zoning) fit(voters int, nodes map[string]int) bool {
 	if !z.mixed {
 		return zones.Fit(voters, nodes)
 	}
 	mayFail := (voters - 1) / 2
 	for unknown := range min(nodes[""], mayFail) + 1 {
-		places := unknown
+		slots := unknown
 		for zone, n := range nodes {
 			if zone != "" {
-				places += min(n, mayFail-unknown)
+				slots += min(n, mayFail-unknown)
 			}
 		}
-		if places >= voters {
+		if slots >= voters {
 			return true
 		}
 	}

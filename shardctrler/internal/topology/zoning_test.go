@@ -27,7 +27,7 @@ func (f *fleet) setZone(id raft.NodeID, zone string) {
 	f.must(Register{Registration: n.Registration, Highest: f.state.Level})
 }
 
-// TestAForgottenZone: wherever that node really is, each group survives the loss of any zone.
+// One node has no zone. Whichever zone it is really in, each group survives the loss of any zone.
 func TestAForgottenZone(t *testing.T) {
 	for _, zones := range []string{"abc-", "-abc", "abcab-", "ab-cabc", "abca-"} {
 		for _, really := range []string{"a", "b", "c"} {
@@ -50,7 +50,7 @@ func TestANodeWithoutAZoneIsASpare(t *testing.T) {
 	}
 }
 
-// TestZonesArriveByARollingRestart: no data moves until the last node has its zone.
+// No data moves until the last node has its zone.
 func TestZonesArriveByARollingRestart(t *testing.T) {
 	for _, zones := range []string{"abcabcabc", "aaabbbccc"} {
 		for balancing := range uint64(2) {
@@ -70,7 +70,7 @@ func TestZonesArriveByARollingRestart(t *testing.T) {
 
 func TestMixedZonesComeToRest(t *testing.T) { mixZones(t, 10) }
 
-// mixZones lets nodes join, fail and change their zones. The fleet checks that the plans end.
+// mixZones lets nodes join, fail and change their zones. The fleet checks that planning converges.
 func mixZones(t *testing.T, seeds uint64) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
