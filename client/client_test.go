@@ -85,7 +85,7 @@ func TestConditions(t *testing.T) {
 	})
 }
 
-// An empty value is not an absent one, wherever it is told.
+// Every API returns an empty value as a non-nil slice, so that it differs from an absent one.
 func TestEmptyValues(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
@@ -93,43 +93,43 @@ func TestEmptyValues(t *testing.T) {
 		if put, err := c.Put(ctx, "k", nil, Previous()); err != nil || put.Previous != nil {
 			t.Fatalf("the value before a first put is %#v, %v", put.Previous, err)
 		}
-		told := map[string][]byte{}
+		values := map[string][]byte{}
 		item, err := c.Get(ctx, "k")
 		if err != nil {
 			t.Fatal(err)
 		}
-		told["Get"] = item.Value
+		values["Get"] = item.Value
 		for item, err := range c.Scan(ctx) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			told["Scan"] = item.Value
+			values["Scan"] = item.Value
 		}
 		got, err := c.MultiGet(ctx, []string{"k"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		told["MultiGet"] = got[0].Item.Value
+		values["MultiGet"] = got[0].Item.Value
 		var unmet *ConditionError
 		if _, err := c.Put(ctx, "k", nil, IfValue([]byte("x"))); !errors.As(err, &unmet) {
 			t.Fatal(err)
 		}
-		told["ConditionError"] = unmet.Found.Value
+		values["ConditionError"] = unmet.Found.Value
 		put, err := c.Put(ctx, "k", nil, Previous())
 		if err != nil {
 			t.Fatal(err)
 		}
-		told["Previous"] = put.Previous
-		for where, value := range told {
+		values["Previous"] = put.Previous
+		for where, value := range values {
 			if value == nil || len(value) != 0 {
-				t.Errorf("%s tells %#v", where, value)
+				t.Errorf("%s returned %#v, want an empty, non-nil value", where, value)
 			}
 		}
 		if _, err := c.CompareAndSwap(ctx, "k", item.Value, []byte("new")); err != nil {
-			t.Errorf("what was read cannot be replaced: %v", err)
+			t.Errorf("CompareAndSwap with the value that Get returned: %v", err)
 		}
 		if deleted, err := c.Delete(ctx, "k"); err != nil || deleted.Previous != nil {
-			t.Errorf("not asked for, and told: %#v, %v", deleted.Previous, err)
+			t.Errorf("Delete returned a previous value that was not requested: %#v, %v", deleted.Previous, err)
 		}
 	})
 }
@@ -164,13 +164,13 @@ func TestExpiryOptions(t *testing.T) {
 			option PutOption
 			ms     int64
 		}{
-			"a year":                {TTL(year), year.Milliseconds()},
-			"the longest":           {TTL(1<<63 - 1), (1<<63-1)/1_000_000 + 1},
-			"none":                  {TTL(0), 0},
-			"just passed":           {TTL(-1), 1},
-			"passed long ago":       {TTL(-year), 1},
-			"an item without":       {ExpireAt(Item{}.Expires), 0},
-			"the beginning of unix": {ExpireAt(time.Unix(0, 0)), 1},
+			"a year":                 {TTL(year), year.Milliseconds()},
+			"the longest":            {TTL(1<<63 - 1), (1<<63-1)/1_000_000 + 1},
+			"none":                   {TTL(0), 0},
+			"just passed":            {TTL(-1), 1},
+			"passed long ago":        {TTL(-year), 1},
+			"an item without expiry": {ExpireAt(Item{}.Expires), 0},
+			"the Unix epoch":         {ExpireAt(time.Unix(0, 0)), 1},
 		} {
 			if _, err := c.Put(ctx, "k", nil, x.option); err != nil {
 				t.Fatal(err)
@@ -190,7 +190,7 @@ func TestExpiryOptions(t *testing.T) {
 	})
 }
 
-// The last option of a kind counts, so that a caller can add one to its defaults.
+// The last option of each kind wins, so that a caller can append an option to its defaults.
 func TestLaterExpiryOptions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
@@ -211,7 +211,7 @@ func TestLaterExpiryOptions(t *testing.T) {
 	})
 }
 
-// A Delete of the version that an absent key has leaves alone what has come since.
+// DeleteVersion(0) requires the key to be absent, so it does not delete a key that was created in the meantime.
 func TestDeleteVersion(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
@@ -232,8 +232,8 @@ func TestDeleteVersion(t *testing.T) {
 	})
 }
 
-// Where the cluster was made anew under a client's eyes, it says so, and that nothing
-// happened; it does so until it is replaced.
+// If the cluster is replaced by a new one, an existing client reports ErrOtherCluster, and that its writes had no
+// effect. A new client works.
 func TestAnotherCluster(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -242,7 +242,9 @@ func TestAnotherCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.change(func() { f.id = "new" })
-		known := 0 // to have had no effect; the deadline may also meet an attempt that is under way
+		// known counts the writes that are known to have had no effect. Others may hit their deadline during an
+		// attempt.
+		known := 0
 		for range 20 {
 			_, err := c.Incr(within(t, 300*time.Millisecond), "k", 1)
 			if !errors.Is(err, ErrUnknownOutcome) {
@@ -282,12 +284,12 @@ func TestTxn(t *testing.T) {
 			t.Fatalf("second: %+v, %v", r, err)
 		}
 		if r.Shards != 1 {
-			t.Errorf("%d shards", r.Shards)
+			t.Errorf("got %d shards, want 1", r.Shards)
 		}
 	})
 }
 
-// Keys of a transaction may be in any shards, here in both groups. The results keep the order of the
+// The keys of a transaction may be in any shards, here in both groups. The results keep the order of the
 // operations.
 func TestTxnOnSeveralShards(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
@@ -314,12 +316,12 @@ func TestTxnOnSeveralShards(t *testing.T) {
 			t.Fatalf("a read: %+v, %v", r, err)
 		}
 		if len(f.decided) != decided {
-			t.Error("a read needs a log entry")
+			t.Error("a read-only transaction wrote a log entry")
 		}
 	})
 }
 
-// With SkipVersions, the last step of a transaction is not waited for.
+// With SkipVersions, the client does not wait for the last step of a transaction.
 func TestTxnSkipsVersions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
@@ -346,8 +348,8 @@ func TestTxnSkipsVersions(t *testing.T) {
 	})
 }
 
-// A transaction on several shards that was sent but not answered may have taken effect. Its number is
-// that of the decision.
+// A cross-shard transaction that got no response may have taken effect. Outcome looks it up by the number of its
+// decision.
 func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for _, want := range []Outcome{Applied, NotApplied} {
@@ -384,7 +386,8 @@ func TestErrCrossShard(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		scan := make(chan error, 1) // the answer may come before Submit returns
+		// The channel is buffered, because the callback may run before Submit returns.
+		scan := make(chan error, 1)
 		c.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}, getOp([]byte(keyOf(0, "a"))), getOp([]byte(keyOf(1, "a")))}},
 			func(_ *flotillav1.Response, err error) { scan <- err })
 		if err := <-scan; !errors.Is(err, ErrCrossShard) {
@@ -449,19 +452,19 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 	})
 }
 
-// load runs increments of one counter for each worker and returns how many of
-// each were acknowledged and how many may have happened besides.
+// load increments one counter per worker. It counts the increments that were acknowledged, and those with an
+// unknown outcome.
 type load struct {
-	stop   chan struct{}
-	wait   sync.WaitGroup
-	acked  []atomic.Int64
-	open   []atomic.Int64
-	failed atomic.Int64
-	err    atomic.Value
+	stop    chan struct{}
+	wait    sync.WaitGroup
+	acked   []atomic.Int64
+	unknown []atomic.Int64
+	failed  atomic.Int64
+	err     atomic.Value
 }
 
 func startLoad(c *Client, workers int) *load {
-	l := &load{stop: make(chan struct{}), acked: make([]atomic.Int64, workers), open: make([]atomic.Int64, workers)}
+	l := &load{stop: make(chan struct{}), acked: make([]atomic.Int64, workers), unknown: make([]atomic.Int64, workers)}
 	for i := range workers {
 		l.wait.Go(func() {
 			for {
@@ -475,7 +478,7 @@ func startLoad(c *Client, workers int) *load {
 				case err == nil:
 					l.acked[i].Add(1)
 				case errors.Is(err, ErrUnknownOutcome):
-					l.open[i].Add(1)
+					l.unknown[i].Add(1)
 				default:
 					l.failed.Add(1)
 					l.err.Store(err)
@@ -493,15 +496,14 @@ func (l *load) total() (n int64) {
 	return n
 }
 
-// progress waits until the load has done more.
+// progress waits until more increments have been acknowledged.
 func (l *load) progress(t *testing.T) {
 	t.Helper()
 	before := l.total()
 	wait.For(t, "progress under load", func() bool { return l.total() > before+int64(2*len(l.acked)) })
 }
 
-// end stops the load and checks that each counter holds what was acknowledged:
-// nothing lost, nothing twice, nothing failed.
+// end stops the load, and checks that no increment failed, was lost or took effect twice.
 func (l *load) end(t *testing.T, c *Client) {
 	t.Helper()
 	close(l.stop)
@@ -514,7 +516,7 @@ func (l *load) end(t *testing.T, c *Client) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		acked, open := l.acked[i].Load(), l.open[i].Load()
+		acked, open := l.acked[i].Load(), l.unknown[i].Load()
 		var value int64
 		fmt.Sscan(string(item.Value), &value)
 		if value < acked || value > acked+open {
@@ -532,7 +534,8 @@ func TestLeadersMoveUnderLoad(t *testing.T) {
 			l.progress(t)
 			f.change(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
 		}
-		f.change(func() { f.leaders[2] = 0 }) // an election
+		// Group 2 has no leader for 100 ms, as during an election.
+		f.change(func() { f.leaders[2] = 0 })
 		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2] = 3 }) })
 		l.progress(t)
 		l.end(t, c)
@@ -564,7 +567,8 @@ func TestANodeDiesUnderLoad(t *testing.T) {
 		c := f.client(Options{})
 		l := startLoad(c, 20)
 		l.progress(t)
-		f.nodes[0].server.Stop() // with requests on its streams
+		// Stop the node while it has requests in flight.
+		f.nodes[0].server.Stop()
 		f.change(func() { f.leaders[2], f.leaders[3] = 0, 0 })
 		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
 		l.progress(t)
@@ -584,7 +588,8 @@ func TestLostAnswersAndBusyStormsUnderLoad(t *testing.T) {
 				return nil, false
 			case n%3 == 0:
 				return &flotillav1.Response{Code: flotillav1.Code_BUSY}, false
-			case n%7 == 0: // applied, and the answer is not conclusive
+			case n%7 == 0:
+				// Apply the write, but respond that its outcome is unknown.
 				if s := f.shards[q.GetShard()]; s.group == q.GetGroup() {
 					f.apply(s, q)
 				}
@@ -614,7 +619,8 @@ func TestBusyUntilTheDeadline(t *testing.T) {
 		for range 20 {
 			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
 			if errors.Is(err, ErrUnknownOutcome) {
-				continue // the deadline met an attempt that was under way, as it may
+				// The deadline expired during an attempt, which is allowed. Try again.
+				continue
 			}
 			if !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Fatalf("got %v", err)
@@ -656,7 +662,7 @@ func TestAWriteThatWasSentAndNotAnswered(t *testing.T) {
 	})
 }
 
-// The shard has answered, but the write has changed nothing.
+// The shard has processed the write, but its condition failed, so it changed nothing.
 func TestOutcomeOfARefusedWrite(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -839,7 +845,8 @@ func TestManyCallersShareMessages(t *testing.T) {
 		var done sync.WaitGroup
 		done.Add(calls)
 		var failed atomic.Int64
-		f.mu.Lock() // the server holds still, the stream fills up
+		// Block the server, so that the stream fills up.
+		f.mu.Lock()
 		for i := range calls {
 			q := writeRequest(incrOp(fmt.Sprintf("k%d", i), 1))
 			c.Submit(q, func(_ *flotillav1.Response, err error) {

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// replies collects what methods return, to compare it with what they should.
+// replies checks the results of methods against expected values.
 type replies struct{ t *testing.T }
 
 func (r replies) want(want string, got any, err error) {
@@ -131,7 +131,8 @@ func TestSortedSet(t *testing.T) {
 			r.done(z.Add(ctx, member, score))
 		}
 		score, err := z.Incr(ctx, "ann", 0.2)
-		r.want("0.30000000000000004", score, err) // every bit counts
+		// The score must keep its full precision.
+		r.want("0.30000000000000004", score, err)
 		score, err = z.Score(ctx, "bob")
 		r.want("+Inf", score, err)
 		high := z.Descending()
@@ -210,7 +211,7 @@ func TestStream(t *testing.T) {
 	})
 }
 
-// Options are for reads: a write must not carry them.
+// A collection's read options apply to its reads, and never to its writes.
 func TestCollectionsReadAsToldTo(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -30,7 +30,8 @@ func TestDo(t *testing.T) {
 			}
 			return got
 		}
-		exact := "\x00\xff\r\n" // no text in any encoding
+		// These bytes are not valid text in any encoding.
+		exact := "\x00\xff\r\n"
 		if got := text("set", exact, []byte(exact)); got != "OK" {
 			t.Errorf("SET replies %q", got)
 		}
@@ -94,7 +95,7 @@ func TestInvalidCommands(t *testing.T) {
 	})
 }
 
-// A command whose answer is lost is sent again, and takes effect once.
+// A command whose response is lost is sent again, and takes effect once.
 func TestACommandTakesEffectOnce(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -104,7 +105,8 @@ func TestACommandTakesEffectOnce(t *testing.T) {
 			if q.GetSession() == nil || shard.group != q.GetGroup() {
 				return nil, false
 			}
-			if attempts++; attempts%3 != 0 {
+			attempts++
+			if attempts%3 != 0 {
 				f.apply(shard, q)
 				return &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}, false
 			}
@@ -139,7 +141,7 @@ func TestACommandTakesEffectOnce(t *testing.T) {
 	})
 }
 
-// A deadline ends a command. Its outcome can be found out.
+// A command without a response ends at its deadline, and Outcome reports whether it took effect.
 func TestACommandWithoutAnAnswer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -169,7 +171,8 @@ func TestTxnOfCommands(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
 		ctx := within(t, 10*time.Second)
-		index, user := keyOf(0, "index"), keyOf(5, "user") // in both groups
+		// The two keys are in different groups.
+		index, user := keyOf(0, "index"), keyOf(5, "user")
 		add := func(version uint64) TxnResult {
 			t.Helper()
 			r, err := c.Txn().If(VersionIs(user, version), Absent("lock")).
@@ -230,7 +233,7 @@ func TestBatchOfCommands(t *testing.T) {
 			t.Errorf("%d requests", f.requests)
 		}
 
-		// A command on several shards would take its neighbours out of the order.
+		// A cross-shard command gets its own request, because sharing one would reorder its neighbours.
 		parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0, fakeShards)
 		if len(parts) != 2 || !slices.Equal(parts[0].at, []int{0, 2}) {
 			t.Errorf("a command on several shards shares its request: %v", parts)
@@ -245,7 +248,8 @@ func TestEvalSendsKeysAndArguments(t *testing.T) {
 		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 			run := q.GetOps()[0].GetRun()
 			args = append(args, fmt.Sprintf("%q %v", run.GetArgs(), run.GetKeys()))
-			return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false // the fake runs no scripts
+			// The fake runs no scripts.
+			return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false
 		}
 		c := f.client(Options{})
 		c.Eval(within(t, 10*time.Second), "return 1", []string{"a", "b"}, "x", 2.5)

@@ -62,8 +62,8 @@ func TestDatabases(t *testing.T) {
 	})
 }
 
-// TestEveryOperationIsKnown finds operations and fields of kv.proto that package wire does not know, or names.op:
-// then another database would have the key.
+// TestEveryOperationIsKnown fails if kv.proto has an operation or field that package wire or keyMapper.op does not
+// handle. Such an operation would use its key in the wrong database.
 func TestEveryOperationIsKnown(t *testing.T) {
 	kinds := new(flotillav1.Op).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range kinds.Len() {

@@ -92,7 +92,8 @@ func ExampleClient_SortedSet() {
 	// Output: [{ann 30} {bob 25}] <nil>
 }
 
-// Share the entries of a stream among workers. What a worker does not acknowledge, another one can claim.
+// Share the entries of a stream among workers. If a worker does not acknowledge an entry, another worker can claim
+// it.
 func ExampleStreamGroup() {
 	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
 	if err != nil {
@@ -121,7 +122,8 @@ func ExampleStreamGroup() {
 	if _, err := workers.Ack(ctx, entries[0].ID); err != nil {
 		log.Fatal(err)
 	}
-	// worker 1 has crashed. Usually others claim only what has waited for a minute or so.
+	// Suppose that worker 1 has crashed. A real program would claim only entries that have been pending for a
+	// minute or so.
 	entries, err = workers.Claim(ctx, "worker 2", 0, 10)
 	if err != nil {
 		log.Fatal(err)

@@ -43,8 +43,8 @@ func Example() {
 	// true
 }
 
-// Trace calls with OpenTelemetry. The provider is that of your program, which decides what is
-// recorded and where it goes. Each recorded call has spans for the node, its log, and applying.
+// Trace calls with OpenTelemetry. Your program's tracer provider decides what is recorded and where it is sent.
+// Each recorded call has spans for the node, the Raft log and the state machine.
 func ExampleNew_tracing() {
 	c, err := client.New(client.Options{
 		Servers: []string{os.Getenv("FLOTILLA_SERVER")},
@@ -128,11 +128,11 @@ func ExampleClient_Get_consistency() {
 	item, err := c.Get(ctx, "config")
 	fmt.Printf("%s %v\n", item.Value, err)
 
-	// Also linearizable, but any replica may answer.
+	// Also linearizable, but any replica may serve the read.
 	item, err = c.Get(ctx, "config", client.Follower())
 	fmt.Printf("%s %v\n", item.Value, err)
 
-	// Quickest: any replica may answer at once, with data of up to 5 seconds ago.
+	// Quickest: any replica may respond at once, with data that is up to 5 seconds old.
 	_, err = c.Get(ctx, "config", client.Stale(5*time.Second))
 	fmt.Println(err == nil || errors.Is(err, client.ErrNotFound))
 	// Output:
@@ -178,14 +178,16 @@ func ExampleClient_Outcome() {
 	case err == nil:
 		fmt.Println("counted")
 	case errors.As(err, &unknown):
-		// The write was sent, but no answer came in time. Ask what happened.
+		// The write was sent, but no response came in time. Ask what happened.
 		outcome, err := c.Outcome(context.Background(), unknown.Write)
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(outcome) // if client.NotApplied, it is safe to repeat the write
+		// If the outcome is client.NotApplied, it is safe to repeat the write.
+		fmt.Println(outcome)
 	default:
-		fmt.Println("not counted:", err) // the write had no effect
+		// The write had no effect.
+		fmt.Println("not counted:", err)
 	}
 	// Output: counted
 }
@@ -210,7 +212,8 @@ func ExampleClient_CompareAndSwap() {
 		changed := fmt.Appendf(nil, "%s,bob", item.Value)
 		_, err = c.CompareAndSwap(ctx, "members", item.Value, changed)
 		if errors.Is(err, client.ErrConditionFailed) {
-			continue // another worker was quicker
+			// Another client changed the value first, so try again.
+			continue
 		}
 		if err != nil {
 			log.Fatal(err)
@@ -309,7 +312,8 @@ func ExampleClient_Txn_transfer() {
 				SkipVersions().
 				Commit(ctx)
 			if err != nil {
-				return err // after ErrUnknownOutcome, ask Client.Outcome
+				// After ErrUnknownOutcome, Client.Outcome tells whether the transfer took effect.
+				return err
 			}
 			if result.Succeeded {
 				return nil
@@ -385,10 +389,12 @@ func ExampleClient_WatchPrefix() {
 	}
 	put("job:1")
 	next(w)
-	token := w.Token() // store it where the program finds it after a restart
+	// A real program stores the token where it finds it after a restart.
+	token := w.Token()
 	w.Close()
 
-	put("job:2") // no client watches
+	// This change happens while no client is watching.
+	put("job:2")
 
 	w, err = c.WatchPrefix(ctx, "job:", client.FromToken(token))
 	if err != nil {

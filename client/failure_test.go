@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// TestErrorsSayEachFactOnce compares whole texts: the errors that an error matches must not add
-// theirs.
+// TestErrorsSayEachFactOnce compares whole error texts. The sentinel errors that an error matches must not repeat
+// their texts in it.
 func TestErrorsSayEachFactOnce(t *testing.T) {
 	const noQuorum = "group 3 has no quorum: most of its replicas cannot be reached"
 	for _, test := range []struct {

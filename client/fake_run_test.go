@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// commands runs Redis commands as the nodes do, on keys of any shards.
+// commands runs Redis commands as the nodes do, on keys in any shards.
 func (f *fakeCluster) commands(q *flotillav1.Request) *flotillav1.Response {
 	env := &commands.Env{Space: keyspace.New(f, 1_000), Random: rand.New(rand.NewPCG(1, 2))}
 	p := &flotillav1.Response{Compared: true}

@@ -23,29 +23,37 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// fakeCluster is a cluster of gRPC servers over one table: what a
-// client can see of the real one, and a test can steer.
+// fakeCluster is a set of gRPC servers that share one in-memory store. It looks like a real cluster to a client,
+// and tests can control it.
 type fakeCluster struct {
 	t     *testing.T
 	nodes []*fakeNode
 
-	mu       sync.Mutex // guards what follows
-	shards   []*fakeShard
-	leaders  map[uint64]uint64 // by group: the leader's node, 0: none
+	// mu guards the fields below.
+	mu     sync.Mutex
+	shards []*fakeShard
+	// leaders maps each group to its leader's node, or to 0 if it has none.
+	leaders  map[uint64]uint64
 	revision uint64
-	id       string // of the cluster
-	changed  chan struct{}
-	noMap    bool
-	slow     time.Duration                       // before each map is sent
-	level    uint32                              // feature level of the cluster
-	prepared map[[3]uint64][]*flotillav1.TxnPart // by shard, client and number
-	decided  []*flotillav1.Txn                   // in this order
-	// intercept may answer in the cluster's place (non-nil), or swallow the
-	// request (drop). It is called under mu.
+	// id is the cluster ID.
+	id      string
+	changed chan struct{}
+	noMap   bool
+	// slow delays each map that is sent.
+	slow time.Duration
+	// level is the feature level of the cluster.
+	level uint32
+	// prepared holds the prepared parts of transactions, keyed by shard, client and sequence number.
+	prepared map[[3]uint64][]*flotillav1.TxnPart
+	// decided records the decisions of transactions in order.
+	decided []*flotillav1.Txn
+	// intercept is called for each request, with mu held. It may return a response to send instead of the normal
+	// one, or drop the request.
 	intercept func(node uint64, q *flotillav1.Request) (p *flotillav1.Response, drop bool)
-	// watch serves watches; nil: not at all.
-	watch    func(node uint64, q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error
-	messages int // received on Batch streams
+	// watch serves the Watch calls. It must be set before a client watches.
+	watch func(node uint64, q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error
+	// messages counts the messages received on Batch streams.
+	messages int
 	requests int
 }
 
@@ -53,7 +61,9 @@ type fakeShard struct {
 	group, generation uint64
 	count             uint64
 	items             map[string]*fakeItem
-	answers           map[[2]uint64]*flotillav1.Response // by client and number; nil: closed
+	// answers holds the response to each write, keyed by client and sequence number. A nil response marks a closed
+	// number.
+	answers map[[2]uint64]*flotillav1.Response
 }
 
 type fakeItem struct {
@@ -63,7 +73,7 @@ type fakeItem struct {
 	kind    keyspace.Kind
 }
 
-// fakeNode is one of its servers.
+// fakeNode is one server of a fakeCluster.
 type fakeNode struct {
 	flotillav1.UnimplementedKVServer
 	flotillav1.UnimplementedClusterServer
@@ -75,10 +85,10 @@ type fakeNode struct {
 
 const (
 	fakeShards = 16
-	fakeGroups = 2 // ids 2 and 3
+	fakeGroups = 2 // Their IDs are 2 and 3.
 )
 
-// newFakeCluster starts a cluster of n nodes; it ends with the test.
+// newFakeCluster starts a cluster of n nodes, which stops when the test ends.
 func newFakeCluster(t *testing.T, n int) *fakeCluster {
 	f := &fakeCluster{t: t, leaders: map[uint64]uint64{2: 1, 3: uint64(min(2, n))}, revision: 1, id: "fake", changed: make(chan struct{}),
 		level: 2, prepared: make(map[[3]uint64][]*flotillav1.TxnPart)}
@@ -109,7 +119,7 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 	return f
 }
 
-// newFakeServer has the settings of a node's.
+// newFakeServer returns a gRPC server with the same settings as a real node.
 func newFakeServer() *grpc.Server {
 	return grpc.NewServer(
 		grpc.MaxRecvMsgSize(16<<20),
@@ -129,7 +139,7 @@ func (f *fakeCluster) dialer() Dialer {
 	return &GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(loopback.Dialer(f.t))}}
 }
 
-// client makes a client of the cluster; it ends with the test.
+// client returns a client of the cluster, which is closed when the test ends.
 func (f *fakeCluster) client(options Options) *Client {
 	f.t.Helper()
 	options.Servers = f.addrs()
@@ -144,14 +154,14 @@ func (f *fakeCluster) client(options Options) *Client {
 	return c
 }
 
-// change changes the cluster under its lock.
+// change calls do with the cluster's lock held.
 func (f *fakeCluster) change(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	do()
 }
 
-// publish makes a new map of what holds now. Call it within change.
+// publish announces the current state as a new map. It must be called within change.
 func (f *fakeCluster) publish() {
 	f.revision++
 	close(f.changed)
@@ -176,7 +186,7 @@ func (f *fakeCluster) wireMap() *flotillav1.ShardMap {
 	return m
 }
 
-// GetMap is of Cluster.
+// GetMap implements the Cluster service.
 func (n *fakeNode) GetMap(ctx context.Context, _ *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	f := n.cluster
 	if tick.Sleep(ctx, f.slow) != nil {
@@ -190,7 +200,7 @@ func (n *fakeNode) GetMap(ctx context.Context, _ *flotillav1.GetMapRequest) (*fl
 	return f.wireMap(), nil
 }
 
-// WatchMap is of Cluster.
+// WatchMap implements the Cluster service.
 func (n *fakeNode) WatchMap(q *flotillav1.WatchMapRequest, stream grpc.ServerStreamingServer[flotillav1.ShardMap]) error {
 	f := n.cluster
 	after := q.GetAfterRevision()
@@ -218,7 +228,7 @@ func (n *fakeNode) WatchMap(q *flotillav1.WatchMapRequest, stream grpc.ServerStr
 	}
 }
 
-// Watch is of KV.
+// Watch implements the KV service.
 func (n *fakeNode) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error {
 	n.cluster.mu.Lock()
 	serve := n.cluster.watch
@@ -226,7 +236,7 @@ func (n *fakeNode) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreaming
 	return serve(n.id, q, stream)
 }
 
-// Batch is of KV.
+// Batch implements the KV service.
 func (n *fakeNode) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, flotillav1.BatchResponse]) error {
 	for {
 		m, err := stream.Recv()
@@ -279,7 +289,7 @@ func (n *fakeNode) serve(q *flotillav1.Request) *flotillav1.Response {
 	return f.apply(shard, q)
 }
 
-// apply carries a request out, once for each number.
+// apply executes a request, at most once for each sequence number.
 func (f *fakeCluster) apply(h *fakeShard, q *flotillav1.Request) *flotillav1.Response {
 	if o := q.GetOutcome(); o != nil {
 		return h.outcome([2]uint64{o.GetClientId(), o.GetSeq()})
@@ -389,7 +399,8 @@ func (h *fakeShard) clear(c *flotillav1.Clear) *flotillav1.Result {
 	for _, kv := range r.GetPairs() {
 		delete(h.items, string(kv.GetKey()))
 	}
-	return &flotillav1.Result{} // groups do not count what they clear
+	// Real groups do not count the keys that they clear either.
+	return &flotillav1.Result{}
 }
 
 func (h *fakeShard) found(key []byte) *flotillav1.Result {
@@ -478,7 +489,7 @@ func (h *fakeShard) scan(s *flotillav1.Scan) *flotillav1.Result {
 	return r
 }
 
-// keyOf finds a key of a shard.
+// keyOf returns a key with the given prefix in the given shard.
 func keyOf(shard int, prefix string) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprintf("%s%d", prefix, i); shardmap.Shard([]byte(key), fakeShards) == shardmap.ShardID(shard) {
@@ -487,7 +498,7 @@ func keyOf(shard int, prefix string) string {
 	}
 }
 
-// within is a context that ends soon enough for a test.
+// within returns a context that ends after d, or when the test ends.
 func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)

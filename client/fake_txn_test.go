@@ -4,8 +4,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// transact takes a step of a transaction on several shards. The cluster keeps what participants have
-// prepared, but locks nothing: a test may not write to the same keys meanwhile.
+// transact executes one step of a cross-shard transaction. The cluster stores what participants have prepared, but
+// takes no locks, so a test must not write to the same keys in the meantime.
 func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 	txn, session := q.GetTxn(), q.GetSession()
 	switch txn.GetStep() {
@@ -35,11 +35,12 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 		f.decided = append(f.decided, txn)
 		return p
 	}
-	return &flotillav1.Response{} // RESOLVE: what was prepared is never run
+	// RESOLVE does nothing, so the prepared operations never run.
+	return &flotillav1.Response{}
 }
 
-// verdict is so far, unless a compare does not hold.
-func (f *fakeCluster) verdict(so flotillav1.Txn_Verdict, parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
+// verdict returns NOT_COMPARED if a comparison in parts fails, and otherwise soFar.
+func (f *fakeCluster) verdict(soFar flotillav1.Txn_Verdict, parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
 	for _, part := range parts {
 		for _, cmp := range part.GetCompares() {
 			if !f.shards[part.GetShard()].holds(cmp) {
@@ -47,7 +48,7 @@ func (f *fakeCluster) verdict(so flotillav1.Txn_Verdict, parts []*flotillav1.Txn
 			}
 		}
 	}
-	return so
+	return soFar
 }
 
 // run runs the branch that was decided.

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FuzzAnswers makes results of what a server may answer: any number of them, of
-// any status. That is a result, or an error that says so.
+// FuzzAnswers converts arbitrary server responses, with any number of results of any status. The client must return
+// either a result or ErrInternal.
 func FuzzAnswers(f *testing.F) {
 	for _, p := range []*flotillav1.Response{
 		{Compared: true, Results: []*flotillav1.Result{{Version: 1, Value: []byte("v"), Existed: true}}},
@@ -53,8 +53,7 @@ func FuzzAnswers(f *testing.F) {
 	})
 }
 
-// FuzzMap takes maps as any server may send them: one is refused, or can be
-// routed by.
+// FuzzMap decodes arbitrary maps from a server. Each map is either refused or usable for routing.
 func FuzzMap(f *testing.F) {
 	for _, m := range []*flotillav1.ShardMap{
 		{ClusterId: "c", Revision: 1, Shards: make([]*flotillav1.Assignment, 4), Groups: []*flotillav1.Group{{Id: 2, Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}, Nodes: []*flotillav1.Node{{Id: 1, Addr: "a:1", State: "up"}}},
@@ -85,15 +84,15 @@ func FuzzMap(f *testing.F) {
 		m.Owner([]byte("key"))
 		for i := 1; i < len(m.Groups); i++ {
 			if m.Groups[i-1].ID > m.Groups[i].ID {
-				t.Fatalf("group %d stands before group %d", m.Groups[i-1].ID, m.Groups[i].ID)
+				t.Fatalf("group %d comes before group %d", m.Groups[i-1].ID, m.Groups[i].ID)
 			}
 		}
 	})
 }
 
-// FuzzWatchAnswers gives a watch of two shards whatever a node may say. Its user
-// is told of each shard in the order of its versions, each once, keys only behind
-// a reset, and of nothing else; or the stream ends with an error that says so.
+// FuzzWatchAnswers feeds arbitrary responses to a watch of two shards. The user must get the events of each shard
+// once and in the order of their versions, a shard's current keys only after a reset, and nothing else. Otherwise
+// the stream must end with ErrInternal.
 func FuzzWatchAnswers(f *testing.F) {
 	for _, p := range []*flotillav1.WatchResponse{
 		{Parts: []*flotillav1.WatchPart{part(partBegin, 0, 0, 5), part(partChanges, 0, 5, 7, 6, 7), part(partMoved, 0, 0, 7)}},
@@ -124,7 +123,7 @@ func FuzzWatchAnswers(f *testing.F) {
 			0: {id: 0},
 			1: {id: 1, start: flotillav1.WatchFrom_STATE},
 		}}
-		seen := make(map[int]heardOfShard)
+		seen := make(map[int]shardEvents)
 		for _, part := range p.GetParts() {
 			if err := s.part(Target{}, part); err != nil {
 				if !errors.Is(err, ErrInternal) {
@@ -135,37 +134,39 @@ func FuzzWatchAnswers(f *testing.F) {
 			for len(w.items) > 0 {
 				for _, e := range (<-w.items).events {
 					if e.Shard != int(part.GetShard()) {
-						t.Fatalf("%v tells of shard %d", part, e.Shard)
+						t.Fatalf("%v produced an event for shard %d", part, e.Shard)
 					}
-					seen[e.Shard] = seen[e.Shard].hear(t, &e)
+					seen[e.Shard] = seen[e.Shard].record(t, &e)
 				}
 			}
 		}
 	})
 }
 
-// heardOfShard is what the user of a watch was told of a shard.
-type heardOfShard struct {
+// shardEvents tracks the events that the user of a watch has received for one shard.
+type shardEvents struct {
 	version uint64
-	keys    bool // are being told
+	// keys is true between a reset and its EventComplete, while the current keys are delivered.
+	keys bool
 }
 
-func (h heardOfShard) hear(t *testing.T, e *Event) heardOfShard {
+func (h shardEvents) record(t *testing.T, e *Event) shardEvents {
 	switch {
-	case e.Kind == EventReset && !h.keys: // a group that was recovered has gone back
-		return heardOfShard{e.Version, true}
+	case e.Kind == EventReset && !h.keys:
+		// The version may go back here, because the group may have been recovered.
+		return shardEvents{e.Version, true}
 	case e.Kind == EventComplete && h.keys && e.Version == h.version:
-		return heardOfShard{h.version, false}
+		return shardEvents{h.version, false}
 	case h.keys && e.Kind != EventReset && e.Kind != EventComplete:
 		return h
 	case !h.keys && e.Version > h.version:
-		return heardOfShard{e.Version, false}
+		return shardEvents{e.Version, false}
 	}
-	t.Fatalf("%v of version %d is told behind version %d (its keys: %t)", e.Kind, e.Version, h.version, h.keys)
+	t.Fatalf("got %v of version %d after version %d (during a reset: %t)", e.Kind, e.Version, h.version, h.keys)
 	return h
 }
 
-// FuzzReplies converts whatever a node may reply to a command. That is a value, or an error.
+// FuzzReplies converts arbitrary replies to a command. Each conversion must return a value or an error.
 func FuzzReplies(f *testing.F) {
 	entry := reply.Array(reply.Text("1-0"), reply.Bulks([][]byte{[]byte("field"), nil, []byte("odd")}))
 	for _, r := range []reply.Reply{

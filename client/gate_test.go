@@ -18,7 +18,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	if g.try(60) {
-		t.Fatal("past the bytes")
+		t.Fatal("a call entered beyond the byte limit")
 	}
 	entered := make(chan int, 2)
 	for i := range 2 {
@@ -35,11 +35,11 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 		})
 	}
 	if g.try(1) {
-		t.Fatal("past those who wait")
+		t.Fatal("a call entered ahead of the waiting calls")
 	}
 	g.leave(60)
 	if first, second := <-entered, <-entered; first+second != 1 {
-		t.Fatalf("%d and %d", first, second)
+		t.Fatalf("the calls %d and %d entered, want 0 and 1", first, second)
 	}
 	g.leave(60)
 	g.leave(40)
@@ -54,7 +54,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 func TestOneWhoGivesUpAtTheGateLeavesNothing(t *testing.T) {
 	g := newGate(1, 100)
 	if !g.try(1) {
-		t.Fatal("empty")
+		t.Fatal("an empty gate refused a call")
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -96,15 +96,17 @@ func TestOneWhoGivesUpAsItsTurnComesMakesRoomAgain(t *testing.T) {
 	g.try(1)
 	w := &gateWaiter{bytes: 1, in: make(chan struct{})}
 	g.waiting = append(g.waiting, w)
-	g.leave(1) // its turn comes,
+	// The waiter is admitted.
+	g.leave(1)
 	<-w.in
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	if err := g.giveUp(ctx, w); !errors.Is(err, context.Canceled) { // and it has gone
+	// The waiter gives up at the same time.
+	if err := g.giveUp(ctx, w); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
 	if !g.try(1) {
-		t.Fatal("its room is lost")
+		t.Fatal("the room of the waiter that gave up was not released")
 	}
 }
 
@@ -127,7 +129,8 @@ func TestEveryCallLeavesTheGate(t *testing.T) {
 	})
 }
 
-// The calls that fill the gate may wait for a lock that only the end of a transaction removes.
+// Requests that end a transaction bypass a full gate, because the calls that fill it may be waiting for that
+// transaction's locks.
 func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -16,8 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// stuckDialer makes connections whose first Send blocks until it is told to
-// break.
+// stuckDialer makes a connection whose Send blocks until fail is closed, and then fails.
 type stuckDialer struct {
 	entered chan struct{}
 	fail    chan struct{}
@@ -25,7 +24,7 @@ type stuckDialer struct {
 	dialled atomic.Bool
 }
 
-// Dial makes one connection; after it the node cannot be reached.
+// Dial succeeds only once. After that, the node is unreachable.
 func (d *stuckDialer) Dial(context.Context, Target, func([]*flotillav1.Response, error)) (Conn, error) {
 	if d.dialled.Swap(true) {
 		return nil, errBroken
@@ -43,8 +42,7 @@ func (d *stuckDialer) Send([]*flotillav1.Request) error {
 
 func (d *stuckDialer) Close() error { return nil }
 
-// TestWhatNeverLeftIsToldApartFromWhatDid: of three requests one is in the Send
-// that fails, two are still queued.
+// Of three writes, one is in a Send that fails, and two are still queued. Only the first has an unknown outcome.
 func TestWhatNeverLeftIsToldApartFromWhatDid(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -82,7 +80,7 @@ func TestWhatNeverLeftIsToldApartFromWhatDid(t *testing.T) {
 			}
 		}
 		if unknown != 1 {
-			t.Errorf("%d writes may have happened, one was sent", unknown)
+			t.Errorf("got %d writes with an unknown outcome, want 1", unknown)
 		}
 	})
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestALoginNeedsNewNodes: without a map, the client sends no request that an old node would run as another user.
+// A client with a login refuses the map of a cluster below level 4. So it sends no request that an old node would
+// run as another user.
 func TestALoginNeedsNewNodes(t *testing.T) {
 	for level, want := range map[uint32]error{protocol.Level3: errNoLogins, protocol.Level4: nil} {
 		w := testMapWatch(t, Options{User: "app"})

@@ -23,7 +23,7 @@ import (
 // nodesOnly makes the test binary run only the nodes that the examples connect to.
 const nodesOnly = "FLOTILLA_EXAMPLE_NODES"
 
-// TestMain starts these nodes if an example is to run. They run in a process of their own, because
+// TestMain starts the nodes for the examples if any example will run. The nodes run in their own process, because
 // some tests count goroutines.
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// startNodes starts the process and sets the environment variables of the examples.
+// startNodes starts the process with the nodes, and sets the environment variables of the examples.
 func startNodes() (stop func()) {
 	command := exec.Command(must(os.Executable()))
 	command.Env = append(os.Environ(), nodesOnly+"=1")
@@ -55,7 +55,8 @@ func startNodes() (stop func()) {
 		names = append(names, name)
 	}
 	return func() {
-		for _, name := range names { // a later test must start its own nodes
+		// A later test must start its own nodes.
+		for _, name := range names {
 			check(os.Unsetenv(name))
 		}
 		check(in.Close())
@@ -63,8 +64,8 @@ func startNodes() (stop func()) {
 	}
 }
 
-// runNodes runs two clusters of one node, of which one uses TLS. It prints the environment variables
-// for the examples, and ends when its input does.
+// runNodes runs two single-node clusters, one of them with TLS. It prints the environment variables for the
+// examples, and returns when its standard input is closed.
 func runNodes() {
 	t := new(cluster.Standalone)
 	defer t.Close()
@@ -85,7 +86,8 @@ func runNodes() {
 func runsExamples(run string) bool {
 	files, _ := filepath.Glob("example*_test.go")
 	if len(files) == 0 {
-		return true // a test binary that was copied elsewhere
+		// The test binary was copied elsewhere, so assume that examples run.
+		return true
 	}
 	var source []byte
 	for _, file := range files {
@@ -94,7 +96,8 @@ func runsExamples(run string) bool {
 	pattern, _, _ := strings.Cut(run, "/")
 	selected, err := regexp.Compile(pattern)
 	if err != nil {
-		return false // the testing package reports it
+		// The testing package reports the invalid pattern.
+		return false
 	}
 	for _, found := range regexp.MustCompile(`(?m)^func (Example\w*)`).FindAllSubmatch(source, -1) {
 		if selected.Match(found[1]) {

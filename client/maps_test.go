@@ -28,14 +28,14 @@ func TestAMapThatIsBehindIsAskedForElsewhere(t *testing.T) {
 		}
 		w.Refresh(0)
 		if w.isWanted() {
-			t.Fatal("a map newer than asked for is here already")
+			t.Fatal("a refresh is wanted, although the current map is newer than requested")
 		}
 		w.Refresh(1)
 		if !w.isWanted() {
-			t.Fatal("nobody would ask")
+			t.Fatal("no refresh is wanted after Refresh")
 		}
 		if w.isWanted() {
-			t.Fatal("it would be asked for twice")
+			t.Fatal("one Refresh would cause two requests")
 		}
 	})
 }
@@ -49,7 +49,8 @@ func TestTheWatchAndTheRefreshBringNewMaps(t *testing.T) {
 		}
 		f.change(func() { f.publish() })
 		wait.For(t, "the watch brings it", func() bool { return c.Map().Revision == 2 })
-		f.change(func() { f.revision++ }) // and no watch gets it
+		// Change the map without notifying the watch.
+		f.change(func() { f.revision++ })
 		c.maps.Refresh(2)
 		wait.For(t, "the refresh brings it", func() bool { return c.Map().Revision == 3 })
 	})
@@ -75,7 +76,7 @@ func TestAnotherClustersMapIsRefused(t *testing.T) {
 	})
 }
 
-// TestAMapOverASlowLink: a map that takes longer than the first time limits arrives all the same.
+// A map arrives even if it takes longer than the initial timeouts.
 func TestAMapOverASlowLink(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
@@ -89,7 +90,8 @@ func TestAMapOverASlowLink(t *testing.T) {
 			w.run(ctx)
 		}()
 		wait.For(t, "the watch brings the first map", func() bool { return w.Current() != nil })
-		f.change(func() { f.revision++ }) // and no watch gets it
+		// Change the map without notifying the watch.
+		f.change(func() { f.revision++ })
 		wait.For(t, "a refresh brings the next", func() bool {
 			w.Refresh(1)
 			return w.Current().Revision == 2

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAMirrorHoldsBackHalfATransaction also if the stream breaks, or if the rest is lost.
+// A mirror never shows half of a transaction, even if the stream breaks or the other half is lost.
 func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, messages := newFakeCluster(t, 1), make(chan *flotillav1.WatchResponse)
@@ -27,7 +27,7 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 			}
 		}
 		f.scripts(func(q *flotillav1.WatchRequest, stream watchSender) {
-			say(stream, part(partBegin, id, 0, 1), part(partStateEnd, id, 0, 1, 1))
+			sendParts(stream, part(partBegin, id, 0, 1), part(partStateEnd, id, 0, 1, 1))
 			relay(q, stream)
 		}, relay, relay)
 		m, err := c.Mirror(t.Context(), "{m}")

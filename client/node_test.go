@@ -33,14 +33,14 @@ func connect(t *testing.T) *client.Client {
 	return c
 }
 
-// TestCommandsOnANode does what the fake cluster of other tests cannot show.
+// TestCommandsOnANode covers behaviour that the fake cluster cannot show.
 func TestCommandsOnANode(t *testing.T) {
 	c := connect(t)
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	from, to := inTwoGroups(t, c, "node:jobs")
 
-	// Workers move elements between groups, and their answers get lost. Each element is moved once.
+	// Workers move elements between groups, and some responses get lost. Each element is moved once.
 	var elements [][]byte
 	for i := range 60 {
 		elements = append(elements, fmt.Appendf(nil, "%02d", i))
@@ -91,7 +91,8 @@ func TestCommandsOnANode(t *testing.T) {
 	}
 }
 
-// TestPassedTTL: a program computes a TTL from a deadline, and the deadline has passed meanwhile.
+// A TTL that a program computes from a deadline is negative if the deadline has passed. The key must then expire at
+// once.
 func TestPassedTTL(t *testing.T) {
 	c := connect(t)
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
@@ -150,8 +151,8 @@ func inTwoGroups(t *testing.T, c *client.Client, prefix string) (a, b string) {
 	}
 }
 
-// TestAllOrNothingOnANode runs random transactions on two sets of keys that have the same content: with AllOrNothing,
-// and without. So the client's forecast must agree with the state machine.
+// TestAllOrNothingOnANode runs random transactions on two identical sets of keys, once with AllOrNothing and once
+// without. The client's prediction of failures must agree with the state machine.
 func TestAllOrNothingOnANode(t *testing.T) {
 	c, ctx, rng := connect(t), t.Context(), rand.New(rand.NewPCG(1, 2))
 	a, b := inTwoGroups(t, c, "node:whole")
@@ -228,7 +229,7 @@ func reason(err error) error {
 	return err
 }
 
-// TestAllOrNothingWhileOthersWrite: another client makes the second account a text now and then.
+// AllOrNothing holds while another client keeps switching the second account between a number and a text.
 func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	c, ctx := connect(t), t.Context()
 	from, to := inTwoGroups(t, c, "node:account")
@@ -272,7 +273,7 @@ func TestClearCountsOnANode(t *testing.T) {
 	}
 }
 
-// TestALaneOnANode: its calls take effect in order, although the group refuses some of them in a frame.
+// The calls of a lane take effect in order, even if the group refuses some of them in a frame.
 func TestALaneOnANode(t *testing.T) {
 	c := connect(t)
 	wait.For(t, "the cluster has frames", func() bool { return c.Map() != nil && c.Map().Level >= protocol.Level4 })
@@ -280,7 +281,8 @@ func TestALaneOnANode(t *testing.T) {
 	var done sync.WaitGroup
 	for i := range versions {
 		put := &flotillav1.Put{Key: []byte("node:lane"), Previous: i == 201}
-		if i == 200 { // the next call has too large an answer for a frame
+		// This value makes the response of the next call too large for a frame.
+		if i == 200 {
 			put.Value = make([]byte, 20<<10)
 		}
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Put{Put: put}}}}

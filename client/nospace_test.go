@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// TestNoSpaceIsTyped: who writes to a full group learns so, unless an earlier attempt may
-// have had an effect.
+// A write to a full group fails with ErrNoSpace. If an earlier attempt may have had an effect, its outcome is also
+// unknown.
 func TestNoSpaceIsTyped(t *testing.T) {
 	const why = "no space left on the nodes of group 3 (n1, n2)"
 	f := &routing.Failure{Reason: routing.ReasonInvalid, Last: routing.CauseNoSpace, Message: why}
@@ -18,7 +18,8 @@ func TestNoSpaceIsTyped(t *testing.T) {
 	if !errors.Is(err, ErrNoSpace) || errors.Is(err, ErrUnknownOutcome) || err.Error() != why || !errors.As(err, &coded) || coded.Code() != flotillav1.Code_INVALID {
 		t.Errorf("got %v", err)
 	}
-	var full interface{ NoSpace() bool } // as a node's RESP door asks
+	// The Redis port of a node checks for this method.
+	var full interface{ NoSpace() bool }
 	if !errors.As(err, &full) || !full.NoSpace() {
 		t.Errorf("%v does not tell that there is no space", err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// filled is a cluster with keys in all its shards, and the keys in order.
+// filled returns a cluster with n keys spread over all shards, a client, and the keys in order.
 func filled(t *testing.T, n int) (*fakeCluster, *Client, []string) {
 	f := newFakeCluster(t, 2)
 	c := f.client(Options{})
@@ -64,18 +64,20 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 			t.Fatalf("with a limit: %v", got)
 		}
 		if got := scanned(t, c, Prefix("no such")); len(got) != 0 {
-			t.Fatalf("of nothing: %v", got)
+			t.Fatalf("a prefix without keys: got %v", got)
 		}
 		for i, item := range []string{"key-0000", "key-0001"} {
 			n := 0
 			for got, err := range c.Scan(within(t, 5*time.Second)) {
-				if n++; n <= i {
+				n++
+				if n <= i {
 					continue
 				}
 				if err != nil || got.Key != item || string(got.Value) != item {
 					t.Fatalf("%+v, %v", got, err)
 				}
-				break // and nothing is left running; the goroutine check of Close sees it
+				// Leaving the loop early must not leak goroutines.
+				break
 			}
 		}
 		if n, err := c.Count(within(t, 10*time.Second)); err != nil || n != 3000 {
@@ -128,7 +130,8 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 		n := 0
 		f.change(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
-				if n++; n%5 == 0 {
+				n++
+				if n%5 == 0 {
 					s := f.shards[n%fakeShards]
 					s.group, s.generation = 5-s.group, s.generation+1
 				}
@@ -161,7 +164,7 @@ func TestScanEndsWithItsError(t *testing.T) {
 		}
 		for _, err := range c.Scan(within(t, time.Second), InShard(fakeShards)) {
 			if !errors.Is(err, ErrInvalid) {
-				t.Fatalf("a shard that is not: %v", err)
+				t.Fatalf("a shard that does not exist: %v", err)
 			}
 		}
 	})
@@ -224,8 +227,8 @@ func TestABatchKeepsTheOrderOfAShardAndTellsWhatFailed(t *testing.T) {
 	})
 }
 
-// TestValuesThatAreTooLargeTogether: a node refuses to answer them at once. The client then asks for one after another, unless a later
-// operation on the shard has already taken effect.
+// A node refuses a request whose values are too large together. The client then sends the operations one by one,
+// unless a later operation on the shard has already taken effect.
 func TestValuesThatAreTooLargeTogether(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, keys := filled(t, 100)
@@ -278,7 +281,7 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 			values += returnsValue(op)
 			bytes += wire.Bytes(op)
 			if part.at[i] != next {
-				t.Fatalf("op %d stands where op %d should", part.at[i], next)
+				t.Fatalf("got op %d, want op %d", part.at[i], next)
 			}
 			next++
 		}
@@ -296,7 +299,8 @@ func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 		f, c, _ := filled(t, 2000)
 		f.change(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-				return nil, q.GetOps()[0].GetScan().GetLimit() > 4*scanFirstPage // the third pages never come
+				// Drop the requests for the third page of each shard.
+				return nil, q.GetOps()[0].GetScan().GetLimit() > 4*scanFirstPage
 			}
 		})
 		start, n := time.Now(), 0
@@ -304,7 +308,8 @@ func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if n++; n == 20*fakeShards {
+			n++
+			if n == 20*fakeShards {
 				break
 			}
 		}
@@ -314,8 +319,7 @@ func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 	})
 }
 
-// A server that says to go on where the page began must not keep the scan busy
-// for ever.
+// A scan fails, rather than looping forever, if the server's next key does not advance.
 func TestAScanThatDoesNotAdvanceEnds(t *testing.T) {
 	for _, c := range []struct {
 		start, next string
@@ -323,12 +327,12 @@ func TestAScanThatDoesNotAdvanceEnds(t *testing.T) {
 	}{{"", "", false}, {"", "a", false}, {"k", "k", true}, {"k", "a", true}, {"k", "k\x00", false}} {
 		p := pageOf(&flotillav1.Result{Next: []byte(c.next)}, &flotillav1.Scan{Start: []byte(c.start)})
 		if (p.err != nil) != c.refused || c.refused && !errors.Is(p.err, ErrInternal) {
-			t.Errorf("from %q on at %q: %v", c.start, c.next, p.err)
+			t.Errorf("start %q, next %q: %v", c.start, c.next, p.err)
 		}
 	}
 }
 
-// Options of reads are options of scans too.
+// Scans accept the options of reads.
 func TestScanTakesReadOptions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

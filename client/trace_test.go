@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// TestTrace writes and reads on a node, and looks at the spans.
+// TestTrace writes and reads on a node, and checks the spans.
 func TestTrace(t *testing.T) {
 	connect(t)
 	spans := tracetest.NewSpanRecorder()
@@ -21,14 +21,16 @@ func TestTrace(t *testing.T) {
 	}
 	defer c.Close()
 	one, other := inTwoGroups(t, c, "traced")
-	for _, key := range []string{one, other} { // a transaction asks groups that the client does not know yet
+	// Find the leaders of both groups first, so that the transaction needs no extra requests.
+	for _, key := range []string{one, other} {
 		if _, err := c.Put(t.Context(), key, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, test := range []struct {
-		do   func() error
-		want []string // spans, each followed by its parent
+		do func() error
+		// want lists the name of each span, followed by the name of its parent.
+		want []string
 	}{
 		{func() error { _, err := c.Put(t.Context(), "traced", []byte("1")); return err }, []string{"PUT", "", "apply", "node", "log", "node", "node", "PUT"}},
 		{func() error { _, err := c.Get(t.Context(), "traced"); return err }, []string{"GET", "", "node", "GET"}},
@@ -42,7 +44,8 @@ func TestTrace(t *testing.T) {
 			"TXN", "", "apply", "node", "apply", "node", "decide", "TXN", "log", "node", "log", "node", "node", "prepare", "node", "decide", "prepare", "TXN"}},
 	} {
 		var got []string
-		for range 10 { // on a busy machine a node may be asked twice, and that makes further spans
+		// Retry, because on a busy machine a request may be sent twice, which adds spans.
+		for range 10 {
 			spans.Reset()
 			if err := test.do(); err != nil {
 				t.Fatal(err)
@@ -57,7 +60,7 @@ func TestTrace(t *testing.T) {
 	}
 }
 
-// withParents are the names of spans, each followed by that of its parent.
+// withParents returns the name of each span, followed by the name of its parent.
 func withParents(t *testing.T, all []trace.ReadOnlySpan) (names []string) {
 	for _, s := range slices.SortedFunc(slices.Values(all), byName) {
 		parent := ""
@@ -65,7 +68,8 @@ func withParents(t *testing.T, all []trace.ReadOnlySpan) (names []string) {
 			if p.SpanContext().SpanID() != s.Parent().SpanID() {
 				continue
 			}
-			if parent = p.Name(); s.StartTime().Before(p.StartTime()) || s.EndTime().After(p.EndTime()) {
+			parent = p.Name()
+			if s.StartTime().Before(p.StartTime()) || s.EndTime().After(p.EndTime()) {
 				t.Errorf("%s is not within %s", s.Name(), parent)
 			}
 		}

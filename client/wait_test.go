@@ -24,13 +24,13 @@ func TestAPopWaitsForAnElement(t *testing.T) {
 			}
 		}
 		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
-			say(stream, part(partBegin, 0, 0, 5))
+			sendParts(stream, part(partBegin, 0, 0, 5))
 			wait.For(t, "the key is read again when the watch has begun", func() (read bool) {
 				f.change(func() { read = len(f.shards[0].answers) == 2 })
 				return read
 			})
 			push()
-			say(stream, part(partChanges, 0, 5, 6, 6))
+			sendParts(stream, part(partChanges, 0, 5, 6, 6))
 		})
 		if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
 			t.Errorf("popped %q, %v", got, err)
@@ -44,7 +44,7 @@ func TestHowAWaitEnds(t *testing.T) {
 		c := f.client(Options{})
 		key := keyOf(0, "queue")
 		begun := func(_ *flotillav1.WatchRequest, stream watchSender) {
-			say(stream, part(partBegin, 0, 0, 5))
+			sendParts(stream, part(partBegin, 0, 0, 5))
 			<-stream.Context().Done()
 		}
 		f.scripts(begun, begun, begun, begun)
@@ -71,7 +71,7 @@ func TestHowAWaitEnds(t *testing.T) {
 	})
 }
 
-// The context may end when an element has just been taken away. It must not get lost.
+// If the context ends just after an element was popped, the element must still be returned.
 func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -23,8 +23,7 @@ import (
 
 type watchSender = grpc.ServerStreamingServer[flotillav1.WatchResponse]
 
-// part is a WatchPart of one shard, whose events are puts of a key under their
-// versions.
+// part returns a WatchPart for one shard, with a put of one key at each of the given versions.
 func part(kind flotillav1.WatchPart_Kind, shard, after, version uint64, versions ...uint64) *flotillav1.WatchPart {
 	p := &flotillav1.WatchPart{Kind: kind, Shard: shard, After: after, Version: version}
 	for _, v := range versions {
@@ -33,12 +32,12 @@ func part(kind flotillav1.WatchPart_Kind, shard, after, version uint64, versions
 	return p
 }
 
-func say(stream watchSender, parts ...*flotillav1.WatchPart) {
+func sendParts(stream watchSender, parts ...*flotillav1.WatchPart) {
 	_ = stream.Send(&flotillav1.WatchResponse{Parts: parts})
 }
 
-// scripts serves each watch of a cluster with the next of some scripts, and notes
-// what was asked for. Behind the last script nothing is said.
+// scripts makes the cluster serve each watch stream with the next script. Streams after the last script stay
+// silent. The returned function lists the requests so far.
 func (f *fakeCluster) scripts(of ...func(q *flotillav1.WatchRequest, stream watchSender)) (asked func() []string) {
 	var mu sync.Mutex
 	var requests []string
@@ -67,8 +66,8 @@ func (f *fakeCluster) scripts(of ...func(q *flotillav1.WatchRequest, stream watc
 	}
 }
 
-// told reads so many events, as short as they can be written.
-func told(t *testing.T, w *Watcher, n int) string {
+// nextEvents reads n events, and formats each as kind@version.
+func nextEvents(t *testing.T, w *Watcher, n int) string {
 	t.Helper()
 	var all []string
 	for range n {
@@ -90,8 +89,8 @@ const (
 	partCompacted = flotillav1.WatchPart_COMPACTED
 )
 
-// A watch follows leaders and moves, and asks each for what it does not have
-// yet; what it is told twice it tells once.
+// A watch follows changes of leader and moves, and resumes from its last version each time. It delivers duplicate
+// events only once.
 func TestAWatchGoesOnElsewhere(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -102,14 +101,14 @@ func TestAWatchGoesOnElsewhere(t *testing.T) {
 				_ = stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 3, LeaderAddr: f.nodes[2].addr})
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 5))
-				say(stream, part(partChanges, 0, 5, 7, 6, 7))
-			}, // the stream ends
+				sendParts(stream, part(partBegin, 0, 0, 5))
+				sendParts(stream, part(partChanges, 0, 5, 7, 6, 7))
+			}, // The stream ends here.
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 7), part(partChanges, 0, 6, 8, 7, 8), part(partChanges, 0, 8, 9), moved)
+				sendParts(stream, part(partBegin, 0, 0, 7), part(partChanges, 0, 6, 8, 7, 8), part(partChanges, 0, 8, 9), moved)
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 9), part(partChanges, 0, 9, 10, 10))
+				sendParts(stream, part(partBegin, 0, 0, 9), part(partChanges, 0, 9, 10, 10))
 				<-stream.Context().Done()
 			},
 		)
@@ -117,14 +116,14 @@ func TestAWatchGoesOnElsewhere(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := told(t, w, 4); got != "put@6 put@7 put@8 put@10" {
-			t.Errorf("told %s", got)
+		if got := nextEvents(t, w, 4); got != "put@6 put@7 put@8 put@10" {
+			t.Errorf("got the events %s", got)
 		}
 		got := asked()
 		want := []string{"node 1 group 2: 0 NOW @0", "node 3 group 2: 0 NOW @0", "group 2: 0 AFTER @7", "group 3: 0 AFTER @9"}
 		for i := range max(len(got), len(want)) {
 			if i >= len(got) || i >= len(want) || !strings.HasSuffix(got[i], want[i]) {
-				t.Fatalf("asked\n%s\n\nnot\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+				t.Fatalf("got the requests\n%s\n\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 			}
 		}
 		w.Close()
@@ -134,8 +133,8 @@ func TestAWatchGoesOnElsewhere(t *testing.T) {
 	})
 }
 
-// TestAWatchReadsLargeStrings: nodes leave them out. If the client finds another one than the event was for, it begins with the
-// present keys again.
+// Nodes omit large strings from events, so the client reads them. If the string has changed since the event, the
+// watch resets to the current keys.
 func TestAWatchReadsLargeStrings(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -156,11 +155,11 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 		}
 		asked := f.scripts(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, v-1), large(part(partChanges, 0, v-1, v, v)), large(part(partChanges, 0, v, v+1, v+1)))
+				sendParts(stream, part(partBegin, 0, 0, v-1), large(part(partChanges, 0, v-1, v, v)), large(part(partChanges, 0, v, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, v+1), large(part(partStateEnd, 0, 0, v+1, v+1)))
+				sendParts(stream, part(partBegin, 0, 0, v+1), large(part(partStateEnd, 0, 0, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 		)
@@ -180,7 +179,7 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 	})
 }
 
-// What a server leaves out is never passed by in silence.
+// A gap in a server's events ends the watch with an error.
 func TestAGapEndsAWatch(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for name, parts := range map[string][]*flotillav1.WatchPart{
@@ -191,9 +190,10 @@ func TestAGapEndsAWatch(t *testing.T) {
 			"state":    {part(partBegin, 0, 0, 5), part(partState, 0, 0, 5, 1)},
 		} {
 			f := newFakeCluster(t, 1)
-			f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) { say(stream, parts...) })
+			f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, parts...) })
 			w, err := f.client(Options{}).Watch(within(t, 10*time.Second), keyOf(0, "k"), FromVersion(5))
-			if err == nil { // otherwise the gap came before Watch returned
+			// Watch itself fails if the gap arrives before it returns.
+			if err == nil {
 				_, err = w.Next(within(t, 5*time.Second))
 			}
 			if !errors.Is(err, ErrInternal) {
@@ -203,8 +203,7 @@ func TestAGapEndsAWatch(t *testing.T) {
 	})
 }
 
-// A status is the connection's, not the cluster's: only a response ends a watch
-// for good.
+// A gRPC error concerns only the connection, so the watch reconnects. Only an error in a response ends it.
 func TestALostStreamIsNotTheEnd(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -215,7 +214,7 @@ func TestALostStreamIsNotTheEnd(t *testing.T) {
 				case 4:
 					return stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: "a hole"})
 				default:
-					say(stream, part(partBegin, 0, 0, 4+n), part(partChanges, 0, 4+n, 5+n, 5+n))
+					sendParts(stream, part(partBegin, 0, 0, 4+n), part(partChanges, 0, 4+n, 5+n, 5+n))
 					return status.Error(codes.Internal, "stream terminated by RST_STREAM")
 				}
 			}
@@ -224,21 +223,22 @@ func TestALostStreamIsNotTheEnd(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := told(t, w, 3); got != "put@6 put@7 put@8" {
-			t.Errorf("told %s", got)
+		if got := nextEvents(t, w, 3); got != "put@6 put@7 put@8" {
+			t.Errorf("got the events %s", got)
 		}
 		if _, err := w.Next(within(t, 5*time.Second)); !errors.Is(err, ErrInternal) || !strings.Contains(err.Error(), "a hole") {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("the watch ended with %v", err)
 		}
 	})
 }
 
-// Nodes that belong to another cluster, time after time, end a watch.
+// A watch ends if it repeatedly reaches nodes of another cluster.
 func TestAWatchOfAnotherCluster(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var streams atomic.Int64
-		const unavailable = 2 * foreignTries // at first, and once more such a node says nothing for good
+		// The first streams fail as unavailable, which never ends a watch.
+		const unavailable = 2 * foreignTries
 		f.change(func() {
 			f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 				n := uint64(streams.Add(1) - 1)
@@ -246,8 +246,9 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 					return status.Error(codes.Unavailable, "not yet")
 				}
 				n -= unavailable
-				if turn := n / foreignTries; n%foreignTries == 0 && turn < 3 { // ours is back in time
-					say(stream, part(partBegin, 0, 0, 5+turn), part(partChanges, 0, 5+turn, 6+turn, 6+turn))
+				// The right cluster responds again just before the limit is reached.
+				if turn := n / foreignTries; n%foreignTries == 0 && turn < 3 {
+					sendParts(stream, part(partBegin, 0, 0, 5+turn), part(partChanges, 0, 5+turn, 6+turn, 6+turn))
 					return nil
 				}
 				return status.Error(codes.FailedPrecondition, "this is cluster b, not a")
@@ -257,25 +258,25 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := told(t, w, 3); got != "put@6 put@7 put@8" {
-			t.Errorf("told %s", got)
+		if got := nextEvents(t, w, 3); got != "put@6 put@7 put@8" {
+			t.Errorf("got the events %s", got)
 		}
 		if _, err := w.Next(within(t, 20*time.Second)); !errors.Is(err, ErrOtherCluster) {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("the watch ended with %v", err)
 		}
 	})
 }
 
-// A shard whose past is gone is reset, told anew, and goes on behind that. A
-// token given meanwhile begins with the keys again, one given later does not.
+// If a shard's history is compacted, the watch resets the shard, delivers its current keys, and continues from
+// there. A token from during the reset starts with the keys again, and a later token does not.
 func TestACompactedShardIsReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		asked := f.scripts(
-			func(_ *flotillav1.WatchRequest, stream watchSender) { say(stream, part(partCompacted, 0, 0, 8)) },
+			func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, part(partCompacted, 0, 0, 8)) },
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 9), part(partState, 0, 0, 9, 3, 4), part(partStateEnd, 0, 0, 9, 9))
-				say(stream, part(partChanges, 0, 9, 10, 10), part(partChanges, 0, 10, 12))
+				sendParts(stream, part(partBegin, 0, 0, 9), part(partState, 0, 0, 9, 3, 4), part(partStateEnd, 0, 0, 9, 9))
+				sendParts(stream, part(partChanges, 0, 9, 10, 10), part(partChanges, 0, 10, 12))
 				<-stream.Context().Done()
 			},
 		)
@@ -288,15 +289,16 @@ func TestACompactedShardIsReset(t *testing.T) {
 		defer w.Close()
 		tokens := [][]byte{w.Token()}
 		for _, want := range []string{"reset@9 put@3 put@4 put@9", "complete@9", "put@10"} {
-			if got := told(t, w, len(strings.Fields(want))); got != want {
-				t.Fatalf("told %s, not %s", got, want)
+			if got := nextEvents(t, w, len(strings.Fields(want))); got != want {
+				t.Fatalf("got the events %s, want %s", got, want)
 			}
 			tokens = append(tokens, w.Token())
 		}
 		if _, err := w.Next(within(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("more: %v", err)
 		}
-		tokens = append(tokens, w.Token()) // nothing matched, but it has come so far
+		// No event matched, but the token has still advanced.
+		tokens = append(tokens, w.Token())
 		for i, want := range []string{"0 AFTER @5", "0 STATE @0", "0 AFTER @9", "0 AFTER @10", "0 AFTER @12"} {
 			again, err := c.Watch(within(t, 10*time.Second), key, FromToken(tokens[i]))
 			if err != nil {
@@ -324,7 +326,7 @@ func TestACompactedShardIsReset(t *testing.T) {
 	})
 }
 
-// A shard that is compacted while its keys are read is not read again and again.
+// A watch backs off if a shard keeps being compacted while its keys are read.
 func TestACompactedShardIsTriedLessAndLess(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for name, parts := range map[string][]*flotillav1.WatchPart{
@@ -336,7 +338,7 @@ func TestACompactedShardIsTriedLessAndLess(t *testing.T) {
 			f.change(func() {
 				f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 					streams.Add(1)
-					say(stream, parts...)
+					sendParts(stream, parts...)
 					return nil
 				}
 			})
@@ -349,7 +351,7 @@ func TestACompactedShardIsTriedLessAndLess(t *testing.T) {
 					break
 				}
 			}
-			// 4 ms, 8, 16 ... at least half of each
+			// The pauses double from 4 ms, and jitter shortens each by at most half.
 			if n := streams.Load(); n < 3 || n > 12 {
 				t.Errorf("compacted %s: it was tried %d times", name, n)
 			}
@@ -358,21 +360,24 @@ func TestACompactedShardIsTriedLessAndLess(t *testing.T) {
 	})
 }
 
-// One stream watches all shards of a group, also those that come to it.
+// One stream watches all shards of a group, including those that move into it.
 func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var mu sync.Mutex
-		open, shards := make(map[uint64]int), make(map[uint64]int) // by group: streams, and what the last one watches
+		// For each group, open counts the streams, and shards counts the shards of the latest one.
+		open, shards := make(map[uint64]int), make(map[uint64]int)
 		begun := make(map[uint64]bool)
 		f.change(func() {
 			f.watch = func(_ uint64, q *flotillav1.WatchRequest, stream watchSender) error {
 				mu.Lock()
 				open[q.Group]++
-				if stream.Context().Err() == nil { // it may begin here when it has ended there
+				// Ignore a stream that the client has already ended.
+				if stream.Context().Err() == nil {
 					shards[q.Group] = len(q.Shards)
 				}
-				first := !begun[q.Group] && len(q.Shards) == fakeShards/fakeGroups // a stream may also begin with fewer
+				// An earlier stream may have only some of the group's shards.
+				first := !begun[q.Group] && len(q.Shards) == fakeShards/fakeGroups
 				begun[q.Group] = begun[q.Group] || first
 				mu.Unlock()
 				defer func() {
@@ -384,12 +389,12 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 				for _, s := range q.Shards {
 					parts = append(parts, part(partBegin, s.Shard, 0, s.Version))
 				}
-				say(stream, parts...)
+				sendParts(stream, parts...)
 				if first && q.Group == 2 {
 					for i := range 3 {
 						moved := part(partMoved, uint64(2*i), 0, 0)
 						moved.Group = 3
-						say(stream, moved)
+						sendParts(stream, moved)
 					}
 				}
 				<-stream.Context().Done()
@@ -409,8 +414,8 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 	})
 }
 
-// A watch that cannot begin ends with its time, one of a closed client at
-// once, and a wrong one says why.
+// A watch that cannot begin fails at its timeout. A watch on a closed client fails at once, and an invalid watch
+// says why.
 func TestWatchesThatDoNotBegin(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -425,7 +430,8 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 		if _, err := c.Watch(context.Background(), "k"); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "node 1 ") || !strings.Contains(err.Error(), "too many watches") {
 			t.Errorf("everybody refuses: %v", err)
 		}
-		time.Sleep(time.Second) // Its last request may still be on its way, and would take the next script.
+		// The last request of that watch may still be in flight, and would take the next script.
+		time.Sleep(time.Second)
 		if _, err := c.Watch(context.Background(), ""); !errors.Is(err, ErrInvalid) {
 			t.Errorf("an empty key: %v", err)
 		}
@@ -439,10 +445,11 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 			t.Errorf("refused: %v", err)
 		}
 		f.scripts(func(q *flotillav1.WatchRequest, stream watchSender) {
-			say(stream, part(partBegin, q.Shards[0].Shard, 0, 5))
+			sendParts(stream, part(partBegin, q.Shards[0].Shard, 0, 5))
 			<-stream.Context().Done()
 		})
-		c = f.client(Options{}) // 50 ms may be too little for a watch that begins
+		// Use the default timeout, because 50 ms may be too short for a watch to begin.
+		c = f.client(Options{})
 		ctx, cancel := context.WithCancel(context.Background())
 		w, err := c.Watch(ctx, "k")
 		if err != nil {
@@ -466,15 +473,15 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 	})
 }
 
-// Who is not read blocks its stream and nothing else, and loses nothing.
+// A watch that is not read blocks only its own stream, and loses no event.
 func TestAWatchThatIsNotReadWaits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		const messages = 5 * watchQueue
 		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
-			say(stream, part(partBegin, 0, 0, 0))
+			sendParts(stream, part(partBegin, 0, 0, 0))
 			for v := range uint64(messages) {
-				say(stream, part(partChanges, 0, v, v+1, v+1))
+				sendParts(stream, part(partChanges, 0, v, v+1, v+1))
 			}
 			<-stream.Context().Done()
 		})
@@ -490,23 +497,23 @@ func TestAWatchThatIsNotReadWaits(t *testing.T) {
 		}
 		for v := range uint64(messages) {
 			if e, err := w.Next(within(t, 5*time.Second)); err != nil || e.Version != v+1 {
-				t.Fatalf("version %d behind %d: %v", e.Version, v, err)
+				t.Fatalf("got version %d after %d: %v", e.Version, v, err)
 			}
 		}
 	})
 }
 
-// A node that says nothing is left, though the connection stands.
+// A watch leaves a node that stays silent, even though the connection is open.
 func TestASilentNodeIsLeft(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		asked := f.scripts(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 5))
+				sendParts(stream, part(partBegin, 0, 0, 5))
 				<-stream.Context().Done()
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				say(stream, part(partBegin, 0, 0, 5), part(partChanges, 0, 5, 6, 6))
+				sendParts(stream, part(partBegin, 0, 0, 5), part(partChanges, 0, 5, 6, 6))
 				<-stream.Context().Done()
 			},
 		)
@@ -516,8 +523,8 @@ func TestASilentNodeIsLeft(t *testing.T) {
 		}
 		defer w.Close()
 		began := time.Now()
-		if got := told(t, w, 1); got != "put@6" || asked()[0][:6] == asked()[1][:6] {
-			t.Errorf("told %s; asked %q", got, asked())
+		if got := nextEvents(t, w, 1); got != "put@6" || asked()[0][:6] == asked()[1][:6] {
+			t.Errorf("got the events %s and the requests %q", got, asked())
 		}
 		if took := time.Since(began); took > watchSilence+time.Second {
 			t.Errorf("it took %v", took)

@@ -78,19 +78,19 @@ func TestJoinIsRetriedForEver(t *testing.T) {
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
 }
 
-// A node that finds no other where one should be says so, until it does. Finding only itself,
-// under another name, does not count.
+// A node that finds nobody at its join addresses reports that until it finds another node. Finding itself under
+// another name does not count.
 func TestLonely(t *testing.T) {
 	t.Parallel()
 	later, self := porttest.Closed(t), porttest.Closed(t)
 	_, port, _ := net.SplitHostPort(self)
-	var said syncBuffer
+	var logs syncBuffer
 	a := start(t, "1", func(o *Options) {
 		o.Listen, o.Join = self, []string{later, "localhost:" + port}
-		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
+		o.Logger = slog.New(slog.NewTextHandler(&logs, nil))
 	})
 	wait.For(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{later}) })
-	wait.For(t, "it says so", func() bool { return strings.Contains(said.String(), "no node answers at the gossip addresses") })
+	wait.For(t, "it says so", func() bool { return strings.Contains(logs.String(), "no node answers at the gossip addresses") })
 	start(t, "2", func(o *Options) { o.Listen = later })
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
 }
@@ -145,7 +145,7 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 	}
 	first := start(t, "2", as("127.0.0.1:1000"))
 	wait.For(t, "it is found", func() bool { return len(a.Members()) == 1 })
-	// Gone without a good-bye, as with kill -9.
+	// Stop the node without leaving the cluster, as kill -9 would.
 	first.stop()
 	if err := first.list.Shutdown(); err != nil {
 		t.Fatal(err)
@@ -158,9 +158,8 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 	})
 }
 
-// Half of all packets are lost: no node is given up for that. A node that sends
-// nothing at all for seconds is taken for dead, and is there again when its
-// packets arrive.
+// No node is declared dead while half of all packets are lost. A node that is cut off for seconds is declared dead,
+// and returns when its packets arrive again.
 func TestLossAndFalseSuspicion(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		network, ips := memnet.New(), []string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}
@@ -177,7 +176,8 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 				}
 			}
 		}
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // probes end after their nodes
+		// Probes outlive their nodes, so let them end.
+		t.Cleanup(func() { time.Sleep(time.Minute) })
 		a := start(t, "1", on(ips[0]))
 		b := start(t, "2", on(ips[1], a))
 		c := start(t, "3", on(ips[2], a))
@@ -205,30 +205,31 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 	})
 }
 
-// A process that calls itself by another's name, with whatever incarnation, is
-// told of once in a while and takes nothing from the one that was there.
+// A process that uses another member's name does not displace that member, whatever its incarnation. The conflict
+// is logged.
 func TestAForgedNameTakesNothing(t *testing.T) {
 	t.Parallel()
-	var said syncBuffer
-	a := start(t, "1", func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&said, nil)) })
+	var logs syncBuffer
+	a := start(t, "1", func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&logs, nil)) })
 	b := start(t, "2", joins(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
-	true2 := a.Members()[0]
+	genuine := a.Members()[0]
 	forged := start(t, "2", func(o *Options) { o.Meta.Boot, o.Meta.Addr = b.meta.Boot, "127.0.0.1:1666" })
 	for range 5 {
-		_ = forged.UpdateMeta(forged.meta) // which counts its incarnation up
+		// Each update raises the forger's incarnation.
+		_ = forged.UpdateMeta(forged.meta)
 	}
 	_, _ = forged.list.Join([]string{a.Addr()})
-	wait.For(t, "it is told of", func() bool { return strings.Contains(said.String(), "two gossip members have the same name") })
+	wait.For(t, "the conflict is logged", func() bool { return strings.Contains(logs.String(), "two gossip members have the same name") })
 	for range 20 {
 		time.Sleep(50 * time.Millisecond)
-		if m := a.Members(); len(m) != 1 || m[0].GossipAddr != true2.GossipAddr {
-			t.Fatalf("a sees %+v, and %+v is there", m, true2)
+		if m := a.Members(); len(m) != 1 || m[0].GossipAddr != genuine.GossipAddr {
+			t.Fatalf("a sees %+v, want only %+v", m, genuine)
 		}
 	}
 }
 
-// syncBuffer is a buffer for several goroutines.
+// syncBuffer is a buffer that is safe for concurrent use.
 type syncBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -259,7 +260,8 @@ func TestHintsAndHighWater(t *testing.T) {
 	want := Hint{Group: 3, Leader: 1, Term: 9}
 	a.BroadcastHint(want)
 	a.SetHighWater(41)
-	a.SetHighWater(40) // older than what was told: not told
+	// A lower revision is not broadcast.
+	a.SetHighWater(40)
 	for got := 0; got < 2; {
 		select {
 		case h := <-hints:
@@ -323,17 +325,19 @@ func TestNoiseIsIgnored(t *testing.T) {
 	wait.For(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
 }
 
-// TestOversizeStreams: who says that gigabytes follow, or more members than there
-// can be, takes neither memory nor the process.
+// A stream that announces gigabytes of data, or an impossible number of members, neither exhausts memory nor
+// crashes the process.
 func TestOversizeStreams(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
-	number := func(name string, n uint64) []byte { // of a msgpack map
+	// number encodes an entry of a msgpack map.
+	number := func(name string, n uint64) []byte {
 		return binary.BigEndian.AppendUint64(append(append([]byte{0xa0 | byte(len(name))}, name...), 0xcf), n)
 	}
-	const pushPull, user, compressed, encrypted = 6, 8, 9, 10 // memberlist's numbers of messages
+	// These are memberlist's message types.
+	const pushPull, user, compressed, encrypted = 6, 8, 9, 10
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for _, stream := range [][]byte{
@@ -359,7 +363,7 @@ func TestOversizeStreams(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%x: is kept open", stream)
+			t.Errorf("the stream %x was kept open", stream)
 		}
 		conn.Close()
 	}
@@ -397,7 +401,8 @@ func TestLatestLives(t *testing.T) {
 func TestMetaHasTheEtcdAddressIfItFits(t *testing.T) {
 	long := strings.Repeat("x", limits.AddressBytesMax)
 	for _, c := range []struct {
-		addr, etcd int // bytes
+		// addr and etcd are the lengths of the two addresses.
+		addr, etcd int
 		fits       bool
 	}{{10, 10, true}, {10, len(long), true}, {shortAddrMax + 1, 100, true}, {len(long), len(long), false}} {
 		m := Meta{Node: 7, Addr: long[:c.addr], EtcdAddr: long[:c.etcd]}
@@ -441,8 +446,8 @@ func TestMetaFitsAndRoundTrips(t *testing.T) {
 		if got, err := decodeMeta(b); err != nil || got != m {
 			t.Errorf("got %+v (%v), want %+v", got, err, m)
 		}
-		// What a release reads that knows nothing behind the release: an address that it
-		// takes, and no id where that is not the node's own.
+		// An older release reads only up to the Release field. If the real address does not fit there, that release
+		// must see a usable address, and no node ID.
 		if m.Addr = "10.0.0.1:7000"; bytes > shortAddrMax {
 			if old, err := decodeMeta(b[:metaFixedBytes+1+clusterMax+1+len(m.Addr)+1+zoneMax+1+releaseMax]); err != nil || old.Node != 0 || old.Addr != m.Addr {
 				t.Errorf("an older release reads %+v (%v)", old, err)

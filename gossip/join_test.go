@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// A host name is looked up before the port is opened: at that address and no other.
+// A host name is resolved before the port is opened, and the port is opened only at that address.
 func TestListensWhereItIsTold(t *testing.T) {
 	for _, listen := range []string{"localhost:0", "127.0.0.1:0", "[::ffff:127.0.0.1]:0"} {
 		g := start(t, "1", func(o *Options) { o.Listen = listen })
@@ -26,7 +26,7 @@ func TestListensWhereItIsTold(t *testing.T) {
 		if host != "127.0.0.1" {
 			t.Errorf("%s: others are told %s", listen, g.Addr())
 		}
-		// Whoever has all addresses has this one too.
+		// This fails if the port is open at all addresses.
 		for _, network := range []string{"tcp", "udp"} {
 			if err := openAndClose(network, "127.0.0.2:"+port); err != nil {
 				t.Errorf("%s is open beyond 127.0.0.1: %v", listen, err)
@@ -56,14 +56,14 @@ func openAndClose(network, addr string) error {
 	return err
 }
 
-// An advertised name that is loopback for this machine alone is not told to others.
+// An advertised name that resolves to loopback only on this machine is not passed on to other nodes.
 func TestAdvertisedName(t *testing.T) {
 	for advertise, want := range map[string]string{"127.0.0.3": "127.0.0.3", "localhost": "127.0.0.1", "a..b": "127.0.0.1"} {
 		g := start(t, "1", func(o *Options) { o.Advertise = advertise })
 		if host, _, _ := net.SplitHostPort(g.Addr()); host != want {
 			t.Errorf("--advertise %s: others are told %s, want %s", advertise, host, want)
 		}
-		// Of a port that is open at all addresses, an address is told as it was given.
+		// If the port is open at all addresses, an IP address is advertised as it was given.
 		everywhere := g.advertised(netip.IPv4Unspecified()).String()
 		if isAddress := !hosts.IsName(advertise); isAddress && everywhere != advertise {
 			t.Errorf("--advertise %s: others are told %s of a port that is open everywhere", advertise, everywhere)
@@ -71,11 +71,11 @@ func TestAdvertisedName(t *testing.T) {
 	}
 }
 
-// Addresses without a node do not keep a node from one that answers, be it given or
-// remembered.
+// Dead addresses do not keep a node from finding a live one, whether that was given or remembered.
 func TestOneLivingAddressIsEnough(t *testing.T) {
 	t.Parallel()
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // takes connections and says nothing
+	// This listener accepts connections and never responds.
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,8 +92,8 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 	wait.For(t, "it is found among those remembered", func() bool { return len(remembers.Members()) == 2 })
 }
 
-// One name may stand for all nodes, as that of a service does: all meet, though each
-// finds itself there first, and whoever comes later is found too.
+// One name may resolve to all nodes, as the name of a service does. All nodes meet, although each finds itself
+// first, and later nodes are found too.
 func TestOneNameForAll(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -110,7 +110,8 @@ func TestOneNameForAll(t *testing.T) {
 	for i := range 4 {
 		g := start(t, fmt.Sprint(i), service)
 		nodes = append(nodes, g)
-		if i == 1 || i == 3 { // the name has two more
+		// Add the last two nodes to the name.
+		if i == 1 || i == 3 {
 			mu.Lock()
 			all = append(all, netip.MustParseAddrPort(nodes[i].Addr()), netip.MustParseAddrPort(nodes[i-1].Addr()))
 			mu.Unlock()
@@ -122,7 +123,7 @@ func TestOneNameForAll(t *testing.T) {
 	})
 }
 
-// Meet returns when each address was tried, and who answered is a member then.
+// Meet returns when it has tried each address. The nodes that responded are then members.
 func TestMeet(t *testing.T) {
 	dead := porttest.Closed(t)
 	a := start(t, "1", nil)
@@ -142,15 +143,15 @@ func TestNamesThatAreLong(t *testing.T) {
 	})
 }
 
-// Noise at the port makes one line, however much it is; a node with another key makes
-// one of its own, noise or not.
+// Any amount of noise at the port is logged as one line. A node with another key gets its own line, even amid
+// noise.
 func TestStrangersAreSummedUp(t *testing.T) {
 	t.Parallel()
-	var said syncBuffer
+	var logs syncBuffer
 	key := []byte("0123456789abcdef")
 	a := start(t, "1", func(o *Options) {
 		o.Key = key
-		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
+		o.Logger = slog.New(slog.NewTextHandler(&logs, nil))
 	})
 	for _, noise := range []string{"GET / HTTP/1.0\r\n\r\n", "\x16\x03\x01", "\n\n\n\n\n\n", "x"} {
 		for range 10 {
@@ -165,23 +166,23 @@ func TestStrangersAreSummedUp(t *testing.T) {
 			conn.Close()
 		}
 	}
-	if lines := strings.Count(said.String(), "\n"); lines != 1 {
-		t.Errorf("40 strangers made %d lines, want 1:\n%s", lines, said.String())
+	if lines := strings.Count(logs.String(), "\n"); lines != 1 {
+		t.Errorf("40 strangers made %d lines, want 1:\n%s", lines, logs.String())
 	}
 	other := start(t, "2", func(o *Options) { joins(a)(o); o.Key = []byte("fedcba9876543210") })
-	wait.For(t, "the other key is told of", func() bool { return strings.Contains(said.String(), "--gossip-key-file") })
+	wait.For(t, "the other key is logged", func() bool { return strings.Contains(logs.String(), "--gossip-key-file") })
 	for range 3 {
 		other.Meet(t.Context())
 	}
-	if lines := strings.Count(said.String(), "\n"); lines != 2 {
-		t.Errorf("%d lines, want 2:\n%s", lines, said.String())
+	if lines := strings.Count(logs.String(), "\n"); lines != 2 {
+		t.Errorf("%d lines, want 2:\n%s", lines, logs.String())
 	}
 }
 
 func TestComplaintsAreCounted(t *testing.T) {
-	var said syncBuffer
+	var logs syncBuffer
 	now := time.Unix(1e9, 0)
-	w := &logWriter{logger: slog.New(slog.NewTextHandler(&said, nil)), now: func() time.Time { return now },
+	w := &logWriter{logger: slog.New(slog.NewTextHandler(&logs, nil)), now: func() time.Time { return now },
 		expects: func(host string) bool { return host == "10.0.0.1" }, keyWarnedAt: make(map[string]time.Time)}
 	for range 2 {
 		for range 100 {
@@ -196,7 +197,7 @@ func TestComplaintsAreCounted(t *testing.T) {
 		}
 		now = now.Add(logInterval)
 	}
-	text := said.String()
+	text := logs.String()
 	if lines := strings.Count(text, "\n"); lines != 4 || !strings.Contains(text, "not_logged_before=199") || strings.Count(text, "--gossip-key-file") != 2 {
 		t.Errorf("%d lines, want 4:\n%s", lines, text)
 	}

@@ -29,7 +29,7 @@ func transfer(s *rsm.State, command []byte) ([]byte, error) {
 	}
 	left, sum := add(from, -int(amount)), add(to, int(amount))
 	if left < 0 && from != "mint" {
-		return nil, fmt.Errorf("%s lacks %d", from, -left) // discards both changes
+		return nil, fmt.Errorf("%s lacks %d", from, -left) // The error discards both changes.
 	}
 	return fmt.Appendf(nil, "%s has %d, %s has %d", from, left, to, sum), nil
 }

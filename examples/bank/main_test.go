@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// bank is one process.
+// bank is one process of the example.
 type bank struct {
 	cmd *exec.Cmd
 	in  io.Writer
@@ -55,14 +55,16 @@ func start(t *testing.T, args ...string) *bank {
 }
 
 func (b *bank) kill() {
-	_ = b.cmd.Process.Kill() // it may have ended
+	// The process may already have ended.
+	_ = b.cmd.Process.Kill()
 	_ = b.cmd.Wait()
 }
 
 func (b *bank) want(t *testing.T, line, answer string) {
 	t.Helper()
 	fmt.Fprintln(b.in, line)
-	if b.out.Scan(); b.out.Text() != answer {
+	b.out.Scan()
+	if b.out.Text() != answer {
 		t.Fatalf("%s: got %q, want %q", line, b.out.Text(), answer)
 	}
 }

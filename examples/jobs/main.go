@@ -1,7 +1,7 @@
 // Jobs counts the jobs that a queue loses if its servers fail.
 //
-// Workers push jobs to a list and do them. Kill servers meanwhile, and start them again. A job is lost if its push was
-// acknowledged, but no worker has done it, and it is not in the queue any more.
+// Workers push jobs to a list and process them. Kill and restart servers while it runs. A job is lost if its push
+// was acknowledged, but no worker has processed it and it is no longer in the queue.
 //
 //	go run ./examples/jobs --servers 127.0.0.1:7002,127.0.0.1:7012,127.0.0.1:7022          Flotilla
 //	go run ./examples/jobs --servers 127.0.0.1:26379,127.0.0.1:26380 --sentinel mymaster   Redis with Sentinel
@@ -36,13 +36,15 @@ func main() {
 	cluster := flag.Bool("cluster", false, "the servers are a Redis or Valkey Cluster")
 	duration := flag.Duration("for", 30*time.Second, "how long to push jobs")
 	flag.Parse()
-	logging.Disable() // of failed connections
+	// Do not log failed connections.
+	logging.Disable()
 	queue := connect(strings.Split(*servers, ","), *sentinel, *cluster)
 	if err := queue.Del(ctx, waiting, working).Err(); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println("Kill servers now, and start them again.")
-	var pushed, done sync.Map // acknowledged jobs
+	// pushed holds the jobs whose push was acknowledged, and done holds those that were processed.
+	var pushed, done sync.Map
 	var twice atomic.Int64
 	end := time.Now().Add(*duration)
 	var workers sync.WaitGroup
@@ -54,7 +56,8 @@ func main() {
 					pushed.Store(job, true)
 				}
 				if n < 100 {
-					continue // so that jobs wait all the time
+					// Build a backlog first, so that jobs are always waiting.
+					continue
 				}
 				if job, err := queue.LMove(ctx, waiting, working, "RIGHT", "LEFT").Result(); err == nil {
 					if _, before := done.LoadOrStore(job, true); before {
@@ -78,7 +81,7 @@ func main() {
 	fmt.Printf("%d jobs acknowledged: %d LOST, %d done twice\n", acknowledged, lost, twice.Load())
 }
 
-// connect returns a client that does not push a job again if the reply is lost. (That for clusters may do so.)
+// connect returns a client that does not push a job again if the reply is lost. The cluster client may still do so.
 func connect(servers []string, sentinel string, cluster bool) redis.UniversalClient {
 	switch {
 	case sentinel != "":
@@ -92,7 +95,7 @@ func connect(servers []string, sentinel string, cluster bool) redis.UniversalCli
 	return redis.NewClient(&redis.Options{Dialer: anyNode, MaxRetries: -1})
 }
 
-// all returns the jobs of a list, as soon as the servers can.
+// all returns the jobs in a list. It retries until the servers respond.
 func all(queue redis.UniversalClient, list string) []string {
 	for {
 		jobs, err := queue.LRange(ctx, list, 0, -1).Result()
