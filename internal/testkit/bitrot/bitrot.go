@@ -55,7 +55,7 @@ func (b Bit) Flip() error {
 	return errors.Join(err, file.Close())
 }
 
-// sampleBytes is how much of a value Find looks for. Compression may split even a random value.
+// sampleBytes is how much of a long value Find searches for, because compression may split even a random value.
 const sampleBytes = 16
 
 // Find returns one bit for each occurrence of a value in a node's tables and blob files. A long value must be random.
@@ -74,7 +74,7 @@ func Find(t testing.TB, dataDir string, value []byte) (bits []Bit) {
 	return bits
 }
 
-// read returns nothing if a compaction has deleted the file.
+// read returns the content of a file, or nil if a compaction has deleted it.
 func read(t testing.TB, path string) []byte {
 	t.Helper()
 	content, err := os.ReadFile(path)

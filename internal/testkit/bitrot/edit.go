@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Edit passes a stopped node's replica of a group to each edit. All checksums stay right.
+// Edit applies each edit to a stopped node's replica of a group. All checksums stay valid.
 func Edit(t testing.TB, dataDir string, group uint64, edits ...func(*statestore.Replica) error) {
 	t.Helper()
 	store, err := statestore.Open(statestore.Options{

@@ -44,8 +44,8 @@ func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, harmed Groups
 	return b, harmedBy(content, b.Offset), true
 }
 
-// harmedBy reads a table from both ends, until it needs the byte at an offset. If that byte belongs to no particular
-// keys, the result is all groups.
+// harmedBy returns the groups that have records in the block with the given offset. It scans the table from both
+// ends until it hits that block. If the byte belongs to no particular keys, the result is all groups.
 func harmedBy(table []byte, offset int64) Groups {
 	all := Groups{Last: math.MaxUint64}
 	readable, err := sstable.NewSimpleReadable(holedFile{vfs.NewMemFile(table), offset})

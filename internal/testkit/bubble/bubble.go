@@ -8,10 +8,10 @@ import (
 	"testing/synctest"
 )
 
-// Test is [synctest.Test]. Use it instead, because the race detector of Go 1.26 crashes the
-// process if timers of one bubble expire on two processors at once: a callback of
-// time.AfterFunc runs while another goroutine looks at the channel of a timer. So with the
-// race detector the process has one processor while a bubble runs.
+// Test is like [synctest.Test], and tests should use it instead. The race detector of Go 1.26 crashes the process
+// if timers of one bubble expire on two processors at once, when a callback of time.AfterFunc runs while another
+// goroutine checks a timer's channel. So under the race detector, Test limits the process to one processor while a
+// bubble runs.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if race {
@@ -23,18 +23,20 @@ func Test(t *testing.T, f func(*testing.T)) {
 
 var single processors
 
-// processors limits the process to one processor while a test needs that.
+// processors limits the process to one processor while any bubble is running.
 type processors struct {
-	mu     sync.Mutex // guards what follows
-	inside int
-	before int // processors when the first entered
+	// mu guards the fields below.
+	mu      sync.Mutex
+	bubbles int
+	// before is the value of GOMAXPROCS before the first bubble began.
+	before int
 }
 
 func (p *processors) enter() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.inside++
-	if p.inside == 1 {
+	p.bubbles++
+	if p.bubbles == 1 {
 		p.before = runtime.GOMAXPROCS(1)
 	}
 }
@@ -42,8 +44,8 @@ func (p *processors) enter() {
 func (p *processors) leave() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.inside--
-	if p.inside == 0 {
+	p.bubbles--
+	if p.bubbles == 0 {
 		runtime.GOMAXPROCS(p.before)
 	}
 }

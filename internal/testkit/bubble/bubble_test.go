@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestTimersMeet crashes the process under the race detector with synctest.Test.
+// With plain synctest.Test, this test would crash the process under the race detector.
 func TestTimersMeet(t *testing.T) {
 	before := runtime.GOMAXPROCS(0)
 	for range 100 {

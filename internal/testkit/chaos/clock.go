@@ -7,13 +7,16 @@ import (
 	"unsafe"
 )
 
-// clock is a monotonic and a wall clock that run at a rate. It is immutable: a new rate makes a new
+// clock is a monotonic clock and a wall clock that run at a given rate. It is immutable, so a new rate needs a new
 // clock.
 type clock struct {
-	real  time.Time // real time at its start
-	began time.Time // the time that it showed then, without shift
+	// real is the real time at which this clock started.
+	real time.Time
+	// began is the time that the clock showed then, without the shift.
+	began time.Time
 	rate  float64
-	shift time.Duration // of the wall clock
+	// shift is added to the wall clock.
+	shift time.Duration
 }
 
 // at returns the time that the clock shows at a real time.
@@ -25,9 +28,8 @@ func (c clock) unshifted(real time.Time) time.Time {
 	return c.began.Add(time.Duration(float64(real.Sub(c.real)) * c.rate))
 }
 
-// turned returns a clock that continues with another rate and shift. Its monotonic part does not
-// jump.
-func (c clock) turned(real time.Time, rate float64, shift time.Duration) clock {
+// adjusted returns a clock that continues with another rate and shift. Its monotonic part does not jump.
+func (c clock) adjusted(real time.Time, rate float64, shift time.Duration) clock {
 	return clock{real: real, began: c.unshifted(real), rate: rate, shift: shift.Truncate(time.Second)}
 }
 

@@ -7,13 +7,12 @@ import (
 	"time"
 )
 
-// TestClock: a jump moves the wall part alone, a rate both, and neither makes
-// the monotonic part jump.
+// A jump moves only the wall clock, and a rate affects both clocks. Neither makes the monotonic clock jump.
 func TestClock(t *testing.T) {
 	start := time.Now()
 	c := clock{real: start, began: start, rate: 1}
 	for _, jump := range []time.Duration{time.Hour, -time.Hour, 0} {
-		c = c.turned(start, 1, jump)
+		c = c.adjusted(start, 1, jump)
 		got := c.at(start.Add(time.Second))
 		if mono := got.Sub(start); mono != time.Second {
 			t.Errorf("a jump of %v: the monotonic part moves by %v in a second", jump, mono)
@@ -22,7 +21,7 @@ func TestClock(t *testing.T) {
 			t.Errorf("a jump of %v: the wall part moves by %v in a second", jump, wall)
 		}
 	}
-	c = c.turned(start.Add(time.Second), 0.5, 0).turned(start.Add(3*time.Second), 1, 0)
+	c = c.adjusted(start.Add(time.Second), 0.5, 0).adjusted(start.Add(3*time.Second), 1, 0)
 	if got := c.at(start.Add(4 * time.Second)).Sub(start); got != 3*time.Second {
 		t.Errorf("a second, two at half speed and a third are %v, want 3 s", got)
 	}
@@ -39,6 +38,6 @@ func TestSettingsSurviveTheirFile(t *testing.T) {
 		t.Fatalf("%+v, %v", got, err)
 	}
 	if Taken(path) != 0 {
-		t.Fatal("taken by nobody")
+		t.Fatal("Taken is not 0, although no node has applied the settings")
 	}
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// look is how often a node checks for new settings.
-const look = 10 * time.Millisecond
+// pollEvery is how often a node checks for new settings.
+const pollEvery = 10 * time.Millisecond
 
 // Node provides a node's disk, clock and network, with the faults in its settings.
 type Node struct {
-	path  string
-	began Settings
-	now   atomic.Pointer[state]
+	path    string
+	initial Settings
+	current atomic.Pointer[state]
 }
 
 // state has the current settings and the clock that results from them.
@@ -43,7 +43,7 @@ func Open() (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{path: path, began: settings}
+	n := &Node{path: path, initial: settings}
 	start := time.Now()
 	n.apply(settings, clock{real: start, began: start, rate: 1})
 	go n.follow()
@@ -51,30 +51,31 @@ func Open() (*Node, error) {
 }
 
 func (n *Node) follow() {
-	for range time.Tick(look) {
+	for range time.Tick(pollEvery) {
 		settings, err := Read(n.path)
-		if last := n.now.Load(); err == nil && settings.Number != last.settings.Number {
+		if last := n.current.Load(); err == nil && settings.Number != last.settings.Number {
 			n.apply(settings, last.clock)
 		}
 	}
 }
 
 func (n *Node) apply(s Settings, last clock) {
-	n.now.Store(&state{s, last.turned(time.Now(), s.ClockRate, s.ClockOffset)})
+	n.current.Store(&state{s, last.adjusted(time.Now(), s.ClockRate, s.ClockOffset)})
 	if err := os.WriteFile(n.path+takenSuffix, fmt.Appendln(nil, s.Number), 0o600); err != nil {
-		panic(err) // otherwise the test would wait for the file until its timeout
+		// Without the file, the test would wait until its timeout.
+		panic(err)
 	}
 }
 
-// LeaseReads returns Settings.LeaseReads from the start of the node.
-func (n *Node) LeaseReads() bool { return n.began.LeaseReads }
+// LeaseReads returns the value that Settings.LeaseReads had when the node started.
+func (n *Node) LeaseReads() bool { return n.initial.LeaseReads }
 
 // Clock returns the time on the node's clock.
-func (n *Node) Clock() time.Time { return n.now.Load().clock.at(time.Now()) }
+func (n *Node) Clock() time.Time { return n.current.Load().clock.at(time.Now()) }
 
-// Dial connects to an address, or to the address that the settings have instead.
+// Dial connects to an address, or to its replacement in the settings.
 func (n *Node) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	if instead, ok := n.now.Load().settings.Dial[addr]; ok {
+	if instead, ok := n.current.Load().settings.Dial[addr]; ok {
 		addr = instead
 	}
 	var dialer net.Dialer
@@ -82,18 +83,18 @@ func (n *Node) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // FS returns the operating system's file system with the faults of the settings.
-func (n *Node) FS() vfs.FS { return errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(n.operate)) }
+func (n *Node) FS() vfs.FS { return errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(n.inject)) }
 
-// operate delays a disk operation or makes it fail.
-func (n *Node) operate(op errorfs.Op) error {
-	s := &n.now.Load().settings
+// inject delays a disk operation or makes it fail.
+func (n *Node) inject(op errorfs.Op) error {
+	s := &n.current.Load().settings
 	switch op.Kind {
 	case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
 		if s.Panics {
 			panic("planted by a test")
 		}
-		time.Sleep(s.SyncDelay) // a slow disk
-		if n.now.Load().settings.SyncFails {
+		time.Sleep(s.SyncDelay)
+		if n.current.Load().settings.SyncFails {
 			return &os.PathError{Op: "sync", Path: op.Path, Err: syscall.EIO}
 		}
 	case errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileWriteAt, errorfs.OpFilePreallocate, errorfs.OpMkdirAll:

@@ -32,8 +32,8 @@ type Settings struct {
 	SyncFails, DiskFull bool
 	// Panics makes the next sync panic, as a bug would.
 	Panics bool
-	// LeaseReads lets leaders serve reads under a lease. It counts only at the start of a node, and
-	// must be the same at all nodes.
+	// LeaseReads lets leaders serve reads under a lease. It is read only when a node starts, and must be the same
+	// at all nodes.
 	LeaseReads bool
 }
 
@@ -74,7 +74,8 @@ func Taken(path string) int64 {
 	}
 	number, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 	if err != nil {
-		return 0 // the node is just writing it
+		// The node is writing the file right now.
+		return 0
 	}
 	return number
 }

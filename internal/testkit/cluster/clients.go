@@ -26,7 +26,7 @@ func (c *Cluster) Dial(ctx context.Context, network, addr string) (net.Conn, err
 	return c.backend.Dial(ctx, network, addr)
 }
 
-// DialTLS is Dial followed by a handshake, unless config is nil.
+// DialTLS is like Dial, followed by a TLS handshake unless config is nil.
 func (c *Cluster) DialTLS(ctx context.Context, addr string, config *tls.Config) (net.Conn, error) {
 	conn, err := c.Dial(ctx, "tcp", addr)
 	if err != nil || config == nil {
@@ -49,7 +49,7 @@ func (c *Cluster) DialOption() grpc.DialOption {
 	return grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return c.Dial(ctx, "tcp", addr) })
 }
 
-func secured(config *tls.Config) credentials.TransportCredentials {
+func transportCredentials(config *tls.Config) credentials.TransportCredentials {
 	if config == nil {
 		return insecure.NewCredentials()
 	}
@@ -62,13 +62,13 @@ func (c *Cluster) Client(nodes ...int) *client.Client {
 	return c.ClientAs(c.TLS, nodes...)
 }
 
-// ClientAs is Client with other certificates.
+// ClientAs is like Client, with other certificates.
 func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
 	c.t.Helper()
 	return c.client(client.Options{}, config, nodes)
 }
 
-// ClientIn is Client for a program in a zone.
+// ClientIn is like Client, for a program in the given zone.
 func (c *Cluster) ClientIn(zone string) *client.Client {
 	c.t.Helper()
 	return c.client(client.Options{PreferZone: zone}, c.TLS, nil)
@@ -77,7 +77,7 @@ func (c *Cluster) ClientIn(zone string) *client.Client {
 func (c *Cluster) client(o client.Options, config *tls.Config, nodes []int) *client.Client {
 	c.t.Helper()
 	o.Timeout = wait.Deadline
-	o.Dialer = &client.GRPCDialer{Credentials: secured(config), Options: []grpc.DialOption{c.DialOption()}}
+	o.Dialer = &client.GRPCDialer{Credentials: transportCredentials(config), Options: []grpc.DialOption{c.DialOption()}}
 	for _, i := range nodes {
 		o.Servers = append(o.Servers, c.GRPC(i))
 	}
@@ -146,13 +146,13 @@ func (c *Cluster) ConnAs(addr string, config *tls.Config, options ...grpc.DialOp
 	return conn
 }
 
-// reconnectPause is the time between two attempts to connect. gRPC's own grows to minutes.
+// reconnectPause is the time between two attempts to connect. gRPC's default backoff grows to minutes.
 const reconnectPause = 50 * time.Millisecond
 
 func (c *Cluster) open(addr string, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
 	conn, err := grpc.NewClient("passthrough:///"+addr, append([]grpc.DialOption{
 		c.DialOption(),
-		grpc.WithTransportCredentials(secured(config)),
+		grpc.WithTransportCredentials(transportCredentials(config)),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.ReceiveBytesMax)),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: reconnectPause, Multiplier: 1, MaxDelay: reconnectPause},
@@ -160,18 +160,20 @@ func (c *Cluster) open(addr string, config *tls.Config, options ...grpc.DialOpti
 		}),
 	}, options...)...)
 	if err != nil {
-		panic(err) // only options that contradict each other cause it
+		// NewClient fails only for contradictory options.
+		panic(err)
 	}
 	return conn
 }
 
-// conns are the harness's own connections.
+// conns caches the harness's own connections.
 type conns struct {
-	mu     sync.Mutex // guards byAddr
-	byAddr map[string]keptConn
+	// mu guards byAddr.
+	mu     sync.Mutex
+	byAddr map[string]cachedConn
 }
 
-type keptConn struct {
+type cachedConn struct {
 	*grpc.ClientConn
 	config *tls.Config
 }
@@ -184,10 +186,10 @@ func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientCon
 		return old.ClientConn
 	}
 	if c.byAddr == nil {
-		c.byAddr = make(map[string]keptConn)
+		c.byAddr = make(map[string]cachedConn)
 	}
 	conn := open()
-	c.byAddr[addr] = keptConn{conn, config}
+	c.byAddr[addr] = cachedConn{conn, config}
 	c.mu.Unlock()
 	if kept {
 		old.Close()

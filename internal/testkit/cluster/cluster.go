@@ -18,20 +18,20 @@ type Backend interface {
 	Place(i int) (host string, port int)
 	// Launch starts node i. It need not wait for anything.
 	Launch(i int) Life
-	// Init is flotilla init at the first node, which may have just been launched.
+	// Init runs flotilla init at the first node, which may have just been launched.
 	Init(Shape)
 	// Dial connects a client to a node.
 	Dial(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-// Life is a node from one start to its end.
+// Life is one run of a node, from its start to its end.
 type Life interface {
 	Runs() bool
-	// Ready returns what the node still waits for, or nil.
+	// Ready returns an error that says what the node is still waiting for, or nil.
 	Ready() error
-	// Kill is kill -9. It does nothing if the node has ended.
+	// Kill ends the node as kill -9 does. It does nothing if the node has ended.
 	Kill()
-	// Stop is SIGTERM: the node hands over its leaderships, and must end without an error.
+	// Stop ends the node as SIGTERM does. The node hands over its leaderships, and must end without an error.
 	Stop()
 }
 
@@ -39,21 +39,23 @@ type Life interface {
 // is fixed until a test changes that with Set.
 type Shape struct{ Shards, Replicas, Groups int }
 
-// Node is what stays of a node between its starts. A test may change it while the node is down.
+// Node holds the properties of a node that survive a restart. A test may change them while the node is down.
 type Node struct {
 	Name    string
 	DataDir string
 	Zone    string
 	Host    string
-	Port    int // for gRPC. The other ports follow, as flotilla start has them
+	// Port is the gRPC port. The other ports follow it, in the same order as with flotilla start.
+	Port int
 
-	life Life // the last one; nil before the first start
+	// life is the node's latest run, or nil before the first start.
+	life Life
 }
 
 // Cluster is a set of nodes for one test.
 type Cluster struct {
 	Nodes []*Node
-	// TLS is what the harness's own connections use; nil: plain text.
+	// TLS is the configuration of the harness's own connections. If it is nil, they use plain text.
 	TLS *tls.Config
 	// LeadersRest makes Settle also wait until each group is led by its preferred node. After a restart
 	// that can take half a minute, so it is the default only in virtual time.
@@ -83,8 +85,8 @@ func (c *Cluster) Add() int {
 	return i
 }
 
-// Found adds nodes until there are so many, starts those that do not run, makes a cluster of
-// them, and waits until it has settled.
+// Found adds nodes until there are the given number, starts those that are not running, creates a cluster of them,
+// and waits until it has settled.
 func (c *Cluster) Found(nodes int, shape Shape) {
 	c.t.Helper()
 	for len(c.Nodes) < nodes {
@@ -172,7 +174,7 @@ func (c *Cluster) Servers() (addrs []string) {
 	return addrs
 }
 
-// Join returns the gossip addresses of all nodes but one.
+// Join returns the gossip addresses of all nodes except node i.
 func (c *Cluster) Join(i int) (addrs []string) {
 	for other := range c.Nodes {
 		if other != i {

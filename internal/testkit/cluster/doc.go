@@ -11,5 +11,5 @@
 // Nodes are numbered from 0, and named n1, n2 and so on. A method that returns no error fails the
 // test, so only the test's goroutine may call it.
 //
-// This package does not import node, and asks nodes only what any release answers.
+// This package does not import node, and uses only calls that every release supports.
 package cluster

@@ -12,12 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Operator returns a client for questions and orders to a node.
+// Operator returns a client of a node's Cluster service.
 func (c *Cluster) Operator(i int) flotillav1.ClusterClient {
 	return flotillav1.NewClusterClient(c.Conn(i))
 }
 
-// atAny calls ask for one running node after the other, until it succeeds.
+// atAny calls ask for each running node in turn, and repeats that until a call succeeds.
 func (c *Cluster) atAny(ask func(i int) error) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
@@ -43,7 +43,7 @@ func (c *Cluster) Map() (m *flotillav1.ShardMap) {
 	return m
 }
 
-// Status returns the status as the first node that answers sees it.
+// Status returns the status as the first node that responds sees it.
 func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 	c.t.Helper()
 	c.atAny(func(i int) (err error) {
@@ -53,7 +53,7 @@ func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 	return s
 }
 
-// Set is flotilla settings set.
+// Set changes a setting, as flotilla settings set does.
 func (c *Cluster) Set(name, value string) {
 	c.t.Helper()
 	c.atAny(func(i int) error {

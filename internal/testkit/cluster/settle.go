@@ -13,14 +13,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// askTimeout limits one question to a node that may be paused or cut off.
+// askTimeout limits one call to a node, which may be paused or cut off.
 const askTimeout = 10 * time.Second
 
 // Settle waits until the cluster has nothing left to do by itself:
 //
-//   - Each node that runs is ready, counts as up, and has the newest shard map. The others count as down.
-//   - Each group has a leader and knows its shards. With LeadersRest, no group with all its members is about to change its leader.
-//   - Each replica on a node that runs is a voter, and its leader counts on it.
+//   - Each running node is ready, counts as up, and has the newest shard map. The other nodes count as down.
+//   - Each group has a leader and knows its shards. With LeadersRest, no group whose members all run is about to
+//     change its leader.
+//   - Each replica on a running node is a voter that has caught up.
 //   - No shard moves.
 //   - If all nodes run, the cluster waits for nothing, and all groups have their copies.
 //
@@ -72,12 +73,13 @@ func (c *Cluster) Unsettled() error {
 	return nil
 }
 
-// unfinished lists the work in progress, and the problems of groups. Those of disks and TLS files need an operator.
+// unfinished lists the work in progress and the problems of groups. It omits problems with disks and TLS files,
+// which need an operator.
 func unfinished(s *flotillav1.ClusterStatus) []string {
 	all := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsForMoreNodes(s, what) })
-	ofNodes := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
+	needOperator := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
 	for _, c := range report.Judge(s, time.Now()).Concerns {
-		if c.Level == report.Problem && !slices.Contains(ofNodes, c.Kind) {
+		if c.Level == report.Problem && !slices.Contains(needOperator, c.Kind) {
 			all = append(all, c.Text)
 		}
 	}
@@ -100,12 +102,12 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 			return fmt.Errorf("the status lacks group %d", planned.Id)
 		}
 		g := s.Groups[at]
-		// While a member is away, the map may not name the node that stands in for it.
-		whole := !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return !c.runsID(m, r.NodeId) })
+		// While a member is down, another node may lead instead of the preferred one.
+		allRun := !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return !c.runsID(m, r.NodeId) })
 		switch {
 		case !c.runsID(m, g.LeaderNode):
 			return fmt.Errorf("group %d has no leader", g.Id)
-		case c.LeadersRest && whole && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
+		case c.LeadersRest && allRun && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
 			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
 		case g.Level != 0 && g.Level < s.Level:
 			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)
@@ -152,7 +154,7 @@ func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 	return s, nil
 }
 
-// mapAt returns a node's own shard map, or the newest that there is.
+// mapAt returns a node's own shard map, or the cluster's latest one if newest is true.
 func (c *Cluster) mapAt(i int, newest bool) (*flotillav1.ShardMap, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 	defer cancel()

@@ -13,7 +13,8 @@ import (
 // Standalone stands in for a test where there is none: in TestMain, or in a tool. It has the methods of
 // [testing.TB] that the harness calls. A fatal error closes it, and ends the process.
 type Standalone struct {
-	testing.TB // nil
+	// The embedded TB is nil, so all other methods panic.
+	testing.TB
 
 	cleanups []func()
 	failed   bool

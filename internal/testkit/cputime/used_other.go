@@ -4,5 +4,5 @@ package cputime
 
 import "time"
 
-// used falls back on the clock.
+// used returns the wall clock time, because CPU time is not available on this platform.
 func used() time.Duration { return time.Duration(time.Now().UnixNano()) }

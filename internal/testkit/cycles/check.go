@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Check looks for an order of the transactions that explains all answers and in which a transaction
-// that ended before another one began comes first. It returns nil if there is one, as far as the
-// answers tell.
+// Check looks for an order of the transactions that explains all results, and in which a transaction that ended
+// before another one began comes first. It returns nil if the results rule out no such order, and otherwise the
+// anomaly.
 func Check(txns []Txn) *Anomaly {
 	c := checker{txns: txns, numbers: make(map[string]int32), graph: make(graph, len(txns))}
 	c.gather()
@@ -22,9 +22,9 @@ func Check(txns []Txn) *Anomaly {
 			}
 		}
 	}
-	c.time()
-	if knot := c.graph.knot(); knot != nil {
-		return c.anomaly(c.graph.cycle(knot))
+	c.addTimeOrder()
+	if component := c.graph.cyclicComponent(); component != nil {
+		return c.anomaly(c.graph.cycle(component))
 	}
 	return nil
 }
@@ -32,40 +32,44 @@ func Check(txns []Txn) *Anomaly {
 type checker struct {
 	txns    []Txn
 	objects []*object
-	numbers map[string]int32 // of the objects, by key
+	// numbers maps each key to its index in objects.
+	numbers map[string]int32
 	graph   graph
-	certain []bool // transactions that took effect
+	// certain marks the transactions that are known to have taken effect.
+	certain []bool
 }
 
-// object is a key with what happened to it.
+// object is a key with all operations on it.
 type object struct {
 	key     string
 	number  int32
-	appends []use
-	lists   []use
-	writes  []use
-	reads   []use
-	longest string  // of the lists that were read
-	writers []int32 // of the elements of longest
-	starts  []int64 // of the elements of longest
+	appends []opRef
+	lists   []opRef
+	writes  []opRef
+	reads   []opRef
+	// longest is the longest list that was read.
+	longest string
+	// writers and starts hold the appending transaction and the offset of each element of longest.
+	writers []int32
+	starts  []int64
 }
 
-// use is an operation on an object.
-type use struct {
+// opRef identifies an operation by its transaction and its index there.
+type opRef struct {
 	txn int32
 	op  int32
 }
 
-func (c *checker) op(u use) *Op { return &c.txns[u.txn].Ops[u.op] }
+func (c *checker) op(u opRef) *Op { return &c.txns[u.txn].Ops[u.op] }
 
-// gather sorts the operations by key.
+// gather groups the operations by key.
 func (c *checker) gather() {
 	c.certain = make([]bool, len(c.txns))
 	for i := range c.txns {
 		t := &c.txns[i]
 		c.certain[i] = t.Outcome == Committed
 		for j := range t.Ops {
-			o, u := c.object(t.Ops[j].Key), use{int32(i), int32(j)}
+			o, u := c.object(t.Ops[j].Key), opRef{int32(i), int32(j)}
 			switch t.Ops[j].Kind {
 			case Append:
 				o.appends = append(o.appends, u)
@@ -102,28 +106,30 @@ func (c *checker) found(name, why string, txns ...int32) *Anomaly {
 	return a
 }
 
-// list adds what the reads of a list tell.
+// list checks the reads of a list, and adds their dependencies to the graph.
 func (c *checker) list(o *object) *Anomaly {
 	if len(o.appends)+len(o.lists) == 0 {
 		return nil
 	}
-	slices.SortStableFunc(o.lists, func(a, b use) int { return cmp.Compare(len(c.op(a).Value), len(c.op(b).Value)) })
+	slices.SortStableFunc(o.lists, func(a, b opRef) int { return cmp.Compare(len(c.op(a).Value), len(c.op(b).Value)) })
 	for i, u := range o.lists[min(1, len(o.lists)):] {
 		if before := o.lists[i]; !strings.HasPrefix(c.op(u).Value, c.op(before).Value) {
 			return c.found("order", fmt.Sprintf("the elements of %s have no common order", o.key), before.txn, u.txn)
 		}
 	}
-	by := make(map[string]use, len(o.appends)) // by element
-	last := make(map[use]bool)                 // appends that the transaction followed with no other
+	// byElement maps each element to the operation that appended it.
+	byElement := make(map[string]opRef, len(o.appends))
+	// last marks the final append of each transaction.
+	last := make(map[opRef]bool)
 	for i, u := range o.appends {
-		by[c.op(u).Value] = u
+		byElement[c.op(u).Value] = u
 		last[u] = i+1 == len(o.appends) || o.appends[i+1].txn != u.txn
 	}
-	if a := c.elements(o, by); a != nil {
+	if a := c.elements(o, byElement); a != nil {
 		return a
 	}
 	for _, u := range o.lists {
-		if a := c.listRead(o, u, by, last); a != nil {
+		if a := c.listRead(o, u, byElement, last); a != nil {
 			return a
 		}
 	}
@@ -131,21 +137,21 @@ func (c *checker) list(o *object) *Anomaly {
 	return nil
 }
 
-// elements finds who appended the elements of the longest list.
-func (c *checker) elements(o *object, by map[string]use) *Anomaly {
+// elements finds the transaction that appended each element of the longest list, and orders these transactions.
+func (c *checker) elements(o *object, byElement map[string]opRef) *Anomaly {
 	if len(o.lists) == 0 {
 		return nil
 	}
 	reader := o.lists[len(o.lists)-1]
 	o.longest = c.op(reader).Value
-	seen := make(map[string]bool, len(by))
+	seen := make(map[string]bool, len(byElement))
 	for at := 0; at < len(o.longest); {
 		end := strings.IndexByte(o.longest[at:], ',') + at + 1
 		if end == at {
 			end = len(o.longest)
 		}
 		element := o.longest[at:end]
-		u, ok := by[element]
+		u, ok := byElement[element]
 		switch {
 		case !ok:
 			return c.found("unwritten", fmt.Sprintf("nobody appended %s to %s", element, o.key), reader.txn)
@@ -154,18 +160,20 @@ func (c *checker) elements(o *object, by map[string]use) *Anomaly {
 		case c.txns[u.txn].Outcome == Aborted:
 			return c.found("G1a", fmt.Sprintf("%s is in %s, but its transaction was aborted", element, o.key), u.txn, reader.txn)
 		}
-		seen[element], c.certain[u.txn] = true, true
+		seen[element] = true
+		c.certain[u.txn] = true
 		if n := len(o.writers); n > 0 {
 			c.graph.add(o.writers[n-1], edge{u.txn, overwrites, o.number, int64(at)})
 		}
-		o.writers, o.starts = append(o.writers, u.txn), append(o.starts, int64(at))
+		o.writers = append(o.writers, u.txn)
+		o.starts = append(o.starts, int64(at))
 		at = end
 	}
 	return nil
 }
 
-// listRead adds what one read of a list tells.
-func (c *checker) listRead(o *object, u use, by map[string]use, last map[use]bool) *Anomaly {
+// listRead checks one read of a list, and adds its dependencies to the graph.
+func (c *checker) listRead(o *object, u opRef, byElement map[string]opRef, last map[opRef]bool) *Anomaly {
 	value := c.op(u).Value
 	at, whole := slices.BinarySearch(o.starts, int64(len(value)))
 	if !whole && len(value) != len(o.longest) {
@@ -183,7 +191,7 @@ func (c *checker) listRead(o *object, u use, by map[string]use, last map[use]boo
 	if at > 0 {
 		writer := o.writers[at-1]
 		start := o.starts[at-1]
-		if writer != u.txn && !last[by[value[start:]]] {
+		if writer != u.txn && !last[byElement[value[start:]]] {
 			return c.found("G1b", fmt.Sprintf("%s ends with %s, but its transaction appended more", o.key, value[start:]), writer, u.txn)
 		}
 		c.graph.add(writer, edge{u.txn, reads, o.number, start})
@@ -194,7 +202,7 @@ func (c *checker) listRead(o *object, u use, by map[string]use, last map[use]boo
 	return nil
 }
 
-// unread adds that elements which no read has seen come after all others.
+// unread orders the appends that no read has seen after all others.
 func (c *checker) unread(o *object) {
 	seen := make(map[int32]bool, len(o.writers))
 	for _, t := range o.writers {
@@ -206,7 +214,7 @@ func (c *checker) unread(o *object) {
 			if tail < 0 {
 				tail = c.graph.node()
 			}
-			c.graph.add(tail, edge{u.txn, never, o.number, end})
+			c.graph.add(tail, edge{u.txn, auxiliary, o.number, end})
 			seen[u.txn] = true
 		}
 	}
@@ -220,21 +228,23 @@ func (c *checker) unread(o *object) {
 		if len(c.op(u).Value) < len(o.longest) {
 			break
 		}
-		if !slices.ContainsFunc(c.graph[tail], func(e edge) bool { return e.to == u.txn }) { // it would come before itself
+		// Skip a reader that made one of these appends, or it would come before itself.
+		if !slices.ContainsFunc(c.graph[tail], func(e edge) bool { return e.to == u.txn }) {
 			c.missed(u.txn, edge{tail, misses, o.number, end})
 		}
 	}
 }
 
-// register adds what the versions of a register tell.
+// register checks the versions of a register, and adds their dependencies to the graph.
 func (c *checker) register(o *object) *Anomaly {
-	versions := make(map[string]uint64) // by value
+	// versions maps each value that was read to its version.
+	versions := make(map[string]uint64)
 	for _, u := range o.reads {
 		if op := c.op(u); op.Value != "" {
 			versions[op.Value] = op.Version
 		}
 	}
-	writers := make(map[uint64]use)
+	writers := make(map[uint64]opRef)
 	for _, u := range o.writes {
 		op, version := c.op(u), c.op(u).Version
 		if version == 0 && op.Value != "" {
@@ -249,7 +259,8 @@ func (c *checker) register(o *object) *Anomaly {
 		if c.txns[u.txn].Outcome == Aborted {
 			return c.found("G1a", fmt.Sprintf("%s had version %d, but its transaction was aborted", o.key, version), u.txn)
 		}
-		writers[version], c.certain[u.txn] = u, true
+		writers[version] = u
+		c.certain[u.txn] = true
 	}
 	order := make([]uint64, 0, len(writers))
 	for v := range writers {
@@ -267,8 +278,8 @@ func (c *checker) register(o *object) *Anomaly {
 	return nil
 }
 
-// registerRead adds what one read of a register tells.
-func (c *checker) registerRead(o *object, u use, order []uint64, writers map[uint64]use) *Anomaly {
+// registerRead checks one read of a register, and adds its dependencies to the graph.
+func (c *checker) registerRead(o *object, u opRef, order []uint64, writers map[uint64]opRef) *Anomaly {
 	version := c.op(u).Version
 	at, known := slices.BinarySearch(order, version)
 	if known {
@@ -288,27 +299,28 @@ func (c *checker) registerRead(o *object, u use, order []uint64, writers map[uin
 	return nil
 }
 
-// missed adds that a transaction did not read what another one wrote.
+// missed adds an anti-dependency: reader did not see another transaction's write.
 func (c *checker) missed(reader int32, e edge) {
 	if !c.txns[reader].Early {
 		c.graph.add(reader, e)
 	}
 }
 
-// time adds that a transaction comes after all of its client that had ended when it began.
-func (c *checker) time() {
+// addTimeOrder orders each transaction after all transactions of its client that had ended when it began.
+func (c *checker) addTimeOrder() {
 	byClient := make(map[int][]int32)
 	for i := range c.txns {
 		client := c.txns[i].Client
 		byClient[client] = append(byClient[client], int32(i))
 	}
 	for _, client := range slices.Sorted(maps.Keys(byClient)) {
-		c.clientTime(byClient[client])
+		c.addClientTimeOrder(byClient[client])
 	}
 }
 
-// clientTime does it for one client. A chain of points in time stands for the pairs, which are too many.
-func (c *checker) clientTime(txns []int32) {
+// addClientTimeOrder does that for one client. It uses a chain of points in time, because an edge for each pair
+// would be too many.
+func (c *checker) addClientTimeOrder(txns []int32) {
 	var ended []int32
 	for _, t := range txns {
 		if c.txns[t].Outcome == Committed {
@@ -338,9 +350,9 @@ func (c *checker) clientTime(txns []int32) {
 	}
 }
 
-// anomaly names a cycle and tells the reason of each step.
+// anomaly classifies a cycle, and explains each of its steps.
 func (c *checker) anomaly(cycle []step) *Anomaly {
-	// Begin with a transaction.
+	// Rotate the cycle so that it begins with a transaction.
 	at := slices.IndexFunc(cycle, func(s step) bool { return int(s.from) < len(c.txns) })
 	cycle = append(slices.Clone(cycle[at:]), cycle[:at]...)
 	a := &Anomaly{}
@@ -372,7 +384,7 @@ func (c *checker) anomaly(cycle []step) *Anomaly {
 	return a
 }
 
-// explain tells why a transaction comes before another one.
+// explain says why one transaction comes before another.
 func (c *checker) explain(first, second *Txn, e edge) string {
 	before := fmt.Sprintf("%s comes before %s, ", first.Name, second.Name)
 	if e.why == follows {

@@ -224,7 +224,8 @@ func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
 				}
 				t.Ops = append(t.Ops, o)
 			case 3:
-				if key = "r" + key; versions[key] > 0 {
+				key = "r" + key
+				if versions[key] > 0 {
 					t.Ops = append(t.Ops, Op{Kind: Read, Key: key, Version: versions[key]})
 				}
 			}
@@ -247,11 +248,10 @@ func TestSerialHistories(t *testing.T) {
 	}
 }
 
-// TestWrongHistories: one changed answer is found. Each change makes a history that no order
-// explains.
+// Check finds a single changed result. Each change yields a history that no order explains.
 func TestWrongHistories(t *testing.T) {
 	changes := map[string]func(*rand.Rand, []Txn) bool{
-		// The end of the history does not have an element that was acknowledged.
+		// The final read lacks an element that was acknowledged.
 		"lost": func(rng *rand.Rand, h []Txn) bool {
 			o := pick(rng, h[len(h)-1:], func(o Op) bool { return o.Value != "" })
 			if o == nil {
@@ -264,7 +264,7 @@ func TestWrongHistories(t *testing.T) {
 				return t.Outcome == Committed && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lost })
 			})
 		},
-		// A read does not have the last element, which was acknowledged long ago.
+		// A read lacks the last element, which was acknowledged before the read began.
 		"stale": func(rng *rand.Rand, h []Txn) bool {
 			i := rng.IntN(len(h))
 			o := pick(rng, h[i:i+1], func(o Op) bool { return o.Kind == ReadList && o.Value != "" })
@@ -278,7 +278,7 @@ func TestWrongHistories(t *testing.T) {
 				return h[i].Outcome == Committed && t.Outcome == Committed && t.End < h[i].Begin && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lost })
 			})
 		},
-		// A register has an old version.
+		// A read returns an outdated version of a register.
 		"old": func(rng *rand.Rand, h []Txn) bool {
 			i := rng.IntN(len(h))
 			o := pick(rng, h[i:i+1], func(o Op) bool { return o.Kind == Read })
@@ -312,7 +312,7 @@ func TestWrongHistories(t *testing.T) {
 	}
 }
 
-// pick returns an operation that fits, or nil.
+// pick returns a random operation for which fits returns true, or nil.
 func pick(rng *rand.Rand, h []Txn, fits func(Op) bool) *Op {
 	var all []*Op
 	for i := range h {
@@ -342,8 +342,8 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// TestOnlyClientsKeepTheOrderOfTime: a read that misses what had ended is an anomaly only for its own client, and only if what
-// it misses counts.
+// A read that misses a completed write is an anomaly only if both are from the same client, and the read is not
+// marked as Early.
 func TestOnlyClientsKeepTheOrderOfTime(t *testing.T) {
 	for _, c := range []struct {
 		reader int

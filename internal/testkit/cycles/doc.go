@@ -1,13 +1,13 @@
-// Package cycles tests whether transactions on many keys are strictly serializable. [Check] takes a
-// whole history, looks for an order of all transactions that explains every answer, and names what
-// makes one impossible. It finds Adya's anomalies as Elle does: from what the answers tell, it knows
-// that a transaction must come before another, and such a chain must not lead back to its beginning.
+// Package cycles tests whether transactions on many keys are strictly serializable. [Check] takes a whole history,
+// looks for an order of all transactions that explains every result, and names the anomaly if there is none. It
+// finds Adya's anomalies as Elle does: it derives dependencies between transactions from their results, and looks
+// for a cycle among them.
 //
 // # What is recorded
 //
-// Lists tell the most. Every element is appended once, and ends in a comma. So each read shows which
-// transactions came before it, and in which order. Registers tell less: an answer has the version of
-// what was written or read, and a higher version was written later.
+// Lists reveal the most. Every element is appended once, and ends in a comma. So each read shows which transactions
+// came before it, and in which order. Registers reveal less: a result has the version that was written or read, and
+// a higher version was written later.
 //
 // The checker has no false alarms, and needs no search: a history of 100,000 operations takes less
 // than a second. But it only knows what was read. End a history with a read of all keys.
@@ -22,7 +22,7 @@
 //	G2               transactions missed each other's writes
 //	...-realtime     the same, but only because one transaction had ended when another one began
 //	internal         a transaction does not read what it has just written
-//	order            two reads of a list have no common order, or two writes one version
+//	order            two reads of a list have no common order, or two writes have the same version
 //	repeated         an element is in a list twice
 //	unwritten        no client wrote what was read
 package cycles

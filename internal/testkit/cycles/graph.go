@@ -9,17 +9,23 @@ import (
 type reason uint8
 
 const (
-	never      reason = iota // of a step that belongs to another one
-	overwrites               // ww: the second wrote a later version
-	reads                    // wr: the second read what the first wrote
-	misses                   // rw: the first did not read what the second wrote
-	follows                  // the first had ended when the second began
+	// auxiliary marks an edge that only continues another edge.
+	auxiliary reason = iota
+	// overwrites (ww) means that the second transaction wrote a later version.
+	overwrites
+	// reads (wr) means that the second transaction read what the first wrote.
+	reads
+	// misses (rw) means that the first transaction did not read what the second wrote.
+	misses
+	// follows means that the first transaction had ended when the second began.
+	follows
 )
 
-// weights make the cheapest cycle the one that breaks the weakest promise.
-var weights = [...]int64{never: 0, overwrites: 1, reads: 1e4, misses: 1e8, follows: 1e12}
+// weights are chosen so that the cheapest cycle is the one that violates the weakest isolation level.
+var weights = [...]int64{auxiliary: 0, overwrites: 1, reads: 1e4, misses: 1e8, follows: 1e12}
 
-// edge leads to a node that comes later. key and at say what it is about.
+// edge leads to a node that comes later. key is the index of the object that causes the dependency, and at is the
+// offset or version in it.
 type edge struct {
 	to  int32
 	why reason
@@ -27,7 +33,8 @@ type edge struct {
 	at  int64
 }
 
-// graph has the transactions as its first nodes. Further ones are points in time between them.
+// graph is an adjacency list. Its first nodes are the transactions, and further nodes are points in time between
+// them.
 type graph [][]edge
 
 func (g *graph) node() int32 {
@@ -41,22 +48,27 @@ func (g graph) add(from int32, e edge) {
 	}
 }
 
-// knot returns nodes that can all reach each other, or nil if there are no cycles. It is Tarjan's
-// algorithm for strongly connected components, without recursion.
-func (g graph) knot() []int32 {
+// cyclicComponent returns a strongly connected component with more than one node, or nil if there are no cycles. It
+// is Tarjan's algorithm, without recursion.
+func (g graph) cyclicComponent() []int32 {
 	var (
-		next   int32 = 1
-		number       = make([]int32, len(g)) // in the order of the search; 0 if not reached yet
-		lowest       = make([]int32, len(g)) // number that is reached from the node
-		done         = make([]int, len(g))   // edges that were followed
-		path   []int32
-		open   []int32 // reached nodes whose component is not complete
+		next int32 = 1
+		// number is each node's position in the search, or 0 if it has not been reached yet.
+		number = make([]int32, len(g))
+		// lowest is the lowest number that is reachable from each node.
+		lowest = make([]int32, len(g))
+		// done counts the edges of each node that have been followed.
+		done = make([]int, len(g))
+		path []int32
+		// open holds the reached nodes whose component is not complete.
+		open   []int32
 		isOpen = make([]bool, len(g))
 	)
 	enter := func(n int32) {
 		number[n], lowest[n], isOpen[n] = next, next, true
 		next++
-		path, open = append(path, n), append(open, n)
+		path = append(path, n)
+		open = append(open, n)
 	}
 	for root := range g {
 		if number[root] == 0 {
@@ -87,30 +99,31 @@ func (g graph) knot() []int32 {
 				if len(open)-at > 1 {
 					return open[at:]
 				}
-				open, isOpen[n] = open[:at], false
+				open = open[:at]
+				isOpen[n] = false
 			}
 		}
 	}
 	return nil
 }
 
-// step is an edge with its beginning.
+// step is an edge with its source node.
 type step struct {
 	from int32
 	edge
 }
 
-// startsMost limits the nodes of a knot through which cycles are compared.
-const startsMost = 300
+// startsMax limits the nodes of a component from which cycles are searched.
+const startsMax = 300
 
-// cycle returns the cheapest cycle in a knot.
-func (g graph) cycle(knot []int32) (best []step) {
-	within := make(map[int32]bool, len(knot))
-	for _, n := range knot {
+// cycle returns the cheapest cycle in a strongly connected component.
+func (g graph) cycle(component []int32) (best []step) {
+	within := make(map[int32]bool, len(component))
+	for _, n := range component {
 		within[n] = true
 	}
 	var cheapest int64
-	for _, start := range knot[:min(len(knot), startsMost)] {
+	for _, start := range component[:min(len(component), startsMax)] {
 		if steps, cost := g.through(start, within); best == nil || cost < cheapest {
 			best, cheapest = steps, cost
 		}
@@ -151,7 +164,7 @@ func (g graph) through(start int32, within map[int32]bool) ([]step, int64) {
 	}
 }
 
-// reached is a node and what the way to it costs.
+// reached is a node with the cost of the path to it.
 type reached struct {
 	node int32
 	cost int64

@@ -8,12 +8,16 @@ import (
 
 // Txn is a transaction, or a single operation, as its client saw it.
 type Txn struct {
-	Name       string
-	Client     int // who keeps the order of time: only transactions of the same client have to
+	Name string
+	// Client identifies the client. Only transactions of the same client must respect real-time order.
+	Client     int
 	Begin, End time.Duration
 	Outcome    Outcome
-	Early      bool // what it did not read may have been written before it
-	Ops        []Op // in the order in which they ran
+	// Early is true if the transaction may read an earlier state, so that a write that it missed may still precede
+	// it.
+	Early bool
+	// Ops holds the operations in the order in which they ran.
+	Ops []Op
 }
 
 // Outcome is what a client knows of the outcome of a transaction.
@@ -22,8 +26,10 @@ type Outcome uint8
 // The outcomes.
 const (
 	Committed Outcome = iota
-	Aborted           // it had no effect, and never will
-	Unknown           // it may take effect at any time after its begin, or never; End is not used
+	// Aborted means that the transaction had no effect, and never will.
+	Aborted
+	// Unknown means that the transaction may take effect at any time after Begin, or never. End is not used.
+	Unknown
 )
 
 // Kind is the kind of an operation.
@@ -31,21 +37,24 @@ type Kind uint8
 
 // The kinds.
 const (
-	Append   Kind = iota // adds Value to a list
-	ReadList             // reads a list as Value
-	Write                // writes a register
-	Read                 // reads a register that exists
+	// Append adds Value to a list.
+	Append Kind = iota
+	// ReadList reads a whole list into Value.
+	ReadList
+	// Write writes a register.
+	Write
+	// Read reads a register that exists.
+	Read
 )
 
 // Op is an operation of a transaction.
 type Op struct {
 	Kind Kind
 	Key  string
-	// Value of an Append is an element with a comma at its end that is appended once, and that of
-	// a ReadList is all elements. Value of a Write is "" or a value that is written only once, so
-	// that reads can tell the version of a write whose answer was lost.
+	// For an Append, Value is a unique element that ends in a comma. For a ReadList, it holds all elements. For a
+	// Write, it is empty or unique, so that reads can reveal the version of a write whose response was lost.
 	Value string
-	// Version is that of the register. 0 means that it is not known. Only a Write may have 0.
+	// Version is the register's version, or 0 if that is unknown. Only a Write may have 0.
 	Version uint64
 }
 
@@ -75,21 +84,22 @@ func (o Op) String() string {
 	return fmt.Sprintf("%s has version %d", o.Key, o.Version)
 }
 
-// shorten leaves the end of a long list.
+// shorten keeps only the end of a long list.
 func shorten(list string) string {
-	const most = 80
-	if len(list) <= most {
+	const lengthMax = 80
+	if len(list) <= lengthMax {
 		return list
 	}
-	return "..." + list[len(list)-most:]
+	return "..." + list[len(list)-lengthMax:]
 }
 
-// Anomaly is why no order of the transactions explains all answers.
+// Anomaly describes why no order of the transactions explains all results.
 type Anomaly struct {
 	Name string
-	// Why tells, for a cycle, the reason of each step.
-	Why  []string
-	Txns []*Txn // that take part
+	// Why gives the reason for each step of a cycle.
+	Why []string
+	// Txns are the transactions involved.
+	Txns []*Txn
 }
 
 func (a *Anomaly) Error() string {

@@ -21,7 +21,7 @@ const Any = "127.0.0.1:0"
 // hosts has the *memnet.Host of each testing.TB that is inside Virtual.
 var hosts sync.Map
 
-// lingerTime lets goroutines end that only wait for a timer. Virtual time stops with the test.
+// lingerTime lets goroutines that are only waiting for a timer end, because virtual time stops with the test.
 const lingerTime = time.Minute
 
 // Virtual runs a test in virtual time. Data takes [memnet.Latency] in each direction.

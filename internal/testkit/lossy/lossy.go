@@ -1,4 +1,4 @@
-// Package lossy makes a Go client lose the answers to writes that have taken effect.
+// Package lossy makes a Go client lose the responses to writes that have taken effect.
 package lossy
 
 import (
@@ -12,39 +12,40 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// DialOption returns an option for client.GRPCDialer. It calls lose for each answer to a write or to the decision of a
-// transaction that writes, from any goroutine. If lose returns true, the call fails at once with
+// DialOption returns an option for client.GRPCDialer. It calls lose for each response to a write or to the decision
+// of a transaction that writes, from any goroutine. If lose returns true, the call fails at once with
 // client.ErrUnknownOutcome.
 //
-// Dropping the answer would not do that: the client would send the write again, and get the recorded answer. So the
-// answer is replaced by one after which the client gives up.
+// Dropping the response would not have that effect, because the client would send the write again and get the
+// recorded response. So the response is replaced by an error that makes the client give up.
 func DialOption(lose func() bool) grpc.DialOption {
-	losses := &losses{lose: lose, lost: make(map[number]bool), prepared: make(map[number]bool)}
+	losses := &losses{lose: lose, lost: make(map[writeID]bool), prepared: make(map[writeID]bool)}
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		inner, err := open(ctx, desc, cc, method, options...)
 		if err != nil || method != flotillav1.KV_Batch_FullMethodName {
 			return inner, err
 		}
-		return &stream{ClientStream: inner, losses: losses, writes: make(map[uint64]number)}, nil
+		return &stream{ClientStream: inner, losses: losses, writes: make(map[uint64]writeID)}, nil
 	})
 }
 
-// number identifies a write in all its attempts.
-type number struct{ client, seq uint64 }
+// writeID identifies a write across all its attempts.
+type writeID struct{ client, seq uint64 }
 
-// losses are the writes whose answers are lost. The client ignores the answer to an attempt that it has given up, so
-// later attempts lose theirs too.
+// losses tracks the writes whose responses are lost. The client ignores the response to an attempt that it has
+// abandoned, so later attempts must lose their responses too.
 type losses struct {
 	lose func() bool
 
-	mu   sync.Mutex // guards lost and prepared
-	lost map[number]bool
+	// mu guards lost and prepared.
+	mu   sync.Mutex
+	lost map[writeID]bool
 	// prepared has the decisions for which a participant was asked to prepare a write.
-	prepared map[number]bool
+	prepared map[writeID]bool
 }
 
-func (l *losses) has(write number) bool {
+func (l *losses) has(write writeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.lost[write] && l.lose() {
@@ -58,8 +59,10 @@ type stream struct {
 	grpc.ClientStream
 	losses *losses
 
-	mu     sync.Mutex        // guards writes
-	writes map[uint64]number // those without an answer, by their IDs
+	// mu guards writes.
+	mu sync.Mutex
+	// writes holds the writes that have no response yet, by request ID.
+	writes map[uint64]writeID
 }
 
 // SendMsg implements grpc.ClientStream.
@@ -67,7 +70,7 @@ func (s *stream) SendMsg(m any) error {
 	s.mu.Lock()
 	for _, q := range m.(*flotillav1.BatchRequest).GetRequests() {
 		if q.GetSession() != nil && s.losses.decides(q) {
-			s.writes[q.GetId()] = number{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
+			s.writes[q.GetId()] = writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 		}
 	}
 	s.mu.Unlock()
@@ -87,11 +90,11 @@ func (l *losses) decides(q *flotillav1.Request) bool {
 	switch txn := q.GetTxn(); txn.GetStep() {
 	case flotillav1.Txn_PREPARE:
 		if writes {
-			l.prepared[number{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
+			l.prepared[writeID{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
 		}
 		return false
 	case flotillav1.Txn_DECIDE:
-		return writes || l.prepared[number{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
+		return writes || l.prepared[writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
 	}
 	return writes
 }
@@ -104,7 +107,7 @@ func (s *stream) RecvMsg(m any) error {
 	responses := m.(*flotillav1.BatchResponse).GetResponses()
 	for i, p := range responses {
 		decided := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
-		if write, is := s.answered(p.GetId()); is && decided && s.losses.has(write) {
+		if write, isWrite := s.answered(p.GetId()); isWrite && decided && s.losses.has(write) {
 			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lost}
 		}
 	}
@@ -114,10 +117,10 @@ func (s *stream) RecvMsg(m any) error {
 const lost = "the test has lost the answer on purpose"
 
 // answered forgets a request, and reports whether it was a write.
-func (s *stream) answered(id uint64) (write number, is bool) {
+func (s *stream) answered(id uint64) (write writeID, isWrite bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	write, is = s.writes[id]
+	write, isWrite = s.writes[id]
 	delete(s.writes, id)
-	return write, is
+	return write, isWrite
 }

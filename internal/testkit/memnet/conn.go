@@ -11,27 +11,31 @@ import (
 	"time"
 )
 
-// windowBytes is how much a stream holds that was not read. Then writes wait.
+// windowBytes is how many unread bytes a stream holds. Further writes block.
 const windowBytes = 4 << 20
 
 // stream is one direction of a connection.
 type stream struct {
-	link     *link
-	chunks   []chunk
-	bytes    int
-	sentAt   time.Time // when the last byte leaves, if the link has a limit
-	endAt    time.Time // when the reader learns that no more will come; zero: more may
+	link   *link
+	chunks []chunk
+	bytes  int
+	// sentAt is when the last byte leaves, if the link has a rate limit.
+	sentAt time.Time
+	// endAt is when the reader sees the end of the stream. It is zero while the stream is open.
+	endAt    time.Time
 	readable signal
 	writable signal
-	unread   bool // the reader has closed its end
+	// readerClosed is true if the reader has closed its end.
+	readerClosed bool
 }
 
 type chunk struct {
-	at   time.Time // of its arrival
+	// at is when the chunk arrives.
+	at   time.Time
 	data []byte
 }
 
-// piecesPerSecond is in how many pieces a link with a limit delivers the bytes of a second.
+// piecesPerSecond is the number of pieces in which a rate-limited link delivers one second of data.
 const piecesPerSecond = 20
 
 // add sends data.
@@ -47,7 +51,7 @@ func (s *stream) add(data []byte) {
 	}
 }
 
-// arrival returns when so many bytes arrive if they are written now.
+// arrival returns when the given number of bytes arrive if they are written now.
 func (s *stream) arrival(bytes int) time.Time {
 	if now := time.Now(); s.sentAt.Before(now) {
 		s.sentAt = now
@@ -61,7 +65,7 @@ func (s *stream) arrival(bytes int) time.Time {
 // arrived reports whether the link has delivered what was due at a time.
 func (s *stream) arrived(at time.Time) bool { return passed(s.link.due(at)) && !s.link.holds(at) }
 
-// next returns when the reader should look again; zero: when it is woken.
+// next returns when the reader should check again, or zero if it must wait to be woken.
 func (s *stream) next() time.Time {
 	at := s.endAt
 	if len(s.chunks) > 0 {
@@ -78,7 +82,8 @@ func (s *stream) take(p []byte) (n int) {
 		first := &s.chunks[0]
 		copied := copy(p[n:], first.data)
 		n += copied
-		if first.data = first.data[copied:]; len(first.data) == 0 {
+		first.data = first.data[copied:]
+		if len(first.data) == 0 {
 			*first = chunk{}
 			s.chunks = s.chunks[1:]
 		}
@@ -89,11 +94,11 @@ func (s *stream) take(p []byte) (n int) {
 
 // conn implements net.Conn.
 type conn struct {
-	host            *Host
-	in, out         *stream
-	local, remote   netip.AddrPort
-	readBy, writeBy time.Time
-	closed          bool
+	host                        *Host
+	in, out                     *stream
+	local, remote               netip.AddrPort
+	readDeadline, writeDeadline time.Time
+	closed                      bool
 }
 
 func (c *conn) Read(p []byte) (int, error) {
@@ -104,7 +109,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		switch {
 		case c.closed:
 			return 0, c.failed("read", net.ErrClosed)
-		case passed(c.readBy):
+		case passed(c.readDeadline):
 			return 0, c.failed("read", os.ErrDeadlineExceeded)
 		}
 		if taken := c.in.take(p); taken > 0 || len(p) == 0 {
@@ -114,7 +119,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		if len(c.in.chunks) == 0 && c.in.arrived(c.in.endAt) {
 			return 0, io.EOF
 		}
-		n.sleep(&c.in.readable, c.readBy, c.in.next())
+		n.sleep(&c.in.readable, c.readDeadline, c.in.next())
 	}
 }
 
@@ -126,13 +131,14 @@ func (c *conn) Write(p []byte) (written int, err error) {
 		switch {
 		case !c.out.endAt.IsZero():
 			return written, c.failed("write", net.ErrClosed)
-		case passed(c.writeBy):
+		case passed(c.writeDeadline):
 			return written, c.failed("write", os.ErrDeadlineExceeded)
-		case c.out.unread && c.in.arrived(c.in.endAt):
+		case c.out.readerClosed && c.in.arrived(c.in.endAt):
 			return written, c.failed("write", os.NewSyscallError("write", syscall.ECONNRESET))
 		}
 		if fits := min(len(p)-written, windowBytes-c.out.bytes); fits > 0 {
-			if len(c.out.chunks) == 0 { // otherwise the reader waits for an earlier time
+			// If there are earlier chunks, the reader is already waiting for the first of them.
+			if len(c.out.chunks) == 0 {
 				n.wake(&c.out.readable)
 			}
 			c.out.add(bytes.Clone(p[written : written+fits]))
@@ -143,10 +149,10 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			return written, nil
 		}
 		var reset time.Time
-		if c.out.unread && !c.in.link.holds(c.in.endAt) {
+		if c.out.readerClosed && !c.in.link.holds(c.in.endAt) {
 			reset = c.in.endAt
 		}
-		n.sleep(&c.out.writable, c.writeBy, reset)
+		n.sleep(&c.out.writable, c.writeDeadline, reset)
 	}
 }
 
@@ -157,13 +163,13 @@ func (c *conn) failed(op string, err error) error {
 func (c *conn) Close() error { return c.host.close(c) }
 
 func (c *conn) close() {
-	c.closed, c.in.unread = true, true
+	c.closed, c.in.readerClosed = true, true
 	c.host.net.wake(&c.in.readable)
 	c.host.net.wake(&c.in.writable)
 	c.closeWrite()
 }
 
-// CloseWrite is that of net.TCPConn.
+// CloseWrite works like net.TCPConn.CloseWrite.
 func (c *conn) CloseWrite() error {
 	c.host.net.mu.Lock()
 	defer c.host.net.mu.Unlock()
@@ -183,14 +189,14 @@ func (c *conn) LocalAddr() net.Addr  { return net.TCPAddrFromAddrPort(c.local) }
 func (c *conn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.remote) }
 
 func (c *conn) SetReadDeadline(t time.Time) error {
-	return c.host.net.set(&c.readBy, t, &c.in.readable)
+	return c.host.net.set(&c.readDeadline, t, &c.in.readable)
 }
 
 func (c *conn) SetWriteDeadline(t time.Time) error {
-	return c.host.net.set(&c.writeBy, t, &c.out.writable)
+	return c.host.net.set(&c.writeDeadline, t, &c.out.writable)
 }
 
 func (c *conn) SetDeadline(t time.Time) error {
-	c.SetReadDeadline(t) // cannot fail
+	c.SetReadDeadline(t) // It cannot fail.
 	return c.SetWriteDeadline(t)
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Host is one process's use of an address. Its methods are those of [net.Dialer] and
-// [net.ListenConfig]. They ignore the argument network.
+// Host is one process at an IP address. Its methods match those of [net.Dialer] and [net.ListenConfig], but ignore
+// the network argument.
 type Host struct {
 	net    *Network
 	ip     netip.Addr
@@ -26,9 +26,9 @@ func (n *Network) Host(ip string) *Host {
 	return &Host{net: n, ip: netip.MustParseAddr(ip), open: make(map[socket]struct{})}
 }
 
-// Kill closes all that the host has open, so that its peers read the end of their streams and its
-// ports refuse connections. The process may go on, but nobody hears it any more. Its ports do not
-// fail, so that it can end in order. A new Host can take them at once.
+// Kill closes all sockets of the host, so that its peers read the end of their streams and its ports refuse
+// connections. The process may keep running, but nothing that it sends arrives. Its listeners return no errors, so
+// that it can shut down cleanly. A new Host can take over its ports at once.
 func (h *Host) Kill() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -43,7 +43,7 @@ func (h *Host) Kill() {
 	h.net.wakeAll()
 }
 
-// Ports that nobody has asked for are handed out in steps, because a node also takes those after its own.
+// Ephemeral ports are assigned in steps, because a node also uses the ports that follow its first.
 const (
 	portFirst = 32_768
 	portStep  = 8
@@ -74,7 +74,8 @@ func (h *Host) bind(address string, taken func(netip.AddrPort) bool) (netip.Addr
 	case at.Port() == 0:
 		return h.net.freePort(h.ip), nil
 	}
-	if at = netip.AddrPortFrom(h.ip, at.Port()); taken(at) {
+	at = netip.AddrPortFrom(h.ip, at.Port())
+	if taken(at) {
 		return at, failed("listen", at, syscall.EADDRINUSE)
 	}
 	return at, nil
@@ -143,7 +144,8 @@ type listener struct {
 	deadline time.Time
 	closed   bool
 
-	connections int // so far
+	// connections counts the connections so far.
+	connections int
 }
 
 // connect makes both ends of a stream, and returns the caller's.
@@ -178,7 +180,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// SetDeadline is that of net.TCPListener.
+// SetDeadline works like net.TCPListener.SetDeadline.
 func (l *listener) SetDeadline(t time.Time) error {
 	return l.host.net.set(&l.deadline, t, &l.arrived)
 }

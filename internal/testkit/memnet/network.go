@@ -1,11 +1,10 @@
 // Package memnet is a network in memory, for tests in virtual time.
 //
-// Hosts have IP addresses, and exchange streams and packets as over TCP and UDP. A test can cut or
-// delay each direction between two hosts, and end all that a host has open, as the kernel does for a
-// process that is killed.
+// Hosts have IP addresses, and exchange streams and packets as over TCP and UDP. A test can cut or delay each
+// direction between two hosts, and close all sockets of a host, as the kernel does for a process that is killed.
 //
-// A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link
-// works again. Nobody gets an error from a cut: only timeouts notice it.
+// A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link works again. A
+// cut causes no error, so only timeouts detect it.
 //
 // It has no host names and no keep-alives.
 package memnet
@@ -17,18 +16,20 @@ import (
 	"time"
 )
 
-// Latency is how long data takes in one direction, unless Delay says otherwise. It must not be 0:
-// virtual time advances only while everybody waits, so a busy client would stop it.
+// Latency is how long data takes in one direction, unless Delay says otherwise. It must not be 0: virtual time
+// advances only while all goroutines are blocked, so a busy client would stop it.
 const Latency = time.Millisecond
 
 // Network connects hosts. It is safe for concurrent use.
 type Network struct {
-	mu        sync.Mutex // guards all state of the network, its hosts and their sockets
+	// mu guards all state of the network, its hosts and their sockets.
+	mu        sync.Mutex
 	links     map[route]*link
 	listeners map[netip.AddrPort]*listener
 	mailboxes map[netip.AddrPort]*mailbox
 	lastPort  uint16
-	waiting   map[*signal]struct{} // those with waiters; a change of a link wakes all
+	// waiting holds the signals that have waiters. A change of any link wakes them all.
+	waiting map[*signal]struct{}
 }
 
 // New returns a network in which all links work.
@@ -46,22 +47,27 @@ type route struct{ from, to netip.Addr }
 // link is one direction between two hosts.
 type link struct {
 	delay time.Duration
-	loss  float64   // of packets
-	cutAt time.Time // zero while it works
-	rate  int       // bytes a second for each stream; 0: no limit
-	// What was due between these times arrives later by their distance; see Replay.
+	// loss is the fraction of packets that are lost.
+	loss float64
+	// cutAt is when the link was cut, or zero while it works.
+	cutAt time.Time
+	// rate limits each stream, in bytes per second. Zero means unlimited.
+	rate int
+	// Data that was due between replayFrom and replayTo is delayed by the length of that interval; see Replay.
 	replayFrom, replayTo time.Time
 
-	writes int // see Packets
-	sent   int // see Sent
+	// writes is the count that Packets returns.
+	writes int
+	// sent is the count that Sent returns.
+	sent int
 }
 
 func (l *link) cut() bool { return !l.cutAt.IsZero() }
 
-// holds reports whether the link holds back what would arrive at a time.
+// holds reports whether the link holds back data that would arrive at the given time.
 func (l *link) holds(at time.Time) bool { return l.cut() && at.After(l.cutAt) }
 
-// due returns when data arrives that would otherwise arrive at a time.
+// due returns the actual arrival time of data that would arrive at the given time without a Replay.
 func (l *link) due(at time.Time) time.Time {
 	if at.After(l.replayFrom) && !at.After(l.replayTo) {
 		return at.Add(l.replayTo.Sub(l.replayFrom))
@@ -86,7 +92,7 @@ func (n *Network) change(from, to string, f func(*link)) {
 	n.wakeAll()
 }
 
-// Cut stops all that one host sends to another. The other direction goes on.
+// Cut stops all traffic from one host to another. The other direction keeps working.
 func (n *Network) Cut(from, to string) {
 	n.change(from, to, func(l *link) {
 		if !l.cut() {
@@ -129,7 +135,7 @@ func (n *Network) Limit(from, to string, bytesPerSecond int) {
 	n.change(from, to, func(l *link) { l.rate = bytesPerSecond })
 }
 
-// Sent is how many bytes one host has written to streams to another.
+// Sent returns how many bytes one host has written to its streams to another.
 func (n *Network) Sent(from, to string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -164,7 +170,7 @@ func (n *Network) Connections(addr string) int {
 	return 0
 }
 
-// signal wakes the goroutines that wait for a change. A sync.Cond has no timeout.
+// signal wakes the goroutines that wait for a change. Unlike sync.Cond, it supports timeouts.
 type signal struct{ changed chan struct{} }
 
 func (n *Network) wake(s *signal) {
@@ -181,7 +187,7 @@ func (n *Network) wakeAll() {
 	}
 }
 
-// sleep releases the lock until the signal is woken, or the first of the times that are not zero.
+// sleep releases the lock, and waits until the signal is woken or the earliest non-zero time has come.
 func (n *Network) sleep(s *signal, times ...time.Time) {
 	if s.changed == nil {
 		s.changed = make(chan struct{})

@@ -11,15 +11,16 @@ import (
 	"time"
 )
 
-// packetsMax is how many packets wait at a port. More are lost.
+// packetsMax is how many packets can wait at a port. Further packets are lost.
 const packetsMax = 1024
 
 // mailbox implements net.PacketConn.
 type mailbox struct {
-	host     *Host
-	at       netip.AddrPort
-	arrived  signal
-	packets  []packet // by the time of their arrival
+	host    *Host
+	at      netip.AddrPort
+	arrived signal
+	// packets is sorted by arrival time.
+	packets  []packet
 	deadline time.Time
 	closed   bool
 }

@@ -12,8 +12,8 @@ const Forwarded = "127.0.0.1:17000"
 // Dialer connects to an address.
 type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
-// Forward returns the dialer of a machine on which Forwarded leads to the gRPC port of node i, as with kubectl
-// port-forward. All other addresses go to elsewhere.
+// Forward returns a dialer that connects Forwarded to the gRPC port of node i, as kubectl port-forward would. It
+// passes all other addresses to the dialer elsewhere.
 func (c *Cluster) Forward(i int, elsewhere Dialer) Dialer {
 	target := c.GRPC(i)
 	return func(ctx context.Context, addr string) (net.Conn, error) {

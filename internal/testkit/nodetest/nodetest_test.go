@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// TestAKillKeepsOnlyWhatWasWritten: the node neither hands over nor flushes, and finds its writes in its log.
+// A killed node neither hands over nor flushes, and recovers its writes from its log.
 func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
 	t.Parallel()
 	Virtual(t, func(t *testing.T, c *Cluster) {
@@ -33,7 +33,7 @@ func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
 	})
 }
 
-// TestSettledMeansAtRest: after Settle, neither the map nor a leader changes.
+// After Settle, neither the map nor any leader changes.
 func TestSettledMeansAtRest(t *testing.T) {
 	t.Parallel()
 	Virtual(t, func(t *testing.T, c *Cluster) {

@@ -22,17 +22,16 @@ const (
 	devBlocks  = 100
 )
 
-// Block returns the first of BlockPorts free ports in a row. They belong to the test until it ends,
-// also while nobody listens there, so a server can restart at them.
+// Block returns the first of BlockPorts consecutive free ports. They belong to the test until it ends, even while
+// nothing listens on them, so a server can restart there.
 //
-// The port behind the block stays open meanwhile. It is the lock that keeps tests of other
-// processes away.
+// The port after the block stays open in the meantime. It is the lock that keeps the tests of other processes away.
 func Block(t testing.TB) int {
 	t.Helper()
 	return reserve(t, blockFirst, blocks, BlockPorts)
 }
 
-// DevBlock is Block with DevPorts ports: a --base-port for up to four nodes.
+// DevBlock is like Block with DevPorts ports. The result is a --base-port for up to four nodes.
 func DevBlock(t testing.TB) int {
 	t.Helper()
 	return reserve(t, devFirst, devBlocks, DevPorts)

@@ -8,8 +8,8 @@ import (
 
 // Closed returns an address on loopback that refuses connections. The test may listen there later.
 //
-// A port that is merely closed may go to the next listener on port 0, of any process. So a connection
-// stays open at this one until the test ends.
+// A port that is merely closed may be assigned to any process that listens on port 0. To prevent that, a connection
+// stays open on this port until the test ends.
 func Closed(t testing.TB) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

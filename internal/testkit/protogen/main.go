@@ -39,7 +39,8 @@ func main() {
 type plugin struct {
 	name      string
 	parameter string
-	only      []string // base names of the files to run it on; nil: all
+	// only lists the base names of the files to run the plugin on. If it is nil, the plugin runs on all files.
+	only []string
 }
 
 // plugins generate the messages, the services, and an encoding without reflection for the most

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Deadline is how long a test waits for something that has to happen. Only a bug reaches it, also
-// on a busy machine.
+// Deadline is how long a test waits for something that has to happen. Even on a busy machine, only a bug makes a
+// test reach it.
 const Deadline = 2 * time.Minute
 
 // The pause between two checks doubles from pauseMin to pauseMax.
@@ -38,7 +38,7 @@ func NoError(t testing.TB, check func() error) {
 	Within(t, Deadline, check)
 }
 
-// Within is NoError with a longer limit, for long work.
+// Within is like NoError, with the given limit instead of Deadline.
 func Within(t testing.TB, limit time.Duration, check func() error) {
 	t.Helper()
 	if err := Poll(limit, check); err != nil {
@@ -46,7 +46,8 @@ func Within(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Promised is NoError for a promise, in virtual time: check must have returned nil within the limit.
+// Promised is like Within, for a time that the product promises. It also fails if check succeeds only after the
+// limit. Use it in virtual time.
 func Promised(t testing.TB, limit time.Duration, check func() error) {
 	t.Helper()
 	began := time.Now()
@@ -56,8 +57,8 @@ func Promised(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Poll calls check until it returns nil or a [Final] error, or until a call that began at the limit
-// or later has failed. So a process that stood still gets one more look. Any goroutine may call it.
+// Poll calls check until it returns nil or a [Final] error, or until a call that began at the limit or later has
+// failed. So a process that was suspended gets one more check. Any goroutine may call it.
 func Poll(limit time.Duration, check func() error) error {
 	end := time.Now().Add(limit)
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
@@ -76,7 +77,7 @@ func Poll(limit time.Duration, check func() error) error {
 	}
 }
 
-// Final marks an error that waiting cannot mend.
+// Final marks an error that further waiting cannot fix, so that polling stops.
 func Final(err error) error { return final{err} }
 
 type final struct{ error }

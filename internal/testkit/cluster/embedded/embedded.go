@@ -40,14 +40,15 @@ type Node interface {
 	Stop(ctx context.Context) error
 }
 
-// Options are those of node.Options that the backend chooses.
+// Options are the fields of node.Options that the backend chooses.
 type Options struct {
 	Name, DataDir, Zone                          string
 	Listen, GossipListen, RespListen, HTTPListen string
 	Join                                         []string
 	Logger                                       *slog.Logger
-	Network                                      gossip.Network   // nil on loopback
-	Clock                                        func() time.Time // likewise
+	// Network and Clock are nil on loopback.
+	Network gossip.Network
+	Clock   func() time.Time
 }
 
 // Starter starts node i.
@@ -63,8 +64,10 @@ type Cluster[N Node] struct {
 	start   Starter[N]
 	clients *memnet.Host
 	log     *tail
-	lives   map[int]*life[N] // the last of each node
-	ending  sync.WaitGroup   // nodes that were killed, and still close their stores
+	// lives holds the latest run of each node.
+	lives map[int]*life[N]
+	// ending tracks the nodes that were killed and are still closing their stores.
+	ending sync.WaitGroup
 }
 
 // OnLoopback returns a cluster without nodes, in real time. A node that is killed there still closes its stores.
@@ -89,7 +92,7 @@ func (c *Cluster[N]) close() {
 	}
 }
 
-// Node returns a node that runs, or has run last.
+// Node returns the latest instance of node i, whether or not it is running.
 func (c *Cluster[N]) Node(i int) N { return c.lives[i].node }
 
 // Failure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
@@ -138,7 +141,7 @@ func (b backend[N]) Launch(i int) cluster.Life {
 	if err != nil {
 		b.t.Fatalf("start %s: %v", o.Name, err)
 	}
-	l := &life[N]{c: b.Cluster, place: b.Nodes[i], node: n}
+	l := &life[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
 	l.host, _ = o.Network.(*memnet.Host)
 	b.lives[i] = l
 	return l
@@ -173,7 +176,8 @@ const tailLines = 200
 
 // tail keeps the last lines that were written to it. Each write is a line.
 type tail struct {
-	mu    sync.Mutex // guards lines
+	// mu guards lines.
+	mu    sync.Mutex
 	lines []string
 }
 

@@ -20,36 +20,38 @@ import (
 
 // life implements cluster.Life.
 type life[N Node] struct {
-	c      *Cluster[N]
-	place  *cluster.Node
-	node   N
-	host   *memnet.Host // nil on loopback
-	ended  atomic.Bool
-	failed bool // as the test expects, so its stores need not close in order
+	c    *Cluster[N]
+	spec *cluster.Node
+	node N
+	// host is nil on loopback.
+	host  *memnet.Host
+	ended atomic.Bool
+	// failed is true if the node has failed as the test expected. Its stores may then fail to close.
+	failed bool
 }
 
 func (l *life[N]) Runs() bool { return !l.ended.Load() }
 
 func (l *life[N]) Ready() error {
 	if !l.Runs() {
-		return wait.Final(fmt.Errorf("%s does not run", l.place.Name))
+		return wait.Final(fmt.Errorf("%s does not run", l.spec.Name))
 	}
 	select {
 	case err := <-l.node.Failed():
-		return wait.Final(fmt.Errorf("%s has failed: %w", l.place.Name, err))
+		return wait.Final(fmt.Errorf("%s has failed: %w", l.spec.Name, err))
 	default:
 	}
 	if waiting := l.node.WaitingFor(); len(waiting) > 0 {
-		return fmt.Errorf("%s waits for %s", l.place.Name, strings.Join(waiting, ", "))
+		return fmt.Errorf("%s waits for %s", l.spec.Name, strings.Join(waiting, ", "))
 	}
 	return nil
 }
 
-// checkHealth reports a failure that the test has not asked for.
+// checkHealth fails the test if the node has failed unexpectedly.
 func (l *life[N]) checkHealth() {
 	select {
 	case err := <-l.node.Failed():
-		l.c.t.Errorf("%s has failed: %v", l.place.Name, err)
+		l.c.t.Errorf("%s has failed: %v", l.spec.Name, err)
 	default:
 	}
 }
@@ -65,15 +67,15 @@ func (l *life[N]) end() {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	if err := l.node.Stop(ctx); err != nil && !l.failed {
-		l.c.t.Errorf("stop %s: %v", l.place.Name, err)
+		l.c.t.Errorf("stop %s: %v", l.spec.Name, err)
 	}
 }
 
-// Kill takes no virtual time. Goroutines cannot be killed, so the node loses its network, and goes on
-// in a directory that nobody will use again. Its next start gets a copy of that directory, made while
-// every goroutine waits. That is what the kernel keeps of a killed process.
+// Kill takes no virtual time. Goroutines cannot be killed, so the node loses its network and keeps running in a
+// directory that is never used again. Its next start gets a copy of that directory, made while every goroutine is
+// blocked. The copy has what the kernel would keep of a killed process.
 //
-// On loopback the node stops without handing anything over. The caller may take its network first.
+// On loopback, the node stops without handing over its leaderships. The caller may cut off its network first.
 func (l *life[N]) Kill() {
 	t := l.c.t
 	t.Helper()
@@ -85,17 +87,18 @@ func (l *life[N]) Kill() {
 		l.end()
 		return
 	}
-	old, kept := l.place.DataDir, filepath.Join(t.TempDir(), l.place.Name)
+	old, kept := l.spec.DataDir, filepath.Join(t.TempDir(), l.spec.Name)
 	synctest.Wait()
 	if err := copyDir(kept, old); err != nil {
 		t.Fatal(err)
 	}
 	l.host.Kill()
 	l.ended.Store(true)
-	l.place.DataDir = kept
+	l.spec.DataDir = kept
 	l.c.ending.Go(func() {
 		l.end()
-		os.RemoveAll(old) // or else the test's cleanup does
+		// If this fails, the test's cleanup removes the directory.
+		os.RemoveAll(old)
 	})
 }
 
@@ -112,7 +115,7 @@ func copyDir(to, from string) error {
 	})
 }
 
-// copyFile leaves holes for zeros, because ballast and new segments are large, and have nothing else.
+// copyFile makes a sparse copy, because the ballast file and new segments are large and contain only zeros.
 func copyFile(to, from string) error {
 	source, err := os.Open(from)
 	if err != nil {

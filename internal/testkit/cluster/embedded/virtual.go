@@ -14,10 +14,10 @@ import (
 const ClientHost = "10.1.0.1"
 
 const (
-	// hangsAfter ends a test that waits for ever. Nodes keep the time running, so the runtime sees no
+	// hangsAfter ends a test that would wait forever. Nodes keep virtual time running, so the runtime detects no
 	// deadlock.
 	hangsAfter = time.Hour
-	// lingerMax is how long goroutines may outlive their node. After it, one that is left fails the test.
+	// lingerMax is how long goroutines may outlive their node. A goroutine that is left after that fails the test.
 	lingerMax = time.Minute
 )
 
@@ -26,7 +26,8 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 	t.Helper()
 	now := time.Now()
 	bubble.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(now)) // a bubble begins in the year 2000, before the process and its certificates
+		// A bubble begins in the year 2000, before the process started and its certificates became valid.
+		time.Sleep(time.Until(now))
 		test(t, InBubble(t, start))
 	})
 }
@@ -65,8 +66,8 @@ func (c *Cluster[N]) Isolate(i int) {
 	}
 }
 
-// Unplug cuts a node off from all other nodes and from the clients. To them it is like a machine that
-// has died or a process that stands still.
+// Unplug cuts a node off from all other nodes and from the clients. To them it looks like a dead machine or a
+// frozen process.
 func (c *Cluster[N]) Unplug(i int) {
 	c.Isolate(i)
 	c.Net.Cut(c.Nodes[i].Host, ClientHost)

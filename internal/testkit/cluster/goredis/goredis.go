@@ -1,5 +1,5 @@
-// Package goredis connects go-redis to a cluster of the harness. It is a package of its own, because
-// each package that sees the types of go-redis takes seconds longer to compile.
+// Package goredis connects go-redis to a cluster of the harness. It is a separate package, because every package
+// that uses the types of go-redis takes seconds longer to compile.
 package goredis
 
 import (
@@ -19,7 +19,7 @@ func At(t testing.TB, c *cluster.Cluster, i int) *redis.Client {
 	return With(t, c, redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
 }
 
-// With is At with the given address, login and certificates.
+// With is like At, with the given address, login and certificates.
 func With(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.Client {
 	config := o.TLSConfig
 	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
