@@ -26,15 +26,16 @@ type Answer struct {
 	Locked bool
 	// Split is set with CodeBusy if the programs of a batch must be proposed separately.
 	Split bool
-	// Restored is set for Close, Hold and Open if all groups have loaded their part of the backup. Some of them may
-	// already be open.
+	// Restored is set in the answers to Close, Hold and Open if all groups have loaded their part of the backup. Some
+	// of the groups may already be open to clients again.
 	Restored bool
 	Results  []Result
-	// Birth is set with CodeSessionExpired. It is a birth time that the group accepts for a new session, or 0 if
-	// unknown.
+	// Birth is set with CodeSessionExpired. It is a creation time that the group accepts in the ID of a new session, or
+	// 0 if no such time is known.
 	Birth int64
 
-	// Round is set for a Close with ForFollow. It is the first Load.Round that the caller may use.
+	// Round is set in the answer to a Close with the reason ForFollow. It is the first fencing token (Load.Round) that
+	// the caller may use.
 	Round uint64
 
 	// The remaining fields are set for the steps of a transaction.
@@ -80,8 +81,8 @@ type Pair struct {
 	Record
 }
 
-// closed is the answer that is recorded for a number whose write must never be applied.
-func closed(message string) *Answer {
+// closedAnswer returns the answer that is recorded for a sequence number whose write must never be applied.
+func closedAnswer(message string) *Answer {
 	return &Answer{Outcome: OutcomeNotApplied, Message: message}
 }
 

@@ -9,9 +9,9 @@ import (
 
 // applyWrite applies a write. If the write is a retry, it returns the recorded answer instead.
 func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
-	sh, refused := m.serving(w.Shard)
-	if refused != nil {
-		return refused, nil
+	sh, refusal := m.serving(w.Shard)
+	if refusal != nil {
+		return refusal, nil
 	}
 	if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
 		return refuseLocked(sh), nil
@@ -33,11 +33,11 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	// A write must not acknowledge its own sequence number, or its answer would be discarded after a restart. The
 	// server refuses such writes, but applying one must not fail.
 	n := number{shard: sh, id: w.Session.ID, seq: w.Session.Seq, lowest: min(w.Session.Lowest, w.Session.Seq)}
-	s, a, err := m.open(b, n)
-	if s == nil && err == nil && a.Replayed {
+	sess, a, err := m.open(b, n)
+	if sess == nil && err == nil && a.Replayed {
 		return m.completeAnswer(b, w, sh, a)
 	}
-	if s == nil {
+	if sess == nil {
 		return a, err
 	}
 	a, err = m.runWrite(b, w, sh)
@@ -45,12 +45,12 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 		return nil, err
 	}
 	omitLargeValue(w, a)
-	kept := a
+	recorded := a
 	if a.Refused != CodeOK {
 		// Close the sequence number, so that a retry of the refused write cannot take effect.
-		kept = closed(a.Message)
+		recorded = closedAnswer(a.Message)
 	}
-	return a, m.record(b, s, n, kept)
+	return a, m.record(b, sess, n, recorded)
 }
 
 // clearsTooMuch reports whether one of the branches clears more keys than a move can keep up
@@ -65,11 +65,11 @@ func (m *Machine) clearsTooMuch(b *statestore.Batch, w *Write, sh *Shard) (bool,
 }
 
 // applyPlain applies a write that has no sequence number. The shard's write count is normally persisted with the
-// recorded answer. Such a write has none, so the shard's record is saved instead.
+// recorded answer. A write without a number has no recorded answer, so the shard's record is saved instead.
 func (m *Machine) applyPlain(b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
-	before := sh.Writes
+	writesBefore := sh.Writes
 	a, err := m.runWrite(b, w, sh)
-	if sh.Writes != before {
+	if sh.Writes != writesBefore {
 		m.save(sh)
 	}
 	return a, err
@@ -81,7 +81,7 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 		m.prefetchParts(TxnPart{Shard: sh.ID, Compares: w.Compares, Ops: w.Ops})
 	}
 	x := m.scratch.effectsOn(b, sh, m.state.Time, m)
-	x.asIs = w.asIs
+	x.keepUnsplit = w.keepUnsplit
 	defer func() { m.scratch.spent += x.bytesRead }()
 	compared := true
 	for _, c := range w.Compares {
@@ -89,8 +89,8 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 		if err != nil {
 			return nil, err
 		}
-		if why := exceededLimit(x.bytesRead, 0, limits.EntryResultBytesMax); why != "" {
-			return Refuse(CodeInvalid, why), nil
+		if overLimit := exceededLimit(x.bytesRead, 0, limits.EntryResultBytesMax); overLimit != "" {
+			return Refuse(CodeInvalid, overLimit), nil
 		}
 		compared = compared && holds
 	}
@@ -98,18 +98,18 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	if !compared {
 		branch = w.Otherwise
 	}
-	why, err := x.checkBudget(branch)
+	overLimit, err := x.checkBudget(branch)
 	if err != nil {
 		return nil, err
 	}
-	if why != "" {
-		return Refuse(CodeInvalid, why), nil
+	if overLimit != "" {
+		return Refuse(CodeInvalid, overLimit), nil
 	}
 	a := m.scratch.newAnswer(len(branch))
 	a.Compared = compared
-	paged := sh.Paged
+	wasPaged := sh.Paged
 	err = x.run(branch, a.Results)
-	if sh.Paged != paged {
+	if sh.Paged != wasPaged {
 		m.save(sh)
 	}
 	for i := range a.Results {

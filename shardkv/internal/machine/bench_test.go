@@ -17,7 +17,7 @@ import (
 //	go test -bench Apply ./shardkv/internal/machine
 func BenchmarkApply(b *testing.B) {
 	value := string(make([]byte, 256))
-	for name, make := range map[string]func(i int) *Write{
+	for name, newWrite := range map[string]func(i int) *Write{
 		"put": func(i int) *Write { return plain(0, put(fmt.Sprint("key", i%10_000), value)) },
 		"put-numbered": func(i int) *Write {
 			return numbered(0, alice, uint64(i+1), uint64(max(1, i-64)), put(fmt.Sprint("key", i%10_000), value))
@@ -33,7 +33,7 @@ func BenchmarkApply(b *testing.B) {
 				b.StopTimer()
 				e := entry{stamp: epoch}
 				for j := range entrySize {
-					e.commands = append(e.commands, EncodeCommand(make(i+j)))
+					e.commands = append(e.commands, EncodeCommand(newWrite(i+j)))
 				}
 				b.StartTimer()
 				r.apply(b, e)
@@ -59,7 +59,7 @@ func benchmarkApplyPut(b *testing.B, r *rig) {
 	entries := make([]entry, batch)
 	b.ReportAllocs()
 	b.ResetTimer()
-	from := processorTime(b)
+	cpuBefore := processorTime(b)
 	for i := 0; i < b.N; i += entrySize * batch {
 		puts.arena.b = puts.arena.b[:0]
 		for e := range entries {
@@ -74,7 +74,7 @@ func benchmarkApplyPut(b *testing.B, r *rig) {
 			r.model.Flush()
 		}
 	}
-	b.ReportMetric(float64(processorTime(b)-from)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(processorTime(b)-cpuBefore)/float64(b.N), "cpu-ns/op")
 }
 
 func processorTime(b *testing.B) time.Duration {
@@ -115,14 +115,14 @@ func (p *putSource) next() []byte {
 	p.write.Shard = shardmap.ShardID(shard)
 	p.write.Session = Session{ID: SessionID{Client: uint64(client + 1), Birth: epoch}, Seq: *seq, Lowest: *seq}
 	binary.BigEndian.PutUint64(p.write.Ops[0].Key, uint64(p.n*7919%1_000_000))
-	at := p.n * 104_729 % (len(p.noise) - 256)
-	p.write.Ops[0].Value = p.noise[at : at+256]
+	offset := p.n * 104_729 % (len(p.noise) - 256)
+	p.write.Ops[0].Value = p.noise[offset : offset+256]
 	p.n++
-	from := len(p.arena.b)
+	start := len(p.arena.b)
 	p.arena.byte(commandVersion)
 	p.arena.byte(commandWrite)
 	p.write.encode(&p.arena)
-	return p.arena.b[from:len(p.arena.b):len(p.arena.b)]
+	return p.arena.b[start:len(p.arena.b):len(p.arena.b)]
 }
 
 // BenchmarkHistory measures what the history adds to a write: events of 256 bytes, in batches
@@ -152,15 +152,15 @@ func BenchmarkTransaction(b *testing.B) {
 	b.Run("transaction", func(b *testing.B) { benchmarkTransaction(b, true) })
 }
 
-func benchmarkTransaction(b *testing.B, together bool) {
+func benchmarkTransaction(b *testing.B, asTransaction bool) {
 	const entrySize = 64
 	r := newPebbleRig(b)
 	r.assignShards(b, epoch, 2)
-	r.raise(b, epoch)
+	r.raiseToHighestLevel(b, epoch)
 	value := make([]byte, 256)
 	b.ReportAllocs()
 	b.ResetTimer()
-	from := processorTime(b)
+	cpuBefore := processorTime(b)
 	for i := 0; i < b.N; i += entrySize {
 		entries := make([]entry, 4)
 		for e := range entries {
@@ -173,18 +173,18 @@ func benchmarkTransaction(b *testing.B, together bool) {
 			s := Session{ID: SessionID{Client: 1 + seq%entrySize, Birth: epoch}, Seq: seq, Lowest: seq}
 			key := binary.BigEndian.AppendUint64(make([]byte, 0, 16), seq*7919%1_000_000)
 			ops := []Op{{Kind: OpPut, Key: key, Value: value}}
-			if !together {
+			if !asTransaction {
 				add(0, &Write{Shard: 0, Session: s, Ops: ops})
 				add(1, &Write{Shard: 1, Session: s, Ops: ops})
 				continue
 			}
-			at, home := TxnNumber{Shard: 0, ID: s.ID, Seq: seq}, TxnNumber{Shard: 1, ID: s.ID, Seq: seq}
+			participant, home := TxnNumber{Shard: 0, ID: s.ID, Seq: seq}, TxnNumber{Shard: 1, ID: s.ID, Seq: seq}
 			homes = append(homes, home)
 			add(0, &Prepare{Shard: 0, Session: s, Home: home, Parts: []TxnPart{{Shard: 0, Ops: ops}}})
-			add(1, &Decide{Shard: 1, Session: s, Verdict: VerdictCompared, Participants: []TxnNumber{at}, Parts: []TxnPart{{Shard: 1, Ops: ops}}})
-			add(2, &Resolve{Number: at, Verdict: VerdictCompared})
+			add(1, &Decide{Shard: 1, Session: s, Verdict: VerdictCompared, Participants: []TxnNumber{participant}, Parts: []TxnPart{{Shard: 1, Ops: ops}}})
+			add(2, &Resolve{Number: participant, Verdict: VerdictCompared})
 		}
-		if together {
+		if asTransaction {
 			add(3, &Forget{Homes: homes})
 		}
 		for _, e := range entries {
@@ -193,5 +193,5 @@ func benchmarkTransaction(b *testing.B, together bool) {
 			}
 		}
 	}
-	b.ReportMetric(float64(processorTime(b)-from)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(processorTime(b)-cpuBefore)/float64(b.N), "cpu-ns/op")
 }

@@ -24,11 +24,12 @@ type budget struct {
 	// sizes has an upper bound on the size of each key's value after the operations added so far.
 	sizes map[string]int
 	// large is the set of keys that hold large strings after those operations. It is nil until one is found.
-	large  map[string]bool
-	work   int
-	answer int
-	// written is an upper bound on the bytes written so far.
-	written int
+	large map[string]bool
+	// workBytes is an upper bound on the bytes read and written so far, and answerBytes on the size of the results.
+	workBytes   int
+	answerBytes int
+	// writtenBytesBytes is an upper bound on the bytes written so far.
+	writtenBytes int
 	// removes is true if an operation may have removed keys, which makes the result of a later scan unpredictable.
 	removes bool
 }
@@ -47,36 +48,36 @@ func (v *shardView) checkBudget(ops []Op) (string, error) {
 	if !needsBudget(ops) {
 		return "", nil
 	}
-	b := budget{view: v, sizes: make(map[string]int), work: v.bytesRead, answer: v.resultHead * len(ops)}
+	b := budget{view: v, sizes: make(map[string]int), workBytes: v.bytesRead, answerBytes: v.resultHead * len(ops)}
 	return b.addAll(ops)
 }
 
 // addAll adds operations until a limit is exceeded. It returns a message about that limit, or "" if all operations fit.
-func (b *budget) addAll(ops []Op) (why string, err error) {
+func (b *budget) addAll(ops []Op) (overLimit string, err error) {
 	for i := range ops {
 		if err := b.add(&ops[i]); err != nil {
 			return "", err
 		}
-		if why := exceededLimit(b.work, b.answer, limits.EntryResultBytesMax); why != "" {
-			return why, nil
+		if overLimit := exceededLimit(b.workBytes, b.answerBytes, limits.EntryResultBytesMax); overLimit != "" {
+			return overLimit, nil
 		}
 	}
 	return "", nil
 }
 
-// exceededLimit returns an error message if work or answer is over its limit, and "" otherwise.
-func exceededLimit(work, answer, answerMax int) string {
+// exceededLimit returns an error message if workBytes or answerBytes is over its limit, and "" otherwise.
+func exceededLimit(workBytes, answerBytes, answerBytesMax int) string {
 	switch {
-	case answer > answerMax:
-		return fmt.Sprintf("the results pass %d bytes: ask for less at once", answerMax)
-	case work > limits.RequestWorkBytesMax:
+	case answerBytes > answerBytesMax:
+		return fmt.Sprintf("the results pass %d bytes: ask for less at once", answerBytesMax)
+	case workBytes > limits.RequestWorkBytesMax:
 		return fmt.Sprintf("the request reads and writes more than %d bytes: ask for less at once", limits.RequestWorkBytesMax)
 	}
 	return ""
 }
 
 // needsBudget reports whether the operations need an estimate. A single operation enforces its own limits, and the cost
-// of blind puts is bounded by the size of the request.
+// of puts that read nothing is bounded by the size of the request.
 func needsBudget(ops []Op) bool {
 	if len(ops) < 2 {
 		return false
@@ -118,45 +119,45 @@ func (b *budget) add(o *Op) error {
 	b.removes = b.removes || o.ExpireAt != 0
 	switch {
 	case o.Kind == OpClear:
-		b.work += clearWork
+		b.workBytes += clearWork
 		b.removes = true
 		return nil
 	case o.Kind == OpScan:
-		b.work += pageReadBytesMax
+		b.workBytes += pageReadBytesMax
 		if o.Span.CountOnly {
 			return nil
 		}
 		return b.addPage(o.Span)
 	case o.blind():
-		b.work += len(o.Value)
-		b.written += len(o.Value)
+		b.workBytes += len(o.Value)
+		b.writtenBytes += len(o.Value)
 		b.sizes[string(o.Key)] = len(o.Value)
 		delete(b.large, string(o.Key))
 		return nil
 	}
-	n, err := b.size(o.Key)
+	oldSize, err := b.size(o.Key)
 	if err != nil {
 		return err
 	}
 	limit := b.view.stringMax(o.Key)
-	grown := o.growth(n, limit)
+	newSize := o.bytesWritten(oldSize, limit)
 	switch large := b.large[string(o.Key)]; {
 	case large && o.Kind == OpAppend:
-		b.work += appendWork + 2*len(o.Value)
-		b.written += len(o.Value)
-	case large && !o.answersValue():
+		b.workBytes += appendWork + 2*len(o.Value)
+		b.writtenBytes += len(o.Value)
+	case large && !o.returnsValue():
 		// The operation neither reads nor writes the string's pages.
-		b.work += o.growth(0, limit)
-		b.written += o.growth(0, limit)
+		b.workBytes += o.bytesWritten(0, limit)
+		b.writtenBytes += o.bytesWritten(0, limit)
 	default:
-		b.work += n + grown
-		b.written += grown
+		b.workBytes += oldSize + newSize
+		b.writtenBytes += newSize
 	}
 	b.removes = b.removes || o.Kind == OpDelete || o.Kind == OpExpire
-	if o.answersValue() {
-		b.answer += n
+	if o.returnsValue() {
+		b.answerBytes += oldSize
 	}
-	b.sizes[string(o.Key)] = max(n, grown)
+	b.sizes[string(o.Key)] = max(oldSize, newSize)
 	if o.Kind == OpPut || o.Kind == OpDelete {
 		delete(b.large, string(o.Key))
 	}
@@ -167,23 +168,23 @@ func (b *budget) add(o *Op) error {
 // write. If earlier operations may remove keys, the page is unpredictable, so the maximum page size is added.
 func (b *budget) addPage(s Span) error {
 	if b.removes {
-		b.answer += pageBytesMax
+		b.answerBytes += pageBytesMax
 		return nil
 	}
 	page, _, err := b.view.scan(s)
 	if err != nil {
 		return err
 	}
-	b.answer += b.written
+	b.answerBytes += b.writtenBytes
 	for i := range page.Pairs {
-		b.answer += 64 + len(page.Pairs[i].Key) + len(page.Pairs[i].Value)
+		b.answerBytes += 64 + len(page.Pairs[i].Key) + len(page.Pairs[i].Value)
 	}
 	return nil
 }
 
-// growth returns an upper bound on the bytes that the operation writes. n is the size of the key's current value, and
-// limit is the maximum size of a string.
-func (o *Op) growth(n, limit int) int {
+// bytesWritten returns an upper bound on the bytes that the operation writes. n is the size of the key's current value,
+// and limit is the maximum size of a string.
+func (o *Op) bytesWritten(n, limit int) int {
 	switch o.Kind {
 	case OpPut:
 		return len(o.Value)
@@ -199,8 +200,8 @@ func (o *Op) growth(n, limit int) int {
 	return 0
 }
 
-// answersValue reports whether the result may contain the key's stored value.
-func (o *Op) answersValue() bool {
+// returnsValue reports whether the result may contain the key's stored value.
+func (o *Op) returnsValue() bool {
 	switch o.Kind {
 	case OpGet:
 		return !o.NoValue

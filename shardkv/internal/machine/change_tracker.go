@@ -18,6 +18,7 @@ type changeTracker struct {
 	index raft.Index
 	// ordinal counts the touches of that entry.
 	ordinal uint32
+	// imports lists the unverified imports whose records must be saved with the current batch.
 	imports []*Shard
 }
 
@@ -34,8 +35,8 @@ func (sh *Shard) runningDigest() *CopyDigest {
 	switch {
 	case sh.Unverified:
 		return &sh.imported.Digest
-	case sh.export != nil && sh.export.base != nil:
-		return &sh.export.since
+	case sh.export != nil && sh.export.scan != nil:
+		return &sh.export.delta
 	}
 	return nil
 }
@@ -65,11 +66,11 @@ func (t *changeTracker) markImportDirty(sh *Shard) {
 	}
 }
 
-// key records that a key is about to change. at is its key in the store. The slices in record form the new record when
-// concatenated. record is nil if the key is being deleted.
-func (t *changeTracker) key(b *statestore.Batch, sh *Shard, at, key []byte, record ...[]byte) error {
+// noteKey records that a key is about to change. storeKey is its key in the store. The slices in record form the new
+// record when concatenated. record is nil if the key is being deleted.
+func (t *changeTracker) noteKey(b *statestore.Batch, sh *Shard, storeKey, key []byte, record ...[]byte) error {
 	if d := sh.runningDigest(); d != nil {
-		old, ok, err := b.Get(at)
+		old, ok, err := b.Get(storeKey)
 		if err != nil {
 			return err
 		}
@@ -88,8 +89,8 @@ func (t *changeTracker) key(b *statestore.Batch, sh *Shard, at, key []byte, reco
 	return nil
 }
 
-// answer records that an answer was stored.
-func (t *changeTracker) answer(b *statestore.Batch, sh *Shard, id SessionID, seq uint64, stored []byte) error {
+// noteAnswer records that an answer was stored.
+func (t *changeTracker) noteAnswer(b *statestore.Batch, sh *Shard, id SessionID, seq uint64, stored []byte) error {
 	_, content, err := decodeAnswerHead(stored)
 	if err != nil {
 		return err
@@ -103,8 +104,8 @@ func (t *changeTracker) answer(b *statestore.Batch, sh *Shard, id SessionID, seq
 	return nil
 }
 
-// dropped removes acknowledged answers from the digest. It must be called before their slots are overwritten.
-func (t *changeTracker) dropped(b *statestore.Batch, sh *Shard, id SessionID, answers []keptAnswer) error {
+// noteDropped removes acknowledged answers from the digest. It must be called before their slots are overwritten.
+func (t *changeTracker) noteDropped(b *statestore.Batch, sh *Shard, id SessionID, answers []keptAnswer) error {
 	d := sh.runningDigest()
 	if d == nil {
 		return nil
@@ -124,47 +125,47 @@ func (t *changeTracker) dropped(b *statestore.Batch, sh *Shard, id SessionID, an
 // clears all keys.
 const clearsMax = 10_000
 
-// cleared records that a span is about to be cleared. stored lists the span's ranges in the store.
-func (t *changeTracker) cleared(b *statestore.Batch, sh *Shard, s Span, stored []storedRange) error {
+// noteCleared records that a span is about to be cleared. stored lists the span's ranges in the store.
+func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, stored []storedRange) error {
 	var e encoder
 	s.encode(&e)
 	t.touch(b, sh, itemSpan, e.b)
 	t.markImportDirty(sh)
 	d := sh.runningDigest()
-	if s.whole() {
+	if s.unbounded() {
 		if d != nil {
 			d.Keys = Sum{}
 		}
 		if sh.export != nil {
-			sh.export.cleared = sh.export.base != nil
+			sh.export.cleared = sh.export.scan != nil
 		}
 		if sh.Unverified {
 			sh.imported.cleared = true
 		}
 		return nil
 	}
-	for _, keys := range stored {
+	for _, keyRange := range stored {
 		if d == nil {
 			break
 		}
-		if err := t.clearedKeys(b, sh, d, keys); err != nil {
+		if err := t.noteClearedKeys(b, sh, d, keyRange); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (t *changeTracker) clearedKeys(b *statestore.Batch, sh *Shard, d *CopyDigest, keys storedRange) error {
-	var gone [][]byte
-	it := b.Iter(keys.lo, keys.hi)
+func (t *changeTracker) noteClearedKeys(b *statestore.Batch, sh *Shard, d *CopyDigest, keyRange storedRange) error {
+	var deletedKeys [][]byte
+	it := b.Iter(keyRange.lo, keyRange.hi)
 	for ok := it.First(); ok; ok = it.Next() {
 		d.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
 		if sh.Unverified {
-			gone = append(gone, bytes.Clone(it.Key()[spaceBytes:]))
+			deletedKeys = append(deletedKeys, bytes.Clone(it.Key()[spaceBytes:]))
 		}
 	}
 	err := it.Close()
-	for _, key := range gone {
+	for _, key := range deletedKeys {
 		b.Set(append(appendSpace(nil, kindTombstone, sh.ID, sh.Incarnation), key...), nil)
 	}
 	return err

@@ -22,18 +22,18 @@ func newRigAtHighestLevel(t fataler, n int) *rig {
 	t.Helper()
 	r := newRig(t)
 	r.assignShards(t, epoch, n)
-	r.raise(t, epoch)
+	r.raiseToHighestLevel(t, epoch)
 	return r
 }
 
-func (r *rig) raise(t fataler, stamp int64) {
+func (r *rig) raiseToHighestLevel(t fataler, stamp int64) {
 	t.Helper()
 	if a := r.applyOne(t, stamp, &RaiseLevel{Level: protocol.Highest}); a.Refused != CodeOK || r.machine.Level() != protocol.Highest {
 		t.Fatalf("the level was not raised: %s", a.Message)
 	}
 }
 
-func putFor(key string, ttl int64) Op {
+func putWithTTL(key string, ttl int64) Op {
 	return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), TTL: ttl}
 }
 
@@ -47,13 +47,13 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 		const keys = 1500
 		fill := entry{stamp: epoch}
 		for i := range keys {
-			fill.commands = append(fill.commands, EncodeCommand(plain(shardmap.ShardID(i%2), putFor(fmt.Sprint("k", i), 1+rng.Int64N(3*hour)))))
+			fill.commands = append(fill.commands, EncodeCommand(plain(shardmap.ShardID(i%2), putWithTTL(fmt.Sprint("k", i), 1+rng.Int64N(3*hour)))))
 		}
 		log := []entry{fill, newEntry(epoch+2*hour+rng.Int64N(expiryStep), TimeOnly{})}
 		for i := range 100 {
 			c := Command(TimeOnly{})
 			if rng.IntN(3) == 0 {
-				c = plain(shardmap.ShardID(rng.IntN(2)), putFor(fmt.Sprint("new", i), 1000+rng.Int64N(hour)))
+				c = plain(shardmap.ShardID(rng.IntN(2)), putWithTTL(fmt.Sprint("new", i), 1000+rng.Int64N(hour)))
 			}
 			log = append(log, newEntry(epoch+int64(10*i), c))
 		}
@@ -95,8 +95,8 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 		if steps != 1 || steady.machine.state.Time != log[len(log)-1].stamp {
 			t.Fatalf("seed %d: after %d steps the time is %d ms ahead", seed, steps, steady.machine.state.Time-log[len(log)-1].stamp)
 		}
-		if left := len(steady.visibleKeys(t)); left < keys/10 {
-			t.Fatalf("seed %d: %d keys are left: too few for the test to mean anything", seed, left)
+		if keysLeft := len(steady.visibleKeys(t)); keysLeft < keys/10 {
+			t.Fatalf("seed %d: %d keys are left: too few for the test to mean anything", seed, keysLeft)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 // visibleKeys returns the keys that a reader sees in all shards.
 func (r *rig) visibleKeys(t fataler) map[string]bool {
 	t.Helper()
-	all := make(map[string]bool)
+	keys := make(map[string]bool)
 	view, err := r.replica.View()
 	if err != nil {
 		t.Fatalf("view: %v", err)
@@ -113,24 +113,24 @@ func (r *rig) visibleKeys(t fataler) map[string]bool {
 	state, err := ReadGroup(view)
 	for _, sh := range r.machine.order {
 		err = errors.Join(err, EachKey(view, sh.ID, sh.Incarnation, state.Time, nil, nil, func(key []byte, _ Record) error {
-			all[string(key)] = true
+			keys[string(key)] = true
 			return nil
 		}))
 	}
 	if err != nil {
 		t.Fatalf("read: %v", err)
 	}
-	return all
+	return keys
 }
 
 // TestSmallDifferencesOfClocksDoNotShow checks that group time does not go back for a leader whose clock is only
 // slightly behind.
 func TestSmallDifferencesOfClocksDoNotShow(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	for _, x := range []struct{ stamp, time int64 }{{5000, 5000}, {4000, 5000}, {3999, 3999}, {3000, 3999}, {4500, 4500}} {
-		r.applyOne(t, epoch+x.stamp, TimeOnly{})
-		if got := r.machine.state.Time - epoch; got != x.time {
-			t.Errorf("after a stamp of %d the time is %d, want %d", x.stamp, got, x.time)
+	for _, test := range []struct{ stamp, time int64 }{{5000, 5000}, {4000, 5000}, {3999, 3999}, {3000, 3999}, {4500, 4500}} {
+		r.applyOne(t, epoch+test.stamp, TimeOnly{})
+		if got := r.machine.state.Time - epoch; got != test.time {
+			t.Errorf("after a stamp of %d the time is %d, want %d", test.stamp, got, test.time)
 		}
 	}
 }
@@ -141,15 +141,15 @@ func TestAnAbsoluteExpiryWaitsForTheTime(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	fill := entry{stamp: epoch}
 	for i := range 1000 {
-		fill.commands = append(fill.commands, EncodeCommand(plain(0, putFor(fmt.Sprint("k", i), 1000))))
+		fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), 1000))))
 	}
-	done := numbered(0, alice, 3, 1, Op{Kind: OpPut, Key: []byte("old"), Value: []byte("v"), ExpireAt: epoch + hour})
-	wantCode(t, r.applyOne(t, epoch, done), CodeOK)
+	appliedWrite := numbered(0, alice, 3, 1, Op{Kind: OpPut, Key: []byte("old"), Value: []byte("v"), ExpireAt: epoch + hour})
+	wantCode(t, r.applyOne(t, epoch, appliedWrite), CodeOK)
 	r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
 	w := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("new"), Value: []byte("v"), ExpireAt: epoch + hour})
 	wantCode(t, r.applyOne(t, epoch, w), CodeBusy)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, putFor("other", 1000))), CodeOK)
-	if a := r.applyOne(t, epoch, done); a.Refused != CodeOK || !a.Replayed {
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, putWithTTL("other", 1000))), CodeOK)
+	if a := r.applyOne(t, epoch, appliedWrite); a.Refused != CodeOK || !a.Replayed {
 		t.Errorf("a write that was applied got %s", show(a))
 	}
 	for r.machine.ahead() {
@@ -191,36 +191,36 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		wantNumber(t, r.applyOne(t, epoch, w), 1, false)
 		return r
 	}
-	move := func(t *testing.T, r *rig, handedAt func()) *rig {
-		to := newRig(t)
-		to.applyOne(t, epoch, &Birth{Generation: 1})
-		to.raise(t, epoch)
-		x := &migration{from: r, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-		x.must(to, t, MoveBeginImport, nil)
-		x.must(r, t, MoveBeginExport, nil)
+	move := func(t *testing.T, r *rig, beforeHandOff func()) *rig {
+		target := newRig(t)
+		target.applyOne(t, epoch, &Birth{Generation: 1})
+		target.raiseToHighestLevel(t, epoch)
+		x := &migration{from: r, to: target, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
+		x.mustApplyStep(target, t, MoveBeginImport, nil)
+		x.mustApplyStep(r, t, MoveBeginExport, nil)
 		for !x.pull(t, 1<<20) {
 		}
-		handedAt()
+		beforeHandOff()
 		x.handOver(t, 1<<20)
-		return to
+		return target
 	}
 	for name, end := range map[string]func(*testing.T, *rig) *rig{
 		"by the leader": func(t *testing.T, r *rig) *rig {
-			r.raise(t, epoch)
+			r.raiseToHighestLevel(t, epoch)
 			r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour})
 			return r
 		},
 		"by the time of level 1": func(t *testing.T, r *rig) *rig {
 			r.applyOne(t, epoch+hour, TimeOnly{})
-			r.raise(t, epoch)
+			r.raiseToHighestLevel(t, epoch)
 			return r
 		},
 		"by the time of level 1, in the entry that raises the level": func(t *testing.T, r *rig) *rig {
-			r.raise(t, epoch+hour)
+			r.raiseToHighestLevel(t, epoch+hour)
 			return r
 		},
 		"for lack of room": func(t *testing.T, r *rig) *rig {
-			r.raise(t, epoch)
+			r.raiseToHighestLevel(t, epoch)
 			r.machine.Limits.Sessions = 1
 			wantCode(t, r.applyOne(t, epoch+hour/2, numbered(0, SessionID{Client: 1, Birth: epoch + hour/2}, 1, 1, get("n"))), CodeOK)
 			r.machine.Limits.Sessions = 0
@@ -231,16 +231,16 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 			return move(t, r, func() {})
 		},
 		"by the leader of a source": func(t *testing.T, r *rig) *rig {
-			r.raise(t, epoch)
+			r.raiseToHighestLevel(t, epoch)
 			return move(t, r, func() { r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour}) })
 		},
 		"before a hand-off at level 1 that level 2 takes back": func(t *testing.T, r *rig) *rig {
 			r.applyOne(t, epoch+hour, TimeOnly{})
 			x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-			x.must(r, t, MoveBeginExport, nil)
-			x.must(r, t, MoveHandOff, nil)
-			r.raise(t, epoch)
-			x.must(r, t, MoveTakeBack, nil)
+			x.mustApplyStep(r, t, MoveBeginExport, nil)
+			x.mustApplyStep(r, t, MoveHandOff, nil)
+			r.raiseToHighestLevel(t, epoch)
+			x.mustApplyStep(r, t, MoveTakeBack, nil)
 			return r
 		},
 	} {
@@ -266,14 +266,14 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 // covers each level, and client clocks that are wrong in either direction.
 func TestARefusalTellsWhichBirthIsAccepted(t *testing.T) {
 	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
-		for _, off := range []int64{-100 * hour, -hour, 61_000, 25 * hour, 1 << 60} {
+		for _, clockError := range []int64{-100 * hour, -hour, 61_000, 25 * hour, 1 << 60} {
 			r := newRig(t)
 			r.assignShards(t, epoch, 1)
 			r.applyOne(t, epoch, &RaiseLevel{Level: level})
 			r.applyOne(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch - hour/2}, 1, 1, get("k")))
 			r.applyOne(t, epoch, &EndSessions{Over: epoch + hour})
-			a := r.applyOne(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + off}, 1, 1, get("k")))
-			if a.Refused == CodeOK && level > protocol.Level1 && off == 61_000 {
+			a := r.applyOne(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + clockError}, 1, 1, get("k")))
+			if a.Refused == CodeOK && level > protocol.Level1 && clockError == 61_000 {
 				continue
 			}
 			wantCode(t, a, CodeSessionExpired)
@@ -297,8 +297,8 @@ func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 		t.Errorf("%d sessions from the future were accepted", accepted)
 	}
 	for i := range 200 {
-		at := epoch + int64(i)*hour/10
-		wantCode(t, r.applyOne(t, at, numbered(0, SessionID{Client: uint64(i + 1000), Birth: at}, 1, 1, get("k"))), CodeOK)
+		stamp := epoch + int64(i)*hour/10
+		wantCode(t, r.applyOne(t, stamp, numbered(0, SessionID{Client: uint64(i + 1000), Birth: stamp}, 1, 1, get("k"))), CodeOK)
 	}
 }
 
@@ -307,24 +307,24 @@ func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 func TestAShardTakesNoTimeAlong(t *testing.T) {
 	from, to := newRigAtHighestLevel(t, 1), newRig(t)
 	to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
-	to.raise(t, epoch)
-	to.applyOne(t, epoch, plain(1, putFor("short", hour)))
+	to.raiseToHighestLevel(t, epoch)
+	to.applyOne(t, epoch, plain(1, putWithTTL("short", hour)))
 	fill := entry{stamp: epoch}
-	for i := range 2 * expiredAtHandOff {
-		fill.commands = append(fill.commands, EncodeCommand(plain(0, putFor(fmt.Sprint("k", i), hour))))
+	for i := range 2 * handOffExpiredMax {
+		fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), hour))))
 	}
-	fill.commands = append(fill.commands, EncodeCommand(plain(0, putFor("long", 10*hour))))
+	fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL("long", 10*hour))))
 	from.apply(t, fill)
 	x := &migration{from: from, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(to, t, MoveBeginImport, nil)
-	x.must(from, t, MoveBeginExport, nil)
+	x.mustApplyStep(to, t, MoveBeginImport, nil)
+	x.mustApplyStep(from, t, MoveBeginExport, nil)
 	for !x.pull(t, 1<<20) {
 	}
 	x.stamp = epoch + 2*hour
-	if a := x.at(from, t, MoveHandOff, nil); a.Refused != CodeBusy {
+	if a := x.applyStep(from, t, MoveHandOff, nil); a.Refused != CodeBusy {
 		t.Fatalf("a copy with expired keys was handed off: %s", show(a))
 	}
-	for x.at(from, t, MoveHandOff, nil).Refused == CodeBusy {
+	for x.applyStep(from, t, MoveHandOff, nil).Refused == CodeBusy {
 		from.restart(t)
 	}
 	x.stamp = epoch
@@ -338,30 +338,30 @@ func TestAShardTakesNoTimeAlong(t *testing.T) {
 // TestAShardWaitsForTheTime gives a shard to a group that is still removing keys that expired while its clocks were
 // ahead. The shard's keys have not expired, so the group must not serve the shard until its time is corrected.
 func TestAShardWaitsForTheTime(t *testing.T) {
-	// ahead puts the group's time two hours ahead of its clock, with more expired keys than one entry removes.
-	ahead := func(t *testing.T, r *rig) {
+	// putTimeAhead puts the group's time two hours ahead of its clock, with more expired keys than one entry removes.
+	putTimeAhead := func(t *testing.T, r *rig) {
 		fill := entry{stamp: epoch}
 		for i := range 1000 {
-			fill.commands = append(fill.commands, EncodeCommand(plain(1, putFor(fmt.Sprint("k", i), hour))))
+			fill.commands = append(fill.commands, EncodeCommand(plain(1, putWithTTL(fmt.Sprint("k", i), hour))))
 		}
 		r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
 	}
 	begin := func(t *testing.T) *migration {
 		from, to := newRigAtHighestLevel(t, 2), newRig(t)
 		to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
-		to.raise(t, epoch)
-		from.applyOne(t, epoch, plain(0, putFor("moved", hour)))
+		to.raiseToHighestLevel(t, epoch)
+		from.applyOne(t, epoch, plain(0, putWithTTL("moved", hour)))
 		x := &migration{from: from, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-		x.must(to, t, MoveBeginImport, nil)
-		x.must(from, t, MoveBeginExport, nil)
-		x.must(from, t, MoveHandOff, nil)
+		x.mustApplyStep(to, t, MoveBeginImport, nil)
+		x.mustApplyStep(from, t, MoveBeginExport, nil)
+		x.mustApplyStep(from, t, MoveHandOff, nil)
 		for !x.pull(t, 1<<20) {
 		}
 		return x
 	}
-	for name, serve := range map[string]func(*testing.T, *migration) (*rig, MoveKind, func(*MoveEntry)){
+	for name, servingStep := range map[string]func(*testing.T, *migration) (*rig, MoveKind, func(*MoveEntry)){
 		"at its target": func(t *testing.T, x *migration) (*rig, MoveKind, func(*MoveEntry)) {
-			return x.to, MoveActivate, x.handed(t)
+			return x.to, MoveActivate, x.handOffState(t)
 		},
 		"back at its source": func(_ *testing.T, x *migration) (*rig, MoveKind, func(*MoveEntry)) {
 			return x.from, MoveTakeBack, nil
@@ -372,23 +372,23 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := begin(t)
-			r, kind, fill := serve(t, x)
-			ahead(t, r)
-			refused := 0
-			for ; ; refused++ {
+			r, kind, fill := servingStep(t, x)
+			putTimeAhead(t, r)
+			refusals := 0
+			for ; ; refusals++ {
 				before := r.machine.shards[movedShard].ShardRecord
-				a := x.at(r, t, kind, fill)
+				a := x.applyStep(r, t, kind, fill)
 				if a.Refused == CodeOK {
 					break
 				}
 				wantCode(t, a, CodeBusy)
-				if now := r.machine.shards[movedShard].ShardRecord; now != before {
-					t.Fatalf("a refusal changed the shard from %+v to %+v", before, now)
+				if after := r.machine.shards[movedShard].ShardRecord; after != before {
+					t.Fatalf("a refusal changed the shard from %+v to %+v", before, after)
 				}
 				r.restart(t)
 			}
-			if refused == 0 || refused > 1000/expiredPerWriteEntry {
-				t.Errorf("refused %d times", refused)
+			if refusals == 0 || refusals > 1000/expiredPerWriteEntry {
+				t.Errorf("refused %d times", refusals)
 			}
 			for range 100 {
 				r.applyOne(t, epoch, TimeOnly{})

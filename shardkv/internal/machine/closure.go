@@ -11,16 +11,17 @@ import (
 // closed group do not move. In this file, a "follower" is the process that feeds a standby cluster, not a Raft
 // follower.
 //
-//	reason   keys at Close  clients           who writes            clock
-//	restore  none           are refused       Load                  runs
-//	follow   none           are refused       Load                  is held
-//	import   none           may read          Load, and the import  is held
-//	freeze   stay           are refused       nobody                runs
+//	reason   keys at Close  clients      who writes                    clock
+//	restore  none           are refused  Load                          runs
+//	follow   none           are refused  Load                          is held
+//	import   none           may read     Load, and the Redis importer  is held
+//	freeze   are kept       are refused  nobody                        runs
 //
 // While a group follows or imports, its clock is held behind the time of the data source. The source may extend a key's
 // TTL just before it expires, and with a running clock the key would expire here before that update arrives.
 //
-// Rounds are fencing tokens. A writer numbers its commands with increasing rounds, and the group refuses old ones.
+// A round is a fencing token. A writer numbers its commands with increasing rounds, and the group refuses a command
+// whose round is outdated.
 
 // Reason says why a group is closed. The numbers are those of flotillav1.Closure_Reason.
 type Reason byte
@@ -50,9 +51,9 @@ type Closure struct {
 	Reported int64
 	// Round is the highest round that a Load has used or that Close has granted.
 	Round uint64
-	// Opens is true once OpenSoon has been applied. It is set only for ForImport.
+	// Opens is true once an Open with the mode OpenSoon has been applied. It is set only for ForImport.
 	Opens bool
-	// Standby is set only for ForFollow, from level 5 on.
+	// Standby describes the replication from the source cluster. It is set only for ForFollow, from level 5 on.
 	Standby Standby
 }
 
@@ -64,7 +65,7 @@ const holdRoundsBehind = 1 << 20
 
 // Close closes the group. Except for a freeze, the group must be empty. Close is idempotent, except that each Close
 // with ForFollow raises the round, which fences off earlier followers. It needs level 2. From level 5 on it can also
-// rename a freeze; see protocol.Frozen.
+// give a frozen group's closure a new name, which records the phase of the freeze; see protocol.Frozen.
 type Close struct {
 	For string
 	// Check makes the command a dry run.
@@ -94,8 +95,8 @@ type Open struct {
 	// If Round is not 0, the group refuses the command once it has seen a higher Load.Round. This keeps a replaced
 	// follower from opening the group while its successor is still writing. It needs level 4.
 	//
-	// For an import, OpenSoon needs exactly the group's round, and OpenCleared must have a round. After OpenSoon the
-	// group deletes no keys. So an import cannot be both completed and abandoned.
+	// For an import, the mode OpenSoon needs exactly the group's round, and OpenCleared needs a round other than 0.
+	// After OpenSoon the group refuses to delete its keys. So an import cannot be both completed and abandoned.
 	Round uint64
 }
 
@@ -220,10 +221,11 @@ func (c *Closure) Refuse(command Command) *Answer {
 	return nil
 }
 
-// refusePrograms calls RefuseWrite for the session of each program, or for own if there are no programs.
-func (c *Closure) refusePrograms(programs []ProgramAnswer, own Session) *Answer {
+// refusePrograms calls RefuseWrite for the session of each program, or for the session fallback if there are no
+// programs.
+func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *Answer {
 	if len(programs) == 0 {
-		return c.RefuseWrite(own)
+		return c.RefuseWrite(fallback)
 	}
 	for i := range programs {
 		if a := c.RefuseWrite(programs[i].Session); a != nil {
@@ -234,8 +236,8 @@ func (c *Closure) refusePrograms(programs []ProgramAnswer, own Session) *Answer 
 }
 
 func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
-	now := &m.state.Closed
-	renames := c.Why == ForFreeze && m.state.Level >= protocol.Level5
+	closure := &m.state.Closed
+	mayRename := c.Why == ForFreeze && m.state.Level >= protocol.Level5
 	switch {
 	case m.state.Level < protocol.Level2 || c.For == "":
 		return refused("the group has not got the feature level for restoring backups"), nil
@@ -243,13 +245,13 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		return Refuse(CodeBusy, fmt.Sprintf("group %d has not got feature level %d yet", m.group, protocol.Level4)), nil
 	case c.Why > ForFreeze || c.Until < 0 || c.Why.holdsClock() != (c.Until > 0):
 		return refused("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
-	case now.For == c.For && (now.Why == c.Why || c.Check && !now.Frozen()):
-		return &Answer{Restored: m.state.Restored == c.For, Round: now.grant(c)}, nil
-	case renames && now.Frozen() && protocol.MayRenameFreeze(now.For, c.For):
+	case closure.For == c.For && (closure.Why == c.Why || c.Check && !closure.Frozen()):
+		return &Answer{Restored: m.state.Restored == c.For, Round: closure.grant(c)}, nil
+	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.For, c.For):
 		// The group stays frozen, under the new name.
-	case now.For != "":
-		return refused("%v", now), nil
-	case renames && (c.For == protocol.Thawing || c.For == protocol.Exported):
+	case closure.For != "":
+		return refused("%v", closure), nil
+	case mayRename && (c.For == protocol.Thawing || c.For == protocol.Exported):
 		// A delayed copy of a rename must not freeze a group that serves again.
 		return new(Answer), nil
 	case c.Why != ForFreeze:
@@ -264,13 +266,13 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 			m.state.Followed = ""
 		}
 	}
-	return &Answer{Round: now.grant(c)}, nil
+	return &Answer{Round: closure.grant(c)}, nil
 }
 
 // grant reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run, and
 // for reasons other than ForFollow.
-func (c *Closure) grant(to *Close) uint64 {
-	if to.Why != ForFollow || to.Check {
+func (c *Closure) grant(command *Close) uint64 {
+	if command.Why != ForFollow || command.Check {
 		return 0
 	}
 	c.Round = (c.Round/roundsPerGrant + 1) * roundsPerGrant
@@ -279,14 +281,14 @@ func (c *Closure) grant(to *Close) uint64 {
 
 // refuseUnlessEmpty returns a refusal if the group has keys, or may get some from a transaction.
 func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, error) {
-	full, err := m.nonEmptyShards(b)
+	nonEmpty, err := m.nonEmptyShards(b)
 	switch {
 	case err != nil:
 		return nil, err
-	case len(full) > 0 && m.state.Restored == c.For && c.Why == ForRestore:
+	case len(nonEmpty) > 0 && m.state.Restored == c.For && c.Why == ForRestore:
 		return refused("backup %s is already restored", c.For), nil
-	case len(full) > 0:
-		return refused("shard %d has keys", full[0].ID), nil
+	case len(nonEmpty) > 0:
+		return refused("shard %d has keys", nonEmpty[0].ID), nil
 	case len(m.txns.intents) > 0 && c.Why != ForRestore:
 		// ForRestore is exempt from this check, because its released behaviour must not change.
 		return Refuse(CodeBusy, "transactions are under way"), nil
@@ -295,7 +297,7 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 }
 
 // nonEmptyShards returns the shards that store any keys or pages.
-func (m *Machine) nonEmptyShards(b *statestore.Batch) (full []*Shard, err error) {
+func (m *Machine) nonEmptyShards(b *statestore.Batch) (nonEmpty []*Shard, err error) {
 	for _, sh := range m.order {
 		if sh.State == ShardAbsent {
 			continue
@@ -305,57 +307,57 @@ func (m *Machine) nonEmptyShards(b *statestore.Batch) (full []*Shard, err error)
 			return nil, err
 		}
 		if !empty {
-			full = append(full, sh)
+			nonEmpty = append(nonEmpty, sh)
 		}
 	}
-	return full, nil
+	return nonEmpty, nil
 }
 
 func (m *Machine) applyHold(c *Hold) *Answer {
-	now := &m.state.Closed
-	if now.For != c.For || !now.Why.holdsClock() {
+	closure := &m.state.Closed
+	if closure.For != c.For || !closure.Why.holdsClock() {
 		a := refused("the group is not closed for %s", c.For)
 		// Tell the caller whether the load was completed rather than abandoned.
 		a.Restored = c.For != "" && m.state.Restored == c.For
 		return a
 	}
-	if c.Round != 0 && c.Round < now.Round && now.Round-c.Round > holdRoundsBehind {
-		return now.refuseSuperseded()
+	if c.Round != 0 && c.Round < closure.Round && closure.Round-c.Round > holdRoundsBehind {
+		return closure.refuseSuperseded()
 	}
-	now.Until = max(now.Until, c.Until)
-	now.Reported = m.stamp
+	closure.Until = max(closure.Until, c.Until)
+	closure.Reported = m.stamp
 	if m.tracksStandby() {
-		now.Standby.update(c.Standby)
+		closure.Standby.update(c.Standby)
 	}
-	if c.Lag >= 0 || now.Reached == 0 {
-		now.Reached = max(1, m.stamp-max(0, c.Lag))
+	if c.Lag >= 0 || closure.Reached == 0 {
+		closure.Reached = max(1, m.stamp-max(0, c.Lag))
 	}
 	return &Answer{Restored: m.state.Restored == c.For}
 }
 
 func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
-	switch now := &m.state.Closed; {
-	case now.For == "":
+	switch closure := &m.state.Closed; {
+	case closure.For == "":
 		return &Answer{Restored: c.Round != 0 && m.state.Restored == c.For}, nil
-	case now.For != c.For, m.state.Level >= protocol.Level4 && now.Frozen() != (c.How == OpenThawed):
-		return refused("%v", now), nil
-	case c.Round != 0 && c.Round < now.Round:
-		return now.refuseSuperseded(), nil
-	case now.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
-		return now.refuseCompleted(), nil
-	case c.How == OpenCleared && now.Why == ForRestore && m.state.Restored == c.For && m.state.Level >= protocol.Level5:
-		a := now.refuseCompleted()
+	case closure.For != c.For, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.How == OpenThawed):
+		return refused("%v", closure), nil
+	case c.Round != 0 && c.Round < closure.Round:
+		return closure.refuseSuperseded(), nil
+	case closure.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
+		return closure.refuseCompleted(), nil
+	case c.How == OpenCleared && closure.Why == ForRestore && m.state.Restored == c.For && m.state.Level >= protocol.Level5:
+		a := closure.refuseCompleted()
 		a.Restored = true
 		return a, nil
-	case now.Why == ForImport && (c.How == OpenSoon && c.Round > now.Round || c.How == OpenCleared && c.Round == 0):
+	case closure.Why == ForImport && (c.How == OpenSoon && c.Round > closure.Round || c.How == OpenCleared && c.Round == 0):
 		// The command belongs to an earlier import.
-		return now.refuseSuperseded(), nil
+		return closure.refuseSuperseded(), nil
 	case c.How == OpenSoon:
 		m.state.Restored = c.For
-		now.Opens = now.Why == ForImport
-		m.state.Followed = now.Standby.Source
+		closure.Opens = closure.Why == ForImport
+		m.state.Followed = closure.Standby.Source
 		return &Answer{Restored: c.Round != 0}, nil
-	case c.How != OpenRestored && !now.Frozen():
+	case c.How != OpenRestored && !closure.Frozen():
 		if a, err := m.ensureEmpty(b, c); a != nil || err != nil {
 			return a, err
 		}
@@ -370,11 +372,11 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 		// Pending intents could write keys after the deletion.
 		return Refuse(CodeBusy, "transactions are under way"), nil
 	}
-	full, err := m.nonEmptyShards(b)
+	nonEmpty, err := m.nonEmptyShards(b)
 	if err != nil {
 		return nil, err
 	}
-	for _, sh := range full {
+	for _, sh := range nonEmpty {
 		if c.How == OpenEmpty {
 			return refused("shard %d has a part of backup %s", sh.ID, c.For), nil
 		}
@@ -385,13 +387,13 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 	return nil, nil
 }
 
-// clearShard deletes all keys of a shard. It must not use up the one answer that scratch has allocated for the command,
-// so it clears scratch.waited while it runs.
+// clearShard deletes all keys of a shard. scratch preallocates one answer for a command that a client waits for. The
+// write that deletes the keys must not use up that answer, so scratch.waited is false while it runs.
 func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
 	waited := m.scratch.waited
 	m.scratch.waited = false
 	defer func() { m.scratch.waited = waited }()
-	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, withEtcds: true}}})
+	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, clearsVirtualEtcds: true}}})
 	if err != nil {
 		return nil, err
 	}

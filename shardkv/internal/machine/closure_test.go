@@ -9,18 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// wantAnswer applies a command, and checks the answer's code and that its message contains why.
-func (r *rig) wantAnswer(t *testing.T, c Command, code Code, why string) *Answer {
+// wantAnswer applies a command, and checks the answer's code and that its message contains wantText.
+func (r *rig) wantAnswer(t *testing.T, c Command, code Code, wantText string) *Answer {
 	t.Helper()
 	a := r.applyOne(t, epoch, c)
-	if a.Refused != code || !strings.Contains(a.Message, why) {
-		t.Errorf("%T %+v: %v %q, want %v %q", c, c, a.Refused, a.Message, code, why)
+	if a.Refused != code || !strings.Contains(a.Message, wantText) {
+		t.Errorf("%T %+v: %v %q, want %v %q", c, c, a.Refused, a.Message, code, wantText)
 	}
 	return a
 }
 
-// stored returns the value of a key in shard 0, even if the key has expired. It returns "" if there is no record.
-func (r *rig) stored(t *testing.T, key string) string {
+// storedValue returns the value of a key in shard 0, even if the key has expired. It returns "" if there is no record.
+func (r *rig) storedValue(t *testing.T, key string) string {
 	t.Helper()
 	view, err := r.replica.View()
 	if err != nil {
@@ -34,7 +34,8 @@ func (r *rig) stored(t *testing.T, key string) string {
 	return string(record.Value)
 }
 
-func changes(round uint64, ops ...Op) *Load {
+// loadChanges returns an incremental Load of ops into shard 0. round counts from the first round that Close grants.
+func loadChanges(round uint64, ops ...Op) *Load {
 	return &Load{For: "east", Changes: true, Round: roundsPerGrant + round, Write: *plain(0, ops...)}
 }
 
@@ -42,18 +43,18 @@ func changes(round uint64, ops ...Op) *Load {
 // has passed its expiry too, because the source may still renew the key.
 func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 	const until, hour = epoch - 60_000, 3_600_000
-	expiring := func(key string, at int64) Op {
-		return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), ExpireAt: at}
+	expiring := func(key string, expires int64) Op {
+		return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), ExpireAt: expires}
 	}
-	for _, why := range []Reason{ForFollow, ForImport} {
+	for _, reason := range []Reason{ForFollow, ForImport} {
 		r := newRigAtHighestLevel(t, 1)
-		r.wantAnswer(t, &Close{For: "east", Why: why}, CodeInvalid, "cannot be closed")
-		r.wantAnswer(t, &Close{For: "east", Why: why, Until: until}, CodeOK, "")
-		r.wantAnswer(t, changes(1, expiring("soon", until+1000), expiring("later", until+5000)), CodeOK, "")
+		r.wantAnswer(t, &Close{For: "east", Why: reason}, CodeInvalid, "cannot be closed")
+		r.wantAnswer(t, &Close{For: "east", Why: reason, Until: until}, CodeOK, "")
+		r.wantAnswer(t, loadChanges(1, expiring("soon", until+1000), expiring("later", until+5000)), CodeOK, "")
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
-		if s := r.machine.state; s.Time != until || s.Moment != epoch+hour || r.stored(t, "soon") == "" {
-			t.Fatalf("the group has %+v, and the key %q", s, r.stored(t, "soon"))
+		if s := r.machine.state; s.Time != until || s.Moment != epoch+hour || r.storedValue(t, "soon") == "" {
+			t.Fatalf("the group has %+v, and the key %q", s, r.storedValue(t, "soon"))
 		}
 		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until + 2000, Lag: 700})
 		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until, Lag: 500}) // This Hold was delayed.
@@ -62,13 +63,13 @@ func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 		if c := r.machine.state.Closed; c.Until != until+2000 || c.Reached != epoch+hour-500 {
 			t.Errorf("after two holds: %+v", c)
 		}
-		if r.stored(t, "soon") != "" || r.stored(t, "later") == "" {
+		if r.storedValue(t, "soon") != "" || r.storedValue(t, "later") == "" {
 			t.Error("the time did not advance exactly to the Until of the Hold")
 		}
 		r.wantAnswer(t, &Hold{For: "west", Until: epoch}, CodeInvalid, "not closed for west")
 		r.applyOne(t, epoch+hour, &Open{For: "east", How: OpenRestored})
 		r.applyOne(t, epoch+hour, TimeOnly{})
-		if r.stored(t, "later") != "" {
+		if r.storedValue(t, "later") != "" {
 			t.Error("the clock is still held after the opening")
 		}
 		r.wantAnswer(t, &Hold{For: "east", Until: epoch}, CodeInvalid, "not closed for east")
@@ -79,15 +80,15 @@ func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 // for every kind of command, and however far back the time is held.
 func TestOnlyTheImportWrites(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
-	own := func(seq uint64) Session {
+	importSession := func(seq uint64) Session {
 		return Session{ID: SessionID{Client: protocol.ImportClient("east", 7), Birth: epoch}, Seq: seq, Lowest: 1}
 	}
 	parts := []TxnPart{part(0, incr("n", 1))}
-	programs := func(sessions ...Session) (all []ProgramAnswer) {
+	programs := func(sessions ...Session) (answers []ProgramAnswer) {
 		for _, s := range sessions {
-			all = append(all, ProgramAnswer{Session: s})
+			answers = append(answers, ProgramAnswer{Session: s})
 		}
-		return all
+		return answers
 	}
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
 	// A participant must refuse too, because the transaction's home may be open.
@@ -97,22 +98,22 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		plain(0, incr("n", 1)),
 		&Write{Session: session(2), Ops: parts[0].Ops},
 		&Frame{Session: session(2)},
-		&ProgramBatch{Programs: programs(own(1), session(2)), Parts: parts},
+		&ProgramBatch{Programs: programs(importSession(1), session(2)), Parts: parts},
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts},
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(session(3))},
 	} {
 		r.wantAnswer(t, c, CodeInvalid, "READONLY ")
 	}
 	for _, c := range []Command{
-		&Write{Session: own(1), Ops: parts[0].Ops},
-		&ProgramBatch{Programs: programs(own(2)), Parts: parts},
-		&Decide{Session: own(3), Verdict: VerdictCompared, Parts: parts},
-		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(own(4))},
+		&Write{Session: importSession(1), Ops: parts[0].Ops},
+		&ProgramBatch{Programs: programs(importSession(2)), Parts: parts},
+		&Decide{Session: importSession(3), Verdict: VerdictCompared, Parts: parts},
+		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(importSession(4))},
 		prepareIn(1, step(9, 1), part(1, put("p", "v"))),
 	} {
 		r.wantAnswer(t, c, CodeOK, "")
 	}
-	if n := r.stored(t, "n"); n != "4" {
+	if n := r.storedValue(t, "n"); n != "4" {
 		t.Errorf("the counter is %q, want 4", n)
 	}
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: 1}, CodeBusy, "transactions are under way")
@@ -122,7 +123,7 @@ func TestOnlyTheImportWrites(t *testing.T) {
 	r.wantAnswer(t, &Open{For: "east", How: OpenSoon}, CodeOK, "")
 	r.restart(t)
 	r.wantAnswer(t, plain(0, incr("n", 1)), CodeBusy, "in a moment")
-	r.wantAnswer(t, &Write{Session: own(5), Ops: parts[0].Ops}, CodeOK, "")
+	r.wantAnswer(t, &Write{Session: importSession(5), Ops: parts[0].Ops}, CodeOK, "")
 }
 
 // TestAnImportIsCompletedOrAbandoned checks that an import is either completed or abandoned, whichever comes first, and
@@ -132,8 +133,8 @@ func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
 	complete := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
 	r := newRigAtHighestLevel(t, 1)
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
-	r.wantAnswer(t, changes(1, put("k", "v")), CodeOK, "")
-	r.wantAnswer(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
+	r.wantAnswer(t, loadChanges(1, put("k", "v")), CodeOK, "")
+	r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
 	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeOK, "")
 	if r.wantAnswer(t, complete(copied), CodeOK, "").Restored {
@@ -142,15 +143,15 @@ func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
 
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
 	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
-	r.wantAnswer(t, changes(3, put("k", "v")), CodeOK, "")
+	r.wantAnswer(t, loadChanges(3, put("k", "v")), CodeOK, "")
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared}, CodeInvalid, "taken over")
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeInvalid, "taken over")
 	r.wantAnswer(t, complete(cleared+1), CodeOK, "")
 	r.restart(t)
-	r.wantAnswer(t, changes(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
+	r.wantAnswer(t, loadChanges(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared + 2}, CodeInvalid, "is complete")
 	r.wantAnswer(t, &Open{For: "east", How: OpenRestored}, CodeOK, "")
-	if !r.wantAnswer(t, complete(cleared+1), CodeOK, "").Restored || r.stored(t, "k") != "v" {
+	if !r.wantAnswer(t, complete(cleared+1), CodeOK, "").Restored || r.storedValue(t, "k") != "v" {
 		t.Error("a complete import counts as abandoned, or has lost its key")
 	}
 }
@@ -175,7 +176,7 @@ func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 	r.wantAnswer(t, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}, CodeOK, "")
 	r.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeOK, "")
 	r.wantAnswer(t, plain(0, put("more", "v")), CodeOK, "")
-	if r.stored(t, "k") != "v" || r.stored(t, "decided") != "v" {
+	if r.storedValue(t, "k") != "v" || r.storedValue(t, "decided") != "v" {
 		t.Error("a key is lost")
 	}
 
@@ -184,22 +185,22 @@ func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 	other.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeInvalid, "being restored")
 }
 
-// TestChangesDeleteAndClear checks that loaded changes can delete and clear keys, including virtual etcds, and that a
-// request from an earlier round has no effect.
+// TestChangesDeleteAndClear checks that loaded changes can delete and clear keys, including those of virtual etcds (key
+// spaces that are served through etcd's API), and that a request from an earlier round has no effect.
 func TestChangesDeleteAndClear(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.wantAnswer(t, changes(1, put("a", "1")), CodeInvalid, "not closed")
+	r.wantAnswer(t, loadChanges(1, put("a", "1")), CodeInvalid, "not closed")
 	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch})
 	etcd := Op{Kind: OpPut, Key: []byte(keyname.Etcds + "one"), Type: typeEtcd, Value: []byte("v")}
-	r.wantAnswer(t, changes(1, put("b", "1"), put("a", "1"), etcd), CodeOK, "")
-	r.wantAnswer(t, changes(2, put("b", "2"), del("a"), del("never")), CodeOK, "")
+	r.wantAnswer(t, loadChanges(1, put("b", "1"), put("a", "1"), etcd), CodeOK, "")
+	r.wantAnswer(t, loadChanges(2, put("b", "2"), del("a"), del("never")), CodeOK, "")
 	r.restart(t)
-	r.wantAnswer(t, changes(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
-	if a, b := r.stored(t, "a"), r.stored(t, "b"); a != "" || b != "2" {
+	r.wantAnswer(t, loadChanges(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
+	if a, b := r.storedValue(t, "a"), r.storedValue(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q", a, b)
 	}
 	r.wantAnswer(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
-	r.wantAnswer(t, changes(3, Op{Kind: OpClear}), CodeOK, "")
+	r.wantAnswer(t, loadChanges(3, Op{Kind: OpClear}), CodeOK, "")
 	// This succeeds only if the group has no keys.
 	r.wantAnswer(t, &Open{For: "east"}, CodeOK, "")
 }
@@ -211,8 +212,8 @@ func TestClosuresSurviveTheirEncoding(t *testing.T) {
 		&Hold{For: "east", Until: epoch, Lag: 3, Round: 7},
 		&Load{For: "east", After: 5, Changes: true, Round: 9, Write: *plain(3, del("k"))},
 	} {
-		if back, err := DecodeCommand(EncodeCommand(c), nil); err != nil || !reflect.DeepEqual(back, c) {
-			t.Errorf("%+v came back as %+v: %v", c, back, err)
+		if decoded, err := DecodeCommand(EncodeCommand(c), nil); err != nil || !reflect.DeepEqual(decoded, c) {
+			t.Errorf("%+v came back as %+v: %v", c, decoded, err)
 		}
 	}
 }
@@ -225,9 +226,9 @@ func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
 	second := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
 	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
 	r.restart(t)
-	r.wantAnswer(t, changes(1, put("a", "1")), CodeInvalid, "another process")
+	r.wantAnswer(t, loadChanges(1, put("a", "1")), CodeInvalid, "another process")
 	r.wantAnswer(t, &Hold{For: "east", Round: first}, CodeInvalid, "another process")
-	r.wantAnswer(t, changes(second-first+1, put("a", "1")), CodeOK, "")
+	r.wantAnswer(t, loadChanges(second-first+1, put("a", "1")), CodeOK, "")
 	// This Hold is accepted although a later load of the same process has overtaken it.
 	r.wantAnswer(t, &Hold{For: "east", Round: second}, CodeOK, "")
 }
@@ -236,11 +237,11 @@ func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
 // replaced it.
 func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 	freeze := func(name string) *Close { return &Close{For: name, Why: ForFreeze} }
-	old := atLevel(t, protocol.Level4)
-	old.wantAnswer(t, freeze(protocol.Frozen), CodeOK, "")
-	old.wantAnswer(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
+	level4 := newRigAtLevel(t, protocol.Level4)
+	level4.wantAnswer(t, freeze(protocol.Frozen), CodeOK, "")
+	level4.wantAnswer(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
 
-	r := latest(t)
+	r := newOneShardRig(t)
 	r.wantAnswer(t, freeze(protocol.Thawing), CodeOK, "")
 	r.wantAnswer(t, plain(0, incr("n", 1)), CodeOK, "")
 	for _, name := range []string{protocol.Frozen, protocol.Thawing, protocol.Frozen, protocol.ReplacedBy + "east"} {
@@ -257,12 +258,12 @@ func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 // TestAStandbyKnowsHowCompleteItIs checks that a standby's progress survives restarts and delayed reports. Below level
 // 5 the progress is not stored.
 func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
-	old, r := atLevel(t, protocol.Level4), latest(t)
-	for _, r := range []*rig{old, r} {
+	level4, r := newRigAtLevel(t, protocol.Level4), newOneShardRig(t)
+	for _, r := range []*rig{level4, r} {
 		r.wantAnswer(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
-		r.wantAnswer(t, changes(2, Op{Kind: OpClear}), CodeOK, "")
+		r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
 	}
-	if got := old.machine.state.Closed.Standby; got != (Standby{}) {
+	if got := level4.machine.state.Closed.Standby; got != (Standby{}) {
 		t.Errorf("level 4 has stored %+v", got)
 	}
 	for _, step := range []struct {

@@ -19,7 +19,8 @@ import (
 //   - scans and watches do not show them,
 //   - clearing a span clears the pages of the collections in it,
 //   - they must be removed when their collection is deleted, overwritten or expires. That would take too long for one
-//     entry. So it stores a cleanup marker (named by keyname.Rest), and each later entry removes some of the pages.
+//     entry. So the state machine stores a cleanup marker (named by keyname.Rest), and each later entry removes some
+//     of the pages.
 
 const (
 	// typeLarge is set in the type of a collection with pages. The value of such a record begins with an 8-byte ID.
@@ -44,9 +45,9 @@ func (r *Record) collection() uint64 {
 	return binary.BigEndian.Uint64(r.Value)
 }
 
-// releasePages schedules the removal of a key's pages, unless the new record next uses the same pages. It must be
+// releasePages schedules the removal of a key's pages, unless newRecord uses the same pages. It must be
 // called before a key is overwritten or deleted.
-func (x *effects) releasePages(key []byte, next Record) error {
+func (x *effects) releasePages(key []byte, newRecord Record) error {
 	if !x.target.Paged || keyname.Hidden(key) || !x.target.paged.mayHave(key) {
 		return nil
 	}
@@ -61,12 +62,12 @@ func (x *effects) releasePages(key []byte, next Record) error {
 		return err
 	case id == 0:
 		return x.noteWastedRead()
-	case id == next.collection():
+	case id == newRecord.collection():
 		return nil
 	}
 	if x.machine.state.Level >= protocol.Level4 {
-		// Store a marker only if a page exists. Otherwise replicas could diverge, because their filters may let them
-		// skip a key without pages; see paged_keys.go.
+		// Store a marker only if a page exists. Otherwise replicas could diverge: a replica whose filter of keys with
+		// pages (paged_keys.go) rules this key out has returned above, and has stored no marker.
 		it := x.iter(x.pagesOf(key, id, 0))
 		found := it.First()
 		if err := it.Close(); err != nil || !found {
@@ -77,20 +78,20 @@ func (x *effects) releasePages(key []byte, next Record) error {
 	return storeCleanup(x.batch, x.target, x.tracker, keyname.Rest(key, id), 0)
 }
 
-// pagesOf returns the store range of a collection's pages, starting at page number from.
-func (v *shardView) pagesOf(owner []byte, id uint64, from uint32) (lo, hi []byte) {
-	return v.stored(keyname.Page(owner, id, from)), append(v.stored(keyname.Page(owner, id, math.MaxUint32)), 0)
+// pagesOf returns the store range of a collection's pages, starting at the page number firstPage.
+func (v *shardView) pagesOf(owner []byte, id uint64, firstPage uint32) (lo, hi []byte) {
+	return v.storeKeyOf(keyname.Page(owner, id, firstPage)), append(v.storeKeyOf(keyname.Page(owner, id, math.MaxUint32)), 0)
 }
 
-// storeCleanup stores the cleanup marker of a deleted collection. from is the lowest page number that may remain.
-func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte, from uint64) (err error) {
-	r := Record{Version: sh.Writes + 1, Type: typeCleanup, Value: binary.AppendUvarint(nil, from)}
-	at := valueKey(sh.ID, sh.Incarnation, name)
+// storeCleanup stores the cleanup marker of a deleted collection. firstPage is the lowest page number that may remain.
+func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte, firstPage uint64) (err error) {
+	r := Record{Version: sh.Writes + 1, Type: typeCleanup, Value: binary.AppendUvarint(nil, firstPage)}
+	storeKey := valueKey(sh.ID, sh.Incarnation, name)
 	head := r.appendHead(nil)
 	if sh.tracked() {
-		err = t.key(b, sh, at, name, head, r.Value)
+		err = t.noteKey(b, sh, storeKey, name, head, r.Value)
 	}
-	b.SetJoined(at, head, r.Value)
+	b.SetJoined(storeKey, head, r.Value)
 	sh.cleanups.add(string(name))
 	return err
 }
@@ -99,8 +100,8 @@ func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte,
 type cleanups []string
 
 func (r *cleanups) add(name string) {
-	if at, exists := slices.BinarySearch(*r, name); !exists {
-		*r = slices.Insert(*r, at, name)
+	if i, exists := slices.BinarySearch(*r, name); !exists {
+		*r = slices.Insert(*r, i, name)
 	}
 }
 
@@ -109,13 +110,13 @@ func (m *Machine) runCleanups(b *statestore.Batch) error {
 	if !m.cleanupPending {
 		return nil
 	}
-	room := cleanupPagesMax
+	pagesLeft := cleanupPagesMax
 	for _, sh := range m.order {
 		for sh.State.Serves() && len(sh.cleanups) > 0 {
-			if room == 0 {
+			if pagesLeft == 0 {
 				return nil
 			}
-			if err := m.runCleanup(b, sh, []byte(sh.cleanups[0]), &room); err != nil {
+			if err := m.runCleanup(b, sh, []byte(sh.cleanups[0]), &pagesLeft); err != nil {
 				return err
 			}
 		}
@@ -124,8 +125,8 @@ func (m *Machine) runCleanups(b *statestore.Batch) error {
 	return nil
 }
 
-// runCleanup removes up to *room pages of one deleted collection, and subtracts their number from *room.
-func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, room *int) error {
+// runCleanup removes up to *pagesLeft pages of one deleted collection, and subtracts their number from *pagesLeft.
+func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, pagesLeft *int) error {
 	stored, exists, err := b.Get(valueKey(sh.ID, sh.Incarnation, name))
 	if err != nil || !exists {
 		sh.cleanups = sh.cleanups[1:]
@@ -136,19 +137,19 @@ func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, room *
 		return err
 	}
 	owner, id, _ := keyname.SplitRest(name)
-	from, _ := binary.Uvarint(r.Value)
-	in := shardView{shard: sh.ID, inc: sh.Incarnation}
-	it := b.Iter(in.pagesOf(owner, id, uint32(from)))
+	firstPage, _ := binary.Uvarint(r.Value)
+	view := shardView{shard: sh.ID, inc: sh.Incarnation}
+	it := b.Iter(view.pagesOf(owner, id, uint32(firstPage)))
 	var pages [][]byte
-	for ok := it.First(); ok && len(pages) < *room; ok = it.Next() {
+	for ok := it.First(); ok && len(pages) < *pagesLeft; ok = it.Next() {
 		pages = append(pages, bytes.Clone(it.Key()[spaceBytes:]))
 	}
 	err = it.Close()
 	for _, page := range pages {
 		err = errors.Join(err, m.removeHidden(b, sh, page))
 	}
-	*room -= len(pages)
-	if *room == 0 && err == nil {
+	*pagesLeft -= len(pages)
+	if *pagesLeft == 0 && err == nil {
 		return storeCleanup(b, sh, &m.tracker, name, uint64(keyname.Number(pages[len(pages)-1]))+1)
 	}
 	sh.cleanups = sh.cleanups[1:]
@@ -191,12 +192,12 @@ func checkNoCleanups(view *statestore.View, shard shardmap.ShardID, inc Incarnat
 }
 
 func (m *Machine) removeHidden(b *statestore.Batch, sh *Shard, name []byte) (err error) {
-	at := valueKey(sh.ID, sh.Incarnation, name)
+	storeKey := valueKey(sh.ID, sh.Incarnation, name)
 	if sh.tracked() {
-		err = m.tracker.key(b, sh, at, name)
+		err = m.tracker.noteKey(b, sh, storeKey, name)
 	}
-	b.Delete(at)
-	m.writes.note(name)
+	b.Delete(storeKey)
+	m.lastWrites.note(name)
 	return err
 }
 
@@ -208,7 +209,7 @@ type storedRange struct{ lo, hi []byte }
 func (v *shardView) visibleRanges(s Span) []storedRange {
 	lo, hi := v.bounds(s)
 	from, to := keyname.Span()
-	from, to = v.stored(from), v.stored(to)
+	from, to = v.storeKeyOf(from), v.storeKeyOf(to)
 	switch {
 	case string(lo) >= string(hi):
 		return nil
@@ -222,23 +223,23 @@ func (v *shardView) visibleRanges(s Span) []storedRange {
 
 // rangesToClear returns the store ranges that clearing a span deletes: its keys, and the pages of their collections.
 func (v *shardView) rangesToClear(s Span, paged bool) []storedRange {
-	if s.whole() {
+	if s.unbounded() {
 		lo, hi := v.bounds(s)
 		return []storedRange{{lo, hi}}
 	}
-	spans := v.visibleRanges(s)
+	ranges := v.visibleRanges(s)
 	if !paged {
-		return spans
+		return ranges
 	}
-	for _, keys := range spans {
-		lo, _ := keyname.PagesBetween(keys.lo[spaceBytes:], nil)
+	for _, keyRange := range ranges {
+		lo, _ := keyname.PagesBetween(keyRange.lo[spaceBytes:], nil)
 		_, hi := keyname.Pages()
-		if len(keys.hi) > spaceBytes && bytes.HasPrefix(keys.hi, keys.lo[:spaceBytes]) {
-			_, hi = keyname.PagesBetween(nil, keys.hi[spaceBytes:])
+		if len(keyRange.hi) > spaceBytes && bytes.HasPrefix(keyRange.hi, keyRange.lo[:spaceBytes]) {
+			_, hi = keyname.PagesBetween(nil, keyRange.hi[spaceBytes:])
 		}
-		spans = append(spans, storedRange{v.stored(lo), v.stored(hi)})
+		ranges = append(ranges, storedRange{v.storeKeyOf(lo), v.storeKeyOf(hi)})
 	}
-	return spans
+	return ranges
 }
 
-func (v *shardView) stored(name []byte) []byte { return valueKey(v.shard, v.inc, name) }
+func (v *shardView) storeKeyOf(name []byte) []byte { return valueKey(v.shard, v.inc, name) }

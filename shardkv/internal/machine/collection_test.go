@@ -10,22 +10,22 @@ import (
 // TestPagesGoWithTheirCollection removes a collection in every possible way. Its pages must be deleted in small steps,
 // and the pages of other collections must stay.
 func TestPagesGoWithTheirCollection(t *testing.T) {
-	expires := largeSet("a", 7, 100)
-	expires[0].ExpireAt = epoch + 1000
-	clears := Op{Kind: OpClear, Span: Span{Prefix: []byte("a")}}
-	for name, ends := range map[string][]Op{
+	expiringSet := largeSet("a", 7, 100)
+	expiringSet[0].ExpireAt = epoch + 1000
+	clearOp := Op{Kind: OpClear, Span: Span{Prefix: []byte("a")}}
+	for name, removal := range map[string][]Op{
 		"deleted":     {del("a")},
 		"overwritten": {put("a", "text")},
 		"replaced":    largeSet("a", 8, 2),
-		"expired":     expires,
+		"expired":     expiringSet,
 		"expires now": {{Kind: OpExpire, Key: []byte("a"), ExpireAt: 1}},
-		"cleared":     {clears},
+		"cleared":     {clearOp},
 	} {
 		r := newRigAtHighestLevel(t, 1)
 		r.applyOne(t, epoch, plain(0, largeSet("a", 7, 100)...))
 		r.applyOne(t, epoch, plain(0, largeSet("\x00", 7, 3)...))
 		r.applyOne(t, epoch, plain(0, largeSet("b", 7, 3)...))
-		r.applyOne(t, epoch, plain(0, ends...))
+		r.applyOne(t, epoch, plain(0, removal...))
 		r.restart(t)
 		r.applyOne(t, epoch+5000, TimeOnly{})
 		for range 3 {
@@ -68,9 +68,9 @@ func TestDamagedCollections(t *testing.T) {
 		r.applyOne(t, epoch, plain(0, o))
 		r.applyOne(t, epoch, plain(0, del("a")))
 	}
-	many := put("a", string(binary.AppendUvarint([]byte("\x00\x00\x00\x00\x00\x00\x00\x08"), 1<<40)))
-	many.Type = 1 | typeLarge
-	r.applyOne(t, epoch, plain(0, many))
+	hugeSet := put("a", string(binary.AppendUvarint([]byte("\x00\x00\x00\x00\x00\x00\x00\x08"), 1<<40)))
+	hugeSet.Type = 1 | typeLarge
+	r.applyOne(t, epoch, plain(0, hugeSet))
 	r.applyOne(t, epoch, plain(0, del("a")))
 	r.applyOne(t, epoch, TimeOnly{})
 }

@@ -17,12 +17,12 @@ func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, ti
 	c := contents{view: view, shard: shard, inc: inc, time: time, visit: visit}
 	from, to := keyname.Pages()
 	if pages {
-		return c.read(from, to, c.page)
+		return c.read(from, to, c.visitPage)
 	}
-	if err := c.read(nil, from, c.key); err != nil {
+	if err := c.read(nil, from, c.visitKey); err != nil {
 		return err
 	}
-	return c.read(to, nil, c.key)
+	return c.read(to, nil, c.visitKey)
 }
 
 // ContentsSum returns a digest of the records of a shard's copy that are live at the given time. It ignores versions.
@@ -63,34 +63,34 @@ func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name
 // Limits of ListShard.
 const (
 	listKeysMax = 4096
-	// listNamesMax limits the bytes returned, because callers accept messages of up to 16 MiB.
-	listNamesMax = 8 << 20
+	// listResultBytesMax limits the bytes returned, because callers accept messages of up to 16 MiB.
+	listResultBytesMax = 8 << 20
 	// listReadBytesMax limits the bytes of names and values that are read.
 	listReadBytesMax = 32 << 20
 )
 
-// ListShard visits the keys that begin with prefix and sort after the key after, with their digests. more is true if a
+// ListShard visits the keys that begin with prefix and sort after afterKey, with their digests. more is true if a
 // limit cut the list short. visit may retain its arguments.
 //
 // ListShard fails while the pages of a deleted key with that prefix are still being removed. If such a key were
 // restored from a backup now, the cleanup would delete its restored pages.
-func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, after []byte, visit func(name []byte, s Sum, expires int64)) (more, served bool, err error) {
+func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, s Sum, expires int64)) (more, served bool, err error) {
 	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		if err := checkNoCleanups(view, shard, inc, prefix); err != nil {
 			return err
 		}
-		named := 0
-		looked := uint64(0)
-		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, after, func(name []byte, r Record) error {
-			if named > listNamesMax || looked > listReadBytesMax {
+		nameBytes := 0
+		readBytes := uint64(0)
+		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
+			if nameBytes > listResultBytesMax || readBytes > listReadBytesMax {
 				return errFull
 			}
 			s, err := KeySum(view, shard, inc, name, r)
 			if err != nil {
 				return err
 			}
-			named += len(name)
-			looked += s.Bytes
+			nameBytes += len(name)
+			readBytes += s.Bytes
 			visit(name, s, r.Expires)
 			return nil
 		})
@@ -100,11 +100,11 @@ func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, after []by
 }
 
 // ListRecords is like ListShard, but visits the records of the keys, and reads no pages.
-func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, after []byte, visit func(name []byte, r Record)) (more, served bool, err error) {
+func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, r Record)) (more, served bool, err error) {
 	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		size := 0
-		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, after, func(name []byte, r Record) error {
-			if size > listNamesMax {
+		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
+			if size > listResultBytesMax {
 				return errFull
 			}
 			size += len(name) + len(r.Value)
@@ -117,22 +117,22 @@ func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, after []
 }
 
 // listKeys visits up to listKeysMax keys, or fewer if visit returns errFull. more is true if keys remain.
-func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit func(name []byte, r Record) error) (more bool, err error) {
+func listKeys(view *statestore.View, v shardView, prefix, afterKey []byte, visit func(name []byte, r Record) error) (more bool, err error) {
 	group, err := ReadGroup(view)
 	if err != nil {
 		return false, err
 	}
 	span := Span{Prefix: prefix}
-	if len(after) > 0 {
-		span.Start = append(bytes.Clone(after), 0)
+	if len(afterKey) > 0 {
+		span.Start = append(bytes.Clone(afterKey), 0)
 	}
-	keys := 0
+	keyCount := 0
 	for _, part := range v.visibleRanges(span) {
 		err := eachKeyIn(view, part, group.Time, func(name []byte, r Record) error {
-			if keys == listKeysMax {
+			if keyCount == listKeysMax {
 				return errFull
 			}
-			keys++
+			keyCount++
 			return visit(name, r)
 		})
 		if errors.Is(err, errFull) {
@@ -147,9 +147,9 @@ func listKeys(view *statestore.View, v shardView, prefix, after []byte, visit fu
 
 var errFull = errors.New("there are more")
 
-// viewShard calls do with a view and the shard's current incarnation. served is false if the group does not serve the
-// shard.
-func viewShard(r *statestore.Replica, shard shardmap.ShardID, do func(*statestore.View, Incarnation) error) (served bool, err error) {
+// viewShard calls the function use with a view and the shard's current incarnation. served is false if the group does
+// not serve the shard.
+func viewShard(r *statestore.Replica, shard shardmap.ShardID, use func(*statestore.View, Incarnation) error) (served bool, err error) {
 	view, err := r.View()
 	if err != nil {
 		return false, err
@@ -159,7 +159,7 @@ func viewShard(r *statestore.Replica, shard shardmap.ShardID, do func(*statestor
 	if err != nil || !record.State.Serves() {
 		return false, err
 	}
-	return true, do(view, record.Incarnation)
+	return true, use(view, record.Incarnation)
 }
 
 // AddContent adds a record without its version.
@@ -168,6 +168,7 @@ func (s *Sum) AddContent(name []byte, r Record) {
 	s.add(kindValue, name, r.appendHead(nil), r.Value)
 }
 
+// contents reads the live records of one copy for Contents.
 type contents struct {
 	view  *statestore.View
 	shard shardmap.ShardID
@@ -201,14 +202,14 @@ func (c *contents) read(from, to []byte, visit func([]byte, Record) error) error
 	return it.Close()
 }
 
-func (c *contents) key(name []byte, r Record) error {
+func (c *contents) visitKey(name []byte, r Record) error {
 	if keyname.Hidden(name) || !r.liveAt(c.time) {
 		return nil
 	}
 	return c.visit(name, r)
 }
 
-func (c *contents) page(name []byte, r Record) error {
+func (c *contents) visitPage(name []byte, r Record) error {
 	if r.Type == typeReceipt {
 		if !r.liveAt(c.time) {
 			return nil
@@ -223,12 +224,12 @@ func (c *contents) page(name []byte, r Record) error {
 			return err
 		}
 		if exists {
-			has, err := decodeRecord(stored)
+			ownerRecord, err := decodeRecord(stored)
 			if err != nil {
 				return err
 			}
-			if has.liveAt(c.time) {
-				c.ownerCollection = has.collection()
+			if ownerRecord.liveAt(c.time) {
+				c.ownerCollection = ownerRecord.collection()
 			}
 		}
 	}

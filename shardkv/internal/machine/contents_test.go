@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// listed returns the digests of the keys of shard 0 that begin with a prefix.
-func (r *rig) listed(t *testing.T, prefix string) map[string]Sum {
+// keyDigests returns the digests of the keys of shard 0 that begin with a prefix.
+func (r *rig) keyDigests(t *testing.T, prefix string) map[string]Sum {
 	t.Helper()
-	all := make(map[string]Sum)
-	more, served, err := ListShard(r.replica, 0, []byte(prefix), nil, func(name []byte, s Sum, _ int64) { all[string(name)] = s })
+	digests := make(map[string]Sum)
+	more, served, err := ListShard(r.replica, 0, []byte(prefix), nil, func(name []byte, s Sum, _ int64) { digests[string(name)] = s })
 	if more || !served || err != nil {
 		t.Fatalf("more: %v, served: %v, %v", more, served, err)
 	}
-	return all
+	return digests
 }
 
 // TestDigestsOfKeysHaveTheirPages checks that a key's digest covers its pages, because a page can change while the
@@ -27,13 +27,13 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 	for _, key := range []string{"a", "b"} {
 		r.applyOne(t, epoch, plain(0, largeSet(key, 7, 20)...))
 	}
-	before := r.listed(t, "")
+	before := r.keyDigests(t, "")
 	page := put(string(keyname.Page([]byte("a"), 7, 19)), "MEMBERS")
 	page.Type = 0x20
 	r.applyOne(t, epoch, plain(0, page))
-	after := r.listed(t, "")
+	after := r.keyDigests(t, "")
 	if len(after) != 2 || after["a"] == before["a"] || after["b"] != before["b"] {
-		t.Errorf("a page of a has changed: %v, before %v", after, before)
+		t.Errorf("only the digest of key a should have changed: got %v, before %v", after, before)
 	}
 	if s := after["b"]; s.Count != 21 {
 		t.Errorf("the digest of a key with 20 pages has %d records", s.Count)
@@ -52,18 +52,18 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 		return err
 	}
 	if err := list(keyname.In(3, nil)); !errors.Is(err, errCleanupPending) {
-		t.Errorf("the keys are listed: %v", err)
+		t.Errorf("listing during the cleanup returned %v, want errCleanupPending", err)
 	}
-	for _, other := range [][]byte{nil, []byte("a"), keyname.In(3, []byte("b")), keyname.In(4, nil)} {
-		if err := list(other); err != nil {
-			t.Errorf("keys that begin with %q: %v", other, err)
+	for _, prefix := range [][]byte{nil, []byte("a"), keyname.In(3, []byte("b")), keyname.In(4, nil)} {
+		if err := list(prefix); err != nil {
+			t.Errorf("keys that begin with %q: %v", prefix, err)
 		}
 	}
 	for range 3 {
 		r.applyOne(t, epoch, TimeOnly{})
 	}
 	if err := list(keyname.In(3, nil)); err != nil {
-		t.Errorf("all pages are gone: %v", err)
+		t.Errorf("listing failed although all pages are gone: %v", err)
 	}
 }
 
@@ -74,20 +74,20 @@ func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 	for i := range keys {
 		r.applyOne(t, epoch, plain(0, put(fmt.Sprintf("%0*d", limits.KeyBytesMax, i), "")))
 	}
-	listed, after := 0, []byte(nil)
+	listedCount, afterKey := 0, []byte(nil)
 	for more := true; more; {
-		bytes := 0
+		nameBytes := 0
 		var err error
-		more, _, err = ListShard(r.replica, 0, nil, after, func(name []byte, _ Sum, _ int64) {
-			after = name
-			listed++
-			bytes += len(name)
+		more, _, err = ListShard(r.replica, 0, nil, afterKey, func(name []byte, _ Sum, _ int64) {
+			afterKey = name
+			listedCount++
+			nameBytes += len(name)
 		})
-		if err != nil || bytes == 0 || bytes > messageBytesMax*3/4 {
-			t.Fatalf("%d bytes of names, %v", bytes, err)
+		if err != nil || nameBytes == 0 || nameBytes > messageBytesMax*3/4 {
+			t.Fatalf("%d bytes of names, %v", nameBytes, err)
 		}
 	}
-	if listed != keys {
-		t.Errorf("%d keys were listed, want %d", listed, keys)
+	if listedCount != keys {
+		t.Errorf("%d keys were listed, want %d", listedCount, keys)
 	}
 }

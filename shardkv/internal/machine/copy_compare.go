@@ -11,20 +11,20 @@ import (
 
 // Difference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
 // that differs although it was not changed since Activate, or "" if there is none.
-func Difference(view *statestore.View, x *ImportStatus, items []MoveItem) (differing string, err error) {
+func Difference(view *statestore.View, status *ImportStatus, items []MoveItem) (differing string, err error) {
 	state, err := ReadGroup(view)
 	if err != nil {
 		return "", err
 	}
-	c := comparison{copyReader: newCopyReader(view, x.Shard, x.Record.Incarnation), x: x, time: state.Time}
+	c := comparison{copyReader: newCopyReader(view, status.Shard, status.Record.Incarnation), status: status, time: state.Time}
 	defer func() { err = errors.Join(err, c.close()) }()
 	for i := range items {
 		var same bool
 		switch item := &items[i]; item.Kind {
 		case kindValue:
-			same, err = c.key(item)
+			same, err = c.keyMatches(item)
 		case kindAnswer:
-			same, err = c.answer(item)
+			same, err = c.answerMatches(item)
 		default:
 			err = errMalformed
 		}
@@ -38,13 +38,13 @@ func Difference(view *statestore.View, x *ImportStatus, items []MoveItem) (diffe
 // comparison compares items that were handed off with the stored copy.
 type comparison struct {
 	*copyReader
-	x *ImportStatus
+	status *ImportStatus
 	// time is the group's time.
 	time int64
 }
 
-// key reports whether the stored key equals the item, or was written or deleted after Activate.
-func (c *comparison) key(item *MoveItem) (bool, error) {
+// keyMatches reports whether the stored key equals the item, or was written or deleted after Activate.
+func (c *comparison) keyMatches(item *MoveItem) (bool, error) {
 	stored, exists, err := c.view.Get(valueKey(c.shard, c.inc, item.Name))
 	switch {
 	case err != nil:
@@ -53,38 +53,39 @@ func (c *comparison) key(item *MoveItem) (bool, error) {
 		return true, nil
 	case exists:
 		r, err := decodeRecord(stored)
-		return r.Version > c.x.Import.writes, err
-	case c.x.Import.cleared:
+		return r.Version > c.status.Import.writes, err
+	case c.status.Import.cleared:
 		return true, nil
 	}
 	_, deleted, err := c.view.Get(append(appendSpace(nil, kindTombstone, c.shard, c.inc), item.Name...))
 	return deleted, err
 }
 
-// answer reports whether the stored answer equals the item, was acknowledged, or belongs to a session that has ended.
-func (c *comparison) answer(item *MoveItem) (bool, error) {
+// answerMatches reports whether the stored answer equals the item, was acknowledged, or belongs to a session that has
+// ended.
+func (c *comparison) answerMatches(item *MoveItem) (bool, error) {
 	id, seq, ok := splitAnswerName(item.Name)
 	if !ok {
 		return false, errMalformed
 	}
-	x, err := c.index(id)
-	if err != nil || seq < x.lowest || id.endsAt() <= c.time {
+	index, err := c.index(id)
+	if err != nil || seq < index.lowest || id.endsAt() <= c.time {
 		return err == nil, err
 	}
 	content, err := c.content(id, seq)
-	endedEarly := content == nil && id.Birth < c.x.Record.Ended
+	endedEarly := content == nil && id.Birth < c.status.Record.Ended
 	return endedEarly || bytes.Equal(content, item.Stored), err
 }
 
-// DigestCopy computes the digest of a copy. It stops early if ended returns true.
-func DigestCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, ended func() bool) (CopyDigest, error) {
+// DigestCopy computes the digest of a copy. It stops early if the function canceled returns true.
+func DigestCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, canceled func() bool) (CopyDigest, error) {
 	var d CopyDigest
 	lo := appendSpace(nil, kindValue, shard, inc)
 	it := view.NewIter(lo, successor(lo))
-	for ok := it.First(); ok && !ended(); ok = it.Next() {
+	for ok := it.First(); ok && !canceled(); ok = it.Next() {
 		d.Keys.add(kindValue, it.Key()[spaceBytes:], it.Value())
 	}
-	if err := it.Close(); err != nil || ended() {
+	if err := it.Close(); err != nil || canceled() {
 		return d, err
 	}
 	_, err := eachUnacknowledged(view, shard, inc, func(id SessionID, head answerHead, content []byte) {
@@ -94,7 +95,7 @@ func DigestCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, 
 }
 
 // MovedRanges returns the stored ranges on which the digest of a copy depends. For a copy that is not verified yet, they
-// include the records with which it is verified.
+// include its tombstones and its import record, which the verification reads.
 func MovedRanges(shard shardmap.ShardID, record *ShardRecord) (ranges []statestore.KeyRange) {
 	space := func(kind byte) []byte { return appendSpace(nil, kind, shard, record.Incarnation) }
 	prefixes := [][]byte{space(kindValue), space(kindAnswer)}

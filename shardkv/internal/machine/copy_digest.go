@@ -41,7 +41,7 @@ func (s Sum) plus(o Sum) Sum {
 	return Sum{High: high, Low: low, Count: s.Count + o.Count, Bytes: s.Bytes + o.Bytes}
 }
 
-// CopyDigest says whether two copies of a shard are equal, like ShardDigest. It has separate
+// CopyDigest tells whether two copies of a shard are equal, like ShardDigest. It has separate
 // sums for keys and answers, because all keys can be cleared at once.
 type CopyDigest struct{ Keys, Answers Sum }
 

@@ -21,19 +21,19 @@ type CopyPage struct {
 	// Done is true if this is the last page in the view.
 	Done bool
 
-	// room is the number of bytes that still fit.
-	room int
+	// bytesLeft is the number of bytes that still fit.
+	bytesLeft int
 	// Looked is the number of answers and touches that were examined.
 	Looked int
 }
 
-func (p *CopyPage) add(i MoveItem) {
-	p.room -= i.bytes()
-	p.Items = append(p.Items, i)
+func (p *CopyPage) add(item MoveItem) {
+	p.bytesLeft -= item.bytes()
+	p.Items = append(p.Items, item)
 }
 
 // full reports whether the page takes no more items.
-func (p *CopyPage) full() bool { return p.room <= 0 || p.Looked >= pageExaminedMax }
+func (p *CopyPage) full() bool { return p.bytesLeft <= 0 || p.Looked >= pageExaminedMax }
 
 // copyReader reads a shard's copy from a view. It uses one iterator for all answers, because
 // creating an iterator is expensive: it examines everything in its range that the store still
@@ -83,13 +83,13 @@ func (r *copyReader) index(id SessionID) (*answerIndex, error) {
 	lo, hi := sessionSpan(r.shard, r.inc, id)
 	it := r.iter()
 	for ok := it.SeekGE(lo); ok && bytes.Compare(it.Key(), hi) < 0; ok = it.Next() {
-		place, valid := splitAnswerKey(it.Key())
+		location, valid := splitAnswerKey(it.Key())
 		head, _, err := decodeAnswerHead(it.Value())
 		if !valid || err != nil {
 			return nil, errors.Join(errMalformed, err)
 		}
 		x.lowest = max(x.lowest, head.lowest)
-		x.slots[head.seq] = place.slot
+		x.slots[head.seq] = location.slot
 	}
 	r.indexes[id] = x
 	return x, it.Error()
@@ -101,11 +101,11 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	at, exists := x.slots[seq]
+	answerSlot, exists := x.slots[seq]
 	if !exists || seq < x.lowest {
 		return nil, nil
 	}
-	stored, exists, err := r.view.Get(answerLocation{shard: r.shard, inc: r.inc, id: id, slot: at}.append(nil))
+	stored, exists, err := r.view.Get(answerLocation{shard: r.shard, inc: r.inc, id: id, slot: answerSlot}.append(nil))
 	if err != nil || !exists {
 		return nil, errors.Join(errMalformed, err)
 	}
@@ -113,14 +113,14 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 	return content, err
 }
 
-// ScanCopy reads a page of the copy in stored order, keys before answers. It continues after
-// from, which is To of the last page, or nil. The page has at least one item if there is one,
-// and about bytesMax bytes.
+// ScanCopy reads a page of the copy in stored order, keys before answers. It continues after the position from, which
+// is the field To of the previous page, or nil for the first page. The page has about bytesMax bytes, and at least one
+// item if any is left.
 //
 // A position is the kind of the last record that was read, followed by the key, or by session
 // and slot.
 func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int) (p CopyPage, err error) {
-	p.room = bytesMax
+	p.bytesLeft = bytesMax
 	r := newCopyReader(view, shard, inc)
 	defer func() { err = errors.Join(err, r.close()) }()
 	if len(from) == 0 || from[0] == kindValue {
@@ -155,40 +155,40 @@ func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
 
 // scanAnswers reads the answers that clients still wait for, session by session.
 func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
-	at := appendSpace(nil, kindAnswer, r.shard, r.inc)
+	seekKey := appendSpace(nil, kindAnswer, r.shard, r.inc)
 	if len(from) > 0 {
-		at = append(append(at, from[1:]...), 0)
+		seekKey = append(append(seekKey, from[1:]...), 0)
 	}
 	it := r.iter()
 	var session SessionID
-	var x *answerIndex
-	for ok := it.SeekGE(at); ok; ok = it.Next() {
+	var index *answerIndex
+	for ok := it.SeekGE(seekKey); ok; ok = it.Next() {
 		if p.full() {
 			return it.Error()
 		}
-		place, valid := splitAnswerKey(it.Key())
+		location, valid := splitAnswerKey(it.Key())
 		if !valid {
 			return errMalformed
 		}
-		if x == nil || place.id != session {
-			at = append(at[:0], it.Key()...)
+		if index == nil || location.id != session {
+			seekKey = append(seekKey[:0], it.Key()...)
 			var err error
-			x, err = r.index(place.id)
+			index, err = r.index(location.id)
 			if err != nil {
 				return err
 			}
 			// The scan visits each session once, so its index need not be cached.
-			delete(r.indexes, place.id)
-			session = place.id
-			it.SeekGE(at)
+			delete(r.indexes, location.id)
+			session = location.id
+			it.SeekGE(seekKey)
 		}
 		head, content, err := decodeAnswerHead(it.Value())
 		if err != nil {
 			return err
 		}
 		p.Looked++
-		if head.seq >= x.lowest {
-			p.add(MoveItem{Kind: kindAnswer, Name: answerName(place.id, head.seq), Stored: bytes.Clone(content)})
+		if head.seq >= index.lowest {
+			p.add(MoveItem{Kind: kindAnswer, Name: answerName(location.id, head.seq), Stored: bytes.Clone(content)})
 		}
 		p.To = append([]byte{kindAnswer}, it.Key()[spaceBytes:]...)
 	}
@@ -205,38 +205,38 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 // touchesPerRead is how many touches are read and deduplicated at a time.
 const touchesPerRead = 4096
 
-// touched is one change that changeTracker has recorded. at is its position, and what is the kind and name of the item.
-type touched struct{ at, what string }
+// touchRecord is one change that changeTracker has recorded. item is the kind of the changed item, followed by its
+// name.
+type touchRecord struct{ position, item string }
 
-// TouchedSince reads the current state of everything that was touched after a position, in the
-// order of the touches. The page has at least one item if there is one, and about bytesMax
-// bytes.
+// TouchedSince reads the current state of everything that was changed ("touched") after the position from, in the
+// order of the touches. The page has about bytesMax bytes, and at least one item if any is left.
 //
 // If something is touched again soon after, only the last touch counts. Otherwise a few large
 // values would be copied as often as they are written.
 func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int) (p CopyPage, err error) {
-	p = CopyPage{To: from, room: bytesMax}
+	p = CopyPage{To: from, bytesLeft: bytesMax}
 	r := newCopyReader(view, shard, inc)
 	space := appendSpace(nil, kindTouch, shard, inc)
 	it := view.NewIter(append(bytes.Clone(space), append(bytes.Clone(from), 0)...), successor(space))
 	defer func() { err = errors.Join(err, it.Close(), r.close()) }()
 	ok := it.First()
-	for left := 0; left == 0; {
-		var next []touched
-		last := make(map[string]int)
-		for ; ok && len(next) < touchesPerRead; ok = it.Next() {
+	for unreached := 0; unreached == 0; {
+		var touches []touchRecord
+		lastTouch := make(map[string]int)
+		for ; ok && len(touches) < touchesPerRead; ok = it.Next() {
 			if len(it.Key()) != spaceBytes+positionBytes || len(it.Value()) == 0 {
 				return p, errMalformed
 			}
-			t := touched{at: string(it.Key()[spaceBytes:]), what: string(it.Value())}
-			last[t.what] = len(next)
-			next = append(next, t)
+			t := touchRecord{position: string(it.Key()[spaceBytes:]), item: string(it.Value())}
+			lastTouch[t.item] = len(touches)
+			touches = append(touches, t)
 		}
-		if len(next) == 0 {
+		if len(touches) == 0 {
 			p.Done = true
 			break
 		}
-		left, err = p.takeTouched(r, next, last)
+		unreached, err = p.takeTouched(r, touches, lastTouch)
 		if err != nil {
 			return p, err
 		}
@@ -244,58 +244,58 @@ func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 	return p, it.Error()
 }
 
-// takeTouched adds items until the page is full. It skips touches that are repeated later, and
-// returns how many touches it did not reach.
-func (p *CopyPage) takeTouched(r *copyReader, next []touched, last map[string]int) (left int, err error) {
-	for n, t := range next {
+// takeTouched adds the touched items until the page is full, and returns how many touches it did not reach. lastTouch
+// maps each item to the index of its last touch. Earlier touches of the same item are skipped.
+func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch map[string]int) (unreached int, err error) {
+	for n, t := range touches {
 		if p.full() {
-			return len(next) - n, nil
+			return len(touches) - n, nil
 		}
 		p.Looked++
-		p.To = []byte(t.at)
-		if last[t.what] != n {
+		p.To = []byte(t.position)
+		if lastTouch[t.item] != n {
 			continue
 		}
-		i, exists, err := r.presentState(t.what[0], []byte(t.what[1:]))
+		item, needed, err := r.presentState(t.item[0], []byte(t.item[1:]))
 		if err != nil {
 			return 0, err
 		}
-		if exists {
-			p.add(i)
+		if needed {
+			p.add(item)
 		}
 	}
 	return 0, nil
 }
 
 // presentState returns the current state of a touched item. It returns false if the target does not need the item.
-func (r *copyReader) presentState(kind byte, name []byte) (i MoveItem, exists bool, err error) {
-	i = MoveItem{Kind: kind, Name: name}
+func (r *copyReader) presentState(kind byte, name []byte) (item MoveItem, needed bool, err error) {
+	item = MoveItem{Kind: kind, Name: name}
 	switch kind {
 	case kindValue:
 		stored, ok, err := r.view.Get(valueKey(r.shard, r.inc, name))
 		if ok {
-			i.Stored = bytes.Clone(stored)
+			item.Stored = bytes.Clone(stored)
 		}
-		return i, true, err
+		return item, true, err
 	case kindAnswer:
 		id, seq, ok := splitAnswerName(name)
 		if !ok {
-			return i, false, errMalformed
+			return item, false, errMalformed
 		}
 		content, err := r.content(id, seq)
-		i.Stored = bytes.Clone(content)
-		return i, content != nil, err
+		item.Stored = bytes.Clone(content)
+		return item, content != nil, err
 	case itemSession:
-		if len(name) != clientBytes {
-			return i, false, errMalformed
+		if len(name) != sessionIDBytes {
+			return item, false, errMalformed
 		}
 		x, err := r.index(sessionOf(name))
 		// The target needs the item only if the session has ended.
-		return i, err == nil && len(x.slots) == 0, err
+		return item, err == nil && len(x.slots) == 0, err
 	case itemSpan:
-		i.Name = nil
-		i.Stored = name
-		return i, true, nil
+		item.Name = nil
+		item.Stored = name
+		return item, true, nil
 	}
-	return i, false, errMalformed
+	return item, false, errMalformed
 }

@@ -29,31 +29,31 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 		return err
 	}
 	serves := make(map[Copy]bool, len(served))
-	for _, of := range served {
-		serves[of] = true
+	for _, shardCopy := range served {
+		serves[shardCopy] = true
 	}
 	var found, estimate KeyCount
 	lookups := min(len(entries), max(budget/lookupsDivisor, 1))
-	done := 0
-	for end := c.Cost + budget/2; done < lookups && c.Cost <= end; done++ {
-		entry := entries[done*len(entries)/lookups]
-		at, key, ok := splitExpiryKey(entry)
+	checked := 0
+	for costLimit := c.Cost + budget/2; checked < lookups && c.Cost <= costLimit; checked++ {
+		entry := entries[checked*len(entries)/lookups]
+		expires, key, ok := splitExpiryKey(entry)
 		if !ok || keyname.Hidden(key) || !serves[copyOfKey(entry)] {
 			continue
 		}
-		of := copyOfKey(entry)
-		r, exists, err := ReadKey(view, of.Shard, of.Incarnation, key)
+		shardCopy := copyOfKey(entry)
+		r, exists, err := ReadKey(view, shardCopy.Shard, shardCopy.Incarnation, key)
 		if err != nil {
 			return err
 		}
 		c.Cost += ReadCost(1, len(r.Value))
-		if db, _ := keyname.Split(key); exists && r.Expires == at {
+		if db, _ := keyname.Split(key); exists && r.Expires == expires {
 			found[db]++
 		}
 	}
-	estimate.add(&found, factor*float64(len(entries))/float64(max(done, 1)))
+	estimate.add(&found, factor*float64(len(entries))/float64(max(checked, 1)))
 	for db, n := range estimate {
-		if done < len(entries) {
+		if checked < len(entries) {
 			// Stale entries may dominate a sample, so a sample never lowers the count.
 			n = max(n, c.Expiring[db])
 		}
@@ -68,17 +68,17 @@ func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.V
 	lo, hi := []byte{kindExpiry}, []byte{kindExpiry + 1}
 	it := view.NewIter(lo, hi)
 	var entries [][]byte
-	end := c.Cost + budget
-	for it.First(); it.Valid() && c.Cost < end; it.Next() {
+	costLimit := c.Cost + budget
+	for it.First(); it.Valid() && c.Cost < costLimit; it.Next() {
 		entries = append(entries, bytes.Clone(it.Key()))
 		c.Cost += ReadCost(1, len(it.Key()))
 	}
 	if !it.Valid() {
 		return entries, 1, it.Close()
 	}
-	part, err := replica.EstimateBytes(lo, it.Key())
-	whole, wholeErr := replica.EstimateBytes(lo, hi)
-	return entries, sizeRatio(whole, part), errors.Join(err, wholeErr, it.Close())
+	readBytes, err := replica.EstimateBytes(lo, it.Key())
+	totalBytes, totalErr := replica.EstimateBytes(lo, hi)
+	return entries, sizeRatio(totalBytes, readBytes), errors.Join(err, totalErr, it.Close())
 }
 
 // copyOfKey returns the shard and the incarnation from the prefix of a store key.

@@ -20,11 +20,11 @@ func (c *KeyCount) add(other *KeyCount, factor float64) {
 	}
 }
 
-func (c *KeyCount) sum() (all int64) {
+func (c *KeyCount) sum() (total int64) {
 	for _, n := range c {
-		all += n
+		total += n
 	}
-	return all
+	return total
 }
 
 // Census is the result of CountKeys.
@@ -66,46 +66,47 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	if err != nil {
 		return Census{}, err
 	}
-	c := keyCounter{replica: replica, costMin: math.MaxInt, keys: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
-	c.keys.First()
+	c := keyCounter{replica: replica, costMin: math.MaxInt, iter: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
+	c.iter.First()
 	unread := copies
 	for len(unread) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
-		err = c.shard(unread[0], budget/2)
+		err = c.countShard(unread[0], budget/2)
 		unread = unread[1:]
 	}
 	total := c.total(len(unread))
-	total.Cost = c.read
+	total.Cost = c.cost
 	// The first keys of a large shard are a biased sample, because keys that expire often share a prefix.
-	unsure := c.large.shards > 0 || len(unread) > 0 && c.small.keys.Expiring.sum() < expiringSampleMin
-	if err == nil && unsure {
+	needsRecount := c.large.shards > 0 || len(unread) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
+	if err == nil && needsRecount {
 		err = total.recountExpiring(replica, view, copies, budget)
 	}
-	return total, errors.Join(err, c.keys.Close())
+	return total, errors.Join(err, c.iter.Close())
 }
 
 // hasEnough reports whether the count should stop: either the budget is used up, or the shards read so far have similar
 // sizes and show that the group has too many keys for an exact count.
 func (c *keyCounter) hasEnough(budget, shards int) bool {
-	if c.read >= budget {
+	if c.cost >= budget {
 		return true
 	}
-	if c.large.shards > 0 || c.small.shards < sampleShardsMin || c.read < budget/sampleDivisor ||
-		c.small.keys.Keys.sum() < sampleKeysMin {
+	if c.large.shards > 0 || c.small.shards < sampleShardsMin || c.cost < budget/sampleDivisor ||
+		c.small.census.Keys.sum() < sampleKeysMin {
 		return false
 	}
 	// Tiny shards may differ by this many keys and still count as similar.
-	const chance = 16
-	mean := c.read / c.small.shards
-	alike := c.costMin >= mean/2-chance && c.costMax <= mean*3/2+chance
+	const tolerance = 16
+	mean := c.cost / c.small.shards
+	alike := c.costMin >= mean/2-tolerance && c.costMax <= mean*3/2+tolerance
 	// The margin above half of the budget covers the error of the sample.
-	return alike && c.read*shards/c.small.shards > budget*9/16
+	return alike && c.cost*shards/c.small.shards > budget*9/16
 }
 
 // keyCounter counts the keys of shards in ascending shard order.
 type keyCounter struct {
 	replica *statestore.Replica
-	keys    *statestore.Iter
-	read    int
+	iter    *statestore.Iter
+	// cost is how much of the budget has been used; see ReadCost.
+	cost int
 	// space is the store prefix of the current shard's keys.
 	space []byte
 
@@ -118,79 +119,79 @@ type keyCounter struct {
 // shardSample is the total key count of a number of shards.
 type shardSample struct {
 	shards int
-	keys   Census
+	census Census
 }
 
-// shard counts the keys of a shard's copy. It reads at most limit keys.
-func (c *keyCounter) shard(of Copy, limit int) error {
-	c.space = appendSpace(c.space[:0], kindValue, of.Shard, of.Incarnation)
-	if c.keys.Valid() && bytes.Compare(c.keys.Key(), c.space) < 0 {
-		c.keys.SeekGE(c.space)
+// countShard counts the keys of a shard's copy. It reads at most limit keys.
+func (c *keyCounter) countShard(shardCopy Copy, limit int) error {
+	c.space = appendSpace(c.space[:0], kindValue, shardCopy.Shard, shardCopy.Incarnation)
+	if c.iter.Valid() && bytes.Compare(c.iter.Key(), c.space) < 0 {
+		c.iter.SeekGE(c.space)
 	}
 	var found Census
-	began := c.read
-	for end := c.read + limit; c.keys.Valid() && bytes.HasPrefix(c.keys.Key(), c.space); {
-		name := c.keys.Key()[spaceBytes:]
+	costBefore := c.cost
+	for costLimit := c.cost + limit; c.iter.Valid() && bytes.HasPrefix(c.iter.Key(), c.space); {
+		name := c.iter.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); keyname.Hidden(name) {
-			c.read++
-			c.skipHidden(of, name)
-		} else if c.read >= end {
-			return c.addLarge(of, &found, c.keys.Key())
+			c.cost++
+			c.skipHidden(shardCopy, name)
+		} else if c.cost >= costLimit {
+			return c.addLarge(shardCopy, &found, c.iter.Key())
 		} else {
 			found.Keys[db]++
-			if r, _ := decodeRecord(c.keys.Value()); r.Expires != 0 {
+			if r, _ := decodeRecord(c.iter.Value()); r.Expires != 0 {
 				found.Expiring[db]++
 			}
-			c.read += ReadCost(1, len(c.keys.Value()))
-			c.keys.Next()
+			c.cost += ReadCost(1, len(c.iter.Value()))
+			c.iter.Next()
 		}
 	}
 	c.small.shards++
-	c.costMin = min(c.costMin, c.read-began)
-	c.costMax = max(c.costMax, c.read-began)
+	c.costMin = min(c.costMin, c.cost-costBefore)
+	c.costMax = max(c.costMax, c.cost-costBefore)
 	if found != (Census{}) {
-		c.small.keys.add(&found, 1)
+		c.small.census.add(&found, 1)
 	}
 	return nil
 }
 
 // skipHidden advances the iterator past an internal record. It skips all pages of the copy with one seek.
-func (c *keyCounter) skipHidden(of Copy, name []byte) {
-	if hidden := hiddenIn(of); bytes.Compare(name, hidden.lo[spaceBytes:]) >= 0 {
-		c.keys.SeekGE(hidden.hi)
+func (c *keyCounter) skipHidden(shardCopy Copy, name []byte) {
+	if hidden := hiddenIn(shardCopy); bytes.Compare(name, hidden.lo[spaceBytes:]) >= 0 {
+		c.iter.SeekGE(hidden.hi)
 	} else {
-		c.keys.Next()
+		c.iter.Next()
 	}
 }
 
 // hiddenIn returns the store range of a copy's pages and cleanup markers.
-func hiddenIn(of Copy) storedRange {
+func hiddenIn(shardCopy Copy) storedRange {
 	from, _ := keyname.Pages()
 	_, to := keyname.Span()
-	return storedRange{valueKey(of.Shard, of.Incarnation, from), valueKey(of.Shard, of.Incarnation, to)}
+	return storedRange{valueKey(shardCopy.Shard, shardCopy.Incarnation, from), valueKey(shardCopy.Shard, shardCopy.Incarnation, to)}
 }
 
-// addLarge adds a copy that was read only up to the store key next. It scales found to the size of the whole copy.
-func (c *keyCounter) addLarge(of Copy, found *Census, next []byte) error {
-	part, err := c.bytesBefore(of, next)
-	whole, wholeErr := c.bytesBefore(of, successor(c.space))
+// addLarge adds a copy that was read only up to stopKey. It scales the counts in found to the size of the whole copy.
+func (c *keyCounter) addLarge(shardCopy Copy, found *Census, stopKey []byte) error {
+	readBytes, err := c.bytesBefore(shardCopy, stopKey)
+	totalBytes, totalErr := c.bytesBefore(shardCopy, successor(c.space))
 	c.large.shards++
-	c.large.keys.add(found, sizeRatio(whole, part))
-	return errors.Join(err, wholeErr)
+	c.large.census.add(found, sizeRatio(totalBytes, readBytes))
+	return errors.Join(err, totalErr)
 }
 
-// sizeRatio returns whole/part, but at least 1. part can be 0, because size estimates omit keys that are not flushed
-// yet.
-func sizeRatio(whole, part int64) float64 {
-	if part <= 0 {
+// sizeRatio returns totalBytes/partBytes, but at least 1. partBytes can be 0, because size estimates omit keys that
+// are not flushed yet.
+func sizeRatio(totalBytes, partBytes int64) float64 {
+	if partBytes <= 0 {
 		return 1
 	}
-	return max(1, float64(whole)/float64(part))
+	return max(1, float64(totalBytes)/float64(partBytes))
 }
 
 // bytesBefore estimates the size of a copy's keys before the store key end, excluding pages.
-func (c *keyCounter) bytesBefore(of Copy, end []byte) (int64, error) {
-	hidden := hiddenIn(of)
+func (c *keyCounter) bytesBefore(shardCopy Copy, end []byte) (int64, error) {
+	hidden := hiddenIn(shardCopy)
 	if bytes.Compare(end, hidden.lo) <= 0 {
 		return c.replica.EstimateBytes(c.space, end)
 	}
@@ -203,14 +204,14 @@ func (c *keyCounter) bytesBefore(of Copy, end []byte) (int64, error) {
 // small shards or of the large shards, whichever were more common. So one shard with a popular hash tag does not skew
 // it.
 func (c *keyCounter) total(unread int) Census {
-	total := c.small.keys
-	usual := &c.small
-	total.add(&c.large.keys, 1)
+	total := c.small.census
+	majority := &c.small
+	total.add(&c.large.census, 1)
 	if c.large.shards > c.small.shards {
-		usual = &c.large
+		majority = &c.large
 	}
 	if unread > 0 {
-		total.add(&usual.keys, float64(unread)/float64(usual.shards))
+		total.add(&majority.census, float64(unread)/float64(majority.shards))
 	}
 	return total
 }

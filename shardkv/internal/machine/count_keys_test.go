@@ -79,7 +79,7 @@ func TestManyKeysAreEstimated(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := r.countKeys(t, budget)[0]
-		t.Logf("%s: %d for %d", name, got, want)
+		t.Logf("%s: estimated %d keys, stored %d", name, got, want)
 		if got == want || got < want*8/10 || got > want*12/10 {
 			t.Errorf("%s: %d keys, want an estimate of %d", name, got, want)
 		}
@@ -98,7 +98,7 @@ func TestLargeValuesUseUpTheBudget(t *testing.T) {
 	}
 }
 
-// fillShards stores keys in each shard. expires says which of them get an expiry time.
+// fillShards stores keys in each shard. The function expires says which of them get an expiry time.
 func (r *rig) fillShards(t *testing.T, shards, keys int, expires func(shard, i int) bool) {
 	for shard := range shards {
 		ops := make([]Op, keys)

@@ -10,29 +10,29 @@ import (
 // TestADatabaseIsClearedWhileItsShardMoves checks that FLUSHDB spares the other databases. If they are empty, it can
 // clear any number of keys in a moving shard.
 func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
-	e := &Write{Shard: 0}
+	fill := &Write{Shard: 0}
 	for i := range clearsMax + 1 {
-		e.Ops = append(e.Ops, put(fmt.Sprintf("k%05d", i), ""))
+		fill.Ops = append(fill.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := startMove(t, epoch, e)
+	x := startMove(t, epoch, fill)
 	for _, r := range []*rig{x.from, x.to} {
-		r.raise(t, epoch)
+		r.raiseToHighestLevel(t, epoch)
 	}
-	clear := func(s Span, want Code) {
+	wantClear := func(s Span, want Code) {
 		t.Helper()
 		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
 	}
-	zero, three := Span{Start: []byte{0}}, Span{Prefix: keyname.In(3, nil)}
-	other := string(keyname.In(3, []byte("k")))
-	x.from.applyOne(t, epoch, plain(0, put(other, "1")))
-	clear(zero, CodeBusy)
-	clear(three, CodeOK)
-	clear(zero, CodeOK)
-	x.from.applyOne(t, epoch, plain(0, put(other, "2"), put("k", "3")))
-	clear(zero, CodeOK)
+	database0, database3 := Span{Start: []byte{0}}, Span{Prefix: keyname.In(3, nil)}
+	keyIn3 := string(keyname.In(3, []byte("k")))
+	x.from.applyOne(t, epoch, plain(0, put(keyIn3, "1")))
+	wantClear(database0, CodeBusy)
+	wantClear(database3, CodeOK)
+	wantClear(database0, CodeOK)
+	x.from.applyOne(t, epoch, plain(0, put(keyIn3, "2"), put("k", "3")))
+	wantClear(database0, CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
-	for span, want := range map[*Span]int{{}: 0, &three: 1} {
+	for span, want := range map[*Span]int{{}: 0, &database3: 1} {
 		if a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
 			t.Errorf("the target has %s in %q, want %d keys", show(a), span.Prefix, want)
 		}
@@ -41,13 +41,13 @@ func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 
 // TestWatchesOfOneDatabase checks that a watch of one database does not see changes in the others.
 func TestWatchesOfOneDatabase(t *testing.T) {
-	clear := func(s Span) *Event {
+	clearEvent := func(s Span) *Event {
 		var e encoder
 		s.encode(&e)
 		return &Event{Kind: EventClear, Value: e.b}
 	}
 	name := func(db int) []byte { return keyname.In(db, []byte("k")) }
-	all := []Selection{{}, {Key: name(0)}, {Prefix: keyname.In(3, nil)}, {Key: name(3)}, {Prefix: keyname.In(4, nil)}}
+	selections := []Selection{{}, {Key: name(0)}, {Prefix: keyname.In(3, nil)}, {Key: name(3)}, {Prefix: keyname.In(4, nil)}}
 	for _, test := range []struct {
 		event *Event
 		// want lists, for each selection, whether it matches the event.
@@ -55,12 +55,12 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 	}{
 		{&Event{Key: name(0)}, "[true true false false false]"},
 		{&Event{Key: name(3)}, "[false false true true false]"},
-		{clear(Span{}), "[true true true true true]"},
-		{clear(Span{Start: []byte{0}}), "[true true false false false]"},
-		{clear(Span{Prefix: keyname.In(3, nil)}), "[false false true true false]"},
+		{clearEvent(Span{}), "[true true true true true]"},
+		{clearEvent(Span{Start: []byte{0}}), "[true true false false false]"},
+		{clearEvent(Span{Prefix: keyname.In(3, nil)}), "[false false true true false]"},
 	} {
 		var got []bool
-		for _, w := range all {
+		for _, w := range selections {
 			matches, err := w.Match(test.event)
 			if err != nil {
 				t.Fatal(err)

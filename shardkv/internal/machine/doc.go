@@ -10,6 +10,29 @@
 // The package therefore has no clock, no goroutines, no network and no wire types. Package
 // shardkv supplies them: it feeds entries in, and publishes what [Machine.Committed] returns.
 //
+// # Terms
+//
+//   - A copy is what one group stores of one shard. Its incarnation is a number that the group gives it, and that is
+//     part of each of its stored keys. A view is a read-only snapshot of the state store.
+//   - A move takes a shard from a source group to a target group. The hand-off is the entry with which the source stops
+//     serving the shard. A touch is the source's record that a key or an answer has changed during the move.
+//   - A session numbers the writes of one client, so that each takes effect at most once. Its birth is the time at which
+//     the client created it. A "number" is the sequence number of a write. To close a number is to record that no write
+//     with that number can take effect any more.
+//   - A moment is a reading of a group's hybrid logical clock.
+//   - The home of a transaction on several groups is the group that decides it. The other groups are participants. An
+//     intent is what a participant stores of the transaction until it learns the verdict, which is the decision.
+//   - A program is a list of Redis commands that run together: one command, several of a pipeline, a MULTI or a script.
+//     The leader runs programs, and proposes the writes of several of them in one entry, a batch of programs.
+//   - A frame holds small commands of many callers of one client. They share one request and one sequence number.
+//   - A receipt is the stored reply to a Redis command that was sent with ONCE. It keeps the command from running twice.
+//   - A page is a part of something large: of a collection or a string, in which case it is stored like a key; of the
+//     result of a scan; or of a copy that is sent to the target of a move.
+//   - A span is a range of keys. To clear a span is to delete its keys.
+//   - Reserved names are the names that no client can choose for a key. Pages, receipts, the keys of Redis databases
+//     other than 0, and the keys of virtual etcds are stored under them. A virtual etcd is a separate key space that is
+//     served through etcd's API.
+//
 // # Where to find things
 //
 //	command.go, move_entry.go, move_item.go                     log entries and their encoding
@@ -97,9 +120,9 @@
 //
 // From level 2 on no clock decides whether a write may be applied:
 //
-//   - The shard knows a session from its first write until the session ends. It has the answers to
-//     all its writes from the lowest number on. So a repeated write is found, whatever the time is.
-//   - When the shard forgets a session, ShardRecord.Ended rises above its birth. It never falls, and
+//   - The shard knows a session from its first write until the session ends. The shard has the answers to
+//     all the session's writes from the lowest number on. So a repeated write is found, whatever the time is.
+//   - When the shard forgets a session, ShardRecord.Ended rises above the session's birth. Ended never falls, and
 //     moves with the shard.
 //   - A write of an unknown session is refused if the session was born before Ended. So a write that
 //     may have been applied in a forgotten session is never applied again.
@@ -300,7 +323,7 @@
 //	         from level 2 on also: moment v | decisions, a uv count followed by that many of
 //	         number | verdict 1 | participants numbers
 //	items    a uv count followed by that many of
-//	item     kind 1 ('k' key, 'a' answer, 'S' session, 'C' cleared span) | name bytes | there 1 | stored bytes (if there)
+//	item     kind 1 ('k' key, 'a' answer, 'S' session, 'C' cleared span) | name bytes | exists 1 | stored bytes (if it exists)
 //	digest   of keys, then of answers: high 8 | low 8 | count uv | bytes uv
 //
 // From level 2 on:
@@ -342,7 +365,7 @@
 //	's' shard 4                                       a shard: state 1 | generation uv | incarnation uv
 //	                                                  | writes uv (the shard's slots may hold a larger count)
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv
-//	                                                  | time of that v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
+//	                                                  | time of handOff v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
 //	                                                  | 1 if the shard has had a collection with pages, or a receipt
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,

@@ -11,14 +11,14 @@ type ShardBytes struct {
 	Bytes int64
 }
 
-// shardsMeasuredFrom is the data size from which a group's shards are measured individually. In a smaller group they
+// measuredGroupBytesMin is the data size from which a group's shards are measured individually. In a smaller group they
 // are assumed to be equal, because estimates have the granularity of the store's blocks.
-const shardsMeasuredFrom = 4 << 20
+const measuredGroupBytesMin = 4 << 20
 
-// EstimateShards returns the size of each served shard, in shard order. others is the total size of the copies that are
-// being imported, or that have moved away and are not compacted yet. It reads only the store's indexes.
-func EstimateShards(replica *statestore.Replica, view *statestore.View) (served []ShardBytes, others int64, err error) {
-	all, err := replica.EstimateBytes([]byte{kindValue}, []byte{kindValue + 1})
+// EstimateShards returns the size of each served shard, in shard order. otherBytes is the total size of the copies that
+// are being imported, or that have moved away and are not compacted yet. It reads only the store's indexes.
+func EstimateShards(replica *statestore.Replica, view *statestore.View) (served []ShardBytes, otherBytes int64, err error) {
+	totalBytes, err := replica.EstimateBytes([]byte{kindValue}, []byte{kindValue + 1})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -28,16 +28,16 @@ func EstimateShards(replica *statestore.Replica, view *statestore.View) (served 
 			copies = append(copies, Copy{shard, record.Incarnation})
 		}
 	})
-	others = all
+	otherBytes = totalBytes
 	for _, c := range copies {
-		bytes := all / int64(len(copies))
-		if all >= shardsMeasuredFrom && err == nil {
+		bytes := totalBytes / int64(len(copies))
+		if totalBytes >= measuredGroupBytesMin && err == nil {
 			bytes, err = EstimateCopy(replica, c)
 		}
 		served = append(served, ShardBytes{c.Shard, bytes})
-		others -= bytes
+		otherBytes -= bytes
 	}
-	return served, max(0, others), err
+	return served, max(0, otherBytes), err
 }
 
 // EstimateCopy returns the size of a copy's keys and values in the store's files.

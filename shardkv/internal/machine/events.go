@@ -31,7 +31,7 @@ const (
 	eventType  = 0x70
 )
 
-// put stages the event for a key that was written.
+// put stages the event for a key that was written. Staged events become visible to watches after the commit.
 func (h *History) put(sh *Shard, key []byte, r Record) {
 	switch r.Type {
 	case 0:
@@ -47,7 +47,7 @@ func (h *History) put(sh *Shard, key []byte, r Record) {
 
 // add stages an event. Its version is the shard's current write count.
 func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int64) {
-	k := byte(kind)
+	kindByte := byte(kind)
 	if h.staged == nil {
 		h.staged = stagedMemory.Get().(*[]byte)
 	}
@@ -59,19 +59,19 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 		h.strip()
 	}
 	if len(value) > historyValueMax || h.stripped && len(value) > 0 {
-		k |= eventLarge
+		kindByte |= eventLarge
 		value = nil
 	}
-	from := len(*h.staged)
+	offset := len(*h.staged)
 	size := eventHead + len(key) + len(value)
-	h.tooLarge = h.tooLarge || from+size > historyBytesMax
+	h.tooLarge = h.tooLarge || offset+size > historyBytesMax
 	if h.tooLarge {
 		return
 	}
-	*h.staged = slices.Grow(*h.staged, size)[:from+size]
-	b := (*h.staged)[from:]
+	*h.staged = slices.Grow(*h.staged, size)[:offset+size]
+	b := (*h.staged)[offset:]
 	binary.BigEndian.PutUint32(b, uint32(size))
-	b[4] = k
+	b[4] = kindByte
 	binary.BigEndian.PutUint32(b[5:], uint32(sh.ID))
 	binary.BigEndian.PutUint64(b[9:], sh.Writes)
 	binary.BigEndian.PutUint64(b[17:], uint64(expires))
@@ -88,9 +88,9 @@ func (h *History) strip() {
 		size := binary.BigEndian.Uint32(rest)
 		e := rest[:size]
 		rest = rest[size:]
-		if bare := eventHead + int(binary.BigEndian.Uint16(e[25:])); bare < len(e) {
-			e = e[:bare]
-			binary.BigEndian.PutUint32(e, uint32(bare))
+		if sizeWithoutValue := eventHead + int(binary.BigEndian.Uint16(e[25:])); sizeWithoutValue < len(e) {
+			e = e[:sizeWithoutValue]
+			binary.BigEndian.PutUint32(e, uint32(sizeWithoutValue))
 			e[4] |= eventLarge
 		}
 		// Compacting in place is safe, because kept never grows into rest.
@@ -120,7 +120,7 @@ func (h *History) unstage() {
 
 // CutEvent decodes the first event in b. The event shares memory with b. It returns false if
 // the event is incomplete.
-func CutEvent(b []byte) (e Event, rest []byte, whole bool) {
+func CutEvent(b []byte) (e Event, rest []byte, complete bool) {
 	if len(b) < eventHead {
 		return Event{}, b, false
 	}
@@ -128,7 +128,7 @@ func CutEvent(b []byte) (e Event, rest []byte, whole bool) {
 	if uint64(len(b)) < uint64(size) {
 		return Event{}, b, false
 	}
-	key := eventHead + int(binary.BigEndian.Uint16(b[25:]))
+	keyEnd := eventHead + int(binary.BigEndian.Uint16(b[25:]))
 	e = Event{
 		Kind:    EventKind(b[4] &^ (eventLarge | eventType)),
 		Type:    b[4] & eventType >> 4,
@@ -136,8 +136,8 @@ func CutEvent(b []byte) (e Event, rest []byte, whole bool) {
 		Shard:   shardmap.ShardID(binary.BigEndian.Uint32(b[5:])),
 		Version: binary.BigEndian.Uint64(b[9:]),
 		Expires: int64(binary.BigEndian.Uint64(b[17:])),
-		Key:     b[eventHead:key:key],
-		Value:   b[key:size:size],
+		Key:     b[eventHead:keyEnd:keyEnd],
+		Value:   b[keyEnd:size:size],
 	}
 	return e, b[size:], true
 }

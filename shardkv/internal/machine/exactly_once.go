@@ -29,8 +29,8 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 	table := n.shard.sessions
 	s := table.get(n.id)
 	if s != nil {
-		if k, known := s.find(n.seq); known {
-			a, err := m.recorded(b, n, k)
+		if kept, known := s.find(n.seq); known {
+			a, err := m.recordedAnswer(b, n, kept)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -41,34 +41,34 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		}
 	}
 	if s == nil && m.state.Level >= protocol.Level2 {
-		// Check the watermark before the birth, because closeStep may override a refusal from checkBirth.
-		if mark := m.watermarks[n.id]; mark != 0 && n.seq <= mark {
+		// Check the watermark first. closeStep may override a refusal from checkBirth, but must not override this one.
+		if watermark := m.watermarks[n.id]; watermark != 0 && n.seq <= watermark {
 			return nil, n.refuseAcknowledged(), nil
 		}
 		if a := m.checkBirth(n.shard, n.id); a != nil {
 			return nil, a, nil
 		}
 	}
-	why := table.full(s, n.seq, n.lowest, m.Limits)
-	if why == groupFull {
+	overLimit := table.full(s, n.seq, n.lowest, m.Limits)
+	if overLimit == groupFull {
 		err := m.endEarly(b, func() bool { return table.full(table.get(n.id), n.seq, n.lowest, m.Limits) == "" })
 		if err != nil {
 			return nil, nil, err
 		}
 		// endEarly may have ended this very session.
 		s = table.get(n.id)
-		why = table.full(s, n.seq, n.lowest, m.Limits)
+		overLimit = table.full(s, n.seq, n.lowest, m.Limits)
 	}
-	if why != "" {
-		return nil, Refuse(CodeBusy, why), nil
+	if overLimit != "" {
+		return nil, Refuse(CodeBusy, overLimit), nil
 	}
 	if s == nil {
 		if n.id.Birth < n.shard.Ended {
 			return nil, m.refuseSession(n.shard, "the session has ended early: the group had no room for all"), nil
 		}
-		room := func() bool { return m.kept.sessions < m.Limits.sessionsMax() }
-		if err := m.endEarly(b, room); !room() || err != nil {
-			return nil, Refuse(CodeBusy, fmt.Sprintf("the group has %d sessions that began a moment ago", m.kept.sessions)), err
+		hasRoom := func() bool { return m.sessionTotals.sessions < m.Limits.sessionsMax() }
+		if err := m.endEarly(b, hasRoom); !hasRoom() || err != nil {
+			return nil, Refuse(CodeBusy, fmt.Sprintf("the group has %d sessions that began a moment ago", m.sessionTotals.sessions)), err
 		}
 		s, err := m.openNew(b, n.shard, n.id)
 		if err != nil {
@@ -83,9 +83,9 @@ func (n number) refuseAcknowledged() *Answer {
 	return Refuse(CodeInvalid, fmt.Sprintf("write %d of the session was acknowledged before", n.seq))
 }
 
-// recorded reads the answer of an earlier attempt.
-func (m *Machine) recorded(b *statestore.Batch, n number, k keptAnswer) (*Answer, error) {
-	encoded, ok, err := b.Get(m.answerKey(n, k.slot))
+// recordedAnswer reads the answer of an earlier attempt.
+func (m *Machine) recordedAnswer(b *statestore.Batch, n number, kept keptAnswer) (*Answer, error) {
+	encoded, ok, err := b.Get(m.answerKey(n, kept.slot))
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (m *Machine) recorded(b *statestore.Batch, n number, k keptAnswer) (*Answer
 		return nil, err
 	}
 	if head.seq != n.seq {
-		return nil, fmt.Errorf("shard %d: slot %d of session %x holds the answer to write %d, not %d", n.shard.ID, k.slot, n.id.Client, head.seq, n.seq)
+		return nil, fmt.Errorf("shard %d: slot %d of session %x holds the answer to write %d, not %d", n.shard.ID, kept.slot, n.id.Client, head.seq, n.seq)
 	}
 	if a.Outcome == OutcomeNotApplied {
 		a = Refuse(CodeInvalid, a.Message)
@@ -127,7 +127,7 @@ func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *An
 	if len(a.Results) != 1 || !a.Results[0].omitted {
 		return a, nil
 	}
-	refused := false
+	stillFails := false
 	if len(w.Ops) == 1 {
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 		old, exists, err := x.readOld(&w.Ops[0])
@@ -135,9 +135,9 @@ func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *An
 		if err != nil {
 			return nil, err
 		}
-		a.Results[0], refused = w.Ops[0].refused(old, exists)
+		a.Results[0], stillFails = w.Ops[0].refusal(old, exists)
 	}
-	if !refused {
+	if !stillFails {
 		return Refuse(CodeSessionExpired, "the condition was refused, and what was there is forgotten"), nil
 	}
 	return a, nil
@@ -156,7 +156,8 @@ func (m *Machine) checkSession(sh *Shard, id SessionID) *Answer {
 	return nil
 }
 
-// checkBirth refuses a session that the shard does not know, if the shard may have forgotten it.
+// checkBirth refuses a session that the shard does not know, if the shard may have forgotten it. It decides by the
+// session's birth, the time at which the client created it.
 //
 // It also refuses births in the distant future, because such sessions would live too long. A birth of up to a day ahead
 // is accepted while the group is below half of its session limit.
@@ -166,7 +167,7 @@ func (m *Machine) checkBirth(sh *Shard, id SessionID) *Answer {
 	case id.Birth < sh.Ended:
 		return m.refuseSession(sh, "the session has ended")
 	case id.Birth > now+birthAheadMax.Milliseconds(),
-		id.Birth > now+birthAhead.Milliseconds() && m.kept.sessions >= m.Limits.sessionsMax()/2:
+		id.Birth > now+birthAhead.Milliseconds() && m.sessionTotals.sessions >= m.Limits.sessionsMax()/2:
 		return m.refuseSession(sh, "the session was born in the future: is the client's clock right?")
 	}
 	return nil
@@ -191,33 +192,33 @@ func (m *Machine) refuseSession(sh *Shard, message string) *Answer {
 // answers are deleted, and small ones stay until they are overwritten. The new answer carries the shard's write count,
 // so deleting old answers does not lose the count.
 func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answer) error {
-	gone := n.shard.sessions.raise(s, n.lowest)
+	acknowledged := n.shard.sessions.acknowledge(s, n.lowest)
 	if n.shard.tracked() {
-		if err := m.tracker.dropped(b, n.shard, n.id, gone); err != nil {
+		if err := m.tracker.noteDropped(b, n.shard, n.id, acknowledged); err != nil {
 			return err
 		}
 	}
-	free := s.slots.lowestFree()
-	for _, g := range gone {
-		if g.size > leftoverBytesMax && g.slot != free {
-			b.Delete(m.answerKey(n, g.slot))
+	freeSlot := s.slots.lowestFree()
+	for _, old := range acknowledged {
+		if old.size > leftoverBytesMax && old.slot != freeSlot {
+			b.Delete(m.answerKey(n, old.slot))
 		}
 	}
 	e := m.scratch.resetEncoder()
 	a.encode(e, answerHead{writes: n.shard.Writes, seq: n.seq, lowest: s.lowest})
-	n.shard.sessions.add(s, keptAnswer{seq: n.seq, size: len(e.b), slot: free})
-	b.Set(m.answerKey(n, free), e.b)
+	n.shard.sessions.add(s, keptAnswer{seq: n.seq, size: len(e.b), slot: freeSlot})
+	b.Set(m.answerKey(n, freeSlot), e.b)
 	if n.shard.tracked() {
-		return m.tracker.answer(b, n.shard, n.id, n.seq, e.b)
+		return m.tracker.noteAnswer(b, n.shard, n.id, n.seq, e.b)
 	}
 	return nil
 }
 
 // applyOutcome reports whether a numbered write was applied. If it was not, it closes the number.
 func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error) {
-	sh, refused := m.serving(c.Shard)
-	if refused != nil {
-		return refused, nil
+	sh, refusal := m.serving(c.Shard)
+	if refusal != nil {
+		return refusal, nil
 	}
 	if m.state.Level < protocol.Level2 && c.ID.endsAt() <= m.state.Time {
 		return &Answer{Outcome: OutcomeExpired}, nil
@@ -234,7 +235,7 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 	case err != nil:
 		return nil, err
 	case s == nil && a.Replayed && a.Refused != CodeOK:
-		return closed(a.Message), nil
+		return closedAnswer(a.Message), nil
 	case s == nil && a.Replayed:
 		a.Replayed = false
 		a.Outcome = OutcomeApplied
@@ -242,31 +243,31 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 	case s == nil:
 		return a, nil
 	}
-	a = closed("the number was closed: its write is never applied")
+	a = closedAnswer("the number was closed: its write is never applied")
 	return a, m.record(b, s, n, a)
 }
 
 // noteEnd makes the machine check the shard's sessions when the first one ends.
 func (m *Machine) noteEnd(sh *Shard) {
-	if end, any := sh.sessions.nextEnd(); any && sh.State.Serves() {
-		m.ends = min(m.ends, end)
+	if end, ok := sh.sessions.nextEnd(); ok && sh.State.Serves() {
+		m.nextSessionEnd = min(m.nextSessionEnd, end)
 	}
 }
 
 // endSessions ends the sessions whose lifetime has run out by the given time. It skips shards that the group does not
 // serve, because only a move may change those.
 func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
-	m.ends = math.MaxInt64
+	m.nextSessionEnd = math.MaxInt64
 	m.endWatermarks(b, time-sessionLife.Milliseconds(), len(m.watermarks))
 	for id := range m.watermarks {
-		m.ends = min(m.ends, id.endsAt())
+		m.nextSessionEnd = min(m.nextSessionEnd, id.endsAt())
 	}
-	left := sessionEndsAtOnce
+	endsLeft := sessionEndsAtOnce
 	for _, sh := range m.order {
 		if !sh.State.Serves() {
 			continue
 		}
-		for ; left > 0; left-- {
+		for ; endsLeft > 0; endsLeft-- {
 			id, s := sh.sessions.firstExpired(time)
 			if s == nil {
 				break
@@ -287,48 +288,48 @@ func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 // count, so the shard's record stores it.
 func (m *Machine) endSession(b *statestore.Batch, sh *Shard, id SessionID, s *sessionState) error {
 	if sh.tracked() {
-		if err := m.tracker.dropped(b, sh, id, s.answers()); err != nil {
+		if err := m.tracker.noteDropped(b, sh, id, s.answers()); err != nil {
 			return err
 		}
 		m.tracker.touch(b, sh, itemSession, id.append(nil))
 	}
 	sh.sessions.remove(id)
-	sh.deleteAnswers(b, id, s.used)
-	if sh.saved != sh.Writes {
+	sh.deleteAnswers(b, id, s.slotCount)
+	if sh.savedWrites != sh.Writes {
 		m.save(sh)
 	}
 	return nil
 }
 
-// endEarly ends the oldest sessions of the group until enough returns true, or until all remaining sessions are below
-// the minimum age.
+// endEarly ends the oldest sessions of the group until the function hasRoom returns true, or until all remaining
+// sessions are below the minimum age.
 //
 // From then on the shard treats every unknown session of the same age or older as ended. So a write whose answer was
 // deleted is never applied again. If the first attempt of a write is refused for this reason, the client retries it
 // under a new number.
-func (m *Machine) endEarly(b *statestore.Batch, enough func() bool) error {
-	old := m.state.Time - m.Limits.sessionAgeMinMs()
-	for left := sessionEndsAtOnce; left > 0 && !enough(); left-- {
-		var at *Shard
-		first := SessionID{Birth: old}
+func (m *Machine) endEarly(b *statestore.Batch, hasRoom func() bool) error {
+	birthLimit := m.state.Time - m.Limits.sessionAgeMinMs()
+	for endsLeft := sessionEndsAtOnce; endsLeft > 0 && !hasRoom(); endsLeft-- {
+		var oldestShard *Shard
+		oldestID := SessionID{Birth: birthLimit}
 		for _, sh := range m.order {
-			if id, s := sh.sessions.oldest(); s != nil && sh.State.Serves() && id.Birth < first.Birth {
-				at = sh
-				first = id
+			if id, s := sh.sessions.oldest(); s != nil && sh.State.Serves() && id.Birth < oldestID.Birth {
+				oldestShard = sh
+				oldestID = id
 			}
 		}
-		if at == nil {
+		if oldestShard == nil {
 			return nil
 		}
-		if err := m.endSession(b, at, first, at.sessions.get(first)); err != nil {
+		if err := m.endSession(b, oldestShard, oldestID, oldestShard.sessions.get(oldestID)); err != nil {
 			return err
 		}
-		m.endedThrough(at, first.Birth)
+		m.endedThrough(oldestShard, oldestID.Birth)
 	}
 	return nil
 }
 
-// endedThrough makes the shard refuse all unknown sessions that were born at or before birth.
+// endedThrough makes the shard refuse all unknown sessions that were born at or before the given time.
 func (m *Machine) endedThrough(sh *Shard, birth int64) {
 	sh.Ended = max(sh.Ended, birth+1)
 	m.save(sh)
@@ -345,12 +346,12 @@ func (m *Machine) endedByTime(sh *Shard, time int64) {
 const pointDeletesMax = 64
 
 // deleteAnswers deletes everything in the slots that a session has used.
-func (sh *Shard) deleteAnswers(b *statestore.Batch, id SessionID, used int) {
-	if used > pointDeletesMax {
+func (sh *Shard) deleteAnswers(b *statestore.Batch, id SessionID, slotCount int) {
+	if slotCount > pointDeletesMax {
 		b.DeleteRange(sessionSpan(sh.ID, sh.Incarnation, id))
 		return
 	}
-	for s := range used {
+	for s := range slotCount {
 		b.Delete(answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: slot(s)}.append(nil))
 	}
 }

@@ -12,7 +12,7 @@ const lookupsMax = 256
 type Lookup func(shard shardmap.ShardID, key []byte) []byte
 
 // ExpectedResults estimates the size of the values in the answer to a command, as if it were applied now and both of
-// its branches ran. It returns zero for a frame, which refuses large values itself.
+// its branches ran. It returns zero for a Frame, because a frame refuses commands that would return large values.
 func ExpectedResults(command Command, lookup Lookup) int {
 	var e resultEstimate
 	var parts []TxnPart
@@ -29,14 +29,14 @@ func ExpectedResults(command Command, lookup Lookup) int {
 		e.add(parts[i].Shard, parts[i].Ops, lookup)
 		e.add(parts[i].Shard, parts[i].Otherwise, lookup)
 	}
-	return int(min(e.scans*scanBytesMax+e.found*max(e.values, lookupsMax)/lookupsMax, limits.EntryResultBytesMax))
+	return int(min(e.scans*scanBytesMax+e.valueBytes*max(e.valueCount, lookupsMax)/lookupsMax, limits.EntryResultBytesMax))
 }
 
 type resultEstimate struct {
-	// values is the number of operations that may return a value. found is the total size of the values that were
-	// looked up.
-	values, found int64
-	scans         int64
+	// valueCount is the number of operations that may return a value. valueBytes is the total size of the values that
+	// were looked up.
+	valueCount, valueBytes int64
+	scans                  int64
 }
 
 func (e *resultEstimate) add(shard shardmap.ShardID, ops []Op, lookup Lookup) {
@@ -44,12 +44,12 @@ func (e *resultEstimate) add(shard shardmap.ShardID, ops []Op, lookup Lookup) {
 		if ops[i].Kind == OpScan && !ops[i].Span.CountOnly {
 			e.scans++
 		}
-		if !ops[i].answersValue() {
+		if !ops[i].returnsValue() {
 			continue
 		}
-		e.values++
-		if e.values <= lookupsMax && e.found < limits.EntryResultBytesMax {
-			e.found += int64(valueSize(lookup(shard, ops[i].Key)))
+		e.valueCount++
+		if e.valueCount <= lookupsMax && e.valueBytes < limits.EntryResultBytesMax {
+			e.valueBytes += int64(valueSize(lookup(shard, ops[i].Key)))
 		}
 	}
 }

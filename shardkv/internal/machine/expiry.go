@@ -24,20 +24,20 @@ const (
 
 // expiryQuota is how many expired keys an entry with these commands removes.
 func expiryQuota(commands [][]byte) int {
-	bytes := 0
+	totalBytes := 0
 	for _, c := range commands {
-		bytes += len(c)
+		totalBytes += len(c)
 	}
-	if bytes < writeBytesMin {
+	if totalBytes < writeBytesMin {
 		return expiredPerIdleEntry
 	}
-	return expiredPerWriteEntry + min(bytes/writeBytesMin, expiredPerIdleEntry*len(commands))
+	return expiredPerWriteEntry + min(totalBytes/writeBytesMin, expiredPerIdleEntry*len(commands))
 }
 
 // noteDue makes the machine check the shard's keys when the first one expires.
 func (m *Machine) noteDue(sh *Shard) {
 	if sh.State.Serves() {
-		m.due = min(m.due, sh.due)
+		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
 	}
 }
 
@@ -48,24 +48,24 @@ const expiryStep = 100
 // removeExpired removes up to limit keys that have expired by the group's time, rounded down to expiryStep. It skips
 // shards that the group does not serve, because only a move may change those.
 func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
-	reached := m.state.Time - m.state.Time%expiryStep
-	if m.due > reached {
+	cutoff := m.state.Time - m.state.Time%expiryStep
+	if m.nextExpiry > cutoff {
 		return nil
 	}
 	var due []dueKey
-	m.due = math.MaxInt64
+	m.nextExpiry = math.MaxInt64
 	for _, sh := range m.order {
 		if !sh.State.Serves() {
 			continue
 		}
-		if sh.due <= reached && len(due) < limit {
+		if sh.nextExpiry <= cutoff && len(due) < limit {
 			var err error
-			due, err = sh.findExpired(b, reached, due, limit)
+			due, err = sh.findExpired(b, cutoff, due, limit)
 			if err != nil {
 				return err
 			}
 		}
-		m.due = min(m.due, sh.due)
+		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
 	}
 	for _, d := range due {
 		if err := m.removeIfExpired(b, d); err != nil {
@@ -75,30 +75,30 @@ func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
 	return nil
 }
 
-// expiredAtHandOff limits the expired keys that HandOff removes. Unless removal has fallen behind, only the keys that
+// handOffExpiredMax limits the expired keys that HandOff removes. Unless removal has fallen behind, only the keys that
 // expired in the last expiryStep are left at that point.
-const expiredAtHandOff = 4096
+const handOffExpiredMax = 4096
 
-// removeAllExpired removes the shard's keys that have expired by the group's time. left is true if more may remain.
-func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (left bool, err error) {
-	if sh.due > m.state.Time {
+// removeAllExpired removes the shard's keys that have expired by the group's time. hasMore is true if more may remain.
+func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (hasMore bool, err error) {
+	if sh.nextExpiry > m.state.Time {
 		return false, nil
 	}
-	due, err := sh.findExpired(b, m.state.Time, nil, expiredAtHandOff)
+	due, err := sh.findExpired(b, m.state.Time, nil, handOffExpiredMax)
 	for _, d := range due {
 		if err == nil {
 			err = m.removeIfExpired(b, d)
 		}
 	}
-	return len(due) == expiredAtHandOff, err
+	return len(due) == handOffExpiredMax, err
 }
 
 // dueKey is an entry of the expiry index that is due.
 type dueKey struct {
-	shard *Shard
-	at    int64
-	// index is the store key of the index entry.
-	index []byte
+	shard   *Shard
+	expires int64
+	// indexKey is the store key of the index entry.
+	indexKey []byte
 }
 
 // Due keys are read ahead and cached in Shard.dueKeys, because creating an iterator is expensive: it examines all
@@ -111,19 +111,20 @@ const (
 	frequentExpiriesMin = 16
 )
 
-// findExpired appends the shard's due keys to due, until due has limit elements. It updates sh.due.
-func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, limit int) ([]dueKey, error) {
-	if n := len(sh.dueKeys); n > 0 && sh.dueKeys[n-1].at > reached {
+// findExpired appends the shard's keys that have expired by cutoff to the list due, until the list has limit elements.
+// It updates sh.nextExpiry, the time at which the shard must be checked again.
+func (sh *Shard) findExpired(b *statestore.Batch, cutoff int64, due []dueKey, limit int) ([]dueKey, error) {
+	if n := len(sh.dueKeys); n > 0 && sh.dueKeys[n-1].expires > cutoff {
 		// A refused HandOff has cached keys that are not due yet.
 		sh.dueKeys = nil
 	}
-	from := expiryKey(sh.ID, sh.Incarnation, sh.due, nil)
-	before := len(due)
-	left := true
-	for len(due) < limit && (left || len(sh.dueKeys) > 0) {
+	from := expiryKey(sh.ID, sh.Incarnation, sh.nextExpiry, nil)
+	initialLen := len(due)
+	hasMore := true
+	for len(due) < limit && (hasMore || len(sh.dueKeys) > 0) {
 		if len(sh.dueKeys) == 0 {
 			var err error
-			left, err = sh.lookAhead(b, from, reached)
+			hasMore, err = sh.lookAhead(b, from, cutoff)
 			if err != nil {
 				return due, err
 			}
@@ -132,56 +133,57 @@ func (sh *Shard) findExpired(b *statestore.Batch, reached int64, due []dueKey, l
 		due = append(due, sh.dueKeys[:n]...)
 		sh.dueKeys = sh.dueKeys[n:]
 		if n > 0 {
-			from = append(bytes.Clone(due[len(due)-1].index), 0)
+			from = append(bytes.Clone(due[len(due)-1].indexKey), 0)
 		}
 	}
 	switch {
 	case len(due) == limit:
-		sh.due = due[len(due)-1].at
-	case len(due)-before >= frequentExpiriesMin:
-		sh.due = reached + 1
+		sh.nextExpiry = due[len(due)-1].expires
+	case len(due)-initialLen >= frequentExpiriesMin:
+		sh.nextExpiry = cutoff + 1
 	default:
 		_, end := spaceOf(kindExpiry, sh)
 		it := b.Iter(from, end)
-		sh.due = math.MaxInt64
+		sh.nextExpiry = math.MaxInt64
 		if it.First() {
-			sh.due, _, _ = splitExpiryKey(it.Key())
+			sh.nextExpiry, _, _ = splitExpiryKey(it.Key())
 		}
 		return due, it.Close()
 	}
 	return due, nil
 }
 
-// lookAhead fills sh.dueKeys from the expiry index, starting at the store key from. left is true if more may be due.
-func (sh *Shard) lookAhead(b *statestore.Batch, from []byte, reached int64) (left bool, err error) {
-	it := b.Iter(from, expiryKey(sh.ID, sh.Incarnation, reached+1, nil))
+// lookAhead fills sh.dueKeys with the entries of the expiry index that are due by cutoff, starting at the store key
+// from. hasMore is true if more may be due.
+func (sh *Shard) lookAhead(b *statestore.Batch, from []byte, cutoff int64) (hasMore bool, err error) {
+	it := b.Iter(from, expiryKey(sh.ID, sh.Incarnation, cutoff+1, nil))
 	sh.dueKeys = nil
-	for ok := it.First(); ok && !left; ok = it.Next() {
-		at, _, valid := splitExpiryKey(it.Key())
+	for ok := it.First(); ok && !hasMore; ok = it.Next() {
+		expires, _, valid := splitExpiryKey(it.Key())
 		if !valid {
 			return false, errors.Join(errMalformed, it.Close())
 		}
-		sh.dueKeys = append(sh.dueKeys, dueKey{sh, at, bytes.Clone(it.Key())})
-		left = len(sh.dueKeys) == dueKeysMax
+		sh.dueKeys = append(sh.dueKeys, dueKey{sh, expires, bytes.Clone(it.Key())})
+		hasMore = len(sh.dueKeys) == dueKeysMax
 	}
-	return left, it.Close()
+	return hasMore, it.Close()
 }
 
 // noteExpiry records that a key of the shard expires at the given time. If the key would sort among sh.dueKeys, that
 // cache is dropped, because every replica must remove keys in index order.
-func (sh *Shard) noteExpiry(at int64) {
-	sh.due = min(sh.due, at)
-	if n := len(sh.dueKeys); n > 0 && at <= sh.dueKeys[n-1].at {
+func (sh *Shard) noteExpiry(expires int64) {
+	sh.nextExpiry = min(sh.nextExpiry, expires)
+	if n := len(sh.dueKeys); n > 0 && expires <= sh.dueKeys[n-1].expires {
 		sh.dueKeys = nil
 	}
 }
 
 // removeIfExpired removes the key if it still has the expiry that the index entry says.
 func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
-	b.Delete(d.index)
-	_, key, _ := splitExpiryKey(d.index)
-	at := valueKey(d.shard.ID, d.shard.Incarnation, key)
-	stored, ok, err := b.Get(at)
+	b.Delete(d.indexKey)
+	_, key, _ := splitExpiryKey(d.indexKey)
+	storeKey := valueKey(d.shard.ID, d.shard.Incarnation, key)
+	stored, ok, err := b.Get(storeKey)
 	if err != nil || !ok {
 		return err
 	}
@@ -189,13 +191,13 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	if err != nil {
 		return err
 	}
-	if r.Expires != d.at {
+	if r.Expires != d.expires {
 		m.askForSweep(b, d, key, &r)
 		return nil
 	}
 	if d.shard.locked(key) {
 		d.shard.locks[string(key)] = true
-		// unlockPart restores the index entry.
+		// A locked key does not expire. unlockPart restores its index entry, which was deleted above.
 		return nil
 	}
 	if id := r.collection(); id != 0 {
@@ -205,10 +207,10 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		}
 	}
 	if d.shard.tracked() {
-		err = m.tracker.key(b, d.shard, at, key)
+		err = m.tracker.noteKey(b, d.shard, storeKey, key)
 	}
-	b.Delete(at)
-	m.writes.note(key)
+	b.Delete(storeKey)
+	m.lastWrites.note(key)
 	d.shard.Writes++
 	// No recorded answer carries the new write count, so the shard's record must.
 	m.save(d.shard)

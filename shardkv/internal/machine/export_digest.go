@@ -11,11 +11,12 @@ import (
 
 // Export is what a replica has in memory for a shard that is exporting or handed off.
 type Export struct {
-	// base computes the digest of the copy at the start of the export. It is nil until the scan is created.
-	base *DigestScan
-	// since is the change of the digest since base took its view.
-	since CopyDigest
-	// cleared is true if all keys were cleared after base took its view, so that its sum of keys is obsolete.
+	// scan computes the digest of the copy at the start of the export. It is nil until the scan is created.
+	scan *DigestScan
+	// delta is the change of the digest since the scan took its view.
+	delta CopyDigest
+	// cleared is true if all keys were cleared after the scan took its view, so that the scan's sum of keys is
+	// obsolete.
 	cleared bool
 	// HandedIn is the term in which HandOff was proposed. It is 0 if the replica was restored
 	// after HandOff.
@@ -23,30 +24,30 @@ type Export struct {
 }
 
 // Failed reports whether the DigestScan could not read the copy. The next entry of the move starts a new scan.
-func (x *Export) Failed() bool { return x.base != nil && x.base.failed.Load() }
+func (x *Export) Failed() bool { return x.scan != nil && x.scan.failed.Load() }
 
 // Distrust discards the digest, as if its DigestScan had failed.
 func (x *Export) Distrust() {
-	if x.base != nil {
-		x.base.failed.Store(true)
-		x.base.Stop()
+	if x.scan != nil {
+		x.scan.failed.Store(true)
+		x.scan.Stop()
 	}
 }
 
 // Digest is the digest of the copy as it is now. It returns false until the DigestScan is done.
 func (x *Export) Digest() (CopyDigest, bool) {
-	if x == nil || x.base == nil || x.Failed() {
+	if x == nil || x.scan == nil || x.Failed() {
 		return CopyDigest{}, false
 	}
-	base := x.base.result.Load()
-	if base == nil {
+	scanned := x.scan.result.Load()
+	if scanned == nil {
 		return CopyDigest{}, false
 	}
-	d := *base
+	d := *scanned
 	if x.cleared {
 		d.Keys = Sum{}
 	}
-	return d.plus(x.since), true
+	return d.plus(x.delta), true
 }
 
 // DigestScan computes the digest of a shard's copy from a view. It may run while entries are
@@ -56,8 +57,8 @@ type DigestScan struct {
 	Shard  shardmap.ShardID
 	inc    Incarnation
 	result atomic.Pointer[CopyDigest]
-	// ended asks Run to stop early.
-	ended atomic.Bool
+	// stopped asks Run to stop early.
+	stopped atomic.Bool
 	// failed is true if the view could not be read, or if the result was discarded.
 	failed atomic.Bool
 }
@@ -65,15 +66,15 @@ type DigestScan struct {
 // newScans creates a DigestScan for each export that has none.
 func (m *Machine) newScans() (scans []*DigestScan, err error) {
 	for _, sh := range m.order {
-		if sh.export == nil || sh.export.base != nil {
+		if sh.export == nil || sh.export.scan != nil {
 			continue
 		}
 		view, err := m.replica.View()
 		if err != nil {
 			return scans, err
 		}
-		sh.export.base = &DigestScan{view: view, Shard: sh.ID, inc: sh.Incarnation}
-		scans = append(scans, sh.export.base)
+		sh.export.scan = &DigestScan{view: view, Shard: sh.ID, inc: sh.Incarnation}
+		scans = append(scans, sh.export.scan)
 	}
 	return scans, nil
 }
@@ -81,32 +82,32 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 // retryScans gives up scans that have failed, so that newScans replaces them.
 func (m *Machine) retryScans() {
 	for _, sh := range m.mayMove() {
-		if sh.export != nil && sh.export.base != nil && sh.export.base.failed.Load() {
+		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() {
 			sh.export = &Export{HandedIn: sh.export.HandedIn}
-			m.exports = true
+			m.needsDigestScan = true
 		}
 	}
 }
 
 // endScan stops the scan of a shard whose export has ended.
 func (sh *Shard) endScan() {
-	if sh.export != nil && sh.export.base != nil {
-		sh.export.base.Stop()
+	if sh.export != nil && sh.export.scan != nil {
+		sh.export.scan.Stop()
 	}
 }
 
 // Stop makes Run return soon, without a result.
-func (s *DigestScan) Stop() { s.ended.Store(true) }
+func (s *DigestScan) Stop() { s.stopped.Store(true) }
 
 // Run computes the digest and closes the view.
 func (s *DigestScan) Run() error {
 	defer s.view.Close()
-	d, err := DigestCopy(s.view, s.Shard, s.inc, s.ended.Load)
+	d, err := DigestCopy(s.view, s.Shard, s.inc, s.stopped.Load)
 	if err != nil {
 		s.failed.Store(true)
 		return fmt.Errorf("shard %d: %w", s.Shard, err)
 	}
-	if s.ended.Load() {
+	if s.stopped.Load() {
 		return nil
 	}
 	s.result.Store(&d)

@@ -10,7 +10,8 @@ import (
 // Fields of a hash can expire. Commands ignore expired fields, and the leader removes them with a separate command, a
 // sweep. The state machine only keeps the earliest expiry of a hash's fields in the expiry index. When that time is
 // reached, it lists the key in Update.Sweeps. It repeats this until the key has been swept, so a leader failure does no
-// harm. Virtual etcds use the same mechanism to end leases and to remove compacted history.
+// harm. Virtual etcds (key spaces that are served through etcd's API) use the same mechanism to end leases and to
+// remove compacted history.
 
 // typeTimed is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8 bytes).
 const typeTimed byte = 0x10
@@ -37,10 +38,10 @@ func (m *Machine) fieldsDue(r *Record) int64 {
 
 // indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
 func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (soonest int64) {
-	for _, at := range [...]int64{r.Expires, m.fieldsDue(r)} {
-		if at != 0 {
-			b.Set(expiryKey(sh.ID, sh.Incarnation, at, key), nil)
-			soonest = Sooner(soonest, at)
+	for _, expires := range [...]int64{r.Expires, m.fieldsDue(r)} {
+		if expires != 0 {
+			b.Set(expiryKey(sh.ID, sh.Incarnation, expires, key), nil)
+			soonest = Sooner(soonest, expires)
 		}
 	}
 	return soonest
@@ -59,13 +60,13 @@ func Sooner(a, b int64) int64 {
 // It does so even if the key is locked. Leaving the index entry for unlockPart to restore would make replicas diverge:
 // a restarted replica does not know whether the entry became due before or after the key was locked.
 func (m *Machine) askForSweep(b *statestore.Batch, d dueKey, key []byte, r *Record) {
-	if due := m.fieldsDue(r); due == 0 || due > d.at {
+	if due := m.fieldsDue(r); due == 0 || due > d.expires {
 		return
 	}
 	m.sweeps = append(m.sweeps, key)
 	// Round the time, so that several retries for the same key share one index entry.
-	again := m.state.Time - m.state.Time%sweepRetryMs + 2*sweepRetryMs
-	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, again, key), nil)
-	d.shard.noteExpiry(again)
+	retryTime := m.state.Time - m.state.Time%sweepRetryMs + 2*sweepRetryMs
+	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, retryTime, key), nil)
+	d.shard.noteExpiry(retryTime)
 	m.noteDue(d.shard)
 }

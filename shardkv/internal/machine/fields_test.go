@@ -31,15 +31,15 @@ func (r *rig) wantSweeps(t *testing.T, stamp int64, keys ...string) {
 func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 	const due = epoch + 1000
 	write := plain(0, timedHash("h", due))
-	written := func(t *testing.T, more ...Command) *rig {
+	rigWithHash := func(t *testing.T, more ...Command) *rig {
 		r := newRigAtHighestLevel(t, 1)
 		r.apply(t, newEntry(epoch, append([]Command{write}, more...)...))
 		return r
 	}
 	for name, prepare := range map[string]func(t *testing.T) *rig{
-		"written": func(t *testing.T) *rig { return written(t) },
+		"written": func(t *testing.T) *rig { return rigWithHash(t) },
 		"the key expires later": func(t *testing.T) *rig {
-			return written(t, plain(0, expireIn("h", hour)))
+			return rigWithHash(t, plain(0, expireIn("h", hour)))
 		},
 		"written by a transaction": func(t *testing.T) *rig {
 			r := newRigAtHighestLevel(t, 1)
@@ -49,12 +49,12 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		},
 		"from a snapshot": func(t *testing.T) *rig {
 			r := newRig(t)
-			written(t).copyTo(t, r)
+			rigWithHash(t).copyTo(t, r)
 			return r
 		},
 		"moved": func(t *testing.T) *rig {
 			x := startMove(t, epoch, &RaiseLevel{Level: protocol.Level3}, write)
-			x.to.raise(t, epoch)
+			x.to.raiseToHighestLevel(t, epoch)
 			x.handOver(t, 1<<20)
 			x.from.wantSweeps(t, due+hour)
 			return x.to
@@ -68,27 +68,27 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, restarts := range []bool{false, true} {
 				r := prepare(t)
-				at := func(stamp int64, keys ...string) {
+				wantSweepsAt := func(stamp int64, keys ...string) {
 					t.Helper()
 					if restarts {
 						r.restart(t)
 					}
 					if len(keys) > 0 && r.machine.NextDue() > stamp {
-						t.Fatalf("the leader would not commit the time %d ms after the field has expired", stamp-due)
+						t.Fatalf("%d ms after the field has expired, NextDue does not ask the leader for an entry", stamp-due)
 					}
 					r.wantSweeps(t, stamp, keys...)
 				}
-				at(due - 1)
-				at(due+expiryStep, "h")
-				at(due + 2*expiryStep)
-				at(due+3*sweepRetryMs, "h")
+				wantSweepsAt(due - 1)
+				wantSweepsAt(due+expiryStep, "h")
+				wantSweepsAt(due + 2*expiryStep)
+				wantSweepsAt(due+3*sweepRetryMs, "h")
 				r.applyOne(t, due+3*sweepRetryMs, plain(0, timedHash("h", due+60_000)))
-				at(due + 59_000)
-				at(due+61_000, "h")
+				wantSweepsAt(due + 59_000)
+				wantSweepsAt(due+61_000, "h")
 				r.applyOne(t, due+61_000, plain(0, del("h")))
-				at(due + 2*hour)
-				if r.machine.due != math.MaxInt64 {
-					t.Errorf("the hash is gone, but something is due at %d", r.machine.due)
+				wantSweepsAt(due + 2*hour)
+				if r.machine.nextExpiry != math.MaxInt64 {
+					t.Errorf("the hash is gone, but something is due at %d", r.machine.nextExpiry)
 				}
 			}
 		})
@@ -117,7 +117,7 @@ func TestALockDoesNotEndSweeps(t *testing.T) {
 // would remove different keys on each, and their versions would diverge.
 func TestReplicasAgreeOnSweeps(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
-	a, b := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
+	steady, restarted := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
 	now, seq, locked := int64(epoch), uint64(0), false
 	for i := range 1000 {
 		now += rng.Int64N(400)
@@ -134,15 +134,15 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 			c = prepareIn(seq, step(9, seq), part(0, o))
 			locked = true
 		}
-		b.restart(t)
-		a.applyOne(t, now, c)
-		b.applyOne(t, now, c)
-		one, listed := a.contents(t)
-		if other, restarted := b.contents(t); one != other || !slices.Equal(a.sweeps, b.sweeps) {
-			t.Fatalf("after entry %d, %s, one replica holds\n%s\nthe one that was restarted\n%s", i, showCommand(c), listed, restarted)
+		restarted.restart(t)
+		steady.applyOne(t, now, c)
+		restarted.applyOne(t, now, c)
+		steadySum, steadyKeys := steady.contents(t)
+		if restartedSum, restartedKeys := restarted.contents(t); steadySum != restartedSum || !slices.Equal(steady.sweeps, restarted.sweeps) {
+			t.Fatalf("after entry %d, %s, one replica holds\n%s\nthe one that was restarted\n%s", i, showCommand(c), steadyKeys, restartedKeys)
 		}
 	}
-	if len(a.sweeps) == 0 {
+	if len(steady.sweeps) == 0 {
 		t.Error("no sweep was asked for")
 	}
 }
@@ -155,8 +155,8 @@ func TestNoSweepsBelowLevelThree(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level2}, write))
-	if r.machine.due != math.MaxInt64 {
-		t.Error("the record is in the expiry index, but not in that of release 0.2.0")
+	if r.machine.nextExpiry != math.MaxInt64 {
+		t.Error("the record is in the expiry index, where release 0.2.0 would not put it")
 	}
 	r.wantSweeps(t, epoch+5000)
 }

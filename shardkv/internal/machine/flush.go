@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// From level 4 on, a clear of all keys or of database 0 keeps the virtual etcds. Such a clear comes from commands like
-// FLUSHALL and FLUSHDB, which applications use to empty their caches.
+// From level 4 on, a clear of all keys or of database 0 keeps the virtual etcds, which are the key spaces that are
+// served through etcd's API. Such a clear comes from commands like FLUSHALL and FLUSHDB, which applications use to
+// empty their caches.
 
 // typeEtcd is the type of a virtual etcd, without typeLarge and typeTimed.
 const typeEtcd byte = 6
@@ -17,9 +18,9 @@ const typeEtcd byte = 6
 // spansOf returns the spans that a clear deletes.
 func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 	s := o.Span
-	flush := len(s.End)+len(s.Prefix) == 0 && (len(s.Start) == 0 || string(s.Start) == "\x00")
-	if flush && !o.withEtcds && x.machine.state.Level >= protocol.Level4 {
-		spans, err = x.aroundEtcds()
+	isFlush := len(s.End)+len(s.Prefix) == 0 && (len(s.Start) == 0 || string(s.Start) == "\x00")
+	if isFlush && !o.clearsVirtualEtcds && x.machine.state.Level >= protocol.Level4 {
+		spans, err = x.spansAroundVirtualEtcds()
 	}
 	switch {
 	case err != nil:
@@ -27,32 +28,33 @@ func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 	case len(spans) == 0:
 		s, err = x.widened(s)
 		return []Span{s}, err
-	case s.whole():
+	case s.unbounded():
 		spans = append(spans, Span{Prefix: keyname.OtherDatabases()})
 	}
 	return spans, nil
 }
 
-// aroundEtcds returns spans that cover database 0 except for its virtual etcds. It returns nil if the shard has none.
-func (x *effects) aroundEtcds() (spans []Span, err error) {
+// spansAroundVirtualEtcds returns spans that cover database 0 except for its virtual etcds. It returns nil if the shard
+// has none.
+func (x *effects) spansAroundVirtualEtcds() (spans []Span, err error) {
 	from := []byte{0}
-	// others is true if there may be ordinary keys between from and the iterator.
-	others := true
-	prefix := x.stored([]byte(keyname.Etcds))
+	// mayHaveOrdinaryKeys is true if there may be ordinary keys between from and the iterator.
+	mayHaveOrdinaryKeys := true
+	prefix := x.storeKeyOf([]byte(keyname.Etcds))
 	it := x.iter(prefix, successor(prefix))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record
 		r, err = decodeRecord(it.Value())
 		if r.Type&^(typeLarge|typeTimed) != typeEtcd {
-			others = true
+			mayHaveOrdinaryKeys = true
 			continue
 		}
 		name := slices.Clone(it.Key()[spaceBytes:])
-		if others {
+		if mayHaveOrdinaryKeys {
 			spans = append(spans, Span{Start: from, End: name})
 		}
 		from = slices.Concat(name, []byte{0})
-		others = false
+		mayHaveOrdinaryKeys = false
 	}
 	if len(spans) > 0 {
 		spans = append(spans, Span{Start: from})

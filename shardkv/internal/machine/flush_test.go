@@ -8,37 +8,37 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// TestAFlushSparesEtcds checks that FLUSHALL and FLUSHDB leave virtual etcds alone. The shard moves at the same time,
-// so both groups must delete the same keys.
+// TestAFlushSparesEtcds checks that FLUSHALL and FLUSHDB leave virtual etcds alone, the key spaces that are served
+// through etcd's API. The shard moves at the same time, so both groups must delete the same keys.
 func TestAFlushSparesEtcds(t *testing.T) {
 	page := func(owner string) string { return string(keyname.Page([]byte(owner), 7, 0)) }
-	etcds := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", page("etcd:{a}"), page("etcd:{b}"), page("etcd:{d}")}
-	elsewhere := string(keyname.In(3, []byte("etcd:{a}")))
-	others := []string{"a", "etcd:{", "etcd:{c}", "etcd:{e}", "z", "\xff\xff", page("a"), page("etcd:{c}"),
+	etcdKeys := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", page("etcd:{a}"), page("etcd:{b}"), page("etcd:{d}")}
+	keyInDatabase3 := string(keyname.In(3, []byte("etcd:{a}")))
+	ordinaryKeys := []string{"a", "etcd:{", "etcd:{c}", "etcd:{e}", "z", "\xff\xff", page("a"), page("etcd:{c}"),
 		page("\xff\xff")}
-	all := slices.Concat(etcds, others, []string{elsewhere})
+	allKeys := slices.Concat(etcdKeys, ordinaryKeys, []string{keyInDatabase3})
 	for name, c := range map[string]struct {
-		level uint32
-		clear Span
-		stay  []string
+		level    uint32
+		clear    Span
+		wantKept []string
 	}{
-		"FLUSHALL": {protocol.Level4, Span{}, etcds},
-		"FLUSHDB":  {protocol.Level4, Span{Start: []byte{0}}, append(etcds[:6:6], elsewhere)},
+		"FLUSHALL": {protocol.Level4, Span{}, etcdKeys},
+		"FLUSHDB":  {protocol.Level4, Span{Start: []byte{0}}, append(etcdKeys[:6:6], keyInDatabase3)},
 		"a prefix": {protocol.Level4, Span{Prefix: []byte("e")},
-			[]string{"a", "z", "\xff\xff", page("a"), page("\xff\xff"), elsewhere}},
+			[]string{"a", "z", "\xff\xff", page("a"), page("\xff\xff"), keyInDatabase3}},
 		"at level 3": {protocol.Level3, Span{}, nil},
 	} {
 		x := startMove(t, epoch, plain(0, put("a", "")))
 		for _, r := range []*rig{x.from, x.to} {
 			r.applyOne(t, epoch, &RaiseLevel{Level: c.level})
 		}
-		for _, key := range all {
+		for _, key := range allKeys {
 			o := put(key, "\x00\x00\x00\x00\x00\x00\x00\x07")
 			o.Type = typeLarge | 1
 			switch {
 			case keyname.IsPage(o.Key):
 				o.Type = 0x20
-			case slices.Contains(etcds, key) || key == elsewhere:
+			case slices.Contains(etcdKeys, key) || key == keyInDatabase3:
 				o.Type = typeLarge | typeEtcd
 			}
 			wantCode(t, x.from.applyOne(t, epoch, plain(0, o)), CodeOK)
@@ -47,10 +47,10 @@ func TestAFlushSparesEtcds(t *testing.T) {
 		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: c.clear})), CodeOK)
 		x.handOver(t, 1<<16)
 		x.finish(t)
-		for _, key := range all {
+		for _, key := range allKeys {
 			a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpGet, Key: []byte(key), AnyType: true}))
-			if there := a.Results[0].Existed; there != slices.Contains(c.stay, key) {
-				t.Errorf("%s: %q is there: %v", name, key, there)
+			if exists := a.Results[0].Existed; exists != slices.Contains(c.wantKept, key) {
+				t.Errorf("%s: %q exists: %v, want the opposite", name, key, exists)
 			}
 		}
 	}

@@ -14,8 +14,9 @@ import (
 
 // Frame is a batch of writes from many callers, in the client's encoding; see package frame. It needs level 4.
 //
-// Its answer has a single result, whose value holds the encoded answers of all commands. The answer is recorded in
-// Shard, and moves with it. So a retry finds the answer even if the shards of the commands are in other groups by then.
+// Its answer has a single result, whose value holds the encoded answers of all commands. The answer is recorded in the
+// shard Frame.Shard, and moves with it. So a retry finds the answer even if the shards of the commands are in other
+// groups by then.
 type Frame struct {
 	// Shard is the shard that records the frame's answer.
 	Shard    shardmap.ShardID
@@ -44,23 +45,23 @@ func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 			return ops, false
 		}
 		ops = append(ops, Op{})
-		to := &ops[len(ops)-1]
-		to.Kind = frameOps[o.Kind]
-		to.Key = o.Key
-		to.Value = o.Value
-		to.Version = o.Version
-		to.Expected = o.Expected
-		to.TTL = o.TTL
-		to.ExpireAt = o.ExpireAt
-		to.By = o.By
-		to.NoValue = o.Flags&frame.NoValue != 0
-		to.AnyType = o.Flags&frame.AnyType != 0
-		to.KeepTTL = o.Flags&frame.KeepTTL != 0
-		to.Previous = o.Flags&frame.Previous != 0
+		op := &ops[len(ops)-1]
+		op.Kind = frameOps[o.Kind]
+		op.Key = o.Key
+		op.Value = o.Value
+		op.Version = o.Version
+		op.Expected = o.Expected
+		op.TTL = o.TTL
+		op.ExpireAt = o.ExpireAt
+		op.By = o.By
+		op.NoValue = o.Flags&frame.NoValue != 0
+		op.AnyType = o.Flags&frame.AnyType != 0
+		op.KeepTTL = o.Flags&frame.KeepTTL != 0
+		op.Previous = o.Flags&frame.Previous != 0
 		if o.Kind == frame.Expire {
-			to.ExpireIf = ExpireIf(o.Condition)
+			op.ExpireIf = ExpireIf(o.Condition)
 		} else {
-			to.Condition = Condition(o.Condition)
+			op.Condition = Condition(o.Condition)
 		}
 	}
 	return ops, ok
@@ -74,8 +75,8 @@ var frameOps = [...]opKind{
 // AddsData reports whether a command of the frame may add data.
 func (c *Frame) AddsData() bool {
 	var ops []Op
-	for _, one := range frame.All(c.Commands) {
-		ops, _ = AppendOps(ops[:0], one)
+	for _, command := range frame.All(c.Commands) {
+		ops, _ = AppendOps(ops[:0], command)
 		if slices.ContainsFunc(ops, func(o Op) bool { return o.AddsData() }) {
 			return true
 		}
@@ -85,11 +86,11 @@ func (c *Frame) AddsData() bool {
 
 // appendTo appends the result to answers, in the encoding of package frame.
 func (r *Result) appendTo(answers []byte) []byte {
-	flat := frame.Result{
+	frameResult := frame.Result{
 		Status: byte(r.Status), Type: r.Type, Existed: r.Existed, Version: r.Version, Value: r.Value, Number: r.Number,
 		Expires: r.Expires,
 	}
-	return flat.Append(answers)
+	return frameResult.Append(answers)
 }
 
 // frameMemory holds buffers that the commands of a frame reuse. It is pooled, because a node has thousands of groups.
@@ -116,59 +117,59 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	if m.state.Level < protocol.Level4 {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d has not got the feature level for frames", m.group)), nil
 	}
-	home, refused := m.serving(c.Shard)
-	if refused != nil {
-		return refused, nil
+	answerShard, refusal := m.serving(c.Shard)
+	if refusal != nil {
+		return refusal, nil
 	}
-	n := number{shard: home, id: c.Session.ID, seq: c.Session.Seq, lowest: min(c.Session.Lowest, c.Session.Seq)}
+	n := number{shard: answerShard, id: c.Session.ID, seq: c.Session.Seq, lowest: min(c.Session.Lowest, c.Session.Seq)}
 	s, a, err := m.open(b, n)
 	if s == nil {
 		return a, err
 	}
-	f := frameMemories.Get().(*frameMemory)
-	defer f.release()
-	m.prefetchFrame(c.Commands, f)
+	memory := frameMemories.Get().(*frameMemory)
+	defer memory.release()
+	m.prefetchFrame(c.Commands, memory)
 	var order frame.Order
 	workMax := m.scratch.spent + frameWorkMax
-	for _, one := range frame.All(c.Commands) {
-		hasRoom := m.scratch.spent < workMax && len(f.answers) < frame.WriteAnswersMax
+	for _, command := range frame.All(c.Commands) {
+		hasRoom := m.scratch.spent < workMax && len(memory.answers) < frame.WriteAnswersMax
 		ran := false
-		if order.Allows(one.Head) && !one.IsSkipped() && hasRoom {
-			ran, err = m.applyFramed(b, one, f)
+		if order.Allows(command.Head) && !command.IsSkipped() && hasRoom {
+			ran, err = m.applyFramed(b, command, memory)
 			if err != nil {
 				return nil, err
 			}
 		}
 		if !ran {
-			f.answers = order.Refuse(one.Head, f.answers)
+			memory.answers = order.Refuse(command.Head, memory.answers)
 		}
 	}
 	a = m.scratch.newAnswer(1)
 	a.Compared = true
-	a.Results[0] = Result{Value: bytes.Clone(f.answers)}
+	a.Results[0] = Result{Value: bytes.Clone(memory.answers)}
 	return a, m.record(b, s, n, a)
 }
 
 // applyFramed applies one command of a frame and appends its answer. It returns false if the command must be refused.
-func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, f *frameMemory) (ran bool, err error) {
+func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, memory *frameMemory) (ran bool, err error) {
 	sh := m.shards[shardmap.ShardID(c.Shard)]
-	ops, ok := AppendOps(f.ops[:0], c)
+	ops, ok := AppendOps(memory.ops[:0], c)
 	if !ok || !m.mayWrite(sh, nil, ops) {
 		return false, nil
 	}
-	if large, err := m.answersLargeValue(b, sh, ops); large || err != nil {
+	if large, err := m.returnsLargeValue(b, sh, ops); large || err != nil {
 		return false, err
 	}
-	results := f.results[:len(ops)]
+	results := memory.results[:len(ops)]
 	if err := m.runIn(b, sh, m.state.Time, ops, results); err != nil {
 		return false, err
 	}
-	from := len(f.answers)
-	f.answers = frame.BeginAnswer(f.answers)
+	answerStart := len(memory.answers)
+	memory.answers = frame.BeginAnswer(memory.answers)
 	for i := range results {
-		f.answers = results[i].appendTo(f.answers)
+		memory.answers = results[i].appendTo(memory.answers)
 	}
-	frame.EndAnswer(f.answers, from)
+	frame.EndAnswer(memory.answers, answerStart)
 	return true, nil
 }
 
@@ -177,10 +178,10 @@ func (m *Machine) mayWrite(sh *Shard, compares []Compare, ops []Op) bool {
 	return sh != nil && sh.State.Serves() && !sh.touchesLockedKey(compares, ops) && !(m.ahead() && m.expiresAhead(ops))
 }
 
-// answersLargeValue reports whether the result of an operation may have a value that is too large for a frame.
-func (m *Machine) answersLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (bool, error) {
+// returnsLargeValue reports whether the result of an operation may have a value that is too large for a frame.
+func (m *Machine) returnsLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (bool, error) {
 	for i := range ops {
-		if !ops[i].answersValue() {
+		if !ops[i].returnsValue() {
 			continue
 		}
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)

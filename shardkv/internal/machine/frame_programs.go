@@ -11,9 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A batch of frames takes effect shard by shard. Each command of a frame uses the keys of only one shard, so the parts
-// of the batch are independent. If a key was changed or is locked, only the commands of its shard are refused. The
-// leader does not rerun the frames.
+// A frame holds small commands of many callers. If they are Redis commands, the leader runs them in memory, and
+// proposes the changes of several frames as one ProgramBatch.
+//
+// Such a batch of frames takes effect shard by shard. Each command of a frame uses the keys of only one shard, so the
+// parts of the batch are independent. If a key was changed or is locked, only the commands of its shard are refused.
+// The leader does not rerun the frames.
 
 // encodeFrames encodes the shard of each command. Only batches of frames have this section.
 func encodeFrames(e *encoder, programs []ProgramAnswer) {
@@ -52,12 +55,12 @@ var partsMemories = sync.Pool{New: func() any { return new(partsMemory) }}
 func (p *partsMemory) decode(d *decoder) []TxnPart {
 	for n := d.count(); n > 0 && d.err == nil; n-- {
 		part := TxnPart{Shard: shardmap.ShardID(d.uint())}
-		c := len(p.compares)
-		o := len(p.ops)
+		firstCompare := len(p.compares)
+		firstOp := len(p.ops)
 		p.compares, p.ops, part.Otherwise = decodeBranches(d, p.compares, p.ops, nil)
 		if d.err == nil {
-			part.Compares = slices.Clip(p.compares[c:])
-			part.Ops = slices.Clip(p.ops[o:])
+			part.Compares = slices.Clip(p.compares[firstCompare:])
+			part.Ops = slices.Clip(p.ops[firstOp:])
 			p.parts = append(p.parts, part)
 		}
 	}
@@ -75,7 +78,7 @@ func (p *partsMemory) release() {
 
 // prefetchSpliced prefetches the values that the batch's splices will read.
 func (m *Machine) prefetchSpliced(parts []TxnPart) {
-	keys := m.replica.NewPrefetcher()
+	prefetcher := m.replica.NewPrefetcher()
 	for i := range parts {
 		for j := range parts[i].Ops {
 			o := &parts[i].Ops[j]
@@ -84,10 +87,10 @@ func (m *Machine) prefetchSpliced(parts []TxnPart) {
 			}
 			sh := m.shards[parts[i].Shard]
 			m.scratch.key = AppendValueKey(m.scratch.key[:0], sh.ID, sh.Incarnation, o.Key)
-			keys.Add(m.scratch.key)
+			prefetcher.Add(m.scratch.key)
 		}
 	}
-	keys.Flush()
+	prefetcher.Flush()
 }
 
 // applyFrames applies a batch of frames. The answer has one result per frame, which holds the answers to its commands.
@@ -96,39 +99,40 @@ func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, er
 	if m.state.Level < protocol.Level4 {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d has not got the feature level for frames", m.group)), nil
 	}
-	numbers, refused, err := m.numbersOf(b, c.Programs)
-	if refused != nil || err != nil {
-		return refused, err
+	numbers, refusal, err := m.numbersOf(b, c.Programs)
+	if refusal != nil || err != nil {
+		return refusal, err
 	}
-	sessions, refused, err := m.openAll(b, numbers)
-	if refused != nil || err != nil {
-		return splitBatch(c, refused), err
+	sessions, refusal, err := m.openAll(b, numbers)
+	if refusal != nil || err != nil {
+		return splitBatch(c, refusal), err
 	}
 	m.prefetchSpliced(c.Parts)
-	var failed []shardmap.ShardID
+	var refusedShards []shardmap.ShardID
 	for i := range c.Parts {
 		switch applied, err := m.applyPart(b, c.Parts[i:i+1], c.Basis); {
 		case err != nil:
 			return nil, err
 		case !applied:
-			failed = append(failed, c.Parts[i].Shard)
+			refusedShards = append(refusedShards, c.Parts[i].Shard)
 		}
 	}
 	a := m.scratch.newAnswer(len(c.Programs))
 	a.Compared = true
 	for i := range c.Programs {
 		p := &c.Programs[i]
-		p.Replies[0] = p.withRefusals(failed)
+		p.Replies[0] = p.withRefusals(refusedShards)
 		a.Results[i] = Result{Value: p.Replies[0]}
 	}
 	return a, m.recordAll(b, c.Programs, numbers, sessions)
 }
 
-// applyPart applies the single part in one. It returns false if the part must be refused.
-func (m *Machine) applyPart(b *statestore.Batch, one []TxnPart, basis Basis) (bool, error) {
-	part := &one[0]
-	sh := m.shards[one[0].Shard]
-	if !m.mayWrite(sh, part.Compares, part.Ops) || badKey(one) != "" {
+// applyPart applies a part of a batch, which is passed as a slice with one element. It returns false if the part must
+// be refused.
+func (m *Machine) applyPart(b *statestore.Batch, parts []TxnPart, basis Basis) (bool, error) {
+	part := &parts[0]
+	sh := m.shards[parts[0].Shard]
+	if !m.mayWrite(sh, part.Compares, part.Ops) || badKey(parts) != "" {
 		return false, nil
 	}
 	if holds, err := m.comparesHold(b, sh, part.Compares, basis); !holds || err != nil {
@@ -139,15 +143,15 @@ func (m *Machine) applyPart(b *statestore.Batch, one []TxnPart, basis Basis) (bo
 
 // withRefusals returns a copy of a frame's answers in which the commands on the given shards are refused.
 func (p *ProgramAnswer) withRefusals(shards []shardmap.ShardID) []byte {
-	left := p.Replies[0]
-	answers := make([]byte, 0, len(left))
+	rest := p.Replies[0]
+	answers := make([]byte, 0, len(rest))
 	for _, shard := range p.Commands {
-		var one []byte
-		one, left, _ = frame.CutAnswers(left, 1)
+		var answer []byte
+		answer, rest, _ = frame.CutAnswers(rest, 1)
 		if slices.Contains(shards, shard) {
 			answers = frame.BeginAnswer(answers)
 		} else {
-			answers = append(answers, one...)
+			answers = append(answers, answer...)
 		}
 	}
 	return answers

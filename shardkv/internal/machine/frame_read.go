@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FrameRead answers the gets of a frame from one view.
+// FrameRead answers a frame of gets, the small reads of many callers that share a request, from one view.
 type FrameRead struct {
 	View *statestore.View
 	// Time is the group's time in View.
@@ -16,8 +16,8 @@ type FrameRead struct {
 	// Clock is the current time by the group's clocks. A get is refused if its key has expired by Clock but not by
 	// Time, because the leader must first commit the newer time.
 	Clock int64
-	// Shard returns a shard's record in View. free is true if the shard is known to have no locked keys.
-	Shard func(shardmap.ShardID) (record ShardRecord, free bool, err error)
+	// Shard returns a shard's record in View. unlocked is true if the shard is known to have no locked keys.
+	Shard func(shardmap.ShardID) (record ShardRecord, unlocked bool, err error)
 }
 
 // Answers returns the answers to the commands.
@@ -27,9 +27,9 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 	v := shardView{view: snapshotView{r.View}, time: r.Time, fromLevel3: true}
 	var order frame.Order
 	for _, c := range frame.All(commands) {
-		from := len(f.answers)
+		answerStart := len(f.answers)
 		answered := false
-		if order.Allows(c.Head) && !c.IsSkipped() && from < frame.ReadAnswersMax {
+		if order.Allows(c.Head) && !c.IsSkipped() && answerStart < frame.ReadAnswersMax {
 			var err error
 			answered, err = r.answer(&v, c, f)
 			if err != nil {
@@ -37,7 +37,7 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 			}
 		}
 		if !answered {
-			f.answers = order.Refuse(c.Head, f.answers[:from])
+			f.answers = order.Refuse(c.Head, f.answers[:answerStart])
 		}
 	}
 	return bytes.Clone(f.answers), nil
@@ -45,36 +45,36 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 
 // answer appends a command's answer to f.answers. If it returns false, it may have appended an incomplete answer.
 func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool, error) {
-	record, free, err := r.Shard(shardmap.ShardID(c.Shard))
+	record, unlocked, err := r.Shard(shardmap.ShardID(c.Shard))
 	ops, ok := AppendOps(f.ops[:0], c)
 	if err != nil || !ok || !record.State.Serves() {
 		return false, err
 	}
 	v.shard = shardmap.ShardID(c.Shard)
 	v.inc = record.Incarnation
-	if !free {
+	if !unlocked {
 		q := Query{Ops: ops}
 		if _, locked, err := q.LockedKey(r.View, v.shard, v.inc); locked || err != nil {
 			return false, err
 		}
 	}
-	from := len(f.answers)
+	answerStart := len(f.answers)
 	f.answers = frame.BeginAnswer(f.answers)
 	for i := range ops {
 		stored, exists, err := r.View.GetInto(v.storeKey(ops[i].Key), f.stored)
-		var found Record
+		var keyRecord Record
 		if exists {
 			f.stored = stored
-			found, err = decodeRecord(stored)
+			keyRecord, err = decodeRecord(stored)
 		}
-		exists = exists && found.liveAt(r.Time)
-		hasPages := found.Type == typeLargeString && !ops[i].NoValue && !ops[i].AnyType
-		if err != nil || exists && (hasPages || !found.liveAt(r.Clock)) {
+		exists = exists && keyRecord.liveAt(r.Time)
+		needsPages := keyRecord.Type == typeLargeString && !ops[i].NoValue && !ops[i].AnyType
+		if err != nil || exists && (needsPages || !keyRecord.liveAt(r.Clock)) {
 			return false, err
 		}
-		result, _ := v.getResult(&ops[i], found, exists)
+		result, _ := v.getResult(&ops[i], keyRecord, exists)
 		f.answers = result.appendTo(f.answers)
 	}
-	frame.EndAnswer(f.answers, from)
+	frame.EndAnswer(f.answers, answerStart)
 	return true, nil
 }

@@ -12,13 +12,13 @@ func TestAFrameWritesNoShardThatHasLeft(t *testing.T) {
 	from, to := newRigWithShards(t, 0, 1), newRigWithShards(t)
 	x := &migration{from: from, to: to, stamp: epoch}
 	x.MoveEntry = MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1}
-	x.must(to, t, MoveBeginImport, nil)
-	x.must(from, t, MoveBeginExport, nil)
+	x.mustApplyStep(to, t, MoveBeginImport, nil)
+	x.mustApplyStep(from, t, MoveBeginExport, nil)
 	x.handOver(t, 1<<20)
 
-	const staying = 1
-	c := &Frame{Shard: staying, Session: Session{ID: SessionID{Birth: epoch}, Seq: 1}}
-	set, shards := frame.Op{Kind: frame.Put, Key: []byte("key")}, []uint32{uint32(movedShard), staying}
+	const stayingShard = 1
+	c := &Frame{Shard: stayingShard, Session: Session{ID: SessionID{Birth: epoch}, Seq: 1}}
+	set, shards := frame.Op{Kind: frame.Put, Key: []byte("key")}, []uint32{uint32(movedShard), stayingShard}
 	for _, shard := range shards {
 		c.Commands = frame.End(set.Append(frame.Begin(c.Commands, frame.Head{Kind: frame.Writes, Shard: shard})), len(c.Commands))
 	}
@@ -27,7 +27,7 @@ func TestAFrameWritesNoShardThatHasLeft(t *testing.T) {
 	answers := a.Results[0].Value
 	for _, shard := range shards {
 		results, rest, ok := frame.CutAnswer(answers)
-		if ran := len(results) > 0; !ok || ran != (shard == staying) {
+		if ran := len(results) > 0; !ok || ran != (shard == stayingShard) {
 			t.Errorf("the command for shard %d has the results %x", shard, results)
 		}
 		answers = rest

@@ -19,70 +19,71 @@ type FurtherScan struct {
 	// ranges are the name ranges to scan in each shard, without the shard's prefix. A nil hi means the end of the
 	// shard.
 	ranges []storedRange
-	keys   *statestore.Iter
+	iter   *statestore.Iter
 	begun  bool
-	// left is the number of keys that may still be returned.
-	left  uint64
-	bytes int
-	// at is a reusable buffer for seek keys.
-	at []byte
+	// keysLeft is the number of keys that may still be returned.
+	keysLeft    uint64
+	resultBytes int
+	// seekKey is a reusable buffer for seek keys.
+	seekKey []byte
 }
 
-// NewFurtherScan continues the scan that returned first, in the shards [from, last]. keys limits the total number of
-// keys, including those in first; 0 means the maximum for a page. The caller must close the scan.
+// NewFurtherScan continues a scan in the shards from firstShard to lastShard, inclusive. firstResult is what the scan
+// has returned so far. keysMax limits the total number of keys, including those in firstResult; 0 means the maximum for
+// a page. The caller must close the scan.
 func NewFurtherScan(
-	view *statestore.View, time int64, s Span, first *Result, keys uint64, from, last shardmap.ShardID,
+	view *statestore.View, time int64, s Span, firstResult *Result, keysMax uint64, firstShard, lastShard shardmap.ShardID,
 ) *FurtherScan {
-	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, fromLevel3: true}, span: s, bytes: first.size()}
+	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, fromLevel3: true}, span: s, resultBytes: firstResult.size()}
 	limit := uint64(scanKeysMax)
 	if s.CountOnly {
 		limit = countKeysMax
 	}
-	limit = min(cmp.Or(keys, limit), limit)
-	f.left = limit - min(first.Count, limit)
+	limit = min(cmp.Or(keysMax, limit), limit)
+	f.keysLeft = limit - min(firstResult.Count, limit)
 	space := appendSpace(nil, kindValue, 0, 0)
-	for _, keys := range f.view.visibleRanges(s) {
-		hi, within := bytes.CutPrefix(keys.hi, space)
-		if !within {
+	for _, keyRange := range f.view.visibleRanges(s) {
+		hi, inShard := bytes.CutPrefix(keyRange.hi, space)
+		if !inShard {
 			hi = nil
 		}
-		f.ranges = append(f.ranges, storedRange{keys.lo[spaceBytes:], hi})
+		f.ranges = append(f.ranges, storedRange{keyRange.lo[spaceBytes:], hi})
 	}
-	f.keys = view.NewIter(appendSpace(nil, kindValue, from, 0), appendSpace(nil, kindValue, last+1, 0))
+	f.iter = view.NewIter(appendSpace(nil, kindValue, firstShard, 0), appendSpace(nil, kindValue, lastShard+1, 0))
 	return f
 }
 
 // Full reports whether no further shard may be scanned.
 func (f *FurtherScan) Full() bool {
-	return f.left == 0 || f.bytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
+	return f.keysLeft == 0 || f.resultBytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
 }
 
 // Scan reads a page of a copy.
-func (f *FurtherScan) Scan(of Copy) (Result, error) {
-	f.view.shard = of.Shard
-	f.view.inc = of.Incarnation
-	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.left)}
-	for _, names := range f.ranges {
-		f.at = AppendValueKey(f.at[:0], of.Shard, of.Incarnation, names.lo)
-		if !f.begun || f.keys.Valid() && bytes.Compare(f.keys.Key(), f.at) < 0 {
+func (f *FurtherScan) Scan(shardCopy Copy) (Result, error) {
+	f.view.shard = shardCopy.Shard
+	f.view.inc = shardCopy.Incarnation
+	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.keysLeft)}
+	for _, nameRange := range f.ranges {
+		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
+		if !f.begun || f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0 {
 			f.begun = true
-			f.keys.SeekGE(f.at)
+			f.iter.SeekGE(f.seekKey)
 		}
-		for ; !p.full && f.keys.Valid(); f.keys.Next() {
-			name, within := bytes.CutPrefix(f.keys.Key(), f.at[:spaceBytes])
-			if !within || names.hi != nil && bytes.Compare(name, names.hi) >= 0 {
+		for ; !p.full && f.iter.Valid(); f.iter.Next() {
+			name, inShard := bytes.CutPrefix(f.iter.Key(), f.seekKey[:spaceBytes])
+			if !inShard || nameRange.hi != nil && bytes.Compare(name, nameRange.hi) >= 0 {
 				break
 			}
-			if err := p.add(name, f.keys.Value()); err != nil {
+			if err := p.add(name, f.iter.Value()); err != nil {
 				return Result{}, err
 			}
 		}
-		if err := f.keys.Error(); err != nil {
+		if err := f.iter.Error(); err != nil {
 			return Result{}, err
 		}
 	}
-	f.left -= p.Count
-	f.bytes += p.bytes + len(p.Next)
+	f.keysLeft -= p.Count
+	f.resultBytes += p.bytes + len(p.Next)
 	f.view.bytesRead += p.bytesRead
 	if p.soonest != 0 && (f.Soonest == 0 || p.soonest < f.Soonest) {
 		f.Soonest = p.soonest
@@ -91,4 +92,4 @@ func (f *FurtherScan) Scan(of Copy) (Result, error) {
 }
 
 // Close ends the scan.
-func (f *FurtherScan) Close() error { return f.keys.Close() }
+func (f *FurtherScan) Close() error { return f.iter.Close() }

@@ -17,8 +17,8 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	r, random := newPebbleRig(t), rand.New(rand.NewPCG(1, 2))
 	r.assignShards(t, epoch, shards)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Highest})
-	name := func(db, least int) []byte {
-		b := make([]byte, least+random.IntN(2))
+	name := func(db, lengthMin int) []byte {
+		b := make([]byte, lengthMin+random.IntN(2))
 		for i := range b {
 			b[i] = "\x00ab\xff"[random.IntN(4)]
 		}

@@ -17,12 +17,12 @@ import (
 // matter for an operation are not encoded.
 func TestCommandsSurviveTheCodec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var used Write
+		var reused Write
 		for _, d := range newLogGenerator(0, 1, 5).log(t) {
 			for _, c := range d.commands {
-				again, err := DecodeCommand(EncodeCommand(c), &used)
-				if err != nil || !bytes.Equal(EncodeCommand(again), EncodeCommand(c)) {
-					t.Fatalf("%#v became %#v in memory that was used before: %v", c, again, err)
+				decoded, err := DecodeCommand(EncodeCommand(c), &reused)
+				if err != nil || !bytes.Equal(EncodeCommand(decoded), EncodeCommand(c)) {
+					t.Fatalf("%#v became %#v in memory that was used before: %v", c, decoded, err)
 				}
 				once, err := DecodeCommand(EncodeCommand(c), nil)
 				if err != nil {
@@ -77,7 +77,7 @@ func FuzzDecodeCommand(f *testing.F) {
 func fuzzedSteps() []Command {
 	return []Command{
 		prepareIn(1, step(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
-		decideIn(2, part(0, putFor("l", 5)), part(1, appendTo("m", "x"))),
+		decideIn(2, part(0, putWithTTL("l", 5)), part(1, appendTo("m", "x"))),
 		&AskVerdict{Home: step(1, 2), Moment: epoch + 5},
 		&Resolve{Number: step(1, 1), Verdict: VerdictCompared},
 		&Forget{Homes: []TxnNumber{step(1, 2)}},
@@ -98,7 +98,7 @@ func FuzzTransactions(f *testing.F) {
 		r := newRigAtHighestLevel(t, 2)
 		for _, encoded := range [][]byte{a, b, c, d, e} {
 			c, err := DecodeCommand(encoded, nil)
-			if _, moves := c.(*MoveEntry); err != nil || moves {
+			if _, isMove := c.(*MoveEntry); err != nil || isMove {
 				continue
 			}
 			r.apply(t, entry{stamp: epoch, commands: [][]byte{encoded}})
@@ -121,7 +121,7 @@ func FuzzRestored(f *testing.F) {
 	r.applyOne(f, epoch, numbered(0, alice, 1, 1, incr("n", 5), Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
 	r.applyOne(f, epoch, numbered(1, alice, 2, 1, put("k", "v")))
 	r.applyOne(f, epoch, &Outcome{Shard: 0, ID: alice, Seq: 9})
-	r.raise(f, epoch)
+	r.raiseToHighestLevel(f, epoch)
 	for _, c := range fuzzedSteps()[:2] {
 		wantCode(f, r.applyOne(f, epoch, c), CodeOK)
 	}
@@ -141,7 +141,7 @@ func FuzzRestored(f *testing.F) {
 	f.Add(state)
 	f.Add(state[:len(state)/2])
 	f.Fuzz(func(t *testing.T, state []byte) {
-		piece := func() []byte {
+		nextField := func() []byte {
 			if len(state) == 0 {
 				return nil
 			}
@@ -153,8 +153,8 @@ func FuzzRestored(f *testing.F) {
 		r := newRig(t)
 		b := r.replica.NewBatch()
 		for len(state) > 0 {
-			if key := piece(); len(key) > 0 {
-				b.Set(key, piece())
+			if key := nextField(); len(key) > 0 {
+				b.Set(key, nextField())
 			}
 		}
 		b.SetApplied(5, 1, raft.Membership{})
@@ -185,7 +185,7 @@ func FuzzRestored(f *testing.F) {
 func FuzzAnswer(f *testing.F) {
 	for _, a := range []*Answer{
 		{Compared: true, Results: []Result{{Status: StatusDone, Value: []byte("v"), Version: 3, Pairs: []Pair{{Key: []byte("k"), Record: Record{Value: []byte("w")}}}, Next: []byte("n")}}},
-		closed("never"),
+		closedAnswer("never"),
 		{},
 	} {
 		var e encoder
@@ -197,15 +197,15 @@ func FuzzAnswer(f *testing.F) {
 		if err != nil {
 			return
 		}
-		short, _, err := decodeAnswerHead(b)
-		if err != nil || short != head {
-			t.Fatalf("the head is %+v of %+v: %v", short, head, err)
+		headOnly, _, err := decodeAnswerHead(b)
+		if err != nil || headOnly != head {
+			t.Fatalf("the head is %+v of %+v: %v", headOnly, head, err)
 		}
 		var e encoder
 		a.encode(&e, head)
-		again, _, err := decodeAnswer(e.b)
-		if err != nil || fmt.Sprintf("%+v", again) != fmt.Sprintf("%+v", a) {
-			t.Fatalf("%+v became %+v, %v", a, again, err)
+		decoded, _, err := decodeAnswer(e.b)
+		if err != nil || fmt.Sprintf("%+v", decoded) != fmt.Sprintf("%+v", a) {
+			t.Fatalf("%+v became %+v, %v", a, decoded, err)
 		}
 	})
 }

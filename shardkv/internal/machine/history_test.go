@@ -14,55 +14,55 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// allEvents returns all events in the history, by shard. It reads them with a buffer of piece bytes.
-func (h *History) allEvents(t fataler, piece int) (all map[shardmap.ShardID][]Event) {
+// allEvents returns all events in the history, by shard. It reads them with a buffer of the given size.
+func (h *History) allEvents(t fataler, bufferBytes int) (events map[shardmap.ShardID][]Event) {
 	t.Helper()
-	all = make(map[shardmap.ShardID][]Event)
+	events = make(map[shardmap.ShardID][]Event)
 	h.findBegins()
 	r := HistoryReader{History: h}
-	buf := make([]byte, piece)
+	buf := make([]byte, bufferBytes)
 	for end := false; !end; {
 		var b []byte
 		before := r.Offset
 		b, end = r.Read(buf, func(func(shardmap.ShardID) bool) {}, nil)
 		b = bytes.Clone(b)
-		for whole := true; whole; {
+		for complete := true; complete; {
 			var e Event
 			var rest []byte
-			e, rest, whole = CutEvent(b)
-			if whole {
+			e, rest, complete = CutEvent(b)
+			if complete {
 				r.Offset += uint64(len(b) - len(rest))
-				all[e.Shard] = append(all[e.Shard], e)
+				events[e.Shard] = append(events[e.Shard], e)
 				b = rest
 			}
 		}
 		if !end && r.Offset == before {
-			t.Fatalf("a reader with %d bytes makes no progress", piece)
+			t.Fatalf("a reader with %d bytes makes no progress", bufferBytes)
 		}
 	}
-	return all
+	return events
 }
 
 func (e Event) String() string {
 	return fmt.Sprintf("%v %q=%q@%d/%d large=%v", e.Kind, e.Key, e.Value, e.Version, e.Expires, e.Large)
 }
 
-// compareEvents checks that a shard's history has exactly the spec's events from now.Begin on. If mayOmitValues is
+// compareEvents checks that a shard's history has exactly the spec's events from history.Begin on. If mayOmitValues is
 // true, any value may be omitted as too large.
-func compareEvents(t fataler, shard shardmap.ShardID, now ShardHistory, got, want []Event, mayOmitValues bool) {
+func compareEvents(t fataler, shard shardmap.ShardID, history ShardHistory, got, want []Event, mayOmitValues bool) {
 	t.Helper()
-	if now.Through != uint64(len(want)) {
-		t.Fatalf("shard %d: the history goes through %d, there were %d writes", shard, now.Through, len(want))
+	if history.Through != uint64(len(want)) {
+		t.Fatalf("shard %d: the history goes through %d, there were %d writes", shard, history.Through, len(want))
 	}
-	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= now.Begin })
-	want = slices.Clone(want[now.Begin:])
+	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= history.Begin })
+	want = slices.Clone(want[history.Begin:])
 	for i := range max(len(got), len(want)) {
 		if i < min(len(got), len(want)) && got[i].Large && len(want[i].Value) > 0 && mayOmitValues {
 			want[i].Large = true
 			want[i].Value = nil
 		}
 		if i >= len(got) || i >= len(want) {
-			t.Fatalf("shard %d after version %d: got %d events, want %d", shard, now.Begin, len(got), len(want))
+			t.Fatalf("shard %d after version %d: got %d events, want %d", shard, history.Begin, len(got), len(want))
 		}
 		if g, w := got[i].String(), want[i].String(); g != w {
 			t.Fatalf("shard %d event %d: got %s, want %s", shard, i, g, w)
@@ -96,11 +96,11 @@ func TestEventsAreTheWrites(t *testing.T) {
 			}
 			got := r.machine.History.allEvents(t, rapid.IntRange(eventHead, 500).Draw(t, "piece"))
 			for shard, sh := range s.shards {
-				now, _, _ := r.machine.History.Shard(shard)
-				if r != restarted && now.Begin != 0 {
-					t.Fatalf("shard %d: the history begins at %d", shard, now.Begin)
+				history, _, _ := r.machine.History.Shard(shard)
+				if r != restarted && history.Begin != 0 {
+					t.Fatalf("shard %d: the history begins at %d", shard, history.Begin)
 				}
-				compareEvents(t, shard, now, got[shard], sh.events, false)
+				compareEvents(t, shard, history, got[shard], sh.events, false)
 			}
 		}
 		for shard, sh := range s.shards {
@@ -141,7 +141,7 @@ func TestTheRing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var budget atomic.Int64
 		budget.Store(rapid.SampledFrom([]int64{0, 5 << 10, 1 << 30}).Draw(t, "budget"))
-		given := budget.Load()
+		initialBudget := budget.Load()
 		h := &History{Budget: &budget}
 		shards := []*Shard{{ID: 0}, {ID: 3}}
 		for _, sh := range shards {
@@ -149,7 +149,7 @@ func TestTheRing(t *testing.T) {
 			sh.Incarnation = 1
 		}
 		h.restart(0, shards)
-		all := make(map[shardmap.ShardID][]Event)
+		want := make(map[shardmap.ShardID][]Event)
 		sizes := []int{0, 1, 100, 1000, 5000, historyValueMax, historyValueMax + 1}
 		for range rapid.IntRange(1, 40).Draw(t, "batches") {
 			for range rapid.IntRange(0, 7).Draw(t, "events") {
@@ -162,21 +162,21 @@ func TestTheRing(t *testing.T) {
 					e.Value = nil
 					e.Large = true
 				}
-				all[sh.ID] = append(all[sh.ID], e)
+				want[sh.ID] = append(want[sh.ID], e)
 			}
 			h.publish(1, nil)
 			got := h.allEvents(t, rapid.IntRange(eventHead, 20_000).Draw(t, "piece"))
 			for _, sh := range shards {
-				now, _, _ := h.Shard(sh.ID)
-				compareEvents(t, sh.ID, now, got[sh.ID], all[sh.ID], true)
+				history, _, _ := h.Shard(sh.ID)
+				compareEvents(t, sh.ID, history, got[sh.ID], want[sh.ID], true)
 			}
-			if taken := max(0, h.ring.size()-historyBytesMin); int64(taken) != given-budget.Load() || budget.Load() < 0 {
-				t.Fatalf("the ring has %d bytes, and took %d of the budget", h.ring.size(), given-budget.Load())
+			if chargedBytes := max(0, h.ring.size()-historyBytesMin); int64(chargedBytes) != initialBudget-budget.Load() || budget.Load() < 0 {
+				t.Fatalf("the ring has %d bytes, and took %d of the budget", h.ring.size(), initialBudget-budget.Load())
 			}
 		}
 		h.Close()
-		if budget.Load() != given {
-			t.Fatalf("the budget has %d bytes after Close, want %d", budget.Load(), given)
+		if budget.Load() != initialBudget {
+			t.Fatalf("the budget has %d bytes after Close, want %d", budget.Load(), initialBudget)
 		}
 	})
 }
@@ -201,41 +201,41 @@ func TestWhatIsKnownIsNotLookedFor(t *testing.T) {
 	for range 14 {
 		write(shards[0])
 	}
-	begins := func(want0, want1 uint64) {
+	wantBegins := func(want0, want1 uint64) {
 		t.Helper()
 		h.findBegins()
 		if h.shards[0].Begin != want0 || h.shards[1].Begin != want1 {
 			t.Fatalf("the histories begin at %d and %d, want %d and %d", h.shards[0].Begin, h.shards[1].Begin, want0, want1)
 		}
 	}
-	begins(1, 0) // One event was dropped.
+	wantBegins(1, 0) // One event was dropped.
 	h.shards[0].Begin = 0
-	begins(0, 0) // No event was dropped since, so Begin is not recomputed.
+	wantBegins(0, 0) // No event was dropped since, so Begin is not recomputed.
 	h.shards[0].Begin = 1
 	write(shards[0])
-	begins(1, 1)
+	wantBegins(1, 1)
 	write(shards[1])
-	begins(2, 1)
+	wantBegins(2, 1)
 	if first := h.shards[0].first; first != h.ring.start {
 		t.Errorf("the first event is at %d, want %d", first, h.ring.start)
 	}
 	h.shards[1].Begin = 0
 	write(shards[0])
-	begins(3, 0) // No event of shard 1 was dropped.
+	wantBegins(3, 0) // No event of shard 1 was dropped.
 }
 
 // TestABatchThatIsTooLargeLosesItsValues checks that a batch that does not fit into the history loses only its values.
 // The history of all shards is dropped only if the batch is too large even without values.
 func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		events int
-		value  int
-		budget int64
-		key    string
+		name       string
+		events     int
+		valueBytes int
+		budget     int64
+		key        string
 		// begin is the version at which the history begins afterwards.
-		begin uint64
-		last  string
+		begin      uint64
+		wantSuffix string
 	}{
 		{"it fits", 15, historyValueMax, 1 << 30, "k", 0, "large=false"},
 		{"more than the largest ring", 16, historyValueMax, 1 << 30, "k", 0, "large=true"},
@@ -250,22 +250,22 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		sh.State = ShardOwned
 		sh.Incarnation = 1
 		h.restart(0, []*Shard{sh})
-		add := func(key string, value int) {
+		add := func(key string, valueBytes int) {
 			sh.Writes++
-			h.add(sh, EventPut, []byte(key), make([]byte, value), 0)
+			h.add(sh, EventPut, []byte(key), make([]byte, valueBytes), 0)
 		}
 		add("before", 10)
 		h.publish(1, nil)
 		for range c.events {
-			add(c.key, c.value)
+			add(c.key, c.valueBytes)
 		}
 		h.publish(2, nil)
 		got := h.allEvents(t, 1000)[0]
-		if now, _, _ := h.Shard(0); now.Begin != c.begin || len(got) != int(now.Through-c.begin) {
-			t.Errorf("%s: the history begins at %d and has %d events", c.name, now.Begin, len(got))
+		if history, _, _ := h.Shard(0); history.Begin != c.begin || len(got) != int(history.Through-c.begin) {
+			t.Errorf("%s: the history begins at %d and has %d events", c.name, history.Begin, len(got))
 		}
 		for i, e := range got {
-			if i > 0 && !strings.HasSuffix(e.String(), c.last) || i == 0 && e.Large {
+			if i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix) || i == 0 && e.Large {
 				t.Errorf("%s: event %d has %d bytes, large=%v", c.name, i, len(e.Value), e.Large)
 			}
 		}
@@ -286,15 +286,15 @@ func TestNothingIsToldBeforeItIsCommitted(t *testing.T) {
 	}
 	r.machine.Finish(b)
 	b.SetApplied(r.index+1, 1, raft.Membership{})
-	if now, _, _ := h.Shard(0); now.Through != 1 || len(h.allEvents(t, 100)[0]) != 1 {
-		t.Fatalf("through %d, %v before the commit", now.Through, h.allEvents(t, 100))
+	if history, _, _ := h.Shard(0); history.Through != 1 || len(h.allEvents(t, 100)[0]) != 1 {
+		t.Fatalf("through %d, %v before the commit", history.Through, h.allEvents(t, 100))
 	}
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	n := r.machine.Committed(r.index + 1)
-	if now, _, _ := h.Shard(0); now.Through != 3 || len(h.allEvents(t, 100)[0]) != 3 || !n.Changes {
-		t.Fatalf("through %d, %v after it", now.Through, h.allEvents(t, 100))
+	update := r.machine.Committed(r.index + 1)
+	if history, _, _ := h.Shard(0); history.Through != 3 || len(h.allEvents(t, 100)[0]) != 3 || !update.Changes {
+		t.Fatalf("through %d, %v after it", history.Through, h.allEvents(t, 100))
 	}
 }
 

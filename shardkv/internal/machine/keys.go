@@ -26,10 +26,10 @@ const (
 	shardBytes    = 4
 	incBytes      = 8
 	// spaceBytes is the length of the prefix that appendSpace writes.
-	spaceBytes  = kindBytes + shardBytes + incBytes
-	timeBytes   = 8
-	clientBytes = 16
-	slotBytes   = 2
+	spaceBytes     = kindBytes + shardBytes + incBytes
+	timeBytes      = 8
+	sessionIDBytes = 16
+	slotBytes      = 2
 )
 
 // Incarnation numbers the copies of shards that a group has had. A late entry for one copy
@@ -85,31 +85,31 @@ func (p answerLocation) append(to []byte) []byte {
 
 // splitAnswerKey reads what answerLocation.append wrote.
 func splitAnswerKey(b []byte) (p answerLocation, ok bool) {
-	if len(b) != spaceBytes+clientBytes+slotBytes {
+	if len(b) != spaceBytes+sessionIDBytes+slotBytes {
 		return answerLocation{}, false
 	}
 	p.shard = shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:]))
 	p.inc = Incarnation(binary.BigEndian.Uint64(b[kindBytes+shardBytes:]))
 	p.id.Client = binary.BigEndian.Uint64(b[spaceBytes:])
 	p.id.Birth = int64(binary.BigEndian.Uint64(b[spaceBytes+8:]))
-	p.slot = slot(binary.BigEndian.Uint16(b[spaceBytes+clientBytes:]))
+	p.slot = slot(binary.BigEndian.Uint16(b[spaceBytes+sessionIDBytes:]))
 	return p, true
 }
 
 // sessionSpan is the range of all answers of one session.
 func sessionSpan(shard shardmap.ShardID, inc Incarnation, id SessionID) (lo, hi []byte) {
-	lo = id.append(appendSpace(make([]byte, 0, spaceBytes+clientBytes), kindAnswer, shard, inc))
+	lo = id.append(appendSpace(make([]byte, 0, spaceBytes+sessionIDBytes), kindAnswer, shard, inc))
 	return lo, successor(lo)
 }
 
 // expiryKey is an entry of the expiry index. Entries of a copy are in the order of time.
-func expiryKey(shard shardmap.ShardID, inc Incarnation, at int64, key []byte) []byte {
+func expiryKey(shard shardmap.ShardID, inc Incarnation, expires int64, key []byte) []byte {
 	b := appendSpace(make([]byte, 0, spaceBytes+timeBytes+len(key)), kindExpiry, shard, inc)
-	return append(binary.BigEndian.AppendUint64(b, uint64(at)), key...)
+	return append(binary.BigEndian.AppendUint64(b, uint64(expires)), key...)
 }
 
 // splitExpiryKey reads what expiryKey wrote. The key shares memory with b.
-func splitExpiryKey(b []byte) (at int64, key []byte, ok bool) {
+func splitExpiryKey(b []byte) (expires int64, key []byte, ok bool) {
 	if len(b) <= spaceBytes+timeBytes {
 		return 0, nil, false
 	}

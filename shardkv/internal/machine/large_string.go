@@ -55,7 +55,7 @@ func (v *shardView) loadString(key []byte, r Record) (Record, error) {
 	}
 	r.Type = 0
 	r.Value = make([]byte, h.Bytes)
-	it := v.iter(v.stored(keyname.Page(key, h.ID, 0)), append(v.stored(keyname.Page(key, h.ID, math.MaxUint32)), 0))
+	it := v.iter(v.storeKeyOf(keyname.Page(key, h.ID, 0)), append(v.storeKeyOf(keyname.Page(key, h.ID, math.MaxUint32)), 0))
 	for ok := it.First(); ok; ok = it.Next() {
 		page, err := decodeRecord(it.Value())
 		if err != nil {
@@ -91,14 +91,14 @@ func ReadString(view *statestore.View, shard shardmap.ShardID, inc Incarnation, 
 // the value.
 func (x *effects) readOld(o *Op) (r Record, exists bool, err error) {
 	r, exists, err = x.get(o.Key)
-	if err == nil && exists && o.answersValue() {
+	if err == nil && exists && o.returnsValue() {
 		r, err = x.loadString(o.Key, r)
 	}
 	return r, exists, err
 }
 
 // limitResult replaces a result by StatusTooLarge if its value is too large for a recorded answer. The result of a
-// failed condition keeps its status. It loses only its value, which the type typeLargeString indicates.
+// failed condition keeps its status. It loses only its value, and gets the type typeLargeString to show that.
 func limitResult(r Result) Result {
 	switch {
 	case len(r.Value) <= limits.EntryResultBytesMax:
@@ -112,14 +112,14 @@ func limitResult(r Result) Result {
 }
 
 // appendLarge appends to a large string.
-func (x *effects) appendLarge(key []byte, old Record, more []byte) (version uint64, err error) {
+func (x *effects) appendLarge(key []byte, old Record, suffix []byte) (version uint64, err error) {
 	h, _ := x.stringHead(&old)
-	at := h.Bytes
-	h.Bytes += len(more)
+	oldSize := h.Bytes
+	h.Bytes += len(suffix)
 	version, err = x.store(key, Record{Type: typeLargeString, Expires: old.Expires, Value: h.Encode()})
-	for s := range h.Spans(at, h.Bytes) {
+	for s := range h.Spans(oldSize, h.Bytes) {
 		name := keyname.Page(key, h.ID, s.Page)
-		part := more[:s.To-s.From]
+		part := suffix[:s.To-s.From]
 		var page Record
 		if err == nil && s.From > 0 {
 			page, _, err = x.get(name)
@@ -127,7 +127,7 @@ func (x *effects) appendLarge(key []byte, old Record, more []byte) (version uint
 		if err == nil {
 			err = x.storePage(name, page.Value, largestring.Overwrite(page.Value, s.From, part))
 		}
-		more = more[len(part):]
+		suffix = suffix[len(part):]
 	}
 	return version, err
 }
@@ -150,9 +150,9 @@ func (x *effects) storeLarge(key []byte, r Record) (version uint64, err error) {
 
 // storePage stores a page of a large string. A page of zeros is passed as an empty slice, and is stored only if it
 // replaces data.
-func (x *effects) storePage(name, before, page []byte) (err error) {
-	if len(before)+len(page) > 0 {
-		_, err = x.store(name, Record{Type: typeStringPage, Value: page})
+func (x *effects) storePage(name, oldPage, newPage []byte) (err error) {
+	if len(oldPage)+len(newPage) > 0 {
+		_, err = x.store(name, Record{Type: typeStringPage, Value: newPage})
 	}
 	return err
 }

@@ -24,11 +24,11 @@ func TestLimitsOfStrings(t *testing.T) {
 	if a := r.applyOne(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Status != StatusTooLarge {
 		t.Errorf("an append beyond the limit: %s", show(a))
 	}
-	swap, take := put("a", "x"), del("a")
-	swap.Previous, take.Previous = true, true
-	for _, o := range []Op{swap, take, get("a")} {
+	getSet, getDel := put("a", "x"), del("a")
+	getSet.Previous, getDel.Previous = true, true
+	for _, o := range []Op{getSet, getDel, get("a")} {
 		if a := r.applyOne(t, epoch, plain(0, o)); a.Results[0].Status != StatusTooLarge {
-			t.Errorf("the answer to a write has more than it can have: %.100s", show(a))
+			t.Errorf("a write whose answer is too large got %.100s, want StatusTooLarge", show(a))
 		}
 	}
 	for _, o := range []Op{{Kind: OpDelete, Key: []byte("a"), Version: 1 << 40}, {Kind: OpPut, Key: []byte("a"), Condition: putIfVersion, Version: 1 << 40}} {
@@ -36,8 +36,8 @@ func TestLimitsOfStrings(t *testing.T) {
 			t.Errorf("a condition that is not met: status %d, version %d, type %d, %d bytes", res.Status, res.Version, res.Type, len(res.Value))
 		}
 	}
-	if a := r.applyOne(t, epoch, plain(0, swap, incr("b", 1))); a.Refused != CodeInvalid {
-		t.Errorf("the same in a transaction: %.100s", show(a))
+	if a := r.applyOne(t, epoch, plain(0, getSet, incr("b", 1))); a.Refused != CodeInvalid {
+		t.Errorf("a transaction whose answer is too large got %.100s, want CodeInvalid", show(a))
 	}
 	r.view(t, func(view *statestore.View) error {
 		q := Query{Ops: []Op{get("a")}}
@@ -51,9 +51,9 @@ func TestLimitsOfStrings(t *testing.T) {
 		t.Errorf("an increment: %s", show(a))
 	}
 	// The names of this key's pages would be too long.
-	long := strings.Repeat("k", 40_000)
-	r.applyOne(t, epoch, plain(0, put(long, large[:limits.ValueBytesMax])))
-	if a := r.applyOne(t, epoch, plain(0, appendTo(long, "x"))); a.Results[0].Status != StatusTooLarge {
+	longKey := strings.Repeat("k", 40_000)
+	r.applyOne(t, epoch, plain(0, put(longKey, large[:limits.ValueBytesMax])))
+	if a := r.applyOne(t, epoch, plain(0, appendTo(longKey, "x"))); a.Results[0].Status != StatusTooLarge {
 		t.Errorf("an append to a key with a long name: %s", show(a))
 	}
 }
@@ -126,9 +126,9 @@ func TestAppendsKeepTheString(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
 	r, want := newRigAtHighestLevel(t, 1), "a string"
 	r.applyOne(t, epoch, plain(0, put("a", want)))
-	for _, more := range []string{"1", "2", "3", "4567", "89"} {
-		r.applyOne(t, epoch, plain(0, appendTo("a", more)))
-		want += more
+	for _, suffix := range []string{"1", "2", "3", "4567", "89"} {
+		r.applyOne(t, epoch, plain(0, appendTo("a", suffix)))
+		want += suffix
 		if got := r.applyOne(t, epoch, plain(0, get("a"))).Results[0].Value; string(got) != want {
 			t.Fatalf("the string is %q, want %q", got, want)
 		}
@@ -187,14 +187,14 @@ func BenchmarkStrings(b *testing.B) {
 	for _, size := range []int{32 << 10, 128 << 10, 512 << 10, 2 << 20} {
 		for _, large := range []bool{false, true} {
 			b.Run(fmt.Sprintf("%dKiB/pages=%v", size>>10, large), func(b *testing.B) {
-				small := size
+				pagingThreshold := size
 				if large {
-					small = 1
+					pagingThreshold = 1
 				}
-				defer largestring.SmallPages(small, 8<<10)()
+				defer largestring.SmallPages(pagingThreshold, 8<<10)()
 				r := newPebbleRig(b)
 				r.assignShards(b, epoch, 1)
-				r.raise(b, epoch)
+				r.raiseToHighestLevel(b, epoch)
 				text := strings.Repeat("x", size-1)
 				b.Run("append", func(b *testing.B) {
 					for b.Loop() {
@@ -230,7 +230,7 @@ func recordStrings(t *testing.T, rec *recording) {
 		value := bytes.Repeat([]byte{byte(rec.pick(3))}, pickOf(rec, 1, 8<<10, 100_000, 256<<10, 256<<10+1))
 		o := Op{Kind: pickOf(rec, OpPut, OpAppend, OpAppend, OpAppend, OpDelete, OpGet), Key: pickOf(rec, []byte("a"), []byte("b")), Value: value}
 		rec.apply(t, r, plain(0, o, Op{Kind: OpScan, Span: Span{Limit: uint64(rec.pick(3))}}))
-		rec.stored(t, r)
+		rec.recordStored(t, r)
 	}
 	o := put("a", "")
 	o.Condition, o.Version = putIfVersion, 1<<40

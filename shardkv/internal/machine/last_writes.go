@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// The compares of a program batch check that the keys that the leader read are unchanged. A replica can skip a compare
-// if it knows that the key has not been written since. When in doubt it reads the key, with the same outcome. So this
-// knowledge need not be the same at all replicas.
+// A ProgramBatch has the writes of Redis commands that the leader has run in memory. Its compares check that the keys
+// that the leader read are unchanged. A replica can skip a compare if it knows that the key has not been written since.
+// When in doubt it reads the key, with the same outcome. So this knowledge need not be the same at all replicas.
 
 // Basis describes the state from which the leader read the keys of a batch. It needs level 4.
 type Basis struct {
@@ -62,15 +62,15 @@ func (w *lastWrites) note(key []byte) {
 // noteAll records that the current entry may change any key.
 func (w *lastWrites) noteAll() { w.floor = w.index }
 
-// unchanged reports whether key is known not to have been written after the index since.
-func (w *lastWrites) unchanged(key []byte, since raft.Index) bool {
+// unchanged reports whether key is known not to have been written after the given log index.
+func (w *lastWrites) unchanged(key []byte, index raft.Index) bool {
 	if w.slots == nil {
 		w.slots = new([lastWriteSlots]raft.Index)
 	}
-	return max(w.floor, *w.slot(key)) <= since
+	return max(w.floor, *w.slot(key)) <= index
 }
 
-// compareSince is like compare, but skips the keys that are known to be unchanged since basis.
+// compareSince is like compare, but skips the keys that are known to be unchanged since the leader read them.
 func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 	for i, sh := range p.shards {
 		if holds, err := p.m.comparesHold(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
@@ -85,12 +85,12 @@ func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
 	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
 	for _, c := range compares {
-		known := m.writes.unchanged(c.Key, basis.Applied) && sameExpiries
-		if known && !m.ReadsAll {
+		knownUnchanged := m.lastWrites.unchanged(c.Key, basis.Applied) && sameExpiries
+		if knownUnchanged && !m.ReadsAll {
 			continue
 		}
 		switch holds, _, err := m.scratch.effectsOn(b, sh, m.state.Time, m).holds(c); {
-		case err == nil && !holds && known:
+		case err == nil && !holds && knownUnchanged:
 			return false, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.Applied)
 		case err != nil || !holds:
 			return false, err

@@ -11,10 +11,10 @@ import (
 // TestAClosedGroupServesOnlyItsBackup closes a group, loads keys and opens it again.
 func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
-	expect := func(c Command, code Code, why string) {
+	expect := func(c Command, code Code, wantText string) {
 		t.Helper()
-		if a := r.applyOne(t, epoch, c); a.Refused != code || !strings.Contains(a.Message, why) {
-			t.Errorf("%T: %v %q, want %v %q", c, a.Refused, a.Message, code, why)
+		if a := r.applyOne(t, epoch, c); a.Refused != code || !strings.Contains(a.Message, wantText) {
+			t.Errorf("%T: %v %q, want %v %q", c, a.Refused, a.Message, code, wantText)
 		}
 	}
 	load := func(backup string) *Load { return &Load{For: backup, Write: *plain(1, put("k", "v"))} }
@@ -99,8 +99,8 @@ func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	r.applyOne(t, epoch, &Close{For: "monday"})
 	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1 << 50}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1 << 50, Write: Write{Shard: 1}}))
 	for shard, through := range []uint64{1<<50 + 1, 1 << 50} {
-		if now, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); now.Begin != 1<<50 || now.Through != through {
-			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, now.Begin, now.Through, through)
+		if history, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); history.Begin != 1<<50 || history.Through != through {
+			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, history.Begin, history.Through, through)
 		}
 	}
 }
@@ -157,7 +157,7 @@ func TestContentsSum(t *testing.T) {
 		}
 		return s
 	}
-	expiring := func(key string, at int64) Op { return Op{Kind: OpPut, Key: []byte(key), ExpireAt: at} }
+	expiring := func(key string, expires int64) Op { return Op{Kind: OpPut, Key: []byte(key), ExpireAt: expires} }
 	a, b := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
 	a.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
 	a.applyOne(t, epoch, plain(0, put("k", "v"), expiring("e", later+1)))
@@ -167,7 +167,7 @@ func TestContentsSum(t *testing.T) {
 	b.applyOne(t, epoch, plain(0, expiring("e", later+1), put("k", "v"), del("gone")))
 	b.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
 	if x, y := sum(a), sum(b); x != y || x.Count == 0 {
-		t.Errorf("%v and %v", x, y)
+		t.Errorf("the digests are %v and %v, want equal and not empty", x, y)
 	}
 	for _, change := range []Op{put("k", "w"), del("e"), expiring("e", later+2), put("more", "")} {
 		before := sum(b)
@@ -183,7 +183,7 @@ func TestContentsSum(t *testing.T) {
 func TestARestoreIsBulkData(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
-	r.raise(t, epoch)
+	r.raiseToHighestLevel(t, epoch)
 	r.applyOne(t, epoch, &Close{For: "monday"})
 	r.applyOne(t, epoch, &Load{For: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
 	// Taking a snapshot drains the store's buffer.

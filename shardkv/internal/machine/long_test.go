@@ -28,7 +28,7 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 		}
 	})
 	expireTime := cputime.Of(func() {
-		for stamp := epoch + 60_100; r.machine.due <= stamp; {
+		for stamp := epoch + 60_100; r.machine.nextExpiry <= stamp; {
 			r.applyOne(t, stamp, TimeOnly{})
 		}
 	})
@@ -40,12 +40,12 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 // TestLongManySessionsEndTogether checks that ending many sessions does not delay readers. With a range deletion for
 // each session, ending them would take about fifteen times as long as creating them.
 func TestLongManySessionsEndTogether(t *testing.T) {
-	const many = 1 << 18
+	const sessionCount = 1 << 18
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
 	const atOnce = 1024
 	createTime := cputime.Of(func() {
-		for first := 1; first < many; first += atOnce {
+		for first := 1; first < sessionCount; first += atOnce {
 			e := entry{stamp: epoch}
 			for i := range atOnce {
 				e.commands = append(e.commands, EncodeCommand(numbered(0, SessionID{Client: uint64(first + i), Birth: epoch}, 1, 1, put("k", "v"))))
@@ -54,7 +54,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 		}
 	})
 	ended := cputime.Of(func() {
-		for stamp := epoch + sessionLife.Milliseconds(); r.machine.kept.sessions > 0; {
+		for stamp := epoch + sessionLife.Milliseconds(); r.machine.sessionTotals.sessions > 0; {
 			r.applyOne(t, stamp, TimeOnly{})
 			r.view(t, func(view *statestore.View) error {
 				v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
@@ -64,7 +64,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 		}
 	})
 	if ended > 5*createTime {
-		t.Errorf("%d sessions were made in %v and ended in %v", many, createTime, ended)
+		t.Errorf("%d sessions were made in %v and ended in %v", sessionCount, createTime, ended)
 	}
 }
 

@@ -12,10 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// latest returns a replica with shard 0 at the latest feature level.
-func latest(t fataler) *rig { return atLevel(t, protocol.Highest) }
+// newOneShardRig returns a replica with shard 0 at the latest feature level.
+func newOneShardRig(t fataler) *rig { return newRigAtLevel(t, protocol.Highest) }
 
-func atLevel(t fataler, level uint32) *rig {
+func newRigAtLevel(t fataler, level uint32) *rig {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, &RaiseLevel{Level: level})
@@ -33,7 +33,8 @@ func (r *rig) forbidReading(t fataler, key string) {
 }
 
 func TestASetReadsNothingInAUsedShard(t *testing.T) {
-	r := latest(t)
+	r := newOneShardRig(t)
+	// A receipt is the stored reply to a ONCE command. It is named like a page, but must not cause reads.
 	receipt := Op{Kind: OpPut, Key: keyname.Receipt([]byte("a"), []byte("id")), Type: typeReceipt, Value: []byte("reply")}
 	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), receipt)...))
 	r.forbidReading(t, "a")
@@ -57,38 +58,39 @@ func TestASetReadsNothingInAUsedShard(t *testing.T) {
 // one that kept running, even if a large value has no page.
 func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
-		steady, restarted := atLevel(t, level), atLevel(t, level)
-		both := func(ops ...Op) {
+		steady, restarted := newRigAtLevel(t, level), newRigAtLevel(t, level)
+		applyToBoth := func(ops ...Op) {
 			steady.applyOne(t, epoch, plain(0, ops...))
 			restarted.applyOne(t, epoch, plain(0, ops...))
 		}
-		waste := func(steps int) {
+		// wasteReads overwrites a key without pages often enough to advance the scan by the given number of steps.
+		wasteReads := func(steps int) {
 			for range steps * wastedReadsPerStep {
-				both(put("5", "value"))
+				applyToBoth(put("5", "value"))
 			}
 		}
 		for i := range 2 * stepRecords {
-			both(Op{Kind: OpPut, Key: keyname.Receipt([]byte("5"), fmt.Append(nil, i)), Type: typeReceipt})
+			applyToBoth(Op{Kind: OpPut, Key: keyname.Receipt([]byte("5"), fmt.Append(nil, i)), Type: typeReceipt})
 		}
-		large := []string{"\x00", "large", string(keyname.In(3, []byte("large"))), "\xff\xff\xff"}
-		for _, key := range large {
-			both(largeSet(key, 7, 3)...)
+		largeKeys := []string{"\x00", "large", string(keyname.In(3, []byte("large"))), "\xff\xff\xff"}
+		for _, key := range largeKeys {
+			applyToBoth(largeSet(key, 7, 3)...)
 		}
-		late := largeSet("late pages", 7, 3)
-		both(largeSet("no page", 7, 3)[0], late[0])
-		both(largeSet("!", 7, 20*cleanupPagesMax)...)
+		lateSet := largeSet("late pages", 7, 3)
+		applyToBoth(largeSet("no page", 7, 3)[0], lateSet[0])
+		applyToBoth(largeSet("!", 7, 20*cleanupPagesMax)...)
 		restarted.restart(t)
-		waste(1)
-		both(largeSet("0 behind the scan", 7, 3)...)
-		waste(3)
+		wasteReads(1)
+		applyToBoth(largeSet("0 behind the scan", 7, 3)...)
+		wasteReads(3)
 		if (restarted.machine.shards[0].paged.filter != nil) != (level == protocol.Level4) {
 			t.Fatal("a scan must end at level 4, and none must begin below it")
 		}
-		both(late[1:]...)
+		applyToBoth(lateSet[1:]...)
 		// Removing this key's pages takes many entries, so the pages of the keys overwritten below stay for a while.
-		both(del("!"))
-		for _, key := range append(large, "no page", "late pages", "0 behind the scan") {
-			both(put(key, "value"))
+		applyToBoth(del("!"))
+		for _, key := range append(largeKeys, "no page", "late pages", "0 behind the scan") {
+			applyToBoth(put(key, "value"))
 			want, _ := steady.contents(t)
 			if got, _ := restarted.contents(t); got != want {
 				t.Fatalf("level %d: after %q was overwritten, the replicas differ", level, key)
@@ -97,11 +99,11 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	}
 }
 
-// readKey returns a batch that has read a key of shard 0 at the given time, and that writes another key.
-func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
+// batchThatRead returns a batch that has read a key of shard 0 at the given time, and that writes another key.
+func (r *rig) batchThatRead(t fataler, key string, time int64) *ProgramBatch {
 	basis, version := NewBasis(r.index), uint64(0)
-	stored, there, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
-	if record, _ := decodeRecord(stored); there {
+	stored, exists, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
+	if record, _ := decodeRecord(stored); exists {
 		basis.Saw(&record, time)
 		if record.liveAt(time) {
 			version = record.Version
@@ -110,13 +112,13 @@ func (r *rig) readKey(t fataler, key string, time int64) *ProgramBatch {
 	if err != nil {
 		t.Fatalf("read: %v", err)
 	}
-	return &ProgramBatch{Basis: basis, Parts: []TxnPart{{Compares: readAt(key, version), Ops: []Op{put("result", key)}}}}
+	return &ProgramBatch{Basis: basis, Parts: []TxnPart{{Compares: versionCompares(key, version), Ops: []Op{put("result", key)}}}}
 }
 
 func TestUndisturbedFramesReadNothing(t *testing.T) {
-	r := latest(t)
+	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
-	batch := r.readKey(t, "hash", epoch)
+	batch := r.batchThatRead(t, "hash", epoch)
 	batch.OfFrames = true
 	batch.Parts[0].Ops = []Op{put("hash", "new")}
 	set := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
@@ -133,10 +135,10 @@ func TestUndisturbedFramesReadNothing(t *testing.T) {
 }
 
 func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
-	r := latest(t)
+	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("hash", "fields")))
 	for range 2 {
-		batch := r.readKey(t, "hash", epoch)
+		batch := r.batchThatRead(t, "hash", epoch)
 		batch.Parts[0].Ops = []Op{put("hash", "more fields")}
 		r.forbidReading(t, "hash")
 		if a := r.applyOne(t, epoch, batch); !a.Compared {
@@ -147,14 +149,14 @@ func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 }
 
 func TestAComparedKeyIsDeletedWithoutReading(t *testing.T) {
-	r := latest(t)
+	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("list", "element")))
-	batch := r.readKey(t, "list", epoch)
+	batch := r.batchThatRead(t, "list", epoch)
 	batch.Parts[0].Ops = []Op{{Kind: OpDelete, Key: []byte("list"), Shrinks: true}}
 	r.forbidReading(t, "list")
 	r.applyOne(t, epoch, batch)
-	if left := r.readKey(t, "list", epoch).Parts[0].Compares[0]; left.Version != 0 {
-		t.Errorf("the key still has version %d", left.Version)
+	if compare := r.batchThatRead(t, "list", epoch).Parts[0].Compares[0]; compare.Version != 0 {
+		t.Errorf("the key still has version %d", compare.Version)
 	}
 }
 
@@ -169,62 +171,62 @@ func TestAnOperationThatShrinksNeedsLevelFour(t *testing.T) {
 }
 
 func TestAKeyThatHasExpiredSinceItWasReadIsCompared(t *testing.T) {
-	r, expiring := latest(t), put("key", "value")
+	r, expiring := newOneShardRig(t), put("key", "value")
 	// The TTL is so short that the key expires before an entry removes it.
 	expiring.TTL = expiryStep / 2
 	r.applyOne(t, epoch, plain(0, expiring))
-	if batch := r.readKey(t, "key", epoch); r.applyOne(t, epoch+expiryStep/2, batch).Compared {
+	if batch := r.batchThatRead(t, "key", epoch); r.applyOne(t, epoch+expiryStep/2, batch).Compared {
 		t.Error("the batch has taken effect")
 	}
 }
 
 func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
-	r := latest(t)
+	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("key", "value")))
-	batch := r.readKey(t, "key", epoch)
+	batch := r.batchThatRead(t, "key", epoch)
 	// Pretend that the store was empty when the batch read the key.
-	batch.Parts[0].Compares = readAt("key", 0)
+	batch.Parts[0].Compares = versionCompares("key", 0)
 	r.termChanges++
 	if r.applyOne(t, epoch, batch).Compared {
 		t.Error("the batch has taken effect")
 	}
 }
 
-// TestABasisChangesNoOutcome applies the same batches with a basis on one replica and without on another, and expects
-// equal answers. Between a batch's read and its entry, keys are written, deleted and cleared, time moves in both
-// directions, and the first replica is restored.
+// TestABasisChangesNoOutcome applies the same batches to two replicas, and expects equal answers. One replica gets
+// them with a Basis, which lets it skip reads, and the other without. Between a batch's read and its entry, keys are
+// written, deleted and cleared, time moves in both directions, and the first replica is restored.
 func TestABasisChangesNoOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		with, without, now := latest(t), latest(t), int64(epoch)
+		withBasis, withoutBasis, now := newOneShardRig(t), newOneShardRig(t), int64(epoch)
 		var waiting []*ProgramBatch
 		for range 300 {
 			key := rapid.SampledFrom([]string{"a", "b"}).Draw(t, "key")
 			expiring := put(key, "value")
 			expiring.TTL = 150
-			var c, plainly Command
+			var c, commandWithoutBasis Command
 			switch step := rapid.IntRange(0, 19).Draw(t, "step"); {
 			case step < 5:
-				waiting = append(waiting, with.readKey(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
+				waiting = append(waiting, withBasis.batchThatRead(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
 				continue
 			case step < 11 && len(waiting) > 0:
 				c = waiting[0]
-				plainly = &ProgramBatch{Parts: waiting[0].Parts}
+				commandWithoutBasis = &ProgramBatch{Parts: waiting[0].Parts}
 				waiting = waiting[1:]
 			case step == 11:
 				// Simulate a snapshot that is installed in the same term.
-				if _, err := with.machine.Restored(with.replica); err != nil {
+				if _, err := withBasis.machine.Restored(withBasis.replica); err != nil {
 					t.Fatalf("restored: %v", err)
 				}
 				continue
 			case step < 15:
 				now += rapid.SampledFrom([]int64{30, 70, 160, -3000}).Draw(t, "time")
-				c, plainly = TimeOnly{}, TimeOnly{}
+				c, commandWithoutBasis = TimeOnly{}, TimeOnly{}
 			default:
 				ops := []Op{put(key, "value"), expiring, expiring, del(key), {Kind: OpClear}}
 				c = plain(0, ops[step-15])
-				plainly = c
+				commandWithoutBasis = c
 			}
-			if got, want := with.applyOne(t, now, c), without.applyOne(t, now, plainly); show(got) != show(want) {
+			if got, want := withBasis.applyOne(t, now, c), withoutBasis.applyOne(t, now, commandWithoutBasis); show(got) != show(want) {
 				t.Fatalf("%+v got %s, and without a basis %s", c, show(got), show(want))
 			}
 		}

@@ -14,8 +14,8 @@ import (
 // TestOverPebble applies the same log to a Pebble store and to the model store. Both must end up with the same
 // contents.
 func TestOverPebble(t *testing.T) {
-	model, real := newRig(t), newPebbleRig(t)
-	for _, r := range []*rig{model, real} {
+	model, pebble := newRig(t), newPebbleRig(t)
+	for _, r := range []*rig{model, pebble} {
 		r.assignShards(t, epoch, 2)
 		for i := range 200 {
 			key := fmt.Sprint("key", i%20)
@@ -30,12 +30,12 @@ func TestOverPebble(t *testing.T) {
 		}
 	}
 	want, keys := model.contents(t)
-	if got, gotKeys := real.contents(t); got != want {
+	if got, gotKeys := pebble.contents(t); got != want {
 		t.Fatalf("over Pebble:\n%q\nover the model:\n%q", gotKeys, keys)
 	}
 	for shard := range 2 {
 		a, err := Digest(model.replica, 0)
-		b, err2 := Digest(real.replica, 0)
+		b, err2 := Digest(pebble.replica, 0)
 		if err != nil || err2 != nil || a != b || a.Keys == 0 || a.Answers == 0 {
 			t.Fatalf("digests of shard %d: %+v %v, %+v %v", shard, a, err, b, err2)
 		}
@@ -97,15 +97,15 @@ func TestSmallEntriesWithLargeAnswers(t *testing.T) {
 	if a := results[len(results)-1].(*Answer); a.Refused != CodeBusy {
 		t.Errorf("the last of %d commands was carried out: %v", len(commands), a.Refused)
 	}
-	if most := limits.EntryWorkBytesMax + limits.RequestResultBytesMax; b.Bytes() > most {
-		t.Errorf("the batch holds %d bytes, at most %d", b.Bytes(), most)
+	if bytesMax := limits.EntryWorkBytesMax + limits.RequestResultBytesMax; b.Bytes() > bytesMax {
+		t.Errorf("the batch holds %d bytes, at most %d", b.Bytes(), bytesMax)
 	}
 }
 
 // TestTheDigestSeesEverything checks that a shard's digest covers everything that is stored for the shard, and nothing
 // else.
 func TestTheDigestSeesEverything(t *testing.T) {
-	base := func() *rig {
+	newFilledRig := func() *rig {
 		r := newRig(t)
 		r.assignShards(t, epoch, 2)
 		r.applyOne(t, epoch, plain(0, put("a", "1"), put("b", "2")))
@@ -118,7 +118,7 @@ func TestTheDigestSeesEverything(t *testing.T) {
 		}
 		return d
 	}
-	want := digest(base())
+	want := digest(newFilledRig())
 	if want.Keys != 2 || want.Writes != 2 {
 		t.Fatalf("digest %+v", want)
 	}
@@ -131,13 +131,13 @@ func TestTheDigestSeesEverything(t *testing.T) {
 		"answer":  numbered(0, alice, 1, 1, get("a")),
 		"writes":  plain(0, put("c", ""), del("c")),
 	} {
-		r := base()
+		r := newFilledRig()
 		r.applyOne(t, epoch, w)
 		if digest(r) == want {
 			t.Errorf("another %s has the same digest", name)
 		}
 	}
-	r := base()
+	r := newFilledRig()
 	r.applyOne(t, epoch+5, plain(1, put("elsewhere", "1")))
 	if digest(r) != want {
 		t.Error("a write to another shard changes the digest")
@@ -151,21 +151,21 @@ func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
 	if due := r.machine.NextDue(); due != epoch+100 {
 		t.Fatalf("next due %d", due-epoch)
 	}
-	at := func(stamp int64) Status { return r.applyOne(t, stamp, plain(0, get("k"))).Results[0].Status }
-	if at(epoch+99) != StatusDone || at(epoch+50) != StatusDone {
+	statusAt := func(stamp int64) Status { return r.applyOne(t, stamp, plain(0, get("k"))).Results[0].Status }
+	if statusAt(epoch+99) != StatusDone || statusAt(epoch+50) != StatusDone {
 		t.Fatal("the key expired too early")
 	}
-	stored := func() bool {
+	isStored := func() bool {
 		_, ok, err := r.replica.Get(valueKey(0, 1, []byte("k")))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return ok
 	}
-	if !stored() || at(epoch+100) != StatusAbsent || at(epoch+1) != StatusAbsent {
+	if !isStored() || statusAt(epoch+100) != StatusAbsent || statusAt(epoch+1) != StatusAbsent {
 		t.Fatal("the key did not expire, or came back")
 	}
-	if stored() {
+	if isStored() {
 		t.Fatal("the key was not removed")
 	}
 	if r.machine.NextDue() != math.MaxInt64 {
@@ -231,15 +231,15 @@ func TestBirthHappensOnce(t *testing.T) {
 func TestAShardThatWentChangesNothing(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	before := numbered(0, alice, 1, 1, put("k", "v"))
-	r.applyOne(t, epoch, before)
+	earlierWrite := numbered(0, alice, 1, 1, put("k", "v"))
+	r.applyOne(t, epoch, earlierWrite)
 	for _, state := range []ShardState{ShardAbsent, ShardImporting, ShardHandedOff} {
 		r.machine.shards[0].State = state
 		sum, _ := r.contents(t)
-		for _, c := range []Command{before, numbered(0, alice, 2, 1, put("k", "w")), plain(0, del("k")), &Outcome{Shard: 0, ID: alice, Seq: 3}} {
+		for _, c := range []Command{earlierWrite, numbered(0, alice, 2, 1, put("k", "w")), plain(0, del("k")), &Outcome{Shard: 0, ID: alice, Seq: 3}} {
 			wantCode(t, r.applyOne(t, epoch, c), CodeMoved)
 		}
-		if now, _ := r.contents(t); now != sum {
+		if sumAfter, _ := r.contents(t); sumAfter != sum {
 			t.Fatalf("a write to a shard that is %v changed something", state)
 		}
 	}
@@ -250,12 +250,12 @@ func TestAShardThatWentChangesNothing(t *testing.T) {
 // TestWhatIsNotUnderstoodStops checks that a committed command that this release cannot decode causes an error, instead
 // of being skipped.
 func TestWhatIsNotUnderstoodStops(t *testing.T) {
-	whole := EncodeCommand(plain(0, put("k", "v")))
-	newer := bytes.Clone(whole)
+	valid := EncodeCommand(plain(0, put("k", "v")))
+	newer := bytes.Clone(valid)
 	newer[0] = commandVersion + 1
-	unknown := bytes.Clone(whole)
+	unknown := bytes.Clone(valid)
 	unknown[1] = 200
-	for name, b := range map[string][]byte{"newer": newer, "unknown": unknown, "short": whole[:len(whole)-1], "long": append(bytes.Clone(whole), 0), "empty": nil} {
+	for name, b := range map[string][]byte{"newer": newer, "unknown": unknown, "short": valid[:len(valid)-1], "long": append(bytes.Clone(valid), 0), "empty": nil} {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		batch := r.replica.NewBatch()
@@ -310,14 +310,14 @@ func TestASnapshotReplacesEverything(t *testing.T) {
 	r.assignShards(t, epoch, 3)
 	r.applyOne(t, epoch+5, numbered(2, alice, 1, 1, Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
 
-	kept := r.machine
+	machine := r.machine
 	other.copyTo(t, r)
-	if _, err := kept.Restored(r.replica); err != nil {
+	if _, err := machine.Restored(r.replica); err != nil {
 		t.Fatal(err)
 	}
-	r.machine = kept
-	if kept.NextDue() != math.MaxInt64 || kept.state.Time != epoch {
-		t.Fatalf("due %d, time %d", kept.NextDue(), kept.state.Time)
+	r.machine = machine
+	if machine.NextDue() != math.MaxInt64 || machine.state.Time != epoch {
+		t.Fatalf("due %d, time %d", machine.NextDue(), machine.state.Time)
 	}
 	wantCode(t, r.applyOne(t, epoch, numbered(2, alice, 1, 1, put("x", "y"))), CodeMoved)
 	a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, get("k"), put("k", "w")))
@@ -333,12 +333,12 @@ func TestTheGroupsTimeIsStored(t *testing.T) {
 	other.assignShards(t, epoch, 1)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch+5, TimeOnly{})
-	kept := r.machine
+	machine := r.machine
 	other.copyTo(t, r)
-	if _, err := kept.Restored(r.replica); err != nil {
+	if _, err := machine.Restored(r.replica); err != nil {
 		t.Fatal(err)
 	}
-	r.machine = kept
+	r.machine = machine
 	r.applyOne(t, epoch+5, TimeOnly{})
 	r.restart(t)
 	if r.machine.state.Time != epoch+5 {
@@ -404,10 +404,10 @@ func TestWhatAnEntryAllocates(t *testing.T) {
 	// An entry in a batch of its own allocates about 8 times. The limit is higher because pools drop memory at random
 	// under the race detector.
 	const writes, perEntry = 64, 40
-	for _, unheard := range []bool{false, true} {
+	for _, noWaiters := range []bool{false, true} {
 		r := newPebbleRig(t)
 		r.assignShards(t, epoch, 4)
-		r.noWaiters = unheard
+		r.noWaiters = noWaiters
 		puts := newPutSource(4, 2*writes)
 		entries := []entry{{stamp: epoch}}
 		got := testing.AllocsPerRun(200, func() {
@@ -419,9 +419,9 @@ func TestWhatAnEntryAllocates(t *testing.T) {
 			}
 			r.applyOnly(t, entries)
 		})
-		t.Logf("an entry of %d writes allocates %.1f times, unheard %v", writes, got, unheard)
+		t.Logf("an entry of %d writes allocates %.1f times, noWaiters %v", writes, got, noWaiters)
 		if got > perEntry {
-			t.Errorf("an entry of %d writes allocates %.1f times, unheard %v: more than %d", writes, got, unheard, perEntry)
+			t.Errorf("an entry of %d writes allocates %.1f times, noWaiters %v: more than %d", writes, got, noWaiters, perEntry)
 		}
 	}
 }

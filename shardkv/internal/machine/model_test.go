@@ -98,11 +98,11 @@ func (a *logGenerator) entry(t *rapid.T) randomEntry {
 	}
 	if rapid.IntRange(1, 100).Draw(t, "raise") <= a.raisePercent {
 		// If the log has collections, the level must be raised before the first of them.
-		at := 0
+		position := 0
 		if a.raisePercent < 100 {
-			at = rapid.IntRange(0, len(d.commands)).Draw(t, "raised at")
+			position = rapid.IntRange(0, len(d.commands)).Draw(t, "raised at")
 		}
-		d.commands = slices.Insert(d.commands, at, Command(&RaiseLevel{Level: 2}))
+		d.commands = slices.Insert(d.commands, position, Command(&RaiseLevel{Level: 2}))
 	}
 	return d
 }
@@ -111,19 +111,19 @@ func (a *logGenerator) command(t *rapid.T) Command {
 	if len(a.txnShards) > 0 && rapid.IntRange(0, 3).Draw(t, "step of a transaction") == 0 {
 		return a.step(t)
 	}
-	switch what := rapid.IntRange(0, 19).Draw(t, "command"); {
-	case what == 0:
+	switch choice := rapid.IntRange(0, 19).Draw(t, "command"); {
+	case choice == 0:
 		return TimeOnly{}
-	case what == 1:
+	case choice == 1:
 		return &Birth{Generation: 2, Shards: []shardmap.ShardID{9}}
-	case what == 2 && rapid.Bool().Draw(t, "ends sessions"):
+	case choice == 2 && rapid.Bool().Draw(t, "ends sessions"):
 		return &EndSessions{Over: a.time - rapid.Int64Range(-30, 30).Draw(t, "over")*60_000}
-	case what <= 3:
+	case choice <= 3:
 		id := rapid.SampledFrom(a.ids).Draw(t, "session")
 		return &Outcome{Shard: a.shard(t), ID: id, Seq: rapid.Uint64Range(1, 12).Draw(t, "seq")}
-	case what <= 6 && len(a.sent) > 0:
+	case choice <= 6 && len(a.sent) > 0:
 		return rapid.SampledFrom(a.sent).Draw(t, "again")
-	case what <= 9:
+	case choice <= 9:
 		return a.write(t)
 	}
 	return a.numbered(t)
@@ -163,7 +163,7 @@ func (a *logGenerator) write(t *rapid.T) *Write {
 	return w
 }
 
-func (a *logGenerator) compares(t *rapid.T) (all []Compare) {
+func (a *logGenerator) compares(t *rapid.T) (compares []Compare) {
 	for range rapid.IntRange(1, 2).Draw(t, "compares") {
 		c := Compare{
 			Target:  rapid.SampledFrom([]Target{compareExists, compareAbsent, compareVersion, compareValue, compareContent}).Draw(t, "target"),
@@ -178,9 +178,9 @@ func (a *logGenerator) compares(t *rapid.T) (all []Compare) {
 				c.Target = compareExists
 			}
 		}
-		all = append(all, c)
+		compares = append(compares, c)
 	}
-	return all
+	return compares
 }
 
 func (a *logGenerator) ops(t *rapid.T, label string) (ops []Op) {
@@ -287,7 +287,7 @@ func drawValue(t *rapid.T) []byte {
 }
 
 // TestTheMachineIsTheSpec applies one log to the state machine and to the spec. All answers
-// must be equal, and at the end all keys.
+// must be equal, and all keys must be equal at the end.
 func TestTheMachineIsTheSpec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r, s := newRig(t), new(spec)
@@ -302,7 +302,7 @@ func TestTheMachineIsTheSpec(t *testing.T) {
 		r.compareKeys(t, s)
 		r.checkPages(t)
 		if r.machine.state.Moment != s.moment {
-			t.Fatalf("the group's moment is %d, want %d", r.machine.state.Moment, s.moment)
+			t.Fatalf("the group's hybrid logical clock is %d, want %d", r.machine.state.Moment, s.moment)
 		}
 	})
 }
@@ -314,12 +314,12 @@ func TestRestartsDoNotShow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		log := newLogGenerator(0, 1, 5).log(t)
 		steady, restarted, s := newRig(t), newRig(t), new(spec)
-		// given holds the steady replica's answers for each entry.
-		var given []string
+		// steadyAnswers holds the steady replica's answers for each entry.
+		var steadyAnswers []string
 		for from := 0; from < len(log); {
 			to := from + rapid.IntRange(1, min(5, len(log)-from)).Draw(t, "batch")
 			for _, d := range log[from:to] {
-				given = append(given, showAll(steady.apply(t, d.entry())))
+				steadyAnswers = append(steadyAnswers, showAll(steady.apply(t, d.entry())))
 				s.apply(d.stamp, d.commands)
 			}
 			from = to
@@ -331,8 +331,8 @@ func TestRestartsDoNotShow(t *testing.T) {
 			}
 			for int(restarted.index) < to {
 				i := int(restarted.index)
-				if got := showAll(restarted.apply(t, log[i].entry())); got != given[i] {
-					t.Fatalf("entry %d %v:\n  without restarts %s\n  with them        %s", i, log[i], given[i], got)
+				if got := showAll(restarted.apply(t, log[i].entry())); got != steadyAnswers[i] {
+					t.Fatalf("entry %d %v:\n  without restarts %s\n  with them        %s", i, log[i], steadyAnswers[i], got)
 				}
 			}
 			if a, b := steady.digests(t), restarted.digests(t); a != b {
@@ -350,15 +350,15 @@ func TestRestartsDoNotShow(t *testing.T) {
 }
 
 func showAll(answers []*Answer) string {
-	var all []string
+	var lines []string
 	for _, a := range answers {
-		all = append(all, show(a))
+		lines = append(lines, show(a))
 	}
-	return strings.Join(all, "\n")
+	return strings.Join(lines, "\n")
 }
 
 // writes returns the write count of each shard, and checks that ShardWrites agrees.
-func (r *rig) writes(t fataler) (all [10]uint64) {
+func (r *rig) writes(t fataler) (counts [10]uint64) {
 	view, err := r.replica.View()
 	if err != nil {
 		t.Fatalf("writes: %v", err)
@@ -369,19 +369,19 @@ func (r *rig) writes(t fataler) (all [10]uint64) {
 		t.Fatalf("writes: %v", err)
 	}
 	for shard, d := range r.digests(t) {
-		all[shard] = d.Writes
+		counts[shard] = d.Writes
 		if listed := writes[shardmap.ShardID(shard)]; listed != d.Writes {
 			t.Fatalf("shard %d has had %d writes by its digest, and %d by the listing", shard, d.Writes, listed)
 		}
 	}
-	return all
+	return counts
 }
 
-func (s *spec) writes() (all [10]uint64) {
+func (s *spec) writes() (counts [10]uint64) {
 	for shard, sh := range s.shards {
-		all[shard] = sh.writes
+		counts[shard] = sh.writes
 	}
-	return all
+	return counts
 }
 
 // compareKeys compares the stored keys with the spec.
@@ -417,7 +417,7 @@ func (r *rig) checkPages(t fataler) {
 	}
 	r.view(t, func(view *statestore.View) error {
 		for _, sh := range r.machine.order {
-			pages := 0
+			missingPages := 0
 			it := view.NewIter(spaceOf(kindValue, sh))
 			for ok := it.First(); ok; ok = it.Next() {
 				record, err := decodeRecord(it.Value())
@@ -425,17 +425,17 @@ func (r *rig) checkPages(t fataler) {
 					return err
 				}
 				if record.Type == typeLargeString {
-					pages += r.pagesOf(t, view, it.Key(), record)
+					missingPages += r.pagesOf(t, view, it.Key(), record)
 				} else if record.collection() != 0 {
 					n, _ := binary.Uvarint(record.Value[8:])
-					pages += int(n)
+					missingPages += int(n)
 				}
 				if keyname.Hidden(it.Key()[spaceBytes:]) {
-					pages--
+					missingPages--
 				}
 			}
-			if err := it.Close(); err != nil || pages != 0 {
-				t.Fatalf("shard %d lacks %d pages (%v)", sh.ID, pages, err)
+			if err := it.Close(); err != nil || missingPages != 0 {
+				t.Fatalf("shard %d lacks %d pages (%v)", sh.ID, missingPages, err)
 			}
 		}
 		return nil
@@ -443,14 +443,14 @@ func (r *rig) checkPages(t fataler) {
 }
 
 // pagesOf checks the pages of a large string, and returns how many there are.
-func (r *rig) pagesOf(t fataler, view *statestore.View, at []byte, record Record) (pages int) {
-	h, key := largestring.Decode(record.Value), at[spaceBytes:]
+func (r *rig) pagesOf(t fataler, view *statestore.View, storeKey []byte, record Record) (pages int) {
+	h, key := largestring.Decode(record.Value), storeKey[spaceBytes:]
 	for n := range h.Pages() {
-		stored, there, err := view.Get(append(bytes.Clone(at[:spaceBytes]), keyname.Page(key, h.ID, uint32(n))...))
-		if err != nil || there && n*h.PageBytes+len(stored)-recordHead > h.Bytes {
+		stored, exists, err := view.Get(append(bytes.Clone(storeKey[:spaceBytes]), keyname.Page(key, h.ID, uint32(n))...))
+		if err != nil || exists && n*h.PageBytes+len(stored)-recordHead > h.Bytes {
 			t.Fatalf("page %d of %q has %d bytes (%v)", n, key, len(stored), err)
 		}
-		if there {
+		if exists {
 			pages++
 		}
 	}
@@ -479,10 +479,10 @@ func TestReplicasAgree(t *testing.T) {
 		third.noWaiters = true
 		snapshotAt := rapid.IntRange(1, len(log)).Draw(t, "snapshot at")
 
-		var answers []string
+		var firstAnswers []string
 		for i, d := range log {
 			for _, a := range first.apply(t, d.entry()) {
-				answers = append(answers, show(a))
+				firstAnswers = append(firstAnswers, show(a))
 			}
 			if i+1 == snapshotAt {
 				first.copyTo(t, third)
@@ -490,7 +490,7 @@ func TestReplicasAgree(t *testing.T) {
 				third.apply(t, d.entry())
 			}
 		}
-		var again []string
+		var secondAnswers []string
 		for rest := log; len(rest) > 0; {
 			n := rapid.IntRange(1, len(rest)).Draw(t, "batch")
 			var batch []entry
@@ -499,14 +499,14 @@ func TestReplicasAgree(t *testing.T) {
 			}
 			rest = rest[n:]
 			for _, a := range second.apply(t, batch...) {
-				again = append(again, show(a))
+				secondAnswers = append(secondAnswers, show(a))
 			}
 			if rapid.Bool().Draw(t, "restart") {
 				second.restart(t)
 			}
 		}
-		if !slices.Equal(answers, again) {
-			t.Fatalf("answers depend on batches or restarts:\n%s\n----\n%s", strings.Join(answers, "\n"), strings.Join(again, "\n"))
+		if !slices.Equal(firstAnswers, secondAnswers) {
+			t.Fatalf("answers depend on batches or restarts:\n%s\n----\n%s", strings.Join(firstAnswers, "\n"), strings.Join(secondAnswers, "\n"))
 		}
 		sum, keys := first.contents(t)
 		for name, other := range map[string]*rig{"other batches and restarts": second, "from a snapshot": third} {

@@ -28,23 +28,23 @@ func (a *logGenerator) step(t *rapid.T) Command {
 func (a *logGenerator) newStep(t *rapid.T) Command {
 	verdict := rapid.SampledFrom([]Verdict{VerdictCompared, VerdictCompared, VerdictNotCompared, VerdictAborted, VerdictNone}).Draw(t, "verdict")
 	moment := a.time + rapid.Int64Range(-50, 5).Draw(t, "moment")
-	what := rapid.IntRange(0, 9).Draw(t, "kind of step")
-	if what < 5 || len(a.numbers) == 0 {
+	choice := rapid.IntRange(0, 9).Draw(t, "kind of step")
+	if choice < 5 || len(a.numbers) == 0 {
 		parts := a.parts(t)
-		lead := parts[len(parts)-1].Shard
-		session := a.session(t, lead)
-		at := TxnNumber{Shard: lead, ID: session.ID, Seq: session.Seq}
-		a.numbers = append(a.numbers, at)
-		if what < 3 {
-			return &Prepare{Shard: lead, Session: session, Home: a.number(t), Moment: moment, Parts: parts}
+		lastShard := parts[len(parts)-1].Shard
+		session := a.session(t, lastShard)
+		step := TxnNumber{Shard: lastShard, ID: session.ID, Seq: session.Seq}
+		a.numbers = append(a.numbers, step)
+		if choice < 3 {
+			return &Prepare{Shard: lastShard, Session: session, Home: a.number(t), Moment: moment, Parts: parts}
 		}
-		c := &Decide{Shard: lead, Session: session, Verdict: verdict, Moment: moment, Parts: parts}
+		c := &Decide{Shard: lastShard, Session: session, Verdict: verdict, Moment: moment, Parts: parts}
 		if rapid.Bool().Draw(t, "has participants") {
 			c.Participants = []TxnNumber{a.number(t)}
 		}
 		return c
 	}
-	switch what {
+	switch choice {
 	case 5:
 		return &AskVerdict{Home: a.number(t), Moment: moment}
 	case 6:
@@ -82,7 +82,7 @@ func (a *logGenerator) parts(t *rapid.T) (parts []TxnPart) {
 func (a *logGenerator) txnOps(t *rapid.T) []Op {
 	ops := a.ops(t, "ops of a part")
 	for i := range ops {
-		if spans := ops[i].Kind == OpScan || ops[i].Kind == OpClear; spans && rapid.IntRange(0, 9).Draw(t, "spans") > 0 {
+		if hasSpan := ops[i].Kind == OpScan || ops[i].Kind == OpClear; hasSpan && rapid.IntRange(0, 9).Draw(t, "spans") > 0 {
 			ops[i] = incr("n", 1)
 		}
 	}

@@ -41,8 +41,8 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 		m.save(sh)
 		return new(Answer), nil
 	}
-	if why := sh.importMismatch(c); why != "" {
-		return refused("%s", why), nil
+	if mismatch := sh.importMismatch(c); mismatch != "" {
+		return refused("%s", mismatch), nil
 	}
 	switch c.Kind {
 	case MoveChunk, MoveChanges:
@@ -70,12 +70,12 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	for _, kind := range [...]byte{kindValue, kindExpiry, kindAnswer, kindTouch, kindTombstone} {
 		b.DeleteRange(spaceOf(kind, sh))
 	}
-	for _, x := range m.decisionsOf(sh.ID) {
-		m.forget(b, x.Home)
+	for _, decision := range m.decisionsOf(sh.ID) {
+		m.forget(b, decision.Home)
 	}
 	sh.sessions.leave()
 	sh.sessions = newSessions(new(tally))
-	sh.due = math.MaxInt64
+	sh.nextExpiry = math.MaxInt64
 	sh.dueKeys = nil
 	sh.cleanups = nil
 	sh.Writes = 0
@@ -90,19 +90,20 @@ func spaceOf(kind byte, sh *Shard) (lo, hi []byte) {
 	return lo, successor(lo)
 }
 
-// serve starts the background work for a copy that the group now serves: expiring keys and ending sessions. frozen is
-// the copy's ShardRecord.HandedTime. Keys and sessions that had expired by then must not come back, even if the group's
-// time is lower, as it can be from level 2 on.
+// serve starts the background work for a copy that the group now serves: expiring keys and ending sessions.
+// handOffTime is the copy's ShardRecord.HandedTime. Keys and sessions that had expired by then must not come back, even
+// if the group's time is lower, as it can be from level 2 on.
 //
-// serve must not be called while the group's time is ahead, because the copy's keys would expire too early.
-func (m *Machine) serve(sh *Shard, frozen int64) {
-	m.state.Time = max(m.state.Time, frozen)
+// serve must not be called while the group's time is ahead of the clocks, because the copy's keys would expire too
+// early.
+func (m *Machine) serve(sh *Shard, handOffTime int64) {
+	m.state.Time = max(m.state.Time, handOffTime)
 	m.raiseMoment(m.state.Time)
-	if m.state.Level >= protocol.Level2 && frozen != 0 {
-		m.endedByTime(sh, frozen)
+	if m.state.Level >= protocol.Level2 && handOffTime != 0 {
+		m.endedByTime(sh, handOffTime)
 	}
 	m.txns.changes.Decided = append(m.txns.changes.Decided, m.decisionsOf(sh.ID)...)
-	sh.sessions.join(&m.kept)
+	sh.sessions.join(&m.sessionTotals)
 	m.noteDue(sh)
 	m.noteEnd(sh)
 	m.cleanupPending = m.cleanupPending || len(sh.cleanups) > 0

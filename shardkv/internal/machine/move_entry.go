@@ -73,7 +73,7 @@ type MoveEntry struct {
 	// Pause is set for MoveActivate and MoveVerified. It is the time since HandOff in microseconds, or 0 if unknown.
 	Pause int64
 
-	// Moment is the other group's GroupRecord.Moment. It needs level 2.
+	// Moment is the other group's hybrid logical clock. It needs level 2.
 	Moment int64
 	// Decisions is set for MoveActivate. It has the transaction decisions of the shard, and needs level 2.
 	Decisions []*Decision
@@ -123,9 +123,9 @@ func (c *MoveEntry) encode(e *encoder) {
 	if c.Moment != 0 || len(c.Decisions) > 0 {
 		e.int(c.Moment)
 		e.uint(uint64(len(c.Decisions)))
-		for _, x := range c.Decisions {
-			x.Home.encode(e)
-			x.encode(e)
+		for _, decision := range c.Decisions {
+			decision.Home.encode(e)
+			decision.encode(e)
 		}
 	}
 }

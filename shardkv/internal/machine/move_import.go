@@ -13,13 +13,13 @@ import (
 
 // beginImport creates an empty copy of the shard. It deletes the copy of any earlier attempt.
 func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	again := sh.State == ShardImporting && sh.Migration == c.ID
+	sameMove := sh.State == ShardImporting && sh.Migration == c.ID
 	switch {
-	case again && sh.imported.Attempt == c.Attempt:
+	case sameMove && sh.imported.Attempt == c.Attempt:
 		return new(Answer)
-	case again && sh.imported.Attempt > c.Attempt:
+	case sameMove && sh.imported.Attempt > c.Attempt:
 		return refused("shard %d is at attempt %d", sh.ID, sh.imported.Attempt)
-	case again:
+	case sameMove:
 		m.deleteCopy(b, sh)
 	case sh.State != ShardAbsent:
 		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
@@ -51,12 +51,12 @@ func (sh *Shard) importMismatch(c *MoveEntry) string {
 
 // applyPage adds a page to the copy, if it begins where the copy ends.
 func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
-	in := sh.imported
-	position := &in.Scan
+	imported := sh.imported
+	position := &imported.Scan
 	if c.Kind == MoveChanges {
-		position = &in.Position
+		position = &imported.Position
 	}
-	if in.Refused || in.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
+	if imported.Refused || imported.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
 		return refused("shard %d stands elsewhere", sh.ID), nil
 	}
 	for i := range c.Items {
@@ -67,28 +67,28 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	*position = bytes.Clone(c.To)
 	if c.Kind == MoveChunk {
 		if len(c.From) == 0 {
-			in.Position = bytes.Clone(c.Begun)
+			imported.Position = bytes.Clone(c.Begun)
 		}
-		in.Scanned = c.Done
+		imported.Scanned = c.Done
 	}
 	m.saveImport(sh)
 	return new(Answer), nil
 }
 
 // importItem applies one item of a page to the copy.
-func (m *Machine) importItem(b *statestore.Batch, sh *Shard, i *MoveItem) error {
-	switch i.Kind {
+func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) error {
+	switch item.Kind {
 	case kindValue:
-		return m.importKeyItem(b, sh, i.Name, i.Stored)
+		return m.importKeyItem(b, sh, item.Name, item.Stored)
 	case kindAnswer:
-		return m.importAnswer(b, sh, i.Name, i.Stored)
+		return m.importAnswer(b, sh, item.Name, item.Stored)
 	case itemSession:
-		if len(i.Name) != clientBytes {
+		if len(item.Name) != sessionIDBytes {
 			return errMalformed
 		}
-		return m.dropSession(b, sh, sessionOf(i.Name))
+		return m.dropSession(b, sh, sessionOf(item.Name))
 	case itemSpan:
-		s, err := DecodeSpan(i.Stored)
+		s, err := DecodeSpan(item.Stored)
 		if err != nil {
 			return err
 		}
@@ -98,10 +98,10 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, i *MoveItem) error 
 }
 
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
-	at := valueKey(sh.ID, sh.Incarnation, key)
+	storeKey := valueKey(sh.ID, sh.Incarnation, key)
 	if sh.imported.Scanned {
 		// Only a page of changes can overwrite a key. The initial scan delivers each key once.
-		old, ok, err := b.Get(at)
+		old, ok, err := b.Get(storeKey)
 		if err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 		}
 	}
 	if stored == nil {
-		b.Delete(at)
+		b.Delete(storeKey)
 		return nil
 	}
 	r, err := decodeRecord(stored)
@@ -126,9 +126,9 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 		m.save(sh)
 	}
 	sh.imported.Digest.Keys.add(kindValue, key, stored)
-	b.Set(at, stored)
-	if at := m.indexExpiry(b, sh, key, &r); at != 0 {
-		sh.due = min(sh.due, at)
+	b.Set(storeKey, stored)
+	if expires := m.indexExpiry(b, sh, key, &r); expires != 0 {
+		sh.nextExpiry = min(sh.nextExpiry, expires)
 	}
 	return nil
 }
@@ -155,42 +155,42 @@ func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []b
 		sh.imported.Unequal = true
 		return nil
 	}
-	place := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: s.slots.lowestFree()}
+	location := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: s.slots.lowestFree()}
 	var e encoder
 	// Leave the write count at 0. MoveActivate supplies it.
 	e.uint(0)
 	e.uint(seq)
 	e.b = append(e.b, content...)
-	sh.sessions.add(s, keptAnswer{seq: seq, size: len(e.b), slot: place.slot})
+	sh.sessions.add(s, keptAnswer{seq: seq, size: len(e.b), slot: location.slot})
 	sh.imported.Digest.Answers.add(kindAnswer, name, content)
-	b.Set(place.append(nil), e.b)
+	b.Set(location.append(nil), e.b)
 	return nil
 }
 
 // raiseImported drops answers that the client no longer waits for, and takes them out of the digest.
 func (m *Machine) raiseImported(b *statestore.Batch, sh *Shard, id SessionID, s *sessionState, lowest uint64) error {
-	for _, g := range sh.sessions.raise(s, lowest) {
-		if err := m.dropAnswer(b, sh, id, g); err != nil {
+	for _, acknowledged := range sh.sessions.acknowledge(s, lowest) {
+		if err := m.dropAnswer(b, sh, id, acknowledged); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, g keptAnswer) error {
-	at := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: g.slot}.append(nil)
-	content, err := answerContent(b, at)
+func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, answer keptAnswer) error {
+	storeKey := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: answer.slot}.append(nil)
+	content, err := answerContent(b, storeKey)
 	if err != nil {
 		return err
 	}
-	sh.imported.Digest.Answers.sub(kindAnswer, answerName(id, g.seq), content)
-	b.Delete(at)
+	sh.imported.Digest.Answers.sub(kindAnswer, answerName(id, answer.seq), content)
+	b.Delete(storeKey)
 	return nil
 }
 
 // answerContent reads the part of a stored answer that the digest covers.
-func answerContent(b *statestore.Batch, at []byte) ([]byte, error) {
-	stored, ok, err := b.Get(at)
+func answerContent(b *statestore.Batch, storeKey []byte) ([]byte, error) {
+	stored, ok, err := b.Get(storeKey)
 	if err != nil {
 		return nil, err
 	}
@@ -206,60 +206,60 @@ func (m *Machine) dropSession(b *statestore.Batch, sh *Shard, id SessionID) erro
 	if s == nil {
 		return nil
 	}
-	for _, k := range s.answers() {
-		if err := m.dropAnswer(b, sh, id, k); err != nil {
+	for _, answer := range s.answers() {
+		if err := m.dropAnswer(b, sh, id, answer); err != nil {
 			return err
 		}
 	}
 	sh.sessions.remove(id)
-	sh.deleteAnswers(b, id, s.used)
+	sh.deleteAnswers(b, id, s.slotCount)
 	return nil
 }
 
 // clearImported clears a span of the copy, as the source did.
 func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
-	if s.whole() {
+	if s.unbounded() {
 		sh.imported.Digest.Keys = Sum{}
 		b.DeleteRange(spaceOf(kindValue, sh))
 		b.DeleteRange(spaceOf(kindExpiry, sh))
-		sh.due = math.MaxInt64
+		sh.nextExpiry = math.MaxInt64
 		return nil
 	}
 	v := shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, belowLevel2: m.state.Level < protocol.Level2}
-	for _, keys := range v.rangesToClear(s, sh.Paged) {
-		it := b.Iter(keys.lo, keys.hi)
+	for _, keyRange := range v.rangesToClear(s, sh.Paged) {
+		it := b.Iter(keyRange.lo, keyRange.hi)
 		for ok := it.First(); ok; ok = it.Next() {
 			sh.imported.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
 		}
 		if err := it.Close(); err != nil {
 			return err
 		}
-		b.DeleteRange(keys.lo, keys.hi)
+		b.DeleteRange(keyRange.lo, keyRange.hi)
 	}
 	return nil
 }
 
 // activate serves the shard, if the copy equals what was handed off.
 func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	in := sh.imported
-	if !in.Scanned || in.Refused || !bytes.Equal(in.Position, c.To) {
+	imported := sh.imported
+	if !imported.Scanned || imported.Refused || !bytes.Equal(imported.Position, c.To) {
 		return refused("shard %d stands elsewhere", sh.ID)
 	}
-	if in.Digest != c.Digest {
-		in.Unequal = true
+	if imported.Digest != c.Digest {
+		imported.Unequal = true
 		m.saveImport(sh)
-		return refused("shard %d is not what group %d handed off: %v here, %v there", sh.ID, sh.Peer, in.Digest, c.Digest)
+		return refused("shard %d is not what group %d handed off: %v here, %v there", sh.ID, sh.Peer, imported.Digest, c.Digest)
 	}
 	if m.ahead() {
 		return refuseAhead()
 	}
-	in.writes = c.Writes
+	imported.writes = c.Writes
 	if m.state.Level >= protocol.Level5 {
-		in.Handed = new(c.Digest)
+		imported.Handed = new(c.Digest)
 	}
 	m.saveImport(sh)
-	for _, x := range c.Decisions {
-		m.storeDecision(b, x)
+	for _, decision := range c.Decisions {
+		m.storeDecision(b, decision)
 	}
 	sh.Pause = c.Pause
 	sh.Copied = c.Digest.Bytes()

@@ -42,7 +42,7 @@ func (i *MoveItem) WellFormed(exists bool) bool {
 		_, head, err := decodeAnswer(append(e.b, i.Stored...))
 		return ok && exists && err == nil && head.lowest <= seq
 	case itemSession:
-		return len(i.Name) == clientBytes
+		return len(i.Name) == sessionIDBytes
 	case itemSpan:
 		_, err := DecodeSpan(i.Stored)
 		return exists && err == nil
@@ -71,14 +71,14 @@ func decodeItem(d *decoder) MoveItem {
 
 // answerName returns a name for an answer that does not depend on its slot.
 func answerName(id SessionID, seq uint64) []byte {
-	return binary.BigEndian.AppendUint64(id.append(make([]byte, 0, clientBytes+8)), seq)
+	return binary.BigEndian.AppendUint64(id.append(make([]byte, 0, sessionIDBytes+8)), seq)
 }
 
 func splitAnswerName(b []byte) (id SessionID, seq uint64, ok bool) {
-	if len(b) != clientBytes+8 {
+	if len(b) != sessionIDBytes+8 {
 		return SessionID{}, 0, false
 	}
-	return sessionOf(b), binary.BigEndian.Uint64(b[clientBytes:]), true
+	return sessionOf(b), binary.BigEndian.Uint64(b[sessionIDBytes:]), true
 }
 
 // sessionOf reads what SessionID.append wrote.

@@ -9,39 +9,39 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// exporting returns a rig whose shard 0 is being exported by migration 6.
-func exporting(t *testing.T) (*rig, *migration) {
+// newExportingRig returns a rig whose shard 0 is being exported by migration 6.
+func newExportingRig(t *testing.T) (*rig, *migration) {
 	t.Helper()
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(r, t, MoveBeginExport, nil)
+	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	return r, x
 }
 
 // TestACancelOfAnotherMoveIsRefused checks that an entry with a higher migration ID cannot end the move that is in
 // progress.
 func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
-	later := func(c *MoveEntry) { c.ID = 7 }
-	r, x := exporting(t)
-	if a := x.at(r, t, MoveCancelExport, later); a.Refused != CodeBusy {
+	asLaterMove := func(c *MoveEntry) { c.ID = 7 }
+	r, x := newExportingRig(t)
+	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeBusy {
 		t.Errorf("while it is exported: %v", a.Refused)
 	}
-	x.must(r, t, MoveHandOff, nil)
-	if a := x.at(r, t, MoveCancelExport, later); a.Refused != CodeBusy {
+	x.mustApplyStep(r, t, MoveHandOff, nil)
+	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeBusy {
 		t.Errorf("handed off: %v", a.Refused)
 	}
-	if a := x.at(r, t, MoveDeleteCopy, func(c *MoveEntry) { c.ID = 5 }); a.Refused == CodeOK && r.machine.shards[0].State != ShardHandedOff {
+	if a := x.applyStep(r, t, MoveDeleteCopy, func(c *MoveEntry) { c.ID = 5 }); a.Refused == CodeOK && r.machine.shards[0].State != ShardHandedOff {
 		t.Error("a copy was deleted by another move")
 	}
-	x.must(r, t, MoveTakeBack, nil)
+	x.mustApplyStep(r, t, MoveTakeBack, nil)
 	if sh := r.machine.shards[0]; sh.State != ShardOwned || sh.Generation != 3 {
 		t.Errorf("after MoveTakeBack the shard is %+v", sh.ShardRecord)
 	}
-	if a := x.at(r, t, MoveCancelExport, later); a.Refused != CodeOK {
+	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeOK {
 		t.Errorf("a move that never began cannot be ended: %s", a.Message)
 	}
-	if a := x.at(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 7, 3 }); a.Refused == CodeOK {
+	if a := x.applyStep(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 7, 3 }); a.Refused == CodeOK {
 		t.Error("a move begins that was ended before")
 	}
 }
@@ -49,7 +49,7 @@ func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 // TestAPageSaysOnceWhatIsSo checks that a key that was written many times appears only once in a page, after the
 // cleared span that contained it.
 func TestAPageSaysOnceWhatIsSo(t *testing.T) {
-	r, _ := exporting(t)
+	r, _ := newExportingRig(t)
 	for range 1000 {
 		r.applyOne(t, epoch, plain(0, appendTo("hot", "x")))
 	}
@@ -65,10 +65,10 @@ func TestAPageSaysOnceWhatIsSo(t *testing.T) {
 
 // TestAPageEndsWithinASession checks that the answers of one session may fill several pages.
 func TestAPageEndsWithinASession(t *testing.T) {
-	r, _ := exporting(t)
-	const answers, each = 64, 1 << 10
+	r, _ := newExportingRig(t)
+	const answers, valueBytes = 64, 1 << 10
 	for seq := range uint64(answers) {
-		r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", each))))
+		r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", valueBytes))))
 		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), Previous: true}))
 	}
 	r.view(t, func(view *statestore.View) error {
@@ -76,19 +76,19 @@ func TestAPageEndsWithinASession(t *testing.T) {
 		var from []byte
 		pages, seen := 0, make(map[string]bool)
 		for done := false; !done; pages++ {
-			p, err := ScanCopy(view, 0, inc, from, 4*each)
+			p, err := ScanCopy(view, 0, inc, from, 4*valueBytes)
 			if err != nil || pages > 200 {
 				t.Fatalf("page %d: %v", pages, err)
 			}
 			size := 0
-			for _, i := range p.Items {
-				size += i.bytes()
-				if seen[string(i.Name)] {
-					t.Fatalf("%q comes twice", i.Name)
+			for _, item := range p.Items {
+				size += item.bytes()
+				if seen[string(item.Name)] {
+					t.Fatalf("%q comes twice", item.Name)
 				}
-				seen[string(i.Name)] = true
+				seen[string(item.Name)] = true
 			}
-			if size > 6*each {
+			if size > 6*valueBytes {
 				t.Fatalf("a page of %d bytes", size)
 			}
 			from, done = p.To, p.Done
@@ -98,11 +98,11 @@ func TestAPageEndsWithinASession(t *testing.T) {
 		}
 		return nil
 	})
-	big := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}
+	getDel := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}
 	fill := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
 	r.applyOne(t, epoch, fill)
-	over := []Op{big, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), big, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), big}
-	if a := r.applyOne(t, epoch, numbered(0, alice, 1000, 1, over...)); a.Refused != CodeInvalid {
+	tooLarge := []Op{getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel}
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1000, 1, tooLarge...)); a.Refused != CodeInvalid {
 		t.Errorf("an answer of three values of 4 MiB is recorded: %v", a.Refused)
 	}
 }
@@ -110,7 +110,7 @@ func TestAPageEndsWithinASession(t *testing.T) {
 // TestClearsAreCountedTogether checks that the limit applies to all clears of a request
 // together.
 func TestClearsAreCountedTogether(t *testing.T) {
-	r, _ := exporting(t)
+	r, _ := newExportingRig(t)
 	const keys = 1_500
 	for i := range keys {
 		r.applyOne(t, epoch, plain(0, put(fmt.Sprint("k", i), "v")))
@@ -138,7 +138,7 @@ func TestAFloodOfAnswersIsNoCopy(t *testing.T) {
 	r := newRig(t)
 	r.apply(t, newEntry(epoch, &Birth{Generation: 1}))
 	x := &migration{to: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(r, t, MoveBeginImport, nil)
+	x.mustApplyStep(r, t, MoveBeginImport, nil)
 	from := []byte(nil)
 	for seq := uint64(1); seq < 1<<16+10; {
 		c := x.MoveEntry
@@ -188,15 +188,15 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 		}
 	}
 	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(r, t, MoveBeginExport, nil)
+	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	r.applyOne(t, epoch, plain(0, put("l", "w")))
-	x.must(r, t, MoveBeginExport, nil)
+	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	r.applyOne(t, epoch, plain(0, put("k", "x")))
-	got, summed := r.machine.shards[0].export.Digest()
+	got, hasDigest := r.machine.shards[0].export.Digest()
 	r.view(t, func(view *statestore.View) error {
 		want, err := DigestCopy(view, 0, r.machine.shards[0].Incarnation, func() bool { return false })
-		if !summed || got != want || scans != 2 {
-			t.Errorf("after %d scans: %v, the digest is %+v, it should be %+v", scans, summed, got, want)
+		if !hasDigest || got != want || scans != 2 {
+			t.Errorf("after %d scans: %v, the digest is %+v, it should be %+v", scans, hasDigest, got, want)
 		}
 		return err
 	})
@@ -205,21 +205,21 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 // TestATimeThatCameWithAShardStays checks that keys which have expired at the source do not
 // reappear at a target whose clock is behind.
 func TestATimeThatCameWithAShardStays(t *testing.T) {
-	a, x := exporting(t)
-	b := newRig(t)
-	b.apply(t, newEntry(epoch, &Birth{Generation: 1}))
-	x.to = b
-	a.applyOne(t, epoch, plain(0, put("k", "v"), Op{Kind: OpPut, Key: []byte("gone"), Value: []byte("v"), TTL: 10}))
-	x.must(b, t, MoveBeginImport, nil)
+	source, x := newExportingRig(t)
+	target := newRig(t)
+	target.apply(t, newEntry(epoch, &Birth{Generation: 1}))
+	x.to = target
+	source.applyOne(t, epoch, plain(0, put("k", "v"), Op{Kind: OpPut, Key: []byte("gone"), Value: []byte("v"), TTL: 10}))
+	x.mustApplyStep(target, t, MoveBeginImport, nil)
 	for !x.pull(t, 1<<20) {
 	}
-	a.applyOne(t, epoch+60_000, TimeOnly{})
+	source.applyOne(t, epoch+60_000, TimeOnly{})
 	// These entries have the stamps of the target's clock, which is behind.
 	x.handOver(t, 1<<20)
-	if b.machine.state.Time < epoch+60_000 {
-		t.Errorf("the target's time is %d, the source's was %d", b.machine.state.Time, epoch+60_000)
+	if target.machine.state.Time < epoch+60_000 {
+		t.Errorf("the target's time is %d, the source's was %d", target.machine.state.Time, epoch+60_000)
 	}
-	if got := b.applyOne(t, epoch, plain(0, get("gone"))); got.Refused != CodeOK || got.Results[0].Status != StatusAbsent {
+	if got := target.applyOne(t, epoch, plain(0, get("gone"))); got.Refused != CodeOK || got.Results[0].Status != StatusAbsent {
 		t.Errorf("the expired key is back: %s", show(got))
 	}
 }
@@ -228,20 +228,20 @@ func TestATimeThatCameWithAShardStays(t *testing.T) {
 func TestWhatAPageMayHold(t *testing.T) {
 	good := Record{Version: 1}.appendHead(nil)
 	for name, c := range map[string]struct {
-		item  MoveItem
-		there bool
+		item   MoveItem
+		exists bool
 	}{
 		"no such kind":     {item: MoveItem{Kind: 'Z', Name: []byte("k")}},
-		"key":              {item: MoveItem{Kind: kindValue, Stored: good}, there: true},
-		"record":           {item: MoveItem{Kind: kindValue, Name: []byte("k"), Stored: good[:3]}, there: true},
-		"name of answer":   {item: MoveItem{Kind: kindAnswer, Name: []byte("k"), Stored: []byte{0, 0, 0}}, there: true},
-		"answer":           {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1), Stored: []byte{1, 0, 9}}, there: true},
+		"key":              {item: MoveItem{Kind: kindValue, Stored: good}, exists: true},
+		"record":           {item: MoveItem{Kind: kindValue, Name: []byte("k"), Stored: good[:3]}, exists: true},
+		"name of answer":   {item: MoveItem{Kind: kindAnswer, Name: []byte("k"), Stored: []byte{0, 0, 0}}, exists: true},
+		"answer":           {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1), Stored: []byte{1, 0, 9}}, exists: true},
 		"answer not there": {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1)}},
-		"lowest":           {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1), Stored: []byte{2, 0, 0}}, there: true},
+		"lowest":           {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1), Stored: []byte{2, 0, 0}}, exists: true},
 		"session":          {item: MoveItem{Kind: itemSession, Name: []byte("k")}},
-		"span":             {item: MoveItem{Kind: itemSpan, Stored: []byte{9}}, there: true},
+		"span":             {item: MoveItem{Kind: itemSpan, Stored: []byte{9}}, exists: true},
 	} {
-		if c.item.WellFormed(c.there) {
+		if c.item.WellFormed(c.exists) {
 			t.Errorf("%s: the malformed item was accepted", name)
 		}
 	}

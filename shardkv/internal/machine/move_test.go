@@ -23,7 +23,8 @@ type migration struct {
 
 const movedShard shardmap.ShardID = 0
 
-func (x *migration) at(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) *Answer {
+// applyStep applies an entry of the move to r. If the function fill is not nil, it may change the entry first.
+func (x *migration) applyStep(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) *Answer {
 	c := x.MoveEntry
 	c.Kind = kind
 	if fill != nil {
@@ -32,14 +33,14 @@ func (x *migration) at(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) 
 	return r.applyOne(t, x.stamp, &c)
 }
 
-func (x *migration) must(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) {
+func (x *migration) mustApplyStep(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) {
 	t.Helper()
-	if a := x.at(r, t, kind, fill); a.Refused != CodeOK {
+	if a := x.applyStep(r, t, kind, fill); a.Refused != CodeOK {
 		t.Fatalf("entry %d of the move was refused: %s", kind, a.Message)
 	}
 }
 
-// view calls read with a view of the rig's store.
+// view calls the function read with a view of the rig's store.
 func (r *rig) view(t fataler, read func(*statestore.View) error) {
 	t.Helper()
 	view, err := r.replica.View()
@@ -56,21 +57,21 @@ func (r *rig) view(t fataler, read func(*statestore.View) error) {
 // more to send.
 func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 	t.Helper()
-	in, source := x.to.machine.shards[movedShard].imported, x.from.machine.shards[movedShard]
+	imported, source := x.to.machine.shards[movedShard].imported, x.from.machine.shards[movedShard]
 	var p CopyPage
-	kind, from := MoveChunk, in.Scan
-	if in.Scanned {
-		kind, from = MoveChanges, in.Position
+	kind, from := MoveChunk, imported.Scan
+	if imported.Scanned {
+		kind, from = MoveChanges, imported.Position
 	}
 	x.from.view(t, func(view *statestore.View) (err error) {
-		if in.Scanned {
+		if imported.Scanned {
 			p, err = TouchedSince(view, movedShard, source.Incarnation, from, bytesMax)
 		} else {
 			p, err = ScanCopy(view, movedShard, source.Incarnation, from, bytesMax)
 		}
 		return err
 	})
-	if in.Scanned && p.Done && bytes.Equal(p.To, from) {
+	if imported.Scanned && p.Done && bytes.Equal(p.To, from) {
 		return true
 	}
 	fill := func(c *MoveEntry) {
@@ -80,11 +81,11 @@ func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 		c.Items = p.Items
 		c.Begun = TouchPosition(source.Begun, 0)
 	}
-	was := in.Digest
-	x.must(x.to, t, kind, fill)
-	now := x.to.machine.shards[movedShard].imported.Digest
-	if a := x.at(x.to, t, kind, fill); a.Refused == CodeOK && !bytes.Equal(from, p.To) {
-		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", was, now, x.to.machine.shards[movedShard].imported.Digest)
+	digestBefore := imported.Digest
+	x.mustApplyStep(x.to, t, kind, fill)
+	digestAfter := x.to.machine.shards[movedShard].imported.Digest
+	if a := x.applyStep(x.to, t, kind, fill); a.Refused == CodeOK && !bytes.Equal(from, p.To) {
+		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", digestBefore, digestAfter, x.to.machine.shards[movedShard].imported.Digest)
 	}
 	return kind == MoveChanges && p.Done
 }
@@ -92,22 +93,22 @@ func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 // handOver hands the shard off and makes the target serve it.
 func (x *migration) handOver(t fataler, bytesMax int) {
 	t.Helper()
-	x.must(x.from, t, MoveHandOff, nil)
-	if a := x.at(x.from, t, MoveCancelExport, nil); a.Refused == CodeOK {
+	x.mustApplyStep(x.from, t, MoveHandOff, nil)
+	if a := x.applyStep(x.from, t, MoveCancelExport, nil); a.Refused == CodeOK {
 		t.Fatalf("a hand-off was taken back")
 	}
 	// A repeated MoveBeginExport must not be refused.
-	x.must(x.from, t, MoveBeginExport, nil)
+	x.mustApplyStep(x.from, t, MoveBeginExport, nil)
 	for !x.pull(t, bytesMax) {
 	}
-	x.must(x.to, t, MoveActivate, x.handed(t))
-	if there, here := x.from.machine.state.Moment, x.to.machine.state.Moment; x.to.machine.Level() > protocol.Level1 && here < there {
-		t.Fatalf("the target's moment is %d, the source's was %d", here, there)
+	x.mustApplyStep(x.to, t, MoveActivate, x.handOffState(t))
+	if sourceClock, targetClock := x.from.machine.state.Moment, x.to.machine.state.Moment; x.to.machine.Level() > protocol.Level1 && targetClock < sourceClock {
+		t.Fatalf("the target's hybrid logical clock is %d, the source's was %d", targetClock, sourceClock)
 	}
 }
 
-// handed returns a function that fills in a MoveActivate with the state that the source has handed off.
-func (x *migration) handed(t fataler) func(*MoveEntry) {
+// handOffState returns a function that fills in a MoveActivate with the state that the source has handed off.
+func (x *migration) handOffState(t fataler) func(*MoveEntry) {
 	t.Helper()
 	source := x.from.machine.shards[movedShard]
 	digest, ok := source.export.Digest()
@@ -145,42 +146,42 @@ func TestAMoveDoesNotShow(t *testing.T) {
 		id, generation := MigrationID(0), uint64(1)
 		for i, d := range log[1:] {
 			// Split the commands into one entry for each group, and note which group answers each command.
-			at := map[*rig]*entry{a: {stamp: d.stamp}, b: {stamp: d.stamp}}
+			entries := map[*rig]*entry{a: {stamp: d.stamp}, b: {stamp: d.stamp}}
 			if owner == a {
-				at[b].stamp -= rapid.Int64Range(0, 400).Draw(t, "behind")
+				entries[b].stamp -= rapid.Int64Range(0, 400).Draw(t, "behind")
 			}
-			var asked []*rig
+			var answeredBy []*rig
 			for _, c := range d.commands {
-				to := a
+				receiver := a
 				switch c := c.(type) {
 				case *Write:
 					if c.Shard == movedShard {
-						to = owner
+						receiver = owner
 					}
 				case *Outcome:
 					if c.Shard == movedShard {
-						to = owner
+						receiver = owner
 					}
 				case *Prepare, *Decide, *Resolve, *AskVerdict, *Forget:
 					// All transactions use only the moved shard.
-					to = owner
+					receiver = owner
 				case *RaiseLevel, *EndSessions:
 					// Both groups apply these commands.
-					at[b].commands = append(at[b].commands, EncodeCommand(c))
+					entries[b].commands = append(entries[b].commands, EncodeCommand(c))
 				}
-				at[to].commands = append(at[to].commands, EncodeCommand(c))
-				asked = append(asked, to)
+				entries[receiver].commands = append(entries[receiver].commands, EncodeCommand(c))
+				answeredBy = append(answeredBy, receiver)
 			}
 			got := map[*rig][]*Answer{}
 			for _, r := range []*rig{a, b} {
-				if len(at[r].commands) == 0 {
-					at[r].commands = [][]byte{EncodeCommand(TimeOnly{})}
+				if len(entries[r].commands) == 0 {
+					entries[r].commands = [][]byte{EncodeCommand(TimeOnly{})}
 				}
-				got[r] = r.apply(t, *at[r])
+				got[r] = r.apply(t, *entries[r])
 			}
 			for j, want := range s.apply(d.stamp, d.commands) {
-				answers := got[asked[j]]
-				got[asked[j]] = answers[1:]
+				answers := got[answeredBy[j]]
+				got[answeredBy[j]] = answers[1:]
 				switch d.commands[j].(type) {
 				case *RaiseLevel, *EndSessions:
 					got[b] = got[b][1:]
@@ -193,8 +194,8 @@ func TestAMoveDoesNotShow(t *testing.T) {
 			// is not an entry of the move, which the spec does not see.
 			if Ahead(s.level, s.time, d.stamp) {
 				s.apply(d.stamp, nil)
-				a.applyOne(t, at[a].stamp, TimeOnly{})
-				b.applyOne(t, at[b].stamp, TimeOnly{})
+				a.applyOne(t, entries[a].stamp, TimeOnly{})
+				b.applyOne(t, entries[b].stamp, TimeOnly{})
 			}
 			a.checkTally(t)
 			b.checkTally(t)
@@ -205,8 +206,8 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				id++
 				x = &migration{from: owner, to: other, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: rigGroup}}
 				x.stamp = d.stamp
-				x.must(other, t, MoveBeginImport, nil)
-				x.must(owner, t, MoveBeginExport, nil)
+				x.mustApplyStep(other, t, MoveBeginImport, nil)
+				x.mustApplyStep(owner, t, MoveBeginExport, nil)
 			}
 			if x == nil {
 				continue
@@ -225,22 +226,22 @@ func TestAMoveDoesNotShow(t *testing.T) {
 			for range rapid.IntRange(0, 3).Draw(t, "pages") {
 				done = x.pull(t, size)
 			}
-			switch what := rapid.IntRange(0, 9).Draw(t, "then"); {
-			case what == 0:
+			switch choice := rapid.IntRange(0, 9).Draw(t, "then"); {
+			case choice == 0:
 				// Cancel the move.
-				x.must(owner, t, MoveCancelExport, nil)
-				x.must(other, t, MoveDropImport, nil)
-				if a := x.at(owner, t, MoveBeginExport, nil); a.Refused == CodeOK {
+				x.mustApplyStep(owner, t, MoveCancelExport, nil)
+				x.mustApplyStep(other, t, MoveDropImport, nil)
+				if a := x.applyStep(owner, t, MoveBeginExport, nil); a.Refused == CodeOK {
 					t.Fatalf("a move that was cancelled began")
 				}
 				x = nil
-			case what == 1:
+			case choice == 1:
 				// Restart the copy.
 				x.Attempt++
-				x.must(other, t, MoveBeginImport, nil)
-			case done && what < 8 && len(s.intents) > 0:
-				wantCode(t, x.at(owner, t, MoveHandOff, nil), CodeBusy)
-			case done && what < 8:
+				x.mustApplyStep(other, t, MoveBeginImport, nil)
+			case done && choice < 8 && len(s.intents) > 0:
+				wantCode(t, x.applyStep(owner, t, MoveHandOff, nil), CodeBusy)
+			case done && choice < 8:
 				x.handOver(t, size)
 				generation++
 				owner, other = other, owner
@@ -279,8 +280,8 @@ func (r *rig) checkTally(t fataler) {
 			}
 		}
 	}
-	if r.machine.kept != want {
-		t.Fatalf("counted %+v, kept %+v", r.machine.kept, want)
+	if r.machine.sessionTotals != want {
+		t.Fatalf("counted %+v, kept %+v", r.machine.sessionTotals, want)
 	}
 }
 
@@ -288,15 +289,15 @@ func (r *rig) checkTally(t fataler) {
 // may remain in the served shards.
 func (r *rig) expireAll(t fataler, stamp int64) {
 	t.Helper()
-	for _, in := range sortedIntents(r.machine.txns.intents) {
-		r.applyOne(t, stamp, &Resolve{Number: in.Number, Verdict: in.Verdict})
+	for _, intent := range sortedIntents(r.machine.txns.intents) {
+		r.applyOne(t, stamp, &Resolve{Number: intent.Number, Verdict: intent.Verdict})
 	}
 	r.applyOne(t, stamp, &EndSessions{Over: math.MaxInt64})
 	for range 10 {
 		r.applyOne(t, stamp, TimeOnly{})
 	}
-	if r.machine.kept != (tally{}) || r.machine.ends != math.MaxInt64 || r.machine.due != math.MaxInt64 {
-		t.Fatalf("%+v is kept, sessions end at %d, keys expire at %d", r.machine.kept, r.machine.ends, r.machine.due)
+	if r.machine.sessionTotals != (tally{}) || r.machine.nextSessionEnd != math.MaxInt64 || r.machine.nextExpiry != math.MaxInt64 {
+		t.Fatalf("%+v is kept, sessions end at %d, keys expire at %d", r.machine.sessionTotals, r.machine.nextSessionEnd, r.machine.nextExpiry)
 	}
 	r.view(t, func(view *statestore.View) error {
 		for _, kind := range []byte{kindIntent, kindLock} {
@@ -328,13 +329,13 @@ func (x *migration) finish(t fataler) {
 	sh := x.to.machine.shards[movedShard]
 	stored, err := Digest(x.to.replica, movedShard)
 	d := sh.imported.Digest
-	all := d.Keys.plus(d.Answers)
-	if err != nil || stored != (ShardDigest{High: all.High, Low: all.Low, Keys: d.Keys.Count, Answers: d.Answers.Count, Writes: sh.Writes}) {
-		t.Fatalf("the target holds %+v (%v) and follows %+v with %d writes", stored, err, d, sh.Writes)
+	total := d.Keys.plus(d.Answers)
+	if err != nil || stored != (ShardDigest{High: total.High, Low: total.Low, Keys: d.Keys.Count, Answers: d.Answers.Count, Writes: sh.Writes}) {
+		t.Fatalf("the target stores %+v (%v), but its running digest is %+v with %d writes", stored, err, d, sh.Writes)
 	}
-	x.must(x.to, t, MoveVerified, nil)
-	x.must(x.from, t, MoveDeleteCopy, nil)
-	x.must(x.to, t, MoveDone, nil)
+	x.mustApplyStep(x.to, t, MoveVerified, nil)
+	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
+	x.mustApplyStep(x.to, t, MoveDone, nil)
 	for _, r := range []*rig{x.from, x.to} {
 		r.view(t, func(view *statestore.View) error {
 			for _, kind := range []byte{kindTouch, kindTombstone, kindImport} {
@@ -361,8 +362,8 @@ func startMove(t *testing.T, stamp int64, commands ...Command) *migration {
 		from.applyOne(t, epoch, c)
 	}
 	x := &migration{from: from, to: to, stamp: stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: rigGroup}}
-	x.must(to, t, MoveBeginImport, nil)
-	x.must(from, t, MoveBeginExport, nil)
+	x.mustApplyStep(to, t, MoveBeginImport, nil)
+	x.mustApplyStep(from, t, MoveBeginExport, nil)
 	return x
 }
 
@@ -381,7 +382,7 @@ func TestActivateLiftsTheTime(t *testing.T) {
 // further attempt once it has refused the generation. The source then serves the shard again.
 func TestACopyThatDiffersIsNotServed(t *testing.T) {
 	x := startMove(t, epoch, plain(0, put("k", "v")))
-	x.must(x.from, t, MoveHandOff, nil)
+	x.mustApplyStep(x.from, t, MoveHandOff, nil)
 	for !x.pull(t, 1<<20) {
 	}
 	source, position := x.from.machine.shards[movedShard], x.to.machine.shards[movedShard].imported.Position
@@ -391,7 +392,7 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 		c.Digest, _ = source.export.Digest()
 	}
 	wrong := func(c *MoveEntry) { activate(c); c.Digest.Keys.Low++ }
-	if a := x.at(x.to, t, MoveActivate, wrong); a.Refused == CodeOK || !x.to.machine.shards[movedShard].imported.Unequal {
+	if a := x.applyStep(x.to, t, MoveActivate, wrong); a.Refused == CodeOK || !x.to.machine.shards[movedShard].imported.Unequal {
 		t.Fatalf("a copy that differs was activated: %s", show(a))
 	}
 	x.to.restart(t)
@@ -399,15 +400,15 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 		t.Fatal("the restart has lost the Unequal flag")
 	}
 	wantCode(t, x.to.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
-	x.must(x.to, t, MoveRefuse, nil)
-	if a := x.at(x.to, t, MoveActivate, activate); a.Refused == CodeOK {
+	x.mustApplyStep(x.to, t, MoveRefuse, nil)
+	if a := x.applyStep(x.to, t, MoveActivate, activate); a.Refused == CodeOK {
 		t.Fatal("the shard was activated after MoveRefuse")
 	}
-	if a := x.at(x.to, t, MoveBeginImport, func(c *MoveEntry) { c.ID = 2 }); a.Refused == CodeOK {
+	if a := x.applyStep(x.to, t, MoveBeginImport, func(c *MoveEntry) { c.ID = 2 }); a.Refused == CodeOK {
 		t.Fatal("a generation that was refused is imported again")
 	}
 	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
-	x.must(x.from, t, MoveTakeBack, nil)
+	x.mustApplyStep(x.from, t, MoveTakeBack, nil)
 	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeOK)
 	if sh := x.from.machine.shards[movedShard]; sh.Generation != 3 || sh.State != ShardOwned {
 		t.Fatalf("taken back at generation %d, %s", sh.Generation, sh.describe())
@@ -417,15 +418,15 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 // TestAClearOfMuchWaitsForTheMove checks that a large clear is refused while the shard moves,
 // unless it clears all keys.
 func TestAClearOfMuchWaitsForTheMove(t *testing.T) {
-	e := &Write{Shard: 0}
+	fill := &Write{Shard: 0}
 	for i := range clearsMax + 1 {
-		e.Ops = append(e.Ops, put(fmt.Sprintf("k%05d", i), ""))
+		fill.Ops = append(fill.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := startMove(t, epoch, e)
-	part := Op{Kind: OpClear, Span: Span{Prefix: []byte("k")}}
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, part)), CodeBusy)
+	x := startMove(t, epoch, fill)
+	partialClear := Op{Kind: OpClear, Span: Span{Prefix: []byte("k")}}
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, partialClear)), CodeBusy)
 	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("k00")}})), CodeOK)
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, part)), CodeOK)
+	wantCode(t, x.from.applyOne(t, epoch, plain(0, partialClear)), CodeOK)
 	x.from.applyOne(t, epoch, plain(0, put("a", "1")))
 	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear}, put("b", "2"))), CodeOK)
 	x.handOver(t, 1<<16)
@@ -439,15 +440,15 @@ func TestAClearOfMuchWaitsForTheMove(t *testing.T) {
 func TestADeletionIsAnsweredLate(t *testing.T) {
 	x := startMove(t, epoch, plain(0, put("k", "v")))
 	x.handOver(t, 1<<20)
-	x.must(x.to, t, MoveVerified, nil)
-	x.must(x.from, t, MoveDeleteCopy, nil) // Assume that the answer is lost.
+	x.mustApplyStep(x.to, t, MoveVerified, nil)
+	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil) // Assume that the answer is lost.
 	back := &migration{from: x.to, to: x.from, stamp: x.stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 2, Generation: 2, Attempt: 1, Peer: rigGroup}}
-	back.must(back.to, t, MoveBeginImport, nil)
+	back.mustApplyStep(back.to, t, MoveBeginImport, nil)
 	// The move back is refused until the first move is done.
-	wantCode(t, back.at(back.from, t, MoveBeginExport, nil), CodeBusy)
-	x.must(x.from, t, MoveDeleteCopy, nil)
-	x.must(x.to, t, MoveDone, nil)
-	back.must(back.from, t, MoveBeginExport, nil)
+	wantCode(t, back.applyStep(back.from, t, MoveBeginExport, nil), CodeBusy)
+	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
+	x.mustApplyStep(x.to, t, MoveDone, nil)
+	back.mustApplyStep(back.from, t, MoveBeginExport, nil)
 	back.handOver(t, 1<<20)
 	back.finish(t)
 }

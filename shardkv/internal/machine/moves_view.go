@@ -40,22 +40,22 @@ func (m *Machine) mayMove() []*Shard {
 
 // buildMoves returns a snapshot of the current moves, and updates m.moving.
 func (m *Machine) buildMoves(applied raft.Index) *Moves {
-	now := &Moves{Applied: applied}
+	moves := &Moves{Applied: applied}
 	var moving []*Shard
 	for _, sh := range m.mayMove() {
 		if sh.export != nil || sh.imported != nil {
 			moving = append(moving, sh)
 		}
 		if sh.export != nil {
-			now.Exports = append(now.Exports, ExportStatus{sh.ID, sh.ShardRecord, *sh.export})
+			moves.Exports = append(moves.Exports, ExportStatus{sh.ID, sh.ShardRecord, *sh.export})
 		}
 		if sh.imported != nil {
-			now.Imports = append(now.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.imported})
+			moves.Imports = append(moves.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.imported})
 		}
 	}
 	m.movesChanged = false
 	m.moving = moving
-	return now
+	return moves
 }
 
 // Exporting finds a shard's export.

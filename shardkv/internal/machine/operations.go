@@ -24,35 +24,35 @@ const (
 
 // operations says what each kind of operation does.
 var operations = [...]struct {
-	// reads is true if the operation changes nothing.
-	reads bool
-	// spans is true if the operation uses Op.Span instead of Op.Key.
-	spans bool
-	// adds is true if the operation may add data.
-	adds bool
+	// readOnly is true if the operation changes nothing.
+	readOnly bool
+	// usesSpan is true if the operation uses Op.Span instead of Op.Key.
+	usesSpan bool
+	// addsData is true if the operation may add data.
+	addsData bool
 	// level is the feature level that the operation needs. 0 means any level.
 	level uint32
 }{
-	OpGet:    {reads: true},
-	OpPut:    {adds: true},
+	OpGet:    {readOnly: true},
+	OpPut:    {addsData: true},
 	OpDelete: {},
-	OpAppend: {adds: true},
-	OpIncr:   {adds: true},
+	OpAppend: {addsData: true},
+	OpIncr:   {addsData: true},
 	OpExpire: {},
-	OpScan:   {reads: true, spans: true},
-	OpClear:  {spans: true},
-	OpSplice: {adds: true, level: protocol.Level2},
+	OpScan:   {readOnly: true, usesSpan: true},
+	OpClear:  {usesSpan: true},
+	OpSplice: {addsData: true, level: protocol.Level2},
 }
 
 // Reads reports whether the operation changes nothing.
-func (o *Op) Reads() bool { return operations[o.Kind].reads }
+func (o *Op) Reads() bool { return operations[o.Kind].readOnly }
 
 // HasSpan reports whether the operation works on the keys in its Span, and not on its Key.
-func (o *Op) HasSpan() bool { return operations[o.Kind].spans }
+func (o *Op) HasSpan() bool { return operations[o.Kind].usesSpan }
 
 // AddsData reports whether the operation may add data. Then it is refused if the disk is full.
 func (o *Op) AddsData() bool {
-	return operations[o.Kind].adds && !o.Shrinks && (o.Kind != OpSplice || uint64(len(o.Value)) > o.Cut)
+	return operations[o.Kind].addsData && !o.Shrinks && (o.Kind != OpSplice || uint64(len(o.Value)) > o.Cut)
 }
 
 // level is the feature level that the operation needs.

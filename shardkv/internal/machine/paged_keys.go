@@ -15,9 +15,10 @@ import (
 // in-memory filter of the keys that may have pages. The filter only saves reads, so it may differ between replicas.
 //
 // After a restart or a move there is no filter, and every write reads the old record. The filter is rebuilt by an
-// incremental scan, which takes a step whenever enough of these reads have found no pages. The scan visits only the
-// receipts and one page of each large key, so its cost does not depend on the shard's other keys. It needs level 4,
-// because lower levels must also read a large value that has no stored page, and the scan would miss such a key.
+// incremental scan, which takes a step whenever enough of these reads have found no pages. The scan visits only one
+// page of each large key, and the receipts (stored replies to ONCE commands), which are named like pages. So its cost
+// does not depend on the shard's other keys. The scan needs level 4. At lower levels a write must also read a large
+// value that has no stored page, and the scan would miss such a key.
 
 // The size of a filter, and the pace of the scan that rebuilds it.
 const (
@@ -31,8 +32,8 @@ const (
 // keyFilter is a Bloom filter with a single hash function.
 type keyFilter struct {
 	bits [filterBits / 64]uint64
-	// set is the number of bits that are set.
-	set int
+	// setCount is the number of bits that are set.
+	setCount int
 }
 
 func (f *keyFilter) bit(key []byte) (word *uint64, mask uint64) {
@@ -48,7 +49,7 @@ func (f *keyFilter) add(key []byte) {
 	}
 	if word, mask := f.bit(key); *word&mask == 0 {
 		*word |= mask
-		f.set++
+		f.setCount++
 	}
 }
 
@@ -56,15 +57,15 @@ func (f *keyFilter) add(key []byte) {
 type pagedKeys struct {
 	// filter is nil if any key may have pages.
 	filter *keyFilter
-	// scanned is the number of bits that were set in filter when the last scan finished.
-	scanned int
-	// wasted counts the reads that found no pages since the last step of a scan.
-	wasted int
+	// bitsAfterScan is the number of bits that were set in filter when the last scan finished.
+	bitsAfterScan int
+	// wastedReads counts the reads that found no pages since the last step of a scan.
+	wastedReads int
 
 	// next is the filter that the current scan is building, or nil. Keys that get pages during the scan are added too.
 	next *keyFilter
-	// from is the name of the page at which the scan resumes.
-	from []byte
+	// resumeName is the name of the page at which the scan resumes.
+	resumeName []byte
 }
 
 func (p *pagedKeys) add(key []byte) {
@@ -82,7 +83,7 @@ func (p *pagedKeys) mayHave(key []byte) bool {
 
 // isPoor reports whether the filter is worth rebuilding. It degrades because bits stay set when keys lose their pages.
 func (p *pagedKeys) isPoor() bool {
-	return p.filter == nil || p.filter.set > 2*p.scanned+filterBits/256
+	return p.filter == nil || p.filter.setCount > 2*p.bitsAfterScan+filterBits/256
 }
 
 // notePages notes that a record with pages, or a receipt, is stored in the shard.
@@ -107,21 +108,21 @@ func (sh *Shard) notePage(name []byte, r *Record) {
 // noteWastedRead counts a read that found no pages, and advances the scan if a step is due.
 func (x *effects) noteWastedRead() error {
 	p := &x.target.paged
-	p.wasted++
-	if p.wasted < wastedReadsPerStep || !p.isPoor() || x.machine.state.Level < protocol.Level4 {
+	p.wastedReads++
+	if p.wastedReads < wastedReadsPerStep || !p.isPoor() || x.machine.state.Level < protocol.Level4 {
 		return nil
 	}
-	first, after := keyname.Pages()
-	p.wasted = 0
+	pagesStart, pagesEnd := keyname.Pages()
+	p.wastedReads = 0
 	if p.next == nil {
 		p.next = new(keyFilter)
-		p.from = first
+		p.resumeName = pagesStart
 	}
-	it := x.iter(x.stored(p.from), x.stored(after))
+	it := x.iter(x.storeKeyOf(p.resumeName), x.storeKeyOf(pagesEnd))
 	for ok, records := it.First(), 0; ok; {
 		name := it.Key()[spaceBytes:]
 		if records >= stepRecords {
-			p.from = bytes.Clone(name)
+			p.resumeName = bytes.Clone(name)
 			return it.Close()
 		}
 		r, err := decodeRecord(it.Value())
@@ -135,13 +136,13 @@ func (x *effects) noteWastedRead() error {
 		default:
 			p.next.add(owner)
 			last := keyname.Page(owner, math.MaxUint64, math.MaxUint32)
-			ok = it.SeekGE(append(x.stored(last), 0))
+			ok = it.SeekGE(append(x.storeKeyOf(last), 0))
 			records += seekRecords
 		}
 	}
 	err := it.Close()
 	if err == nil {
-		*p = pagedKeys{filter: p.next, scanned: p.next.set}
+		*p = pagedKeys{filter: p.next, bitsAfterScan: p.next.setCount}
 	}
 	return err
 }

@@ -61,8 +61,8 @@ type pieces struct {
 	command uint64
 	// term is the term of the pieces' entries. A command cannot be continued in another term.
 	term raft.Term
-	// at has the offset of each piece.
-	at []uint64
+	// offsets has the offset of each piece.
+	offsets []uint64
 	// size is the total size of the pieces.
 	size uint64
 	// time is the group's time when the latest piece was applied.
@@ -71,13 +71,13 @@ type pieces struct {
 
 // due is when the pieces are dropped, in the group's time; MaxInt64 if there are none.
 func (p *pieces) due() int64 {
-	if len(p.at) == 0 {
+	if len(p.offsets) == 0 {
 		return math.MaxInt64
 	}
 	return p.time + piecesLife.Milliseconds()
 }
 
-func pieceKey(at uint64) []byte { return binary.BigEndian.AppendUint64([]byte{kindPiece}, at) }
+func pieceKey(offset uint64) []byte { return binary.BigEndian.AppendUint64([]byte{kindPiece}, offset) }
 
 func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 	switch {
@@ -97,16 +97,16 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 		m.keepPiece(b, c)
 		return new(Answer), nil
 	}
-	whole, err := m.join(b, c.Data)
+	encoded, err := m.join(b, c.Data)
 	if err != nil {
 		return nil, err
 	}
 	m.dropPieces(b)
-	command, err := decodeCommand(decoder{b: whole, owned: true}, &m.scratch.write)
+	command, err := decodeCommand(decoder{b: encoded, owned: true}, &m.scratch.write)
 	if err != nil {
 		return nil, err
 	}
-	if _, again := command.(*Piece); again {
+	if _, isPiece := command.(*Piece); isPiece {
 		return nil, errMalformed
 	}
 	return m.applyCommand(b, command)
@@ -121,9 +121,9 @@ func (m *Machine) keepPiece(b *statestore.Batch, c *Piece) {
 	m.pieces.add(c.At, len(c.Data), m.state.Time)
 }
 
-func (p *pieces) add(at uint64, size int, time int64) {
-	p.at = append(p.at, at)
-	p.size = at + uint64(size)
+func (p *pieces) add(offset uint64, size int, time int64) {
+	p.offsets = append(p.offsets, offset)
+	p.size = offset + uint64(size)
 	p.time = time
 }
 
@@ -137,32 +137,32 @@ func splitPiece(b []byte) (command uint64, term raft.Term, time int64, data []by
 }
 
 // join returns the command whose last piece has the given data.
-func (m *Machine) join(b *statestore.Batch, last []byte) ([]byte, error) {
-	whole := make([]byte, 0, m.pieces.size+uint64(len(last)))
-	for _, at := range m.pieces.at {
-		stored, exists, err := b.Get(pieceKey(at))
+func (m *Machine) join(b *statestore.Batch, lastData []byte) ([]byte, error) {
+	encoded := make([]byte, 0, m.pieces.size+uint64(len(lastData)))
+	for _, offset := range m.pieces.offsets {
+		stored, exists, err := b.Get(pieceKey(offset))
 		if err != nil || !exists {
-			return nil, fmt.Errorf("piece at %d of a command: there: %t, %w", at, exists, err)
+			return nil, fmt.Errorf("piece at %d of a command: there: %t, %w", offset, exists, err)
 		}
 		_, _, _, data, err := splitPiece(stored)
 		if err != nil {
 			return nil, err
 		}
-		whole = append(whole, data...)
+		encoded = append(encoded, data...)
 	}
-	return append(whole, last...), nil
+	return append(encoded, lastData...), nil
 }
 
 func (m *Machine) dropPieces(b *statestore.Batch) {
-	for _, at := range m.pieces.at {
-		b.Delete(pieceKey(at))
+	for _, offset := range m.pieces.offsets {
+		b.Delete(pieceKey(offset))
 	}
 	m.pieces = pieces{}
 }
 
 // dropOldPieces drops the pieces of a command that will never be complete.
 func (m *Machine) dropOldPieces(b *statestore.Batch) {
-	if len(m.pieces.at) > 0 && (m.pieces.term != m.term || m.pieces.due() <= m.state.Time) {
+	if len(m.pieces.offsets) > 0 && (m.pieces.term != m.term || m.pieces.due() <= m.state.Time) {
 		m.dropPieces(b)
 	}
 }

@@ -12,10 +12,10 @@ import (
 
 // piecesOf cuts a command into n pieces.
 func piecesOf(number uint64, c Command, n int) (pieces []Command) {
-	whole := EncodeCommand(c)
+	encoded := EncodeCommand(c)
 	for i := range n {
-		from, to := len(whole)*i/n, len(whole)*(i+1)/n
-		pieces = append(pieces, &Piece{Command: number, At: uint64(from), Last: i == n-1, Adds: true, Data: whole[from:to]})
+		from, to := len(encoded)*i/n, len(encoded)*(i+1)/n
+		pieces = append(pieces, &Piece{Command: number, At: uint64(from), Last: i == n-1, Adds: true, Data: encoded[from:to]})
 	}
 	return pieces
 }
@@ -26,7 +26,7 @@ func piecesOf(number uint64, c Command, n int) (pieces []Command) {
 func TestACommandInPieces(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		one, two := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
+		unsplit, split := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
 		batch := &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
 		pieces := piecesOf(seed, batch, 2+random.IntN(4))
 		var entries []entry
@@ -34,37 +34,37 @@ func TestACommandInPieces(t *testing.T) {
 			// Other clients write the same keys between the pieces.
 			for range random.IntN(3) {
 				between := newEntry(epoch, plain(0, incr("n", 1)))
-				one.apply(t, between)
+				unsplit.apply(t, between)
 				entries = append(entries, between)
 			}
 			if i < len(pieces)-1 {
-				one.applyOne(t, epoch, TimeOnly{})
+				unsplit.applyOne(t, epoch, TimeOnly{})
 				entries = append(entries, newEntry(epoch, p))
 			}
 		}
-		want := one.applyOne(t, epoch, batch)
+		want := unsplit.applyOne(t, epoch, batch)
 		for len(entries) > 0 {
 			n := 1 + random.IntN(len(entries))
-			two.apply(t, entries[:n]...)
+			split.apply(t, entries[:n]...)
 			entries = entries[n:]
 			switch random.IntN(4) {
 			case 0:
-				two.restart(t)
+				split.restart(t)
 			case 1:
 				other := newRig(t)
-				two.copyTo(t, other)
-				two = other
+				split.copyTo(t, other)
+				split = other
 			}
 		}
-		got := two.applyOne(t, epoch, pieces[len(pieces)-1])
+		got := split.applyOne(t, epoch, pieces[len(pieces)-1])
 		if show(got) != show(want) {
 			t.Fatalf("seed %d: the answer is %s, want %s", seed, show(got), show(want))
 		}
-		wantSum, wantKeys := one.contents(t)
-		if sum, keys := two.contents(t); sum != wantSum {
+		wantSum, wantKeys := unsplit.contents(t)
+		if sum, keys := split.contents(t); sum != wantSum {
 			t.Fatalf("seed %d: the state is\n%v, want\n%v", seed, keys, wantKeys)
 		}
-		if a := two.applyOne(t, epoch, batch); !a.Replayed {
+		if a := split.applyOne(t, epoch, batch); !a.Replayed {
 			t.Fatalf("seed %d: repeated: %s", seed, show(a))
 		}
 	}
@@ -74,7 +74,7 @@ func TestACommandInPieces(t *testing.T) {
 // deleted.
 func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 	batch := &ProgramBatch{Parts: []TxnPart{part(0, put("a", "1"))}}
-	for name, others := range map[string]func(r *rig, pieces []Command) *Answer{
+	for name, interrupt := range map[string]func(r *rig, pieces []Command) *Answer{
 		"one is missing": func(r *rig, pieces []Command) *Answer { return r.applyOne(t, epoch, pieces[2]) },
 		"another command": func(r *rig, pieces []Command) *Answer {
 			r.applyOne(t, epoch, piecesOf(2, batch, 3)[0])
@@ -93,7 +93,7 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 		before, _ := r.contents(t)
 		pieces := piecesOf(1, batch, 3)
 		r.applyOne(t, epoch, pieces[0])
-		if a := others(r, pieces); a.Refused != CodeBusy {
+		if a := interrupt(r, pieces); a.Refused != CodeBusy {
 			t.Errorf("%s: %s", name, show(a))
 		}
 		r.termChanges++
@@ -101,7 +101,7 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 		if after, keys := r.contents(t); name != "too late" && after != before {
 			t.Errorf("%s: the replica has %v", name, keys)
 		}
-		if r.machine.NextDue() != math.MaxInt64 || len(r.machine.pieces.at) != 0 {
+		if r.machine.NextDue() != math.MaxInt64 || len(r.machine.pieces.offsets) != 0 {
 			t.Errorf("%s: pieces are left", name)
 		}
 	}
@@ -116,14 +116,14 @@ func TestPiecesAreRefused(t *testing.T) {
 		t.Errorf("at level 2: %s", show(a))
 	}
 	r := newRigAtHighestLevel(t, 1)
-	for at := 0; at <= limits.CommandBytesMax; at += 8 << 20 {
-		a := r.applyOne(t, epoch, &Piece{Command: 1, At: uint64(at), Data: make([]byte, 8<<20)})
-		if want := at == limits.CommandBytesMax; want != (a.Refused == CodeInvalid) {
-			t.Fatalf("%d bytes: %s", at, show(a))
+	for offset := 0; offset <= limits.CommandBytesMax; offset += 8 << 20 {
+		a := r.applyOne(t, epoch, &Piece{Command: 1, At: uint64(offset), Data: make([]byte, 8<<20)})
+		if want := offset == limits.CommandBytesMax; want != (a.Refused == CodeInvalid) {
+			t.Fatalf("%d bytes: %s", offset, show(a))
 		}
 	}
-	within := EncodeCommand(&Piece{Data: bytes.Repeat([]byte("x"), 10)})
-	if _, err := r.machine.applyPiece(r.replica.NewBatch(), &Piece{Last: true, Data: within}); err == nil {
+	innerPiece := EncodeCommand(&Piece{Data: bytes.Repeat([]byte("x"), 10)})
+	if _, err := r.machine.applyPiece(r.replica.NewBatch(), &Piece{Last: true, Data: innerPiece}); err == nil {
 		t.Error("a piece within a piece was taken")
 	}
 }
@@ -141,6 +141,6 @@ func recordPieces(t *testing.T, rec *recording) {
 				rec.apply(t, r, p)
 			}
 		}
-		rec.stored(t, r)
+		rec.recordStored(t, r)
 	}
 }

@@ -9,43 +9,43 @@ import (
 // Operations are applied one after the other. If each waited for the disk, a group could apply only a few thousand a
 // second. So the store is told first which keys they will read. Nothing here affects a result.
 
-// prefetchFrame announces the keys that the commands of a frame will read.
+// prefetchFrame tells the store which keys the commands of a frame will read.
 func (m *Machine) prefetchFrame(commands []byte, f *frameMemory) {
 	if !m.replica.WaitsForDisk() {
 		return
 	}
-	keys := m.replica.NewPrefetcher()
+	prefetcher := m.replica.NewPrefetcher()
 	for _, c := range frame.All(commands) {
 		ops, _ := AppendOps(f.ops[:0], c)
-		m.announce(&keys, &TxnPart{Shard: shardmap.ShardID(c.Shard), Ops: ops})
+		m.prefetchPart(&prefetcher, &TxnPart{Shard: shardmap.ShardID(c.Shard), Ops: ops})
 	}
-	keys.Flush()
+	prefetcher.Flush()
 }
 
-// prefetchParts does the same for a transaction. It expects the compares to hold.
+// prefetchParts tells the store which keys the parts of a transaction will read. It assumes that the compares hold.
 func (m *Machine) prefetchParts(parts ...TxnPart) {
 	if !m.replica.WaitsForDisk() {
 		return
 	}
-	keys := m.replica.NewPrefetcher()
+	prefetcher := m.replica.NewPrefetcher()
 	for i := range parts {
-		m.announce(&keys, &parts[i])
+		m.prefetchPart(&prefetcher, &parts[i])
 	}
-	keys.Flush()
+	prefetcher.Flush()
 }
 
-func (m *Machine) announce(keys *statestore.Prefetcher, part *TxnPart) {
+func (m *Machine) prefetchPart(prefetcher *statestore.Prefetcher, part *TxnPart) {
 	sh := m.shards[part.Shard]
 	if sh == nil {
 		return
 	}
-	var room [512]byte // Few keys are longer.
+	var keyBuf [512]byte // Few keys are longer.
 	for i := range part.Compares {
-		keys.Add(AppendValueKey(room[:0], sh.ID, sh.Incarnation, part.Compares[i].Key))
+		prefetcher.Add(AppendValueKey(keyBuf[:0], sh.ID, sh.Incarnation, part.Compares[i].Key))
 	}
 	for i := range part.Ops {
 		if o := &part.Ops[i]; !o.blind() && !o.HasSpan() && !o.Shrinks {
-			keys.Add(AppendValueKey(room[:0], sh.ID, sh.Incarnation, o.Key))
+			prefetcher.Add(AppendValueKey(keyBuf[:0], sh.ID, sh.Incarnation, o.Key))
 		}
 	}
 }

@@ -7,12 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// programAnswer returns the answer of a program with one reply.
+// programAnswer returns the answer of a program (Redis commands that run together) with one reply.
 func programAnswer(shard shardmap.ShardID, seq uint64, reply string) ProgramAnswer {
 	return ProgramAnswer{Shard: shard, Session: session(seq), Compared: true, Replies: [][]byte{[]byte(reply)}}
 }
 
-func readAt(key string, version uint64) []Compare {
+func versionCompares(key string, version uint64) []Compare {
 	return []Compare{VersionIs([]byte(key), version)}
 }
 
@@ -22,8 +22,8 @@ func TestABatchTakesEffectAsAWhole(t *testing.T) {
 	r := newRigAtHighestLevel(t, 3)
 	r.applyOne(t, epoch, plain(0, put("a", "1")))
 	batch := &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 1, "one"), programAnswer(2, 1, "two")}, Parts: []TxnPart{
-		{Shard: 0, Compares: readAt("a", 0), Ops: []Op{put("a", "2")}},
-		{Shard: 2, Compares: readAt("b", 0), Ops: []Op{put("b", "x")}},
+		{Shard: 0, Compares: versionCompares("a", 0), Ops: []Op{put("a", "2")}},
+		{Shard: 2, Compares: versionCompares("b", 0), Ops: []Op{put("b", "x")}},
 	}}
 	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || a.Compared {
 		t.Fatalf("a key has changed: %s", show(a))
@@ -31,7 +31,7 @@ func TestABatchTakesEffectAsAWhole(t *testing.T) {
 	if a := r.applyOne(t, epoch, plain(2, get("b"))); a.Results[0].Existed {
 		t.Fatal("half of the batch has taken effect")
 	}
-	batch.Parts[0].Compares = readAt("a", 1)
+	batch.Parts[0].Compares = versionCompares("a", 1)
 	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || !a.Compared {
 		t.Fatalf("nothing has changed: %s", show(a))
 	}
@@ -50,21 +50,21 @@ func TestContent(t *testing.T) {
 	store := func(r Record) Op {
 		return Op{Kind: OpPut, Key: []byte("h"), Type: r.Type, Value: r.Value, ExpireAt: r.Expires}
 	}
-	same := func() bool {
+	contentMatches := func() bool {
 		w := plain(0, get("other"))
 		w.Compares = []Compare{ContentIs([]byte("h"), hash)}
 		return r.applyOne(t, epoch, w).Compared
 	}
-	if same() {
+	if contentMatches() {
 		t.Error("the comparison holds although the key does not exist")
 	}
 	for _, other := range []Record{{Type: 2, Expires: hash.Expires, Value: hash.Value}, {Type: 1, Value: hash.Value}, {Type: 1, Expires: hash.Expires, Value: []byte("fields")}} {
 		r.applyOne(t, epoch, plain(0, store(other)))
-		if same() {
+		if contentMatches() {
 			t.Errorf("%+v counts as %+v", other, hash)
 		}
 		r.applyOne(t, epoch, plain(0, store(hash)))
-		if !same() {
+		if !contentMatches() {
 			t.Error("the comparison fails although the key has the same content again")
 		}
 	}
@@ -82,28 +82,28 @@ func TestContent(t *testing.T) {
 // batch.
 func TestAProgramIsAnsweredOnce(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
-	count := func(programs ...ProgramAnswer) *ProgramBatch {
+	incrBatch := func(programs ...ProgramAnswer) *ProgramBatch {
 		return &ProgramBatch{Programs: programs, Parts: []TxnPart{part(0, incr("n", 1))}}
 	}
-	r.applyOne(t, epoch, count(programAnswer(0, 1, "first")))
+	r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "first")))
 	r.restart(t)
-	if a := r.applyOne(t, epoch, count(programAnswer(0, 1, "again"))); !a.Replayed || string(a.Results[0].Value) != "first" {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "again"))); !a.Replayed || string(a.Results[0].Value) != "first" {
 		t.Errorf("repeated: %s", show(a))
 	}
 	r.applyOne(t, epoch, prepareIn(8, step(9, 8), part(0, incr("n", 1))))
-	if a := r.applyOne(t, epoch, count(programAnswer(0, 1, "again"))); !a.Replayed {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "again"))); !a.Replayed {
 		t.Errorf("repeated while its key is locked: %s", show(a))
 	}
 	r.applyOne(t, epoch, &Resolve{Number: step(0, 8), Verdict: VerdictAborted})
-	if a := r.applyOne(t, epoch, count(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.Split {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.Split {
 		t.Errorf("repeated with another: %s", show(a))
 	}
-	if a := r.applyOne(t, epoch, count(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.Split {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.Split {
 		t.Errorf("the same number twice: %s", show(a))
 	}
-	away := programAnswer(1, 6, "")
-	away.Shard = 77
-	if a := r.applyOne(t, epoch, count(programAnswer(0, 2, "new"), away)); !a.Split {
+	unservedAnswer := programAnswer(1, 6, "")
+	unservedAnswer.Shard = 77
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), unservedAnswer)); !a.Split {
 		t.Errorf("with a shard that is not here: %s", show(a))
 	}
 	if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
@@ -154,11 +154,11 @@ func TestOtherTypes(t *testing.T) {
 			t.Errorf("operation %d: %s", op.Kind, show(a))
 		}
 	}
-	any, length := get("h"), get("h")
-	any.AnyType = true
-	length.NoValue = true
+	getAnyType, getLength := get("h"), get("h")
+	getAnyType.AnyType = true
+	getLength.NoValue = true
 	r.applyOne(t, epoch, plain(0, Op{Kind: OpExpire, Key: []byte("h"), ExpireAt: epoch + 5000}))
-	a := r.applyOne(t, epoch, plain(0, any, length, scanAll()))
+	a := r.applyOne(t, epoch, plain(0, getAnyType, getLength, scanAll()))
 	if got := a.Results[0]; string(got.Value) != "stored form" || got.Type != 1 || got.Expires != epoch+5000 {
 		t.Errorf("the stored value: %s", show(a))
 	}

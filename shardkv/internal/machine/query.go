@@ -14,7 +14,7 @@ type Query struct {
 	Compares  []Compare
 	Ops       []Op
 	Otherwise []Op
-	// Room limits large results. Nil means that there is always room.
+	// Room limits the memory for large results. Nil means no limit.
 	Room Room
 }
 
@@ -22,7 +22,7 @@ type Query struct {
 type Room interface {
 	// Fits reports whether results of this size may be kept.
 	Fits(bytes int) bool
-	// MayAssemble reports whether a large string may be read from its pages now. bytes includes earlier results.
+	// MayAssemble reports whether a large string may be read from its pages now. The size includes earlier results.
 	MayAssemble(bytes int) bool
 }
 
@@ -80,34 +80,34 @@ type Copy struct {
 // RunIn is like Run for operations in several shards. copies has one element per operation, or a single one for all.
 func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, soonest int64, err error) {
 	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, fromLevel3: true}
-	note := func(expires int64) {
+	noteExpiry := func(expires int64) {
 		if expires != 0 && (soonest == 0 || expires < soonest) {
 			soonest = expires
 		}
 	}
-	sole := &singleAnswer{Answer: Answer{Compared: true}}
-	a = &sole.Answer
+	single := &singleAnswer{Answer: Answer{Compared: true}}
+	a = &single.Answer
 	for _, c := range q.Compares {
 		holds, found, err := v.holds(c)
 		if err != nil {
 			return nil, 0, err
 		}
-		if why := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); why != "" {
-			return Refuse(CodeInvalid, why), 0, nil
+		if overLimit := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); overLimit != "" {
+			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		note(found.Expires)
+		noteExpiry(found.Expires)
 		a.Compared = a.Compared && holds
 	}
 	ops := q.Ops
 	if !a.Compared {
 		ops = q.Otherwise
 	}
-	a.Results = sole.result[:]
+	a.Results = single.result[:]
 	if len(ops) != len(a.Results) {
 		a.Results = make([]Result, len(ops))
 	}
 	size := 0
-	asked := 0
+	approvedSize := 0
 	fits := true
 	for i := range ops {
 		if i < len(copies) {
@@ -127,13 +127,13 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		} else if err != nil {
 			return nil, 0, err
 		}
-		note(expires)
+		noteExpiry(expires)
 		size += a.Results[i].size()
-		if why := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); why != "" {
-			return Refuse(CodeInvalid, why), 0, nil
+		if overLimit := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); overLimit != "" {
+			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		if fits && q.Room != nil && size-asked > roomStep {
-			asked = size
+		if fits && q.Room != nil && size-approvedSize > roomStep {
+			approvedSize = size
 			fits = q.Room.Fits(size)
 		}
 		if !fits {

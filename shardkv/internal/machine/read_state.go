@@ -66,18 +66,18 @@ type Size struct {
 }
 
 // Measure measures a shard's copy. It includes expired keys that are not removed yet.
-func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (n Size, err error) {
+func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (size Size, err error) {
 	space := appendSpace(nil, kindValue, shard, inc)
 	it := view.NewIter(space, successor(space))
 	for ok := it.First(); ok; ok = it.Next() {
 		name := it.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); !keyname.Hidden(name) {
-			n.Keys[db]++
+			size.Keys[db]++
 		}
-		n.Records++
-		n.Bytes += int64(len(name) + len(it.Value()) - recordHead)
+		size.Records++
+		size.Bytes += int64(len(name) + len(it.Value()) - recordHead)
 	}
-	return n, it.Close()
+	return size, it.Close()
 }
 
 // ReadKey reads a key of a shard's copy, expired or not. The value is valid until the view is
@@ -96,13 +96,13 @@ func ReadKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key
 // arguments.
 func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, key, prefix []byte, visit func(key []byte, r Record) error) error {
 	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, fromLevel3: true}
-	spans := v.visibleRanges(Span{Prefix: prefix})
+	ranges := v.visibleRanges(Span{Prefix: prefix})
 	if len(key) > 0 {
 		lo := valueKey(shard, inc, key)
-		spans = []storedRange{{lo, append(slices.Clone(lo), 0)}}
+		ranges = []storedRange{{lo, append(slices.Clone(lo), 0)}}
 	}
-	for _, keys := range spans {
-		if err := eachKeyIn(view, keys, time, func(key []byte, r Record) error {
+	for _, keyRange := range ranges {
+		if err := eachKeyIn(view, keyRange, time, func(key []byte, r Record) error {
 			r, err := v.loadForListing(key, r)
 			if err != nil {
 				return err
@@ -115,8 +115,8 @@ func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, tim
 	return nil
 }
 
-func eachKeyIn(view *statestore.View, keys storedRange, time int64, visit func(key []byte, r Record) error) (err error) {
-	it := view.NewIter(keys.lo, keys.hi)
+func eachKeyIn(view *statestore.View, keyRange storedRange, time int64, visit func(key []byte, r Record) error) (err error) {
+	it := view.NewIter(keyRange.lo, keyRange.hi)
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record
 		r, err = decodeRecord(it.Value())

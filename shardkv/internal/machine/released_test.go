@@ -133,11 +133,11 @@ func (rec *recording) raise(t *testing.T, rigs ...*rig) {
 // apply applies one command and records the answer.
 func (rec *recording) apply(t *testing.T, r *rig, c Command) *Answer {
 	a := r.applyOne(t, rec.time, c)
-	rec.answer(a)
+	rec.recordAnswer(a)
 	return a
 }
 
-func (rec *recording) answer(a *Answer) {
+func (rec *recording) recordAnswer(a *Answer) {
 	rec.answered++
 	if a.Refused != 0 {
 		if rec.refusals == nil {
@@ -157,8 +157,8 @@ func (rec *recording) answer(a *Answer) {
 	}
 }
 
-// stored records every byte that a replica stores.
-func (rec *recording) stored(t *testing.T, rigs ...*rig) {
+// recordStored records every byte that a replica stores.
+func (rec *recording) recordStored(t *testing.T, rigs ...*rig) {
 	for _, r := range rigs {
 		sum, _ := r.contents(t)
 		fmt.Fprintf(rec.hash, "stored %s\n", sum)
@@ -167,7 +167,7 @@ func (rec *recording) stored(t *testing.T, rigs ...*rig) {
 
 func (rec *recording) pick(n int) int { return rec.random.IntN(n) }
 
-func pickOf[T any](rec *recording, all ...T) T { return all[rec.pick(len(all))] }
+func pickOf[T any](rec *recording, choices ...T) T { return choices[rec.pick(len(choices))] }
 
 func (rec *recording) key() []byte {
 	return []byte(pickOf(rec, "a", "ab", "b", "\x00", "\xff", "\xff\xff", "ab\x00"))
@@ -257,8 +257,8 @@ func (rec *recording) session() SessionID {
 	return SessionID{Client: uint64(1 + rec.pick(3)), Birth: rec.time - (rec.time-epoch)%period}
 }
 
-// next advances the time: usually by a little, sometimes by enough for sessions to end.
-func (rec *recording) next() {
+// advanceTime advances the time: usually by a little, sometimes by enough for sessions to end.
+func (rec *recording) advanceTime() {
 	switch rec.pick(20) {
 	case 0:
 		rec.time += int64(rec.pick(30)) * 60_000
@@ -276,7 +276,7 @@ func recordWrites(t *testing.T, rec *recording) {
 	rec.apply(t, r, &Birth{Generation: 2, Shards: []shardmap.ShardID{9}})
 	rec.raise(t, r)
 	for i := range 3000 {
-		rec.next()
+		rec.advanceTime()
 		var commands []Command
 		for range 1 + rec.pick(4) {
 			shard := pickOf[shardmap.ShardID](rec, 0, 0, 0, 0, 1, 1, 5, 9)
@@ -290,14 +290,14 @@ func recordWrites(t *testing.T, rec *recording) {
 			}
 		}
 		for _, a := range r.apply(t, newEntry(rec.time, commands...)) {
-			rec.answer(a)
+			rec.recordAnswer(a)
 		}
 		if i%100 == 0 {
-			rec.stored(t, r)
+			rec.recordStored(t, r)
 			r.restart(t)
 		}
 	}
-	rec.stored(t, r)
+	rec.recordStored(t, r)
 }
 
 // recordSessions exceeds the limits of sessions and answers.
@@ -315,10 +315,10 @@ func recordSessions(t *testing.T, rec *recording) {
 		rec.apply(t, r, &Outcome{Shard: shard, ID: id, Seq: uint64(1 + rec.pick(5))})
 		rec.apply(t, r, numbered(shard, SessionID{Client: uint64(1 + rec.pick(1+i/3)), Birth: epoch}, 9, 1, incr("n", 1)))
 		if i%50 == 0 {
-			rec.stored(t, r)
+			rec.recordStored(t, r)
 		}
 	}
-	rec.stored(t, r)
+	rec.recordStored(t, r)
 }
 
 // recordRefusals covers the refusals whose text all replicas record or return.
@@ -364,14 +364,14 @@ func recordRefusals(t *testing.T, rec *recording) {
 	}
 	seq = 1000 // Lower numbers are already acknowledged.
 	// Together, these commands read more than one entry may.
-	var together []Command
+	var oneEntry []Command
 	for range 20 {
-		together = append(together, next(get("a")), &Outcome{ID: id, Seq: 1})
+		oneEntry = append(oneEntry, next(get("a")), &Outcome{ID: id, Seq: 1})
 	}
-	for _, a := range r.apply(t, newEntry(rec.time, together...)) {
-		rec.answer(a)
+	for _, a := range r.apply(t, newEntry(rec.time, oneEntry...)) {
+		rec.recordAnswer(a)
 	}
-	rec.stored(t, r)
+	rec.recordStored(t, r)
 }
 
 // recordMoves moves a shard back and forth while it is written. Some moves are cancelled,
@@ -383,16 +383,16 @@ func recordMoves(t *testing.T, rec *recording) {
 	rec.raise(t, owner, other)
 	id, generation := MigrationID(0), uint64(1)
 	write := func(r *rig) {
-		rec.next()
+		rec.advanceTime()
 		rec.apply(t, r, rec.write(movedShard))
 	}
-	late := func(x *migration) {
+	applyLateEntries := func(x *migration) {
 		for _, r := range []*rig{x.from, x.to} {
 			for kind := MoveBeginExport; kind < MoveSettle; kind++ {
 				if kind == MoveChunk || kind == MoveChanges || rec.pick(3) > 0 {
 					continue
 				}
-				rec.answer(x.at(r, t, kind, func(c *MoveEntry) {
+				rec.recordAnswer(x.applyStep(r, t, kind, func(c *MoveEntry) {
 					c.ID -= MigrationID(min(uint64(c.ID), uint64(1+rec.pick(2))))
 					c.Attempt += uint64(rec.pick(2))
 				}))
@@ -405,35 +405,35 @@ func recordMoves(t *testing.T, rec *recording) {
 		}
 		id++
 		x := &migration{from: owner, to: other, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
-		late(x)
-		x.must(other, t, MoveBeginImport, nil)
-		x.must(owner, t, MoveBeginExport, nil)
+		applyLateEntries(x)
+		x.mustApplyStep(other, t, MoveBeginImport, nil)
+		x.mustApplyStep(owner, t, MoveBeginExport, nil)
 		for range 12 {
 			write(owner)
 			x.stamp = rec.time
 			x.pull(t, 1+rec.pick(400))
 		}
-		late(x)
-		rec.stored(t, owner, other)
+		applyLateEntries(x)
+		rec.recordStored(t, owner, other)
 		switch id % 4 {
 		case 0:
 			// Cancel the move.
-			x.must(other, t, MoveCancelImport, nil)
-			x.must(owner, t, MoveCancelExport, nil)
-			x.must(other, t, MoveDropImport, nil)
+			x.mustApplyStep(other, t, MoveCancelImport, nil)
+			x.mustApplyStep(owner, t, MoveCancelExport, nil)
+			x.mustApplyStep(other, t, MoveDropImport, nil)
 			continue
 		case 1:
 			// Restart the copy.
 			x.Attempt++
-			x.must(other, t, MoveBeginImport, nil)
+			x.mustApplyStep(other, t, MoveBeginImport, nil)
 		case 2:
 			// The target refuses the shard.
-			x.must(owner, t, MoveHandOff, nil)
-			x.must(other, t, MoveRefuse, nil)
-			x.must(owner, t, MoveTakeBack, nil)
-			x.must(other, t, MoveDropImport, nil)
+			x.mustApplyStep(owner, t, MoveHandOff, nil)
+			x.mustApplyStep(other, t, MoveRefuse, nil)
+			x.mustApplyStep(owner, t, MoveTakeBack, nil)
+			x.mustApplyStep(other, t, MoveDropImport, nil)
 			generation += 2
-			rec.stored(t, owner, other)
+			rec.recordStored(t, owner, other)
 			continue
 		}
 		for !x.pull(t, 1000) {
@@ -445,35 +445,35 @@ func recordMoves(t *testing.T, rec *recording) {
 			write(owner)
 		}
 		x.stamp = rec.time
-		rec.answer(x.at(x.to, t, MoveCompared, func(c *MoveEntry) { c.To = []byte("ka") }))
-		late(x)
-		rec.stored(t, owner, other)
+		rec.recordAnswer(x.applyStep(x.to, t, MoveCompared, func(c *MoveEntry) { c.To = []byte("ka") }))
+		applyLateEntries(x)
+		rec.recordStored(t, owner, other)
 		x.finish(t)
-		late(x)
-		rec.stored(t, owner, other)
+		applyLateEntries(x)
+		rec.recordStored(t, owner, other)
 	}
 }
 
 // recordSettled applies MoveSettle in each stage of a move.
 func recordSettled(t *testing.T, rec *recording) {
-	for at := range 6 {
+	for stage := range 6 {
 		for _, c := range []MoveEntry{{Peer: rigGroup, Generation: 5}, {Peer: otherGroup, Generation: 5}, {Peer: rigGroup, Generation: 1}, {Peer: rigGroup, Generation: 7, Done: true}} {
 			x := startMove(t, epoch, plain(movedShard, put("k", "v")), numbered(movedShard, SessionID{Client: 1, Birth: epoch}, 1, 1, incr("n", 1)))
 			rec.raise(t, x.from, x.to)
-			if at > 0 {
+			if stage > 0 {
 				x.pull(t, 1000)
 			}
-			if at > 1 {
+			if stage > 1 {
 				x.handOver(t, 1000)
 			}
-			if at > 2 {
-				x.must(x.to, t, MoveVerified, nil)
+			if stage > 2 {
+				x.mustApplyStep(x.to, t, MoveVerified, nil)
 			}
-			if at > 3 {
-				x.must(x.from, t, MoveDeleteCopy, nil)
+			if stage > 3 {
+				x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
 			}
-			if at > 4 {
-				x.must(x.to, t, MoveDone, nil)
+			if stage > 4 {
+				x.mustApplyStep(x.to, t, MoveDone, nil)
 			}
 			c.Kind = MoveSettle
 			c.Shard = movedShard
@@ -481,7 +481,7 @@ func recordSettled(t *testing.T, rec *recording) {
 			for _, r := range []*rig{x.from, x.to} {
 				rec.apply(t, r, &c)
 				rec.apply(t, r, plain(movedShard, incr("n", 1)))
-				rec.stored(t, r)
+				rec.recordStored(t, r)
 			}
 		}
 	}
@@ -496,7 +496,7 @@ func recordClocks(t *testing.T, rec *recording) {
 		if i == 100 {
 			rec.raise(t, r)
 		}
-		rec.next()
+		rec.advanceTime()
 		shard := shardmap.ShardID(rec.pick(2))
 		switch rec.pick(40) {
 		case 0:
@@ -509,11 +509,11 @@ func recordClocks(t *testing.T, rec *recording) {
 			rec.apply(t, r, rec.write(shard))
 		}
 		if i%100 == 0 {
-			rec.stored(t, r)
+			rec.recordStored(t, r)
 			r.restart(t)
 		}
 	}
-	rec.stored(t, r)
+	rec.recordStored(t, r)
 }
 
 // recordTxns applies steps of transactions on two shards, in any order and repeated, between ordinary
@@ -531,42 +531,42 @@ func recordTxns(t *testing.T, rec *recording) {
 	}
 	var steps []Command
 	for i := range 3000 {
-		rec.next()
+		rec.advanceTime()
 		if rec.pick(3) == 0 {
 			rec.apply(t, r, rec.write(shardmap.ShardID(rec.pick(2))))
 			continue
 		}
 		var c Command
 		verdict, moment := Verdict(1+rec.pick(3)), rec.time+int64(rec.pick(10))
-		switch what := rec.pick(9); {
-		case what == 0 && len(steps) > 0:
+		switch choice := rec.pick(9); {
+		case choice == 0 && len(steps) > 0:
 			c = steps[rec.pick(len(steps))]
-		case what <= 2:
+		case choice <= 2:
 			c = &Resolve{Number: number(), Verdict: verdict, Moment: moment}
-		case what == 3:
+		case choice == 3:
 			c = &AskVerdict{Home: number(), Moment: moment}
-		case what == 4:
+		case choice == 4:
 			c = &Forget{Homes: []TxnNumber{number()}}
 		default:
 			parts := rec.parts()
-			lead := parts[len(parts)-1].Shard
-			key := sessionKey{lead, rec.session()}
+			lastShard := parts[len(parts)-1].Shard
+			key := sessionKey{lastShard, rec.session()}
 			rec.seqs[key]++
 			n := Session{ID: key.id, Seq: rec.seqs[key], Lowest: rec.seqs[key] - min(rec.seqs[key], uint64(rec.pick(12)))}
-			c = &Prepare{Shard: lead, Session: n, Home: number(), Moment: moment, Parts: parts}
-			if what == 5 {
-				c = &Decide{Shard: lead, Session: n, Moment: moment, Verdict: verdict, Participants: []TxnNumber{number()}[:rec.pick(2)], Parts: parts}
+			c = &Prepare{Shard: lastShard, Session: n, Home: number(), Moment: moment, Parts: parts}
+			if choice == 5 {
+				c = &Decide{Shard: lastShard, Session: n, Moment: moment, Verdict: verdict, Participants: []TxnNumber{number()}[:rec.pick(2)], Parts: parts}
 			}
-			rec.numbers = append(rec.numbers, TxnNumber{Shard: lead, ID: n.ID, Seq: n.Seq})
+			rec.numbers = append(rec.numbers, TxnNumber{Shard: lastShard, ID: n.ID, Seq: n.Seq})
 		}
 		steps = append(steps, c)
 		rec.apply(t, r, c)
 		if i%100 == 0 {
-			rec.stored(t, r)
+			rec.recordStored(t, r)
 			r.restart(t)
 		}
 	}
-	rec.stored(t, r)
+	rec.recordStored(t, r)
 }
 
 // parts returns the parts of a random transaction on one or two shards.

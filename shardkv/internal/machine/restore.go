@@ -29,7 +29,7 @@ func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
 	}
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
-	m.writes = lastWrites{floor: applied}
+	m.lastWrites = lastWrites{floor: applied}
 	for _, sh := range m.order {
 		sh.historyBegin = sh.Writes
 	}
@@ -82,7 +82,7 @@ func (m *Machine) restoreShards(view *statestore.View) error {
 	m.order = nil
 	m.dirty = nil
 	m.saved = nil
-	m.kept = tally{}
+	m.sessionTotals = tally{}
 	if err := EachShard(view, func(id shardmap.ShardID, record ShardRecord) { m.addShard(id, record) }); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (m *Machine) restoreShards(view *statestore.View) error {
 func (m *Machine) restoreImports(view *statestore.View) error {
 	it := view.NewIter([]byte{kindImport}, []byte{kindImport + 1})
 	for ok := it.First(); ok; ok = it.Next() {
-		in, err := decodeImported(bytes.Clone(it.Value()))
+		imported, err := decodeImported(bytes.Clone(it.Value()))
 		var sh *Shard
 		if len(it.Key()) == kindBytes+shardBytes {
 			sh = m.shards[shardmap.ShardID(binary.BigEndian.Uint32(it.Key()[kindBytes:]))]
@@ -114,20 +114,20 @@ func (m *Machine) restoreImports(view *statestore.View) error {
 			it.Close()
 			return errMalformed
 		}
-		sh.imported = in
+		sh.imported = imported
 	}
 	return it.Close()
 }
 
 // addShard adds a shard that the group did not know.
 func (m *Machine) addShard(id shardmap.ShardID, record ShardRecord) *Shard {
-	sh := &Shard{ShardRecord: record, ID: id, saved: record.Writes, sessions: newSessions(new(tally)), due: math.MaxInt64}
+	sh := &Shard{ShardRecord: record, ID: id, savedWrites: record.Writes, sessions: newSessions(new(tally)), nextExpiry: math.MaxInt64}
 	if record.State.Serves() {
-		sh.sessions.join(&m.kept)
+		sh.sessions.join(&m.sessionTotals)
 	}
 	m.shards[id] = sh
-	at, _ := slices.BinarySearchFunc(m.order, id, func(sh *Shard, id shardmap.ShardID) int { return cmp.Compare(sh.ID, id) })
-	m.order = slices.Insert(m.order, at, sh)
+	i, _ := slices.BinarySearchFunc(m.order, id, func(sh *Shard, id shardmap.ShardID) int { return cmp.Compare(sh.ID, id) })
+	m.order = slices.Insert(m.order, i, sh)
 	return sh
 }
 
@@ -160,7 +160,7 @@ func (m *Machine) restoreSessions(view *statestore.View) error {
 	if err != nil {
 		return err
 	}
-	m.ends = math.MaxInt64
+	m.nextSessionEnd = math.MaxInt64
 	for _, sh := range m.order {
 		for id, s := range sh.sessions.byID {
 			if err := sh.sessions.rebuild(s); err != nil {
@@ -174,11 +174,11 @@ func (m *Machine) restoreSessions(view *statestore.View) error {
 
 // restoreExpiries finds when the first key of each shard expires.
 func (m *Machine) restoreExpiries(view *statestore.View) error {
-	m.due = math.MaxInt64
+	m.nextExpiry = math.MaxInt64
 	it := view.NewIter([]byte{kindExpiry}, []byte{kindExpiry + 1})
 	for _, sh := range m.order {
 		var err error
-		sh.due, err = firstExpiry(it, sh)
+		sh.nextExpiry, err = firstExpiry(it, sh)
 		if err != nil {
 			it.Close()
 			return err
@@ -195,9 +195,9 @@ func firstExpiry(it *statestore.Iter, sh *Shard) (int64, error) {
 	if !it.SeekGE(space) || !bytes.HasPrefix(it.Key(), space) {
 		return math.MaxInt64, nil
 	}
-	at, _, ok := splitExpiryKey(it.Key())
+	expires, _, ok := splitExpiryKey(it.Key())
 	if !ok {
 		return 0, errMalformed
 	}
-	return at, nil
+	return expires, nil
 }

@@ -25,7 +25,7 @@ type rig struct {
 	index   raft.Index
 	// results is a buffer that applyOnly reuses.
 	results []any
-	// termChanges is how often the term has changed. Entries have the term 1+terms.
+	// termChanges is how often the term has changed. Entries have the term 1+termChanges.
 	termChanges raft.Term
 	// floor is the Floor of the group's membership.
 	floor raft.ReplicaID
@@ -84,19 +84,19 @@ func (r *rig) open(t fataler) {
 func (r *rig) restart(t fataler) {
 	t.Helper()
 	r.machine = New(rigGroup)
-	n, err := r.machine.Restored(r.replica)
+	update, err := r.machine.Restored(r.replica)
 	if err != nil {
 		t.Fatalf("restored: %v", err)
 	}
-	r.handleUpdate(t, n)
+	r.handleUpdate(t, update)
 }
 
 // handleUpdate handles the sweeps and scans that an Update requests.
-func (r *rig) handleUpdate(t fataler, n Update) {
-	for _, key := range n.Sweeps {
+func (r *rig) handleUpdate(t fataler, update Update) {
+	for _, key := range update.Sweeps {
 		r.sweeps = append(r.sweeps, string(key))
 	}
-	for _, s := range n.Scans {
+	for _, s := range update.Scans {
 		if r.scan != nil {
 			r.scan(s)
 		} else if err := s.Run(); err != nil {
@@ -119,16 +119,16 @@ func (r *rig) crash(t fataler, n int) {
 }
 
 // digests returns the digests of the shards that tests use.
-func (r *rig) digests(t fataler) (all [10]ShardDigest) {
+func (r *rig) digests(t fataler) (digests [10]ShardDigest) {
 	t.Helper()
-	for shard := range all {
+	for shard := range digests {
 		var err error
-		all[shard], err = Digest(r.replica, shardmap.ShardID(shard))
+		digests[shard], err = Digest(r.replica, shardmap.ShardID(shard))
 		if err != nil {
 			t.Fatalf("digest of shard %d: %v", shard, err)
 		}
 	}
-	return all
+	return digests
 }
 
 // entry is an entry of the log.
@@ -221,14 +221,14 @@ func (r *rig) contents(t fataler) (sum string, keys []string) {
 }
 
 // copyTo copies the replica's state to another rig, as a snapshot does.
-func (r *rig) copyTo(t fataler, to *rig) {
+func (r *rig) copyTo(t fataler, target *rig) {
 	t.Helper()
 	snapshot, err := r.replica.Snapshot()
 	if err != nil {
 		t.Fatalf("snapshot: %v", err)
 	}
 	defer snapshot.Close()
-	install := to.replica.NewInstall(snapshot.Mark)
+	install := target.replica.NewInstall(snapshot.Mark)
 	for {
 		chunk, err := snapshot.Next()
 		if err == io.EOF {
@@ -244,8 +244,8 @@ func (r *rig) copyTo(t fataler, to *rig) {
 	if err := install.Finish(); err != nil {
 		t.Fatalf("install: %v", err)
 	}
-	to.index = snapshot.Mark.Index
-	to.restart(t)
+	target.index = snapshot.Mark.Index
+	target.restart(t)
 }
 
 // The functions below build operations and commands.

@@ -20,7 +20,7 @@ func (r *ring) grow() { r.pieces = append(r.pieces, make([]byte, historyBytesMin
 // put appends bytes. There must be room for them.
 func (r *ring) put(b []byte) {
 	for len(b) > 0 {
-		n := copy(r.at(r.end), b)
+		n := copy(r.bytesAt(r.end), b)
 		b = b[n:]
 		r.end += uint64(n)
 	}
@@ -29,30 +29,30 @@ func (r *ring) put(b []byte) {
 // get copies the bytes at an offset.
 func (r *ring) get(from uint64, to []byte) {
 	for len(to) > 0 {
-		n := copy(to, r.at(from))
+		n := copy(to, r.bytesAt(from))
 		to = to[n:]
 		from += uint64(n)
 	}
 }
 
-// at returns the bytes from offset to the end of its piece.
-func (r *ring) at(offset uint64) []byte {
+// bytesAt returns the bytes from the given offset to the end of its piece.
+func (r *ring) bytesAt(offset uint64) []byte {
 	i := offset - r.start + r.start%historyBytesMin
 	return r.pieces[i/historyBytesMin][i%historyBytesMin:]
 }
 
 // drop removes the first n bytes.
 func (r *ring) drop(n int) {
-	left := (int(r.start%historyBytesMin) + n) / historyBytesMin
-	r.pieces = append(r.pieces[left:], r.pieces[:left]...)
+	freedPieces := (int(r.start%historyBytesMin) + n) / historyBytesMin
+	r.pieces = append(r.pieces[freedPieces:], r.pieces[:freedPieces]...)
 	r.start += uint64(n)
 }
 
 // clear removes everything. The next bytes begin a new piece.
 func (r *ring) clear() {
 	r.drop(r.len())
-	if over := int(r.start % historyBytesMin); over > 0 {
-		r.end += uint64(historyBytesMin - over)
-		r.drop(historyBytesMin - over)
+	if usedBytes := int(r.start % historyBytesMin); usedBytes > 0 {
+		r.end += uint64(historyBytesMin - usedBytes)
+		r.drop(historyBytesMin - usedBytes)
 	}
 }

@@ -19,12 +19,12 @@ type scratch struct {
 	// spent counts the bytes of values that the current entry has read, written and returned.
 	spent int
 
-	// waited is true if a proposer waits for the entry's answers. They then outlive the entry, so answers is allocated
-	// anew for each such entry.
+	// waited is true if a proposer waits for the entry's answers. They then outlive the entry, so the slice answers is
+	// allocated anew for each such entry.
 	waited  bool
 	answers []singleAnswer
-	// own is reused for every answer if no proposer waits.
-	own Answer
+	// sharedAnswer is reused for every answer if no proposer waits.
+	sharedAnswer Answer
 }
 
 // A group keeps no more scratch memory than this between entries, because a node has thousands
@@ -49,18 +49,18 @@ func (s *scratch) beginEntry(n int, waited bool) {
 	}
 }
 
-// newAnswer returns an answer with room for results.
-func (s *scratch) newAnswer(results int) *Answer {
+// newAnswer returns an answer with room for the given number of results.
+func (s *scratch) newAnswer(resultCount int) *Answer {
 	if !s.waited {
-		s.own = Answer{Results: slices.Grow(s.own.Results[:0], results)[:results]}
-		return &s.own
+		s.sharedAnswer = Answer{Results: slices.Grow(s.sharedAnswer.Results[:0], resultCount)[:resultCount]}
+		return &s.sharedAnswer
 	}
 	a := &s.answers[0]
 	s.answers = s.answers[1:]
-	if results == len(a.result) {
+	if resultCount == len(a.result) {
 		a.Results = a.result[:]
 	} else {
-		a.Results = make([]Result, results)
+		a.Results = make([]Result, resultCount)
 	}
 	return &a.Answer
 }
@@ -93,7 +93,7 @@ func (s *scratch) endEntry() {
 	s.shards = emptied(s.shards, scratchOpsMax)
 	s.encoder.b = emptied(s.encoder.b, scratchBytesMax)
 	s.answers = nil
-	s.own = Answer{Results: emptied(s.own.Results, scratchOpsMax)}
+	s.sharedAnswer = Answer{Results: emptied(s.sharedAnswer.Results, scratchOpsMax)}
 }
 
 // emptied clears a slice for reuse. It returns nil if the slice is too large to keep.

@@ -51,7 +51,7 @@ func (w *Selection) has(key []byte) bool {
 
 // overlaps reports whether a span may contain a selected key.
 func (w *Selection) overlaps(s *Span) bool {
-	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.whole() && reserved != s.reserved() {
+	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.unbounded() && reserved != s.reserved() {
 		return false
 	}
 	if len(w.Key) > 0 {

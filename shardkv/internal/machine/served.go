@@ -10,7 +10,7 @@ import (
 )
 
 // ServedName extracts the shard and the name from the store key of a key or a page. ok is false for other records, and
-// for copies of shards that the group does not serve. isRange is true if stored is the start of a range.
+// for copies of shards that the group does not serve. isRange is true if the store key is the start of a range.
 func (m *Machine) ServedName(stored []byte, isRange bool) (shard shardmap.ShardID, name []byte, ok bool) {
 	if len(stored) < spaceBytes || stored[0] != kindValue {
 		return 0, nil, false
@@ -49,15 +49,15 @@ func decodeKind(command []byte, kind byte) Command {
 
 // IsThaw reports whether an encoded command undoes a freeze.
 func IsThaw(command []byte) bool {
-	open, is := decodeKind(command, commandOpen).(*Open)
-	return is && open.How == OpenThawed
+	open, ok := decodeKind(command, commandOpen).(*Open)
+	return ok && open.How == OpenThawed
 }
 
 // EachLoadedKey visits the keys with pages that an encoded Load command restores. Earlier commands wrote their pages,
 // which become reachable only with this command.
 func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byte)) {
-	load, is := decodeKind(command, commandLoad).(*Load)
-	if !is {
+	load, ok := decodeKind(command, commandLoad).(*Load)
+	if !ok {
 		return
 	}
 	for _, op := range load.Ops {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A session lives for sessionLife from its birth. If its birth is too far in the future, it is
-// refused: by more than birthAhead at level 1, and by more than birthAheadMax from level 2 on.
+// A session lives for sessionLife from its birth, the time at which the client created it. A session is refused if its
+// birth is too far in the future: by more than birthAhead at level 1, and by more than birthAheadMax from level 2 on.
 const (
 	sessionLife   = time.Hour
 	birthAhead    = time.Minute
@@ -95,14 +95,14 @@ type sessionState struct {
 	head  int
 	// slots is the set of slots that these answers occupy.
 	slots slotSet
-	// used is one more than the highest slot that was ever used.
-	used int
+	// slotCount is one more than the highest slot that was ever used.
+	slotCount int
 	// bytes is the stored size of the unacknowledged answers.
 	bytes int
 	// pins counts the intents and running commands that use the session. A pinned session does not end.
 	pins int
-	// aside is true if the session was removed from sessions.ends because it is pinned.
-	aside bool
+	// offHeap is true if the session was removed from sessions.ends because it is pinned.
+	offHeap bool
 }
 
 // answers returns the unacknowledged answers in ascending order.
@@ -145,8 +145,8 @@ type sessions struct {
 	byID map[SessionID]*sessionState
 	// ends is a heap with the session that ends first on top.
 	ends endHeap
-	// all points to the totals of the group.
-	all *tally
+	// totals points to the totals of the group.
+	totals *tally
 }
 
 // tally counts what all sessions of a group hold together.
@@ -159,17 +159,17 @@ type tally struct {
 
 // answered reports whether the write has a number that was answered or acknowledged before. Such
 // a write has no effect.
-func (t *sessions) answered(n Session) bool {
-	s := t.get(n.ID)
-	if s == nil || n.Seq == 0 {
+func (t *sessions) answered(write Session) bool {
+	s := t.get(write.ID)
+	if s == nil || write.Seq == 0 {
 		return false
 	}
-	_, known := s.find(n.Seq)
-	return known || n.Seq < s.lowest
+	_, known := s.find(write.Seq)
+	return known || write.Seq < s.lowest
 }
 
-func newSessions(all *tally) *sessions {
-	return &sessions{byID: make(map[SessionID]*sessionState), all: all}
+func newSessions(totals *tally) *sessions {
+	return &sessions{byID: make(map[SessionID]*sessionState), totals: totals}
 }
 
 func (t *sessions) get(id SessionID) *sessionState { return t.byID[id] }
@@ -190,7 +190,7 @@ func (t *sessions) full(s *sessionState, seq, lowest uint64, limits Limits) stri
 	}
 	answers := s.answers()
 	acked, ackedBytes := 0, 0
-	if len(answers) >= sessionAnswersMax || s.bytes >= sessionBytesMax || t.all.answers >= answersMax || t.all.bytes >= limits.answerBytesMax() {
+	if len(answers) >= sessionAnswersMax || s.bytes >= sessionBytesMax || t.totals.answers >= answersMax || t.totals.bytes >= limits.answerBytesMax() {
 		for acked < len(answers) && answers[acked].seq < lowest {
 			ackedBytes += answers[acked].size
 			acked++
@@ -199,7 +199,7 @@ func (t *sessions) full(s *sessionState, seq, lowest uint64, limits Limits) stri
 	switch {
 	case seq != lowest && (len(answers)-acked >= sessionAnswersMax || s.bytes-ackedBytes >= sessionBytesMax):
 		return sessionFull
-	case t.all.answers-acked >= answersMax || t.all.bytes-ackedBytes >= limits.answerBytesMax():
+	case t.totals.answers-acked >= answersMax || t.totals.bytes-ackedBytes >= limits.answerBytesMax():
 		return groupFull
 	}
 	return ""
@@ -211,7 +211,7 @@ func (t *sessions) open(id SessionID) *sessionState {
 	if s == nil {
 		s = new(sessionState)
 		t.byID[id] = s
-		t.all.sessions++
+		t.totals.sessions++
 		heap.Push(&t.ends, id)
 	}
 	return s
@@ -220,16 +220,16 @@ func (t *sessions) open(id SessionID) *sessionState {
 // add adds an answer that s does not have, in a free slot.
 func (t *sessions) add(s *sessionState, k keptAnswer) {
 	s.slots.occupy(k.slot)
-	s.used = max(s.used, int(k.slot)+1)
+	s.slotCount = max(s.slotCount, int(k.slot)+1)
 	s.insert(k)
 	s.bytes += k.size
-	t.all.answers++
-	t.all.bytes += k.size
+	t.totals.answers++
+	t.totals.bytes += k.size
 }
 
-// raise acknowledges all numbers below lowest. It removes their answers from s, frees their slots and returns them. The
-// result is valid until the next add.
-func (t *sessions) raise(s *sessionState, lowest uint64) (gone []keptAnswer) {
+// acknowledge acknowledges all numbers below lowest. It removes their answers from s, frees their slots, and returns
+// the answers. The result is valid until the next call of add.
+func (t *sessions) acknowledge(s *sessionState, lowest uint64) (acknowledged []keptAnswer) {
 	if lowest <= s.lowest {
 		return nil
 	}
@@ -246,12 +246,12 @@ func (t *sessions) raise(s *sessionState, lowest uint64) (gone []keptAnswer) {
 }
 
 // drop subtracts answers from the counts.
-func (t *sessions) drop(s *sessionState, gone []keptAnswer) {
-	for i := range gone {
-		s.bytes -= gone[i].size
-		t.all.bytes -= gone[i].size
+func (t *sessions) drop(s *sessionState, answers []keptAnswer) {
+	for i := range answers {
+		s.bytes -= answers[i].size
+		t.totals.bytes -= answers[i].size
 	}
-	t.all.answers -= len(gone)
+	t.totals.answers -= len(answers)
 }
 
 // rebuild restores a session from the answers that were found in the store. It skips acknowledged answers and sorts the
@@ -261,11 +261,11 @@ func (t *sessions) rebuild(s *sessionState) error {
 	s.queue = nil
 	slices.SortFunc(found, func(a, b keptAnswer) int { return cmp.Compare(a.seq, b.seq) })
 	for _, k := range found {
-		s.used = max(s.used, int(k.slot)+1)
+		s.slotCount = max(s.slotCount, int(k.slot)+1)
 		if k.seq < s.lowest {
 			continue
 		}
-		if other, twice := s.find(k.seq); twice {
+		if other, isDuplicate := s.find(k.seq); isDuplicate {
 			return fmt.Errorf("%w: write %d is answered in slots %d and %d", errMalformed, k.seq, other.slot, k.slot)
 		}
 		t.add(s, k)
@@ -289,7 +289,7 @@ func (t *sessions) setAside() {
 		if s == nil || s.pins == 0 {
 			return
 		}
-		s.aside = true
+		s.offHeap = true
 		heap.Pop(&t.ends)
 	}
 }
@@ -297,8 +297,8 @@ func (t *sessions) setAside() {
 // unpin undoes one pin.
 func (t *sessions) unpin(id SessionID, s *sessionState) {
 	s.pins--
-	if s.pins == 0 && s.aside {
-		s.aside = false
+	if s.pins == 0 && s.offHeap {
+		s.offHeap = false
 		heap.Push(&t.ends, id)
 	}
 }
@@ -328,27 +328,27 @@ func (t *sessions) remove(id SessionID) {
 	s := t.byID[id]
 	t.drop(s, s.answers())
 	delete(t.byID, id)
-	t.all.sessions--
+	t.totals.sessions--
 }
 
 // leave subtracts these sessions from the totals of their group.
 func (t *sessions) leave() { t.join(new(tally)) }
 
-// join moves the counts of these sessions from their current tally to all.
-func (t *sessions) join(all *tally) {
-	var own tally
+// join moves the counts of these sessions from their current tally to the given one.
+func (t *sessions) join(totals *tally) {
+	var counts tally
 	for _, s := range t.byID {
-		own.sessions++
-		own.answers += len(s.answers())
-		own.bytes += s.bytes
+		counts.sessions++
+		counts.answers += len(s.answers())
+		counts.bytes += s.bytes
 	}
-	t.all.sessions -= own.sessions
-	t.all.answers -= own.answers
-	t.all.bytes -= own.bytes
-	t.all = all
-	t.all.sessions += own.sessions
-	t.all.answers += own.answers
-	t.all.bytes += own.bytes
+	t.totals.sessions -= counts.sessions
+	t.totals.answers -= counts.answers
+	t.totals.bytes -= counts.bytes
+	t.totals = totals
+	t.totals.sessions += counts.sessions
+	t.totals.answers += counts.answers
+	t.totals.bytes += counts.bytes
 }
 
 // endHeap orders sessions by their end, and then by client, so that all replicas end the same

@@ -67,8 +67,8 @@ func TestAnEndedSessionNeverWrites(t *testing.T) {
 	end := epoch + sessionLife.Milliseconds()
 	wantNumber(t, r.applyOne(t, end-1, w), 1, true)
 	wantCode(t, r.applyOne(t, end, w), CodeSessionExpired)
-	if s := r.machine.shards[0].sessions; len(s.byID) != 0 || len(s.ends) != 0 || r.machine.kept != (tally{}) {
-		t.Fatalf("%d sessions are still kept, in all %+v", len(s.byID), r.machine.kept)
+	if s := r.machine.shards[0].sessions; len(s.byID) != 0 || len(s.ends) != 0 || r.machine.sessionTotals != (tally{}) {
+		t.Fatalf("%d sessions are still kept, in all %+v", len(s.byID), r.machine.sessionTotals)
 	}
 	// The session stays refused, even if the clock goes back.
 	for stamp := end; stamp < end+3; stamp++ {
@@ -85,10 +85,10 @@ func TestAnEndedSessionNeverWrites(t *testing.T) {
 func TestASessionFromTheFutureIsRefused(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	soon, later := alice, alice
-	soon.Birth, later.Birth = epoch+birthAhead.Milliseconds(), epoch+birthAhead.Milliseconds()+1
-	wantCode(t, r.applyOne(t, epoch, numbered(0, soon, 1, 1, incr("n", 1))), CodeOK)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, later, 1, 1, incr("n", 1))), CodeSessionExpired)
+	atLimit, pastLimit := alice, alice
+	atLimit.Birth, pastLimit.Birth = epoch+birthAhead.Milliseconds(), epoch+birthAhead.Milliseconds()+1
+	wantCode(t, r.applyOne(t, epoch, numbered(0, atLimit, 1, 1, incr("n", 1))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, pastLimit, 1, 1, incr("n", 1))), CodeSessionExpired)
 }
 
 func TestOutcomeClosesTheNumber(t *testing.T) {
@@ -114,11 +114,11 @@ func TestARefusalThatDependsOnTheStateIsRecorded(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 
-	unmet := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), Condition: putIfPresent})
-	first := r.applyOne(t, epoch, unmet)
+	unmetCondition := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), Condition: putIfPresent})
+	first := r.applyOne(t, epoch, unmetCondition)
 	r.applyOne(t, epoch, plain(0, put("k", "there")))
-	if again := r.applyOne(t, epoch, unmet); again.Results[0].Status != StatusConditionFailed || first.Results[0].Status != StatusConditionFailed {
-		t.Fatalf("first %s, then %s", show(first), show(again))
+	if retry := r.applyOne(t, epoch, unmetCondition); retry.Results[0].Status != StatusConditionFailed || first.Results[0].Status != StatusConditionFailed {
+		t.Fatalf("first %s, then %s", show(first), show(retry))
 	}
 
 	fillLarge(t, r, 9)
@@ -164,11 +164,11 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 	for range 40 {
 		appends = append(appends, appendTo("large0", ""))
 	}
-	large := Op{Kind: OpPut, Key: []byte("large1"), Value: []byte("small"), Previous: true}
+	getSet := Op{Kind: OpPut, Key: []byte("large1"), Value: []byte("small"), Previous: true}
 	for name, ops := range map[string][]Op{
 		"answers":  append([]Op{put("mark", "x")}, getLarge(9)...),
 		"work":     appends,
-		"previous": {put("mark", "x"), large, appendTo("large1", strings.Repeat("y", limits.ValueBytesMax)), large, large, large, large, large, large, large, large, large},
+		"previous": {put("mark", "x"), getSet, appendTo("large1", strings.Repeat("y", limits.ValueBytesMax)), getSet, getSet, getSet, getSet, getSet, getSet, getSet, getSet, getSet},
 		"growth":   append([]Op{put("mark", "x"), appendTo("grows", strings.Repeat("y", limits.ValueBytesMax))}, repeat(get("grows"), 9)...),
 		"scans":    {put("mark", "x"), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll()},
 	} {
@@ -181,8 +181,8 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 			}
 		})
 	}
-	within := append([]Op{put("mark", "x")}, getLarge(2)...)
-	if a := r.applyOne(t, epoch, plain(0, within...)); a.Refused != CodeOK || len(a.Results) != 3 {
+	withinLimits := append([]Op{put("mark", "x")}, getLarge(2)...)
+	if a := r.applyOne(t, epoch, plain(0, withinLimits...)); a.Refused != CodeOK || len(a.Results) != 3 {
 		t.Fatalf("2 values of 4 MiB were refused: %v %s", a.Refused, a.Message)
 	}
 }
@@ -244,15 +244,15 @@ func TestAcknowledgedByAQuestion(t *testing.T) {
 	for seq := range uint64(3) {
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, large)), CodeOK)
 	}
-	if r.machine.kept.bytes < 200_000 {
-		t.Fatalf("the answers take %d bytes", r.machine.kept.bytes)
+	if r.machine.sessionTotals.bytes < 200_000 {
+		t.Fatalf("the answers take %d bytes", r.machine.sessionTotals.bytes)
 	}
 	if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 4, Lowest: 4}); a.Outcome != OutcomeNotApplied {
 		t.Errorf("got %s", show(a))
 	}
 	for range 2 {
-		if r.machine.kept.bytes > 1000 || r.machine.kept.answers != 1 {
-			t.Errorf("%d answers take %d bytes", r.machine.kept.answers, r.machine.kept.bytes)
+		if r.machine.sessionTotals.bytes > 1000 || r.machine.sessionTotals.answers != 1 {
+			t.Errorf("%d answers take %d bytes", r.machine.sessionTotals.answers, r.machine.sessionTotals.bytes)
 		}
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 3, 1, large)), CodeInvalid)
 		r.restart(t)
@@ -268,22 +268,22 @@ func TestARefusalOverALargeValue(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, put("k", first)))
 	swap := put("k", "new")
 	swap.Condition, swap.Expected = putIfValue, []byte("expected")
-	refused := func(value string, replayed bool) {
+	wantConditionFailed := func(value string, replayed bool) {
 		t.Helper()
 		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap))
 		if a.Refused != CodeOK || a.Replayed != replayed || a.Results[0].Status != StatusConditionFailed || string(a.Results[0].Value) != value {
 			t.Fatalf("got %.200s", show(a))
 		}
 	}
-	refused(first, false)
-	if r.machine.kept.bytes > 200 {
-		t.Errorf("the answer takes %d bytes", r.machine.kept.bytes)
+	wantConditionFailed(first, false)
+	if r.machine.sessionTotals.bytes > 200 {
+		t.Errorf("the answer takes %d bytes", r.machine.sessionTotals.bytes)
 	}
-	refused(first, true)
+	wantConditionFailed(first, true)
 	r.applyOne(t, epoch, plain(0, put("k", second)))
-	refused(second, true)
+	wantConditionFailed(second, true)
 	r.restart(t)
-	refused(second, true)
+	wantConditionFailed(second, true)
 	r.applyOne(t, epoch, plain(0, put("k", "expected")))
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap)), CodeSessionExpired)
 	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "expected" {

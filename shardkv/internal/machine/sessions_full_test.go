@@ -12,10 +12,12 @@ func TestTheOldestSessionsMakeRoom(t *testing.T) {
 	r := newRig(t)
 	r.machine.Limits.Sessions = 100
 	r.assignShards(t, epoch, 1)
-	bornAt := func(i int) SessionID { return SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)} }
-	write := func(at int64, id SessionID) *Answer { return r.applyOne(t, at, numbered(0, id, 1, 1, incr("k", 1))) }
+	nthSession := func(i int) SessionID { return SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)} }
+	write := func(stamp int64, id SessionID) *Answer {
+		return r.applyOne(t, stamp, numbered(0, id, 1, 1, incr("k", 1)))
+	}
 	for i := range 100 {
-		if a := write(epoch+100, bornAt(i)); a.Refused != CodeOK {
+		if a := write(epoch+100, nthSession(i)); a.Refused != CodeOK {
 			t.Fatalf("session %d: %v %s", i, a.Refused, a.Message)
 		}
 	}
@@ -29,10 +31,10 @@ func TestTheOldestSessionsMakeRoom(t *testing.T) {
 	}
 	r.restart(t)
 	r.machine.Limits.Sessions = 100
-	if a := write(later, bornAt(0)); a.Refused != CodeSessionExpired {
+	if a := write(later, nthSession(0)); a.Refused != CodeSessionExpired {
 		t.Errorf("a retry of the first session got %v %s, want it expired", a.Refused, a.Message)
 	}
-	if a := r.applyOne(t, later, &Outcome{ID: bornAt(0), Seq: 1}); a.Outcome != OutcomeExpired {
+	if a := r.applyOne(t, later, &Outcome{ID: nthSession(0), Seq: 1}); a.Outcome != OutcomeExpired {
 		t.Errorf("the outcome of the first session's write is %+v, want expired", a)
 	}
 	if a := r.applyOne(t, later, plain(0, get("k"))); a.Results[0].Value == nil || string(a.Results[0].Value) != "101" {
@@ -51,17 +53,17 @@ func TestTheOldestAnswersMakeRoom(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	large := put("k", strings.Repeat("x", 10_000))
 	large.Previous = true
-	write := func(at int64, client uint64) Code {
-		return r.applyOne(t, at, numbered(0, SessionID{Client: client, Birth: epoch}, 1, 1, large)).Refused
+	write := func(stamp int64, client uint64) Code {
+		return r.applyOne(t, stamp, numbered(0, SessionID{Client: client, Birth: epoch}, 1, 1, large)).Refused
 	}
-	full := uint64(1)
-	for ; write(epoch, full) == CodeOK; full++ {
-		if full > 100 {
+	nextClient := uint64(1)
+	for ; write(epoch, nextClient) == CodeOK; nextClient++ {
+		if nextClient > 100 {
 			t.Fatal("there is no limit")
 		}
 	}
 	later := epoch + 2*sessionAgeMin.Milliseconds()
-	if code := r.applyOne(t, later, numbered(0, SessionID{Client: full, Birth: later}, 1, 1, large)).Refused; code != CodeOK {
+	if code := r.applyOne(t, later, numbered(0, SessionID{Client: nextClient, Birth: later}, 1, 1, large)).Refused; code != CodeOK {
 		t.Errorf("later a new client got %v", code)
 	}
 	if code := write(later, 1); code != CodeSessionExpired {

@@ -9,12 +9,12 @@ import "github.com/flotilla-kv/flotilla/raft/statestore"
 // that brought the shard back, the older copy is served, because no better one exists. If there is no copy at all, an
 // operator may recreate the shard empty.
 func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
-	copied := sh.Generation
+	copyGeneration := sh.Generation
 	if sh.State == ShardImporting {
-		copied = sh.imported.Generation + 1
+		copyGeneration = sh.imported.Generation + 1
 	}
 	switch {
-	case sh.State != ShardAbsent && copied >= c.Generation:
+	case sh.State != ShardAbsent && copyGeneration >= c.Generation:
 	case sh.State == ShardImporting || sh.State != ShardAbsent && c.Peer != m.group:
 		if err := m.dropLocks(b, sh); err != nil {
 			return nil, err
@@ -23,15 +23,15 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 	case sh.State == ShardHandedOff && m.ahead():
 		return refuseAhead(), nil
 	case sh.State != ShardAbsent:
-		served := sh.State.Serves()
-		frozen := sh.HandedTime
+		wasServed := sh.State.Serves()
+		handOffTime := sh.HandedTime
 		// The source's copy is gone, so the import cannot be verified.
 		m.endImport(b, sh)
 		m.endExport(b, sh, ShardOwned)
 		sh.Generation = c.Generation
 		sh.Migration = max(sh.Migration, c.ID)
-		if !served {
-			m.serve(sh, frozen)
+		if !wasServed {
+			m.serve(sh, handOffTime)
 		}
 	case c.Done && c.Peer == m.group:
 		m.remakeShard(c, sh)
@@ -58,9 +58,9 @@ func (m *Machine) dropShard(b *statestore.Batch, c *MoveEntry, sh *Shard) {
 	sh.Peer = c.Peer
 }
 
-// remadeWrites is multiplied by the generation to get the initial write count of a recreated shard. This keeps new
-// versions above any that the lost copies may have assigned, because clients rely on increasing versions.
-const remadeWrites = 1 << 32
+// writesPerGeneration is multiplied by the generation to get the initial write count of a recreated shard. This keeps
+// new versions above any that the lost copies may have assigned, because clients rely on increasing versions.
+const writesPerGeneration = 1 << 32
 
 // remakeShard recreates a lost shard without keys.
 func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
@@ -70,7 +70,7 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	sh.Incarnation = m.state.lastIncarnation
 	sh.Migration = max(sh.Migration, c.ID)
 	sh.sessions = newSessions(new(tally))
-	sh.Writes = m.versionBase() + c.Generation*remadeWrites
+	sh.Writes = m.versionBase() + c.Generation*writesPerGeneration
 	sh.historyBegin = sh.Writes
 	m.save(sh)
 	m.serve(sh, 0)

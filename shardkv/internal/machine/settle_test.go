@@ -8,9 +8,9 @@ import (
 )
 
 // settle applies a MoveSettle with the shard table's owner and generation for the moved shard.
-func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, anew bool) *Shard {
+func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, recreate bool) *Shard {
 	t.Helper()
-	if a := r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: movedShard, ID: 100, Generation: generation, Peer: owner, Done: anew}); a.Refused != CodeOK {
+	if a := r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: movedShard, ID: 100, Generation: generation, Peer: owner, Done: recreate}); a.Refused != CodeOK {
 		t.Fatalf("refused: %s", a.Message)
 	}
 	r.restart(t) // Restart, to check that the stored state is complete.
@@ -20,30 +20,30 @@ func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, anew b
 // TestAnOldCopyIsDropped checks that a recovered group drops its copy, in each stage of a move, if another group serves
 // the shard in a later generation. A copy that is not older stays.
 func TestAnOldCopyIsDropped(t *testing.T) {
-	for _, to := range []MoveKind{0, MoveBeginExport, MoveHandOff} {
+	for _, lastStep := range []MoveKind{0, MoveBeginExport, MoveHandOff} {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
 		x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 		for _, kind := range []MoveKind{MoveBeginExport, MoveHandOff} {
-			if kind <= to {
-				x.must(r, t, kind, nil)
+			if kind <= lastStep {
+				x.mustApplyStep(r, t, kind, nil)
 			}
 		}
 		if sh := r.settle(t, otherGroup, 1, false); sh.State == ShardAbsent {
-			t.Errorf("after %d: a copy that is not older was dropped", to)
+			t.Errorf("after %d: a copy that is not older was dropped", lastStep)
 		}
 		if sh := r.settle(t, otherGroup, 2, false); sh.State != ShardAbsent || sh.Generation != 2 || sh.Peer != otherGroup {
-			t.Errorf("after %d: the shard is %+v", to, sh.ShardRecord)
+			t.Errorf("after %d: the shard is %+v", lastStep, sh.ShardRecord)
 		}
 		// Only the group's record, the shard's record and the applied index may remain.
 		if _, keys := r.contents(t); len(keys) > 3 {
-			t.Errorf("after %d these records are left: %q", to, keys)
+			t.Errorf("after %d these records are left: %q", lastStep, keys)
 		}
 		if a := r.applyOne(t, epoch, plain(movedShard, put("k", "v"))); a.Refused != CodeMoved || a.MovedTo != otherGroup {
 			t.Errorf("a write got %v, to %d", a.Refused, a.MovedTo)
 		}
-		if a := x.at(r, t, MoveBeginImport, func(c *MoveEntry) { c.ID, c.Generation = 101, 2 }); a.Refused != CodeOK {
+		if a := x.applyStep(r, t, MoveBeginImport, func(c *MoveEntry) { c.ID, c.Generation = 101, 2 }); a.Refused != CodeOK {
 			t.Errorf("the shard cannot come back: %s", a.Message)
 		}
 	}
@@ -56,8 +56,8 @@ func TestTheBestCopyLeftIsServed(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
 	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(r, t, MoveBeginExport, nil)
-	x.must(r, t, MoveHandOff, nil)
+	x.mustApplyStep(r, t, MoveBeginExport, nil)
+	x.mustApplyStep(r, t, MoveHandOff, nil)
 	if sh := r.settle(t, rigGroup, 3, false); sh.State != ShardOwned || sh.Generation != 3 {
 		t.Fatalf("the shard is %+v", sh.ShardRecord)
 	}
@@ -78,10 +78,10 @@ func TestALostShardBeginsAnew(t *testing.T) {
 		t.Fatalf("the shard is %+v", sh.ShardRecord)
 	}
 	a := r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
-	if a.Refused != CodeOK || a.Results[0].Version <= 2*remadeWrites {
+	if a.Refused != CodeOK || a.Results[0].Version <= 2*writesPerGeneration {
 		t.Errorf("the first write has version %d: %v", a.Results[0].Version, a.Refused)
 	}
-	if sh := r.settle(t, rigGroup, 3, true); sh.Writes != 3*remadeWrites+1 {
+	if sh := r.settle(t, rigGroup, 3, true); sh.Writes != 3*writesPerGeneration+1 {
 		t.Errorf("after a second order the shard has had %d writes", sh.Writes)
 	}
 }
@@ -93,13 +93,13 @@ func TestTheBestCopyLeftCanBeMoved(t *testing.T) {
 	from.assignShards(t, epoch, 1)
 	r.assignShards(t, epoch, 0)
 	x := &migration{from: from, to: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.must(r, t, MoveBeginImport, nil)
-	x.must(from, t, MoveBeginExport, nil)
+	x.mustApplyStep(r, t, MoveBeginImport, nil)
+	x.mustApplyStep(from, t, MoveBeginExport, nil)
 	x.handOver(t, 1<<20)
 	if sh := r.settle(t, rigGroup, 4, false); sh.State != ShardOwned || sh.Generation != 4 {
 		t.Fatalf("the shard is %+v", sh.ShardRecord)
 	}
-	x.must(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 101, 4 })
+	x.mustApplyStep(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 101, 4 })
 }
 
 // TestARecoveredGroupWaitsForTheTable checks that a recovered group takes part in no transaction until its shards have
@@ -128,7 +128,7 @@ func TestARecoveredGroupWaitsForTheTable(t *testing.T) {
 func TestARemadeHomeReleasesLocks(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 0)
-	r.raise(t, epoch)
+	r.raiseToHighestLevel(t, epoch)
 	r.settle(t, rigGroup, 3, true)
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(movedShard, 7)}), VerdictAborted)
 	wantVerdict(t, r.applyOne(t, epoch, decideIn(7, part(movedShard, put("a", "1")))), VerdictAborted)
@@ -143,14 +143,14 @@ func TestALostShardLeavesItsTransactions(t *testing.T) {
 		r.applyOne(t, epoch, prepareIn(2, step(9, 2), part(lost, put("c", "1"))))
 		r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: lost, ID: 100, Generation: 2, Peer: otherGroup})
 		r.restart(t)
-		left := 1 - lost
-		if r.machine.shards[lost].Locked() || !r.machine.shards[left].Locked() || len(r.machine.txns.intents) != 1 {
+		remaining := 1 - lost
+		if r.machine.shards[lost].Locked() || !r.machine.shards[remaining].Locked() || len(r.machine.txns.intents) != 1 {
 			t.Fatalf("without shard %d there are %+v", lost, r.machine.txns.intents)
 		}
 		if a := r.applyOne(t, epoch, &Resolve{Number: step(1, 1), Verdict: VerdictCompared}); a.Verdict != VerdictCompared || len(a.Results) != 1 {
 			t.Fatalf("resolved as %s", show(a))
 		}
-		r.wantValue(t, left, []string{"a", "b"}[left], "1")
+		r.wantValue(t, remaining, []string{"a", "b"}[remaining], "1")
 		r.expireAll(t, epoch+2*hour)
 	}
 }

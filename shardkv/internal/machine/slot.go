@@ -48,13 +48,13 @@ func (u slotSet) free(s slot) { u[s/64] &^= 1 << (s % 64) }
 func eachAnswer(view *statestore.View, lo, hi []byte, visit func(p answerLocation, head answerHead, content []byte, size int)) error {
 	it := view.NewIter(lo, hi)
 	for ok := it.First(); ok; ok = it.Next() {
-		place, valid := splitAnswerKey(it.Key())
+		location, valid := splitAnswerKey(it.Key())
 		head, content, err := decodeAnswerHead(it.Value())
 		if !valid || err != nil {
 			it.Close()
 			return errMalformed
 		}
-		visit(place, head, content, len(it.Value()))
+		visit(location, head, content, len(it.Value()))
 	}
 	return it.Close()
 }

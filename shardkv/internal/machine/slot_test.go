@@ -48,18 +48,18 @@ func (r *rig) slots(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer view.Close()
-	var all []string
+	var slots []string
 	err = eachAnswer(view, []byte{kindAnswer}, []byte{kindAnswer + 1}, func(p answerLocation, head answerHead, _ []byte, _ int) {
 		text := fmt.Sprintf("%d:%d", p.slot, head.seq)
 		if head.seq < r.machine.shards[p.shard].sessions.get(p.id).lowest {
 			text += "x"
 		}
-		all = append(all, text)
+		slots = append(slots, text)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return strings.Join(all, " ")
+	return strings.Join(slots, " ")
 }
 
 // TestAnswersTakeTheLowestFreeSlot checks how answers reuse slots. A small leftover stays until it is overwritten, and
@@ -141,14 +141,14 @@ func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	}
 	// Rearrange the store as another copy might have it: without leftovers, and with the answers in other slots.
 	b := r.replica.NewBatch()
-	at := func(s slot) []byte { return answerLocation{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
+	slotKey := func(s slot) []byte { return answerLocation{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
 	for from, to := range map[slot]slot{3: 20, 4: 2, 0: 1} {
-		stored, ok, err := r.replica.Get(at(from))
+		stored, ok, err := r.replica.Get(slotKey(from))
 		if err != nil || !ok {
 			t.Fatal(ok, err)
 		}
-		b.Delete(at(from))
-		b.Set(at(to), stored)
+		b.Delete(slotKey(from))
+		b.Set(slotKey(to), stored)
 	}
 	r.index++
 	b.SetApplied(r.index, 1, raft.Membership{})
@@ -206,7 +206,7 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	b := r.replica.NewBatch()
 	for shard, inc := range map[shardmap.ShardID]Incarnation{0: 9, 3: 1} {
 		var e encoder
-		closed("").encode(&e, answerHead{writes: 100, seq: 50, lowest: 50})
+		closedAnswer("").encode(&e, answerHead{writes: 100, seq: 50, lowest: 50})
 		b.Set(answerLocation{shard: shard, inc: inc, id: alice}.append(nil), e.b)
 	}
 	r.index++
@@ -218,8 +218,8 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	if got := r.digests(t); got != want {
 		t.Fatalf("the digest was %+v, and is %+v", want[0], got[0])
 	}
-	if got := r.writes(t); got[0] != 1 || r.machine.kept.sessions != 1 {
-		t.Fatalf("%d writes, %d sessions", got[0], r.machine.kept.sessions)
+	if got := r.writes(t); got[0] != 1 || r.machine.sessionTotals.sessions != 1 {
+		t.Fatalf("%d writes, %d sessions", got[0], r.machine.sessionTotals.sessions)
 	}
 	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v"))); !a.Replayed || r.machine.shards[0].Writes != 1 {
 		t.Fatalf("%d writes, answered %s", r.machine.shards[0].Writes, show(a))
@@ -234,7 +234,7 @@ func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 	r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
 	b := r.replica.NewBatch()
 	var e encoder
-	closed("").encode(&e, answerHead{writes: 1, seq: 1, lowest: 1})
+	closedAnswer("").encode(&e, answerHead{writes: 1, seq: 1, lowest: 1})
 	b.Set(answerLocation{shard: 0, inc: r.machine.shards[0].Incarnation, id: alice, slot: 5}.append(nil), e.b)
 	r.index++
 	b.SetApplied(r.index, 1, raft.Membership{})
@@ -256,14 +256,14 @@ func TestManyOpenAnswers(t *testing.T) {
 			if len(want) > 0 && rapid.IntRange(0, 3).Draw(t, "raises") == 0 {
 				lowest = rapid.Uint64Range(want[0], seq).Draw(t, "lowest")
 			}
-			kept := slices.IndexFunc(want, func(q uint64) bool { return q >= lowest })
-			if kept < 0 {
-				kept = len(want)
+			ackedCount := slices.IndexFunc(want, func(q uint64) bool { return q >= lowest })
+			if ackedCount < 0 {
+				ackedCount = len(want)
 			}
-			if gone := table.raise(s, lowest); len(gone) != kept {
-				t.Fatalf("%d answers are gone, want %d", len(gone), kept)
+			if acknowledged := table.acknowledge(s, lowest); len(acknowledged) != ackedCount {
+				t.Fatalf("%d answers are gone, want %d", len(acknowledged), ackedCount)
 			}
-			want = want[kept:]
+			want = want[ackedCount:]
 			number := seq
 			if rapid.Bool().Draw(t, "skips") {
 				seq++
@@ -280,8 +280,8 @@ func TestManyOpenAnswers(t *testing.T) {
 			for _, k := range s.answers() {
 				got = append(got, k.seq)
 			}
-			if !slices.Equal(got, want) || table.all.answers != len(want) || s.bytes != 10*len(want) {
-				t.Fatalf("answers %v, counted %d of %d bytes; want %v", got, table.all.answers, s.bytes, want)
+			if !slices.Equal(got, want) || table.totals.answers != len(want) || s.bytes != 10*len(want) {
+				t.Fatalf("answers %v, counted %d of %d bytes; want %v", got, table.totals.answers, s.bytes, want)
 			}
 		}
 	})

@@ -32,8 +32,9 @@ type specShard struct {
 	events   []Event
 	keys     map[string]Record
 	sessions map[SessionID]*specSession
-	// ended applies from level 2 on. Sessions born before it have ended, unless they are still in sessions.
-	ended int64
+	// endedBefore applies from level 2 on. Sessions born before it have ended, unless they are still in the map
+	// sessions.
+	endedBefore int64
 }
 
 // specSession remembers all its answers.
@@ -65,16 +66,16 @@ func (s *spec) apply(stamp int64, commands []Command) (answers []*Answer) {
 // expire removes the keys that had expired at the last multiple of expiryStep, in the order of their expiry. Each
 // removal counts as a write.
 func (s *spec) expire() {
-	reached := s.time - s.time%expiryStep
+	cutoff := s.time - s.time%expiryStep
 	for _, id := range slices.Sorted(maps.Keys(s.shards)) {
-		s.shards[id].expire(reached, s.locks(id))
+		s.shards[id].expire(cutoff, s.locks(id))
 	}
 }
 
-func (sh *specShard) expire(reached int64, locks map[string]bool) {
+func (sh *specShard) expire(cutoff int64, locks map[string]bool) {
 	var due []string
 	for key, r := range sh.keys {
-		if r.Expires != 0 && r.Expires <= reached && !locks[key] {
+		if r.Expires != 0 && r.Expires <= cutoff && !locks[key] {
 			due = append(due, key)
 		}
 	}
@@ -103,7 +104,7 @@ func (s *spec) command(c Command) *Answer {
 		if s.level < 2 {
 			s.endSessions(s.time)
 			for _, sh := range s.shards {
-				sh.ended = max(sh.ended, s.time-3_600_000+1)
+				sh.endedBefore = max(sh.endedBefore, s.time-3_600_000+1)
 			}
 		}
 		s.level = max(s.level, c.Level)
@@ -122,10 +123,10 @@ func (s *spec) command(c Command) *Answer {
 // endSessions removes the sessions that have expired at the given time.
 func (s *spec) endSessions(time int64) {
 	for shard, sh := range s.shards {
-		oldest := func(a, b SessionID) int {
+		byAge := func(a, b SessionID) int {
 			return cmp.Or(cmp.Compare(a.Birth, b.Birth), cmp.Compare(a.Client, b.Client))
 		}
-		for _, id := range slices.SortedFunc(maps.Keys(sh.sessions), oldest) {
+		for _, id := range slices.SortedFunc(maps.Keys(sh.sessions), byAge) {
 			if id.Birth+3_600_000 > time {
 				break // All remaining sessions are younger.
 			}
@@ -133,7 +134,7 @@ func (s *spec) endSessions(time int64) {
 				continue
 			}
 			delete(sh.sessions, id)
-			sh.ended = max(sh.ended, id.Birth+1)
+			sh.endedBefore = max(sh.endedBefore, id.Birth+1)
 		}
 	}
 }
@@ -151,12 +152,12 @@ func (s *spec) shard(id shardmap.ShardID) (*specShard, *Answer) {
 }
 
 // session returns the session of a number and its recorded answer, or the refusal.
-func (s *spec) session(sh *specShard, id SessionID, seq uint64) (session *specSession, earlier, refused *Answer) {
+func (s *spec) session(sh *specShard, id SessionID, seq uint64) (session *specSession, recorded, refusal *Answer) {
 	hour, minute := int64(3_600_000), int64(60_000)
 	session = sh.sessions[id]
 	switch {
 	case s.level < 2 && (s.time >= id.Birth+hour || id.Birth > s.time+minute),
-		s.level >= 2 && session == nil && (id.Birth < sh.ended || id.Birth > max(s.stamp, sh.ended)+24*hour):
+		s.level >= 2 && session == nil && (id.Birth < sh.endedBefore || id.Birth > max(s.stamp, sh.endedBefore)+24*hour):
 		return nil, nil, Refuse(CodeSessionExpired, "")
 	}
 	if session == nil {
@@ -170,11 +171,11 @@ func (s *spec) session(sh *specShard, id SessionID, seq uint64) (session *specSe
 }
 
 func (s *spec) write(w *Write) *Answer {
-	sh, refused := s.shard(w.Shard)
-	if refused != nil {
-		return refused
+	sh, refusal := s.shard(w.Shard)
+	if refusal != nil {
+		return refusal
 	}
-	if s.meetsLock(TxnPart{Shard: w.Shard, Compares: w.Compares, Ops: w.Ops, Otherwise: w.Otherwise}) && !sh.answered(w.Session) {
+	if s.touchesLock(TxnPart{Shard: w.Shard, Compares: w.Compares, Ops: w.Ops, Otherwise: w.Otherwise}) && !sh.answered(w.Session) {
 		return &Answer{Refused: CodeBusy, Locked: true}
 	}
 	for _, o := range slices.Concat(w.Ops, w.Otherwise) {
@@ -186,16 +187,16 @@ func (s *spec) write(w *Write) *Answer {
 	if w.Session.Seq == 0 {
 		return s.branch(sh, w)
 	}
-	session, earlier, refused := s.session(sh, w.Session.ID, w.Session.Seq)
+	session, recorded, refusal := s.session(sh, w.Session.ID, w.Session.Seq)
 	switch {
-	case refused != nil:
-		return refused
-	case earlier != nil && earlier.Outcome == OutcomeNotApplied:
+	case refusal != nil:
+		return refusal
+	case recorded != nil && recorded.Outcome == OutcomeNotApplied:
 		return &Answer{Refused: CodeInvalid, Replayed: true}
-	case earlier != nil:
-		again := *earlier
-		again.Replayed = true
-		return &again
+	case recorded != nil:
+		replay := *recorded
+		replay.Replayed = true
+		return &replay
 	}
 	a := s.branch(sh, w)
 	session.lowest = max(session.lowest, min(w.Session.Lowest, w.Session.Seq))
@@ -204,23 +205,23 @@ func (s *spec) write(w *Write) *Answer {
 }
 
 func (s *spec) outcome(c *Outcome) *Answer {
-	sh, refused := s.shard(c.Shard)
-	if refused != nil {
-		return refused
+	sh, refusal := s.shard(c.Shard)
+	if refusal != nil {
+		return refusal
 	}
-	if s.level < 2 && s.time >= c.ID.Birth+3_600_000 || s.level >= 2 && sh.sessions[c.ID] == nil && c.ID.Birth < sh.ended {
+	if s.level < 2 && s.time >= c.ID.Birth+3_600_000 || s.level >= 2 && sh.sessions[c.ID] == nil && c.ID.Birth < sh.endedBefore {
 		return &Answer{Outcome: OutcomeExpired}
 	}
-	session, earlier, refused := s.session(sh, c.ID, c.Seq)
+	session, recorded, refusal := s.session(sh, c.ID, c.Seq)
 	switch {
-	case refused != nil:
-		return refused
-	case earlier != nil && earlier.Outcome == OutcomeNotApplied:
-		return earlier
-	case earlier != nil:
-		again := *earlier
-		again.Outcome = OutcomeApplied
-		return &again
+	case refusal != nil:
+		return refusal
+	case recorded != nil && recorded.Outcome == OutcomeNotApplied:
+		return recorded
+	case recorded != nil:
+		replay := *recorded
+		replay.Outcome = OutcomeApplied
+		return &replay
 	}
 	session.lowest = max(session.lowest, min(c.Lowest, c.Seq))
 	session.answers[c.Seq] = &Answer{Outcome: OutcomeNotApplied}
@@ -245,29 +246,29 @@ func (s *spec) branch(sh *specShard, w *Write) *Answer {
 	return &Answer{Compared: compared, Results: s.run(sh, ops)}
 }
 
-func (s *spec) run(sh *specShard, ops []Op) (all []Result) {
+func (s *spec) run(sh *specShard, ops []Op) (results []Result) {
 	for i := range ops {
-		all = append(all, s.op(sh, &ops[i]))
+		results = append(results, s.op(sh, &ops[i]))
 	}
-	return all
+	return results
 }
 
-func (s *spec) compare(sh *specShard, all []Compare) bool {
+func (s *spec) compare(sh *specShard, compares []Compare) bool {
 	compared := true
-	for _, c := range all {
-		r, there := s.lookup(sh, c.Key)
+	for _, c := range compares {
+		r, exists := s.lookup(sh, c.Key)
 		var holds bool
 		switch c.Target {
 		case compareExists:
-			holds = there
+			holds = exists
 		case compareAbsent:
-			holds = !there
+			holds = !exists
 		case compareVersion:
 			holds = r.Version == c.Version
 		case compareValue:
-			holds = there && string(r.Value) == string(c.Value)
+			holds = exists && string(r.Value) == string(c.Value)
 		case compareContent:
-			holds = there && bytes.Equal(r.content(), c.Value)
+			holds = exists && bytes.Equal(r.content(), c.Value)
 		}
 		compared = compared && holds
 	}
@@ -315,10 +316,10 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 	if keyname.Hidden(o.Key) {
 		return Result{Version: sh.writes + 1}
 	}
-	r, there := s.lookup(sh, o.Key)
+	r, exists := s.lookup(sh, o.Key)
 	switch o.Kind {
 	case OpGet:
-		if !there {
+		if !exists {
 			return Result{Status: StatusAbsent}
 		}
 		if o.NoValue {
@@ -326,10 +327,10 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 		}
 		return Result{Existed: true, Version: r.Version, Expires: r.Expires, Value: r.Value}
 	case OpPut:
-		return s.put(sh, o, r, there)
+		return s.put(sh, o, r, exists)
 	case OpDelete:
 		switch {
-		case !there:
+		case !exists:
 			return Result{Status: StatusAbsent}
 		case o.Version != 0 && o.Version != r.Version:
 			return Result{Status: StatusConditionFailed, Existed: true, Version: r.Version, Value: r.Value}
@@ -339,13 +340,13 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 		return Result{Existed: true, Version: sh.remove(o.Key, EventDelete)}
 	case OpAppend:
 		value := slices.Concat(r.Value, o.Value)
-		return Result{Existed: there, Version: sh.write(o.Key, value, r.Expires), Number: int64(len(value)), Expires: r.Expires}
+		return Result{Existed: exists, Version: sh.write(o.Key, value, r.Expires), Number: int64(len(value)), Expires: r.Expires}
 	case OpIncr:
-		return s.incr(sh, o, r, there)
+		return s.incr(sh, o, r, exists)
 	case OpExpire:
 		expires := s.expiry(o)
 		switch {
-		case !there:
+		case !exists:
 			return Result{Status: StatusAbsent}
 		case o.ExpireIf&IfNone != 0 && r.Expires != 0, o.ExpireIf&IfAny != 0 && r.Expires == 0,
 			o.ExpireIf&IfLater != 0 && expiryOrder(expires) <= expiryOrder(r.Expires), o.ExpireIf&IfSooner != 0 && expiryOrder(expires) >= expiryOrder(r.Expires):
@@ -378,39 +379,39 @@ func expiryOrder(expires int64) int64 {
 	return expires
 }
 
-func (s *spec) put(sh *specShard, o *Op, r Record, there bool) Result {
-	met := map[Condition]bool{
+func (s *spec) put(sh *specShard, o *Op, r Record, exists bool) Result {
+	conditionHolds := map[Condition]bool{
 		putAlways:    true,
-		putIfAbsent:  !there,
-		putIfPresent: there,
+		putIfAbsent:  !exists,
+		putIfPresent: exists,
 		putIfVersion: r.Version == o.Version,
-		putIfValue:   there && string(r.Value) == string(o.Expected),
+		putIfValue:   exists && string(r.Value) == string(o.Expected),
 	}[o.Condition]
-	if !met {
-		res := Result{Status: StatusConditionFailed, Existed: there, Version: r.Version, Expires: r.Expires}
+	if !conditionHolds {
+		res := Result{Status: StatusConditionFailed, Existed: exists, Version: r.Version, Expires: r.Expires}
 		if o.Previous || o.Condition == putIfVersion || o.Condition == putIfValue {
 			res.Value = r.Value
 		}
 		return res
 	}
 	expires := s.expiry(o)
-	if o.KeepTTL && there {
+	if o.KeepTTL && exists {
 		expires = r.Expires
 	}
 	res := Result{Expires: expires, Version: sh.store(o.Key, Record{Type: o.Type, Value: o.Value, Expires: expires})}
 	if o.Condition == putAlways && !o.KeepTTL && !o.Previous {
 		return res // A plain put does not read the old value.
 	}
-	res.Existed = there
+	res.Existed = exists
 	if o.Previous {
 		res.Value = r.Value
 	}
 	return res
 }
 
-func (s *spec) incr(sh *specShard, o *Op, r Record, there bool) Result {
+func (s *spec) incr(sh *specShard, o *Op, r Record, exists bool) Result {
 	n := int64(0)
-	if there {
+	if exists {
 		var err error
 		n, err = strconv.ParseInt(string(r.Value), 10, 64)
 		if err != nil || fmt.Sprint(n) != string(r.Value) {
@@ -419,9 +420,9 @@ func (s *spec) incr(sh *specShard, o *Op, r Record, there bool) Result {
 	}
 	sum := n + o.By
 	if (sum > n) != (o.By > 0) && o.By != 0 {
-		return Result{Status: StatusOverflow, Existed: there, Version: r.Version}
+		return Result{Status: StatusOverflow, Existed: exists, Version: r.Version}
 	}
-	return Result{Existed: there, Number: sum, Expires: r.Expires, Version: sh.write(o.Key, []byte(fmt.Sprint(sum)), r.Expires)}
+	return Result{Existed: exists, Number: sum, Expires: r.Expires, Version: sh.write(o.Key, []byte(fmt.Sprint(sum)), r.Expires)}
 }
 
 func (s Span) has(key string) bool {
@@ -431,7 +432,7 @@ func (s Span) has(key string) bool {
 func (s *spec) scan(sh *specShard, span Span) (res Result) {
 	var keys []string
 	for key := range sh.keys {
-		if _, there := s.lookup(sh, []byte(key)); there && span.has(key) {
+		if _, exists := s.lookup(sh, []byte(key)); exists && span.has(key) {
 			keys = append(keys, key)
 		}
 	}

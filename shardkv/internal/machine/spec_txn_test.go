@@ -8,6 +8,7 @@ import (
 
 // specTxns models the multi-shard transactions in which a group takes part.
 type specTxns struct {
+	// moment is the group's hybrid logical clock.
 	moment    int64
 	intents   map[TxnNumber]*specIntent
 	decisions map[TxnNumber]Verdict
@@ -21,24 +22,24 @@ type specIntent struct {
 
 // locks returns the locked keys of a shard.
 func (s *spec) locks(shard shardmap.ShardID) map[string]bool {
-	all := make(map[string]bool)
-	for _, in := range s.intents {
-		for _, p := range in.prepare.Parts {
+	locked := make(map[string]bool)
+	for _, intent := range s.intents {
+		for _, p := range intent.prepare.Parts {
 			if p.Shard != shard {
 				continue
 			}
 			for _, c := range p.Compares {
-				all[string(c.Key)] = true
+				locked[string(c.Key)] = true
 			}
 			for _, o := range slices.Concat(p.Ops, p.Otherwise) {
-				all[string(o.Key)] = true
+				locked[string(o.Key)] = true
 			}
 		}
 	}
-	return all
+	return locked
 }
 
-func (s *spec) meetsLock(p TxnPart) bool {
+func (s *spec) touchesLock(p TxnPart) bool {
 	for key := range s.locks(p.Shard) {
 		for _, c := range p.Compares {
 			if string(c.Key) == key {
@@ -46,8 +47,8 @@ func (s *spec) meetsLock(p TxnPart) bool {
 			}
 		}
 		for _, o := range slices.Concat(p.Ops, p.Otherwise) {
-			spans := o.Kind == OpScan || o.Kind == OpClear
-			if !spans && string(o.Key) == key || spans && o.Span.has(key) {
+			hasSpan := o.Kind == OpScan || o.Kind == OpClear
+			if !hasSpan && string(o.Key) == key || hasSpan && o.Span.has(key) {
 				return true
 			}
 		}
@@ -99,12 +100,12 @@ func (s *spec) txn(c Command) *Answer {
 }
 
 // step returns the session of a new transaction step, or the answer if the step is refused or repeated.
-func (s *spec) step(at TxnNumber, parts []TxnPart) (*specSession, *Answer) {
-	lead, refused := s.shard(at.Shard)
-	if refused != nil {
-		return nil, refused
+func (s *spec) step(number TxnNumber, parts []TxnPart) (*specSession, *Answer) {
+	answerShard, refusal := s.shard(number.Shard)
+	if refusal != nil {
+		return nil, refusal
 	}
-	if !lead.answered(Session{ID: at.ID, Seq: at.Seq}) {
+	if !answerShard.answered(Session{ID: number.ID, Seq: number.Seq}) {
 		for _, p := range parts {
 			for _, o := range slices.Concat(p.Ops, p.Otherwise) {
 				if o.Kind == OpScan || o.Kind == OpClear {
@@ -113,12 +114,12 @@ func (s *spec) step(at TxnNumber, parts []TxnPart) (*specSession, *Answer) {
 			}
 		}
 		for _, p := range parts {
-			if _, refused := s.shard(p.Shard); refused != nil {
-				return nil, refused
+			if _, refusal := s.shard(p.Shard); refusal != nil {
+				return nil, refusal
 			}
 		}
 		for _, p := range parts {
-			if s.meetsLock(p) {
+			if s.touchesLock(p) {
 				return nil, &Answer{Refused: CodeBusy, Locked: true}
 			}
 			for _, o := range slices.Concat(p.Ops, p.Otherwise) {
@@ -128,19 +129,19 @@ func (s *spec) step(at TxnNumber, parts []TxnPart) (*specSession, *Answer) {
 			}
 		}
 	}
-	session, earlier, refused := s.session(lead, at.ID, at.Seq)
+	session, recorded, refusal := s.session(answerShard, number.ID, number.Seq)
 	switch {
-	case refused != nil:
-		return nil, refused
-	case earlier != nil && earlier.Message == abandoned:
+	case refusal != nil:
+		return nil, refusal
+	case recorded != nil && recorded.Message == abortedMessage:
 		return nil, &Answer{Verdict: VerdictAborted, Replayed: true}
-	case earlier != nil && earlier.Outcome == OutcomeNotApplied:
+	case recorded != nil && recorded.Outcome == OutcomeNotApplied:
 		return nil, &Answer{Refused: CodeInvalid, Verdict: VerdictAborted, Replayed: true}
-	case earlier != nil:
-		again := *earlier
-		again.Replayed = true
-		again.Verdict = specVerdict(again.Compared)
-		return nil, &again
+	case recorded != nil:
+		replay := *recorded
+		replay.Replayed = true
+		replay.Verdict = specVerdict(replay.Compared)
+		return nil, &replay
 	}
 	return session, nil
 }
@@ -153,11 +154,11 @@ func specVerdict(compared bool) Verdict {
 }
 
 func (s *spec) prepare(c *Prepare) *Answer {
-	at := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	if in := s.intents[at]; in != nil {
-		return &Answer{Verdict: in.verdict}
+	number := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
+	if intent := s.intents[number]; intent != nil {
+		return &Answer{Verdict: intent.verdict}
 	}
-	if _, a := s.step(at, c.Parts); a != nil {
+	if _, a := s.step(number, c.Parts); a != nil {
 		return a
 	}
 	compared := true
@@ -173,7 +174,7 @@ func (s *spec) prepare(c *Prepare) *Answer {
 	for _, p := range c.Parts {
 		compared = s.compare(s.shards[p.Shard], p.Compares) && compared
 	}
-	s.intents[at] = &specIntent{prepare: c, verdict: specVerdict(compared), time: s.time}
+	s.intents[number] = &specIntent{prepare: c, verdict: specVerdict(compared), time: s.time}
 	return &Answer{Verdict: specVerdict(compared)}
 }
 
@@ -196,8 +197,8 @@ func (p *TxnPart) names() (keys []string) {
 }
 
 func (s *spec) decide(c *Decide) *Answer {
-	at := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	session, a := s.step(at, c.Parts)
+	number := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
+	session, a := s.step(number, c.Parts)
 	if a != nil {
 		return a
 	}
@@ -206,10 +207,10 @@ func (s *spec) decide(c *Decide) *Answer {
 		compared = s.compare(s.shards[p.Shard], p.Compares) && compared
 	}
 	a = s.runParts(c.Parts, compared)
-	session.lowest = max(session.lowest, min(c.Session.Lowest, at.Seq))
-	session.answers[at.Seq] = a.recorded()
+	session.lowest = max(session.lowest, min(c.Session.Lowest, number.Seq))
+	session.answers[number.Seq] = a.recorded()
 	if len(c.Participants) > 0 {
-		s.decisions[at] = a.Verdict
+		s.decisions[number] = a.Verdict
 	}
 	return a
 }
@@ -230,30 +231,30 @@ func (s *spec) resolve(c *Resolve) *Answer {
 	if c.Verdict == VerdictNone || c.Verdict > VerdictNotCompared {
 		return Refuse(CodeInvalid, "")
 	}
-	in := s.intents[c.Number]
-	if in == nil {
-		return s.resolved(c)
+	intent := s.intents[c.Number]
+	if intent == nil {
+		return s.resolveWithoutIntent(c)
 	}
-	a := &Answer{Outcome: OutcomeNotApplied, Message: abandoned, Verdict: VerdictAborted}
+	a := &Answer{Outcome: OutcomeNotApplied, Message: abortedMessage, Verdict: VerdictAborted}
 	if c.Verdict != VerdictAborted {
 		now := s.time
-		s.time = in.time
-		a = s.runParts(in.prepare.Parts, c.Verdict == VerdictCompared)
+		s.time = intent.time
+		a = s.runParts(intent.prepare.Parts, c.Verdict == VerdictCompared)
 		s.time = now
 	}
 	delete(s.intents, c.Number)
 	session := s.shards[c.Number.Shard].sessions[c.Number.ID]
-	if !s.shards[c.Number.Shard].answered(in.prepare.Session) {
-		session.lowest = max(session.lowest, min(in.prepare.Session.Lowest, c.Number.Seq))
+	if !s.shards[c.Number.Shard].answered(intent.prepare.Session) {
+		session.lowest = max(session.lowest, min(intent.prepare.Session.Lowest, c.Number.Seq))
 		session.answers[c.Number.Seq] = a.recorded()
 	}
 	return &Answer{Compared: a.Compared, Verdict: a.Verdict, Results: a.Results}
 }
 
-func (s *spec) resolved(c *Resolve) *Answer {
-	sh, refused := s.shard(c.Number.Shard)
-	if refused != nil {
-		return refused
+func (s *spec) resolveWithoutIntent(c *Resolve) *Answer {
+	sh, refusal := s.shard(c.Number.Shard)
+	if refusal != nil {
+		return refusal
 	}
 	if session := sh.sessions[c.Number.ID]; c.Verdict != VerdictAborted && (session == nil || c.Number.Seq < session.lowest || session.answers[c.Number.Seq] == nil) {
 		return new(Answer)
@@ -262,30 +263,30 @@ func (s *spec) resolved(c *Resolve) *Answer {
 }
 
 // close returns the outcome of a number. If the number is unused, it closes the number.
-func (s *spec) close(sh *specShard, at TxnNumber) *Answer {
-	session := sh.sessions[at.ID]
-	if session == nil && at.ID.Birth < sh.ended {
+func (s *spec) close(sh *specShard, number TxnNumber) *Answer {
+	session := sh.sessions[number.ID]
+	if session == nil && number.ID.Birth < sh.endedBefore {
 		return &Answer{Verdict: VerdictAborted}
 	}
 	if session == nil {
 		session = &specSession{answers: make(map[uint64]*Answer)}
-		sh.sessions[at.ID] = session
+		sh.sessions[number.ID] = session
 	}
-	earlier := session.answers[at.Seq]
+	recorded := session.answers[number.Seq]
 	switch {
-	case at.Seq < session.lowest, earlier != nil && earlier.Outcome == OutcomeNotApplied:
+	case number.Seq < session.lowest, recorded != nil && recorded.Outcome == OutcomeNotApplied:
 		return &Answer{Verdict: VerdictAborted}
-	case earlier != nil:
-		return &Answer{Compared: earlier.Compared, Verdict: specVerdict(earlier.Compared), Results: earlier.Results, Replayed: true}
+	case recorded != nil:
+		return &Answer{Compared: recorded.Compared, Verdict: specVerdict(recorded.Compared), Results: recorded.Results, Replayed: true}
 	}
-	session.answers[at.Seq] = &Answer{Outcome: OutcomeNotApplied, Message: abandoned}
+	session.answers[number.Seq] = &Answer{Outcome: OutcomeNotApplied, Message: abortedMessage}
 	return &Answer{Verdict: VerdictAborted}
 }
 
 func (s *spec) verdict(home TxnNumber) *Answer {
-	sh, refused := s.shard(home.Shard)
-	if refused != nil {
-		return refused
+	sh, refusal := s.shard(home.Shard)
+	if refusal != nil {
+		return refusal
 	}
 	if v := s.decisions[home]; v != VerdictNone {
 		return &Answer{Verdict: v}

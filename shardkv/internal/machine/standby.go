@@ -11,9 +11,10 @@ import (
 type Standby struct {
 	// Source is the location of the archive.
 	Source string
-	// Cut is the cut time of the latest archive record that the standby has fully applied.
+	// Cut is the time up to which the latest fully applied archive record covers the source's changes.
 	Cut int64
-	// ClearedRound is the latest round in which a shard was cleared. It is 0 once the shard is complete again.
+	// ClearedRound is the latest round (Load.Round) in which a shard was cleared to be loaded anew. It is 0 once the
+	// shard is complete again.
 	ClearedRound uint64
 	// Finishing is true if a take-over has asked the following process to finish without the archive.
 	Finishing bool

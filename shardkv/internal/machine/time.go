@@ -33,7 +33,7 @@ func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	if err := m.removeExpired(b, expiryQuota(e.Commands)); err != nil {
 		return err
 	}
-	if ahead && m.due > m.state.Time {
+	if ahead && m.nextExpiry > m.state.Time {
 		m.state.Time = m.clock
 	}
 	return m.runCleanups(b)
@@ -66,7 +66,7 @@ func roundUpToStep(time int64) int64 {
 func (m *Machine) expiresAhead(branches ...[]Op) bool {
 	for _, ops := range branches {
 		for i := range ops {
-			if at := ops[i].ExpireAt; at > m.clock && at <= m.state.Time {
+			if expires := ops[i].ExpireAt; expires > m.clock && expires <= m.state.Time {
 				return true
 			}
 		}

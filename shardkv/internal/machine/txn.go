@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// The steps of transactions on several shards. The package comment explains them.
+// This file applies the steps of transactions on several shards. One group, the home, decides such a transaction. The
+// other groups are participants: they lock their keys at Prepare, and apply the decision at Resolve.
 
 // Limits of the transactions that a group takes part in. Beyond them, new ones are answered BUSY.
 const (
@@ -56,8 +57,8 @@ type Decision struct {
 	size int
 }
 
-// TxnChanges describes how a commit has changed the transactions of a group. A number can be in two lists, so the lists
-// must be processed in field order.
+// TxnChanges describes how a commit has changed the transactions of a group. A transaction can be in two lists, so the
+// lists must be processed in field order.
 type TxnChanges struct {
 	// Anew is true if the state was reloaded. Prepared and Decided are then complete, and replace all earlier state.
 	Anew bool
@@ -84,12 +85,12 @@ func (t *txns) reset() {
 	*t = txns{intents: make(map[TxnNumber]*Intent), decisions: make(map[TxnNumber]*Decision)}
 }
 
-// applyTxn carries out a step of a transaction. The answer has the group's moment.
+// applyTxn carries out a step of a transaction. The answer carries the group's hybrid logical clock.
 func (m *Machine) applyTxn(b *statestore.Batch, c Command) (a *Answer, err error) {
 	if m.state.Level < protocol.Level2 {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d has not got the feature level for transactions on several shards", m.group)), nil
 	}
-	if _, forgets := c.(*Forget); !forgets && m.state.Unsettled(m.floor) {
+	if _, isForget := c.(*Forget); !isForget && m.state.Unsettled(m.floor) {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d was recovered and has not compared its shards with the shard table yet", m.group)), nil
 	}
 	switch c := c.(type) {
@@ -104,7 +105,7 @@ func (m *Machine) applyTxn(b *statestore.Batch, c Command) (a *Answer, err error
 		a, err = m.resolve(b, c)
 	case *AskVerdict:
 		m.raiseMoment(c.Moment)
-		a, err = m.verdict(b, c.Home)
+		a, err = m.askVerdict(b, c.Home)
 	case *Forget:
 		m.raiseMoment(c.Moment)
 		a = new(Answer)
@@ -127,24 +128,24 @@ func (m *Machine) raiseMoment(moment int64) {
 
 // beginStep checks whether the group can apply a new step. If not, it returns a refusal, or the recorded answer of an
 // earlier attempt.
-func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
+func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
 	p := partsRun{m: m, b: b, parts: parts}
-	lead, refused := m.serving(at.Shard)
-	if refused != nil {
-		return p, refused, nil
+	answerShard, refusal := m.serving(step.Shard)
+	if refusal != nil {
+		return p, refusal, nil
 	}
-	p.number = number{shard: lead, id: at.ID, seq: at.Seq, lowest: min(lowest, at.Seq)}
-	if lead.sessions.answered(Session{ID: at.ID, Seq: at.Seq}) {
+	p.number = number{shard: answerShard, id: step.ID, seq: step.Seq, lowest: min(lowest, step.Seq)}
+	if answerShard.sessions.answered(Session{ID: step.ID, Seq: step.Seq}) {
 		// A retry gets its recorded answer even if the step's other shards have moved.
 		_, a, err := m.open(b, p.number)
 		return p, withVerdict(a), err
 	}
-	if why := invalidParts(at, parts, programs); why != "" {
-		return p, Refuse(CodeInvalid, why), nil
+	if problem := invalidParts(step, parts, programs); problem != "" {
+		return p, Refuse(CodeInvalid, problem), nil
 	}
-	refused = p.find()
-	if refused != nil {
-		return p, refused, nil
+	refusal = p.findShards()
+	if refusal != nil {
+		return p, refusal, nil
 	}
 	for i, sh := range p.shards {
 		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
@@ -158,8 +159,8 @@ func (m *Machine) beginStep(b *statestore.Batch, at TxnNumber, lowest uint64, pa
 }
 
 // invalidParts returns an error message if the parts are not valid for a step, and "" otherwise.
-func invalidParts(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
-	if at.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != at.Shard {
+func invalidParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
+	if step.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != step.Shard {
 		return "a step of a transaction needs a number in the last of its shards"
 	}
 	for i := range parts {
@@ -167,8 +168,8 @@ func invalidParts(at TxnNumber, parts []TxnPart, programs []ProgramAnswer) strin
 		if i > 0 && parts[i-1].Shard >= p.Shard {
 			return "the parts of a transaction must be in the order of their shards"
 		}
-		answers := func(a ProgramAnswer) bool { return a.Shard == p.Shard }
-		if len(p.Compares)+len(p.Ops)+len(p.Otherwise) == 0 && !slices.ContainsFunc(programs, answers) {
+		answeredInShard := func(a ProgramAnswer) bool { return a.Shard == p.Shard }
+		if len(p.Compares)+len(p.Ops)+len(p.Otherwise) == 0 && !slices.ContainsFunc(programs, answeredInShard) {
 			return fmt.Sprintf("the transaction has no keys in shard %d", p.Shard)
 		}
 		for _, ops := range [...][]Op{p.Ops, p.Otherwise} {
@@ -192,29 +193,29 @@ func (m *Machine) intentBytesMax() int {
 }
 
 func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
-	at := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	if in := m.txns.intents[at]; in != nil {
-		return &Answer{Verdict: in.Verdict, ResultBytes: in.ResultBytes}, nil
+	step := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
+	if intent := m.txns.intents[step]; intent != nil {
+		return &Answer{Verdict: intent.Verdict, ResultBytes: intent.ResultBytes}, nil
 	}
-	p, a, err := m.beginStep(b, at, c.Session.Lowest, c.Parts, nil)
+	p, a, err := m.beginStep(b, step, c.Session.Lowest, c.Parts, nil)
 	if a != nil || err != nil {
 		return a, err
 	}
 	if len(m.txns.intents) >= intentsMax || m.txns.intentBytes >= m.intentBytesMax() {
 		return Refuse(CodeBusy, "too many transactions of the group are waiting for other groups"), nil
 	}
-	verdict, why, err := p.compare()
+	verdict, overLimit, err := p.compare()
 	resultBytes := 0
 	for _, branch := range [...]Verdict{VerdictCompared, VerdictNotCompared} {
-		if why == "" && err == nil {
+		if overLimit == "" && err == nil {
 			var n int
 			// Locked keys do not change, so the estimate is still valid at Resolve.
-			n, why, err = p.checkBudget(branch)
+			n, overLimit, err = p.checkBudget(branch)
 			resultBytes = max(resultBytes, n)
 		}
 	}
-	if why != "" || err != nil {
-		return Refuse(CodeInvalid, why), err
+	if overLimit != "" || err != nil {
+		return Refuse(CodeInvalid, overLimit), err
 	}
 	s, a, err := m.open(b, p.number)
 	if s == nil {
@@ -226,17 +227,17 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 		}
 	}
 	s.pins++
-	in := &Intent{Number: at, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
-	m.storeIntent(b, in, c.encoded)
+	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
+	m.storeIntent(b, intent, c.encoded)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
-	a.ResultBytes = in.ResultBytes
+	a.ResultBytes = intent.ResultBytes
 	return a, nil
 }
 
-// abandoned is the message that is recorded for a step of an aborted transaction. The client may retry the transaction
-// under new sequence numbers.
-const abandoned = "the transaction was aborted"
+// abortedMessage is the message that is recorded for a step of an aborted transaction. The client may retry the
+// transaction under new sequence numbers.
+const abortedMessage = "the transaction was aborted"
 
 // withVerdict fills in the verdict of a replayed answer.
 func withVerdict(a *Answer) *Answer {
@@ -244,7 +245,7 @@ func withVerdict(a *Answer) *Answer {
 	case a == nil || !a.Replayed:
 	case a.Refused == CodeOK:
 		a.Verdict = verdictOf(a.Compared)
-	case a.Message == abandoned:
+	case a.Message == abortedMessage:
 		return &Answer{Verdict: VerdictAborted, Replayed: true}
 	default:
 		a.Verdict = VerdictAborted
@@ -260,8 +261,8 @@ func verdictOf(compared bool) Verdict {
 }
 
 func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
-	at := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	p, a, err := m.beginStep(b, at, c.Session.Lowest, c.Parts, c.Programs)
+	step := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
+	p, a, err := m.beginStep(b, step, c.Session.Lowest, c.Parts, c.Programs)
 	if a != nil || err != nil {
 		return a, err
 	}
@@ -272,7 +273,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	if s == nil {
 		return a, err
 	}
-	verdict, why, err := p.compare()
+	verdict, overLimit, err := p.compare()
 	if c.Verdict != VerdictCompared {
 		verdict = VerdictNotCompared
 	}
@@ -282,28 +283,28 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		closeUnused([]number{p.number}, []*sessionState{s})
 		m.noteEnd(p.number.shard)
 	}()
-	numbers, opened, refused, failed := m.openPrograms(b, c.Programs, verdict, p.number)
+	numbers, opened, refusal, openErr := m.openPrograms(b, c.Programs, verdict, p.number)
 	switch {
-	case refused == nil:
-	case refused.Refused == CodeBusy && !refused.Split && failed == nil:
+	case refusal == nil:
+	case refusal.Refused == CodeBusy && !refusal.Split && openErr == nil:
 		// Record nothing, because a retry may find room for the sessions.
-		return refused, nil
+		return refusal, nil
 	default:
 		verdict = VerdictNotCompared
 	}
-	err = errors.Join(err, failed)
-	if why == "" && err == nil {
-		_, why, err = p.checkBudget(verdict)
+	err = errors.Join(err, openErr)
+	if overLimit == "" && err == nil {
+		_, overLimit, err = p.checkBudget(verdict)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if why != "" {
+	if overLimit != "" {
 		// Close the sequence number, so that a retry of the refused step cannot take effect.
 		closeUnused(numbers, opened)
-		a := Refuse(CodeInvalid, why)
+		a := Refuse(CodeInvalid, overLimit)
 		a.Verdict = VerdictAborted
-		return a, m.record(b, s, p.number, closed(why))
+		return a, m.record(b, s, p.number, closedAnswer(overLimit))
 	}
 	a, err = p.run(verdict, m.state.Time)
 	if err != nil {
@@ -313,9 +314,9 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		return nil, err
 	}
 	if len(c.Participants) > 0 {
-		x := &Decision{Home: at, Verdict: verdict, Participants: c.Participants}
-		m.storeDecision(b, x)
-		m.txns.changes.Decided = append(m.txns.changes.Decided, x)
+		decision := &Decision{Home: step, Verdict: verdict, Participants: c.Participants}
+		m.storeDecision(b, decision)
+		m.txns.changes.Decided = append(m.txns.changes.Decided, decision)
 	}
 	return a, m.record(b, s, p.number, a)
 }
@@ -326,55 +327,55 @@ func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
 	if c.Verdict < VerdictAborted || c.Verdict > VerdictNotCompared {
 		return Refuse(CodeInvalid, "a transaction cannot be resolved before it is decided"), nil
 	}
-	in := m.txns.intents[c.Number]
-	if in == nil {
+	intent := m.txns.intents[c.Number]
+	if intent == nil {
 		return m.resolveWithoutIntent(b, c)
 	}
 	if c.Verdict == VerdictAborted {
-		if err := m.unlock(b, in); err != nil {
+		if err := m.unlock(b, intent); err != nil {
 			return nil, err
 		}
-		return &Answer{Verdict: VerdictAborted}, m.recordResolved(b, in, closed(abandoned))
+		return &Answer{Verdict: VerdictAborted}, m.recordResolved(b, intent, closedAnswer(abortedMessage))
 	}
-	p := partsRun{m: m, b: b, parts: in.Parts}
-	if refused := p.find(); refused != nil {
+	p := partsRun{m: m, b: b, parts: intent.Parts}
+	if refusal := p.findShards(); refusal != nil {
 		// This cannot happen, because a shard with locked keys is not handed off.
-		return refused, nil
+		return refusal, nil
 	}
-	a, err := p.run(c.Verdict, in.Time)
+	a, err := p.run(c.Verdict, intent.Time)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.unlock(b, in); err != nil {
+	if err := m.unlock(b, intent); err != nil {
 		return nil, err
 	}
-	return a, m.recordResolved(b, in, a)
+	return a, m.recordResolved(b, intent, a)
 }
 
 // recordResolved records the answer, unless the client does not wait for it any more.
-func (m *Machine) recordResolved(b *statestore.Batch, in *Intent, a *Answer) error {
-	if !in.has(in.Number.Shard) {
+func (m *Machine) recordResolved(b *statestore.Batch, intent *Intent, a *Answer) error {
+	if !intent.hasPartIn(intent.Number.Shard) {
 		// The shard was lost, together with its sessions.
 		return nil
 	}
-	lead := m.shards[in.Number.Shard]
-	s := lead.sessions.get(in.Number.ID)
-	lead.sessions.unpin(in.Number.ID, s)
-	m.noteEnd(lead)
-	if lead.sessions.answered(Session{ID: in.Number.ID, Seq: in.Number.Seq}) {
+	answerShard := m.shards[intent.Number.Shard]
+	s := answerShard.sessions.get(intent.Number.ID)
+	answerShard.sessions.unpin(intent.Number.ID, s)
+	m.noteEnd(answerShard)
+	if answerShard.sessions.answered(Session{ID: intent.Number.ID, Seq: intent.Number.Seq}) {
 		return nil
 	}
-	return m.record(b, s, number{shard: lead, id: in.Number.ID, seq: in.Number.Seq, lowest: in.lowest}, a)
+	return m.record(b, s, number{shard: answerShard, id: intent.Number.ID, seq: intent.Number.Seq, lowest: intent.lowest}, a)
 }
 
 // resolveWithoutIntent handles a Resolve that is a duplicate, or that has overtaken its Prepare. The verdict in the
 // answer is VerdictNone if the outcome is no longer known.
 func (m *Machine) resolveWithoutIntent(b *statestore.Batch, c *Resolve) (*Answer, error) {
-	lead, refused := m.serving(c.Number.Shard)
-	if refused != nil {
-		return refused, nil
+	answerShard, refusal := m.serving(c.Number.Shard)
+	if refusal != nil {
+		return refusal, nil
 	}
-	if s := lead.sessions.get(c.Number.ID); c.Verdict != VerdictAborted {
+	if s := answerShard.sessions.get(c.Number.ID); c.Verdict != VerdictAborted {
 		if s == nil {
 			// The session has ended, or the group was recovered from an earlier state.
 			return new(Answer), nil
@@ -384,13 +385,13 @@ func (m *Machine) resolveWithoutIntent(b *statestore.Batch, c *Resolve) (*Answer
 			return new(Answer), nil
 		}
 	}
-	return m.closeStep(b, lead, c.Number)
+	return m.closeStep(b, answerShard, c.Number)
 }
 
 // closeStep returns the verdict that is recorded under a number. If there is none, it closes the
 // number, and the verdict is that the transaction is aborted.
-func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, at TxnNumber) (*Answer, error) {
-	n := number{shard: sh, id: at.ID, seq: at.Seq}
+func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, step TxnNumber) (*Answer, error) {
+	n := number{shard: sh, id: step.ID, seq: step.Seq}
 	s, a, err := m.open(b, n)
 	switch {
 	case err != nil:
@@ -402,36 +403,36 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, at TxnNumber) (*Answ
 			a = &Answer{Verdict: VerdictAborted}
 		}
 		return a, nil
-	case a.Refused == CodeInvalid, at.ID.Birth < sh.Ended && sh.sessions.get(at.ID) == nil:
+	case a.Refused == CodeInvalid, step.ID.Birth < sh.Ended && sh.sessions.get(step.ID) == nil:
 		// No step with this number can be accepted any more.
 		return &Answer{Verdict: VerdictAborted}, nil
 	case a.Refused == CodeSessionExpired:
 		// The session's birth is too far in the future for this group, but other groups may have accepted it.
-		s, err = m.openNew(b, sh, at.ID)
+		s, err = m.openNew(b, sh, step.ID)
 		if err != nil {
 			return nil, err
 		}
 	default:
 		// A session limit is reached. Leaving the number open could keep keys locked in other groups, so an existing
 		// session may exceed its limit to close it.
-		s = sh.sessions.get(at.ID)
+		s = sh.sessions.get(step.ID)
 		if s == nil {
 			// The shard does not know the session. Make sure that it never accepts it.
-			m.endedThrough(sh, at.ID.Birth)
+			m.endedThrough(sh, step.ID.Birth)
 			return &Answer{Verdict: VerdictAborted}, nil
 		}
 		if len(s.answers()) >= 2*sessionAnswersMax {
 			return a, nil
 		}
 	}
-	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closed(abandoned))
+	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closedAnswer(abortedMessage))
 }
 
-// verdict returns the home group's decision. If there is none yet, it aborts the transaction permanently.
-func (m *Machine) verdict(b *statestore.Batch, home TxnNumber) (*Answer, error) {
-	sh, refused := m.serving(home.Shard)
-	if refused != nil {
-		return refused, nil
+// askVerdict returns the home group's decision. If there is none yet, it aborts the transaction permanently.
+func (m *Machine) askVerdict(b *statestore.Batch, home TxnNumber) (*Answer, error) {
+	sh, refusal := m.serving(home.Shard)
+	if refusal != nil {
+		return refusal, nil
 	}
 	if d := m.txns.decisions[home]; d != nil {
 		return &Answer{Verdict: d.Verdict}, nil

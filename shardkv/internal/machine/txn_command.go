@@ -120,21 +120,21 @@ func decodeTxnNumber(d *decoder) TxnNumber {
 	return TxnNumber{Shard: shardmap.ShardID(d.uint()), ID: decodeSessionID(d), Seq: d.uint()}
 }
 
-func encodeTxnNumbers(e *encoder, all []TxnNumber) {
-	e.uint(uint64(len(all)))
-	for _, n := range all {
+func encodeTxnNumbers(e *encoder, numbers []TxnNumber) {
+	e.uint(uint64(len(numbers)))
+	for _, n := range numbers {
 		n.encode(e)
 	}
 }
 
-func decodeTxnNumbers(d *decoder) (all []TxnNumber) {
+func decodeTxnNumbers(d *decoder) (numbers []TxnNumber) {
 	for range d.count() {
 		if d.err != nil {
 			return nil
 		}
-		all = append(all, decodeTxnNumber(d))
+		numbers = append(numbers, decodeTxnNumber(d))
 	}
-	return all
+	return numbers
 }
 
 func (s Session) encode(e *encoder) {
@@ -175,13 +175,13 @@ func decodeTxnParts(d *decoder) (parts []TxnPart) {
 }
 
 // carve splits s into its elements and its spare capacity, so that many short lists can share one allocation. If there
-// is no spare capacity, it allocates more. further is the expected number of elements still to come.
-func carve[T any](s []T, further int) (used, room []T) {
+// is no spare capacity, it allocates more. remaining is the expected number of elements still to come.
+func carve[T any](s []T, remaining int) (used, spare []T) {
 	if len(s) == 0 {
 		return nil, s
 	}
 	if len(s) == cap(s) {
-		return s, make([]T, 0, min(further, 32))
+		return s, make([]T, 0, min(remaining, 32))
 	}
 	return slices.Clip(s), s[len(s):]
 }

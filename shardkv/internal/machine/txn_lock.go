@@ -21,8 +21,8 @@ func (sh *Shard) Locked() bool { return len(sh.locks) > 0 }
 
 // locked reports whether a transaction has locked the key.
 func (sh *Shard) locked(key []byte) bool {
-	_, is := sh.locks[string(key)]
-	return is
+	_, ok := sh.locks[string(key)]
+	return ok
 }
 
 // touchesLockedKey reports whether a write uses a locked key, either directly or through a span that it scans or
@@ -72,45 +72,45 @@ func (p *TxnPart) EachKey(visit func(key []byte)) {
 	}
 }
 
-// storeIntent stores an intent and locks its keys. The intent must not share memory with the log. parts is the encoding of
-// its parts, which may be large.
-func (m *Machine) storeIntent(b *statestore.Batch, in *Intent, parts []byte) {
+// storeIntent stores an intent and locks its keys. The intent must not share memory with the log. encodedParts is the
+// encoding of its parts, which may be large.
+func (m *Machine) storeIntent(b *statestore.Batch, intent *Intent, encodedParts []byte) {
 	e := m.scratch.resetEncoder()
-	in.encodeHead(e)
-	b.SetJoined(in.Number.key(kindIntent), e.b, parts)
-	in.size = len(e.b) + len(parts)
-	m.trackIntent(in, false)
-	for i := range in.Parts {
-		sh := m.shards[in.Parts[i].Shard]
-		in.Parts[i].EachKey(func(key []byte) { b.Set(m.lockKey(sh, key), nil) })
+	intent.encodeHead(e)
+	b.SetJoined(intent.Number.key(kindIntent), e.b, encodedParts)
+	intent.size = len(e.b) + len(encodedParts)
+	m.trackIntent(intent, false)
+	for i := range intent.Parts {
+		sh := m.shards[intent.Parts[i].Shard]
+		intent.Parts[i].EachKey(func(key []byte) { b.Set(m.lockKey(sh, key), nil) })
 	}
-	m.txns.changes.Prepared = append(m.txns.changes.Prepared, in)
+	m.txns.changes.Prepared = append(m.txns.changes.Prepared, intent)
 }
 
 // trackIntent adds an intent and its locks to the in-memory state. restored is true if it was loaded from the store.
-func (m *Machine) trackIntent(in *Intent, restored bool) {
-	m.txns.intents[in.Number] = in
-	m.txns.intentBytes += in.size
-	for i := range in.Parts {
-		sh := m.shards[in.Parts[i].Shard]
+func (m *Machine) trackIntent(intent *Intent, restored bool) {
+	m.txns.intents[intent.Number] = intent
+	m.txns.intentBytes += intent.size
+	for i := range intent.Parts {
+		sh := m.shards[intent.Parts[i].Shard]
 		if sh.locks == nil {
 			sh.locks = make(map[string]bool)
 		}
 		if len(sh.locks) == 0 {
 			m.locksChanged = append(m.locksChanged, sh)
 		}
-		in.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
+		intent.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
 	}
 }
 
 // unlock removes an intent and its locks.
-func (m *Machine) unlock(b *statestore.Batch, in *Intent) error {
-	b.Delete(in.Number.key(kindIntent))
-	delete(m.txns.intents, in.Number)
-	m.txns.intentBytes -= in.size
-	m.txns.changes.Resolved = append(m.txns.changes.Resolved, in.Number)
-	for i := range in.Parts {
-		if err := m.unlockPart(b, &in.Parts[i]); err != nil {
+func (m *Machine) unlock(b *statestore.Batch, intent *Intent) error {
+	b.Delete(intent.Number.key(kindIntent))
+	delete(m.txns.intents, intent.Number)
+	m.txns.intentBytes -= intent.size
+	m.txns.changes.Resolved = append(m.txns.changes.Resolved, intent.Number)
+	for i := range intent.Parts {
+		if err := m.unlockPart(b, &intent.Parts[i]); err != nil {
 			return err
 		}
 	}
@@ -119,12 +119,12 @@ func (m *Machine) unlock(b *statestore.Batch, in *Intent) error {
 
 // unlockPart removes the locks of a part. If a key's entry in the expiry index was dropped while the
 // key was locked, it is stored again.
-func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
+func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 	sh := m.shards[p.Shard]
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
-		unindexed, is := sh.locks[string(key)]
-		if !is {
+		unindexed, isLocked := sh.locks[string(key)]
+		if !isLocked {
 			return
 		}
 		delete(sh.locks, string(key))
@@ -134,7 +134,7 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
 		}
 		r, _, err := v.get(key)
 		if err != nil {
-			failed = err
+			lastErr = err
 		}
 		if r.Expires != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
@@ -145,29 +145,29 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (failed error) {
 	if len(sh.locks) == 0 {
 		m.locksChanged = append(m.locksChanged, sh)
 	}
-	return failed
+	return lastErr
 }
 
 // removeNamedExpired removes the keys of a part that have expired. Readers may have found them
 // absent. So they must not reappear if the group's time steps back while they are locked.
-func (m *Machine) removeNamedExpired(b *statestore.Batch, sh *Shard, p *TxnPart) (failed error) {
-	if sh.due > m.state.Time {
+func (m *Machine) removeNamedExpired(b *statestore.Batch, sh *Shard, p *TxnPart) (lastErr error) {
+	if sh.nextExpiry > m.state.Time {
 		return nil
 	}
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
 		r, exists, err := v.get(key)
 		if err == nil && !exists && r.Expires != 0 {
-			err = m.removeIfExpired(b, dueKey{shard: sh, at: r.Expires, index: expiryKey(sh.ID, sh.Incarnation, r.Expires, key)})
+			err = m.removeIfExpired(b, dueKey{shard: sh, expires: r.Expires, indexKey: expiryKey(sh.ID, sh.Incarnation, r.Expires, key)})
 			// The cache may contain the removed index entry. Drop it, so that this replica behaves like a restarted
 			// one.
 			sh.dueKeys = nil
 		}
 		if err != nil {
-			failed = err
+			lastErr = err
 		}
 	})
-	return failed
+	return lastErr
 }
 
 // dropLocks removes a shard's parts from all intents, before its copy is deleted without a hand-off. The intents keep
@@ -176,24 +176,24 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 	if len(sh.locks) == 0 {
 		return nil
 	}
-	for _, in := range sortedIntents(m.txns.intents) {
-		rest := *in
-		rest.Parts = nil
-		for _, p := range in.Parts {
+	for _, intent := range sortedIntents(m.txns.intents) {
+		remainder := *intent
+		remainder.Parts = nil
+		for _, p := range intent.Parts {
 			if p.Shard != sh.ID {
-				rest.Parts = append(rest.Parts, p)
+				remainder.Parts = append(remainder.Parts, p)
 			}
 		}
-		if len(rest.Parts) == len(in.Parts) {
+		if len(remainder.Parts) == len(intent.Parts) {
 			continue
 		}
-		if err := m.unlock(b, in); err != nil {
+		if err := m.unlock(b, intent); err != nil {
 			return err
 		}
-		if len(rest.Parts) > 0 {
+		if len(remainder.Parts) > 0 {
 			var parts encoder
-			encodeTxnParts(&parts, rest.Parts)
-			m.storeIntent(b, &rest, parts.b)
+			encodeTxnParts(&parts, remainder.Parts)
+			m.storeIntent(b, &remainder, parts.b)
 		}
 	}
 	return nil
@@ -202,7 +202,7 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 // LockedKey returns a key of the query that is locked in the view, if there is one. The stored value of such a key may
 // be older than an acknowledged write, so the query must be retried when the key is unlocked.
 func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (key []byte, locked bool, err error) {
-	look := func(name []byte) bool {
+	stopsAt := func(name []byte) bool {
 		if !locked && err == nil {
 			_, locked, err = view.Get(appendLockKey(nil, shard, inc, name))
 			if locked {
@@ -212,14 +212,14 @@ func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Inc
 		return locked || err != nil
 	}
 	for i := range q.Compares {
-		if look(q.Compares[i].Key) {
+		if stopsAt(q.Compares[i].Key) {
 			return key, locked, err
 		}
 	}
 	for _, ops := range [...][]Op{q.Ops, q.Otherwise} {
 		for i := range ops {
 			if !ops[i].HasSpan() {
-				if look(ops[i].Key) {
+				if stopsAt(ops[i].Key) {
 					return key, locked, err
 				}
 				continue

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-const txnKeyBytes = kindBytes + shardBytes + clientBytes + 8
+const txnKeyBytes = kindBytes + shardBytes + sessionIDBytes + 8
 
 // key is where an intent or a decision with this number is stored.
 func (n TxnNumber) key(kind byte) []byte {
@@ -26,7 +26,7 @@ func splitTxnKey(b []byte) (n TxnNumber, ok bool) {
 		return TxnNumber{}, false
 	}
 	rest := b[kindBytes+shardBytes:]
-	return TxnNumber{Shard: shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:])), ID: sessionOf(rest), Seq: binary.BigEndian.Uint64(rest[clientBytes:])}, true
+	return TxnNumber{Shard: shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:])), ID: sessionOf(rest), Seq: binary.BigEndian.Uint64(rest[sessionIDBytes:])}, true
 }
 
 func appendLockKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
@@ -43,56 +43,56 @@ func (n TxnNumber) compare(o TxnNumber) int {
 	return cmp.Or(cmp.Compare(n.Shard, o.Shard), cmp.Compare(n.ID.Client, o.ID.Client), cmp.Compare(n.ID.Birth, o.ID.Birth), cmp.Compare(n.Seq, o.Seq))
 }
 
-func sortedIntents(all map[TxnNumber]*Intent) []*Intent {
-	return slices.SortedFunc(maps.Values(all), func(a, b *Intent) int { return a.Number.compare(b.Number) })
+func sortedIntents(intents map[TxnNumber]*Intent) []*Intent {
+	return slices.SortedFunc(maps.Values(intents), func(a, b *Intent) int { return a.Number.compare(b.Number) })
 }
 
-func sortedDecisions(all map[TxnNumber]*Decision) []*Decision {
-	return slices.SortedFunc(maps.Values(all), func(a, b *Decision) int { return a.Home.compare(b.Home) })
+func sortedDecisions(decisions map[TxnNumber]*Decision) []*Decision {
+	return slices.SortedFunc(maps.Values(decisions), func(a, b *Decision) int { return a.Home.compare(b.Home) })
 }
 
 // encodeHead encodes the fields that precede the parts.
-func (in *Intent) encodeHead(e *encoder) {
-	in.Home.encode(e)
-	e.byte(byte(in.Verdict))
-	e.int(in.Time)
-	e.uint(in.lowest)
-	e.uint(in.ResultBytes)
+func (intent *Intent) encodeHead(e *encoder) {
+	intent.Home.encode(e)
+	e.byte(byte(intent.Verdict))
+	e.int(intent.Time)
+	e.uint(intent.lowest)
+	e.uint(intent.ResultBytes)
 }
 
 // decodeIntent returns an intent that shares memory with b.
 func decodeIntent(n TxnNumber, b []byte) (*Intent, error) {
 	d := decoder{b: b}
-	in := &Intent{Number: n, Home: decodeTxnNumber(&d), Verdict: Verdict(d.byte()), Time: d.int(), lowest: d.uint(), ResultBytes: d.uint(), Parts: decodeTxnParts(&d), size: len(b)}
-	return in, d.checkEnd()
+	intent := &Intent{Number: n, Home: decodeTxnNumber(&d), Verdict: Verdict(d.byte()), Time: d.int(), lowest: d.uint(), ResultBytes: d.uint(), Parts: decodeTxnParts(&d), size: len(b)}
+	return intent, d.checkEnd()
 }
 
-func (x *Decision) encode(e *encoder) {
-	e.byte(byte(x.Verdict))
-	encodeTxnNumbers(e, x.Participants)
+func (decision *Decision) encode(e *encoder) {
+	e.byte(byte(decision.Verdict))
+	encodeTxnNumbers(e, decision.Participants)
 }
 
 func decodeDecision(home TxnNumber, d *decoder) *Decision {
 	return &Decision{Home: home, Verdict: Verdict(d.byte()), Participants: decodeTxnNumbers(d)}
 }
 
-func (m *Machine) storeDecision(b *statestore.Batch, x *Decision) {
+func (m *Machine) storeDecision(b *statestore.Batch, decision *Decision) {
 	e := m.scratch.resetEncoder()
-	x.encode(e)
-	b.Set(x.Home.key(kindDecision), e.b)
-	x.size = len(e.b)
-	m.txns.addDecision(x)
+	decision.encode(e)
+	b.Set(decision.Home.key(kindDecision), e.b)
+	decision.size = len(e.b)
+	m.txns.addDecision(decision)
 }
 
-func (t *txns) addDecision(x *Decision) {
-	t.dropDecision(x.Home)
-	t.decisions[x.Home] = x
-	t.decisionBytes += x.size
+func (t *txns) addDecision(decision *Decision) {
+	t.dropDecision(decision.Home)
+	t.decisions[decision.Home] = decision
+	t.decisionBytes += decision.size
 }
 
 func (t *txns) dropDecision(home TxnNumber) {
-	if x := t.decisions[home]; x != nil {
-		t.decisionBytes -= x.size
+	if decision := t.decisions[home]; decision != nil {
+		t.decisionBytes -= decision.size
 		delete(t.decisions, home)
 	}
 }
@@ -107,23 +107,23 @@ func (m *Machine) forget(b *statestore.Batch, home TxnNumber) {
 }
 
 // decisionsOf returns the decisions of a shard in a deterministic order.
-func (m *Machine) decisionsOf(shard shardmap.ShardID) (all []*Decision) {
-	for _, x := range m.txns.decisions {
-		if x.Home.Shard == shard {
-			all = append(all, x)
+func (m *Machine) decisionsOf(shard shardmap.ShardID) (decisions []*Decision) {
+	for _, decision := range m.txns.decisions {
+		if decision.Home.Shard == shard {
+			decisions = append(decisions, decision)
 		}
 	}
-	slices.SortFunc(all, func(a, b *Decision) int { return a.Home.compare(b.Home) })
-	return all
+	slices.SortFunc(decisions, func(a, b *Decision) int { return a.Home.compare(b.Home) })
+	return decisions
 }
 
 // ReadDecisions reads the decisions of a shard. They are handed off with it.
-func ReadDecisions(view *statestore.View, shard shardmap.ShardID) (all []*Decision, err error) {
+func ReadDecisions(view *statestore.View, shard shardmap.ShardID) (decisions []*Decision, err error) {
 	lo := binary.BigEndian.AppendUint32([]byte{kindDecision}, uint32(shard))
-	if err := eachDecision(view, lo, successor(lo), func(x *Decision) { all = append(all, x) }); err != nil {
+	if err := eachDecision(view, lo, successor(lo), func(decision *Decision) { decisions = append(decisions, decision) }); err != nil {
 		return nil, err
 	}
-	return all, nil
+	return decisions, nil
 }
 
 func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) error {
@@ -131,13 +131,13 @@ func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) e
 	for ok := it.First(); ok; ok = it.Next() {
 		home, valid := splitTxnKey(it.Key())
 		d := decoder{b: it.Value()}
-		x := decodeDecision(home, &d)
-		x.size = len(it.Value())
+		decision := decodeDecision(home, &d)
+		decision.size = len(it.Value())
 		if err := d.checkEnd(); err != nil || !valid {
 			it.Close()
 			return errMalformed
 		}
-		visit(x)
+		visit(decision)
 	}
 	return it.Close()
 }
@@ -154,48 +154,50 @@ func (m *Machine) restoreTxns(view *statestore.View) error {
 	it := view.NewIter([]byte{kindIntent}, []byte{kindIntent + 1})
 	for ok := it.First(); ok; ok = it.Next() {
 		n, valid := splitTxnKey(it.Key())
-		in, err := decodeIntent(n, bytes.Clone(it.Value()))
+		intent, err := decodeIntent(n, bytes.Clone(it.Value()))
 		if !valid || err != nil {
 			it.Close()
 			return errMalformed
 		}
-		for i := range in.Parts {
-			if !m.serves(in.Parts[i].Shard) {
+		for i := range intent.Parts {
+			if !m.serves(intent.Parts[i].Shard) {
 				it.Close()
-				return fmt.Errorf("%w: a transaction has locked keys of shard %d, which the group does not serve", errMalformed, in.Parts[i].Shard)
+				return fmt.Errorf("%w: a transaction has locked keys of shard %d, which the group does not serve", errMalformed, intent.Parts[i].Shard)
 			}
 		}
-		m.trackIntent(in, true)
-		if sh := m.shards[n.Shard]; sh != nil && in.has(n.Shard) {
+		m.trackIntent(intent, true)
+		if sh := m.shards[n.Shard]; sh != nil && intent.hasPartIn(n.Shard) {
 			sh.sessions.open(n.ID).pins++
 		}
 	}
 	return it.Close()
 }
 
-func (in *Intent) has(shard shardmap.ShardID) bool {
-	return slices.ContainsFunc(in.Parts, func(p TxnPart) bool { return p.Shard == shard })
+func (intent *Intent) hasPartIn(shard shardmap.ShardID) bool {
+	return slices.ContainsFunc(intent.Parts, func(p TxnPart) bool { return p.Shard == shard })
 }
 
 // takeTxnChanges returns the changes since the last call. It omits new intents and decisions that are already gone
 // again.
 func (m *Machine) takeTxnChanges() TxnChanges {
-	n := m.txns.changes
+	changes := m.txns.changes
 	m.txns.changes = TxnChanges{}
-	n.Prepared = slices.DeleteFunc(n.Prepared, func(in *Intent) bool { return m.txns.intents[in.Number] != in })
-	n.Decided = slices.DeleteFunc(n.Decided, func(x *Decision) bool { return m.txns.decisions[x.Home] != x || !m.serves(x.Home.Shard) })
-	return n
+	changes.Prepared = slices.DeleteFunc(changes.Prepared, func(intent *Intent) bool { return m.txns.intents[intent.Number] != intent })
+	changes.Decided = slices.DeleteFunc(changes.Decided, func(decision *Decision) bool {
+		return m.txns.decisions[decision.Home] != decision || !m.serves(decision.Home.Shard)
+	})
+	return changes
 }
 
 // allTxns returns all transactions after a restore.
 func (m *Machine) allTxns() TxnChanges {
-	all := TxnChanges{Anew: true, Prepared: sortedIntents(m.txns.intents)}
-	for _, x := range sortedDecisions(m.txns.decisions) {
-		if m.serves(x.Home.Shard) {
-			all.Decided = append(all.Decided, x)
+	changes := TxnChanges{Anew: true, Prepared: sortedIntents(m.txns.intents)}
+	for _, decision := range sortedDecisions(m.txns.decisions) {
+		if m.serves(decision.Home.Shard) {
+			changes.Decided = append(changes.Decided, decision)
 		}
 	}
-	return all
+	return changes
 }
 
 func (m *Machine) serves(shard shardmap.ShardID) bool {

@@ -19,7 +19,7 @@ func wantVerdict(t *testing.T, a *Answer, v Verdict) {
 	}
 }
 
-// decideIn returns a Decide with one participant. The last part's shard numbers the step.
+// decideIn returns a Decide with one participant. The step's sequence number is recorded in the last part's shard.
 func decideIn(seq uint64, parts ...TxnPart) *Decide {
 	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(8, 1)}, Parts: parts}
 }
@@ -101,11 +101,11 @@ func TestALateResolveDoesNothing(t *testing.T) {
 // TestAShardIsDrainedBeforeItLeaves checks that a shard is handed off only after its last lock is released.
 func TestAShardIsDrainedBeforeItLeaves(t *testing.T) {
 	x := startMove(t, epoch, &RaiseLevel{Level: 2})
-	x.to.raise(t, epoch)
+	x.to.raiseToHighestLevel(t, epoch)
 	x.from.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1"))))
-	wantCode(t, x.at(x.from, t, MoveHandOff, nil), CodeBusy)
+	wantCode(t, x.applyStep(x.from, t, MoveHandOff, nil), CodeBusy)
 	x.from.restart(t)
-	wantCode(t, x.at(x.from, t, MoveHandOff, nil), CodeBusy)
+	wantCode(t, x.applyStep(x.from, t, MoveHandOff, nil), CodeBusy)
 	wantVerdict(t, x.from.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}), VerdictCompared)
 	x.handOver(t, 1<<20)
 	x.to.wantValue(t, 0, "a", "1")
@@ -117,29 +117,29 @@ func TestAShardIsDrainedBeforeItLeaves(t *testing.T) {
 func TestDecisionsMoveWithTheirShard(t *testing.T) {
 	home := step(0, 1)
 	x := startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
-	x.to.raise(t, epoch)
-	x.must(x.from, t, MoveHandOff, nil)
+	x.to.raiseToHighestLevel(t, epoch)
+	x.mustApplyStep(x.from, t, MoveHandOff, nil)
 	if decided := x.from.machine.allTxns().Decided; len(decided) != 0 {
 		t.Errorf("the source still sends the decisions %+v", decided)
 	}
 	wantCode(t, x.from.applyOne(t, epoch, &AskVerdict{Home: home}), CodeMoved)
 	for !x.pull(t, 1<<20) {
 	}
-	x.must(x.to, t, MoveActivate, x.handed(t))
+	x.mustApplyStep(x.to, t, MoveActivate, x.handOffState(t))
 	if decided := x.to.machine.allTxns().Decided; len(decided) != 1 || decided[0].Participants[0] != step(8, 1) {
 		t.Errorf("the target sends the decisions %+v", decided)
 	}
 	x.to.restart(t)
 	wantVerdict(t, x.to.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 	x.finish(t)
-	if left := x.from.machine.txns; len(left.decisions) != 0 || left.decisionBytes != 0 {
-		t.Errorf("the source keeps %+v", left.decisions)
+	if sourceTxns := x.from.machine.txns; len(sourceTxns.decisions) != 0 || sourceTxns.decisionBytes != 0 {
+		t.Errorf("the source keeps %+v", sourceTxns.decisions)
 	}
 
 	x = startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
-	x.must(x.from, t, MoveHandOff, nil)
-	x.must(x.to, t, MoveRefuse, nil)
-	x.must(x.from, t, MoveTakeBack, nil)
+	x.mustApplyStep(x.from, t, MoveHandOff, nil)
+	x.mustApplyStep(x.to, t, MoveRefuse, nil)
+	x.mustApplyStep(x.from, t, MoveTakeBack, nil)
 	if decided := x.from.machine.allTxns().Decided; len(decided) != 1 {
 		t.Errorf("taken back, the source sends the decisions %+v", decided)
 	}
@@ -151,8 +151,8 @@ func TestDecisionsMoveWithTheirShard(t *testing.T) {
 func TestLockedKeysDoNotExpire(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		r := newRigAtHighestLevel(t, 1)
-		r.applyOne(t, epoch, plain(0, putFor("a", 500), putFor("b", 500), putFor("gone", 5)))
-		r.applyOne(t, epoch+10, prepareIn(1, step(9, 1), part(0, appendTo("a", "w"), get("gone"), putFor("c", 300), get("b"))))
+		r.applyOne(t, epoch, plain(0, putWithTTL("a", 500), putWithTTL("b", 500), putWithTTL("gone", 5)))
+		r.applyOne(t, epoch+10, prepareIn(1, step(9, 1), part(0, appendTo("a", "w"), get("gone"), putWithTTL("c", 300), get("b"))))
 		r.applyOne(t, epoch+60_000, TimeOnly{})
 		if restarts {
 			r.restart(t)
@@ -184,7 +184,7 @@ func TestAParticipantForgetsAnswers(t *testing.T) {
 			wantVerdict(t, a, VerdictCompared)
 		}
 	}
-	if n := r.machine.kept.answers; n != 1 {
+	if n := r.machine.sessionTotals.answers; n != 1 {
 		t.Errorf("%d answers are kept", n)
 	}
 }
@@ -193,20 +193,20 @@ func TestAParticipantForgetsAnswers(t *testing.T) {
 // lock in the other group must not stay until the session ends.
 func TestAFullSessionReleasesLocks(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	var all []Command
+	var commands []Command
 	for seq := uint64(2); seq < sessionAnswersMax+2; seq++ {
-		all = append(all, numbered(0, alice, seq, 1, get("a")))
+		commands = append(commands, numbered(0, alice, seq, 1, get("a")))
 	}
-	r.apply(t, newEntry(epoch, all...))
+	r.apply(t, newEntry(epoch, commands...))
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1<<20, 1, get("a"))), CodeBusy)
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 1<<20)}), VerdictAborted)
-	all = nil
+	commands = nil
 	for seq := range uint64(sessionAnswersMax + 10) {
-		all = append(all, &AskVerdict{Home: step(0, 1<<21+seq)})
+		commands = append(commands, &AskVerdict{Home: step(0, 1<<21+seq)})
 	}
-	answers := r.apply(t, newEntry(epoch, all...))
+	answers := r.apply(t, newEntry(epoch, commands...))
 	// Closed numbers have a limit too.
-	wantCode(t, answers[len(all)-1], CodeBusy)
+	wantCode(t, answers[len(commands)-1], CodeBusy)
 }
 
 // TestLimitsOfTransactions checks that invalid or oversized steps are refused before they lock anything.
@@ -261,9 +261,9 @@ func TestAGroupIsFullOfTransactions(t *testing.T) {
 	wantVerdict(t, r.applyOne(t, epoch, decideIn(3, part(0, put("b", "")))), VerdictCompared)
 	r.machine.txns.decisionBytes += decisionBytesMax
 	wantCode(t, r.applyOne(t, epoch, decideIn(4, part(0, put("b", "")))), CodeBusy)
-	alone := decideIn(4, part(0, put("b", "")))
-	alone.Participants = nil
-	wantVerdict(t, r.applyOne(t, epoch, alone), VerdictCompared)
+	withoutParticipants := decideIn(4, part(0, put("b", "")))
+	withoutParticipants.Participants = nil
+	wantVerdict(t, r.applyOne(t, epoch, withoutParticipants), VerdictCompared)
 }
 
 // TestANumberIsClosedWithoutRoom fills a group with sessions that hold locks. The group has no room for another

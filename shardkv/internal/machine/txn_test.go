@@ -14,7 +14,7 @@ func step(shard shardmap.ShardID, seq uint64) TxnNumber {
 
 func session(seq uint64) Session { return Session{ID: alice, Seq: seq, Lowest: 1} }
 
-// prepareIn returns a Prepare for shards of one group. The last part's shard numbers the step.
+// prepareIn returns a Prepare for shards of one group. The step's sequence number is recorded in the last part's shard.
 func prepareIn(seq uint64, home TxnNumber, parts ...TxnPart) *Prepare {
 	return &Prepare{Shard: parts[len(parts)-1].Shard, Session: session(seq), Home: home, Parts: parts}
 }
@@ -56,16 +56,16 @@ func TestPrepareTellsHowLargeItsResultsCanBe(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
 	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
-	getdel, head := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultHead())
+	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultHead())
 	for seq, c := range []struct {
 		want  uint64
 		parts []TxnPart
 	}{
 		{0, []TxnPart{part(0, put("a", "1"))}},
-		{head + head, []TxnPart{part(0, put("a", "1"), del("c"))}},
-		{1000 + head, []TxnPart{part(0, getdel)}},
-		{1300 + 2*head, []TxnPart{part(0, getdel), part(1, get("b"))}},
-		{2000 + 2*head, []TxnPart{{Shard: 0, Ops: []Op{get("a")}, Otherwise: []Op{get("a"), get("a")}}}},
+		{resultOverhead + resultOverhead, []TxnPart{part(0, put("a", "1"), del("c"))}},
+		{1000 + resultOverhead, []TxnPart{part(0, getdel)}},
+		{1300 + 2*resultOverhead, []TxnPart{part(0, getdel), part(1, get("b"))}},
+		{2000 + 2*resultOverhead, []TxnPart{{Shard: 0, Ops: []Op{get("a")}, Otherwise: []Op{get("a"), get("a")}}}},
 	} {
 		prepare := prepareIn(uint64(seq+1), step(9, uint64(seq+1)), c.parts...)
 		for range 2 {

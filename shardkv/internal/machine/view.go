@@ -44,7 +44,7 @@ type shardView struct {
 	// key is the buffer that storeKey reuses.
 	key []byte
 
-	// room, if not nil, is asked before a large string is read.
+	// room, if not nil, decides whether there is memory for a large string before it is read.
 	room Room
 	// resultBytes is the size of the query's results so far.
 	resultBytes int
@@ -121,8 +121,8 @@ func (s *Span) pageKeys() uint64 {
 // expires.
 func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
 	p := page{view: v, span: s, limit: s.pageKeys()}
-	for _, keys := range v.visibleRanges(s) {
-		it := v.iter(keys.lo, keys.hi)
+	for _, keyRange := range v.visibleRanges(s) {
+		it := v.iter(keyRange.lo, keyRange.hi)
 		for ok := it.First(); ok && !p.full; ok = it.Next() {
 			if err := p.add(it.Key()[spaceBytes:], it.Value()); err != nil {
 				it.Close()
@@ -181,17 +181,17 @@ func (p *page) add(key, stored []byte) error {
 	if p.span.CountOnly {
 		return nil
 	}
-	found := Pair{Key: append([]byte(nil), key...), Record: Record{Version: r.Version, Type: r.Type, Expires: r.Expires}}
+	pair := Pair{Key: append([]byte(nil), key...), Record: Record{Version: r.Version, Type: r.Type, Expires: r.Expires}}
 	if !p.span.KeysOnly {
-		text, err := p.view.loadForListing(key, r)
+		loaded, err := p.view.loadForListing(key, r)
 		if err != nil {
 			return err
 		}
-		found.Type = text.Type
-		found.Value = append([]byte(nil), text.Text()...)
+		pair.Type = loaded.Type
+		pair.Value = append([]byte(nil), loaded.Text()...)
 	}
 	p.bytes += size
-	p.Pairs = append(p.Pairs, found)
+	p.Pairs = append(p.Pairs, pair)
 	return nil
 }
 

@@ -38,7 +38,7 @@ func (l Limits) WatermarksMax() int { return max(l.sessionsMax()/16, 2) }
 
 // Crowded reports whether the group has so many sessions that the leader should compact them.
 func (m *Machine) Crowded() bool {
-	return m.state.Level >= protocol.Level4 && m.kept.sessions >= m.Limits.sessionsMax()/2
+	return m.state.Level >= protocol.Level4 && m.sessionTotals.sessions >= m.Limits.sessionsMax()/2
 }
 
 func watermarkKey(id SessionID) []byte { return id.append([]byte{kindWatermark}) }
@@ -58,23 +58,23 @@ func (m *Machine) applyFold(b *statestore.Batch, c *Fold) (*Answer, error) {
 	if m.state.Level < protocol.Level4 {
 		return refused("the group has not got the feature level for folding sessions"), nil
 	}
-	var from []*Shard
-	answers := 0
+	var covered []*Shard
+	answerCount := 0
 	for _, sh := range m.order {
-		if s := sh.sessions.get(c.ID); s != nil && sh.mayCompact() && s.coveredBy(c.Watermark) && answers < foldAnswersMax {
-			from = append(from, sh)
-			answers += len(s.answers())
+		if s := sh.sessions.get(c.ID); s != nil && sh.mayCompact() && s.coveredBy(c.Watermark) && answerCount < foldAnswersMax {
+			covered = append(covered, sh)
+			answerCount += len(s.answers())
 		}
 	}
 	// A new watermark takes space too, so it must replace the session in at least two shards.
-	least := 2
+	shardsMin := 2
 	if m.watermarks[c.ID] != 0 {
-		least = 1
+		shardsMin = 1
 	}
-	if len(from) < least || !m.raiseWatermark(b, c.ID, c.Watermark) {
+	if len(covered) < shardsMin || !m.raiseWatermark(b, c.ID, c.Watermark) {
 		return new(Answer), nil
 	}
-	for _, sh := range from {
+	for _, sh := range covered {
 		if err := m.compactSession(b, sh, c.ID); err != nil {
 			return nil, err
 		}
@@ -96,7 +96,7 @@ func (t *sessions) dropRemoved() {
 	}
 	t.ends = t.ends[:0]
 	for id, s := range t.byID {
-		if !s.aside {
+		if !s.offHeap {
 			t.ends = append(t.ends, id)
 		}
 	}
@@ -105,46 +105,46 @@ func (t *sessions) dropRemoved() {
 
 // raiseWatermark stores a watermark, unless the session has a higher one. If there is no room, the oldest watermarks
 // end early. It returns false if all are too young for that.
-func (m *Machine) raiseWatermark(b *statestore.Batch, id SessionID, to uint64) bool {
-	was := m.watermarks[id]
+func (m *Machine) raiseWatermark(b *statestore.Batch, id SessionID, watermark uint64) bool {
+	previous := m.watermarks[id]
 	limit := m.Limits.WatermarksMax()
-	if was == 0 && len(m.watermarks) >= limit {
+	if previous == 0 && len(m.watermarks) >= limit {
 		m.endWatermarks(b, m.state.Time-m.Limits.sessionAgeMinMs()-1, 1+limit/16)
 		if len(m.watermarks) >= limit {
 			return false
 		}
 	}
-	if to > was {
-		m.watermarks[id] = to
-		m.ends = min(m.ends, id.endsAt())
-		b.Set(watermarkKey(id), binary.AppendUvarint(nil, to))
+	if watermark > previous {
+		m.watermarks[id] = watermark
+		m.nextSessionEnd = min(m.nextSessionEnd, id.endsAt())
+		b.Set(watermarkKey(id), binary.AppendUvarint(nil, watermark))
 	}
 	return true
 }
 
-// endWatermarks ends up to limit compacted sessions that were born at or before born, oldest first. It marks them as
-// ended in all served shards, because they may have written to any. Handed-off shards have their own copy of the
-// watermarks.
-func (m *Machine) endWatermarks(b *statestore.Batch, born int64, limit int) {
-	var over []SessionID
+// endWatermarks ends up to limit compacted sessions that were born at or before birthMax, oldest first. It marks them
+// as ended in all served shards, because they may have written to any shard. Handed-off shards have their own copy of
+// the watermarks.
+func (m *Machine) endWatermarks(b *statestore.Batch, birthMax int64, limit int) {
+	var ending []SessionID
 	for id := range m.watermarks {
-		if id.Birth <= born {
-			over = append(over, id)
+		if id.Birth <= birthMax {
+			ending = append(ending, id)
 		}
 	}
-	if len(over) == 0 {
+	if len(ending) == 0 {
 		return
 	}
-	slices.SortFunc(over, SessionID.Compare)
-	over = over[:min(len(over), limit)]
-	for _, id := range over {
+	slices.SortFunc(ending, SessionID.Compare)
+	ending = ending[:min(len(ending), limit)]
+	for _, id := range ending {
 		delete(m.watermarks, id)
 		b.Delete(watermarkKey(id))
 	}
-	last := over[len(over)-1].Birth
+	latestBirth := ending[len(ending)-1].Birth
 	for _, sh := range m.order {
-		if sh.State.Serves() && sh.Ended <= last {
-			m.endedThrough(sh, last)
+		if sh.State.Serves() && sh.Ended <= latestBirth {
+			m.endedThrough(sh, latestBirth)
 		}
 	}
 }
@@ -155,8 +155,8 @@ func (m *Machine) endWatermarks(b *statestore.Batch, born int64, limit int) {
 func (m *Machine) openNew(b *statestore.Batch, sh *Shard, id SessionID) (*sessionState, error) {
 	s := sh.sessions.open(id)
 	m.noteEnd(sh)
-	if mark := m.watermarks[id]; mark != 0 {
-		return s, m.record(b, s, number{shard: sh, id: id, seq: mark, lowest: mark}, closed(watermarkAnswer))
+	if watermark := m.watermarks[id]; watermark != 0 {
+		return s, m.record(b, s, number{shard: sh, id: id, seq: watermark, lowest: watermark}, closedAnswer(watermarkAnswer))
 	}
 	return s, nil
 }
@@ -180,17 +180,17 @@ func (m *Machine) compactAfterMove(b *statestore.Batch, sh *Shard) error {
 	if m.state.Level < protocol.Level4 || !sh.mayCompact() {
 		return nil
 	}
-	room := true
+	hasRoom := true
 	for _, id := range slices.SortedFunc(maps.Keys(sh.sessions.byID), SessionID.Compare) {
-		mark, err := m.onlyWatermark(b, sh, id)
+		watermark, err := m.onlyWatermark(b, sh, id)
 		if err != nil {
 			return err
 		}
-		if mark == 0 || !room && m.watermarks[id] == 0 {
+		if watermark == 0 || !hasRoom && m.watermarks[id] == 0 {
 			continue
 		}
-		if !m.raiseWatermark(b, id, mark) {
-			room = false
+		if !m.raiseWatermark(b, id, watermark) {
+			hasRoom = false
 		} else if err := m.compactSession(b, sh, id); err != nil {
 			return err
 		}
@@ -202,31 +202,31 @@ func (m *Machine) compactAfterMove(b *statestore.Batch, sh *Shard) error {
 // returns 0.
 func (m *Machine) onlyWatermark(b *statestore.Batch, sh *Shard, id SessionID) (uint64, error) {
 	s := sh.sessions.get(id)
-	head := s.bytes - len(watermarkAnswer)
-	if len(s.answers()) != 1 || s.pins > 0 || head < 0 || head > answerHeadMax {
+	headBytes := s.bytes - len(watermarkAnswer)
+	if len(s.answers()) != 1 || s.pins > 0 || headBytes < 0 || headBytes > answerHeadMax {
 		// The session cannot be just a watermark, so there is no need to read the store.
 		return 0, nil
 	}
-	k := s.answers()[0]
-	a, err := m.recorded(b, number{shard: sh, id: id, seq: k.seq}, k)
+	kept := s.answers()[0]
+	a, err := m.recordedAnswer(b, number{shard: sh, id: id, seq: kept.seq}, kept)
 	if err != nil || a.Message != watermarkAnswer {
 		return 0, err
 	}
-	return k.seq, nil
+	return kept.seq, nil
 }
 
 func (m *Machine) restoreWatermarks(view *statestore.View) error {
 	clear(m.watermarks)
 	it := view.NewIter([]byte{kindWatermark}, []byte{kindWatermark + 1})
 	for ok := it.First(); ok; ok = it.Next() {
-		mark, n := binary.Uvarint(it.Value())
-		if len(it.Key()) != kindBytes+clientBytes || n != len(it.Value()) || mark == 0 {
+		watermark, n := binary.Uvarint(it.Value())
+		if len(it.Key()) != kindBytes+sessionIDBytes || n != len(it.Value()) || watermark == 0 {
 			it.Close()
 			return errMalformed
 		}
 		id := sessionOf(it.Key()[kindBytes:])
-		m.watermarks[id] = mark
-		m.ends = min(m.ends, id.endsAt())
+		m.watermarks[id] = watermark
+		m.nextSessionEnd = min(m.nextSessionEnd, id.endsAt())
 	}
 	return it.Close()
 }

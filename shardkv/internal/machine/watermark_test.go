@@ -19,22 +19,23 @@ func newRigWithShards(t fataler, shards ...shardmap.ShardID) *rig {
 	return r
 }
 
-// incrEach writes to shards with the numbers 2, 4 and so on, and returns the next watermark.
-func (r *rig) incrEach(t *testing.T, at int64, id SessionID, shards ...shardmap.ShardID) uint64 {
+// incrEach writes once to each shard, with the sequence numbers 2, 4 and so on. It returns a watermark that
+// covers these writes.
+func (r *rig) incrEach(t *testing.T, stamp int64, id SessionID, shards ...shardmap.ShardID) uint64 {
 	t.Helper()
 	for i, shard := range shards {
 		seq := uint64(2 + 2*i)
-		wantCode(t, r.applyOne(t, at, numbered(shard, id, seq, seq, incr("k", 1))), CodeOK)
+		wantCode(t, r.applyOne(t, stamp, numbered(shard, id, seq, seq, incr("k", 1))), CodeOK)
 	}
 	return uint64(1 + 2*len(shards))
 }
 
 // moveTo moves movedShard to another rig, from start to finish.
-func (r *rig) moveTo(t fataler, to *rig, generation uint64, stamp int64) {
-	x := &migration{from: r, to: to, stamp: stamp}
+func (r *rig) moveTo(t fataler, target *rig, generation uint64, stamp int64) {
+	x := &migration{from: r, to: target, stamp: stamp}
 	x.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(generation), Generation: generation, Attempt: 1}
-	x.must(to, t, MoveBeginImport, nil)
-	x.must(r, t, MoveBeginExport, nil)
+	x.mustApplyStep(target, t, MoveBeginImport, nil)
+	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	x.handOver(t, 1<<20)
 	x.finish(t)
 }
@@ -47,17 +48,17 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 	a.moveTo(t, b, 1, epoch)
 	for shard, r := range []*rig{b, a} {
 		r.restart(t)
-		if m := r.machine; m.kept != (tally{}) || len(m.watermarks) != 1 || m.Writes(shardmap.ShardID(shard)) != 1 {
-			t.Errorf("%+v is kept, and the watermarks %v", m.kept, m.watermarks)
+		if m := r.machine; m.sessionTotals != (tally{}) || len(m.watermarks) != 1 || m.Writes(shardmap.ShardID(shard)) != 1 {
+			t.Errorf("%+v is kept, and the watermarks %v", m.sessionTotals, m.watermarks)
 		}
-		again := numbered(shardmap.ShardID(shard), id, uint64(2+2*shard), 1, incr("k", 1))
-		wantCode(t, r.applyOne(t, epoch, again), CodeInvalid)
+		retry := numbered(shardmap.ShardID(shard), id, uint64(2+2*shard), 1, incr("k", 1))
+		wantCode(t, r.applyOne(t, epoch, retry), CodeInvalid)
 		r.applyOne(t, epoch, &EndSessions{Over: r.machine.NextOver()})
 		r.restart(t)
 		if len(r.machine.watermarks) != 0 || r.machine.NextOver() != math.MaxInt64 {
 			t.Errorf("the watermarks %v have not ended", r.machine.watermarks)
 		}
-		wantCode(t, r.applyOne(t, epoch, again), CodeSessionExpired)
+		wantCode(t, r.applyOne(t, epoch, retry), CodeSessionExpired)
 	}
 }
 
@@ -99,12 +100,12 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 	var kept [2]tally
 	for i := range kept {
 		r := newRigWithShards(t, shards...)
-		mark := r.incrEach(t, epoch, id, shards...)
+		watermark := r.incrEach(t, epoch, id, shards...)
 		for _, sh := range r.machine.order {
-			sh.sessions.get(id).used = max(1, i*pointDeletesMax)
+			sh.sessions.get(id).slotCount = max(1, i*pointDeletesMax)
 		}
-		r.applyOne(t, epoch, &Fold{id, mark})
-		kept[i] = r.machine.kept
+		r.applyOne(t, epoch, &Fold{id, watermark})
+		kept[i] = r.machine.sessionTotals
 	}
 	if kept[0] != kept[1] {
 		t.Errorf("the replicas keep %+v", kept)
@@ -114,17 +115,17 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	r := newRigWithShards(t, 0, 1)
 	r.machine.Limits.Sessions = 32
-	fold := func(client uint64, at int64) {
-		id := SessionID{Client: client, Birth: at}
-		r.applyOne(t, at, &Fold{id, r.incrEach(t, at, id, 0, 1)})
+	fold := func(client uint64, stamp int64) {
+		id := SessionID{Client: client, Birth: stamp}
+		r.applyOne(t, stamp, &Fold{id, r.incrEach(t, stamp, id, 0, 1)})
 	}
 	fold(1, epoch)
 	fold(2, epoch+1)
 	fold(3, epoch+2) // The other sessions are too young to be ended.
 	later := epoch + 2*sessionAgeMin.Milliseconds()
 	fold(4, later)
-	if m := r.machine; len(m.watermarks) != 2 || m.kept.sessions != 2 {
-		t.Errorf("%+v is kept, and the watermarks %v", m.kept, m.watermarks)
+	if m := r.machine; len(m.watermarks) != 2 || m.sessionTotals.sessions != 2 {
+		t.Errorf("%+v is kept, and the watermarks %v", m.sessionTotals, m.watermarks)
 	}
 	for i, want := range []Code{CodeSessionExpired, CodeInvalid, CodeOK} {
 		id := SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)}
@@ -140,8 +141,8 @@ func TestFoldingNeedsItsLevel(t *testing.T) {
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level3})
 	r.machine.Limits.Sessions = 2
 	wantCode(t, r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
-	if r.machine.Crowded() || r.machine.kept.sessions != 2 {
-		t.Errorf("%+v is kept", r.machine.kept)
+	if r.machine.Crowded() || r.machine.sessionTotals.sessions != 2 {
+		t.Errorf("%+v is kept", r.machine.sessionTotals)
 	}
 }
 
@@ -161,16 +162,16 @@ type compactionWorld struct {
 }
 
 type compactionClient struct {
-	id   SessionID
-	last uint64
-	open []*compactionWrite
+	id      SessionID
+	lastSeq uint64
+	pending []*compactionWrite
 }
 
 type compactionWrite struct {
 	*Write
 	client *compactionClient
-	// locks is true if the write is sent as a transaction step.
-	locks bool
+	// asTransaction is true if the write is sent as a transaction step.
+	asTransaction bool
 }
 
 // TestFoldedWritesTakeEffectOnce checks that writes of compacted sessions take effect only once, and that a client that
@@ -198,74 +199,74 @@ func TestFoldedWritesTakeEffectOnce(t *testing.T) {
 
 func (w *compactionWorld) step() {
 	c, r := &w.clients[w.IntN(len(w.clients))], w.groups[w.IntN(2)]
-	switch what := w.IntN(20); {
-	case what < 5:
+	switch choice := w.IntN(20); {
+	case choice < 5:
 		w.begin(c)
-	case what < 11 && len(c.open) > 0:
+	case choice < 11 && len(c.pending) > 0:
 		// The client receives an answer.
-		i := w.IntN(len(c.open))
-		w.deliver(c.open[i], true)
-		c.open = slices.Delete(c.open, i, i+1)
-	case what < 14 && len(w.sent) > 0:
+		i := w.IntN(len(c.pending))
+		w.deliver(c.pending[i], true)
+		c.pending = slices.Delete(c.pending, i, i+1)
+	case choice < 14 && len(w.sent) > 0:
 		w.deliver(w.sent[max(0, len(w.sent)-1-w.IntN(20))], false)
-	case what < 17:
-		mark := c.last + 1
-		if len(c.open) > 0 {
-			mark = c.open[0].Session.Seq - 1
+	case choice < 17:
+		watermark := c.lastSeq + 1
+		if len(c.pending) > 0 {
+			watermark = c.pending[0].Session.Seq - 1
 		}
-		w.folds = append(w.folds, &Fold{c.id, mark})
+		w.folds = append(w.folds, &Fold{c.id, watermark})
 		r.applyOne(w, epoch, w.folds[max(0, len(w.folds)-1-w.IntN(3))])
-	case what < 19:
+	case choice < 19:
 		w.advanceMove()
 	default:
-		was := fmt.Sprint(r.machine.kept, r.machine.watermarks)
+		before := fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks)
 		r.restart(w)
-		if fmt.Sprint(r.machine.kept, r.machine.watermarks) != was {
-			w.Errorf("%s was kept, and after a restart %v %v", was, r.machine.kept, r.machine.watermarks)
+		if fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks) != before {
+			w.Errorf("%s was kept, and after a restart %v %v", before, r.machine.sessionTotals, r.machine.watermarks)
 		}
 	}
 	r.checkTally(w)
 }
 
 func (w *compactionWorld) begin(c *compactionClient) {
-	c.last += 2
-	shard, lowest := shardmap.ShardID(max(0, w.IntN(7)-2)), c.last
-	if i := slices.IndexFunc(c.open, func(o *compactionWrite) bool { return o.Shard == shard }); i >= 0 {
-		lowest = c.open[i].Session.Seq
+	c.lastSeq += 2
+	shard, lowest := shardmap.ShardID(max(0, w.IntN(7)-2)), c.lastSeq
+	if i := slices.IndexFunc(c.pending, func(o *compactionWrite) bool { return o.Shard == shard }); i >= 0 {
+		lowest = c.pending[i].Session.Seq
 	}
-	write := numbered(shard, c.id, c.last, lowest, incr(fmt.Sprint(c.id.Client, " ", c.last), 1))
-	next := &compactionWrite{Write: write, client: c, locks: shard != movedShard && w.IntN(3) == 0}
-	c.open = append(c.open, next)
+	write := numbered(shard, c.id, c.lastSeq, lowest, incr(fmt.Sprint(c.id.Client, " ", c.lastSeq), 1))
+	next := &compactionWrite{Write: write, client: c, asTransaction: shard != movedShard && w.IntN(3) == 0}
+	c.pending = append(c.pending, next)
 	w.sent = append(w.sent, next)
 }
 
-// deliver applies a write. heard is true if the client receives the answer. A transaction step stays prepared until
-// then.
-func (w *compactionWorld) deliver(write *compactionWrite, heard bool) {
+// deliver applies a write. answerArrives is true if the client receives the answer. A transaction step stays prepared
+// until then.
+func (w *compactionWorld) deliver(write *compactionWrite, answerArrives bool) {
 	r := w.groups[write.Shard/3]
 	if write.Shard == movedShard {
 		r = w.groups[w.owner]
 	}
 	var a *Answer
-	if !write.locks {
+	if !write.asTransaction {
 		a = r.applyOne(w, epoch, write.Write)
 	} else {
 		parts := []TxnPart{{Shard: write.Shard, Ops: write.Ops}}
 		a = r.applyOne(w, epoch, &Prepare{Shard: write.Shard, Session: write.Session, Parts: parts})
-		if heard {
-			at := TxnNumber{Shard: write.Shard, ID: write.Session.ID, Seq: write.Session.Seq}
-			a = r.applyOne(w, epoch, &Resolve{Number: at, Verdict: VerdictCompared})
+		if answerArrives {
+			number := TxnNumber{Shard: write.Shard, ID: write.Session.ID, Seq: write.Session.Seq}
+			a = r.applyOne(w, epoch, &Resolve{Number: number, Verdict: VerdictCompared})
 		}
 	}
-	waited := slices.Contains(write.client.open, write)
+	isPending := slices.Contains(write.client.pending, write)
 	switch {
-	case waited && a.Refused != CodeOK, heard && len(a.Results) != 1:
-	case !waited && a.Refused == CodeOK && !a.Replayed:
+	case isPending && a.Refused != CodeOK, answerArrives && len(a.Results) != 1:
+	case !isPending && a.Refused == CodeOK && !a.Replayed:
 	case len(a.Results) == 1 && a.Results[0].Number != 1:
 	default:
 		return
 	}
-	w.Errorf("%+v in shard %d got %+v; the client waits: %v", write.Session, write.Shard, a, waited)
+	w.Errorf("%+v in shard %d got %+v; the client waits: %v", write.Session, write.Shard, a, isPending)
 }
 
 // advanceMove advances the current move by one step, or starts a new move.
@@ -277,14 +278,14 @@ func (w *compactionWorld) advanceMove() {
 		generation := from.machine.shards[movedShard].Generation
 		w.move = &migration{from: from, to: to, stamp: epoch}
 		w.move.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(w.moves), Generation: generation, Attempt: 1}
-		w.move.must(to, w, MoveBeginImport, nil)
-		w.move.must(from, w, MoveBeginExport, nil)
+		w.move.mustApplyStep(to, w, MoveBeginImport, nil)
+		w.move.mustApplyStep(from, w, MoveBeginExport, nil)
 	case from == x.to:
 		x.finish(w)
 		w.move = nil
 	case w.IntN(8) == 0:
-		x.must(from, w, MoveCancelExport, nil)
-		x.must(to, w, MoveDropImport, nil)
+		x.mustApplyStep(from, w, MoveCancelExport, nil)
+		x.mustApplyStep(to, w, MoveDropImport, nil)
 		w.move = nil
 	case x.pull(w, 200) || w.IntN(2) == 0:
 		x.handOver(w, 200)
