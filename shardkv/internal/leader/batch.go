@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Programs run in batches. A batch is one log command.
+// Programs run in batches. A program is a list of Redis commands that run together, and a batch is one log command.
 //
 // Programs that declare the same keys run in one batch, one after another, in the order of arrival. Later ones wait
 // until the batch is committed, and then run together. So all programs that wait for a hot key share one log write, and
@@ -22,9 +22,9 @@ import (
 
 // Limits of a batch.
 const (
-	programsAtOnce = limits.EntryProgramsMax
-	// programBytesAtOnce may be exceeded by a batch with a single program.
-	programBytesAtOnce = 1 << 20
+	batchProgramsMax = limits.EntryProgramsMax
+	// batchBytesMax may be exceeded by a batch with a single program.
+	batchBytesMax = 1 << 20
 )
 
 // programs tracks the running and queued programs of a group.
@@ -32,8 +32,8 @@ type programs struct {
 	keys table
 	// homes remembers which other groups have recently run programs on this group's keys.
 	homes shardmap.Homes
-	// lengthy is the number of batches in flight that have Batch.lengthy set.
-	lengthy int
+	// lengthyBatches is the number of batches in flight that have Batch.lengthy set.
+	lengthyBatches int
 	// lengthyMayWait is true from when a lengthy program enters a queue until all queues are empty.
 	lengthyMayWait bool
 }
@@ -74,7 +74,7 @@ func (g *Group) add(b *Batch, r *Request) {
 	p.hasRun = p.claim.Swap(unclaimed) == begun || p.hasRun
 	if p.isLengthy() && !b.lengthy {
 		b.lengthy = true
-		g.programs.lengthy++
+		g.programs.lengthyBatches++
 	}
 	b.Programs = append(b.Programs, p)
 	if len(b.Programs) == 1 {
@@ -82,12 +82,13 @@ func (g *Group) add(b *Batch, r *Request) {
 	}
 }
 
-// ofFrames keeps frames and other programs in different batches, because they take effect in different ways.
-const ofFrames locks.Class = 1
+// frameClass keeps frames and other programs in different batches, because they take effect in different ways.
+const frameClass locks.Class = 1
 
 // queue requests the locks on a program's declared keys. The program gets a new batch, or joins one that has room. If
-// again is true, the program is a retry: it keeps its position in the queue, and is accepted even if the queue is full.
-func (g *Group) queue(r *Request, again bool) {
+// isRetry is true, the program is a retry: it keeps its position in the queue, and is accepted even if the queue is
+// full.
+func (g *Group) queue(r *Request, isRetry bool) {
 	p := r.Program
 	b := newBatch()
 	if p.waiter == nil {
@@ -105,14 +106,14 @@ func (g *Group) queue(r *Request, again bool) {
 	w.Keys = locks.SortUnique(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
 	if p.IsFrame() {
-		w.Class = ofFrames
-		b.holder.Class = ofFrames
+		w.Class = frameClass
+		b.holder.Class = frameClass
 	}
 	if !p.Alone {
-		b.holder.Vacancies = programsAtOnce - 1
-		b.holder.VacantBytes = programBytesAtOnce - r.Bytes
+		b.holder.Vacancies = batchProgramsMax - 1
+		b.holder.VacantBytes = batchBytesMax - r.Bytes
 	}
-	switch outcome, _ := g.programs.keys.Enter(&w.queued, again || hasRoom(&g.programs.keys, w)); outcome {
+	switch outcome, _ := g.programs.keys.Enter(&w.queued, isRetry || hasRoom(&g.programs.keys, w)); outcome {
 	case locks.Admitted:
 		g.add(w.Locks.Owner.batch, r)
 		w.Locks.Vacancies = 0
@@ -138,8 +139,8 @@ func (g *Group) startBatches(admitted []*queued) {
 	}
 }
 
-// Extend locks another key for a running batch. It returns false if another batch holds the key. Pages need no lock,
-// because the lock on their collection's key covers them.
+// Extend locks another key for a running batch. It returns false if another batch holds the key. The pages of a large
+// collection need no lock, because the lock on their collection's key covers them.
 func (g *Group) Extend(b *Batch, key []byte) bool {
 	return keyname.IsPage(key) || g.programs.keys.Extend(&b.holder, locks.Key{Name: string(key)})
 }
@@ -165,8 +166,8 @@ const (
 	Suspended
 )
 
-func (g *Group) interrupted(b *Batch, all []Unfinished) {
-	for _, u := range all {
+func (g *Group) onInterrupted(b *Batch, unfinished []Unfinished) {
+	for _, u := range unfinished {
 		switch r := u.Program.Request; {
 		case r.state == answered:
 		case u.Why == Suspended:
@@ -179,8 +180,8 @@ func (g *Group) interrupted(b *Batch, all []Unfinished) {
 	}
 }
 
-// ran proposes the entry of a batch that has run, or ends the batch if there is nothing to propose.
-func (g *Group) ran(in Ran) {
+// onRan proposes the entry of a batch that has run, or ends the batch if there is nothing to propose.
+func (g *Group) onRan(in Ran) {
 	b := in.Batch
 	b.entry = in.Entry
 	for _, p := range b.Done {
@@ -215,7 +216,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	refused := a.Refused != machine.CodeOK || a.Replayed
 	first := b.Done[0].Request
 	conflict := !refused && !a.Compared
-	switch several := len(b.Done) > 1; {
+	switch hasSeveral := len(b.Done) > 1; {
 	case a.Locked:
 		keys := new(waiter).addKeys(b.entry.Parts).Keys
 		for _, p := range b.Done {
@@ -227,7 +228,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	case a.NoSpace && b.urgentRetry != nil:
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
 		b.urgentRetry = nil
-	case a.Split || refused && several:
+	case a.Split || refused && hasSeveral:
 		// The refusal may concern only one of the programs.
 		g.retrySeparately(b)
 	case a.Refused == machine.CodeMoved && a.Shard != first.Shard:
@@ -249,7 +250,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 }
 
 // noteConflict records that a concurrent write has changed a key that the batch read. It adds the keys that were read
-// to each program's declared keys, so that a fence can protect them.
+// to each program's declared keys, so that a fence can hold back other writes to them.
 func (b *Batch) noteConflict() {
 	for _, p := range b.Done {
 		p.Tries++
@@ -265,8 +266,8 @@ func (g *Group) onRemoteConflict(b *Batch) {
 	b.noteConflict()
 	b.checksInFlight = len(b.Done)
 	for _, p := range b.Done {
-		// Isolate a program that keeps failing. The batch may contain both it and its retry, which can never commit
-		// together.
+		// Isolate a program that keeps failing. The batch may contain both the program and the client's retry of it,
+		// which can never commit together.
 		p.Alone = p.Alone || p.Tries > triesMax
 		g.checkDuplicate(&duplicateCheck{request: p.Request, batch: b})
 	}
@@ -274,19 +275,19 @@ func (g *Group) onRemoteConflict(b *Batch) {
 
 // succeeded answers the programs of a batch that has taken effect.
 func (g *Group) succeeded(b *Batch) {
-	publishes := false
+	hasMessages := false
 	for _, p := range b.Done {
 		switch r := p.Request; {
 		case p.Refused():
 			// Before refusing the program, check whether an earlier attempt has taken effect.
-			g.checkDuplicate(&duplicateCheck{request: r, otherwise: Answer{Request: r, Result: p.Answer, Ran: true}})
+			g.checkDuplicate(&duplicateCheck{request: r, fallback: Answer{Request: r, Result: p.Answer, Ran: true}})
 		case p.Publishes:
-			publishes = true
+			hasMessages = true
 		default:
 			g.answerRun(r)
 		}
 	}
-	if publishes {
+	if hasMessages {
 		// The batch keeps its locks until the input Sent, so that messages about a key stay in order.
 		g.out.Publish = append(g.out.Publish, b)
 		return
@@ -332,7 +333,7 @@ func (g *Group) endBatch(b *Batch) {
 		g.queue(p.Request, true)
 	}
 	if b.lengthy {
-		g.programs.lengthy--
+		g.programs.lengthyBatches--
 	}
 	g.out.Ended = append(g.out.Ended, b)
 	g.startBatches(g.programs.keys.Release(&b.holder))

@@ -16,12 +16,12 @@ func (r *Request) decoded(command machine.Command) machine.Command {
 	return command
 }
 
-// partsOf returns the per-shard parts of a command. one is a buffer for the single part of a Write.
-func partsOf(command machine.Command, one *[1]machine.TxnPart) []machine.TxnPart {
+// partsOf returns the per-shard parts of a command. buf is the memory for the single part of a Write.
+func partsOf(command machine.Command, buf *[1]machine.TxnPart) []machine.TxnPart {
 	switch c := command.(type) {
 	case *machine.Write:
-		one[0] = machine.TxnPart{Shard: c.Shard, Compares: c.Compares, Ops: c.Ops, Otherwise: c.Otherwise}
-		return one[:]
+		buf[0] = machine.TxnPart{Shard: c.Shard, Compares: c.Compares, Ops: c.Ops, Otherwise: c.Otherwise}
+		return buf[:]
 	case *machine.Prepare:
 		return c.Parts
 	case *machine.Decide:
@@ -35,8 +35,8 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 	if r.IfHeld == Skip {
 		g.skipWrites(r)
 	}
-	var one [1]machine.TxnPart
-	if parts := partsOf(r.decoded(command), &one); g.now.Leads && g.isAnyHeld(parts) {
+	var buf [1]machine.TxnPart
+	if parts := partsOf(r.decoded(command), &buf); g.now.Leads && g.isAnyHeld(parts) {
 		r.waiter = newWaiter(r, r.mode).addKeys(parts)
 		g.enter(r)
 		return
@@ -44,26 +44,28 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 	g.commit(r)
 }
 
-// During a hand-off, clients wait from the source's last answer to the target's first one. To keep this short, HandOff
-// is proposed right after other requests for the shard, and their answers already name the new group. Clients that
-// write while HandOff is being decided get the same answer. So their next requests wait at the target when it proposes
-// Activate, and are committed together with it.
+// A hand-off is the entry with which the source group of a move stops serving the shard. Clients wait from the source's
+// last answer to the target's first one. To keep this pause short, HandOff is proposed right after other requests for
+// the shard, and their answers already name the new group. Clients that write while HandOff is being decided are
+// redirected too. So their next requests are already waiting at the target when it proposes Activate, and are committed
+// together with it.
 
 // commit proposes the command of a request, unless it is a write to a shard that is handed off.
 //
 // The state machine would refuse such a write anyway, so it is refused without a log entry. This is safe while HandOff
 // is in flight, and afterwards as long as the shard has not come back. A node that has been the leader since HandOff
-// would know if it had. A new leader may not have applied all entries yet, so it first waits for a read index.
+// would know if the shard had come back. A new leader may not have applied all entries yet, so it first waits for a
+// read index.
 func (g *Group) commit(r *Request) {
-	x, exporting := g.replica.Moves().Exporting(r.Shard)
-	handedOff := exporting && x.Record.State == machine.ShardHandedOff
+	export, exporting := g.replica.Moves().Exporting(r.Shard)
+	handedOff := exporting && export.Record.State == machine.ShardHandedOff
 	leaving := exporting && !handedOff && g.replica.IsLeaving(r.Shard)
 	wouldBeRefused := r.Kind == Write && (handedOff || leaving)
 	switch {
 	case !wouldBeRefused || !g.now.Leads:
 		g.propose(r)
-	case leaving || x.Export.HandedIn == g.now.Term:
-		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, x.Record)})
+	case leaving || export.Export.HandedIn == g.now.Term:
+		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	default:
 		g.confirm(r, true)
 	}
@@ -89,13 +91,13 @@ func (g *Group) confirm(r *Request, lease bool) {
 // confirmed redirects a request, unless its shard has come back.
 func (g *Group) confirmed(r *Request, err error) {
 	state, peer := g.replica.State(r.Shard)
-	x, _ := g.replica.Moves().Exporting(r.Shard)
+	export, _ := g.replica.Moves().Exporting(r.Shard)
 	switch {
 	case r.state == answered:
-	case r.Kind == Write && (err != nil || x.Record.State != machine.ShardHandedOff):
+	case r.Kind == Write && (err != nil || export.Record.State != machine.ShardHandedOff):
 		g.propose(r)
 	case r.Kind == Write:
-		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, x.Record)})
+		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	case err != nil:
 		g.fail(r, err)
 	case state.Serves():
@@ -116,7 +118,7 @@ func (r *Request) applied(g *Group, a *machine.Answer, err error) {
 	}
 	g.abandon(r)
 	if err == nil && r.mode == locks.Decide {
-		g.decided(r, a)
+		g.answerDecide(r, a)
 		return
 	}
 	g.answer(Answer{Request: r, Result: a, Err: err})
@@ -126,19 +128,19 @@ func (r *Request) applied(g *Group, a *machine.Answer, err error) {
 // will resend the operations under new numbers, so no attempt with the old number may take effect later.
 type numberClosing struct {
 	request *Request
-	why     *Refusal
+	refusal *Refusal
 }
 
 // closeAndRefuse refuses a request permanently. If another attempt has taken effect, the request gets that attempt's
 // answer.
-func (g *Group) closeAndRefuse(r *Request, why *Refusal) {
+func (g *Group) closeAndRefuse(r *Request, reason *Refusal) {
 	number := r.number()
 	if number.Seq == 0 {
-		g.fail(r, why)
+		g.fail(r, reason)
 		return
 	}
 	r.state = closing
-	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, why})
+	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, reason})
 }
 
 // number returns the sequence number of a program or of a write to several shards. It is zero for other requests.
@@ -147,7 +149,7 @@ func (r *Request) number() machine.Session {
 	case Run:
 		return r.Program.Session
 	case Write:
-		if c, is := r.decoded(nil).(*machine.Decide); is {
+		if c, ok := r.decoded(nil).(*machine.Decide); ok {
 			return c.Session
 		}
 	}
@@ -160,17 +162,18 @@ func (c *numberClosing) applied(g *Group, a *machine.Answer, err error) {
 	case err != nil:
 		g.fail(r, err)
 	case a.Outcome == machine.OutcomeNotApplied:
-		c.why.Closed = true
-		g.fail(r, c.why)
-	case a.Outcome == machine.OutcomeExpired && c.why.Reason == Apart:
+		c.refusal.Closed = true
+		g.fail(r, c.refusal)
+	case a.Outcome == machine.OutcomeExpired && c.refusal.Reason == Apart:
 		// The client knows whether it has sent an earlier attempt that may have taken effect.
-		g.fail(r, c.why)
+		g.fail(r, c.refusal)
 	case a.Outcome == machine.OutcomeExpired:
-		// The refusal of a duplicate check tells the client a birth time for its next session.
-		g.checkDuplicate(&duplicateCheck{request: r, otherwise: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
+		// The state machine refuses the duplicate check, and its refusal includes a creation time that the client
+		// can use for its next session.
+		g.checkDuplicate(&duplicateCheck{request: r, fallback: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
 	default:
 		// An earlier attempt has taken effect, or the state machine has refused the command.
-		if c.why.Reason == Apart {
+		if c.refusal.Reason == Apart {
 			a.Replayed = a.Outcome == machine.OutcomeApplied
 		}
 		a.Outcome = 0
@@ -182,33 +185,33 @@ func (c *numberClosing) applied(g *Group, a *machine.Answer, err error) {
 // does, the program gets that answer. The proposal has a compare that always fails, so it changes nothing.
 type duplicateCheck struct {
 	request *Request
-	// otherwise is the answer if the program is not a duplicate and batch is nil.
-	otherwise Answer
+	// fallback is the answer if the program is not a duplicate and batch is nil.
+	fallback Answer
 	// batch, if not nil, is retried when all its checks have finished.
 	batch *Batch
 }
 
-func (g *Group) checkDuplicate(q *duplicateCheck) {
-	r := q.request
+func (g *Group) checkDuplicate(check *duplicateCheck) {
+	r := check.request
 	if r.Program.Session.Seq == 0 || r.state == answered {
-		q.applied(g, new(machine.Answer), nil)
+		check.applied(g, new(machine.Answer), nil)
 		return
 	}
-	never := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
+	failingPart := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
 	programs := []machine.ProgramAnswer{{Shard: r.Shard, Session: r.Program.Session}}
-	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{never}}, false, q)
+	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{failingPart}}, false, check)
 }
 
-func (q *duplicateCheck) applied(g *Group, a *machine.Answer, err error) {
+func (check *duplicateCheck) applied(g *Group, a *machine.Answer, err error) {
 	if err != nil || a.Replayed || a.Refused != machine.CodeOK {
-		g.answer(Answer{Request: q.request, Result: a, Err: err})
+		g.answer(Answer{Request: check.request, Result: a, Err: err})
 	}
-	if q.batch == nil {
-		g.answer(q.otherwise)
+	if check.batch == nil {
+		g.answer(check.fallback)
 		return
 	}
-	q.batch.checksInFlight--
-	if q.batch.checksInFlight == 0 {
-		g.retry(q.batch)
+	check.batch.checksInFlight--
+	if check.batch.checksInFlight == 0 {
+		g.retry(check.batch)
 	}
 }

@@ -29,7 +29,8 @@ type Message struct {
 	Number machine.TxnNumber
 	// Verdict is the decision for a participant. VerdictNone asks a home group for its decision instead.
 	Verdict machine.Verdict
-	Moment  int64
+	// Moment is the sender's hybrid logical clock.
+	Moment int64
 
 	// participant is the recipient if the message carries a decision.
 	participant *participant
@@ -43,7 +44,8 @@ type Reply struct {
 	Verdict machine.Verdict
 	// Results is set in a reply from a participant. It is opaque to this package.
 	Results any
-	Moment  int64
+	// Moment is the replying group's hybrid logical clock.
+	Moment int64
 }
 
 // decisions tracks the group's decisions until all participants have confirmed them.
@@ -68,8 +70,8 @@ type decision struct {
 	// since is when this leader first sent the decision, or zero if it has not.
 	since        time.Time
 	participants []participant
-	// left is the number of participants that have not confirmed.
-	left int
+	// unconfirmed is the number of participants that have not confirmed.
+	unconfirmed int
 	// forgotten is true if the state machine no longer has the decision. It is kept here only to collect results.
 	forgotten bool
 	// collectors are the requests that wait for the participants' results.
@@ -84,37 +86,37 @@ type participant struct {
 	confirmed bool
 	// inFlight is true while a message to the participant awaits its reply.
 	inFlight bool
-	next     time.Time
+	nextSend time.Time
 	failures int
 	results  any
 }
 
 // note starts to track a decision, and schedules it to be sent.
 func (t *decisions) note(d *machine.Decision) *decision {
-	x := t.byHome[d.Home]
-	if x == nil {
-		x = new(decision)
+	tracked := t.byHome[d.Home]
+	if tracked == nil {
+		tracked = new(decision)
 		if t.byHome == nil {
 			t.byHome = make(map[machine.TxnNumber]*decision)
 		}
-		t.byHome[d.Home] = x
-		t.order = append(t.order, x)
+		t.byHome[d.Home] = tracked
+		t.order = append(t.order, tracked)
 	}
-	x.Decision = d
-	x.forgotten = false
-	t.resend(x)
-	return x
+	tracked.Decision = d
+	tracked.forgotten = false
+	t.resend(tracked)
+	return tracked
 }
 
 // resend sends a decision to all its participants, whether they have confirmed it or not.
-func (t *decisions) resend(x *decision) {
-	x.participants = make([]participant, len(x.Participants))
-	x.left = len(x.Participants)
-	x.since = time.Time{}
-	for i := range x.participants {
-		x.participants[i] = participant{decision: x, index: i}
+func (t *decisions) resend(d *decision) {
+	d.participants = make([]participant, len(d.Participants))
+	d.unconfirmed = len(d.Participants)
+	d.since = time.Time{}
+	for i := range d.participants {
+		d.participants[i] = participant{decision: d, index: i}
 	}
-	t.unsent = append(t.unsent, x)
+	t.unsent = append(t.unsent, d)
 }
 
 // resendAll sends all decisions to their participants, because the leader is new.
@@ -122,48 +124,48 @@ func (t *decisions) resendAll() {
 	t.unsent = nil
 	t.confirmed = nil
 	t.silent = nil
-	for _, x := range t.order {
-		t.resend(x)
+	for _, d := range t.order {
+		t.resend(d)
 	}
 }
 
 // forgotten handles a decision that the state machine has deleted, or whose shard was handed off.
 func (t *decisions) forgotten(home machine.TxnNumber) {
-	x := t.byHome[home]
+	d := t.byHome[home]
 	switch {
-	case x == nil:
-	case len(x.collectors) > 0:
-		x.forgotten = true
+	case d == nil:
+	case len(d.collectors) > 0:
+		d.forgotten = true
 	default:
-		t.drop(x)
+		t.drop(d)
 	}
 }
 
-func (t *decisions) drop(x *decision) {
-	delete(t.byHome, x.Home)
-	t.order = locks.Remove(t.order, x)
-	t.unsent = locks.Remove(t.unsent, x)
+func (t *decisions) drop(d *decision) {
+	delete(t.byHome, d.Home)
+	t.order = locks.Remove(t.order, d)
+	t.unsent = locks.Remove(t.unsent, d)
 }
 
-// sendDecisions sends the messages to participants that are due. Unless all is true, it considers only unsent
-// decisions.
-func (g *Group) sendDecisions(all bool) {
+// sendDecisions sends the messages to participants that are due. Unless checkAll is true, it considers only
+// unsent decisions.
+func (g *Group) sendDecisions(checkAll bool) {
 	t := &g.decisions
 	now := g.now.Time
 	due := t.unsent
-	if all {
+	if checkAll {
 		due = t.order
 	}
 	t.unsent = nil
-	for _, x := range due {
-		if x.since.IsZero() {
-			x.since = now
+	for _, d := range due {
+		if d.since.IsZero() {
+			d.since = now
 		}
-		for i, to := range x.Participants {
-			p := &x.participants[i]
-			if !p.confirmed && !p.inFlight && !now.Before(p.next) && t.silent.mayAsk(to.Shard) {
+		for i, recipient := range d.Participants {
+			p := &d.participants[i]
+			if !p.confirmed && !p.inFlight && !now.Before(p.nextSend) && t.silent.mayAsk(recipient.Shard) {
 				p.inFlight = true
-				g.send(Message{Number: to, Verdict: x.Verdict, participant: p})
+				g.send(Message{Number: recipient, Verdict: d.Verdict, participant: p})
 			}
 		}
 	}
@@ -187,90 +189,91 @@ func (g *Group) replied(m Message, r *Reply) {
 // participantReplied handles a participant's confirmation. r is nil if the message has failed.
 func (g *Group) participantReplied(p *participant, r *Reply) {
 	t := &g.decisions
-	x := p.decision
+	d := p.decision
 	p.inFlight = false
 	if r == nil {
-		p.next = g.now.Time.Add(backoff.Backoff{First: resendMin, Most: ResendMax}.Wait(p.failures))
+		p.nextSend = g.now.Time.Add(backoff.Backoff{First: resendMin, Most: ResendMax}.Wait(p.failures))
 		p.failures++
 		return
 	}
-	if t.byHome[x.Home] != x || p != &x.participants[p.index] {
+	if t.byHome[d.Home] != d || p != &d.participants[p.index] {
 		// The reply is stale: the decision was dropped or resent in the meantime.
 		return
 	}
 	p.confirmed = true
 	p.results = r.Results
 	t.moment = max(t.moment, r.Moment)
-	x.left--
-	if x.left > 0 {
+	d.unconfirmed--
+	if d.unconfirmed > 0 {
 		return
 	}
 	// Each answer removes its request from x.collectors. Removing the last one also drops a forgotten decision.
-	for len(x.collectors) > 0 {
-		g.answerWithResults(x.collectors[0], x)
+	for len(d.collectors) > 0 {
+		g.answerWithResults(d.collectors[0], d)
 	}
-	if !x.forgotten {
-		t.confirmed = append(t.confirmed, x.Home)
-	} else if t.byHome[x.Home] == x {
-		t.drop(x)
+	if !d.forgotten {
+		t.confirmed = append(t.confirmed, d.Home)
+	} else if t.byHome[d.Home] == d {
+		t.drop(d)
 	}
 }
 
 // collect answers a Decide that has taken effect, when all participants have sent their results.
 func (g *Group) collect(r *Request) {
 	t := &g.decisions
-	o := r.Txn
-	x := t.byHome[o.home]
-	if x == nil {
-		x = t.note(&machine.Decision{Home: o.home, Verdict: o.result.Verdict, Participants: o.participants})
-		x.forgotten = true
+	options := r.Txn
+	d := t.byHome[options.home]
+	if d == nil {
+		d = t.note(&machine.Decision{Home: options.home, Verdict: options.result.Verdict, Participants: options.participants})
+		d.forgotten = true
 	}
-	if x.left == 0 {
-		g.answerWithResults(r, x)
+	if d.unconfirmed == 0 {
+		g.answerWithResults(r, d)
 		return
 	}
 	r.state = collecting
-	o.decision = x
-	x.collectors = append(x.collectors, r)
+	options.decision = d
+	d.collectors = append(d.collectors, r)
 	g.needsTicks(AtOnce)
 }
 
 // stopCollecting ends what collect began.
 func (t *decisions) stopCollecting(r *Request) {
-	x := r.Txn.decision
-	x.collectors = locks.Remove(x.collectors, r)
-	if len(x.collectors) == 0 && x.forgotten && t.byHome[x.Home] == x {
-		t.drop(x)
+	d := r.Txn.decision
+	d.collectors = locks.Remove(d.collectors, r)
+	if len(d.collectors) == 0 && d.forgotten && t.byHome[d.Home] == d {
+		t.drop(d)
 	}
 }
 
 // collectors returns all requests that wait for results.
-func (t *decisions) collectors() (all []*Request) {
-	for _, x := range t.order {
-		all = append(all, x.collectors...)
+func (t *decisions) collectors() (requests []*Request) {
+	for _, d := range t.order {
+		requests = append(requests, d.collectors...)
 	}
-	return all
+	return requests
 }
 
-func (g *Group) answerWithResults(r *Request, x *decision) {
-	parts := make([]PartResults, len(x.participants))
+func (g *Group) answerWithResults(r *Request, d *decision) {
+	parts := make([]PartResults, len(d.participants))
 	for i := range parts {
-		parts[i] = PartResults{x.Participants[i].Shard, x.participants[i].results}
+		parts[i] = PartResults{d.Participants[i].Shard, d.participants[i].results}
 	}
 	slices.SortFunc(parts, func(a, b PartResults) int { return cmp.Compare(a.Shard, b.Shard) })
 	g.answer(Answer{Request: r, Result: r.Txn.result, Parts: parts})
 }
 
-// resultsMissing is the answer to a Decide that has taken effect. The client can get the results by repeating it.
-func resultsMissing(from string) *Refusal {
-	return refusal(Unknown, "the transaction is committed, but %s has not yet answered with its results", from)
+// resultsMissing is the answer to a Decide that has taken effect, but whose results have not arrived. The client can
+// get the results by repeating the Decide.
+func resultsMissing(sender string) *Refusal {
+	return refusal(Unknown, "the transaction is committed, but %s has not yet answered with its results", sender)
 }
 
-// missing is the shard of a participant that has not confirmed.
-func (x *decision) missing() shardmap.ShardID {
-	for i := range x.participants {
-		if !x.participants[i].confirmed {
-			return x.Participants[i].Shard
+// unconfirmedShard is the shard of a participant that has not confirmed.
+func (d *decision) unconfirmedShard() shardmap.ShardID {
+	for i := range d.participants {
+		if !d.participants[i].confirmed {
+			return d.Participants[i].Shard
 		}
 	}
 	return 0
@@ -297,7 +300,7 @@ func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {
 		return
 	}
 	for _, home := range homes {
-		if x := g.decisions.byHome[home]; x != nil && x.left == 0 {
+		if d := g.decisions.byHome[home]; d != nil && d.unconfirmed == 0 {
 			g.decisions.confirmed = append(g.decisions.confirmed, home)
 		}
 	}
@@ -308,22 +311,22 @@ func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {
 type silentShards map[shardmap.ShardID]bool
 
 // mayAsk reports whether a message may be sent to a shard. If it returns true, the caller must send one.
-func (s silentShards) mayAsk(to shardmap.ShardID) bool {
-	asked, silent := s[to]
+func (s silentShards) mayAsk(shard shardmap.ShardID) bool {
+	inFlight, silent := s[shard]
 	if silent {
-		s[to] = true
+		s[shard] = true
 	}
-	return !asked
+	return !inFlight
 }
 
 // note records whether a shard's group has replied.
-func (s *silentShards) note(from shardmap.ShardID, answered bool) {
+func (s *silentShards) note(shard shardmap.ShardID, answered bool) {
 	if answered {
-		delete(*s, from)
+		delete(*s, shard)
 		return
 	}
 	if *s == nil {
 		*s = make(silentShards)
 	}
-	(*s)[from] = false
+	(*s)[shard] = false
 }

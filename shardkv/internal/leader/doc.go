@@ -5,6 +5,21 @@
 // run, send and answer. The package has no clock, no goroutines and no wire types, and does not interpret Redis
 // commands. Every replica has a Group, because followers also track the locks of transactions and delay reads.
 //
+// # Terms
+//
+//   - The caller is the code that drives a Group; it is package shardkv.
+//   - A program is a list of Redis commands that run together: one command, several of a pipeline, a MULTI or a script.
+//     The leader runs programs in memory. A batch is a set of programs that share one log entry.
+//   - A frame is one request with small commands of many users of a client. Its commands succeed or fail independently.
+//   - A holder is what a request waits for: a transaction, a batch, a fence, or a shard that moves. A key is "held" if
+//     it has a holder.
+//   - A fence makes plain writes wait. It protects a program that has failed repeatedly because of them.
+//   - The home of a transaction on several groups is the group that decides it. The other groups are participants. An
+//     intent is what a participant stores of the transaction until it learns the verdict, which is the decision.
+//   - To close a sequence number is to record that no request with that number can take effect any more.
+//   - A moment is a reading of a group's hybrid logical clock.
+//   - A page is a part of a large collection that is stored like a key, or a part of a shard's copy during a move.
+//
 // # The life of a request
 //
 //	Arrived ──> waits for a moving shard ──> waits for held keys ──> proposed ──> Applied ──> answered
@@ -15,7 +30,7 @@
 //
 //	which keys they need     those of [Request.Command], or [Program.Keys]
 //	whether they wait        [Request.IfHeld]; Group.onHeld carries it out
-//	how the entry is made    it comes with the request, or a batch of programs makes it when it runs; see batch.go
+//	how the entry is made    the request brings it, or it is built when a batch of programs runs; see batch.go
 //
 // A read has no log entry. The caller serves it from the store, and returns it to the group only if it finds a locked
 // key; see reads.go. A frame counts as one request. Its commands are skipped if they would have to wait; see frames.go.
@@ -36,7 +51,7 @@
 //	a key has changed since it was read   its programs run again. After two failures, writes of their keys wait
 //	a key is locked                       its programs are handled like any request that finds a lock
 //	a program was answered before,        each program runs again in a batch of its own
-//	or is refused
+//	or the state machine refuses it
 //	a key has moved to another group      its programs run again
 //	the proposal has failed               its programs are answered with that error
 //

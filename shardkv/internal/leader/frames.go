@@ -13,7 +13,7 @@ import (
 // refused, and the others proceed. The state machine refuses commands on locked keys and on shards that have moved.
 // This file skips commands for reasons that only the leader knows, such as a pending lock or a throttled shard.
 
-// Part is one command in a frame of programs.
+// Part is one command in a frame of Redis commands, which the leader runs as one Program.
 type Part struct {
 	frame.Head
 	Keys [][]byte
@@ -34,12 +34,12 @@ func (g *Group) skipWrites(r *Request) {
 	// The decoded commands alias r.Command, so c.Skip modifies the command that will be proposed.
 	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) {
 		shard := shardmap.ShardID(c.Shard)
-		waits := g.isSlowed(shard)
+		mustWait := g.isSlowed(shard)
 		ops, _ = machine.AppendOps(ops[:0], c)
-		for i := 0; i < len(ops) && !waits; i++ {
-			waits = slices.ContainsFunc(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
+		for i := 0; i < len(ops) && !mustWait; i++ {
+			mustWait = slices.ContainsFunc(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
 		}
-		if waits {
+		if mustWait {
 			c.Skip()
 		}
 	}
@@ -57,7 +57,7 @@ func (g *Group) skipParts(p *Program) {
 		return len(holders) > 0 && holders[0].Owner.batch.lengthy ||
 			slices.ContainsFunc(waiters, func(w *queued) bool { return w.Owner.request.Program.isLengthy() })
 	}
-	if g.programs.lengthy == 0 && !g.programs.lengthyMayWait && !g.Slows() {
+	if g.programs.lengthyBatches == 0 && !g.programs.lengthyMayWait && !g.Slows() {
 		return
 	}
 	p.Keys = nil

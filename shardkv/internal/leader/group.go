@@ -29,7 +29,8 @@ type Group struct {
 	id      raft.GroupID
 	replica Replica
 
-	// keys is the lock table for transactions, fences and moving shards.
+	// keys is the lock table for transactions, for moving shards, and for fences, which hold back the writes that
+	// keep a program from committing.
 	keys table
 	// ready lists the requests that the lock table has admitted. They continue in this step or the next.
 	ready []*Request
@@ -67,8 +68,8 @@ type Closed struct {
 func (g *Group) Step(now Now, in Input, out *Output) {
 	g.now = now
 	g.out = out
-	if c, is := in.(Committed); is {
-		g.committed(c.Changes)
+	if c, ok := in.(Committed); ok {
+		g.onCommitted(c.Changes)
 	} else {
 		g.continueReady()
 		g.dispatch(in)
@@ -80,13 +81,13 @@ func (g *Group) Step(now Now, in Input, out *Output) {
 func (g *Group) dispatch(in Input) {
 	switch in := in.(type) {
 	case Arrived:
-		g.arrived(in)
+		g.onArrived(in)
 	case Expired:
-		g.expired(in)
+		g.onExpired(in)
 	case Ended:
 		g.end(in.Request)
 	case FoundLocked:
-		g.foundLocked(in)
+		g.onFoundLocked(in)
 	case Confirmed:
 		g.confirmed(in.Request, in.Err)
 	case Applied:
@@ -96,11 +97,11 @@ func (g *Group) dispatch(in Input) {
 	case Tick:
 		g.tick()
 	case Interrupted:
-		g.interrupted(in.Batch, in.Programs)
+		g.onInterrupted(in.Batch, in.Programs)
 	case Ran:
-		g.ran(in)
+		g.onRan(in)
 	case Resumed:
-		g.resumed(in.Request)
+		g.onResumed(in.Request)
 	case Sent:
 		g.endBatch(in.Batch)
 	case Published:
@@ -110,7 +111,7 @@ func (g *Group) dispatch(in Input) {
 	case Activation:
 		g.activation(in.Shard, in.Stage)
 	case Copied:
-		g.copied(in)
+		g.onCopied(in)
 	case Closed:
 		g.close(in.Err)
 	default:
@@ -118,7 +119,7 @@ func (g *Group) dispatch(in Input) {
 	}
 }
 
-func (g *Group) arrived(in Arrived) {
+func (g *Group) onArrived(in Arrived) {
 	if in.Request.state == answered {
 		// The request timed out before it reached the group.
 		return
@@ -163,7 +164,7 @@ func (g *Group) fail(r *Request, err error) { g.answer(Answer{Request: r, Err: e
 // end marks a request as answered, and removes it from all queues. Locks held by its entry or its batch are not
 // released.
 func (g *Group) end(r *Request) {
-	was := r.state
+	previous := r.state
 	r.state = answered
 	if r.waiter != nil {
 		g.markReady(g.keys.Leave(&r.waiter.queued))
@@ -172,13 +173,13 @@ func (g *Group) end(r *Request) {
 	if r.Kind == Run {
 		g.endProgram(r.Program)
 	}
-	if was == collecting {
+	if previous == collecting {
 		g.decisions.stopCollecting(r)
 	}
 }
 
-// expired answers a request that has timed out.
-func (g *Group) expired(in Expired) {
+// onExpired answers a request that has timed out.
+func (g *Group) onExpired(in Expired) {
 	r := in.Request
 	text := "no answer in time"
 	if !in.HasQuorum {
@@ -190,7 +191,7 @@ func (g *Group) expired(in Expired) {
 		g.fail(r, g.blockedBy(r.waiter.WaitsFor()))
 	case in.HasGrace && in.HasQuorum && r.Program != nil && r.Program.hasBegun():
 	case r.state == collecting:
-		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.missing())))
+		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.unconfirmedShard())))
 	case r.Kind == Run && r.withdraw():
 		g.fail(r, refusal(Busy, "other commands and writes on the same keys came first each time"))
 	case in.HasGrace && in.HasQuorum && r.state == running:
@@ -205,11 +206,11 @@ func (g *Group) expired(in Expired) {
 }
 
 // close answers all requests that wait.
-func (g *Group) close(why error) {
-	g.closed = why
+func (g *Group) close(err error) {
+	g.closed = err
 	g.ready = append(g.ready, g.postponed...)
 	g.postponed = nil
-	g.refuseAll(append(g.keys.Waiters(), g.programs.keys.Waiters()...), why)
+	g.refuseAll(append(g.keys.Waiters(), g.programs.keys.Waiters()...), err)
 	for _, r := range g.decisions.collectors() {
 		g.fail(r, resultsMissing("this node"))
 	}

@@ -41,34 +41,34 @@ func (d *inDoubt) postpone(now time.Time) {
 
 // askHomes asks for the decision of each transaction whose timer has expired.
 func (g *Group) askHomes() {
-	for _, x := range g.holding() {
-		if x.intent == nil || x.IsReleasing() || x.inDoubt.inFlight {
+	for _, txn := range g.holdingTxns() {
+		if txn.intent == nil || txn.IsReleasing() || txn.inDoubt.inFlight {
 			continue
 		}
-		if x.inDoubt.since.IsZero() {
-			x.inDoubt.postpone(g.now.Time)
+		if txn.inDoubt.since.IsZero() {
+			txn.inDoubt.postpone(g.now.Time)
 		}
-		if !g.now.Time.Before(x.inDoubt.next) && g.decisions.silent.mayAsk(x.intent.Home.Shard) {
-			x.inDoubt.inFlight = true
-			g.send(Message{Number: x.intent.Home, asker: x})
+		if !g.now.Time.Before(txn.inDoubt.next) && g.decisions.silent.mayAsk(txn.intent.Home.Shard) {
+			txn.inDoubt.inFlight = true
+			g.send(Message{Number: txn.intent.Home, asker: txn})
 		}
 	}
 }
 
 // homeReplied resolves a transaction according to its home group's reply. r is nil if the message has failed.
-func (g *Group) homeReplied(x *openTxn, r *Reply) {
-	x.inDoubt.inFlight = false
-	x.inDoubt.next = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Most: askHomeBackoffMax}.Wait(x.inDoubt.failures))
-	x.inDoubt.failures++
+func (g *Group) homeReplied(txn *openTxn, r *Reply) {
+	txn.inDoubt.inFlight = false
+	txn.inDoubt.next = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Most: askHomeBackoffMax}.Wait(txn.inDoubt.failures))
+	txn.inDoubt.failures++
 	if r != nil && r.Verdict != machine.VerdictNone {
-		g.resolve(&machine.Resolve{Number: x.number, Verdict: r.Verdict, Moment: r.Moment}, nil)
+		g.resolve(&machine.Resolve{Number: txn.number, Verdict: r.Verdict, Moment: r.Moment}, nil)
 	}
 }
 
 // resetInDoubt gives clients time to reach a new leader.
 func (g *Group) resetInDoubt() {
-	for _, x := range g.holding() {
-		x.inDoubt = inDoubt{grace: x.inDoubt.grace}
-		g.keys.Releasing(&x.holder, false)
+	for _, txn := range g.holdingTxns() {
+		txn.inDoubt = inDoubt{grace: txn.inDoubt.grace}
+		g.keys.Releasing(&txn.holder, false)
 	}
 }

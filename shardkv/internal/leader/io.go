@@ -103,7 +103,7 @@ type (
 	Tick struct{ input }
 )
 
-// Inputs about programs.
+// Inputs about programs, the lists of Redis commands that the leader runs in batches.
 type (
 	// Interrupted lists the programs of a running batch that could not finish. Step adds those that can simply run
 	// again to Batch.Again.
@@ -163,8 +163,8 @@ type (
 		Stage Stage
 	}
 
-	// Copied reports that the target of a move has pulled a page. Touches is the number of changes that the page
-	// covers.
+	// Copied reports that the target of a move has pulled a page of the shard. Touches is the number of changes that
+	// the page covers.
 	Copied struct {
 		input
 		Shard    shardmap.ShardID
@@ -206,9 +206,9 @@ func (o *Output) Reset() {
 	}
 }
 
-func emptied[T any](all []T) []T {
-	clear(all)
-	return all[:0]
+func emptied[T any](items []T) []T {
+	clear(items)
+	return items[:0]
 }
 
 // Proposal is a command for the group's log. Its result comes back as Applied.

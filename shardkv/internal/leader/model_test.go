@@ -28,15 +28,15 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 			w.runUntilIdle()
 			for _, c := range w.clients {
 				w.checkAnswer(c)
-				if why, refused := c.reason(); refused {
-					seen[why] = true
+				if reason, refused := c.reason(); refused {
+					seen[reason] = true
 				}
 			}
 		})
 	}
-	for _, why := range []Reason{Busy, Locked, Apart, NotLeader, LeaderOnly, Unavailable, Unknown} {
-		if !seen[why] {
-			t.Errorf("no request was refused for reason %d", why)
+	for _, reason := range []Reason{Busy, Locked, Apart, NotLeader, LeaderOnly, Unavailable, Unknown} {
+		if !seen[reason] {
+			t.Errorf("no request was refused for reason %d", reason)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func (w *world) sendAny() {
 		c := w.prepare(either(Wait, Refuse), keys...)
 		// Usually the client resolves the transaction. Otherwise the group has to ask the home.
 		if w.random.IntN(4) > 0 {
-			c.then = func() {
+			c.onAnswer = func() {
 				if c.answer.Err == nil && c.answer.Result.Refused == machine.CodeOK {
 					w.resolve(c)
 				}
@@ -106,11 +106,11 @@ func (w *world) runUntilIdle() {
 
 func (w *world) checkAnswer(c *client) {
 	version, _ := w.lookUp(c.name)
-	why, refused := c.reason()
+	reason, refused := c.reason()
 	switch a := c.answer; {
 	case a == nil:
 		w.t.Errorf("%s of kind %d is never answered; its state is %d", c.name, c.Kind, c.state)
-	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && why == Unknown:
+	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && reason == Unknown:
 	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
 		w.t.Errorf("%s of kind %d has written version %d, and got %+v, %v", c.name, c.Kind, version, a.Result,
 			a.Err)

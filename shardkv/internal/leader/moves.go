@@ -12,7 +12,7 @@ import (
 
 // A request for a moving shard may have to wait. At the target it waits until the shard is served there. At the source
 // it is throttled if clients write faster than the target copies. Both cases use the lock table: the request waits for
-// a holder that represents an arrival or a pace.
+// a holder as if that were a lock. The holder is part of an arrival at the target, and of a pace at the source.
 
 const (
 	// ArrivalWaitMax is how long a request waits for a shard to arrive. Then the client asks the source again, which
@@ -51,8 +51,8 @@ func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 }
 
 func (g *Group) isArriving(shard shardmap.ShardID) bool {
-	x, importing := g.replica.Moves().Importing(shard)
-	return importing && x.Record.State == machine.ShardImporting
+	status, importing := g.replica.Moves().Importing(shard)
+	return importing && status.Record.State == machine.ShardImporting
 }
 
 // shardToWaitFor returns the shard whose move may delay a request. The default is r.Shard, but a shard that is being
@@ -62,17 +62,17 @@ func (g *Group) isArriving(shard shardmap.ShardID) bool {
 // that shard. It can be throttled for any of its shards that is being exported.
 func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.ShardID {
 	moves := g.replica.Moves()
-	wait := r.Shard
+	waitShard := r.Shard
 	for _, shard := range others {
 		if _, importing := moves.Importing(shard); importing && (r.IfHeld != Split || shard == r.Shard) {
 			return shard
 		}
 		if _, exporting := moves.Exporting(shard); exporting && r.IfHeld == Split {
 			// The shard may be throttled.
-			wait = shard
+			waitShard = shard
 		}
 	}
-	return wait
+	return waitShard
 }
 
 // waitsForShard makes a new request wait or refuses it, if its shard is being imported or is slowed down.
@@ -86,18 +86,18 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	shard := g.shardToWaitFor(r, others)
 	now := g.now.Time
 	p := g.paceOf(shard)
-	until := now
-	var by *holder
+	releaseTime := now
+	var blocker *holder
 	switch {
 	case p != nil && p.slows(now) && r.IfHeld != Skip:
-		by = &p.holder
-		until = p.nextStart(now)
-		g.keys.Hold(by)
+		blocker = &p.holder
+		releaseTime = p.nextStart(now)
+		g.keys.Hold(blocker)
 	case r.IfHeld == Skip && !r.mayChange():
 		// A frame of reads records no answer, so it does not depend on r.Shard.
 		return false
 	case g.isArriving(shard) && (g.now.Leads || !r.mayChange()):
-		by = &g.arrivalOf(shard).holder
+		blocker = &g.arrivalOf(shard).holder
 		p = nil
 	default:
 		return false
@@ -108,11 +108,11 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 		w.Mode = locks.Read
 		w.anyReplica = true
 	}
-	w.Until = by
+	w.Until = blocker
 	w.forShard = true
-	w.since = now
-	w.until = until
-	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && until.Sub(now) <= paceWaitMax); outcome {
+	w.waitingSince = now
+	w.releaseTime = releaseTime
+	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && releaseTime.Sub(now) <= paceWaitMax); outcome {
 	case locks.Admitted:
 		// Activate is already proposed, so the write can follow it in the log.
 		return false
@@ -122,7 +122,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 		r.state = waiting
 		r.waiter = w
 		if p != nil {
-			p.last = until
+			p.lastRelease = releaseTime
 		}
 	}
 	return true
@@ -136,7 +136,7 @@ func (g *Group) checkMoves() {
 			return true
 		}
 		for _, w := range g.keys.WaitersFor(&a.holder) {
-			if w := w.Owner; g.now.Time.Sub(w.since) >= ArrivalWaitMax {
+			if w := w.Owner; g.now.Time.Sub(w.waitingSince) >= ArrivalWaitMax {
 				g.answer(Answer{Request: w.request, Result: g.notYetServed(a.shard)})
 			}
 		}
@@ -144,7 +144,7 @@ func (g *Group) checkMoves() {
 	})
 	for _, p := range g.moves.paces {
 		for _, w := range g.keys.WaitersFor(&p.holder) {
-			if p.interval == 0 || !g.now.Time.Before(w.Owner.until) {
+			if p.interval == 0 || !g.now.Time.Before(w.Owner.releaseTime) {
 				g.markReady(g.keys.Pass(w))
 			}
 		}
@@ -157,8 +157,8 @@ func (g *Group) checkMoves() {
 
 // notYetServed sends a client back to the source of an arriving shard.
 func (g *Group) notYetServed(shard shardmap.ShardID) *machine.Answer {
-	x, _ := g.replica.Moves().Importing(shard)
-	a := machine.NotServed(g.id, shard, x.Record)
+	status, _ := g.replica.Moves().Importing(shard)
+	a := machine.NotServed(g.id, shard, status.Record)
 	a.Message = fmt.Sprintf("shard %d is moving to group %d, which does not serve it yet", shard, g.id)
 	return a
 }
@@ -169,10 +169,10 @@ func (g *Group) HasMoves() bool { return len(g.moves.arrivals)+len(g.moves.paces
 // NextMovesCheck returns the delay after which the caller must pass in MovesChecked even without progress. 0 means
 // never.
 func (g *Group) NextMovesCheck() time.Duration {
-	switch waits, slows := g.waitingForShards() > 0, g.Slows(); {
-	case waits && slows:
+	switch hasWaiters, isThrottling := g.waitingForShards() > 0, g.Slows(); {
+	case hasWaiters && isThrottling:
 		return paceRelease
-	case waits || slows:
+	case hasWaiters || isThrottling:
 		return movesCheck
 	}
 	return 0
@@ -226,10 +226,10 @@ func (g *Group) activation(shard shardmap.ShardID, stage Stage) {
 const drainLockAgeMax = time.Second
 
 func (g *Group) drain(r *Request) {
-	for _, x := range g.holding() {
-		old := !x.inDoubt.since.IsZero() && g.now.Time.Sub(x.inDoubt.since) > drainLockAgeMax
-		if old && slices.ContainsFunc(x.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
-			g.fail(r, g.blockedBy(&x.holder))
+	for _, txn := range g.holdingTxns() {
+		isStuck := !txn.inDoubt.since.IsZero() && g.now.Time.Sub(txn.inDoubt.since) > drainLockAgeMax
+		if isStuck && slices.ContainsFunc(txn.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
+			g.fail(r, g.blockedBy(&txn.holder))
 			return
 		}
 	}

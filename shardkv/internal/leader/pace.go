@@ -38,7 +38,7 @@ const (
 	paceTouches = 2 * 2
 )
 
-// pace throttles the requests for one shard. They wait for its holder as they would for a lock.
+// pace throttles the requests for one shard. The requests wait for the embedded holder as they would for a lock.
 type pace struct {
 	holder
 	shard shardmap.ShardID
@@ -57,8 +57,8 @@ type pace struct {
 	gap time.Duration
 	// interval is the enforced time between two requests, or 0 if they are not throttled.
 	interval time.Duration
-	// last is the release time of the most recently delayed request.
-	last time.Time
+	// lastRelease is the release time of the most recently delayed request.
+	lastRelease time.Time
 }
 
 // paceOf returns the pace of a shard, nil if there is none.
@@ -76,7 +76,7 @@ func (g *Group) Slows() bool {
 	return slices.ContainsFunc(g.moves.paces, func(p *pace) bool { return p.interval > 0 || p.IsWaitedFor() })
 }
 
-func (g *Group) copied(in Copied) {
+func (g *Group) onCopied(in Copied) {
 	p := g.paceOf(in.Shard)
 	if p == nil {
 		p = &pace{shard: in.Shard}
@@ -115,9 +115,9 @@ func (p *pace) measure(now time.Time, touches int, caughtUp bool) {
 	}
 	p.pages++
 	p.touches += touches
-	since := now.Sub(p.windowStart)
-	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= paceAfter && since >= paceEvery {
-		p.interval = min(since*paceTouches/time.Duration(max(1, p.touches)), paceMax)
+	elapsed := now.Sub(p.windowStart)
+	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= paceAfter && elapsed >= paceEvery {
+		p.interval = min(elapsed*paceTouches/time.Duration(max(1, p.touches)), paceMax)
 		p.windowStart = now
 		p.touches = 0
 	}
@@ -137,7 +137,7 @@ func (p *pace) slows(now time.Time) bool {
 
 // nextStart returns the release time for a new request. Requests stay in order.
 func (p *pace) nextStart(now time.Time) time.Time {
-	if next := p.last.Add(p.interval); next.After(now) {
+	if next := p.lastRelease.Add(p.interval); next.After(now) {
 		return next
 	}
 	return now
@@ -145,6 +145,6 @@ func (p *pace) nextStart(now time.Time) time.Time {
 
 // isOver reports whether the pace can be dropped, because the target has stopped pulling and no request waits.
 func (p *pace) isOver(now time.Time) bool {
-	behind := !p.behindSince.IsZero() && now.Sub(p.lastPull) <= paceGapMax
-	return !p.slows(now) && !behind && p.isStale(now)
+	isBehind := !p.behindSince.IsZero() && now.Sub(p.lastPull) <= paceGapMax
+	return !p.slows(now) && !isBehind && p.isStale(now)
 }

@@ -9,14 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Program is the scheduling state of a program: commands or a script that the caller runs at the leader. The caller
-// owns the exported fields while the program's batch runs, and while the program is Suspended.
+// Program is the scheduling state of a program: Redis commands or a script that the caller runs at the leader. The
+// caller owns the exported fields while the program's batch runs, and while the program is Suspended.
 type Program struct {
 	Request *Request
 	Session machine.Session
 	// Keys are the keys that the program is known to use. Only a frame may list a key twice.
 	Keys [][]byte
-	// Parts are the commands of a frame. It is nil for other programs.
+	// Parts are the commands of a frame, a program with independent commands of many callers. It is nil for other
+	// programs.
 	Parts []Part
 	// Reads is true if the program is read-only.
 	Reads bool
@@ -37,8 +38,8 @@ type Program struct {
 	// Publishes is true if the last run has produced pub/sub messages. The answer then waits for their delivery.
 	Publishes bool
 
-	// used is Keys as a set. It is built only if there are many keys.
-	used map[string]struct{}
+	// keySet is Keys as a set. It is built only if there are many keys.
+	keySet map[string]struct{}
 	// claim decides the race between running and timing out. It is the only field that Step and a running batch access
 	// concurrently.
 	claim atomic.Uint32
@@ -70,7 +71,7 @@ func (r *Request) withdraw() bool {
 	if r.state == running {
 		return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)
 	}
-	// A program that is still with the caller has not arrived. The group will ignore it then.
+	// A program that is still with the caller has not arrived yet. The group will ignore it when it arrives.
 	return r.state == withCaller || r.state == waiting || r.state == closing
 }
 
@@ -88,14 +89,14 @@ func (p *Program) Use(key []byte) {
 		}
 		return
 	}
-	if p.used == nil {
-		p.used = make(map[string]struct{}, len(p.Keys))
+	if p.keySet == nil {
+		p.keySet = make(map[string]struct{}, len(p.Keys))
 		for _, known := range p.Keys {
-			p.used[string(known)] = struct{}{}
+			p.keySet[string(known)] = struct{}{}
 		}
 	}
-	if _, known := p.used[string(key)]; !known {
-		p.used[string(key)] = struct{}{}
+	if _, known := p.keySet[string(key)]; !known {
+		p.keySet[string(key)] = struct{}{}
 		p.Keys = append(p.Keys, key)
 	}
 }
@@ -155,7 +156,7 @@ func (g *Group) schedule(r *Request) {
 	}
 }
 
-func (g *Group) resumed(r *Request) {
+func (g *Group) onResumed(r *Request) {
 	if r.state != answered {
 		r.Kind = Run
 		r.locksFound = 0
@@ -190,7 +191,7 @@ func (g *Group) findsOtherGroups(p *Program) bool {
 func (g *Group) becomeHome(r *Request) bool {
 	p := r.Program
 	home := g.id
-	at := r.Shard
+	homeShard := r.Shard
 	for _, key := range p.Keys {
 		shard := g.replica.ShardOf(key)
 		owner := g.replica.Owner(shard)
@@ -200,13 +201,13 @@ func (g *Group) becomeHome(r *Request) bool {
 		}
 		if owner > home {
 			home = owner
-			at = shard
+			homeShard = shard
 		}
-		// Prefer a higher group that has recently run programs on this key. If two groups did so, they would keep
-		// conflicting.
-		if last, known := g.programs.homes.Find(key, g.now.Time); known && !p.Reads && g.replica.Owner(last) > home {
-			home = g.replica.Owner(last)
-			at = last
+		// Prefer a higher group that has recently run programs on this key. If two groups both ran programs on
+		// it, they would keep conflicting.
+		if lastHome, known := g.programs.homes.Find(key, g.now.Time); known && !p.Reads && g.replica.Owner(lastHome) > home {
+			home = g.replica.Owner(lastHome)
+			homeShard = lastHome
 		}
 	}
 	switch {
@@ -215,9 +216,9 @@ func (g *Group) becomeHome(r *Request) bool {
 		// A read-only program records nothing, so any group can be its home, as long as it runs alone.
 		p.Alone = true
 	default:
-		why := refusal(Elsewhere, "the program uses keys of a group with a higher ID")
-		why.Home = at
-		g.closeAndRefuse(r, why)
+		redirect := refusal(Elsewhere, "the program uses keys of a group with a higher ID")
+		redirect.Home = homeShard
+		g.closeAndRefuse(r, redirect)
 		return false
 	}
 	return true

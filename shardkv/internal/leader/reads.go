@@ -10,22 +10,23 @@ import (
 // A read that finds a locked key cannot tell what its value is: the transaction may have been decided already, and only
 // its home knows. So the read waits until the lock ends, and reads again.
 
-// LockOn returns the intent behind a lock that a read has found in a view of the store. applied is the view's log
-// index. It returns nil if the lock has since been released, or if the view is newer than the last Committed input.
+// LockOn returns the intent behind a lock that a read has found in a view of the store. The parameter applied is the
+// view's log index. LockOn returns nil if the lock has since been released, or if the view is newer than the last
+// Committed input.
 func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent {
 	for _, h := range g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
-		if x := h.Owner.txn; x != nil && x.intent != nil && x.intent.Since <= applied {
-			return x.intent
+		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since <= applied {
+			return txn.intent
 		}
 	}
 	return nil
 }
 
-// Intents returns the unresolved intents that were prepared at or after the index from.
-func (g *Group) Intents(from raft.Index) (intents []*machine.Intent) {
+// Intents returns the unresolved intents that were prepared at or after firstIndex.
+func (g *Group) Intents(firstIndex raft.Index) (intents []*machine.Intent) {
 	for _, h := range g.keys.Holders() {
-		if x := h.Owner.txn; x != nil && x.intent != nil && x.intent.Since >= from {
-			intents = append(intents, x.intent)
+		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since >= firstIndex {
+			intents = append(intents, txn.intent)
 		}
 	}
 	return intents
@@ -41,25 +42,25 @@ type Reading struct {
 	Since int64
 }
 
-// Passes reports whether a read may ignore a lock and return the key's old value. time is the group time at which to
-// evaluate the read. now is the group time of the read's view. lock may be nil.
+// Passes reports whether a read may ignore a lock and return the key's old value. readTime is the group time at which
+// to evaluate the read. viewTime is the group time of the read's view. lock may be nil.
 //
 // If the key was locked after the read began, the transaction was still undecided at that point, so the old value was
 // current during the read. This is sufficient only for a single key, because several values must all have been current
 // at the same instant. The rule keeps a constantly locked key readable.
-func (r Reading) Passes(lock *machine.Intent, now int64) (time int64, passes bool) {
+func (r Reading) Passes(lock *machine.Intent, viewTime int64) (readTime int64, passes bool) {
 	switch {
 	case lock == nil:
-		return now, false
+		return viewTime, false
 	case r.OneKey && lock.Since > r.Index:
 		return lock.Time, true
 	}
-	return now, r.Since != 0 && lock.Time >= r.Since
+	return viewTime, r.Since != 0 && lock.Time >= r.Since
 }
 
-// foundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
+// onFoundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
 // on these keys. Otherwise it might never find all of them unlocked.
-func (g *Group) foundLocked(in FoundLocked) {
+func (g *Group) onFoundLocked(in FoundLocked) {
 	r := in.Request
 	if r.state == answered {
 		return

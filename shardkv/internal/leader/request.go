@@ -22,7 +22,7 @@ type Request struct {
 	Bytes int
 	// Command is the encoded log command of a Write or a Txn.
 	Command []byte
-	// Program is set for a Run, and for a Read that runs a program.
+	// Program is set for a Run, and for a Read that runs Redis commands.
 	Program *Program
 	// Txn is set if Kind is Txn.
 	Txn *TxnOptions
@@ -46,7 +46,7 @@ const (
 	Write
 	// Txn is one log command with a step of a transaction on several shards.
 	Txn
-	// Run is a program. Its batch produces the log command.
+	// Run is a program: Redis commands that the leader runs together. Its batch produces the log command.
 	Run
 	// Drain waits until no key of its shard is locked, and blocks new locks until the input Ended.
 	Drain
@@ -88,11 +88,11 @@ const (
 )
 
 // advance changes the state. It returns false if the request is answered.
-func (r *Request) advance(to state) bool {
+func (r *Request) advance(next state) bool {
 	if r.state == answered {
 		return false
 	}
-	r.state = to
+	r.state = next
 	return true
 }
 
@@ -101,14 +101,14 @@ func (r *Request) mayChange() bool {
 	return r.Kind == Write || r.Kind == Txn || r.Kind == Run && !r.Program.Reads
 }
 
-// IsSettledBy reports whether a is the final answer to a Write. If not, the caller must pass a to Step as Applied. It
-// needs no synchronization with Step.
-func (r *Request) IsSettledBy(a *machine.Answer) bool {
-	if a.Locked || r.IfHeld != Split {
-		return !a.Locked
+// IsSettledBy reports whether the given answer is the final one to a Write. If not, the caller must pass the answer
+// to Step as Applied. IsSettledBy needs no synchronization with Step.
+func (r *Request) IsSettledBy(answer *machine.Answer) bool {
+	if answer.Locked || r.IfHeld != Split {
+		return !answer.Locked
 	}
-	otherShardMoved := a.Refused == machine.CodeMoved && a.Shard != r.Shard
-	return !otherShardMoved && a.Refused != machine.CodeUnavailable
+	otherShardMoved := answer.Refused == machine.CodeMoved && answer.Shard != r.Shard
+	return !otherShardMoved && answer.Refused != machine.CodeUnavailable
 }
 
 // TxnOptions are the parameters of a transaction step that are not part of its log command.
@@ -185,8 +185,8 @@ const (
 	Unknown
 )
 
-func refusal(why Reason, format string, args ...any) *Refusal {
-	return &Refusal{Reason: why, Text: fmt.Sprintf(format, args...)}
+func refusal(reason Reason, format string, args ...any) *Refusal {
+	return &Refusal{Reason: reason, Text: fmt.Sprintf(format, args...)}
 }
 
 func notLeader() *Refusal { return refusal(NotLeader, "this replica does not lead its group") }

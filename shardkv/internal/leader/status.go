@@ -23,9 +23,9 @@ type Status struct {
 
 // Status returns the current gauges.
 func (g *Group) Status() Status {
-	all, _ := g.keys.Size()
+	waiters, _ := g.keys.Size()
 	s := Status{WaitingForShards: g.waitingForShards()}
-	s.WaitingForLocks = all - s.WaitingForShards
+	s.WaitingForLocks = waiters - s.WaitingForShards
 	if g.txns.wasLeader {
 		s.OpenTxns = len(g.txns.open) + len(g.decisions.byHome)
 	}
@@ -44,18 +44,18 @@ type TxnWait struct {
 }
 
 // TxnWaits lists the transactions that wait for other groups.
-func (g *Group) TxnWaits() (all []TxnWait) {
-	for _, x := range g.holding() {
-		if x.intent != nil {
-			all = append(all, TxnWait{Since: x.inDoubt.since, For: x.intent.Home.Shard, Keys: len(x.Keys)})
+func (g *Group) TxnWaits() (waits []TxnWait) {
+	for _, txn := range g.holdingTxns() {
+		if txn.intent != nil {
+			waits = append(waits, TxnWait{Since: txn.inDoubt.since, For: txn.intent.Home.Shard, Keys: len(txn.Keys)})
 		}
 	}
-	for _, x := range g.decisions.order {
-		for i := range x.participants {
-			if !x.participants[i].confirmed {
-				all = append(all, TxnWait{Since: x.since, For: x.Participants[i].Shard, Decided: true})
+	for _, d := range g.decisions.order {
+		for i := range d.participants {
+			if !d.participants[i].confirmed {
+				waits = append(waits, TxnWait{Since: d.since, For: d.Participants[i].Shard, Decided: true})
 			}
 		}
 	}
-	return all
+	return waits
 }

@@ -31,24 +31,24 @@ type openTxn struct {
 
 // openTxn returns the transaction with the given number, and creates it if necessary.
 func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
-	x := g.txns.open[number]
-	if x == nil {
-		x = &openTxn{number: number}
-		x.Owner.txn = x
-		x.Keys = keys
-		g.txns.open[number] = x
+	txn := g.txns.open[number]
+	if txn == nil {
+		txn = &openTxn{number: number}
+		txn.Owner.txn = txn
+		txn.Keys = keys
+		g.txns.open[number] = txn
 	}
-	return x
+	return txn
 }
 
-// holding returns the transactions that hold keys, the oldest first.
-func (g *Group) holding() (all []*openTxn) {
+// holdingTxns returns the transactions that hold keys, the oldest first.
+func (g *Group) holdingTxns() (txns []*openTxn) {
 	for _, h := range g.keys.Holders() {
-		if x := h.Owner.txn; x != nil {
-			all = append(all, x)
+		if txn := h.Owner.txn; txn != nil {
+			txns = append(txns, txn)
 		}
 	}
-	return all
+	return txns
 }
 
 // holderOf returns the holder of a lock, nil if the lock has ended.
@@ -72,9 +72,9 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	case *machine.Resolve:
 		g.resolve(c, r)
 	case *machine.AskVerdict:
-		if x := g.decisions.byHome[c.Home]; x != nil {
+		if d := g.decisions.byHome[c.Home]; d != nil {
 			// A decision never changes, so it can be returned without a log entry.
-			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: x.Verdict, Moment: g.replica.Moment()}})
+			g.answer(Answer{Request: r, Result: &machine.Answer{Verdict: d.Verdict, Moment: g.replica.Moment()}})
 			return
 		}
 		r.state = proposed
@@ -92,24 +92,24 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	for i := 0; r.Txn.RunsPrograms && i < len(c.Parts); i++ {
 		c.Parts[i].EachKey(func(key []byte) { g.programs.homes.Note(key, c.Home.Shard, g.now.Time) })
 	}
-	switch x := g.txns.open[numberIn(c.Shard, c.Session)]; {
-	case x != nil && x.intent != nil:
-		x.inDoubt.grace = r.Txn.Grace
-		x.inDoubt.postpone(g.now.Time)
-		a := &machine.Answer{Verdict: x.intent.Verdict, ResultBytes: x.intent.ResultBytes, Moment: g.replica.Moment()}
+	switch txn := g.txns.open[numberIn(c.Shard, c.Session)]; {
+	case txn != nil && txn.intent != nil:
+		txn.inDoubt.grace = r.Txn.Grace
+		txn.inDoubt.postpone(g.now.Time)
+		a := &machine.Answer{Verdict: txn.intent.Verdict, ResultBytes: txn.intent.ResultBytes, Moment: g.replica.Moment()}
 		g.answer(Answer{Request: r, Result: a})
 	case len(c.Parts) == 0:
 		g.fail(r, refusal(Locked, "the group has no locks of this transaction yet"))
-	case x != nil:
+	case txn != nil:
 		// Refuse the duplicate, so that the first Prepare keeps its position in the queue.
 		g.fail(r, refusal(Locked, "the transaction is waiting in line for its locks"))
 	default:
 		r.mode = locks.Lock
 		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
-		x = g.openTxn(numberIn(c.Shard, c.Session), r.waiter.Keys)
-		x.prepare = r
-		x.inDoubt.grace = r.Txn.Grace
-		r.waiter.Locks = &x.holder
+		txn = g.openTxn(numberIn(c.Shard, c.Session), r.waiter.Keys)
+		txn.prepare = r
+		txn.inDoubt.grace = r.Txn.Grace
+		r.waiter.Locks = &txn.holder
 		g.enter(r)
 	}
 }
@@ -127,19 +127,19 @@ func (g *Group) forgetPrepare(r *Request) {
 	if r.mode != locks.Lock {
 		return
 	}
-	x := r.waiter.Locks.Owner.txn
-	if g.txns.open[x.number] == x && x.prepare == r && !x.Held() && !g.isWaiting(x) {
-		delete(g.txns.open, x.number)
+	txn := r.waiter.Locks.Owner.txn
+	if g.txns.open[txn.number] == txn && txn.prepare == r && !txn.Held() && !g.isWaiting(txn) {
+		delete(g.txns.open, txn.number)
 	}
 }
 
 // isWaiting reports whether the Prepare of a transaction is queued for its keys.
-func (g *Group) isWaiting(x *openTxn) bool {
-	return x != nil && x.prepare != nil && g.keys.Has(&x.prepare.waiter.queued)
+func (g *Group) isWaiting(txn *openTxn) bool {
+	return txn != nil && txn.prepare != nil && g.keys.Has(&txn.prepare.waiter.queued)
 }
 
-// decided answers a Decide. If its client wants the participants' results, it waits until they have confirmed.
-func (g *Group) decided(r *Request, a *machine.Answer) {
+// answerDecide answers a Decide. If its client wants the participants' results, it waits until they have confirmed.
+func (g *Group) answerDecide(r *Request, a *machine.Answer) {
 	committed := a.Refused == machine.CodeOK && a.Verdict != machine.VerdictAborted
 	if committed && !a.Replayed {
 		g.out.Counts.TxnsCommitted++
@@ -169,53 +169,53 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 		r.state = proposed
 	}
 	g.proposeOwn(c, true, &resolution{c.Number, r})
-	x := g.txns.open[c.Number]
+	txn := g.txns.open[c.Number]
 	aborts := c.Verdict == machine.VerdictAborted
-	if x != nil && x.intent != nil && !x.IsReleasing() {
-		g.markReady(g.keys.Releasing(&x.holder, true))
+	if txn != nil && txn.intent != nil && !txn.IsReleasing() {
+		g.markReady(g.keys.Releasing(&txn.holder, true))
 		if aborts {
 			g.out.Counts.TxnsAborted++
 		}
 	}
-	if aborts && g.isWaiting(x) {
+	if aborts && g.isWaiting(txn) {
 		// Remove the aborted Prepare from the queue, so that it does not block other requests.
-		g.fail(x.prepare, refusal(Locked, "the client has given the transaction up"))
+		g.fail(txn.prepare, refusal(Locked, "the client has given the transaction up"))
 	}
 }
 
 func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
-	if x := g.txns.open[s.number]; x != nil && (err != nil || a.Refused != machine.CodeOK) {
-		g.keys.Releasing(&x.holder, false)
+	if txn := g.txns.open[s.number]; txn != nil && (err != nil || a.Refused != machine.CodeOK) {
+		g.keys.Releasing(&txn.holder, false)
 	}
 	if s.request != nil {
 		g.answer(Answer{Request: s.request, Result: a, Err: err})
 	}
 }
 
-// committed updates the locks and the decisions after a commit.
-func (g *Group) committed(n *machine.TxnChanges) {
-	if n.Anew {
-		g.dropAllBut(n)
+// onCommitted updates the locks and the decisions after a commit.
+func (g *Group) onCommitted(changes *machine.TxnChanges) {
+	if changes.Anew {
+		g.dropAllBut(changes)
 	}
-	for _, number := range n.Resolved {
-		if x := g.txns.open[number]; x != nil {
-			g.endTxn(x)
+	for _, number := range changes.Resolved {
+		if txn := g.txns.open[number]; txn != nil {
+			g.endTxn(txn)
 		}
 	}
-	for _, in := range n.Prepared {
+	for _, intent := range changes.Prepared {
 		// The leader that proposed the Prepare already tracks the transaction.
-		x := g.txns.open[in.Number]
-		if x == nil {
-			x = g.openTxn(in.Number, new(waiter).addKeys(in.Parts).Keys)
+		txn := g.txns.open[intent.Number]
+		if txn == nil {
+			txn = g.openTxn(intent.Number, new(waiter).addKeys(intent.Parts).Keys)
 		}
-		g.keys.Hold(&x.holder)
-		x.intent = in
-		x.Committed = true
+		g.keys.Hold(&txn.holder)
+		txn.intent = intent
+		txn.Committed = true
 	}
-	for _, home := range n.Forgotten {
+	for _, home := range changes.Forgotten {
 		g.decisions.forgotten(home)
 	}
-	for _, d := range n.Decided {
+	for _, d := range changes.Decided {
 		g.decisions.note(d)
 	}
 	switch {
@@ -227,27 +227,28 @@ func (g *Group) committed(n *machine.TxnChanges) {
 }
 
 // endTxn releases the keys of a transaction that is over.
-func (g *Group) endTxn(x *openTxn) {
-	delete(g.txns.open, x.number)
-	if g.isWaiting(x) {
+func (g *Group) endTxn(txn *openTxn) {
+	delete(g.txns.open, txn.number)
+	if g.isWaiting(txn) {
 		// A retry of the Prepare is queued at this leader, and needs a new holder.
-		again := g.openTxn(x.number, x.Keys)
-		again.prepare = x.prepare
-		x.prepare.waiter.Locks = &again.holder
+		retryTxn := g.openTxn(txn.number, txn.Keys)
+		retryTxn.prepare = txn.prepare
+		txn.prepare.waiter.Locks = &retryTxn.holder
 	}
-	g.markReady(g.keys.Release(&x.holder))
+	g.markReady(g.keys.Release(&txn.holder))
 }
 
-// dropAllBut drops the transactions and decisions that are not in n, after the replica's state was reloaded.
-func (g *Group) dropAllBut(n *machine.TxnChanges) {
-	for _, x := range g.holding() {
-		if !slices.ContainsFunc(n.Prepared, func(in *machine.Intent) bool { return in.Number == x.number }) {
-			g.endTxn(x)
+// dropAllBut drops the transactions and decisions that are not listed in changes, after the replica's state was
+// reloaded.
+func (g *Group) dropAllBut(changes *machine.TxnChanges) {
+	for _, txn := range g.holdingTxns() {
+		if !slices.ContainsFunc(changes.Prepared, func(intent *machine.Intent) bool { return intent.Number == txn.number }) {
+			g.endTxn(txn)
 		}
 	}
-	for _, x := range slices.Clone(g.decisions.order) {
-		if !slices.ContainsFunc(n.Decided, func(d *machine.Decision) bool { return d.Home == x.Home }) {
-			g.decisions.forgotten(x.Home)
+	for _, tracked := range slices.Clone(g.decisions.order) {
+		if !slices.ContainsFunc(changes.Decided, func(d *machine.Decision) bool { return d.Home == tracked.Home }) {
+			g.decisions.forgotten(tracked.Home)
 		}
 	}
 }
@@ -269,9 +270,9 @@ func (g *Group) tick() {
 		g.decisions.confirmed = nil
 		return
 	}
-	all := !g.now.Time.Before(g.txns.scanAt)
-	g.sendDecisions(all)
-	if all {
+	checkAll := !g.now.Time.Before(g.txns.scanAt)
+	g.sendDecisions(checkAll)
+	if checkAll {
 		g.txns.scanAt = g.now.Time.Add(TickEvery)
 		g.askHomes()
 	}

@@ -27,7 +27,8 @@ type (
 type owner struct {
 	txn   *openTxn
 	batch *Batch
-	// refusalText is set for a fence or a moving shard. It is the message for a request that gives up waiting.
+	// refusalText is set for a moving shard, and for a fence, which holds back writes in favour of a program. It is
+	// the message for a request that gives up waiting.
 	refusalText string
 }
 
@@ -40,10 +41,10 @@ type waiter struct {
 	anyReplica bool
 	// forShard is true if the request has not begun, and waits for a moving shard.
 	forShard bool
-	// since is when the request began to wait for the shard.
-	since time.Time
-	// until is when a throttled request is released.
-	until time.Time
+	// waitingSince is when the request began to wait for the shard.
+	waitingSince time.Time
+	// releaseTime is when a throttled request is released.
+	releaseTime time.Time
 }
 
 func newWaiter(r *Request, mode locks.Mode) *waiter {
@@ -63,8 +64,8 @@ func (w *waiter) addKeys(parts []machine.TxnPart) *waiter {
 				w.Keys = append(w.Keys, locks.Key{Shard: shard, Name: string(key)})
 				return true
 			}
-			own := machine.Span{Start: bytes.Clone(s.Start), End: bytes.Clone(s.End), Prefix: bytes.Clone(s.Prefix)}
-			w.Spans = append(w.Spans, locks.Span{Shard: shard, Span: own})
+			spanCopy := machine.Span{Start: bytes.Clone(s.Start), End: bytes.Clone(s.End), Prefix: bytes.Clone(s.Prefix)}
+			w.Spans = append(w.Spans, locks.Span{Shard: shard, Span: spanCopy})
 			return true
 		})
 	}
@@ -111,8 +112,8 @@ func (g *Group) enter(r *Request) {
 		g.fail(r, g.closed)
 		return
 	}
-	if outcome, by := g.keys.Enter(&r.waiter.queued, false); outcome != locks.Admitted {
-		g.onHeld(r, by)
+	if outcome, blocker := g.keys.Enter(&r.waiter.queued, false); outcome != locks.Admitted {
+		g.onHeld(r, blocker)
 		return
 	}
 	g.runAdmitted(r)
@@ -125,9 +126,9 @@ const followerLocksMax = 3
 // onHeld applies r.IfHeld to a request that needs a locked key, and has had no effect so far. The lock may have been
 // found in the lock table, by the state machine, or by a read of the store.
 //
-// r.waiter has the keys. by is their holder, or nil if unknown. Frames never get here: they skip the affected commands,
-// which the client then resends as separate requests.
-func (g *Group) onHeld(r *Request, by *holder) {
+// r.waiter has the keys. blocker is their holder, or nil if unknown. Frames never get here: they skip the affected
+// commands, which the client then resends as separate requests.
+func (g *Group) onHeld(r *Request, blocker *holder) {
 	switch {
 	case r.state == answered:
 	case r.IfHeld == Split:
@@ -139,7 +140,7 @@ func (g *Group) onHeld(r *Request, by *holder) {
 	case g.closed != nil:
 		g.fail(r, g.closed)
 	case r.IfHeld == Refuse || !hasRoom(&g.keys, r.waiter):
-		g.fail(r, g.blockedBy(by))
+		g.fail(r, g.blockedBy(blocker))
 	default:
 		r.state = waiting
 		// A request that has waited before keeps its position.
@@ -200,13 +201,13 @@ func (g *Group) runAdmitted(r *Request) {
 }
 
 // refuseAll fails waiting requests. It marks all of them first, so that removing one cannot admit another.
-func (g *Group) refuseAll(all []*queued, why error) {
-	for _, w := range all {
+func (g *Group) refuseAll(waiters []*queued, err error) {
+	for _, w := range waiters {
 		// Refuse only marks the waiter, so it works for waiters of either lock table.
 		g.keys.Refuse(w)
 	}
-	for _, w := range all {
-		g.fail(w.Owner.request, why)
+	for _, w := range waiters {
+		g.fail(w.Owner.request, err)
 	}
 }
 

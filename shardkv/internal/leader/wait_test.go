@@ -8,17 +8,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 )
 
-// subjects returns the clients whose own commands are proposed, in the order of the log.
-func (w *world) subjects() (all []*client) {
+// proposedClients returns the clients whose own commands are proposed, in the order of the log.
+func (w *world) proposedClients() (clients []*client) {
 	for _, p := range w.log {
 		switch s := p.Subject.(type) {
 		case *Request:
-			all = append(all, clientOf(s))
+			clients = append(clients, clientOf(s))
 		case *resolution:
-			all = append(all, clientOf(s.request))
+			clients = append(clients, clientOf(s.request))
 		}
 	}
-	return all
+	return clients
 }
 
 func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
@@ -29,13 +29,13 @@ func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
 	if len(w.log) > 0 {
 		t.Fatal("a write of a locked key is proposed")
 	}
-	if release := w.resolve(lock); !slices.Equal(w.subjects(), []*client{release, first, second}) {
-		t.Errorf("the log has %v", w.subjects())
+	if release := w.resolve(lock); !slices.Equal(w.proposedClients(), []*client{release, first, second}) {
+		t.Errorf("the log has %v", w.proposedClients())
 	}
 }
 
-// TestWritesWaitForAFence checks that other clients' writes wait for a program that has failed too often because of
-// them.
+// TestWritesWaitForAFence checks that other clients' writes wait for a program (Redis commands that run together)
+// that has failed too often because of them.
 func TestWritesWaitForAFence(t *testing.T) {
 	w := newWorld(t, 1)
 	p := w.program(Wait, false, "a")
@@ -48,8 +48,8 @@ func TestWritesWaitForAFence(t *testing.T) {
 		w.applyNext()
 	}
 	fenced, other := w.write("a"), w.write("b")
-	if !slices.Equal(w.subjects(), []*client{other}) {
-		t.Errorf("the log has %v", w.subjects())
+	if !slices.Equal(w.proposedClients(), []*client{other}) {
+		t.Errorf("the log has %v", w.proposedClients())
 	}
 	framed := w.frame("a", "b")
 	w.settle()
@@ -96,9 +96,9 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 }
 
 // reportPages reports copied pages to the group, as for a target that does not catch up.
-func (w *world) reportPages(pages int, each time.Duration) {
+func (w *world) reportPages(pages int, interval time.Duration) {
 	for range pages {
-		w.advance(each)
+		w.advance(interval)
 		w.step(Copied{Move: 7, Touches: 100})
 	}
 }
@@ -111,21 +111,21 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	}
 	// The target copies 5,000 touches per second, which allows one request every 800 µs.
 	w.reportPages(40, 20*time.Millisecond)
-	var all []*client
+	var writes []*client
 	for range 3 {
-		all = append(all, w.write("a"))
+		writes = append(writes, w.write("a"))
 	}
-	for i := range all {
+	for i := range writes {
 		w.step(MovesChecked{})
-		if !slices.Equal(w.subjects(), all[:i+1]) {
-			t.Errorf("after %d intervals the log has %v", i, w.subjects())
+		if !slices.Equal(w.proposedClients(), writes[:i+1]) {
+			t.Errorf("after %d intervals the log has %v", i, w.proposedClients())
 		}
 		w.now.Time = w.now.Time.Add(800 * time.Microsecond)
 	}
 	for range paceWaitMax/(800*time.Microsecond) + 2 {
-		all = append(all, w.write("a"))
+		writes = append(writes, w.write("a"))
 	}
-	if why, refused := all[len(all)-1].reason(); !refused || why != Busy {
+	if reason, refused := writes[len(writes)-1].reason(); !refused || reason != Busy {
 		t.Error("a request may wait for longer than paceWaitMax")
 	}
 	w.advance(paceIdleMin + time.Millisecond)
@@ -168,19 +168,19 @@ func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 // TestARefusedPrepareLeavesNothing has a PREPARE take its keys in the lock table, and then meet a lock from an earlier
 // leader's entry. The refused PREPARE must release its keys.
 func TestARefusedPrepareLeavesNothing(t *testing.T) {
-	w, before := newWorld(t, 1), newWorld(t, 1)
+	w, previousLeader := newWorld(t, 1), newWorld(t, 1)
 	// Send two writes first, so that the clients of the two worlds get different numbers and names.
-	before.write("c")
-	before.write("c")
-	earlier := before.prepare(Wait, "a").Command
+	previousLeader.write("c")
+	previousLeader.write("c")
+	earlierCommand := previousLeader.prepare(Wait, "a").Command
 	refused := w.prepare(Refuse, "a", "b")
-	w.apply(earlier)
+	w.apply(earlierCommand)
 	w.applyNext()
-	if why, _ := refused.reason(); why != Locked || len(w.group.txns.open) != 1 {
-		t.Errorf("it got %+v, and the group has %d transactions", refused.answer, len(w.group.txns.open))
+	if reason, _ := refused.reason(); reason != Locked || len(w.group.txns.open) != 1 {
+		t.Errorf("the Prepare got %+v, and the group has %d transactions", refused.answer, len(w.group.txns.open))
 	}
-	if write := w.write("b"); !slices.Equal(w.subjects(), []*client{write}) {
-		t.Error("a write of its other key waits")
+	if write := w.write("b"); !slices.Equal(w.proposedClients(), []*client{write}) {
+		t.Error("a write of the refused Prepare's other key still waits")
 	}
 }
 

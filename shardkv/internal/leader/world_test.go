@@ -53,7 +53,7 @@ type client struct {
 	session machine.Session
 	answer  *Answer
 	// then, if set, runs after the response has arrived.
-	then func()
+	onAnswer func()
 }
 
 func clientOf(r *Request) *client { return r.Caller.(*client) }
@@ -88,14 +88,14 @@ func (w *world) must(err error) {
 	}
 }
 
-func (w *world) later(event func()) { w.events = append(w.events, event) }
+func (w *world) enqueue(event func()) { w.events = append(w.events, event) }
 
 func (w *world) step(in Input) {
 	var out Output
 	w.group.Step(w.now, in, &out)
 	w.log = append(w.log, out.Proposals...)
 	for _, b := range out.Publish {
-		w.later(func() { w.publish(b) })
+		w.enqueue(func() { w.publish(b) })
 	}
 	for _, a := range out.Answers {
 		c := clientOf(a.Request)
@@ -103,18 +103,18 @@ func (w *world) step(in Input) {
 			w.t.Fatalf("%s is answered with %+v, and again with %+v", c.name, c.answer, a)
 		}
 		c.answer = &a
-		if c.then != nil {
-			w.later(c.then)
+		if c.onAnswer != nil {
+			w.enqueue(c.onAnswer)
 		}
 	}
 	for _, r := range out.Proceed {
-		w.later(func() { w.read(clientOf(r)) })
+		w.enqueue(func() { w.read(clientOf(r)) })
 	}
 	for _, m := range out.Messages {
-		w.later(func() { w.reply(m) })
+		w.enqueue(func() { w.reply(m) })
 	}
 	for _, b := range out.Runs {
-		w.later(func() { w.run(b) })
+		w.enqueue(func() { w.run(b) })
 	}
 	for _, c := range w.clients {
 		if c.IfHeld != Wait && w.group.isInTable(&c.Request) && !c.waiter.forShard {
@@ -213,7 +213,7 @@ func (w *world) run(b *Batch) {
 		p.Answer = &machine.Answer{Compared: true}
 		done = append(done, p)
 	}
-	w.later(func() {
+	w.enqueue(func() {
 		b.Done = done
 		w.step(Ran{Batch: b, Entry: entry, Command: machine.EncodeCommand(entry)})
 	})
@@ -222,7 +222,7 @@ func (w *world) run(b *Batch) {
 func (w *world) publish(b *Batch) {
 	for _, p := range b.Done {
 		if p.Publishes {
-			w.later(func() { w.step(Published{Request: p.Request}) })
+			w.enqueue(func() { w.step(Published{Request: p.Request}) })
 		}
 	}
 	w.step(Sent{Batch: b})
@@ -297,6 +297,7 @@ func (w *world) resolve(prepared *client) *client {
 	return w.send(c, &machine.Resolve{Number: numberIn(0, prepared.session), Verdict: machine.VerdictCompared})
 }
 
+// program sends a request that runs Redis commands on the given keys.
 func (w *world) program(ifHeld Policy, lengthy bool, keys ...string) *client {
 	c := w.newClient(Run, ifHeld, keys...)
 	c.Program = &Program{Request: &c.Request, Session: c.session, Lengthy: lengthy, Publishes: w.random.IntN(4) == 0}
@@ -346,7 +347,7 @@ func (w *world) setArriving(arriving bool) {
 }
 
 // reason returns why a client was refused.
-func (c *client) reason() (why Reason, refused bool) {
+func (c *client) reason() (reason Reason, refused bool) {
 	var r *Refusal
 	if c.answer == nil || !errors.As(c.answer.Err, &r) {
 		return 0, false
