@@ -7,17 +7,17 @@ import (
 	"testing"
 )
 
-// TestLocksShareAHolder runs random programs in batches, as shardkv does. It checks that no two batches hold the same
-// key, that programs on the same key run in the order of arrival, and that all programs run.
+// TestLocksShareAHolder runs random programs (lists of Redis commands) in batches, as shardkv does. It checks that no
+// two batches hold the same key, that programs on the same key run in the order of arrival, and that all programs run.
 func TestLocksShareAHolder(t *testing.T) {
 	const vacancies = 3
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 2))
-		l := NewTable[int, int]()
+		table := NewTable[int, int]()
 		running := make(map[*holder][]*waiter)
-		arrived, ran, again := 0, 0, 0
-		// last holds, for each key, the arrival number of the latest program that has run.
-		last := make(map[Key]uint64)
+		arrived, ran, retries := 0, 0, 0
+		// lastArrival holds, for each key, the arrival number of the latest program that has run.
+		lastArrival := make(map[Key]uint64)
 		start := func(granted []*waiter) {
 			for _, w := range granted {
 				running[w.Locks] = append(running[w.Locks], w)
@@ -25,13 +25,13 @@ func TestLocksShareAHolder(t *testing.T) {
 					t.Fatalf("seed %d: a batch has %d programs", seed, len(running[w.Locks]))
 				}
 				for _, k := range w.Keys {
-					if holders := l.HoldersOf(k); !slices.Equal(holders, []*holder{w.Locks}) {
+					if holders := table.HoldersOf(k); !slices.Equal(holders, []*holder{w.Locks}) {
 						t.Fatalf("seed %d: key %v has %d holders", seed, k, len(holders))
 					}
-					if w.arrival < last[k] {
+					if w.arrival < lastArrival[k] {
 						t.Fatalf("seed %d: a program is overtaken", seed)
 					}
-					last[k] = w.arrival
+					lastArrival[k] = w.arrival
 				}
 			}
 			for _, w := range granted {
@@ -43,32 +43,32 @@ func TestLocksShareAHolder(t *testing.T) {
 			if w.Alone {
 				w.Locks.Vacancies = 0
 			}
-			if o, _ := l.Enter(w, true); o == Admitted {
+			if outcome, _ := table.Enter(w, true); outcome == Admitted {
 				start([]*waiter{w})
 			}
 		}
-		end := func() {
+		endOneBatch := func() {
 			for h, programs := range running {
 				delete(running, h)
 				for _, w := range programs {
 					if random.IntN(8) > 0 {
 						ran++
-						start(l.Leave(w))
+						start(table.Leave(w))
 						continue
 					}
-					again++
+					retries++
 					for _, k := range w.Keys {
-						last[k] = 0
+						lastArrival[k] = 0
 					}
 					enter(w)
 				}
-				start(l.Release(h))
+				start(table.Release(h))
 				return
 			}
 		}
 		for range 300 {
 			if random.IntN(2) == 0 {
-				end()
+				endOneBatch()
 				continue
 			}
 			arrived++
@@ -80,10 +80,10 @@ func TestLocksShareAHolder(t *testing.T) {
 			enter(w)
 		}
 		for range 100 * arrived {
-			end()
+			endOneBatch()
 		}
-		if !l.Idle() || ran != arrived || again == 0 || len(l.keys) > 0 {
-			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left", seed, ran, arrived, len(l.keys))
+		if !table.Idle() || ran != arrived || retries == 0 || len(table.keys) > 0 {
+			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left", seed, ran, arrived, len(table.keys))
 		}
 	}
 }
@@ -95,8 +95,8 @@ func TestClassesShareNoHolder(t *testing.T) {
 	first := &holder{Keys: keys}
 	table.Hold(first)
 	for _, class := range []Class{1, 1, 0, 1} {
-		own := &holder{Keys: keys, Class: class, Vacancies: 8}
-		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: own}, true)
+		newHolder := &holder{Keys: keys, Class: class, Vacancies: 8}
+		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: newHolder}, true)
 	}
 	if granted := table.Release(first); len(granted) != 2 || granted[0].Locks != granted[1].Locks {
 		t.Errorf("%d requests were admitted, want the first two with one holder", len(granted))

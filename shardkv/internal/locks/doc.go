@@ -1,15 +1,15 @@
 // Package locks is the lock manager of a group. It decides which requests may proceed, and what the others wait for. It
 // is pure: it has no clock, no goroutines and no I/O.
 //
-// A [Table] knows who holds keys ([Holder]) and which requests wait for them ([Waiter]). It only
-// orders requests at the group's leader. The state machine decides whether a key is locked, when it applies
-// an entry.
+// A [Table] knows who holds keys ([Holder]) and which requests wait for them ([Waiter]). A holder is a transaction, a
+// batch of Redis commands, a shard that moves, or a fence, which is explained below. The table only orders requests at
+// the group's leader. The state machine decides whether a key is locked, when it applies an entry.
 //
 // # Who waits for whom
 //
 //	request   waits for a holder of its keys       waits for earlier requests
 //	Write     until its release is proposed         no: it follows the release in the log
-//	Decide    the same, but not for a Fence         no
+//	Decide    like a Write, but not for a Fence     no
 //	Read      until its release is committed        no
 //	Barrier   until its release is committed        no, but later Locks wait until it has left
 //	Lock      until its release is proposed         yes, if they name one of its keys

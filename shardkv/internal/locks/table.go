@@ -22,7 +22,7 @@ type Span struct {
 	machine.Span
 }
 
-func (s Span) has(k Key) bool { return s.Shard == k.Shard && s.Contains([]byte(k.Name)) }
+func (s Span) contains(k Key) bool { return s.Shard == k.Shard && s.Contains([]byte(k.Name)) }
 
 // blocker is something that requests wait for: a holder, or an earlier request. A request waits for one
 // blocker at a time.
@@ -38,7 +38,7 @@ type Holder[H, W any] struct {
 	// Owner is opaque data for the caller.
 	Owner H
 	Keys  []Key
-	// Fence is true if the holder blocks only Writes.
+	// Fence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
 	Fence bool
 	// Committed is true once the lock is committed to the log.
 	Committed bool
@@ -48,8 +48,8 @@ type Holder[H, W any] struct {
 	// Class must equal the Class of a Lock request that shares the holder.
 	Class Class
 
-	// since is the value of Table.arrivals when the holder was added.
-	since uint64
+	// addedAt is the value of Table.arrivals when the holder was added.
+	addedAt uint64
 	// releasing is true if the release is proposed, so that Writes, Decides and Locks may follow it in the log.
 	releasing bool
 }
@@ -146,8 +146,8 @@ func (t *Table[H, W]) Size() (requests, bytes int) { return len(t.queued), t.byt
 
 // Has reports whether a request is in the table.
 func (t *Table[H, W]) Has(w *Waiter[H, W]) bool {
-	_, has := t.queued[w]
-	return has
+	_, ok := t.queued[w]
+	return ok
 }
 
 // Holders are all holders, the oldest first.
@@ -173,8 +173,8 @@ const (
 )
 
 // Enter admits a request if nothing blocks it. Otherwise it queues the request if mayWait is true. A request that was
-// in the table before keeps its position. by is the blocking holder, or nil if the blocker is another request.
-func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (o Outcome, by *Holder[H, W]) {
+// in the table before keeps its position. blockingHolder is nil if the blocker is another request.
+func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (outcome Outcome, blockingHolder *Holder[H, W]) {
 	t.assignArrival(w)
 	b := t.blockerOf(w)
 	if b != nil && !mayWait {
@@ -198,7 +198,7 @@ func (t *Table[H, W]) Retry(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	// Enqueue w before its keys are released, so that later requests cannot overtake it.
 	t.enqueue(w)
 	ready = t.Abandon(w)
-	if o, _ := t.Enter(w, true); o != Admitted {
+	if outcome, _ := t.Enter(w, true); outcome != Admitted {
 		return ready
 	}
 	ready = append(ready, w)
@@ -238,9 +238,9 @@ func (t *Table[H, W]) Pass(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 
 // WaitersFor are the requests that wait for a holder, in the order of arrival.
 func (t *Table[H, W]) WaitersFor(h *Holder[H, W]) []*Waiter[H, W] {
-	waiting := slices.DeleteFunc(slices.Clone(h.blocked), func(w *Waiter[H, W]) bool { return w.state != waiting })
-	slices.SortFunc(waiting, byArrival)
-	return waiting
+	waiters := slices.DeleteFunc(slices.Clone(h.blocked), func(w *Waiter[H, W]) bool { return w.state != waiting })
+	slices.SortFunc(waiters, byArrival)
+	return waiters
 }
 
 // Refuse marks a waiting request, so that it is never admitted. It returns false if the request is not waiting. The
@@ -268,7 +268,7 @@ func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 		return
 	}
 	h.holder = h
-	h.since = t.arrivals
+	h.addedAt = t.arrivals
 	t.holders = append(t.holders, h)
 	for _, k := range h.Keys {
 		q := t.queueOf(k)
@@ -294,8 +294,8 @@ func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
 	}
 }
 
-// Releasing records that the release of a holder was proposed, or with proposed false that the proposal has failed. It
-// returns the newly admitted requests.
+// Releasing records that the release of a holder was proposed. If the argument proposed is false, it records instead
+// that the proposal has failed. It returns the newly admitted requests.
 func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (ready []*Waiter[H, W]) {
 	h.releasing = proposed
 	if !proposed {
@@ -349,7 +349,7 @@ func (t *Table[H, W]) WaitersOf(k Key) []*Waiter[H, W] {
 
 // IsHeldIn reports whether a key in a span has a holder.
 func (t *Table[H, W]) IsHeldIn(s Span) bool {
-	return slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.has) })
+	return slices.ContainsFunc(t.holders, func(h *Holder[H, W]) bool { return slices.ContainsFunc(h.Keys, s.contains) })
 }
 
 // assignArrival gives a request its position in the order of arrival, unless it has one.
@@ -408,11 +408,11 @@ func (h *Holder[H, W]) canShare(w *Waiter[H, W]) bool {
 // unblock rechecks the requests that wait for b, after b was removed or began its release. It returns those that it
 // admits.
 func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
-	gone := []*blocker[H, W]{b}
-	for len(gone) > 0 {
-		blocked := gone[0].blocked
-		gone[0].blocked = nil
-		gone = gone[1:]
+	unblocking := []*blocker[H, W]{b}
+	for len(unblocking) > 0 {
+		blocked := unblocking[0].blocked
+		unblocking[0].blocked = nil
+		unblocking = unblocking[1:]
 		slices.SortFunc(blocked, byArrival)
 		for _, w := range blocked {
 			w.blockedBy = nil
@@ -423,14 +423,14 @@ func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
 			if next := t.blockerOf(w); next != nil {
 				w.waitFor(next)
 				if w.isFenced() {
-					gone = append(gone, &w.blocker)
+					unblocking = append(unblocking, &w.blocker)
 				}
 				continue
 			}
 			t.admit(w)
 			ready = append(ready, w)
 			if w.Mode != Barrier {
-				gone = append(gone, &w.blocker)
+				unblocking = append(unblocking, &w.blocker)
 			}
 		}
 	}
@@ -455,15 +455,15 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 				return &h.blocker
 			}
 		}
-		for at := q.earlier(w) - 1; w.Mode == Lock && at >= 0; at-- {
-			if !q.waiters[at].isFenced() {
-				return &q.waiters[at].blocker
+		for i := q.countEarlier(w) - 1; w.Mode == Lock && i >= 0; i-- {
+			if !q.waiters[i].isFenced() {
+				return &q.waiters[i].blocker
 			}
 		}
 	}
 	for _, s := range w.Spans {
 		for _, h := range t.holders {
-			if h.blocks(w) && slices.ContainsFunc(h.Keys, s.has) {
+			if h.blocks(w) && slices.ContainsFunc(h.Keys, s.contains) {
 				return &h.blocker
 			}
 		}
@@ -472,7 +472,7 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 		return nil
 	}
 	for _, other := range t.spans {
-		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.has) }
+		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.contains) }
 		if other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(other.Spans, overlaps) {
 			return &other.blocker
 		}
@@ -491,7 +491,7 @@ func (w *Waiter[H, W]) isFenced() bool {
 func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
 	case h.Fence:
-		return w.Mode == Write && w.arrival > h.since
+		return w.Mode == Write && w.arrival > h.addedAt
 	case w.Mode == Lock && w.Locks == h:
 		return false
 	}
@@ -507,11 +507,11 @@ func (t *Table[H, W]) enqueue(w *Waiter[H, W]) {
 	t.bytes += w.Bytes
 	for _, k := range w.Keys {
 		q := t.queueOf(k)
-		q.waiters = slices.Insert(q.waiters, q.earlier(w), w)
+		q.waiters = slices.Insert(q.waiters, q.countEarlier(w), w)
 	}
 	if len(w.Spans) > 0 {
-		at, _ := slices.BinarySearchFunc(t.spans, w, byArrival)
-		t.spans = slices.Insert(t.spans, at, w)
+		i, _ := slices.BinarySearchFunc(t.spans, w, byArrival)
+		t.spans = slices.Insert(t.spans, i, w)
 	}
 }
 
@@ -524,8 +524,8 @@ func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 	t.bytes -= w.Bytes
 	for _, k := range w.Keys {
 		q := t.keys[k]
-		at := q.earlier(w)
-		q.waiters = slices.Delete(q.waiters, at, at+1)
+		i := q.countEarlier(w)
+		q.waiters = slices.Delete(q.waiters, i, i+1)
 		t.dropIfEmpty(k, q)
 	}
 	if len(w.Spans) > 0 {
@@ -538,10 +538,10 @@ func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 	return true
 }
 
-// earlier returns the number of requests in the queue that arrived before w.
-func (q *queue[H, W]) earlier(w *Waiter[H, W]) int {
-	at, _ := slices.BinarySearchFunc(q.waiters, w, byArrival)
-	return at
+// countEarlier returns the number of requests in the queue that arrived before w.
+func (q *queue[H, W]) countEarlier(w *Waiter[H, W]) int {
+	i, _ := slices.BinarySearchFunc(q.waiters, w, byArrival)
+	return i
 }
 
 func (t *Table[H, W]) queueOf(k Key) *queue[H, W] {
@@ -562,16 +562,16 @@ func (t *Table[H, W]) dropIfEmpty(k Key, q *queue[H, W]) {
 
 // Remove removes one element. It searches from both ends, because usually the newest or the oldest element leaves
 // first.
-func Remove[T comparable](all []T, one T) []T {
-	for first, last := 0, len(all)-1; first <= last; first, last = first+1, last-1 {
-		if all[last] == one {
-			return slices.Delete(all, last, last+1)
+func Remove[T comparable](list []T, element T) []T {
+	for first, last := 0, len(list)-1; first <= last; first, last = first+1, last-1 {
+		if list[last] == element {
+			return slices.Delete(list, last, last+1)
 		}
-		if all[first] == one {
-			return slices.Delete(all, first, first+1)
+		if list[first] == element {
+			return slices.Delete(list, first, first+1)
 		}
 	}
-	return all
+	return list
 }
 
 // SortUnique sorts keys and removes duplicates.

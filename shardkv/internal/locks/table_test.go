@@ -65,7 +65,7 @@ func (r *run) arrive() {
 		w.Keys = nil
 		w.Until = r.holders[r.rand.IntN(len(r.holders))]
 	}
-	if o, _ := r.Enter(w, true); o == Admitted {
+	if outcome, _ := r.Enter(w, true); outcome == Admitted {
 		r.checkAdmitted(w)
 	}
 }
@@ -74,18 +74,18 @@ func (r *run) arrive() {
 func usesKey(w *waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
 
 // checkAdmitted records that the table has admitted requests, and checks that it was allowed to.
-func (r *run) checkAdmitted(all ...*waiter) {
-	for i, w := range all {
+func (r *run) checkAdmitted(admittedNow ...*waiter) {
+	for i, w := range admittedNow {
 		r.admittedCount++
 		r.granted = append(r.granted, w)
 		for _, h := range r.holders {
-			follows := slices.ContainsFunc(all[i:], func(other *waiter) bool { return other.Locks == h })
-			late := w.Mode == Read || w.Mode == Barrier
-			waits := !h.releasing || late
+			heldByThisOrLater := slices.ContainsFunc(admittedNow[i:], func(other *waiter) bool { return other.Locks == h })
+			waitsForCommit := w.Mode == Read || w.Mode == Barrier
+			mustWait := !h.releasing || waitsForCommit
 			if h.Fence {
-				waits = w.Mode == Write && w.arrival > h.since
+				mustWait = w.Mode == Write && w.arrival > h.addedAt
 			}
-			if !follows && waits && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
+			if !heldByThisOrLater && mustWait && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
 				r.Fatalf("%v was admitted although a holder has %v", w.Keys, h.Keys)
 			}
 		}
@@ -102,12 +102,12 @@ func (r *run) oneStep() {
 	if len(r.granted) == 0 {
 		return
 	}
-	at := r.rand.IntN(len(r.granted))
-	w := r.granted[at]
+	i := r.rand.IntN(len(r.granted))
+	w := r.granted[i]
 	switch {
 	case w.Mode == Lock && !w.Locks.Committed && r.rand.IntN(4) == 0:
 		// The state machine found a key locked after all, so the request retries.
-		r.granted = slices.Delete(r.granted, at, at+1)
+		r.granted = slices.Delete(r.granted, i, i+1)
 		r.admittedCount--
 		arrival := w.arrival
 		r.checkAdmitted(r.Retry(w)...)
@@ -122,7 +122,7 @@ func (r *run) oneStep() {
 		r.checkAdmitted(r.Releasing(w.Locks, true)...)
 		return
 	}
-	r.granted = slices.Delete(r.granted, at, at+1)
+	r.granted = slices.Delete(r.granted, i, i+1)
 	if w.Mode == Lock {
 		r.checkAdmitted(r.Release(w.Locks)...)
 	}
@@ -141,24 +141,24 @@ func (r *run) check(seed uint64) {
 	}
 }
 
-// TestNoLockWaitsForAFence checks that a Lock does not wait behind a fence, because the fence's program may itself wait
-// for the Lock's transaction.
+// TestNoLockWaitsForAFence checks that a Lock does not wait behind a fence, because the command that the fence protects
+// may itself wait for the Lock's transaction.
 func TestNoLockWaitsForAFence(t *testing.T) {
 	keys := []Key{{Name: "k"}}
 	for _, held := range []bool{false, true} {
-		l := NewTable[int, int]()
+		table := NewTable[int, int]()
 		h, fence := &holder{Keys: keys}, &holder{Keys: keys, Fence: true}
 		if held {
-			l.Hold(h)
+			table.Hold(h)
 		}
-		l.Hold(fence)
+		table.Hold(fence)
 		write, lock := &waiter{Keys: keys}, &waiter{Mode: Lock, Keys: keys, Locks: &holder{Keys: keys}}
-		if o, _ := l.Enter(write, true); o != Waits {
+		if outcome, _ := table.Enter(write, true); outcome != Waits {
 			t.Fatal("the write does not wait")
 		}
-		o, _ := l.Enter(lock, true)
-		if granted := l.Release(h); o != Admitted && !slices.Equal(granted, []*waiter{lock}) {
-			t.Errorf("held before: %v: the lock waits for the fence", held)
+		outcome, _ := table.Enter(lock, true)
+		if granted := table.Release(h); outcome != Admitted && !slices.Equal(granted, []*waiter{lock}) {
+			t.Errorf("the lock waits for the fence (the key had another holder: %v)", held)
 		}
 	}
 }
@@ -166,22 +166,22 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 // TestARefusedRequestDoesNotGoOn releases a key after a waiter has been refused, but before the waiter has left the
 // table. The waiter must not be admitted.
 func TestARefusedRequestDoesNotGoOn(t *testing.T) {
-	l := NewTable[int, int]()
+	table := NewTable[int, int]()
 	keys := []Key{{Name: "k"}}
 	h := &holder{Keys: keys}
-	l.Hold(h)
+	table.Hold(h)
 	w := &waiter{Keys: keys}
-	if o, by := l.Enter(w, true); o != Waits || by != h {
+	if outcome, blockingHolder := table.Enter(w, true); outcome != Waits || blockingHolder != h {
 		t.Fatal("the request does not wait")
 	}
-	if !l.Refuse(w) {
+	if !table.Refuse(w) {
 		t.Fatal("the request cannot be refused")
 	}
-	if granted := l.Release(h); len(granted) != 0 {
+	if granted := table.Release(h); len(granted) != 0 {
 		t.Error("the refused request was admitted")
 	}
-	l.Leave(w)
-	if !l.Idle() || len(l.keys) > 0 {
+	table.Leave(w)
+	if !table.Idle() || len(table.keys) > 0 {
 		t.Error("the table is not empty after the request has left")
 	}
 }
