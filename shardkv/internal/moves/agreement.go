@@ -25,9 +25,9 @@ type Agreement struct {
 	id comparisonID
 
 	// mu guards the fields below.
-	mu    sync.Mutex
-	left  []statestore.KeyRange
-	spent time.Duration
+	mu          sync.Mutex
+	unconfirmed []statestore.KeyRange
+	spent       time.Duration
 }
 
 // Spent returns the total time of all comparisons for this move so far.
@@ -41,24 +41,24 @@ func (a *Agreement) Spent() time.Duration {
 func (a *Agreement) Next() (statestore.KeyRange, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.left) == 0 {
+	if len(a.unconfirmed) == 0 {
 		return statestore.KeyRange{}, false
 	}
-	return a.left[0], true
+	return a.unconfirmed[0], true
 }
 
-// Confirm records that a majority agrees on a range that Next has returned, up to the key end. A nil end stands for the
+// Confirm records that a majority agrees on a range that Next has returned, up to endKey. A nil endKey stands for the
 // whole range. A call for a range that is no longer the next one confirms nothing.
-func (a *Agreement) Confirm(keys statestore.KeyRange, end []byte, took time.Duration) {
+func (a *Agreement) Confirm(keyRange statestore.KeyRange, endKey []byte, elapsed time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.spent += took
+	a.spent += elapsed
 	switch {
-	case len(a.left) == 0 || !bytes.Equal(a.left[0].Lo, keys.Lo):
-	case end == nil:
-		a.left = a.left[1:]
+	case len(a.unconfirmed) == 0 || !bytes.Equal(a.unconfirmed[0].Lo, keyRange.Lo):
+	case endKey == nil:
+		a.unconfirmed = a.unconfirmed[1:]
 	default:
-		a.left[0].Lo = slices.Clone(end)
+		a.unconfirmed[0].Lo = slices.Clone(endKey)
 	}
 }
 
@@ -69,21 +69,21 @@ type Agreements struct {
 	byShard map[shardmap.ShardID]*Agreement
 }
 
-// For returns the agreement on the copy that record describes. begun is true if this call has created it.
-func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, begun bool) {
+// For returns the agreement on the copy that record describes. created is true if this call has created it.
+func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, created bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := comparisonID{move: record.Migration, state: record.State, round: round}
-	before := s.byShard[shard]
-	if before != nil && before.id == now {
-		return before, false
+	id := comparisonID{move: record.Migration, state: record.State, round: round}
+	previous := s.byShard[shard]
+	if previous != nil && previous.id == id {
+		return previous, false
 	}
 	if s.byShard == nil {
 		s.byShard = make(map[shardmap.ShardID]*Agreement)
 	}
-	a = &Agreement{id: now, left: machine.MovedRanges(shard, record)}
-	if before != nil && before.id.move == now.move {
-		a.spent = before.Spent()
+	a = &Agreement{id: id, unconfirmed: machine.MovedRanges(shard, record)}
+	if previous != nil && previous.id.move == id.move {
+		a.spent = previous.Spent()
 	}
 	s.byShard[shard] = a
 	return a, true

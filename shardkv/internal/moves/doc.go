@@ -4,12 +4,16 @@
 // applied state and decides the next step: a request to the source, log entries, or a comparison. Package shardkv
 // carries the step out and returns the result to the Importer.
 //
+// A copy is what one group stores of the shard, and a page is a part of it that is sent in one response. The hand-off
+// is the entry with which the source stops serving the shard; the source's copy is "frozen" from then on. Activate is
+// the entry with which the target begins to serve it. A touch is the source's record of one change during the move.
+//
 // All durable state of a move is in the logs of the two groups. Package machine describes their entries. An Importer
 // may be lost at any time, because the next leader's Importer continues from the applied state.
 //
 //	request   the source                                               then the target proposes
 //	SCAN      commits BeginExport, and sends a page of its copy        Chunk
-//	TOUCHED   sends what clients have changed since                    Changes
+//	TOUCHED   sends what clients have changed since the export began   Changes
 //	HAND_OFF  commits HandOff if one page has everything that is left  Changes and Activate: now it serves the shard
 //	SCAN      sends a page of the copy that it handed off              Compared, and Verified at the end
 //	DELETE    commits DeleteCopy                                       Done

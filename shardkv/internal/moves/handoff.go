@@ -14,8 +14,9 @@ import (
 // on a busy machine.
 const HandOffWait = 10 * time.Millisecond
 
-// HandOffs proposes each hand-off right after the next requests for its shard. The responses to these requests can then
-// redirect their clients, which shortens the pause.
+// HandOffs proposes each hand-off, the entry with which a group stops serving a shard, right after the next requests
+// for that shard. The responses to these requests can then redirect their clients, which shortens the time in which
+// the clients wait for the new group.
 type HandOffs struct {
 	waiting atomic.Int64
 	// propose maps a requestShard to the func() that proposes its hand-off.
@@ -28,18 +29,18 @@ type requestShard struct{ group, shard uint64 }
 // HandOffWait. It returns when the hand-off is proposed.
 func (h *HandOffs) ProposeAfterRequest(group raft.GroupID, shard shardmap.ShardID, propose func()) {
 	proposed := make(chan struct{})
-	once := sync.OnceFunc(func() {
+	proposeOnce := sync.OnceFunc(func() {
 		propose()
 		close(proposed)
 	})
-	h.propose.Store(requestShard{uint64(group), uint64(shard)}, once)
+	h.propose.Store(requestShard{uint64(group), uint64(shard)}, proposeOnce)
 	h.waiting.Add(1)
 	defer h.waiting.Add(-1)
 	select {
 	case <-proposed:
 	case <-time.After(HandOffWait):
 		h.propose.Delete(requestShard{uint64(group), uint64(shard)})
-		once()
+		proposeOnce()
 	}
 }
 
@@ -50,7 +51,7 @@ func (h *HandOffs) Waiting() bool { return h.waiting.Load() > 0 }
 func (h *HandOffs) RequestsProposed(requests []*flotillav1.Request) {
 	if h.Waiting() {
 		for _, q := range requests {
-			if propose, waits := h.propose.LoadAndDelete(requestShard{q.GetGroup(), q.GetShard()}); waits {
+			if propose, ok := h.propose.LoadAndDelete(requestShard{q.GetGroup(), q.GetShard()}); ok {
 				propose.(func())()
 			}
 		}

@@ -15,9 +15,9 @@ import (
 // attemptsMax is how many copies may fail the digest check before the target refuses the shard.
 const attemptsMax = 3
 
-// comparedPages is how many pages are compared before the progress is committed, unless the
+// comparedPagesDefault is how many pages are compared before the progress is committed, unless the
 // server's limits say otherwise. A new leader continues from there.
-const comparedPages = 64
+const comparedPagesDefault = 64
 
 // Bounds of the backoff after a failed request or proposal.
 const (
@@ -75,10 +75,10 @@ type Importer struct {
 	// retryAt is the earliest time of the next action.
 	retryAt time.Time
 
-	// own limits the copy rate of this import.
-	own pace
-	// shared limits all imports of the node together. It replaces own if it is not nil and has a rate.
-	shared *pace
+	// ownPace limits the copy rate of this import.
+	ownPace pace
+	// sharedPace limits all imports of the node together. It replaces ownPace if it is not nil and has a rate.
+	sharedPace *pace
 
 	// began is when the first page arrived, or zero before that.
 	began time.Time
@@ -92,8 +92,8 @@ type Importer struct {
 	mismatch      mismatchState
 
 	handOff struct {
-		// at is when the source applied HandOff, or zero if unknown.
-		at time.Time
+		// appliedAt is when the source applied HandOff, or zero if unknown.
+		appliedAt time.Time
 		// activating is true while Activate is in flight.
 		activating bool
 		// pause is the time from HandOff to Activate, or 0 if unknown.
@@ -146,37 +146,37 @@ type Target struct {
 }
 
 // Next decides what to do next.
-func (v *Importer) Next(now time.Time, x Target) Action {
+func (v *Importer) Next(now time.Time, target Target) Action {
 	switch {
 	case v.pending > 0:
 		return Action{}
 	case now.Before(v.retryAt):
 		return Action{Wait: v.retryAt.Sub(now)}
-	case v.sourceLevel > x.Level:
+	case v.sourceLevel > target.Level:
 		v.pending = 1
 		return Action{Raise: v.sourceLevel}
 	}
-	if x.Record.State != machine.ShardImporting {
-		return v.nextServed(now, x)
+	if target.Record.State != machine.ShardImporting {
+		return v.nextServed(now, target)
 	}
-	in := &x.Import
+	imported := &target.Import
 	switch {
 	case v.phase == dropping:
-		return v.propose(x.Step(machine.MoveDropImport))
-	case in.Refused:
-		return v.ask(x, flotillav1.PullRequest_WANT_TAKE_BACK, nil)
-	case in.Cancelled && !v.cancelRefused:
-		return v.ask(x, flotillav1.PullRequest_WANT_CANCEL, nil)
-	case in.Unequal && in.Attempt < attemptsMax:
-		again := x.Step(machine.MoveBeginImport)
-		again.Attempt++
-		return v.propose(again)
-	case in.Unequal || v.phase == refusing:
-		return v.propose(x.Step(machine.MoveRefuse))
+		return v.propose(target.Step(machine.MoveDropImport))
+	case imported.Refused:
+		return v.ask(target, flotillav1.PullRequest_WANT_TAKE_BACK, nil)
+	case imported.Cancelled && !v.cancelRefused:
+		return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)
+	case imported.Unequal && imported.Attempt < attemptsMax:
+		nextAttempt := target.Step(machine.MoveBeginImport)
+		nextAttempt.Attempt++
+		return v.propose(nextAttempt)
+	case imported.Unequal || v.phase == refusing:
+		return v.propose(target.Step(machine.MoveRefuse))
 	}
 	if page := v.page; page != nil {
 		v.page = nil
-		if entries := page.entries(x.ImportStatus); entries != nil {
+		if entries := page.entries(target.ImportStatus); entries != nil {
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
 				v.handOff.activating = true
 				c.Pause = v.pausedFor(now).Microseconds()
@@ -185,60 +185,60 @@ func (v *Importer) Next(now time.Time, x Target) Action {
 		}
 	}
 	switch {
-	case !in.Scanned:
-		return v.askForCopy(now, x, in.Scan)
-	case v.phase == handingOff && x.Ahead:
+	case !imported.Scanned:
+		return v.askForCopy(now, target, imported.Scan)
+	case v.phase == handingOff && target.Ahead:
 		v.tryLater(now, "this group to remove keys that expired while its clocks were ahead")
 		return Action{Wait: v.retryAt.Sub(now)}
 	case v.phase == handingOff:
-		return v.ask(x, flotillav1.PullRequest_WANT_HAND_OFF, in.Position)
+		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, imported.Position)
 	}
-	return v.ask(x, flotillav1.PullRequest_WANT_TOUCHED, in.Position)
+	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, imported.Position)
 }
 
 // nextServed compares the served copy with the source's. Then it asks the source to delete its copy.
-func (v *Importer) nextServed(now time.Time, x Target) Action {
+func (v *Importer) nextServed(now time.Time, target Target) Action {
 	if !v.phase.served() {
 		v.succeeded()
 		v.phase = comparingPages
-		v.comparison.through = x.Import.Compared
+		v.comparison.through = target.Import.Compared
 		v.page = nil
-		v.own = pace{}
+		v.ownPace = pace{}
 		v.cancelRefused = false
 	}
 	page := v.page
 	v.page = nil
 	switch {
 	case v.phase == finishing:
-		return v.propose(x.Step(machine.MoveDone))
-	case v.mismatch.forced && x.Import.Verified:
-		return v.askToDelete(x)
+		return v.propose(target.Step(machine.MoveDone))
+	case v.mismatch.forced && target.Import.Verified:
+		return v.askToDelete(target)
 	case v.mismatch.forced:
-		return v.propose(x.Step(machine.MoveVerified))
-	case x.Import.Unequal:
+		return v.propose(target.Step(machine.MoveVerified))
+	case target.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
-	case v.phase == differing && (x.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
-		return v.propose(x.Step(machine.MoveDiffers))
+	case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
+		return v.propose(target.Step(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:
 		return v.recheck()
-	case x.Import.Verified:
-		return v.askToDelete(x)
+	case target.Import.Verified:
+		return v.askToDelete(target)
 	case page != nil:
 		v.pending = 1
 		return Action{Compare: page}
-	case v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPages):
+	case v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPagesDefault):
 		v.comparison.pages = 0
-		c := x.Step(machine.MoveCompared)
+		c := target.Step(machine.MoveCompared)
 		c.To = v.comparison.through
 		return v.propose(c)
 	case v.phase == comparingPages:
-		return v.askForCopy(now, x, v.comparison.through)
+		return v.askForCopy(now, target, v.comparison.through)
 	case v.phase == comparingDigest:
 		v.pending = 1
 		return Action{CheckDigest: true}
 	}
-	c := x.Step(machine.MoveVerified)
+	c := target.Step(machine.MoveVerified)
 	c.Pause = v.handOff.pause.Microseconds()
 	return v.propose(c)
 }
@@ -248,20 +248,20 @@ func (v *Importer) propose(entries ...*machine.MoveEntry) Action {
 	return Action{Entries: entries}
 }
 
-func (v *Importer) ask(x Target, want flotillav1.PullRequest_Want, from []byte) Action {
+func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, from []byte) Action {
 	v.pending = 1
 	return Action{Ask: &flotillav1.PullRequest{
-		Group: uint64(x.Source()), Shard: uint64(x.Shard), Migration: uint64(x.Record.Migration),
-		Generation: x.Import.Generation, Want: want, From: from, Round: x.Import.Attempt - 1 + v.mismatch.rechecks,
+		Group: uint64(target.Source()), Shard: uint64(target.Shard), Migration: uint64(target.Record.Migration),
+		Generation: target.Import.Generation, Want: want, From: from, Round: target.Import.Attempt - 1 + v.mismatch.rechecks,
 	}}
 }
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
-func (v *Importer) askForCopy(now time.Time, x Target, from []byte) Action {
+func (v *Importer) askForCopy(now time.Time, target Target, from []byte) Action {
 	if next := v.pace().next; now.Before(next) {
 		return Action{Wait: next.Sub(now)}
 	}
-	return v.ask(x, flotillav1.PullRequest_WANT_SCAN, from)
+	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, from)
 }
 
 // Answered handles the source's response r to the request q. r is nil if the request has failed.
@@ -290,7 +290,7 @@ func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotill
 		// The source has cancelled the move or taken the shard back.
 		v.phase = dropping
 	default:
-		v.refused(now, q, r)
+		v.noteRefusal(now, q, r)
 	}
 }
 
@@ -308,7 +308,7 @@ func (v *Importer) answeredPage(now time.Time, q *flotillav1.PullRequest, r *flo
 		// Only Ended is final. Other refusals may just mean that the wrong replica was asked.
 		v.phase = dropping
 	case !ok:
-		v.refused(now, q, r)
+		v.noteRefusal(now, q, r)
 	case served && !r.GetFrozen():
 		v.tryLater(now, "the leader of group %d to apply the hand-off", q.GetGroup())
 	default:
@@ -316,7 +316,7 @@ func (v *Importer) answeredPage(now time.Time, q *flotillav1.PullRequest, r *flo
 	}
 }
 
-func (v *Importer) refused(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+func (v *Importer) noteRefusal(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.tryLater(now, "group %d: %s", q.GetGroup(), cmp.Or(r.GetMessage(), r.GetCode().String()))
 }
 
@@ -329,7 +329,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 		v.began = now
 	}
 	if r.GetHanded() != nil {
-		v.handOff.at = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
+		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
@@ -341,15 +341,16 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 		v.phase = copying
 	case q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && r.GetHanded() == nil && bytes.Equal(r.GetTo(), q.GetFrom()):
 		v.tryLater(now, "group %d to compute the digest of its copy", q.GetGroup())
-		v.report.comparing = !r.GetFrozen() // That takes minutes for a large shard, and is no stall while the shard is served.
+		// Computing the digest takes minutes for a large shard. That is not a stall while the source still serves it.
+		v.report.comparing = !r.GetFrozen()
 	default:
 		v.phase = handingOff
 	}
 }
 
-// Compared handles the result of Action.Compare, or of Action.CheckDigest if page is nil. differs names the first
-// mismatch, or is "". If err is not nil, the comparison is retried.
-func (v *Importer) Compared(now time.Time, page *Page, differs string, err error) {
+// Compared handles the result of Action.Compare, or of Action.CheckDigest if page is nil. mismatch names the first
+// difference, or is "". If err is not nil, the comparison is retried.
+func (v *Importer) Compared(now time.Time, page *Page, mismatch string, err error) {
 	v.pending = 0
 	if err != nil {
 		v.tryLater(now, "%v", err)
@@ -357,7 +358,7 @@ func (v *Importer) Compared(now time.Time, page *Page, differs string, err error
 	}
 	v.succeeded()
 	switch {
-	case differs != "":
+	case mismatch != "":
 		v.phase = differing
 	case page == nil:
 		v.phase = compared
@@ -396,10 +397,10 @@ func (v *Importer) Applied(now time.Time, ok bool) (pause time.Duration, activat
 
 // pausedFor is how long ago the source handed the shard off, 0 if not known.
 func (v *Importer) pausedFor(now time.Time) time.Duration {
-	if v.handOff.at.IsZero() {
+	if v.handOff.appliedAt.IsZero() {
 		return 0
 	}
-	return max(time.Microsecond, now.Sub(v.handOff.at))
+	return max(time.Microsecond, now.Sub(v.handOff.appliedAt))
 }
 
 func (v *Importer) succeeded() {
@@ -421,8 +422,8 @@ func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 
 // waitFor notes what holds the move up.
 func (v *Importer) waitFor(now time.Time, format string, args ...any) {
-	if why := fmt.Sprintf(format, args...); why != v.report.waitingFor {
-		v.report.waitingFor = why
+	if description := fmt.Sprintf(format, args...); description != v.report.waitingFor {
+		v.report.waitingFor = description
 		v.report.waitingSince = now
 	}
 }

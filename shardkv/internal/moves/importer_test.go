@@ -16,20 +16,20 @@ import (
 // TestAHandOffIsAskedForOnlyAfterASuccess checks that after a lost response, the importer first copies the latest
 // changes before it asks for the hand-off again.
 func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
-	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
-	var v Importer
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
+	var importer Importer
 	now := time.Now()
 	next := func() *flotillav1.PullRequest {
 		now = now.Add(time.Minute)
-		return v.Next(now, x).Ask
+		return importer.Next(now, target).Ask
 	}
 	q := next()
-	v.Answered(now, q, &flotillav1.PullResponse{To: q.From, Done: true, Checksum: wireform.ItemsChecksum(nil)})
+	importer.Answered(now, q, &flotillav1.PullResponse{To: q.From, Done: true, Checksum: wireform.ItemsChecksum(nil)})
 	q = next()
 	if q.GetWant() != flotillav1.PullRequest_WANT_HAND_OFF {
 		t.Fatalf("with nothing left to copy, the importer asks for %v, want the hand-off", q.GetWant())
 	}
-	v.Answered(now, q, nil)
+	importer.Answered(now, q, nil)
 	q = next()
 	if q.GetWant() != flotillav1.PullRequest_WANT_TOUCHED {
 		t.Fatalf("after a lost response, the importer asks for %v, want the changes", q.GetWant())
@@ -38,26 +38,26 @@ func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
 
 // TestTheReadBackGoesOnWhereItWas checks that a new leader continues the comparison.
 func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
-	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
-	var v Importer
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
+	var importer Importer
 	now := time.Now()
 	var cursor []byte
-	for page := range comparedPages {
-		act := v.Next(now, x)
+	for page := range comparedPagesDefault {
+		act := importer.Next(now, target)
 		if !bytes.Equal(act.Ask.GetFrom(), cursor) {
 			t.Fatalf("page %d begins at %q", page, act.Ask.GetFrom())
 		}
 		cursor = []byte{'k', byte(page)}
-		v.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
-		v.Compared(now, v.Next(now, x).Compare, "", nil)
+		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
+		importer.Compared(now, importer.Next(now, target).Compare, "", nil)
 	}
-	act := v.Next(now, x)
+	act := importer.Next(now, target)
 	if len(act.Entries) != 1 || act.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(act.Entries[0].To, cursor) {
-		t.Fatalf("after %d pages the next action is %+v", comparedPages, act)
+		t.Fatalf("after %d pages the next action is %+v", comparedPagesDefault, act)
 	}
-	x.Import.Compared = cursor
-	var next Importer
-	if act := next.Next(now, x); !bytes.Equal(act.Ask.GetFrom(), cursor) {
+	target.Import.Compared = cursor
+	var nextLeader Importer
+	if act := nextLeader.Next(now, target); !bytes.Equal(act.Ask.GetFrom(), cursor) {
 		t.Errorf("another leader begins at %q", act.Ask.GetFrom())
 	}
 }
@@ -65,16 +65,16 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 // TestOnlyAFrozenCopyIsComparedWith checks that a page is not used if the source's leader has
 // not applied HandOff yet.
 func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
-	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
 	for _, frozen := range []bool{true, false} {
-		var v Importer
+		var importer Importer
 		now := time.Now()
-		act := v.Next(now, x)
+		act := importer.Next(now, target)
 		if act.Ask.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 			t.Fatalf("the next action is %+v", act)
 		}
-		v.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: frozen, Checksum: wireform.ItemsChecksum(nil)})
-		act = v.Next(now.Add(time.Minute), x)
+		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: frozen, Checksum: wireform.ItemsChecksum(nil)})
+		act = importer.Next(now.Add(time.Minute), target)
 		if (act.Compare != nil) != frozen || (act.Ask != nil) == frozen {
 			t.Fatalf("frozen %v: the next action is %+v", frozen, act)
 		}
@@ -84,13 +84,13 @@ func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
 // TestOnlyTheSourcesLogEndsAMove checks that the target drops an import only if the source's log has ended the move.
 // After any other refusal, the shard may already be handed off.
 func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
-	x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
 	for _, ended := range []bool{true, false} {
-		var v Importer
+		var importer Importer
 		now := time.Now()
-		act := v.Next(now, x)
-		v.Answered(now, act.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: ended})
-		act = v.Next(now.Add(time.Minute), x)
+		act := importer.Next(now, target)
+		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: ended})
+		act = importer.Next(now.Add(time.Minute), target)
 		if drops := len(act.Entries) == 1 && act.Entries[0].Kind == machine.MoveDropImport; drops != ended {
 			t.Fatalf("ended %v: the next action is %+v", ended, act)
 		}
@@ -101,19 +101,19 @@ func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
 // replica of the target.
 func TestAMalformedPageIsNotCommitted(t *testing.T) {
 	for name, item := range map[string]*flotillav1.MoveItem{
-		"no such kind":        {Kind: 'Z', Name: []byte("k")},
-		"a kind when cut off": {Kind: 256 + 'k', Name: []byte("k"), There: true, Stored: append(make([]byte, 16), 'v')},
-		"half of a record":    {Kind: 'k', Name: []byte("k"), There: true, Stored: make([]byte, 3)},
-		"an answer not there": {Kind: 'a', Name: make([]byte, 24)},
+		"no such kind": {Kind: 'Z', Name: []byte("k")},
+		"a kind that is valid only if truncated to a byte": {Kind: 256 + 'k', Name: []byte("k"), There: true, Stored: append(make([]byte, 16), 'v')},
+		"half of a record":          {Kind: 'k', Name: []byte("k"), There: true, Stored: make([]byte, 3)},
+		"an answer without content": {Kind: 'a', Name: make([]byte, 24)},
 	} {
 		page := &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{item}, To: []byte{'k'}, Done: true}
 		page.Checksum = wireform.ItemsChecksum(page.Items)
-		var v Importer
-		x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
+		var importer Importer
+		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
 		now := time.Now()
-		act := v.Next(now, x)
-		v.Answered(now, act.Ask, page)
-		act = v.Next(now.Add(time.Minute), x)
+		act := importer.Next(now, target)
+		importer.Answered(now, act.Ask, page)
+		act = importer.Next(now.Add(time.Minute), target)
 		if act.Entries != nil {
 			t.Errorf("%s: the malformed page was proposed", name)
 		}
@@ -123,19 +123,19 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 // TestCopiesAreThrottled checks that a shard is copied at the limit, and not much slower.
 func TestCopiesAreThrottled(t *testing.T) {
 	items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<20)}}
-	v, x, now := new(Importer), Target{ImportStatus: new(machine.ImportStatus)}, time.Unix(1000, 0)
-	x.Record.State = machine.ShardImporting
-	const took = 2 * time.Second
+	importer, target, now := new(Importer), Target{ImportStatus: new(machine.ImportStatus)}, time.Unix(1000, 0)
+	target.Record.State = machine.ShardImporting
+	const duration = 2 * time.Second
 	copied := 0
-	for end := now.Add(took); now.Before(end); {
-		switch act := v.Next(now, x); {
+	for end := now.Add(duration); now.Before(end); {
+		switch act := importer.Next(now, target); {
 		case act.Ask != nil:
 			copied += len(items[0].Stored)
-			at := fmt.Appendf(nil, "%09d", copied)
-			v.Answered(now, act.Ask, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: at})
+			position := fmt.Appendf(nil, "%09d", copied)
+			importer.Answered(now, act.Ask, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
 		case act.Entries != nil:
-			x.Import.Scan = act.Entries[0].To
-			v.Applied(now, true)
+			target.Import.Scan = act.Entries[0].To
+			importer.Applied(now, true)
 		default:
 			if act.Wait <= 0 {
 				t.Fatal("the importer has no action and no time to wait")
@@ -143,7 +143,7 @@ func TestCopiesAreThrottled(t *testing.T) {
 			now = now.Add(act.Wait)
 		}
 	}
-	if rate := float64(copied) / took.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
+	if rate := float64(copied) / duration.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
 		t.Errorf("the rate is %.2f times the limit", rate)
 	}
 }
@@ -152,22 +152,22 @@ func TestCopiesAreThrottled(t *testing.T) {
 func TestAGroupRestsBetweenMoves(t *testing.T) {
 	now := time.Unix(1000, 0)
 	m := NewImporters()
-	rest := func(group raft.GroupID) time.Duration { return max(0, m.cooldownUntil[group].Sub(now)) }
-	move := func(shard shardmap.ShardID, took time.Duration) (waited time.Duration) {
-		v := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
-		waited = max(0, v.retryAt.Sub(now))
-		if waited != rest(2) || m.Rests(2, now) != (waited > 0) {
-			t.Errorf("exports pause for %v and imports for %v, want the same", rest(2), waited)
+	cooldown := func(group raft.GroupID) time.Duration { return max(0, m.cooldownUntil[group].Sub(now)) }
+	move := func(shard shardmap.ShardID, duration time.Duration) (waited time.Duration) {
+		importer := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
+		waited = max(0, importer.retryAt.Sub(now))
+		if waited != cooldown(2) || m.Rests(2, now) != (waited > 0) {
+			t.Errorf("exports pause for %v and imports for %v, want the same", cooldown(2), waited)
 		}
 		now = now.Add(waited)
-		if took > 0 {
-			v.Answered(now, new(flotillav1.PullRequest), &flotillav1.PullResponse{Checksum: wireform.ItemsChecksum(nil)})
+		if duration > 0 {
+			importer.Answered(now, new(flotillav1.PullRequest), &flotillav1.PullResponse{Checksum: wireform.ItemsChecksum(nil)})
 		}
-		now = now.Add(took)
+		now = now.Add(duration)
 		m.Keep(nil, now)
 		return waited
 	}
-	for i, c := range []struct{ took, waited time.Duration }{
+	for i, c := range []struct{ duration, wantWait time.Duration }{
 		{cooldownThreshold, 0},
 		{cooldownThreshold + 30*time.Millisecond, 0},
 		{time.Minute, cooldownFactor * 30 * time.Millisecond},
@@ -175,12 +175,12 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		{0, 0}, // The source never responded.
 		{cooldownThreshold, 0},
 	} {
-		if got := move(shardmap.ShardID(i), c.took); got != c.waited {
-			t.Errorf("move %d waited %v, want %v", i, got, c.waited)
+		if got := move(shardmap.ShardID(i), c.duration); got != c.wantWait {
+			t.Errorf("move %d waited %v, want %v", i, got, c.wantWait)
 		}
 	}
 	m.RestAfterMove(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
-	if got := rest(2); got != cooldownFactor*30*time.Millisecond {
+	if got := cooldown(2); got != cooldownFactor*30*time.Millisecond {
 		t.Errorf("a group that gave a shard away rests for %v", got)
 	}
 	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.Rests(3, now) {

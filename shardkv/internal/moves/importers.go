@@ -42,7 +42,7 @@ func NewImporters() *Importers {
 func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	v := m.byID[id]
 	if v == nil {
-		v = &Importer{shared: &m.pace, retryAt: m.cooldownUntil[id.Group]}
+		v = &Importer{sharedPace: &m.pace, retryAt: m.cooldownUntil[id.Group]}
 		v.comparison.pagesMax = comparedPages
 		m.byID[id] = v
 	}
@@ -70,8 +70,8 @@ func (m *Importers) SourceLost(id ImportID) {
 // RestAfterMove starts a group's cooldown after a move. If began is zero, the move did not begin on this node, and
 // there is no cooldown.
 func (m *Importers) RestAfterMove(id raft.GroupID, began, now time.Time) {
-	if over := now.Sub(began) - cooldownThreshold; over > 0 && !began.IsZero() {
-		if until := now.Add(min(cooldownFactor*over, cooldownMax)); until.After(m.cooldownUntil[id]) {
+	if excess := now.Sub(began) - cooldownThreshold; excess > 0 && !began.IsZero() {
+		if until := now.Add(min(cooldownFactor*excess, cooldownMax)); until.After(m.cooldownUntil[id]) {
 			m.cooldownUntil[id] = until
 		}
 	}

@@ -31,13 +31,13 @@ type mismatchState struct {
 }
 
 // askToDelete asks the source to delete its copy, provided that it has the digest of the activated copy.
-func (v *Importer) askToDelete(x Target) Action {
-	act := v.ask(x, flotillav1.PullRequest_WANT_DELETE, nil)
-	act.Ask.Forced = v.mismatch.forced
-	if d := x.Import.Handed; d != nil {
-		act.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
+func (v *Importer) askToDelete(target Target) Action {
+	action := v.ask(target, flotillav1.PullRequest_WANT_DELETE, nil)
+	action.Ask.Forced = v.mismatch.forced
+	if d := target.Import.Handed; d != nil {
+		action.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
 	}
-	return act
+	return action
 }
 
 // answeredAgreement handles a response in which the source reports on the comparison of its replicas.
@@ -97,21 +97,21 @@ func (m *Importers) Force(id ImportID) {
 
 // Held returns advice for the operator if differing copies hold up an import. It returns "" if they do not, or if this
 // node does not drive the import.
-func (m *Importers) Held(group raft.GroupID, x *machine.ImportStatus) string {
-	id := x.Record.Migration
-	v := m.byID[ImportID{group, x.Shard, id}]
-	switch served := x.Record.State != machine.ShardImporting; {
+func (m *Importers) Held(group raft.GroupID, status *machine.ImportStatus) string {
+	id := status.Record.Migration
+	v := m.byID[ImportID{group, status.Shard, id}]
+	switch served := status.Record.State != machine.ShardImporting; {
 	case v == nil || v.mismatch.forced:
 		return ""
-	case served && x.Import.Unequal:
+	case served && status.Import.Unequal:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d in group %d, because group %d has received other data: "+
-			"see `flotilla move finish --help`", id, x.Shard, x.Source(), group)
+			"see `flotilla move finish --help`", id, status.Shard, status.Source(), group)
 	case v.mismatch.unconfirmed < unconfirmedMax:
 		return ""
 	case served:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d, and waits for %s: "+
-			"start nodes that are down, or see `flotilla move finish --help`", id, x.Shard, v.report.waitingFor)
+			"start nodes that are down, or see `flotilla move finish --help`", id, status.Shard, v.report.waitingFor)
 	}
 	return fmt.Sprintf("move %d does not copy shard %d, and waits for %s: "+
-		"start nodes that are down, or run `flotilla move cancel %d`", id, x.Shard, v.report.waitingFor, id)
+		"start nodes that are down, or run `flotilla move cancel %d`", id, status.Shard, v.report.waitingFor, id)
 }

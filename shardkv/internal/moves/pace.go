@@ -26,10 +26,10 @@ func (p *pace) copied(now time.Time, bytes int) {
 }
 
 func (v *Importer) pace() *pace {
-	if v.shared != nil && v.shared.rate > 0 {
-		return v.shared
+	if v.sharedPace != nil && v.sharedPace.rate > 0 {
+		return v.sharedPace
 	}
-	return &v.own
+	return &v.ownPace
 }
 
 // SetRate limits the total copy rate of all imports, including running ones. 0 restores the default limit per import.

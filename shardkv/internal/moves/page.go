@@ -21,10 +21,10 @@ type Page struct {
 
 // entries turns a page into log entries. It returns nil if the page does not continue the
 // import, or has nothing new.
-func (p *Page) entries(x *machine.ImportStatus) (entries []*machine.MoveEntry) {
-	in := &x.Import
-	page := func(kind machine.MoveKind) *machine.MoveEntry {
-		c := x.Step(kind)
+func (p *Page) entries(status *machine.ImportStatus) (entries []*machine.MoveEntry) {
+	imported := &status.Import
+	pageEntry := func(kind machine.MoveKind) *machine.MoveEntry {
+		c := status.Step(kind)
 		c.From = p.from
 		c.To = p.GetTo()
 		c.Begun = p.GetBegun()
@@ -32,21 +32,21 @@ func (p *Page) entries(x *machine.ImportStatus) (entries []*machine.MoveEntry) {
 		return c
 	}
 	if p.want == flotillav1.PullRequest_WANT_SCAN {
-		if in.Scanned || !bytes.Equal(in.Scan, p.from) {
+		if imported.Scanned || !bytes.Equal(imported.Scan, p.from) {
 			return nil
 		}
-		c := page(machine.MoveChunk)
+		c := pageEntry(machine.MoveChunk)
 		c.Done = p.GetDone()
 		return []*machine.MoveEntry{c}
 	}
-	if !in.Scanned || !bytes.Equal(in.Position, p.from) {
+	if !imported.Scanned || !bytes.Equal(imported.Position, p.from) {
 		return nil
 	}
 	if !bytes.Equal(p.GetTo(), p.from) {
-		entries = append(entries, page(machine.MoveChanges))
+		entries = append(entries, pageEntry(machine.MoveChanges))
 	}
 	if handed := p.GetHanded(); handed != nil && p.GetDone() {
-		c := x.Step(machine.MoveActivate)
+		c := status.Step(machine.MoveActivate)
 		c.To = p.GetTo()
 		c.Time = handed.GetTime()
 		c.Writes = handed.GetWrites()
@@ -66,8 +66,8 @@ func DigestOf(h *flotillav1.HandedOff) machine.CopyDigest {
 
 // PageBytes is the size of the keys and values in a page.
 func PageBytes(r *flotillav1.PullResponse) (sum int) {
-	for _, w := range r.GetItems() {
-		sum += len(w.GetName()) + len(w.GetStored())
+	for _, item := range r.GetItems() {
+		sum += len(item.GetName()) + len(item.GetStored())
 	}
 	return sum
 }
@@ -75,9 +75,9 @@ func PageBytes(r *flotillav1.PullResponse) (sum int) {
 // wellFormed reports whether a page may be proposed. Every replica must be able to apply what is
 // committed.
 func wellFormed(r *flotillav1.PullResponse) bool {
-	for _, w := range r.GetItems() {
-		i := machine.MoveItem{Kind: byte(w.GetKind()), Name: w.GetName(), Stored: w.GetStored()}
-		if w.GetKind() > math.MaxUint8 || !i.WellFormed(w.GetThere()) {
+	for _, wireItem := range r.GetItems() {
+		item := machine.MoveItem{Kind: byte(wireItem.GetKind()), Name: wireItem.GetName(), Stored: wireItem.GetStored()}
+		if wireItem.GetKind() > math.MaxUint8 || !item.WellFormed(wireItem.GetThere()) {
 			return false
 		}
 	}
@@ -88,27 +88,29 @@ func wellFormed(r *flotillav1.PullResponse) bool {
 var ErrChanged = errors.New("the group's state changed while it was read: try again")
 
 // Compare compares a page of the source's copy with the stored copy. If page is nil, it checks the digest of the stored
-// copy instead. It returns the name of the first mismatch, or "". moves must have been read after view was created.
+// copy instead. It returns the name of the first mismatch, or "". The argument moves must have been read after the
+// view was created.
 func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (differing string, err error) {
 	applied, err := view.Index()
 	if err != nil {
 		return "", err
 	}
-	x, importing := moves.Importing(id.Shard)
+	status, importing := moves.Importing(id.Shard)
 	switch {
-	case !importing || x.Record.Migration != id.Move:
+	case !importing || status.Record.Migration != id.Move:
 		return "", ErrChanged
 	case applied > moves.Applied:
-		// The view may include a clear that moves does not show yet, so that the cleared keys would look lost.
+		// The view may include a clear that the snapshot of the moves does not show yet, so that the cleared keys would
+		// look lost.
 		return "", ErrChanged
 	case page != nil:
-		return machine.Difference(view, &x, wireform.DecodeItems(page.GetItems()))
+		return machine.Difference(view, &status, wireform.DecodeItems(page.GetItems()))
 	case applied < moves.Applied:
 		return "", ErrChanged
 	}
-	d, err := machine.DigestCopy(view, id.Shard, x.Record.Incarnation, func() bool { return ctx.Err() != nil })
+	d, err := machine.DigestCopy(view, id.Shard, status.Record.Incarnation, func() bool { return ctx.Err() != nil })
 	err = errors.Join(err, ctx.Err())
-	if err == nil && d != x.Import.Digest {
+	if err == nil && d != status.Import.Digest {
 		differing = "the digest"
 	}
 	return differing, err

@@ -33,20 +33,20 @@ func ReportEnded(c *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1
 }
 
 // Report returns the status of a running import. It has more details if this node leads the group.
-func (m *Importers) Report(group raft.GroupID, x *machine.ImportStatus, now time.Time) *flotillav1.MoveReport {
-	r := &flotillav1.MoveReport{Id: uint64(x.Record.Migration), Shard: uint64(x.Shard), BytesDone: int64(x.Import.Digest.Bytes()), BytesTotal: -1, Attempt: x.Import.Attempt}
-	v := m.byID[ImportID{group, x.Shard, x.Record.Migration}]
+func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now time.Time) *flotillav1.MoveReport {
+	r := &flotillav1.MoveReport{Id: uint64(status.Record.Migration), Shard: uint64(status.Shard), BytesDone: int64(status.Import.Digest.Bytes()), BytesTotal: -1, Attempt: status.Import.Attempt}
+	v := m.byID[ImportID{group, status.Shard, status.Record.Migration}]
 	switch {
-	case x.Record.State != machine.ShardImporting:
+	case status.Record.State != machine.ShardImporting:
 		r.Phase = "verifying"
-		r.PauseUs = x.Record.Pause
-		r.BytesDone = int64(x.Record.Copied)
-		r.BytesTotal = int64(x.Record.Copied)
+		r.PauseUs = status.Record.Pause
+		r.BytesDone = int64(status.Record.Copied)
+		r.BytesTotal = int64(status.Record.Copied)
 		if v != nil {
 			// Only the bytes that this leader has compared are known.
 			r.BytesDone = min(int64(v.comparison.bytes), r.BytesTotal)
 		}
-	case !x.Import.Scanned:
+	case !status.Import.Scanned:
 		r.Phase = "importing"
 	case v != nil && v.phase == handingOff:
 		r.Phase = "handing-off"
@@ -64,8 +64,8 @@ func (m *Importers) Report(group raft.GroupID, x *machine.ImportStatus, now time
 	}
 	r.CancelRefused = v.cancelRefused
 	r.Comparing = v.report.comparing
-	if why := v.report.waitingFor; why != "" {
-		r.WaitingFor = fmt.Sprintf("%s, for %v", why, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
+	if waitingFor := v.report.waitingFor; waitingFor != "" {
+		r.WaitingFor = fmt.Sprintf("%s, for %v", waitingFor, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
 	}
 	return r
 }

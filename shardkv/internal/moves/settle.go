@@ -15,7 +15,8 @@ import (
 // after a group or the config group has permanently lost its majority and was recovered from an earlier state. The side
 // with the higher generation then wins.
 
-// settledMax limits the shards that one Settle order reconciles. The order must be repeated for the remaining ones.
+// settledMax limits the shards that one Settle order reconciles. The config group must repeat the order for the
+// remaining ones.
 const settledMax = 256
 
 // Holdings are the shards that a group knows.
@@ -56,11 +57,11 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 		if h.State != machine.ShardImporting {
 			continue
 		}
-		in, err := machine.ReadImport(view, h.shard)
-		if err != nil || in == nil {
+		imported, err := machine.ReadImport(view, h.shard)
+		if err != nil || imported == nil {
 			return nil, errors.Join(err, ErrChanged)
 		}
-		h.sourceGeneration = in.Generation
+		h.sourceGeneration = imported.Generation
 	}
 	return hs, nil
 }
@@ -84,10 +85,11 @@ func (hs *Holdings) Statuses(group raft.GroupID) []*flotillav1.ShardStatus {
 	return statuses
 }
 
-// AdoptTable returns up to settledMax entries that make the group agree with the shard table. number is the ID of the
-// order. If a recovered group already agrees, it returns a Settled command.
-func (hs *Holdings) AdoptTable(group raft.GroupID, number machine.MigrationID, order *flotillav1.Settle) (entries []machine.Command) {
-	at := func(shard shardmap.ShardID) (owner raft.GroupID, generation uint64) {
+// AdoptTable returns up to settledMax entries that make the group agree with the shard table. order is the config
+// group's instruction to do so, and contains the table. If a recovered group already agrees, AdoptTable returns a
+// Settled command.
+func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, order *flotillav1.Settle) (entries []machine.Command) {
+	tableRow := func(shard shardmap.ShardID) (owner raft.GroupID, generation uint64) {
 		if uint64(shard) >= uint64(min(len(order.GetGroups()), len(order.GetGenerations()), shardmap.ShardsMax)) {
 			return 0, 0
 		}
@@ -96,12 +98,12 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, number machine.MigrationID, o
 	present := make(map[shardmap.ShardID]bool)
 	for _, h := range hs.shards {
 		present[h.shard] = h.State != machine.ShardAbsent
-		owner, generation := at(h.shard)
+		owner, generation := tableRow(h.shard)
 		// If the table does not know the move, the target will finish it by itself.
-		unknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
-		continues := unknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
+		moveUnknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
+		continues := moveUnknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
 		if owner != 0 && present[h.shard] && !continues && h.servedGeneration() < generation && len(entries) < settledMax {
-			c := &machine.MoveEntry{Kind: machine.MoveSettle, Shard: h.shard, ID: number, Generation: generation, Peer: owner}
+			c := &machine.MoveEntry{Kind: machine.MoveSettle, Shard: h.shard, ID: orderID, Generation: generation, Peer: owner}
 			if owner != group {
 				// Keep the old migration ID, so that an earlier order can still move the shard here.
 				c.ID = h.Migration
@@ -111,8 +113,8 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, number machine.MigrationID, o
 	}
 	for _, id := range order.GetAnew() {
 		shard := shardmap.ShardID(id)
-		if owner, generation := at(shard); owner == group && !present[shard] && len(entries) < settledMax {
-			entries = append(entries, &machine.MoveEntry{Kind: machine.MoveSettle, Shard: shard, ID: number, Generation: generation, Peer: owner, Done: true})
+		if owner, generation := tableRow(shard); owner == group && !present[shard] && len(entries) < settledMax {
+			entries = append(entries, &machine.MoveEntry{Kind: machine.MoveSettle, Shard: shard, ID: orderID, Generation: generation, Peer: owner, Done: true})
 		}
 	}
 	if len(entries) == 0 && hs.recovered {

@@ -11,8 +11,8 @@ import (
 // TestWhatIsSettled checks that copies older than the shard table's generation are settled, unless their move can
 // finish without the config group.
 func TestWhatIsSettled(t *testing.T) {
-	const ours raft.GroupID = 7
-	has := &Holdings{shards: []holding{
+	const ownGroup raft.GroupID = 7
+	holdings := &Holdings{shards: []holding{
 		{shard: 0, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 		{shard: 1, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 		{shard: 2, ShardRecord: machine.ShardRecord{State: machine.ShardHandedOff, Generation: 3, Migration: 50}},
@@ -21,9 +21,9 @@ func TestWhatIsSettled(t *testing.T) {
 		{shard: 5, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 	}}
 	order := &flotillav1.Settle{LostAfter: 10, LostThrough: 90, Anew: []uint64{6, 0, 99, 1 << 63},
-		Groups: []uint64{2, 2, 2, 2, 2, 0, uint64(ours)}, Generations: []uint64{3, 4, 4, 4, 5, 9, 2}}
+		Groups: []uint64{2, 2, 2, 2, 2, 0, uint64(ownGroup)}, Generations: []uint64{3, 4, 4, 4, 5, 9, 2}}
 	var settled []uint64
-	for _, c := range has.AdoptTable(ours, 100, order) {
+	for _, c := range holdings.AdoptTable(ownGroup, 100, order) {
 		settled = append(settled, uint64(c.(*machine.MoveEntry).Shard))
 	}
 	if len(settled) != 3 || settled[0] != 1 || settled[1] != 3 || settled[2] != 6 {
@@ -31,8 +31,8 @@ func TestWhatIsSettled(t *testing.T) {
 	}
 	// Shard 2 returns to this group, because no other group has imported it.
 	order.Anew = []uint64{2}
-	order.Groups[2] = uint64(ours)
-	if back := (&Holdings{shards: has.shards[2:3]}).AdoptTable(ours, 100, order); len(back) != 1 || back[0].(*machine.MoveEntry).Peer != ours {
-		t.Errorf("shard 2 is settled by %+v", back)
+	order.Groups[2] = uint64(ownGroup)
+	if entries := (&Holdings{shards: holdings.shards[2:3]}).AdoptTable(ownGroup, 100, order); len(entries) != 1 || entries[0].(*machine.MoveEntry).Peer != ownGroup {
+		t.Errorf("shard 2 is settled by %+v", entries)
 	}
 }

@@ -45,11 +45,11 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, from []byte) (r *flotillav1
 	if n := int(q.GetBytesMax()); n > 0 {
 		size = min(n, pageBytesMax)
 	}
-	read := machine.TouchedSince
+	readPage := machine.TouchedSince
 	if q.GetWant() == flotillav1.PullRequest_WANT_SCAN {
-		read = machine.ScanCopy
+		readPage = machine.ScanCopy
 	}
-	page, err := read(s.View, shard, record.Incarnation, from, size)
+	page, err := readPage(s.View, shard, record.Incarnation, from, size)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -64,9 +64,9 @@ func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 	if s.Export == nil {
 		return nil
 	}
-	digest, summed := s.Export.Export.Digest()
-	r.Summed = summed
-	if !summed {
+	digest, hasDigest := s.Export.Export.Digest()
+	r.Summed = hasDigest
+	if !hasDigest {
 		return nil
 	}
 	r.Total = digest.Bytes()
@@ -89,7 +89,7 @@ func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 }
 
 // Join prepends the items of the previous page to r.
-func Join(before, r *flotillav1.PullResponse) {
-	r.Items = append(before.GetItems(), r.GetItems()...)
+func Join(previous, r *flotillav1.PullResponse) {
+	r.Items = append(previous.GetItems(), r.GetItems()...)
 	r.Checksum = wireform.ItemsChecksum(r.GetItems())
 }
